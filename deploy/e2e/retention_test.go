@@ -182,6 +182,7 @@ func TestGarbage(t *testing.T) {
 	if len(done.Local) != 1 || w.Oldest < done.Horizon || done.Horizon < dry.Horizon {
 		t.Errorf("gc: %+v after %+v, the window is %+v", done, dry, w)
 	}
+	end = caughtUp(t, b.node, s) // autovacuum may have written so much WAL that the horizon has passed the load's end
 	want := recordedDigests(t, b.node, random, w.Oldest, end, 4)
 	want[w.Oldest] = recordedDigests(t, b.node, random, w.Oldest, w.Oldest, 1)[w.Oldest]
 	outside(t, b.node, random, rel, first, w.Oldest)
@@ -205,11 +206,12 @@ func TestGarbage(t *testing.T) {
 	b.node.Must(t, "retention", "set", retention)
 	for range 4 {
 		pgbench(t, s, "-c", "4", "-t", "50")
-		end = caughtUp(t, b.node, s)
+		caughtUp(t, b.node, s)
 		backupList(t, b.node, "backup", "now")
 		b.node.Must(t, "gc")
 	}
 	w = held(t, b.node)
+	end = caughtUp(t, b.node, s)
 	for l := range want {
 		if l < w.Oldest {
 			delete(want, l)
