@@ -46,11 +46,11 @@ func TestMend(t *testing.T) {
 			continue
 		}
 		compare := func(all bool) {
-			refused := 0
+			refused, repaired := 0, s.Stats().Repaired
 			for _, lsn := range lsns {
 				for k := range x.m.pages {
-					if refused >= 3 {
-						return // the database takes long to describe what it found
+					if refused >= 3 || s.Stats().Repaired >= repaired+30 {
+						return // Pebble takes long to describe a corrupt block, each time that it is read
 					}
 					want := x.m.pageAt(k, lsn)
 					err := samePage(s, k, lsn, want)
