@@ -172,7 +172,7 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	}
 	n := uint32(len(dst) / pg.BlockSize)
 	if slru, ok := (pg.PageKey{RelFork: fork}).SLRU(); ok {
-		return s.readSLRU(ctx, slru, first, dst)
+		return readSLRU(first, dst, func(number uint32) ([]byte, error) { return s.segment(ctx, slruSegment{slru, number}) })
 	}
 	blocks := make([]pg.BlockNumber, n)
 	for i := range blocks {
@@ -184,7 +184,7 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	})
 }
 
-// Reader reads pages of relations at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the read's context ends.
+// Reader reads pages at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the read's context ends.
 type Reader struct {
 	client *Client
 	pos    Position
@@ -198,6 +198,15 @@ func (r *Reader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 	if at != r.pos.LSN {
 		return Errorf(Invalid, "a reader at %s was asked for %s", r.pos.LSN, at)
 	}
+	if slru, ok := (pg.PageKey{RelFork: fork}).SLRU(); ok {
+		return readSLRU(first, dst, func(number uint32) (b []byte, err error) {
+			err = patiently(ctx, math.MaxInt64, func() (err error) {
+				b, err = r.client.SLRUSegment(ctx, r.pos, slru, number)
+				return err
+			})
+			return b, err
+		})
+	}
 	blocks := make([]pg.BlockNumber, len(dst)/pg.BlockSize)
 	for i := range blocks {
 		blocks[i] = first + uint32(i)
@@ -206,6 +215,18 @@ func (r *Reader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 		_, err := r.client.Pages(ctx, r.pos, fork, blocks, dst)
 		return err
 	})
+}
+
+// Cluster implements datadir.HintSource. Configuration files are left out.
+func (r *Reader) Cluster(ctx context.Context, at pg.LSN) (c *datadir.Cluster, err error) {
+	err = patiently(ctx, math.MaxInt64, func() error {
+		st, err := r.client.stateAt(ctx, Position{Branch: r.pos.Branch, LSN: at}, false)
+		if err == nil {
+			c = &st.Cluster
+		}
+		return err
+	})
+	return c, err
 }
 
 const (
@@ -234,18 +255,17 @@ func patiently(ctx context.Context, most time.Duration, read func() error) error
 }
 
 // readSLRU copies pages out of their segments; pages past a segment's end are zero.
-func (s *Snapshot) readSLRU(ctx context.Context, slru pg.SLRU, first uint32, dst []byte) error {
-	for i := uint32(0); int(i) < len(dst)/pg.BlockSize; i++ {
-		page := first + i
-		segment, err := s.segment(ctx, slruSegment{slru, page / pg.SLRUPagesPerSegment})
+func readSLRU(first uint32, dst []byte, segment func(number uint32) ([]byte, error)) error {
+	clear(dst)
+	for len(dst) > 0 {
+		b, err := segment(first / pg.SLRUPagesPerSegment)
 		if err != nil {
 			return err
 		}
-		out := dst[i*pg.BlockSize : (i+1)*pg.BlockSize]
-		clear(out)
-		if offset := int(page%pg.SLRUPagesPerSegment) * pg.BlockSize; offset < len(segment) {
-			copy(out, segment[offset:offset+pg.BlockSize])
-		}
+		offset := int(first%pg.SLRUPagesPerSegment) * pg.BlockSize
+		n := min(len(dst), pg.SLRUPagesPerSegment*pg.BlockSize-offset)
+		copy(dst[:n], b[min(offset, len(b)):])
+		first, dst = first+uint32(n/pg.BlockSize), dst[n:]
 	}
 	return nil
 }

@@ -37,6 +37,7 @@ type Request struct {
 	Workers  int         // background workers that extensions and parallel queries may have
 	Without  []string    // libraries to do without
 	Network  bool        // the clone may reach other servers
+	NoHints  bool        // the mount sets no hint bits
 	Lease    time.Duration
 	Shared   bool             // sessions that name its moment share it
 	Once     bool             // one command uses it
@@ -172,7 +173,8 @@ func (c *Clone) write(ctx context.Context, tree *datadir.Tree, home Home, r Requ
 		free, _ := disk.Free(string(home))
 		return &NoMountError{Why: why, Bytes: tree.Bytes, Free: int64(free)}
 	}
-	return fusefs.Create(ctx, tree, overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Database: c.first}, fusefs.Options{Overlay: home.data(c.Name), Owner: c.Account.UID, Group: c.Account.GID})
+	from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Database: c.first, HintBits: !r.NoHints && !c.Standby}
+	return fusefs.Create(ctx, tree, from, fusefs.Options{Overlay: home.data(c.Name), Owner: c.Account.UID, Group: c.Account.GID})
 }
 
 // findSuperuser reads as whom a clone is used.

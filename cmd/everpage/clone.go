@@ -176,6 +176,7 @@ their role had at that moment.`,
 	f.IntVar(&r.Workers, "workers", 0, "background `workers` that parallel queries and extensions may have; jobs of extensions like pg_cron run then, too")
 	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the source that the clone does without")
 	f.BoolVar(&r.Network, "allow-network", false, "let the clone reach other servers, by foreign tables for example")
+	f.BoolVar(&r.NoHints, "no-hint-bits", false, "show pages exactly as redo made them; the server then sets hint bits itself, and writes pages that it has only read")
 	values.SpanVar(f, &r.Lease, "lease", "how `long` the page server keeps the clone's pages while the clone's machine is away")
 	return c
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/retry"
@@ -77,7 +78,12 @@ func runMount(ctx context.Context, g *globals, named bool, o fusefs.Options) err
 		return err
 	}
 	defer client.Close()
-	fs, err := fusefs.Mount(ctx, client.Reader(pageapi.Position{Branch: from.Branch, LSN: from.LSN}), o)
+	reader := client.Reader(pageapi.Position{Branch: from.Branch, LSN: from.LSN})
+	var pages datadir.BlockReader = reader
+	if from.HintBits {
+		pages = datadir.NewHinter(reader)
+	}
+	fs, err := fusefs.Mount(ctx, pages, o)
 	if err != nil {
 		return err
 	}

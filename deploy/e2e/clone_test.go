@@ -388,3 +388,44 @@ func TestRescueAndBisect(t *testing.T) {
 		t.Errorf("clones are left: %+v", left)
 	}
 }
+
+// Hint bits change no answer, and spare the server to write what it has only read.
+func TestCloneHintBits(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	s := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--data-checksums"}, Settings: primarySettings()})
+	attach(t, n, s)
+	s.MustSQL(t, "postgres",
+		"create table loaded (id int) with (autovacuum_enabled = off)", "insert into loaded select generate_series(1, 20000)",
+		"create table mixed (id int primary key, v int) with (autovacuum_enabled = off)", "insert into mixed select generate_series(1, 1000), 0",
+		"delete from mixed where id % 10 = 0",
+		"begin; update mixed set v = 1 where id % 10 = 1; rollback",
+		"begin; update mixed set v = 2 where id % 10 = 2; savepoint a; delete from mixed where id % 10 in (2, 3); rollback to a; commit",
+		"select from mixed where id % 10 = 4 for update",
+		"begin; select from mixed where id % 10 = 5 for key share; savepoint a; update mixed set v = 6 where id % 10 = 6; release a; prepare transaction 'p'",
+		"update mixed set v = 5 where id % 10 = 5") // a multixact with the prepared lock
+	lsn := caughtUp(t, n, s).String()
+	const rows = "select md5(string_agg(id || ':' || v, ',' order by id)) from mixed"
+	before := s.MustSQL(t, "postgres", rows)[0][0]
+	after := s.MustSQL(t, "postgres", "commit prepared 'p'", rows)[0][0]
+	h := newCloneHome(t, n)
+	for name, hints := range map[string]bool{"with": true, "without": false} {
+		c := h.create(t, name, "--lsn", lsn, fmt.Sprintf("--no-hint-bits=%t", !hints))
+		want(t, c.URI, "show data_checksums", "on")
+		want(t, c.URI, rows, before)
+		want(t, c.URI, "commit prepared 'p'", "")
+		want(t, c.URI, rows, after)
+		text, err := pgtest.Query(t.Context(), c.URI, "explain (analyze, buffers, format json) select from loaded")
+		var plans []struct {
+			Plan struct {
+				Dirtied int `json:"Shared Dirtied Blocks"`
+			}
+		}
+		if err := errors.Join(err, json.Unmarshal([]byte(text), &plans)); err != nil {
+			t.Fatal(err)
+		}
+		if dirtied := plans[0].Plan.Dirtied; (dirtied == 0) != hints {
+			t.Errorf("%s hint bits a scan has dirtied %d pages", name, dirtied)
+		}
+	}
+}

@@ -47,6 +47,7 @@ type classRow struct {
 	namespace pg.Oid
 	node      pg.Oid // relation number, looked up where the relation is mapped; 0 without storage
 	spc       pg.Oid
+	method    pg.Oid // access method
 	kind      byte
 	partition bool
 	rows      float32 // as the last VACUUM or ANALYZE estimated; below 0: there was none
@@ -152,7 +153,7 @@ func (k *catalog) classOf(t heapTuple) classRow {
 	le, d, shift := binary.LittleEndian, t.data, k.relAllFrozen()
 	r := classRow{
 		oid: le.Uint32(d), name: nameAt(d[4:]), namespace: le.Uint32(d[68:]), node: le.Uint32(d[88:]), spc: le.Uint32(d[92:]), kind: d[115+shift],
-		partition: d[127+shift] != 0, rows: math.Float32frombits(le.Uint32(d[100:])),
+		method: le.Uint32(d[84:]), partition: d[127+shift] != 0, rows: math.Float32frombits(le.Uint32(d[100:])),
 	}
 	maps := k.maps
 	if r.spc == pg.GlobalTablespace {
@@ -325,8 +326,7 @@ func (k *catalog) made(ctx context.Context, t heapTuple) (bool, error) {
 
 func (k *catalog) gone(ctx context.Context, t heapTuple) (bool, error) {
 	switch {
-	case t.infomask&heapXmaxInvalid != 0, t.infomask&heapXmaxLockOnly != 0,
-		t.infomask&(heapXmaxIsMulti|heapXmaxExclusive|heapXmaxKeyShare) == heapXmaxExclusive:
+	case t.infomask&heapXmaxInvalid != 0, lockedOnly(t.infomask):
 		return false, nil
 	case t.infomask&heapXmaxIsMulti != 0:
 		return false, fmt.Errorf("the row was changed while others locked it (multixact %d): whether it is there cannot be told", t.xmax)
@@ -335,6 +335,21 @@ func (k *catalog) gone(ctx context.Context, t heapTuple) (bool, error) {
 	}
 	return k.committed(ctx, t.xmax)
 }
+
+// lockedOnly tells that a tuple's xmax has locked it and not changed it (HEAP_XMAX_IS_LOCKED_ONLY).
+func lockedOnly(infomask uint16) bool {
+	return infomask&heapXmaxLockOnly != 0 || infomask&(heapXmaxIsMulti|heapXmaxExclusive|heapXmaxKeyShare) == heapXmaxExclusive
+}
+
+// Status of a transaction in pg_xact (clog.h).
+const (
+	xactRunning   = 0
+	xactCommitted = 1
+	xactAborted   = 2
+)
+
+// xactStatus is that of transaction number i in pages of pg_xact.
+func xactStatus(pages []byte, i uint32) byte { return pages[i/4] >> (2 * (i % 4)) & 3 }
 
 // committed asks pg_xact. A subtransaction that is only sub-committed has no committed parent (TransactionIdDidCommit), since commits are written
 // to the whole tree at once.
@@ -352,7 +367,5 @@ func (k *catalog) committed(ctx context.Context, xid pg.TransactionID) (bool, er
 		}
 		k.clog[n] = page
 	}
-	const statusCommitted = 1
-	i := xid % pg.XactsPerPage
-	return page[i/4]>>(2*(i%4))&3 == statusCommitted, nil
+	return xactStatus(page, xid%pg.XactsPerPage) == xactCommitted, nil
 }

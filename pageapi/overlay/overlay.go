@@ -46,7 +46,8 @@ type Origin struct {
 	LSN       pg.LSN      `json:"lsn"`
 	Major     pg.Major    `json:"major"`
 	Checksums bool        `json:"checksums"`
-	Database  pg.Oid      `json:"database,omitempty"` // in which the first session will begin; 0: that is not known
+	HintBits  bool        `json:"hint_bits,omitempty"` // pages are to be read through a datadir.Hinter
+	Database  pg.Oid      `json:"database,omitempty"`  // in which the first session will begin; 0: that is not known
 }
 
 const format = 1
