@@ -8,8 +8,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// ways is the number of pages whose keys hash to the same set.
-const ways = 8
+// ways is the number of pages whose keys hash to the same set. With few ways some sets overflow long before the cache is full.
+const ways = 32
 
 // Cache keeps pages as they were made, each under the version that it is: its newest delta or image. A read of the page at a later LSN starts from it.
 //
@@ -20,9 +20,10 @@ type Cache struct {
 }
 
 type set struct {
-	mu   sync.Mutex
-	hand uint8
-	ways [ways]slot
+	mu     sync.Mutex
+	hand   uint8
+	blocks [ways]uint16 // the lower bits of each slot's block number: a search reads these first
+	ways   [ways]slot
 }
 
 type slot struct {
@@ -38,7 +39,7 @@ type slot struct {
 }
 
 func New(bytes int64) *Cache {
-	return &Cache{sets: make([]set, max(0, bytes/pg.BlockSize/ways))}
+	return &Cache{sets: make([]set, max(0, (bytes/pg.BlockSize+ways-1)/ways))}
 }
 
 // lock locks the set that a page belongs to; nil where nothing is kept.
@@ -54,8 +55,8 @@ func (c *Cache) lock(branch uint64, key pg.PageKey) *set {
 }
 
 func (s *set) find(branch uint64, key pg.PageKey) *slot {
-	for i := range s.ways {
-		if w := &s.ways[i]; w.key == key && w.branch == branch && w.lsn != 0 {
+	for i, block := range &s.blocks {
+		if w := &s.ways[i]; block == uint16(key.Block) && w.key == key && w.branch == branch && w.lsn != 0 {
 			return w
 		}
 	}
@@ -125,7 +126,7 @@ func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, dear bool,
 	w := s.find(branch, key)
 	switch {
 	case w == nil:
-		if w = s.victim(dear); w == nil {
+		if w = s.victim(key, dear); w == nil {
 			return
 		}
 	case w.lsn == lsn:
@@ -144,13 +145,15 @@ func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, dear bool,
 	copy(w.page, page)
 }
 
-// victim is the slot to be filled next. Each page that was used has a second chance, a dear one two.
-func (s *set) victim(dear bool) *slot {
+// victim is the slot that a page is to fill. Each page that was used has a second chance, a dear one two.
+func (s *set) victim(key pg.PageKey, dear bool) *slot {
 	for range 2*ways + 1 {
-		w := &s.ways[s.hand%ways]
+		i := s.hand % ways
+		w := &s.ways[i]
 		s.hand++
 		switch {
 		case w.lsn == 0 || !w.used && (dear || !w.dear):
+			s.blocks[i] = uint16(key.Block)
 			return w
 		case w.used:
 			w.used = false
