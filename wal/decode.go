@@ -87,7 +87,36 @@ func Decode(rec *Record, major pg.Major, raw []byte) error {
 	rec.Info = raw[offInfo]
 	rec.Rmgr = Rmgr(raw[offRmgr])
 	rec.CRC = le.Uint32(raw[offCRC:])
+	if decodeUsual(rec, raw[RecordHeaderSize:]) {
+		return nil
+	}
 	return decodeBody(rec, imageBitsOf(major), raw[RecordHeaderSize:])
+}
+
+// decodeUsual is decodeBody for the form that most records have: short main data, alone or with block 0 of a main fork without an image. It returns false for all others.
+func decodeUsual(rec *Record, b []byte) bool {
+	const blockHeader, headers = 20, 22 // with the main data's
+	rec.Origin, rec.TopLevelXID = 0, 0
+	if len(b) > 2 && b[0] == idMainShort && len(b) == 2+int(b[1]) {
+		rec.Blocks, rec.Main = rec.Blocks[:0], b[2:]
+		return true
+	}
+	if len(b) <= headers || b[0] != 0 || b[1]&^hasData != 0 || b[blockHeader] != idMainShort || cap(rec.Blocks) == 0 {
+		return false
+	}
+	le := binary.LittleEndian
+	data, main := int(le.Uint16(b[2:])), int(b[blockHeader+1])
+	if len(b) != headers+data+main || main == 0 || (b[1] == hasData) != (data > 0) {
+		return false
+	}
+	rec.Blocks, rec.Main = rec.Blocks[:1], b[headers+data:]
+	blk := &rec.Blocks[0]
+	*blk = Block{}
+	blk.Spc, blk.DB, blk.Rel, blk.PageKey.Block = le.Uint32(b[4:]), le.Uint32(b[8:]), le.Uint32(b[12:]), le.Uint32(b[16:])
+	if data > 0 {
+		blk.HasData, blk.Data = true, b[headers:headers+data:headers+data]
+	}
+	return true
 }
 
 // layout is what a record's headers announce of its payload.

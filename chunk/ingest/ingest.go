@@ -39,7 +39,7 @@ type Options struct {
 	Unredone func(rec *wal.Record, ch *redo.Changes)
 	// Sample, where set, is called behind a commit with pages that types of record changed of which few were seen: whether redo knows them shows when they are read.
 	Sample func([]Sample)
-	// Extract tells what records change; nil: redo.Extract. Verification spoils it, to see that faults are found.
+	// Extract tells what records change; nil: redo.Plain and redo.Extract. Verification spoils it, to see that faults are found.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
 	// BatchBytes of WAL become visible together at most; 0: 1 MiB.
 	BatchBytes uint64
@@ -84,9 +84,6 @@ const samplesOfType = 3
 func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
 	if opts.BatchBytes == 0 {
 		opts.BatchBytes = 1 << 20
-	}
-	if opts.Extract == nil {
-		opts.Extract = redo.Extract
 	}
 	progress, ok := store.Progress(opts.Branch)
 	if !ok {
@@ -227,9 +224,16 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 	if rec.Major != p.opts.Major {
 		return fmt.Errorf("record at %s is of PostgreSQL %d, this branch is of %d", rec.Start, rec.Major, p.opts.Major)
 	}
-	ch := &p.changes
 	p.end = rec.End
-	if err := p.opts.Extract(rec, &p.state, ch); err != nil {
+	extract := p.opts.Extract
+	if extract == nil {
+		if main, ok := redo.Plain(rec); ok {
+			return p.plain(rec, main)
+		}
+		extract = redo.Extract
+	}
+	ch := &p.changes
+	if err := extract(rec, &p.state, ch); err != nil {
 		redo.Contain(rec, &p.state, err, ch)
 	}
 	err := p.w.Count(rec, ch.Transactions)
@@ -237,7 +241,7 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 		err = p.write(rec, ch)
 	}
 	if err != nil {
-		return fmt.Errorf("record %s/%s at %s: %w", rec.Rmgr, redo.RecordName(rec.Major, rec.Rmgr, rec.Info), rec.Start, err)
+		return recordError(rec, err)
 	}
 	groups, err := p.state.Redo(rec)
 	if err != nil {
@@ -247,16 +251,13 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 	if ch.Unredone != nil {
 		p.unredone(rec, ch)
 	}
-	if groups != 0 {
-		if err := p.writeState(groups, rec.End); err != nil {
-			return err
-		}
-		if p.state.WALLevel < pg.WALLevelReplica {
-			p.unproven(rec.End, "the primary runs with wal_level=minimal: not all changes are in its WAL")
-		}
+	if err := p.writeState(groups, rec.End); err != nil {
+		return err
 	}
-	if p.opts.Sample != nil && len(ch.Pages) > 0 && ch.Unredone == nil {
-		p.sample(rec, ch)
+	if len(ch.Pages) > 0 && ch.Unredone == nil && p.wantsSample(rec) {
+		if c := &ch.Pages[0]; c.Kind != redo.KindImage && !c.Skipped && !c.Optional {
+			p.sample(rec, c.Key)
+		}
 	}
 	if p.opts.Watch != nil {
 		return p.opts.Watch(rec, ch)
@@ -264,13 +265,45 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 	return nil
 }
 
-// sample notes a page that the record changed, if few of its type were seen.
-func (p *Pipeline) sample(rec *wal.Record, ch *redo.Changes) {
-	n := &p.sampled[rec.Rmgr][rec.Info>>4]
-	if c := &ch.Pages[0]; *n < samplesOfType && c.Kind != redo.KindImage && !c.Skipped && !c.Optional {
-		*n++
-		p.samples = append(p.samples, Sample{c.Key, rec.End, rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info)})
+// plain is Record for one that redo.Plain knows.
+func (p *Pipeline) plain(rec *wal.Record, main []byte) error {
+	key := &rec.Blocks[0].PageKey
+	p.encoded = redo.AppendPlain(p.encoded[:0], rec, main)
+	err := p.w.Count(rec, nil)
+	if err == nil {
+		err = p.w.Delta(*key, rec.End, chunk.Origin{Rmgr: uint8(rec.Rmgr), Info: rec.Info}, chunk.BaseRequired, p.encoded)
 	}
+	if err == nil {
+		err = p.writeState(p.state.RedoHeader(rec), rec.End)
+	}
+	if err != nil {
+		return recordError(rec, err)
+	}
+	if p.wantsSample(rec) && !p.skips(*key) {
+		p.sample(rec, *key)
+	}
+	if p.opts.Watch == nil {
+		return nil
+	}
+	if err := redo.Extract(rec, &p.state, &p.changes); err != nil {
+		return err
+	}
+	return p.opts.Watch(rec, &p.changes)
+}
+
+func recordError(rec *wal.Record, err error) error {
+	return fmt.Errorf("record %s/%s at %s: %w", rec.Rmgr, redo.RecordName(rec.Major, rec.Rmgr, rec.Info), rec.Start, err)
+}
+
+// wantsSample tells whether few pages of the record's type were sampled.
+func (p *Pipeline) wantsSample(rec *wal.Record) bool {
+	return p.opts.Sample != nil && p.sampled[rec.Rmgr][rec.Info>>4] < samplesOfType
+}
+
+// sample notes a page that the record changed.
+func (p *Pipeline) sample(rec *wal.Record, key pg.PageKey) {
+	p.sampled[rec.Rmgr][rec.Info>>4]++
+	p.samples = append(p.samples, Sample{key, rec.End, rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info)})
 }
 
 // skips tells that a page's content is not needed, since other nodes keep it. The writer repeats an error when it is given the record's changes.
@@ -309,6 +342,12 @@ func (p *Pipeline) unproven(lsn pg.LSN, reason string) {
 }
 
 func (p *Pipeline) writeState(groups redo.ControlGroups, lsn pg.LSN) error {
+	if groups == 0 {
+		return nil
+	}
+	if p.state.WALLevel < pg.WALLevelReplica {
+		p.unproven(lsn, "the primary runs with wal_level=minimal: not all changes are in its WAL")
+	}
 	for g := redo.ControlXID; g <= redo.ControlRest; g++ {
 		if !groups.Has(g) {
 			continue

@@ -27,21 +27,27 @@ func Scan(ctx context.Context, r Reader, state *redo.ControlState, owns func(pg.
 			s.End = r.Position()
 			return s, err
 		}
+		if s.Records++; s.Records%4096 == 0 && ctx.Err() != nil {
+			return s, context.Cause(ctx)
+		}
+		if _, ok := redo.Plain(rec); ok {
+			state.RedoHeader(rec)
+			if s.Pages++; owns(rec.Blocks[0].PageKey) {
+				s.Owned++
+			}
+			continue
+		}
 		if err := redo.Extract(rec, state, &ch); err != nil {
 			return s, err
 		}
 		if _, err := state.Redo(rec); err != nil {
 			return s, err
 		}
-		s.Records++
 		s.Pages += uint64(len(ch.Pages))
 		for i := range ch.Pages {
 			if c := &ch.Pages[i]; !c.Skipped && (c.Delta.Part <= wal.MaxBlockID || owns(c.Key)) {
 				s.Owned++
 			}
-		}
-		if s.Records%4096 == 0 && ctx.Err() != nil {
-			return s, context.Cause(ctx)
 		}
 	}
 }

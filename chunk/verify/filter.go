@@ -31,14 +31,12 @@ func (f *filtered) Next() (*wal.Record, error) {
 	return rec, nil
 }
 
-// extract is redo.Extract, with a deliberate fault if there is one.
+// extract is redo.Extract with a deliberate fault.
 func (r *run) extract(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error {
 	if err := redo.Extract(rec, st, ch); err != nil {
 		return err
 	}
-	if r.o.FaultChanges != nil {
-		r.o.FaultChanges(rec, ch)
-	}
+	r.o.FaultChanges(rec, ch)
 	return nil
 }
 

@@ -105,10 +105,11 @@ func (r *run) run(ctx context.Context) error {
 	if _, err := r.source.Import(ctx, r.store, branch); err != nil {
 		return err
 	}
-	p, err := ingest.Open(r.store, ingest.Options{
-		Branch: branch, Major: r.source.Control.Major, BatchBytes: 256 << 10, Watch: r.watch, Committed: func() error { return r.images.compare(ctx, r) },
-		Extract: r.extract,
-	})
+	opts := ingest.Options{Branch: branch, Major: r.source.Control.Major, BatchBytes: 256 << 10, Watch: r.watch, Committed: func() error { return r.images.compare(ctx, r) }}
+	if r.o.FaultChanges != nil { // else records go the way that they go in a node
+		opts.Extract = r.extract
+	}
+	p, err := ingest.Open(r.store, opts)
 	if err != nil {
 		return err
 	}
