@@ -193,7 +193,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	b.dirty = true
 	counted.commit(b)
 	b.wake(false)
-	if s.active.Size.Load() >= s.opt.MemtableBytes>>s.early {
+	if s.active.Size >= s.opt.MemtableBytes>>s.early {
 		return s.freeze()
 	}
 	return nil

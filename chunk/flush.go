@@ -1,9 +1,11 @@
 package chunk
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"everpage/wal/pg"
@@ -19,7 +21,7 @@ func (s *Store) room(b *branchState, lsn pg.LSN) (*flushable, error) {
 			return nil, ErrClosed
 		}
 		// Commit freezes full memtables, where possible between records. A memtable is frozen here if a batch is large or if the branch goes back.
-		if a := s.active; a.Size.Load() < s.opt.MemtableBytes+s.opt.MemtableBytes/4 && !a.Full() && (b.mem != a || lsn >= b.runLSN) {
+		if a := s.active; a.Size < s.opt.MemtableBytes+s.opt.MemtableBytes/4 && !a.Full() && (b.mem != a || lsn >= b.runLSN) {
 			break
 		}
 		if err := s.freeze(); err != nil {
@@ -110,43 +112,20 @@ func (s *Store) flush(open bool) error {
 	return s.await(func() bool { return s.flushedN >= want })
 }
 
-// flushLoop writes frozen memtables, oldest first. A failed attempt is repeated when someone waits, or after a second.
+// flushLoop writes frozen memtables, oldest first. While one waits for the disk, the next one is written. A failed attempt is repeated when someone waits, or
+// after a second.
 func (s *Store) flushLoop() {
 	defer s.flusher.Done()
 	for {
-		s.mu.Lock()
-		for len(s.frozen) == 0 && !s.stop {
-			s.cond.Wait()
-		}
-		if s.stop {
-			s.mu.Unlock()
+		err := s.flushInTurn()
+		if err == nil {
 			return
 		}
-		r := s.frozen[0]
-		s.mu.Unlock()
-
-		err := s.writeMemtable(r)
-
 		s.mu.Lock()
-		if err == nil {
-			s.writeErr = nil
-			s.frozen = s.frozen[1:]
-			s.flushedN++
-			s.gen++
-			for _, p := range r.progress {
-				p.b.durable = p.p
-			}
-			s.publish()
-		} else {
-			s.writeErr = err
-			s.failures++
-		}
+		s.writeErr = err
+		s.failures++
 		s.cond.Broadcast()
 		s.mu.Unlock()
-		if err == nil {
-			s.dropIdle(false)
-			continue
-		}
 		s.log.Error("could not write a table of the page store", "err", err)
 		t := time.NewTimer(retryEvery)
 		select {
@@ -158,23 +137,66 @@ func (s *Store) flushLoop() {
 	}
 }
 
-// writeMemtable makes a memtable tables of the database, atomically with the progress that it carries.
-func (s *Store) writeMemtable(r *flushable) error {
-	if err := s.ballast.room(2 * r.Size.Load()); err != nil {
-		return err
+// flushInTurn flushes memtables until the store stops or one of them fails. A memtable is ingested only after the one before it.
+func (s *Store) flushInTurn() error {
+	var ingesting sync.WaitGroup
+	var failed error // under s.mu while ingesting
+	s.mu.Lock()
+	for next := s.flushedN; ; next++ {
+		for next == s.frozenN && !s.stop && failed == nil {
+			s.cond.Wait()
+		}
+		if s.stop || failed != nil {
+			s.mu.Unlock()
+			ingesting.Wait()
+			return failed
+		}
+		r := s.frozen[next-s.flushedN]
+		s.mu.Unlock()
+		u := s.writeTables(r)
+		ingesting.Wait()
+		if u.err = cmp.Or(failed, u.err); u.err != nil {
+			return errors.Join(u.close(), s.discard(u.paths...))
+		}
+		ingesting.Go(func() {
+			if err := s.ingestMemtable(r, u); err != nil {
+				err = errors.Join(err, s.discard(u.paths...))
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				failed = err
+				s.cond.Broadcast()
+			}
+		})
+		s.mu.Lock()
+	}
+}
+
+// ingestMemtable replaces the oldest frozen memtable by its tables, atomically with the progress that it carries.
+func (s *Store) ingestMemtable(r *flushable, u *unsynced) error {
+	if err := u.close(); err != nil {
+		return fmt.Errorf("write table: %w", err)
 	}
 	if err := s.awaitCompactions(); err != nil {
 		return err
 	}
-	paths, err := s.writeTables(r)
-	if err != nil {
-		return errors.Join(err, s.discard(paths...))
-	}
 	s.tables.Lock()
-	defer s.tables.Unlock()
-	if err := s.ingest(paths...); err != nil {
-		return errors.Join(fmt.Errorf("ingest table: %w", err), s.discard(paths...))
+	err := s.ingest(u.paths...)
+	s.tables.Unlock()
+	if err != nil {
+		return fmt.Errorf("ingest table: %w", err)
 	}
+	s.mu.Lock()
+	s.writeErr = nil
+	s.frozen = s.frozen[1:]
+	s.flushedN++
+	s.gen++
+	for _, p := range r.progress {
+		p.b.durable = p.p
+	}
+	s.publish()
+	s.cond.Broadcast()
+	s.mu.Unlock()
+	s.dropIdle(false)
 	return nil
 }
 

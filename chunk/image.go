@@ -158,9 +158,9 @@ func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.Page
 	if !size.exists || block >= size.blocks || size.lastShrink() > made {
 		return false, nil
 	}
-	t.fetch(versions[i:t.made])
 	redoer := t.s.opt.RedoerOf(b.num)
 	for k := t.made - 1; k >= i; k-- {
+		t.mem.Prefetch(versions[max(k-prefetchAhead, 0)].Value)
 		v := t.mem.Value(versions[k].Value)
 		kind := VersionKind(v[0])
 		switch kind {

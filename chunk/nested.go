@@ -52,7 +52,7 @@ func (w *Writer) copyPages(from pg.RelFileLocator, to pg.RelFork, blocks uint32)
 	page := make(pg.Page, pg.BlockSize)
 	for block := range blocks {
 		key := pg.PageKey{RelFork: to, Block: block}
-		if !w.keeps(key) {
+		if !w.chunkOf(&key).kept {
 			continue
 		}
 		source := key

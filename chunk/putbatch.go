@@ -1,6 +1,9 @@
 package chunk
 
 import (
+	"cmp"
+	"slices"
+
 	"everpage/chunk/format"
 	"everpage/wal/pg"
 )
@@ -10,7 +13,7 @@ import (
 
 // A batch is full with so many versions or bytes. A value longer than maxGathered is not gathered.
 const (
-	batchVersions = 256
+	batchVersions = 1024
 	batchBytes    = 64 << 10
 	maxGathered   = 1 << 10
 )
@@ -29,6 +32,7 @@ type batch struct {
 type put struct {
 	p      format.Prefix
 	kind   uint8
+	node   uint32 // scratch of touch
 	lsn    pg.LSN
 	hash   uint64
 	off, n uint32
@@ -36,22 +40,27 @@ type put struct {
 
 func (b *batch) reset() { b.puts, b.bytes, b.err, b.done = b.puts[:0], b.bytes[:0], nil, 0 }
 
-func (b *batch) full(most int) bool { return len(b.puts) >= most || len(b.bytes) >= batchBytes }
-
-// add makes room for a value of n bytes.
-func (b *batch) add(p *format.Prefix, kind uint8, lsn pg.LSN, n int) []byte {
+// add makes room for a version with n bytes of content. It returns the batch's copy of the prefix, too.
+func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n int) (*format.Prefix, []byte) {
+	n += format.ValueHead
 	off := len(b.bytes)
 	if off+n > cap(b.bytes) {
 		b.bytes = append(make([]byte, 0, max(2*cap(b.bytes), off+n, 4<<10)), b.bytes...)
 	}
 	b.bytes = b.bytes[:off+n]
-	b.puts = append(b.puts, put{p: *p, kind: kind, lsn: lsn, hash: p.Hash(), off: uint32(off), n: uint32(n)})
-	return b.bytes[off:]
+	b.puts = slices.Grow(b.puts, 1)[:len(b.puts)+1]
+	u, v := &b.puts[len(b.puts)-1], b.bytes[off:]
+	u.p, u.kind, u.lsn, u.off, u.n = *p, kind, lsn, uint32(off), uint32(n)
+	v[0], v[1], v[2] = kind, origin.Rmgr, origin.Info
+	return &u.p, v[format.ValueHead:]
 }
 
 // apply puts a batch into the branch's memtable.
 func (s *Store) apply(br *branchState, b *batch) error {
 	var key [format.KeyLen]byte
+	for i := range b.puts {
+		b.puts[i].hash = b.puts[i].p.Hash()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b.touched ^= s.active.touch(b.puts)
@@ -62,8 +71,7 @@ func (s *Store) apply(br *branchState, b *batch) error {
 			return err
 		}
 		dst, ref := mem.Alloc(int(v.n) + format.ValueTail)
-		copy(dst, b.bytes[v.off:v.off+v.n])
-		format.Seal(v.p.AppendKey(key[:0], v.lsn), dst)
+		format.SealCopy(v.p.AppendKey(key[:0], v.lsn), dst, b.bytes[v.off:v.off+v.n])
 		mem.Push(&v.p, v.hash, v.kind, v.lsn, ref)
 	}
 	return nil
@@ -71,12 +79,11 @@ func (s *Store) apply(br *branchState, b *batch) error {
 
 // touch asks for the memory that these versions' objects are found by.
 func (r *flushable) touch(puts []put) (x uint32) {
-	var found [batchVersions]uint32
 	for i := range puts {
-		found[i] = r.First(&puts[i].p, puts[i].hash)
+		puts[i].node = r.First(&puts[i].p, puts[i].hash)
 	}
 	for i := range puts {
-		if n := found[i]; n != 0 {
+		if n := puts[i].node; n != 0 {
 			x ^= r.After(&puts[i].p, n)
 		}
 	}
@@ -94,8 +101,11 @@ func newBatches() batches {
 	return batches{filling: &batch{}, spare: &batch{}, done: make(chan struct{}, 1)}
 }
 
-// hand puts a full batch into the memtable while the next one is filled.
-func (w *Writer) hand() error {
+// handIfFull puts a full batch into the memtable while the next one is filled.
+func (w *Writer) handIfFull() error {
+	if len(w.filling.puts) < cmp.Or(w.s.opt.testBatch, batchVersions) && len(w.filling.bytes) < batchBytes {
+		return nil
+	}
 	if err := w.back(); err != nil {
 		return err
 	}

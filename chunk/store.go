@@ -500,9 +500,9 @@ func (s *Store) Stats() Stats {
 		s.mu.Unlock()
 		return st
 	}
-	st.MemtableBytes = s.active.Size.Load()
+	st.MemtableBytes = s.active.Size
 	for _, r := range s.frozen {
-		st.MemtableBytes += r.Size.Load()
+		st.MemtableBytes += r.Size
 	}
 	st.FrozenMemtables, st.Flushes, st.WriteErr = len(s.frozen), s.flushedN, s.writeErr
 	m := database(s).Metrics()

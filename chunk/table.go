@@ -3,6 +3,7 @@ package chunk
 import (
 	"errors"
 	"fmt"
+	"runtime"
 
 	"everpage/chunk/format"
 	"everpage/chunk/memtable"
@@ -15,40 +16,67 @@ import (
 	"everpage/wal/pg"
 )
 
-// A memtable of at least so many bytes becomes several tables, written side by side.
+// A memtable of at least splitBytes becomes a table for each core, up to maxTables. They are written side by side.
 const (
 	splitBytes = 4 << 20
-	maxTables  = 2
+	maxTables  = 4
 )
 
-// writeTables writes a memtable as one table or several whose keys don't overlap, the last of which has the memtable's progress. The paths are told even if it fails.
-func (s *Store) writeTables(r *flushable) (paths []string, err error) {
+// unsynced are the tables of a memtable between being written and being ingested. Their keys don't overlap, and the last one has the memtable's progress.
+type unsynced struct {
+	paths []string
+	files []vfs.File
+	err   error // why they are not whole
+}
+
+// close closes the files, and makes them durable first if they are whole.
+func (u *unsynced) close() error {
+	var g errgroup.Group
+	for _, f := range u.files {
+		g.Go(func() error {
+			if u.err != nil {
+				return f.Close()
+			}
+			return errors.Join(f.Sync(), f.Close())
+		})
+	}
+	return errors.Join(u.err, g.Wait())
+}
+
+// writeTables writes a memtable. One goroutine at a time may do so.
+func (s *Store) writeTables(r *flushable) *unsynced {
+	u := &unsynced{err: s.ballast.room(2 * r.Size)}
+	if u.err != nil {
+		return u
+	}
 	o := &s.order
 	o.Sort(&r.Table)
 	defer func() { clear(o.Nodes) }() // they are the memtable's
 	n := 1
-	if r.Size.Load() >= splitBytes {
-		n = maxTables
+	if r.Size >= splitBytes {
+		n = min(runtime.GOMAXPROCS(0), maxTables)
 	}
 	var g errgroup.Group
 	from := 0
 	ends := o.Split(n)
 	for i, to := range ends {
-		path := s.fs.PathJoin(s.opt.Dir, ingestDir, fmt.Sprintf("run-%d.sst", i))
-		paths = append(paths, path)
+		path := s.fs.PathJoin(s.opt.Dir, ingestDir, fmt.Sprintf("run-%d.sst", s.imports.Add(1)))
+		f, err := s.fs.Create(path, vfs.WriteCategoryUnspecified)
+		if err != nil {
+			u.err = fmt.Errorf("create table: %w", err)
+			break
+		}
+		u.paths, u.files = append(u.paths, path), append(u.files, f)
 		lo := from
-		g.Go(func() error { return s.writeTable(path, r, o, lo, to, i == len(ends)-1) })
+		g.Go(func() error { return s.writeTable(f, r, o, lo, to, i == len(ends)-1) })
 		from = to
 	}
-	return paths, g.Wait()
+	u.err = errors.Join(u.err, g.Wait())
+	return u
 }
 
-func (s *Store) writeTable(path string, r *flushable, o *memtable.Sorted, from, to int, last bool) (err error) {
-	f, err := s.fs.Create(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return fmt.Errorf("create table: %w", err)
-	}
-	w := newTable(s, &tableFile{f: f})
+func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last bool) (err error) {
+	w := newTable(s, &tableFile{f: keptOpen{f}})
 	t := tableWriter{s: s, mem: r, pairs: format.PairWriter{Set: w.Set}}
 	err = t.objects(o, from, to)
 	if err == nil && last {
@@ -71,6 +99,12 @@ func newTable(s *Store, out objstorage.Writable) *sstable.Writer {
 	opt.DisableValueBlocks = true // see pebbleOptions
 	return sstable.NewWriter(out, opt)
 }
+
+// keptOpen is a file that its owner syncs and closes.
+type keptOpen struct{ vfs.File }
+
+func (keptOpen) Sync() error  { return nil }
+func (keptOpen) Close() error { return nil }
 
 // tableFile writes a table's file in large pieces.
 type tableFile struct {
@@ -128,25 +162,10 @@ type tableWriter struct {
 	swaps []swap
 	buf   pg.Page
 	made  int // the version of the object at hand that buf is; -1: none
-
-	fetched int // values of the memtable's versions before this one were touched
-	touched byte
 }
 
-// fetchAhead is how many values are touched at once. Values lie in the order in which they came, so that nearly each one that a table takes must come from
-// memory: asked for together, they come together.
-const fetchAhead = 16
-
-// fetch touches the values of versions, so that they are at hand when they are looked at.
-func (t *tableWriter) fetch(versions []memtable.Version) {
-	x := t.touched
-	for _, v := range versions {
-		if b := t.mem.Value(v.Value); len(b) > 0 { // what stood twice is not there any more
-			x ^= b[0] ^ b[len(b)-1]
-		}
-	}
-	t.touched = x
-}
+// prefetchAhead is how many versions before its turn a value is prefetched.
+const prefetchAhead = 16
 
 // swap is an image that takes the place of version i.
 type swap struct {
@@ -165,9 +184,8 @@ func (t *tableWriter) objects(o *memtable.Sorted, from, to int) error {
 		}
 		k := len(t.swaps) - 1
 		for j := range versions {
-			if n := int(o.Starts[i]) + j; n >= t.fetched {
-				t.fetched = min(n+fetchAhead, len(o.Versions))
-				t.fetch(o.Versions[n:t.fetched])
+			if n := int(o.Starts[i]) + j + prefetchAhead; n < int(o.Starts[to]) {
+				t.mem.Prefetch(o.Versions[n].Value)
 			}
 			v := t.mem.Value(versions[j].Value)
 			if k >= 0 && t.swaps[k].i == j {

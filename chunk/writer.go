@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -24,7 +23,7 @@ type Writer struct {
 	high   pg.LSN // what the branch had reached before
 	closed bool
 	cover  *cover // as of the record at lsn
-	shards *placement.Finder
+	recent [16]recentChunk
 
 	// replay is the size cache while old WAL is fed again over what the store already holds: it has what each fork was as of lsn.
 	// nil while lsn is beyond everything stored: then the branch's own cache, which readers share, is right.
@@ -73,8 +72,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: newBatches(),
-		shards: placement.NewFinder(s.opt.SegmentBlocks, s.opt.Shards)}, nil
+	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: newBatches()}, nil
 }
 
 // Close gives up the branch. What was not committed is not visible, and must be fed again.
@@ -201,16 +199,10 @@ func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill fu
 		return w.fail(fmt.Errorf("branch %d: %s at %s has %d bytes, more than the page store takes", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
 	}
 	if n <= maxGathered {
-		b := w.filling
-		v := b.add(p, kind, w.lsn, format.ValueHead+n)
-		v[0], v[1], v[2] = kind, origin.Rmgr, origin.Info
-		if fill != nil {
-			fill(v[format.ValueHead:])
+		if _, content := w.filling.add(p, kind, origin, w.lsn, n); fill != nil {
+			fill(content)
 		}
-		if b.full(cmp.Or(w.s.opt.testBatch, batchVersions)) {
-			return w.hand()
-		}
-		return nil
+		return w.handIfFull()
 	}
 	if err := w.gathered(); err != nil {
 		return err
@@ -236,33 +228,62 @@ func (w *Writer) Keeps(key pg.PageKey, lsn pg.LSN) (bool, error) {
 	if err := w.at(lsn); err != nil {
 		return false, err
 	}
-	return w.keeps(key), nil
+	return w.chunkOf(&key).kept, nil
 }
 
-func (w *Writer) keeps(key pg.PageKey) bool {
-	c := w.cover
-	if c.shards == nil {
-		return c.rest.Owned
+// recentChunk is what a writer has worked out about a chunk. Most WAL is about few chunks.
+type recentChunk struct {
+	cover  *cover // by which it is kept or not
+	kept   bool
+	fork   pg.RelFork
+	first  pg.BlockNumber
+	blocks uint32
+	prefix format.Prefix // of one of its pages
+}
+
+// chunkOf finds a page's chunk. The result is valid until the next call.
+func (w *Writer) chunkOf(key *pg.PageKey) *recentChunk {
+	c := &w.recent[(key.Rel+uint32(key.Fork)*5)%uint32(len(w.recent))]
+	if c.cover == w.cover && sameFork(&c.fork, &key.RelFork) && key.Block >= c.first && key.Block-c.first < c.blocks {
+		return c
 	}
-	shard := w.shards.Shard(key)
-	if c.keeps(shard) || len(c.chunks) == 0 {
-		return c.keeps(shard)
+	chunk, blocks := placement.ChunkOf(*key, w.s.opt.SegmentBlocks), w.s.opt.SegmentBlocks
+	if _, slru := key.SLRU(); slru {
+		blocks = pg.SLRUPagesPerSegment
 	}
-	return c.chunks[placement.ChunkOf(key, w.s.opt.SegmentBlocks)].Owned
+	shard := placement.ShardOf(chunk, w.s.opt.Shards)
+	kept := w.cover.rest.Owned
+	if w.cover.shards != nil {
+		kept = w.cover.keeps(shard) || w.cover.chunks[chunk].Owned
+	}
+	*c = recentChunk{w.cover, kept, key.RelFork, chunk.Segment * blocks, blocks, format.PagePrefix(w.b.num, shard, *key)}
+	return c
+}
+
+// sameFork compares field by field. The processor waits if it reads at once what was just written in pieces.
+func sameFork(a, b *pg.RelFork) bool {
+	return a.Rel == b.Rel && a.Spc == b.Spc && a.Fork == b.Fork && a.DB == b.DB
 }
 
 // page stores a page version with content b, if the page's shard is kept. The index of damage, which every node keeps, lists those that are suspect.
-func (w *Writer) page(key pg.PageKey, kind VersionKind, origin Origin, b []byte, suspect bool) error {
+func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte, suspect bool) error {
 	if suspect {
-		if err := mark(w, key, origin); err != nil {
+		if err := mark(w, *key, origin); err != nil {
 			return err
 		}
 	}
-	if !w.keeps(key) {
+	c := w.chunkOf(key)
+	if !c.kept {
 		return nil
 	}
-	p := w.s.pagePrefix(w.b.num, key)
-	return w.put(&p, uint8(kind), origin, len(b), func(v []byte) { copy(v, b) })
+	if len(b) > maxGathered {
+		p := w.s.pagePrefix(w.b.num, *key)
+		return w.put(&p, uint8(kind), origin, len(b), func(v []byte) { copy(v, b) })
+	}
+	p, content := w.filling.add(&c.prefix, uint8(kind), origin, w.lsn, len(b))
+	p.SetBlock(key.Block)
+	copy(content, b)
+	return w.handIfFull()
 }
 
 func (w *Writer) checkKey(key pg.PageKey) error {
@@ -280,7 +301,7 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 	if err := w.at(lsn); err != nil {
 		return err
 	}
-	keep := w.keeps(key)
+	keep := w.chunkOf(&key).kept
 	if keep && len(page) != pg.BlockSize {
 		return w.fail(fmt.Errorf("branch %d: image of %s at %s has %d bytes, want %d", w.b.num, key, lsn, len(page), pg.BlockSize))
 	}
@@ -300,11 +321,14 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 
 // Delta is a version that Redoer makes from the one before.
 func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, delta []byte) error {
-	suspect := base&Suspect != 0
-	base &^= Suspect
 	if err := w.at(lsn); err != nil {
 		return err
 	}
+	if base == BaseRequired && w.memo.holds(&key) { // as for most deltas
+		return w.page(&key, KindDelta, origin, delta, false)
+	}
+	suspect := base&Suspect != 0
+	base &^= Suspect
 	if err := w.checkKey(key); err != nil {
 		return err
 	}
@@ -321,14 +345,14 @@ func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, del
 		if err := w.grow(key); err != nil {
 			return err
 		}
-		return w.page(key, kind, origin, delta, suspect)
+		return w.page(&key, kind, origin, delta, suspect)
 	}
 	e, err := w.size(key.RelFork)
 	if err != nil {
 		return err
 	}
 	if e.exists && key.Block < e.blocks {
-		return w.page(key, kind, origin, delta, suspect)
+		return w.page(&key, kind, origin, delta, suspect)
 	}
 	if kind == KindOptional {
 		return nil
@@ -339,7 +363,7 @@ func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, del
 			return err
 		}
 	}
-	return w.page(key, KindMissing, origin, nil, true)
+	return w.page(&key, KindMissing, origin, nil, true)
 }
 
 // Damaged says that the page's content is unknown from lsn on. The fork grows to hold it.
@@ -353,7 +377,7 @@ func (w *Writer) Damaged(key pg.PageKey, lsn pg.LSN, origin Origin, reason strin
 	if err := w.grow(key); err != nil {
 		return err
 	}
-	return w.page(key, KindDamaged, origin, []byte(reason), true)
+	return w.page(&key, KindDamaged, origin, []byte(reason), true)
 }
 
 // mark enters a page into the index of damage.

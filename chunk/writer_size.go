@@ -23,6 +23,12 @@ func (m *sizeMemo) slot(f pg.RelFork) *sizeMemoSlot {
 	return &m[(f.Rel^f.DB+uint32(f.Fork)*5)%uint32(len(m))]
 }
 
+// holds tells whether a page of a relation is known to exist.
+func (m *sizeMemo) holds(key *pg.PageKey) bool {
+	s := m.slot(key.RelFork)
+	return s.ok && key.Spc != 0 && sameFork(&s.fork, &key.RelFork) && s.size.exists && key.Block < s.size.blocks
+}
+
 func (m *sizeMemo) clear() { *m = sizeMemo{} }
 
 // size is a fork's size as the record being written finds it, its own changes so far included. It is looked up as of that record, not the newest,

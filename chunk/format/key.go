@@ -98,6 +98,9 @@ func (p *Prefix) Num(i int) uint32      { return binary.BigEndian.Uint32(p[7+4*i
 func (p *Prefix) IsMetadata() bool      { return p[0] != ClassPage }
 func (p *Prefix) Compare(o *Prefix) int { return bytes.Compare(p[:], o[:]) }
 
+// SetBlock makes a page's prefix that of another page of the same chunk.
+func (p *Prefix) SetBlock(block pg.BlockNumber) { binary.BigEndian.PutUint32(p[20:], block) }
+
 // PageKey is the page that a prefix of ClassPage or ClassDamage names, or of ClassSize with block 0.
 func (p *Prefix) PageKey() pg.PageKey {
 	return pg.PageKey{

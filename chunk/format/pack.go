@@ -44,6 +44,7 @@ type PairWriter struct {
 	lsns   []pg.LSN
 	ends   []uint16
 	buf    []byte // packMark and what was gathered
+	low    []byte // scratch: the lower three bytes of each LSN
 	key    [packKeyLen]byte
 }
 
@@ -87,13 +88,13 @@ func (w *PairWriter) Finish() error {
 		return w.Set(key, w.buf[1:])
 	}
 	start := len(w.buf)
-	sum := uint32(0)
+	w.low = w.low[:0]
 	for i, lsn := range w.lsns {
 		w.buf = append(w.buf, byte(lsn>>16), byte(lsn>>8), byte(lsn), byte(w.ends[i]>>8), byte(w.ends[i]))
-		sum = pg.CRC32C(sum, w.buf[len(w.buf)-packEntry:len(w.buf)-2])
+		w.low = append(w.low, byte(lsn>>16), byte(lsn>>8), byte(lsn))
 	}
 	w.buf = binary.BigEndian.AppendUint16(w.buf, uint16(n))
-	key = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(key, uint16(n)), sum)
+	key = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(key, uint16(n)), pg.CRC32C(0, w.low))
 	w.buf = binary.BigEndian.AppendUint32(w.buf, packSum(key, w.buf[start:]))
 	w.lsns, w.ends = w.lsns[:0], w.ends[:0]
 	return w.Set(key, w.buf)

@@ -26,6 +26,11 @@ func Seal(key, v []byte) {
 	binary.LittleEndian.PutUint32(v[n:], pg.CRC32C(keySum(key), v[:n]))
 }
 
+// SealCopy copies a value without its checksum to dst, which is ValueTail bytes longer, and seals it there.
+func SealCopy(key, dst, v []byte) {
+	binary.LittleEndian.PutUint32(dst[copy(dst, v):], pg.CRC32C(keySum(key), v))
+}
+
 // keySum is what the CRC of a value starts from: a hash of its key, cheaper than a CRC of so few bytes.
 func keySum(key []byte) uint32 {
 	h := uint64(0x9E3779B97F4A7C15)

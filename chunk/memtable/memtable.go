@@ -25,7 +25,7 @@ type Table struct {
 	free            []byte // what is left of slab number filling
 	filling         int
 	slabBytes       int
-	Size            atomic.Int64
+	Size            int64 // bytes; not for those who read without a lock
 }
 
 const (
@@ -105,7 +105,7 @@ func (r *Table) Alloc(n int) (buf []byte, ref Ref) {
 		if n > r.slabBytes/4 {
 			r.slabs[r.nslabs] = make([]byte, n)
 			r.nslabs++
-			r.Size.Add(int64(n))
+			r.Size += int64(n)
 			return r.slabs[r.nslabs-1], Ref(r.nslabs-1)<<48 | Ref(n)
 		}
 		r.slabs[r.nslabs] = r.pool.value(r.slabBytes)
@@ -115,7 +115,7 @@ func (r *Table) Alloc(n int) (buf []byte, ref Ref) {
 	off := r.slabBytes - len(r.free)
 	buf = r.free[:n:n]
 	r.free = r.free[n:]
-	r.Size.Add(int64(n))
+	r.Size += int64(n)
 	return buf, Ref(r.filling)<<48 | Ref(off)<<28 | Ref(n)
 }
 
@@ -123,6 +123,9 @@ func (r *Table) Value(ref Ref) []byte {
 	off := ref >> 28 & (1<<20 - 1)
 	return r.slabs[ref>>48&(1<<11-1)][off : off+ref&(1<<28-1)]
 }
+
+// Prefetch says that a value will be needed soon. Values lie in the order in which they came, so in table order nearly each one misses the processor's cache.
+func (r *Table) Prefetch(ref Ref) { prefetch(r.Value(ref)) }
 
 func (r *Table) Entry(i uint32) *Entry { return &r.entries[(i-1)/entrySlab][(i-1)%entrySlab] }
 
@@ -181,13 +184,13 @@ func (r *Table) Push(p *format.Prefix, h uint64, kind uint8, lsn pg.LSN, ref Ref
 	}
 	n.count++
 	n.head.Store(i + 1)
-	r.Size.Add(32)
+	r.Size += 32
 	if fresh {
 		b := &t.buckets[h&uint64(len(t.buckets)-1)]
 		n.chain = b.Load()
 		k := t.n.Add(1)
 		b.Store(k)
-		r.Size.Add(48)
+		r.Size += 48
 	}
 }
 
