@@ -225,8 +225,9 @@ func (w *writer) sync(dirs ...string) error {
 // output is a file that is being written.
 type output struct {
 	*os.File
-	e    *Entry
-	left atomic.Int32 // parts of it that are not written yet
+	e      *Entry
+	direct bool         // writes bypass the page cache
+	left   atomic.Int32 // parts of it that are not written yet
 }
 
 // part is what is read and written at once: of one file, or the whole of it.
@@ -244,7 +245,7 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 	var wg sync.WaitGroup
 	for range w.o.Workers {
 		wg.Go(func() {
-			buf := make([]byte, writeBuffer)
+			buf := make([]byte, writeBuffer) // so large a buffer begins at a page of memory
 			for parts := range work {
 				if err := w.parts(ctx, parts, buf); err != nil {
 					cancel(err)
@@ -283,6 +284,9 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 		if p, ok := e.content.(padded); ok && unix.Fallocate(int(f.Fd()), 0, 0, e.Size) == nil { // else the zeros behind it are written, too
 			end = int64(len(p))
 			w.count(e.Size-end, 0)
+		}
+		if _, pages := e.content.(*pageFile); pages && e.Size >= diskStretch { // each of its parts is the first in a buffer
+			out.direct = disk.Direct(f, e.Size)
 		}
 		out.left.Store(int32(max(1, (end+writeBuffer-1)/writeBuffer)))
 		for offset := int64(0); offset == 0 || offset < end; offset += writeBuffer {
@@ -334,7 +338,7 @@ func (w *writer) written(p part, err error) error {
 	// What goes wrong is told in the end.
 	begin := func(from, n int64) { _ = unix.SyncFileRange(int(p.f.Fd()), from, n, unix.SYNC_FILE_RANGE_WRITE) }
 	// Before the part counts as written: the worker with the last one closes the file.
-	if end := p.offset + int64(p.n); durable && end > 0 && end%diskStretch == 0 {
+	if end := p.offset + int64(p.n); durable && !p.f.direct && end > 0 && end%diskStretch == 0 {
 		begin(end-diskStretch, diskStretch)
 	}
 	done := 0

@@ -192,3 +192,17 @@ func (b Barriers) Close() {
 		_ = d.Close() // nothing was written through it
 	}
 }
+
+// Direct reserves the space of a new file, and has writes to it bypass the page cache. It tells whether it could. Offsets, lengths and the addresses of buffers
+// must then be multiples of 4 KiB. It leaves alone what is not on ext4 or XFS: other file systems stop compressing such files, or get slower.
+func Direct(f *os.File, size int64) bool {
+	var st unix.Statfs_t
+	if unix.Fstatfs(int(f.Fd()), &st) != nil || st.Type != unix.EXT4_SUPER_MAGIC && st.Type != unix.XFS_SUPER_MAGIC || st.Bsize > 4<<10 {
+		return false
+	}
+	if unix.Fallocate(int(f.Fd()), 0, 0, size) != nil {
+		return false
+	}
+	_, err := unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT)
+	return err == nil
+}
