@@ -58,6 +58,29 @@ func trusted(uid uint32) bool {
 
 // dialLocal connects to a node on this machine; nil if there is none that can be trusted. An impostor's name is told, for the error if nothing else helps.
 func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string) {
+	conn, uid, err := dialSocket(ctx, address)
+	if err != nil {
+		return nil, ""
+	}
+	if trusted(uid) {
+		return conn, ""
+	}
+	_ = conn.Close() // nothing was sent
+	return nil, accountName(uid)
+}
+
+// RunsAs tells whether the node at an address runs on this machine as an account.
+func RunsAs(ctx context.Context, address string, uid int) bool {
+	conn, owner, err := dialSocket(ctx, address)
+	if err != nil {
+		return false
+	}
+	_ = conn.Close() // nothing was sent
+	return int(owner) == uid
+}
+
+// dialSocket connects to the local socket of an address, and tells which account listens there.
+func dialSocket(ctx context.Context, address string) (net.Conn, uint32, error) {
 	conn, err := net.Dial("unix", socketOf(address)) // never waits
 	if host, port, serr := net.SplitHostPort(address); err != nil && serr == nil && net.ParseIP(host) == nil {
 		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // connecting to it says what is wrong
@@ -68,15 +91,11 @@ func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string
 		}
 	}
 	if err != nil {
-		return nil, ""
+		return nil, 0, err
 	}
 	uid, err := account(conn.(*net.UnixConn))
-	if err == nil && trusted(uid) {
-		return conn, ""
-	}
-	_ = conn.Close() // nothing was sent
 	if err != nil {
-		return nil, ""
+		return nil, 0, errors.Join(err, conn.Close())
 	}
-	return nil, accountName(uid)
+	return conn, uid, nil
 }

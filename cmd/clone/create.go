@@ -43,6 +43,8 @@ type Request struct {
 	Standby  *datadir.Standby // it follows the primary from a checkpoint on, whose redo pointer At is; nil: it does not
 	Progress func(datadir.Progress)
 
+	NodeAccount bool // the server may run as the account of a node
+
 	Supervisor *Client // will start the clone
 }
 
@@ -61,7 +63,7 @@ func (e *NoMountError) Unwrap() error { return e.Why }
 
 // Create makes a clone, which a supervisor can then start. What an error leaves behind is removed.
 func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (c *Clone, err error) {
-	account, err := r.check(home)
+	account, err := r.check(ctx, home)
 	if err != nil {
 		return nil, err
 	}
@@ -113,11 +115,14 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 }
 
 // check finds out what can be known before the page server is asked.
-func (r *Request) check(home Home) (account Account, err error) {
+func (r *Request) check(ctx context.Context, home Home) (account Account, err error) {
 	if err := errors.Join(CheckName(r.Name), home.checkPath(r.Name)); err != nil {
 		return account, err
 	}
-	if account, err = accountOf(r.User); err != nil || r.Port == 0 {
+	if account, err = accountOf(r.User); err != nil {
+		return account, err
+	}
+	if err := r.checkAccount(ctx, account); err != nil || r.Port == 0 {
 		return account, err
 	}
 	if !r.Network && os.Geteuid() != 0 {
@@ -297,6 +302,16 @@ func accountOf(name string) (Account, error) {
 		err = fmt.Errorf("only root can run a server as %s", name)
 	}
 	return a, err
+}
+
+// checkAccount refuses the account of a node on this machine. A clone's superuser can run programs, which could read and change the node's keys and history.
+func (r *Request) checkAccount(ctx context.Context, a Account) error {
+	runsNode := func(address string) bool { return link.RunsAs(ctx, address, a.UID) }
+	if r.NodeAccount || a.Name != link.ServiceAccount && !slices.ContainsFunc(r.Servers, runsNode) {
+		return nil
+	}
+	return fmt.Errorf("a clone must not run as %s: the page server runs as that account, so the clone's superusers could read and change its files. "+
+		"Use another account (root names one with --user), or accept that with --allow-node-account", a.Name)
 }
 
 // canMount tells why file systems can't be mounted here; nil: they can.

@@ -35,7 +35,7 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 func (p *Pool) Ready(ctx context.Context, major pg.Major) error {
 	r := p.Like
 	r.Name = "once"
-	if _, err := r.check(p.Home); err != nil {
+	if _, err := r.check(ctx, p.Home); err != nil {
 		return err
 	}
 	if _, err := FindServer(ctx, major, r.Bin); err != nil {

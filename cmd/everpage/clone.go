@@ -87,6 +87,7 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 		Long: `Make a clone as of a moment, start it, and print how to connect. Without a target it is the newest readable LSN.
 
 The server is a stock PostgreSQL of the source's major. It must be installed on this machine. Root's clones run as postgres, or as --user.
+The account of the page server is refused.
 
 A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its network has no way out. Foreign tables and extensions like dblink reach
 nothing unless --allow-network is given. Of the source's settings it has only those that change what a query answers.
@@ -172,6 +173,7 @@ their role had at that moment.`,
 	f.BoolVar(&standby, "standby", false, "make a standby of the primary, which has all pages after a while")
 	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` by which it streams from the primary (default: its WAL comes from the page server)")
 	f.StringVar(&r.User, "user", "", "`account` of the server, if root makes the clone (default postgres)")
+	f.BoolVar(&r.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 	f.StringVar(&r.Bin, "pg-bin", "", "`directory` of the server's programs (default: found by the major)")
 	f.IntVar(&r.Workers, "workers", 0, "background `workers` that parallel queries and extensions may have; jobs of extensions like pg_cron run then, too")
 	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the source that the clone does without")

@@ -24,7 +24,11 @@ func (c *cloneFlags) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.like.User, "user", "", "`account` of the clones' servers, if root runs this (default postgres)")
 	f.StringVar(&c.like.Bin, "pg-bin", "", "`directory` of the servers' programs (default: found by the major)")
 	f.StringSliceVar(&c.like.Without, "without", nil, "preloaded `libraries` of the source that the clones do without")
+	f.BoolVar(&c.like.Network, "allow-network", false, "let the clones reach other servers, by foreign tables for example")
+	f.BoolVar(&c.like.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 }
+
+const nodeAccountUsage = "let a clone run as the account of the page server; its superusers can then read and change the node's files"
 
 // pool makes clones of the pages that client reads.
 func (c *cloneFlags) pool(g *globals, client *pageapi.Client) (*clone.Pool, error) {

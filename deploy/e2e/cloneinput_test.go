@@ -80,7 +80,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	}
 	as := func(args ...string) *exec.Cmd {
 		cmd := exec.Command(everpage, append(args, "--clones", filepath.Join(dir, "clones"))...)
-		cmd.Env = append(os.Environ(), "HOME="+dir, "EVERPAGE_SERVER="+n.Address())
+		cmd.Env = append(os.Environ(), "HOME="+dir, "EVERPAGE_SERVER="+n.Address(), fmt.Sprint("EVERPAGE_ALLOW_NODE_ACCOUNT=", os.Geteuid() != 0))
 		cmd.Dir, cmd.Stderr = dir, os.Stderr
 		if os.Geteuid() == 0 {
 			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user.Uid, Gid: user.Gid}}

@@ -39,6 +39,11 @@ func StartClones(n *Node) (*Clones, error) {
 
 // StartClonesIn has clones in a directory that exists, and stays.
 func StartClonesIn(dir string, n *Node) (*Clones, error) {
+	if os.Geteuid() != 0 { // an ordinary user has one account for nodes and clones
+		if err := os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", "true"); err != nil {
+			return nil, err
+		}
+	}
 	c := &Clones{Dir: dir, node: n}
 	return c, errors.Join(os.Chmod(dir, 0o711), c.Supervise())
 }
