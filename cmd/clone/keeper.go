@@ -69,6 +69,8 @@ type keeper struct {
 	renew  time.Time // when the lease is renewed
 	used   time.Time // when somebody was connected last, or asked for it
 
+	dropping bool // the keeper has tried to end the lease, and tries again at renew
+
 	mu        sync.Mutex
 	clone     *Clone // never changed, but replaced
 	unwritten bool   // clone.json has it as it was
@@ -104,6 +106,7 @@ type exit struct {
 const (
 	stopPatience = 30 * time.Second // for a checkpoint
 	renewRetry   = time.Minute
+	hydratedPoll = time.Second // how often the keeper checks whether a clone has fetched all pages
 	longestPause = time.Minute
 )
 
@@ -152,6 +155,9 @@ func (k *keeper) run(ctx context.Context) {
 		}
 		k.keepLease(ctx)
 		wake := k.renew
+		if look := time.Now().Add(hydratedPoll); k.clone.Hydrate && k.clone.Lease.ID != 0 && look.Before(wake) {
+			wake = look
+		}
 		if k.clone.Shared || k.clone.Once {
 			if k.unused(ctx) {
 				if err := k.do(ctx, remove); err == nil {
@@ -525,6 +531,10 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
 
 // keepLease renews the lease long before it ends. A clone whose pages are all here needs none.
 func (k *keeper) keepLease(ctx context.Context) {
+	if k.clone.Lease.ID != 0 && overlay.Complete(k.home.data(k.clone.Name)) {
+		k.dropLease(ctx)
+		return
+	}
 	l := k.clone.Lease
 	if now := time.Now(); l.ID == 0 || now.Before(k.renew) {
 		if l.ID == 0 {
@@ -545,18 +555,32 @@ func (k *keeper) keepLease(ctx context.Context) {
 		return k.change(func(c *Clone) { c.Lease.ID, c.Lease.Expires = renewed.ID, renewed.Expires })
 	})
 	if err != nil {
-		k.renew = time.Now().Add(renewRetry)
+		k.renew = time.Now().Add(min(renewRetry, max(l.For/7, time.Second)))
 		k.log.Warn("the lease on the clone's pages can't be renewed", "ends", l.Expires, "error", err)
 		return
 	}
 	k.renew = time.Now().Add(l.For / 7)
 }
 
+// dropLease ends the lease of a clone that has all pages. If no node answers, the keeper tries again until the lease has ended by itself.
+func (k *keeper) dropLease(ctx context.Context) {
+	if k.dropping && time.Now().Before(k.renew) {
+		return
+	}
+	k.dropping, k.renew = true, time.Now().Add(renewRetry)
+	if !k.endLease(ctx) && time.Now().Before(k.clone.Lease.Expires) {
+		return
+	}
+	if err := k.change(func(c *Clone) { c.Lease = Lease{} }); err != nil {
+		k.log.Error("the clone's description can't be written", "error", err)
+	}
+}
+
 // endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
-func (k *keeper) endLease(ctx context.Context) {
+func (k *keeper) endLease(ctx context.Context) (ended bool) {
 	l := k.clone.Lease
 	if l.ID == 0 {
-		return
+		return true
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
 		_, err := client.Lease(ctx, pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}}, 0)
@@ -565,6 +589,7 @@ func (k *keeper) endLease(ctx context.Context) {
 	if err != nil {
 		k.log.Warn("the lease on the clone's pages goes on until it ends by itself", "ends", l.Expires, "error", err)
 	}
+	return err == nil
 }
 
 const leaseWait = 5 * time.Second
@@ -602,7 +627,9 @@ func (k *keeper) tell() State {
 			s.Connections = connections(server)
 		}
 	}
-	if l := s.Lease; l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
+	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease ended at %s, so its pages may be gone: if everpage info no longer shows %s, remove the clone", l.Expires.Local().Format(time.DateTime), s.LSN))
+	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("the page server keeps its pages until %s only: is it reachable?", l.Expires.Local().Format(time.DateTime)))
 	}
 	if s.Hydrate {

@@ -64,6 +64,16 @@ func (h cloneHome) processes(t *testing.T, name string) (mount, server int) {
 	return mount, server
 }
 
+// waitLeases waits until the cluster holds a number of leases.
+func waitLeases(t *testing.T, n *nodetest.Node, leases int) {
+	t.Helper()
+	eventually(t, fmt.Sprint(leases, " leases"), func() (bool, string) {
+		var v struct{ Branches []struct{ Leases int } }
+		err := n.JSON(t.Context(), &v, "retention", "show")
+		return err == nil && len(v.Branches) == 1 && v.Branches[0].Leases == leases, fmt.Sprintf("%+v, error: %v", v, err)
+	})
+}
+
 // freePort is a port that nobody else takes while the test runs.
 func freePort(t *testing.T) int {
 	t.Helper()
@@ -142,6 +152,7 @@ func TestClone(t *testing.T) {
 	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
 	want(t, c.URI, "select count(*) from orders where what = 'changed'", "10")
 	n.Must(t, "clone", "hydrate", "a", "--clones", h.Dir)
+	waitLeases(t, n, 0)
 	n.Must(t, "clone", "stop", "a", "--clones", h.Dir)
 	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
 	if mount, _ := h.processes(t, "a"); mount != 0 {
