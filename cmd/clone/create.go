@@ -43,7 +43,8 @@ type Request struct {
 	Standby  *datadir.Standby // it follows the primary from a checkpoint on, whose redo pointer At is; nil: it does not
 	Progress func(datadir.Progress)
 
-	NodeAccount bool // the server may run as the account of a node
+	Wait        *time.Duration // for a page, before the server gets an I/O error; 0: no limit; nil: the default
+	NodeAccount bool           // the server may run as the account of a node
 
 	Supervisor *Client // will start the clone
 }
@@ -177,7 +178,7 @@ func (c *Clone) write(ctx context.Context, tree *datadir.Tree, home Home, r Requ
 		free, _ := disk.Free(string(home))
 		return &NoMountError{Why: why, Bytes: tree.Bytes, Free: int64(free)}
 	}
-	return fusefs.Create(ctx, tree, overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Database: c.first}, fusefs.Options{Overlay: home.data(c.Name), Owner: c.Account.UID, Group: c.Account.GID})
+	return fusefs.Create(ctx, tree, overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Database: c.first, Wait: r.Wait}, fusefs.Options{Overlay: home.data(c.Name), Owner: c.Account.UID, Group: c.Account.GID})
 }
 
 // findSuperuser reads as whom a clone is used.

@@ -80,7 +80,7 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 	var r clone.Request
 	var copied, mounted, standby bool
 	var primary string
-	r.Lease = cloneLease
+	r.Lease, r.Wait = cloneLease, new(pageWait)
 	c := &cobra.Command{
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
 		Short: "Make a clone and start it",
@@ -169,6 +169,7 @@ their role had at that moment.`,
 	f := c.Flags()
 	f.IntVar(&r.Port, "port", 0, "`port` on localhost, for clients that don't use the Unix socket")
 	f.BoolVar(&mounted, "mount", false, "fetch pages when they are read (default)")
+	values.SpanVar(f, r.Wait, "page-wait", pageWaitUsage)
 	f.BoolVar(&copied, "copy", false, "write all pages first; the clone then needs no page server any more")
 	f.BoolVar(&standby, "standby", false, "make a standby of the primary, which has all pages after a while")
 	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` by which it streams from the primary (default: its WAL comes from the page server)")

@@ -13,16 +13,23 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/retry"
 )
 
+// pageWait is how long a clone waits for a page while no node answers.
+const pageWait = 30 * time.Second
+
+const pageWaitUsage = "how `long` a statement waits for a page before it fails with an I/O error; 0: as long as it takes"
+
 // newMount serves the data directory of a clone. Whoever looks after clones starts it as a process of its own.
 func newMount(g *globals) *cobra.Command {
-	var o fusefs.Options
+	o := fusefs.Options{Wait: pageWait}
 	var account string
 	var await bool
 	c := &cobra.Command{
@@ -50,7 +57,7 @@ served to the end.`,
 					return err
 				}
 			}
-			return runMount(cmd.Context(), g, cmd.Flags().Changed("server"), o)
+			return runMount(cmd.Context(), g, cmd.Flags(), o)
 		},
 	}
 	f := c.Flags()
@@ -58,17 +65,20 @@ served to the end.`,
 	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to mount it at")
 	f.StringVar(&account, "user", "", "`account` that the server runs as; without it, the owner of the overlay")
 	f.BoolVar(&await, "await", false, "the overlay is just being made: wait for it, or for its directory to go")
-	f.DurationVar(&o.Wait, "wait", 30*time.Second, "how long a page is waited for before the server gets an I/O error; 0: as long as it takes")
+	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+". The overlay may name another default")
 	return c
 }
 
-func runMount(ctx context.Context, g *globals, named bool, o fusefs.Options) error {
+func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Options) error {
 	from, err := overlay.ReadOrigin(o.Overlay)
 	if err != nil {
 		return err
 	}
+	if from.Wait != nil && !flags.Changed("wait") {
+		o.Wait = *from.Wait
+	}
 	var client *pageapi.Client
-	if named {
+	if flags.Changed("server") {
 		client, err = g.client()
 	} else {
 		client, err = clientOf(from.Servers, from.Access)

@@ -1,24 +1,32 @@
 package e2e
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"everpage/cmd/clone"
+	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
+	"everpage/pageapi/overlay"
 )
 
-// TestClonesThatCannotBe: each says why, and leaves nothing.
+// TestClonesThatCannotBe: each says why, and leaves nothing. A clone that loses the page server waits or fails.
 func TestClonesThatCannotBe(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	shopPrimary(t, n)
+	s := shopPrimary(t, n)
 	h := newCloneHome(t, n)
 	other, err := pgtest.Fetch(t.Context(), 16)
 	if err != nil {
@@ -53,6 +61,80 @@ func TestClonesThatCannotBe(t *testing.T) {
 	if text := n.Must(t, "retention", "show"); strings.Contains(text, "clone a") {
 		t.Errorf("a refused clone still holds history:\n%s", text)
 	}
+
+	// Nobody reads these tables before the clone must do without the page server.
+	s.MustSQL(t, "shop", "create table one as select g as id, repeat('x', 500) as what from generate_series(1, 1000) g", "create table two as table one")
+	c := h.create(t, "a", "--lsn", caughtUp(t, n, s).String(), "--lease", "2s", "--page-wait", "0")
+	if from, err := overlay.ReadOrigin(filepath.Join(h.Dir, "a", "data")); err != nil || from.Wait == nil || *from.Wait != 0 {
+		t.Errorf("the mount does not know of --page-wait 0: %+v, error: %v", from, err)
+	}
+	waitsForTheNode(t, n, c)
+	outlivesItsLease(t, n, s, h, c)
+}
+
+// waitsForTheNode checks that a statement waits while the node is away, and then answers.
+func waitsForTheNode(t *testing.T, n *nodetest.Node, c clone.State) {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	defer cancel()
+	reader, err := pgx.Connect(ctx, c.URI)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close(ctx)
+	watcher, err := pgx.Connect(ctx, c.URI)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer watcher.Close(ctx)
+	query := fmt.Sprintf("select coalesce(wait_event, '') from pg_stat_activity where pid = %d", reader.PgConn().PID())
+	waiting := func() (bool, string) {
+		var event string
+		err := watcher.QueryRow(ctx, query).Scan(&event)
+		return event == "DataFileRead", fmt.Sprintf("%q, error: %v", event, err)
+	}
+	waiting() // this reads the catalogs that the watcher needs
+	n.Kill9()
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	reading.Go(func() {
+		var rows int
+		if err := reader.QueryRow(ctx, "select count(*) from one").Scan(&rows); err != nil || rows != 1000 {
+			t.Errorf("the statement that waited counts %d rows; error: %v", rows, err)
+		}
+	})
+	eventually(t, "the statement waits for a page", waiting)
+	if err := n.StartAgain(ctx); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// outlivesItsLease lets the lease of a clone run out, and history move on. Statements then fail, even if they may wait without limit.
+func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneHome, c clone.State) {
+	if err := h.KillSupervisor(); err != nil {
+		t.Fatal(err)
+	}
+	s.MustSQL(t, "shop", "update two set what = what || 'y'")
+	caughtUp(t, n, s)
+	n.Must(t, "retention", "set", "16kB")
+	waitLeases(t, n, 0)
+	eventually(t, "history begins after the clone", func() (bool, string) {
+		r := n.Run(t.Context(), "gc")
+		w := windowOf(t, n)
+		return w.Oldest > c.LSN && w.Horizon > c.LSN, fmt.Sprintf("%+v, gc: %+v", w, r)
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	got, err := pgtest.Query(ctx, c.URI, "select count(*) from two")
+	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "58030" {
+		t.Errorf("a clone whose pages are gone answers %q, want an I/O error; error: %v", got, err)
+	}
+	if err := h.Supervise(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "clone list tells of the lease", func() (bool, string) {
+		list := h.list(t)
+		return len(list) == 1 && strings.Contains(list[0].Problem, "its lease ended"), fmt.Sprintf("%+v", list)
+	})
 }
 
 // An ordinary user makes clones, too: fusermount3 mounts them.

@@ -39,6 +39,9 @@ const (
 
 // Origin tells where the pages lie that are not local.
 type Origin struct {
+	// Wait is the Options.Wait that a mount should use; nil: its default.
+	Wait *time.Duration `json:"wait,omitempty"`
+
 	Format    int         `json:"format"` // set by Create
 	Servers   []string    `json:"servers"`
 	Access    link.Access `json:"access,omitzero"` // how they are reached
