@@ -115,6 +115,9 @@ their role had at that moment.`,
 				return usageError{errors.New("--standby begins at the last checkpoint: it takes --primary, but no target")}
 			}
 			r.Network = r.Network || standby // it has to reach the primary and the page server
+			if r.Workers > 0 {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: with --workers the source's extensions run their jobs in the clone, too. They may change its data, and with --allow-network that of other servers")
+			}
 			ctx := cmd.Context()
 			began := time.Now()
 			client, err := g.client()
@@ -194,6 +197,9 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	}
 	if n := len(v.Unsorted); n > 0 {
 		fmt.Fprintf(w, "note: %d indexes are not used until REINDEX, since this machine sorts text by other versions of its libraries: %s\n", n, strings.Join(v.Unsorted, ", "))
+	}
+	if v.Standby && !v.Complete {
+		fmt.Fprintf(w, "note: this standby needs the page server until it has all pages. Under Patroni give it the tag nofailover until everpage clone hydrate %s returns\n", v.Name)
 	}
 	for _, n := range v.Notes {
 		fmt.Fprintln(w, "note:", n)

@@ -93,9 +93,9 @@ func want(t *testing.T, uri, sql, value string) {
 }
 
 // shopPrimary has a table with a thousand rows, and a restore point before they were deleted.
-func shopPrimary(t *testing.T, n *nodetest.Node) *pgtest.Server {
+func shopPrimary(t *testing.T, n *nodetest.Node, settings ...map[string]string) *pgtest.Server {
 	t.Helper()
-	s := newPrimary(t)
+	s := newPrimary(t, settings...)
 	s.MustSQL(t, "postgres", "create database shop", "create role app login password 'secret'")
 	s.MustSQL(t, "shop", "create table orders as select g as id, repeat('x', 500) as what from generate_series(1, 1000) g", "grant all on orders to app",
 		"create unlogged table cached as select 1 as a")
@@ -177,7 +177,10 @@ func TestClone(t *testing.T) {
 func TestCloneReachesNobody(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	s := shopPrimary(t, n)
+	s := shopPrimary(t, n, map[string]string{"shared_preload_libraries": "pg_prewarm"})
+	s.MustSQL(t, "shop", "create extension pg_prewarm", "create extension postgres_fdw",
+		fmt.Sprintf("create server source foreign data wrapper postgres_fdw options (host '127.0.0.1', port '%d', dbname 'shop')", s.Port()),
+		"create user mapping for postgres server source", "create foreign table far (id int) server source options (table_name 'orders')")
 	s.MustSQL(t, "shop", "create extension dblink", `create table words (w text collate "und-x-icu")`, "create index by_word on words (w)", "create index by_length on words (length(w))",
 		"update pg_collation set collversion = 'older' where collname = 'und-x-icu'")
 	s.MustSQL(t, "postgres", "create database latin encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0 is_template true")
@@ -193,13 +196,33 @@ func TestCloneReachesNobody(t *testing.T) {
 	if _, err := pgtest.Query(t.Context(), c.URI, local); err == nil {
 		t.Error("a clone wrote to its source by a Unix socket")
 	}
+	if _, err := pgtest.Query(t.Context(), c.URI, "insert into far values (1)"); err == nil {
+		t.Error("a clone wrote to its source by a foreign table")
+	}
+	// The library is loaded, but its worker does not run and can't be started.
+	const startWorker = "select autoprewarm_start_worker()"
+	want(t, c.URI, "select current_setting('shared_preload_libraries') || ' ' || current_setting('max_worker_processes')", "pg_prewarm 0")
+	if _, err := pgtest.Query(t.Context(), c.URI, startWorker); err == nil || !strings.Contains(err.Error(), "could not register") {
+		t.Errorf("a worker in a clone: %v", err)
+	}
 	// Nor does it go by the order of an index that it may not agree with.
 	if len(c.Unsorted) != 1 || c.Unsorted[0] != "shop: public.by_word" {
 		t.Errorf("indexes that are not used: %q", c.Unsorted)
 	}
 	want(t, c.URI, "select string_agg(indexrelid::regclass::text, ',') from pg_index where not indisvalid", "by_word")
-	c = h.create(t, "b", "--allow-network")
+
+	// All of that works where it is allowed.
+	r := n.Run(t.Context(), "clone", "create", "b", "--clones", h.Dir, "--allow-network", "--workers", "2", "-o", "json")
+	if err := json.Unmarshal([]byte(r.Stdout), &c); err != nil || !strings.Contains(r.Stderr, "warning: with --workers") {
+		t.Fatalf("clone create --workers: %+v, error: %v", r, err)
+	}
 	want(t, c.URI, write, "CREATE TABLE")
+	want(t, c.URI, "insert into far values (2)", "")
+	want(t, s.URI("shop"), "select string_agg(id::text, ',') from orders", "2")
+	eventually(t, "the worker runs", func() (bool, string) {
+		_, err := pgtest.Query(t.Context(), c.URI, startWorker)
+		return err != nil && strings.Contains(err.Error(), "already running"), fmt.Sprint(err)
+	})
 }
 
 // serveSQL lets ordinary clients ask a node's past for as long as the test runs. It returns the port.
