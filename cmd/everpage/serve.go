@@ -22,6 +22,7 @@ func newServe(g *globals) *cobra.Command {
 	var logLevel string
 	memory := int64(defaultMemory)
 	var key, keyFile, storeKeyFile, sql string
+	var proxy sqlFlags
 	var tlsRoles []string
 	localRoles := []string{"postgres=reader"}
 	cmd := &cobra.Command{
@@ -75,10 +76,13 @@ A part of the budget is kept free for compactions and uploads: one third of a sm
 				}
 			}
 			limitMemory(memory)
-			if sql != "" && os.Geteuid() != 0 {
-				return usageError{errors.New("--sql: a clone's server must not run as the account of the page server: run everpage sql as another one, or the node as root")}
+			if sql != "" && os.Geteuid() != 0 && !proxy.like.NodeAccount {
+				return usageError{errors.New("--sql: a clone's server must not run as the account of the page server: run everpage sql as another one, or the node as root, or accept that with --allow-node-account")}
 			}
-			err = runNode(cmd.Context(), g, c, sql)
+			if proxy.key != "" && proxy.cert == "" {
+				return usageError{errors.New("--sql-tls-key needs --sql-tls-cert")}
+			}
+			err = runNode(cmd.Context(), g, c, sql, proxy)
 			if _, ok := errors.AsType[*node.ConfigError](err); ok {
 				return usageError{err}
 			}
@@ -124,13 +128,14 @@ A part of the budget is kept free for compactions and uploads: one third of a sm
 	f.Uint32Var(&c.SegmentBlocks, "segment-blocks", c.SegmentBlocks, "blocks in a chunk; only used when the data directory is created")
 	f.MarkHidden("segment-blocks") // for tests, which cross chunks and shards with small relations
 	f.StringVar(&sql, "sql", "", "`host:port` for ordinary clients that name a moment, as everpage sql does; for a node that root runs")
+	proxy.serveFlags(f)
 	values.SizeVar(f, &memory, "memory", "`size` of memory that the garbage collector aims to stay below")
 	f.StringVar(&logLevel, "log-level", "info", "debug, info, warn or error")
 	return cmd
 }
 
 // runNode runs a node, and beside it what lets ordinary clients ask the past, if that has an address. Both end together.
-func runNode(ctx context.Context, g *globals, c node.Config, sql string) error {
+func runNode(ctx context.Context, g *globals, c node.Config, sql string, proxy sqlFlags) error {
 	if sql == "" {
 		return node.Run(ctx, c, tellSystemd)
 	}
@@ -143,16 +148,16 @@ func runNode(ctx context.Context, g *globals, c node.Config, sql string) error {
 	}
 	here := *g
 	here.server, here.access = net.JoinHostPort(host, port), link.Access{} // the node's own certificate is for others
-	both, ctx := errgroup.WithContext(ctx)
-	both.Go(func() error {
-		if err := node.Run(ctx, c, tellSystemd); err != nil {
-			return err
-		}
-		return context.Canceled // the other one ends, too
+	return node.Run(ctx, c, func(ctx context.Context, n node.Running) error {
+		proxy.node = &n
+		both, ctx := errgroup.WithContext(ctx)
+		both.Go(func() error { return tellSystemd(ctx, n) })
+		both.Go(func() error {
+			if err := proxy.serve(ctx, &here, sql); err != nil {
+				return fmt.Errorf("--sql: %w", err)
+			}
+			return nil
+		})
+		return both.Wait()
 	})
-	both.Go(func() error { return (&sqlFlags{cloneFlags: cloneFlags{home: defaultClones()}}).serve(ctx, &here, sql) })
-	if err := both.Wait(); !errors.Is(err, context.Canceled) {
-		return err
-	}
-	return nil
 }

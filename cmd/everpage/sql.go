@@ -26,6 +26,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/link"
+	"everpage/cmd/node"
 	"everpage/cmd/sqlproxy"
 	"everpage/cmd/values"
 	"everpage/pageapi"
@@ -39,6 +40,7 @@ type sqlFlags struct {
 	cloneFlags
 	cert, key string
 	nodeCert  string
+	node      *node.Running // in this process; nil: there is none
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
@@ -46,6 +48,16 @@ func (s *sqlFlags) flags(f *pflag.FlagSet) {
 	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the certificate for clients (default: one that is made at each start)")
 	f.StringVar(&s.key, "tls-key", "", "PEM `file` with its key (default that of --tls-cert)")
 	f.StringVar(&s.nodeCert, "node-cert", "", "`file` with the certificate to show to nodes (default that of --tls-cert, if it has its key). A node on this machine wants none")
+}
+
+// serveFlags are the same flags for serve, where --tls-cert is the node's.
+func (s *sqlFlags) serveFlags(serve *pflag.FlagSet) {
+	f := pflag.NewFlagSet("sql", pflag.ContinueOnError)
+	s.cloneFlags.flags(f)
+	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the certificate for clients (default: the node's own)")
+	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with its key (default that of --sql-tls-cert)")
+	f.VisitAll(func(flag *pflag.Flag) { flag.Usage = "with --sql: " + flag.Usage })
+	serve.AddFlagSet(f)
 }
 
 // access is how nodes are reached: here --tls-cert is what clients see.
@@ -121,7 +133,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
 		Log:   log,
-		TLS:   &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{"postgresql"}},
+		TLS:   &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
 		Roles: func(ctx context.Context) ([]datadir.Role, error) { return rolesAt(ctx, g, client, pageapi.Position{}) },
 		RolesAt: func(ctx context.Context, m sqlproxy.Moment) ([]datadir.Role, error) {
 			return rolesAt(ctx, g, client, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
@@ -229,6 +241,17 @@ func (w walOf) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
 
 func (w walOf) Follow(ctx context.Context, tli pg.TimelineID, from pg.LSN, fn func(pg.LSN, []byte) error) (pg.LSN, pg.TimelineID, error) {
 	return w.client.FollowWAL(ctx, tli, from, fn)
+}
+
+// showing chooses the certificate for each client. Unless the flags name one, that of the node comes first: the node renews it.
+func (s *sqlFlags) showing(own *tls.Certificate) func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+	return func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		if s.cert != "" || s.node == nil {
+			return own, nil
+		}
+		c, err := s.node.Certificate(hello)
+		return cmp.Or(c, own), err
+	}
 }
 
 // certificate is what clients see: the one of the flags, or one that nobody has signed.

@@ -1,7 +1,10 @@
 package node
 
 import (
+	"crypto/tls"
+
 	"everpage/chunk"
+	"everpage/cluster/pki"
 	"everpage/cmd/node/follow"
 	"everpage/cmd/values"
 )
@@ -10,6 +13,16 @@ import (
 type Running struct {
 	follower *follow.Follower
 	store    *chunk.Store
+	own      func() *pki.Credentials
+}
+
+// Certificate is what the node shows to a client now. It is nil in a cluster without certificates.
+func (r Running) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	own := r.own()
+	if own == nil {
+		return nil, nil
+	}
+	return own.Server().GetCertificate(hello)
 }
 
 // Health says in one line how the node is. It takes the locks that reads and ingest need, so it doesn't return in a node that hangs.

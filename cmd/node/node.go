@@ -235,7 +235,7 @@ func (n *node) run(ctx context.Context, listeners []net.Listener, started time.T
 		parts = append(parts, func(ctx context.Context) error { return metrics.Serve(ctx, l, watched) })
 	}
 	if beside != nil {
-		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{follower: follower, store: n.store}) })
+		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{follower, n.store, n.keys.Own}) })
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	for _, run := range parts {

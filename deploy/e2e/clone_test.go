@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cluster/link"
 	"everpage/cmd/clone"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
@@ -342,6 +343,22 @@ func TestAskThePast(t *testing.T) {
 	pgtest.CloseWith(t, copied)
 	if got := copied.MustSQL(t, "shop", "select count(*) from orders")[0][0]; got != "1000" {
 		t.Errorf("the base backup has %s rows, want 1000", got)
+	}
+
+	// A node does the same by itself, with the cluster's certificate.
+	authority := filepath.Join(t.TempDir(), "ann.pem")
+	n.Must(t, "cert", "issue", "ann", "--out", authority)
+	n.Kill9()
+	address = fmt.Sprint("127.0.0.1:", freePort(t))
+	n.SetArgs("--segment-blocks", "16", "--sql", address, "--clones", h.Dir)
+	if err := n.StartAgain(ctx); err != nil {
+		t.Fatal(err)
+	}
+	caughtUp(t, n, s)
+	eventually(t, "serve --sql listens", func() (bool, string) { return link.Reachable(ctx, address), address })
+	want(t, uri("changed", "shop@before_accident?sslmode=require"), "select count(*) from orders", "1000")
+	if out, err := s.Psql(ctx, uri("changed", "shop@before_accident?sslmode=verify-ca&sslrootcert="+authority), "select count(*) from orders", nil); err != nil || out != "1000\n" {
+		t.Errorf("psql checks the node's certificate: %q, error: %v", out, err)
 	}
 }
 
