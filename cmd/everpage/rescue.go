@@ -20,12 +20,13 @@ import (
 
 // rescued is what rescue prints.
 type rescued struct {
-	Table string   `json:"table"`
-	As    string   `json:"as"`
-	LSN   pg.LSN   `json:"lsn"`
-	Rows  int64    `json:"rows"`
-	Needs []string `json:"needs"`
-	Lacks []string `json:"lacks"`
+	Table  string   `json:"table"`
+	As     string   `json:"as"`
+	LSN    pg.LSN   `json:"lsn"`
+	Rows   int64    `json:"rows"`
+	Needs  []string `json:"needs"`
+	Lacks  []string `json:"lacks"`
+	UsedBy []string `json:"used_by"`
 }
 
 func newRescue(g *globals) *cobra.Command {
@@ -37,7 +38,8 @@ func newRescue(g *globals) *cobra.Command {
 		Use:   "rescue --table [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
 		Short: "Bring a table of the past back, beside the one of today",
 		Long: `Bring a table of the past back, as it was at a moment: as a script for psql, or into a new table of a database, in one transaction. The new table is called TABLE_rescued,
-and has the rows only: what it lacks (keys, indexes, triggers) is listed, and what it needs (types of your own).`,
+and has the rows only. The command lists what it needs (types of your own) and what it lacks (keys, indexes, triggers, defaults, sequences). It also lists the views and
+foreign keys that used the original.`,
 		Example: `  everpage rescue --table orders --time '10 minutes ago' --into 'postgresql://postgres@db.example/shop'
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql
   everpage rescue --database shop --table orders --time 'yesterday 14:00' --inserts --file -`,
@@ -80,6 +82,7 @@ and has the rows only: what it lacks (keys, indexes, triggers) is listed, and wh
 					as = t.Name + "_rescued"
 				}
 				v := rescued{Table: t.Schema + "." + t.Name, As: t.Schema + "." + as, LSN: pos.LSN, Needs: append([]string{}, t.Needs...), Lacks: append([]string{}, t.Lacks...)}
+				v.UsedBy = append([]string{}, t.UsedBy...)
 				if into != "" {
 					v.Rows, err = rescueInto(ctx, t, from, into, as, existing)
 				} else {
@@ -149,6 +152,9 @@ func printRescued(w io.Writer, v rescued) error {
 	}
 	for _, l := range v.Lacks {
 		fmt.Fprintln(w, "it lacks", l)
+	}
+	for _, u := range v.UsedBy {
+		fmt.Fprintln(w, "the original was used by", u)
 	}
 	return nil
 }

@@ -17,8 +17,10 @@ import (
 type Table struct {
 	Schema, Name string
 	Columns      []Column
-	// Needs are types that another database must have, and Lacks what a copy does not bring along: keys, indexes, triggers.
+	// Needs are types that another database must have, and Lacks what a copy does not bring along: keys, indexes, triggers, defaults, sequences.
 	Needs, Lacks []string
+	// UsedBy are the views and foreign keys that referred to the table. They don't refer to a copy.
+	UsedBy []string
 }
 
 // Column is a column and its type, as SQL.
@@ -74,12 +76,27 @@ func Describe(ctx context.Context, conn *pgconn.PgConn, name string) (*Table, er
 		}
 	}
 	if rows, err = values(ctx, conn, `SELECT 'constraint ' || conname || ': ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = $1::oid
-		UNION ALL SELECT 'index: ' || pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1::oid AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid)
+		UNION ALL SELECT 'index: ' || pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1::oid AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid AND contype <> 'f')
+		UNION ALL SELECT format('%s %I: %s', CASE attgenerated WHEN '' THEN 'default of' ELSE 'generated column' END, attname, pg_get_expr(adbin, adrelid))
+			FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE adrelid = $1::oid
+		UNION ALL SELECT format('sequence of %I: %s', attname, seqrelid::regclass)
+			FROM pg_depend JOIN pg_sequence ON seqrelid = objid JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
+			WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1::oid
 		UNION ALL SELECT 'trigger: ' || pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = $1::oid AND NOT tgisinternal ORDER BY 1`, oid); err != nil {
 		return nil, err
 	}
 	for _, r := range rows {
 		t.Lacks = append(t.Lacks, string(r[0]))
+	}
+	if rows, err = values(ctx, conn, `SELECT format('constraint %I of %s: %s', conname, conrelid::regclass, pg_get_constraintdef(oid))
+			FROM pg_constraint WHERE confrelid = $1::oid AND conrelid <> confrelid
+		UNION SELECT 'view ' || ev_class::regclass FROM pg_depend JOIN pg_rewrite r ON r.oid = objid
+			WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND ev_class <> refobjid AND rulename = '_RETURN'
+		ORDER BY 1`, oid); err != nil {
+		return nil, err
+	}
+	for _, r := range rows {
+		t.UsedBy = append(t.UsedBy, string(r[0]))
 	}
 	return t, nil
 }
