@@ -272,6 +272,34 @@ func TestAskThePast(t *testing.T) {
 	fails(uri("changed", "shop@nowhere"), "22023", "restore point")
 	fails(uri("changed", "none@before_accident"), "3D000", "does not exist")
 
+	// A role that could log in then stays out if it can't today.
+	for _, c := range []struct{ change, text string }{
+		{"nologin", "password authentication failed"},
+		{"login valid until '2001-01-01'", "password authentication failed"},
+		{"valid until 'infinity' password null", "everpage clone create"},
+	} {
+		s.MustSQL(t, "postgres", "alter role app "+c.change)
+		caughtUp(t, n, s)
+		fails(uri("changed", "shop@before_accident"), "28P01", c.text)
+	}
+	xid := s.MustSQL(t, "postgres", "begin", "alter role app password 'changed'", "select pg_current_xact_id()::xid", "commit")[0][0]
+	committed := s.MustSQL(t, "postgres", "select pg_xact_commit_timestamp('"+xid+"')")[0][0]
+	caughtUp(t, n, s)
+
+	// psql goes from one moment to another, and the session can ask where it is.
+	var at struct{ LSN string }
+	if err := n.JSON(ctx, &at, "lsn", "--xid", xid); err != nil {
+		t.Fatal(err)
+	}
+	script := fmt.Sprintf(`select count(*) from orders;
+		\c "dbname=shop@xid-%s host=127.0.0.1 port=%d user=app password=changed"
+		select count(*), current_setting('everpage.lsn'), current_setting('everpage.time')::timestamptz = '%s' from orders;
+		\c shop@before_accident
+		select count(*) from orders;`, xid, port, committed)
+	if out, err := s.Psql(ctx, uri("changed", "shop@before_accident"), script, nil); err != nil || out != "1000\n0|"+at.LSN+"|t\n1000\n" {
+		t.Errorf("psql at %s and %s: %q, error: %v", at.LSN, committed, out, err)
+	}
+
 	// Sessions at a moment share a server until one writes.
 	before := len(h.list(t))
 	want(t, uri("changed", "shop@before_accident"), "select count(*) from orders", "1000")

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -196,6 +197,13 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	run("clone", "stop", "a")
 	run("clone", "start", "a")
 	want(t, uri, "select count(*) from orders", "990")
+
+	// Without fusermount3 the command offers to copy.
+	without := as("clone", "create", "b", "--allow-network", "--pg-bin", c.Bin)
+	without.Env, without.Stderr = append(without.Env, "PATH="+dir), nil
+	if out, err := without.CombinedOutput(); err == nil || !regexp.MustCompile(`package fuse3.*--copy writes all [1-9].* instead, and [1-9].* are free`).Match(out) {
+		t.Errorf("clone create without fusermount3: %s, error: %v", out, err)
+	}
 	run("clone", "rm", "a")
 	if mounts, err := os.ReadFile("/proc/self/mountinfo"); err != nil || strings.Contains(string(mounts), dir) {
 		t.Errorf("a removed clone is still mounted; %v", err)
