@@ -253,7 +253,7 @@ func printClones(w io.Writer, list []clone.State) error {
 		if !c.Complete {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04")
 		}
-		rows = append(rows, []string{c.Name, c.State, as, time.Since(c.Created).Round(time.Second).String(), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
+		rows = append(rows, []string{c.Name, c.State, as, values.Age(time.Since(c.Created)), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
 	}
 	if err := columns(w, rows...); err != nil {
 		return err

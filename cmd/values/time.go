@@ -168,6 +168,21 @@ func ParseSpan(text string) (time.Duration, error) {
 	return time.Duration(sum), nil
 }
 
+// Age prints how old something is, in at most two units: 45s, 5m30s, 2h5m, 7d, 7d3h.
+func Age(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d >= day && d%day < time.Hour:
+		return fmt.Sprintf("%dd", d/day)
+	case d >= day:
+		return fmt.Sprintf("%dd%dh", d/day, d%day/time.Hour)
+	case d >= time.Hour:
+		d = d.Truncate(time.Minute)
+	}
+	v := spanValue(d.Truncate(time.Second))
+	return v.String()
+}
+
 // SpanVar adds a flag that is a span of time. What *p has is its default.
 func SpanVar(f *pflag.FlagSet, p *time.Duration, name, usage string) {
 	f.Var((*spanValue)(p), name, usage)

@@ -127,3 +127,11 @@ func TestLocalTimes(t *testing.T) {
 		}
 	}
 }
+
+func TestAge(t *testing.T) {
+	for span, want := range map[string]string{"300ms": "0s", "45.7s": "45s", "330s": "5m30s", "1h20s": "1h", "2h10m9s": "2h10m", "168h59m": "7d", "171h1m": "7d3h"} {
+		if d, err := ParseSpan(span); err != nil || Age(d) != want {
+			t.Errorf("%s: %q, want %q; error: %v", span, Age(d), want, err)
+		}
+	}
+}
