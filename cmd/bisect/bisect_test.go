@@ -2,7 +2,6 @@ package bisect
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -18,7 +17,7 @@ func TestFind(t *testing.T) {
 		answers := make([]string, len(commits)+1)
 		at := pg.LSN(100)
 		for i := range commits {
-			at += pg.LSN(1 + rand.IntN(1000))
+			at += pg.LSN(1 + r.IntN(1000))
 			commits[i] = Commit{XID: uint32(i), End: at}
 			answers[i+1] = answers[i]
 			if r.IntN(10) == 0 {
