@@ -225,7 +225,7 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 	}
 	for _, i := range list {
 		// The check is made anew for each: a node that was paused for long must not delete by what it knew then.
-		if err := c.still(ctx, term, i.Name); err != nil {
+		if err := c.checkDeletable(ctx, term, i.Name); err != nil {
 			return removed, err
 		}
 		if err := c.Store.Delete(ctx, i.Name); err != nil {
@@ -313,8 +313,8 @@ func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 	}
 }
 
-// still makes sure that an object is not needed now and that this node has led since the term began.
-func (c *Collector) still(ctx context.Context, term uint64, name string) error {
+// checkDeletable makes sure that an object is not needed now and that this node has led since the term began.
+func (c *Collector) checkDeletable(ctx context.Context, term uint64, name string) error {
 	if err := c.Registry.ReadBarrier(ctx); err != nil {
 		return err
 	}

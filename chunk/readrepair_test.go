@@ -25,7 +25,7 @@ func (u upTo) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg
 }
 
 // A page whose stored versions are corrupt is answered with those of the source; without one it stays an error, and it is never another page.
-func TestMend(t *testing.T) {
+func TestReadRepair(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 23))
 	x := newWorld(t, rng)
 	x.opt.testBlockSize = 1 << 10

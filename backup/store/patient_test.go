@@ -17,8 +17,8 @@ func TestPatientConforms(t *testing.T) {
 	conform(t, &store.Retrying{Store: store.NewMemory(), Backoff: retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}})
 }
 
-// TestPatientMends: whatever fails for a while, each call ends with what a store that never fails would have said.
-func TestPatientMends(t *testing.T) {
+// TestPatientRetries: whatever fails for a while, each call ends with what a store that never fails would have said.
+func TestPatientRetries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const seed = 5
 		t.Logf("seed %d", seed)

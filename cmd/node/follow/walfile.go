@@ -20,14 +20,14 @@ var ErrNotHeard = errors.New("this node has heard of no such WAL, and does not h
 // notYet tells that WAL is not there, as certainly as this node can.
 func (f Files) notYet(format string, args ...any) error {
 	why := ErrNotHeard
-	if f.hears() {
+	if f.streamsFromPrimary() {
 		why = ErrNoWAL
 	}
 	return fmt.Errorf("%w: %s", why, fmt.Sprintf(format, args...))
 }
 
-// hears tells whether the node streams from the primary itself, so that no other node has much more WAL.
-func (f Files) hears() bool {
+// streamsFromPrimary tells whether the node streams from the primary itself, so that no other node has much more WAL.
+func (f Files) streamsFromPrimary() bool {
 	s := f.Status()
 	return s.State == StateStreaming && s.Message == ""
 }
@@ -87,7 +87,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	switch p, ok := f.store.Progress(b.Number); {
 	case spool != nil && spool.Durable() > c.start:
 		c.known = min(c.known, spool.Durable())
-		if c.known < c.end && !f.hears() {
+		if c.known < c.end && !f.streamsFromPrimary() {
 			c.told = c.known
 		}
 		if first := spool.First(); first != 0 && first <= c.start {
