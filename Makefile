@@ -113,7 +113,7 @@ loss: build servers ## delete the data of two nodes of three, of all, and of all
 	$(GO) run ./deploy/longrun loss -binary $(abspath $(BIN)) -log deploy/longrun/loss-15.log
 
 .PHONY: storefaults
-storefaults: servers ## the store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
+storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
 	$(GO) test -tags long -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget' -v ./deploy/e2e
 
 .PHONY: longrun

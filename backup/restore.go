@@ -21,7 +21,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// Target is the version store that is filled from the backup: *chunk.Store.
+// Target is the page store that is filled from the backup: *chunk.Store.
 type Target interface {
 	ImportMetadata(ctx context.Context, branch uint32, parts ...io.Reader) (chunk.Progress, error)
 	Own(branch uint32, shards ...placement.Shard) (pg.LSN, error)
@@ -104,7 +104,7 @@ func (r *layerReader) Close() error {
 	return nil
 }
 
-// RestoreMetadata makes the branches of a root in an empty version store, with all that is small in them and none of their shards' pages: those are owned,
+// RestoreMetadata makes the branches of a root in an empty page store, with all that is small in them and none of their shards' pages: those are owned,
 // and come by ShardRestorer. It returns where reading WAL goes on.
 func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (resume map[uint32]chunk.Progress, err error) {
 	if t.Shards() != root.Shards || t.SegmentBlocks() != root.SegmentBlocks {
@@ -157,7 +157,7 @@ func allShards(n uint32) []placement.Shard {
 	return list
 }
 
-// ShardRestorer fills the shards that a version store owns and has not got, behind the reads: those first that are asked for.
+// ShardRestorer fills the shards that a page store owns and has not got, behind the reads: those first that are asked for.
 type ShardRestorer struct {
 	Source *Source
 	Store  store.Store // where layers are read: that of Source, or what limits it
@@ -308,7 +308,7 @@ func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placeme
 	return n, err
 }
 
-// Chunk fills one chunk of which the version store has given something up.
+// Chunk fills one chunk of which the page store has given something up.
 func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Chunk) error {
 	m, files, _, err := f.layersOf(ctx, branch, k)
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// History is the version store that is backed up: *chunk.Store.
+// History is the page store that is backed up: *chunk.Store.
 type History interface {
 	Branches() []uint32
 	Progress(branch uint32) (chunk.Progress, bool)
@@ -49,7 +49,7 @@ type Options struct {
 	Log       *slog.Logger
 }
 
-// Uploader brings the store up to the version store, over and over.
+// Uploader brings the object store up to the page store, over and over.
 type Uploader struct {
 	opt   Options
 	now   chan chan error

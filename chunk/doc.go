@@ -1,4 +1,4 @@
-// Package chunk is the version store: it keeps every version of every page, each fork's size, every SLRU page and the small objects of a branch
+// Package chunk is the page store: it keeps every version of every page, each fork's size, every SLRU page and the small objects of a branch
 // (control state, relation maps, two-phase states, the commit index), all by LSN, in one Pebble database.
 //
 // A version is a pure function of the base import and the WAL. Writing it twice is harmless, also over a later state: whatever depends on earlier

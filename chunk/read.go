@@ -113,7 +113,7 @@ func (s *Store) openFork(branch uint32, key pg.PageKey, at pg.LSN) (b *branchSta
 		return nil, false, err
 	}
 	if p.DataChecksums && s.opt.Checksum == nil {
-		return nil, false, fmt.Errorf("branch %d has data checksums, but the store was opened without Options.Checksum", branch)
+		return nil, false, fmt.Errorf("branch %d has data checksums, but the page store was opened without Options.Checksum", branch)
 	}
 	if u := p.Unredone; key.Spc == 0 && u != nil && u.Metadata != 0 && at >= u.Metadata {
 		return nil, false, &DamagedError{Branch: branch, Key: key, LSN: u.Metadata, Reason: u.Reason}

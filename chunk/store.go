@@ -41,7 +41,7 @@ const earlyMemtables = 2
 // maxSublevels is how many overlapping tables may lie on top of the database before new ones wait for compactions. Half as many are compacted.
 const maxSublevels = 40
 
-// Store is an open version store. Its methods may be called from any goroutine.
+// Store is an open page store. Its methods may be called from any goroutine.
 type Store struct {
 	chunks
 	opt          Options
@@ -100,12 +100,12 @@ type Store struct {
 func (o *Options) defaults() error {
 	if o.RedoerOf == nil {
 		if o.Redoer == nil {
-			return errors.New("open store: Options.Redoer is missing")
+			return errors.New("open page store: Options.Redoer is missing")
 		}
 		o.RedoerOf = func(uint32) Redoer { return o.Redoer }
 	}
 	if o.Dir == "" {
-		return errors.New("open store: Options.Dir is missing")
+		return errors.New("open page store: Options.Dir is missing")
 	}
 	if o.FS == nil {
 		o.FS = vfs.Default
@@ -125,7 +125,7 @@ func (o *Options) defaults() error {
 	set(&o.DepthBytes, 16<<20)
 	set(&o.ReserveBytes, 32<<20)
 	if o.MemtableBytes > 512<<20 {
-		return fmt.Errorf("open store: Options.MemtableBytes is %d, want at most 512 MiB", o.MemtableBytes)
+		return fmt.Errorf("open page store: Options.MemtableBytes is %d, want at most 512 MiB", o.MemtableBytes)
 	}
 	if o.SegmentBlocks == 0 {
 		o.SegmentBlocks = pg.SegmentBlocks
@@ -134,7 +134,7 @@ func (o *Options) defaults() error {
 		o.Shards = placement.DefaultShards
 	}
 	if o.Shards > MaxShards {
-		return fmt.Errorf("open store: Options.Shards is %d, want at most %d", o.Shards, MaxShards)
+		return fmt.Errorf("open page store: Options.Shards is %d, want at most %d", o.Shards, MaxShards)
 	}
 	if o.MaxChain <= 0 {
 		o.MaxChain = 400
@@ -173,10 +173,10 @@ func Open(opt Options) (*Store, error) {
 	s.ballast = ballast{fs: opt.FS, dir: opt.Dir, bytes: opt.ReserveBytes, log: opt.Logger}
 	s.fs = vfs.OnDiskFull(opt.FS, s.ballast.release)
 	if err := s.fs.MkdirAll(opt.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("open store: %w", err)
+		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	if err := syncDir(s.fs, s.fs.PathDir(opt.Dir)); err != nil {
-		return nil, fmt.Errorf("open store: %w", err)
+		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	var err error
 	if s.lock, err = lockDir(opt.FS, opt.Dir); err != nil {
@@ -193,20 +193,20 @@ func Open(opt Options) (*Store, error) {
 	}
 	tmp := s.fs.PathJoin(opt.Dir, ingestDir)
 	if err := s.fs.RemoveAll(tmp); err != nil {
-		return nil, fmt.Errorf("open store: %w", err)
+		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	if err := s.fs.MkdirAll(tmp, 0o700); err != nil {
-		return nil, fmt.Errorf("open store: %w", err)
+		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	s.ballast.take()
 	db := &pebbleDB{opt: pebbleOptions(s)}
 	s.db = db
 	if db.DB, err = pebble.Open(s.fs.PathJoin(opt.Dir, "pebble"), db.opt); err != nil {
 		db.opt.Cache.Unref()
-		return nil, fmt.Errorf("open store %s: %w", opt.Dir, err)
+		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
 	if err := syncDir(s.fs, opt.Dir); err != nil { // its database is new, perhaps
-		return nil, errors.Join(fmt.Errorf("open store: %w", err), db.Close())
+		return nil, errors.Join(fmt.Errorf("open page store: %w", err), db.Close())
 	}
 	s.publish()
 	err = s.loadBranches()
@@ -217,7 +217,7 @@ func Open(opt Options) (*Store, error) {
 		s.dropIdle(true)
 		db.Close()
 		db.opt.Cache.Unref()
-		return nil, fmt.Errorf("open store %s: %w", opt.Dir, err)
+		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
 	s.loadRedoFailures()
 	ok = true
@@ -378,11 +378,11 @@ func lockDir(fs vfs.FS, dir string) (io.Closer, error) {
 		if b, rerr := readFile(fs, pidFile); rerr == nil {
 			who = "process " + strings.TrimSpace(string(b))
 		}
-		return nil, fmt.Errorf("store %s is %w: %s has it open: %v", dir, ErrLocked, who, err)
+		return nil, fmt.Errorf("page store %s is %w: %s has it open: %v", dir, ErrLocked, who, err)
 	}
 	if err := writeFile(fs, dir, "PID", fmt.Sprintf("%d\n", os.Getpid())); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("open store: %w", err)
+		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	return c, nil
 }
@@ -393,32 +393,32 @@ func (s *Store) checkFormat() error {
 	b, err := readFile(s.fs, name)
 	if errors.Is(err, os.ErrNotExist) {
 		if _, err := s.fs.Stat(s.fs.PathJoin(s.opt.Dir, "pebble")); err == nil {
-			return fmt.Errorf("store %s: %w: the file FORMAT is missing", s.opt.Dir, ErrFormat)
+			return fmt.Errorf("page store %s: %w: the file FORMAT is missing", s.opt.Dir, ErrFormat)
 		}
 		return writeFile(s.fs, s.opt.Dir, "FORMAT", fmt.Sprintf("everpage store %d\nsegment blocks %d\nshards %d\n", FormatVersion, s.opt.SegmentBlocks, s.opt.Shards))
 	}
 	if err != nil {
-		return fmt.Errorf("open store: %w", err)
+		return fmt.Errorf("open page store: %w", err)
 	}
 	var version int
 	var blocks, shards uint32
 	if _, err := fmt.Sscanf(string(b), "everpage store %d\n", &version); err != nil {
-		return fmt.Errorf("store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
+		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
 	}
 	if version > FormatVersion || version < 1 {
-		return fmt.Errorf("store %s: %w: it has version %d, this release knows up to %d: use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
+		return fmt.Errorf("page store %s: %w: it has version %d, this release knows up to %d: use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
 	}
 	if version < FormatVersion {
-		return fmt.Errorf("store %s: %w: it has version %d of an older release, which kept versions in another way: import the database anew", s.opt.Dir, ErrFormat, version)
+		return fmt.Errorf("page store %s: %w: it has version %d of an older release, which kept versions in another way: import the database anew", s.opt.Dir, ErrFormat, version)
 	}
 	if _, err := fmt.Sscanf(string(b), "everpage store %d\nsegment blocks %d\nshards %d\n", &version, &blocks, &shards); err != nil {
-		return fmt.Errorf("store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
+		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
 	}
 	if shards != s.opt.Shards {
-		return fmt.Errorf("store %s was made with %d shards and can't be opened with %d", s.opt.Dir, shards, s.opt.Shards)
+		return fmt.Errorf("page store %s was made with %d shards and can't be opened with %d", s.opt.Dir, shards, s.opt.Shards)
 	}
 	if blocks != s.opt.SegmentBlocks {
-		return fmt.Errorf("store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
+		return fmt.Errorf("page store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
 	}
 	return nil
 }

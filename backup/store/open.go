@@ -12,22 +12,22 @@ import (
 func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return nil, fmt.Errorf("store %q: %w", text, err)
+		return nil, fmt.Errorf("object store %q: %w", text, err)
 	}
 	switch u.Scheme {
 	case "file":
 		if u.Host != "" || u.Path == "" || u.RawQuery != "" {
-			return nil, fmt.Errorf("store %q: want file:///DIRECTORY", text)
+			return nil, fmt.Errorf("object store %q: want file:///DIRECTORY", text)
 		}
 		return OpenFile(u.Path)
 	case "s3":
 		opt, err := s3Options(u)
 		if err != nil {
-			return nil, fmt.Errorf("store %q: %w", text, err)
+			return nil, fmt.Errorf("object store %q: %w", text, err)
 		}
 		return OpenS3(ctx, opt)
 	}
-	return nil, fmt.Errorf("store %q: want s3://BUCKET/PREFIX or file:///DIRECTORY", text)
+	return nil, fmt.Errorf("object store %q: want s3://BUCKET/PREFIX or file:///DIRECTORY", text)
 }
 
 func s3Options(u *url.URL) (S3Options, error) {

@@ -236,7 +236,7 @@ func (r *ingestResult) table(w io.Writer) error {
 	fmt.Fprintf(w, "%.2f s (%.2f s of CPU): %.1f MB/s, %.1f MB a CPU second, %.3f µs a record\n", r.Seconds, r.CPUSeconds, r.MBPerSecond, r.MBPerCPU,
 		r.Seconds*1e6/float64(max(1, r.Records)))
 	if r.Mode == "ingest" {
-		fmt.Fprintf(w, "readable after %.2f s; store %s, %s written, %d images added; peak memory %s\n", r.ReadSeconds, values.Size(r.StoreBytes), values.Size(r.WrittenBytes),
+		fmt.Fprintf(w, "readable after %.2f s; page store %s, %s written, %d images added; peak memory %s\n", r.ReadSeconds, values.Size(r.StoreBytes), values.Size(r.WrittenBytes),
 			r.Images, values.Size(r.PeakRSSBytes))
 	}
 	return nil

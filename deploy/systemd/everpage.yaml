@@ -12,5 +12,5 @@ data: /var/lib/everpage
 # A backup of all history and WAL.
 #store: s3://bucket/prefix
 
-# Without this, the node takes as much disk as history needs. It needs a store.
+# Without this, the node takes as much disk as history needs. It needs an object store.
 #disk-budget: 50GB

@@ -25,7 +25,7 @@ type backupService struct {
 
 func (s *backupService) objects() (*objectstore.Objects, error) {
 	if s.n.objects == nil {
-		return nil, status.Error(codes.FailedPrecondition, "this node has no store: start it with --store")
+		return nil, status.Error(codes.FailedPrecondition, "this node has no object store: start it with --store")
 	}
 	return s.n.objects, nil
 }

@@ -1135,7 +1135,7 @@ type FollowStatus struct {
 	ReceivedLsn       uint64                 `protobuf:"varint,9,opt,name=received_lsn,json=receivedLsn,proto3" json:"received_lsn,omitempty"`
 	DurableLsn        uint64                 `protobuf:"varint,10,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"`    // fsynced in the spool: what was acknowledged
 	ReadableLsn       uint64                 `protobuf:"varint,11,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"` // every record that ends at or below it is ingested
-	StoredLsn         uint64                 `protobuf:"varint,12,opt,name=stored_lsn,json=storedLsn,proto3" json:"stored_lsn,omitempty"`       // durable in the store
+	StoredLsn         uint64                 `protobuf:"varint,12,opt,name=stored_lsn,json=storedLsn,proto3" json:"stored_lsn,omitempty"`       // durable in the page store
 	ConsistentLsn     uint64                 `protobuf:"varint,13,opt,name=consistent_lsn,json=consistentLsn,proto3" json:"consistent_lsn,omitempty"`
 	ImportBytesDone   uint64                 `protobuf:"varint,14,opt,name=import_bytes_done,json=importBytesDone,proto3" json:"import_bytes_done,omitempty"`
 	ImportBytesTotal  uint64                 `protobuf:"varint,15,opt,name=import_bytes_total,json=importBytesTotal,proto3" json:"import_bytes_total,omitempty"`
@@ -1792,11 +1792,11 @@ type BranchInfo struct {
 	PlannedLsn        uint64                 `protobuf:"varint,12,opt,name=planned_lsn,json=plannedLsn,proto3" json:"planned_lsn,omitempty"` // the horizon is about to move there; 0: it was never moved
 	HorizonLsn        uint64                 `protobuf:"varint,13,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // that was agreed on
 	BackupLagBytes    uint64                 `protobuf:"varint,14,opt,name=backup_lag_bytes,json=backupLagBytes,proto3" json:"backup_lag_bytes,omitempty"`
-	BackupLagSeconds  float64                `protobuf:"fixed64,15,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3" json:"backup_lag_seconds,omitempty"` // age of the oldest commit that the store's pages lack; 0: it has all
+	BackupLagSeconds  float64                `protobuf:"fixed64,15,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3" json:"backup_lag_seconds,omitempty"` // age of the oldest commit that the object store's pages lack; 0: it has all
 	ArchiveLagBytes   uint64                 `protobuf:"varint,16,opt,name=archive_lag_bytes,json=archiveLagBytes,proto3" json:"archive_lag_bytes,omitempty"`
 	ArchiveLagSeconds float64                `protobuf:"fixed64,17,opt,name=archive_lag_seconds,json=archiveLagSeconds,proto3" json:"archive_lag_seconds,omitempty"`
-	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                     // a store is there; else the lags say nothing
-	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"` // what the store alone gives back: from here
+	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                     // an object store is there; else the lags say nothing
+	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"` // what the object store alone gives back: from here
 	StoreNewestLsn    uint64                 `protobuf:"varint,20,opt,name=store_newest_lsn,json=storeNewestLsn,proto3" json:"store_newest_lsn,omitempty"` // to here
 	LocalBytes        uint64                 `protobuf:"varint,21,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`               // of the node that was asked
 	StoreBytes        uint64                 `protobuf:"varint,22,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`               // of the layers that recovery needs
@@ -3333,7 +3333,7 @@ type ChunkInfo struct {
 	Replicas      []*ShardReplica        `protobuf:"bytes,7,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Blocks        uint32                 `protobuf:"varint,8,opt,name=blocks,proto3" json:"blocks,omitempty"`                               // that the chunk has now
 	BornLsn       uint64                 `protobuf:"varint,9,opt,name=born_lsn,json=bornLsn,proto3" json:"born_lsn,omitempty"`              // 0: not known
-	BackedLsn     uint64                 `protobuf:"varint,10,opt,name=backed_lsn,json=backedLsn,proto3" json:"backed_lsn,omitempty"`       // up to where the store has it; 0: not at all
+	BackedLsn     uint64                 `protobuf:"varint,10,opt,name=backed_lsn,json=backedLsn,proto3" json:"backed_lsn,omitempty"`       // up to where the object store has it; 0: not at all
 	Damaged       bool                   `protobuf:"varint,11,opt,name=damaged,proto3" json:"damaged,omitempty"`                            // some of its pages can't be made
 	UnprovenLsn   uint64                 `protobuf:"varint,12,opt,name=unproven_lsn,json=unprovenLsn,proto3" json:"unproven_lsn,omitempty"` // from here on nothing of the branch is proven; 0: all is
 	unknownFields protoimpl.UnknownFields

@@ -62,7 +62,7 @@ type AdminServiceClient interface {
 	// ReadWALFile sends what an archive of the WAL would have under a name: a segment, or the history of a timeline. NotFound: there is no such WAL yet.
 	// OutOfRange: as far as this node knows, which does not hear from the primary now. FailedPrecondition: there was, and this node has it no more.
 	ReadWALFile(ctx context.Context, in *ReadWALFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadWALFileResponse], error)
-	// Check walks the node's store and reports every broken invariant.
+	// Check walks the node's page store and reports every broken invariant.
 	Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CheckResponse], error)
 	// Repair has WAL read again where an older release could not redo a record.
 	Repair(ctx context.Context, in *RepairRequest, opts ...grpc.CallOption) (*RepairResponse, error)
@@ -375,7 +375,7 @@ type AdminServiceServer interface {
 	// ReadWALFile sends what an archive of the WAL would have under a name: a segment, or the history of a timeline. NotFound: there is no such WAL yet.
 	// OutOfRange: as far as this node knows, which does not hear from the primary now. FailedPrecondition: there was, and this node has it no more.
 	ReadWALFile(*ReadWALFileRequest, grpc.ServerStreamingServer[ReadWALFileResponse]) error
-	// Check walks the node's store and reports every broken invariant.
+	// Check walks the node's page store and reports every broken invariant.
 	Check(*CheckRequest, grpc.ServerStreamingServer[CheckResponse]) error
 	// Repair has WAL read again where an older release could not redo a record.
 	Repair(context.Context, *RepairRequest) (*RepairResponse, error)

@@ -65,10 +65,10 @@ type BackupsResponse struct {
 	Usage           *StoreUsage            `protobuf:"bytes,5,opt,name=usage,proto3" json:"usage,omitempty"`
 	ShardsToRestore uint32                 `protobuf:"varint,6,opt,name=shards_to_restore,json=shardsToRestore,proto3" json:"shards_to_restore,omitempty"`
 	RestoreError    string                 `protobuf:"bytes,7,opt,name=restore_error,json=restoreError,proto3" json:"restore_error,omitempty"`
-	LagBytes        uint64                 `protobuf:"varint,8,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`               // of WAL between what can be read here and what the store's layers have
+	LagBytes        uint64                 `protobuf:"varint,8,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`               // of WAL between what can be read here and what the object store's layers have
 	LastUploadUs    int64                  `protobuf:"varint,9,opt,name=last_upload_us,json=lastUploadUs,proto3" json:"last_upload_us,omitempty"` // unix time; 0: none since the start
 	Retention       string                 `protobuf:"bytes,10,opt,name=retention,proto3" json:"retention,omitempty"`
-	LagSeconds      float64                `protobuf:"fixed64,11,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`   // age of the oldest commit that the store's layers lack
+	LagSeconds      float64                `protobuf:"fixed64,11,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`   // age of the oldest commit that the object store's layers lack
 	LocalBytes      uint64                 `protobuf:"varint,12,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // of the node that was asked
 	ObjectBytes     uint64                 `protobuf:"varint,13,opt,name=object_bytes,json=objectBytes,proto3" json:"object_bytes,omitempty"` // of all layers that recovery needs
 	unknownFields   protoimpl.UnknownFields
@@ -364,7 +364,7 @@ func (x *BranchBackup) GetBytes() uint64 {
 	return 0
 }
 
-// StoreUsage counts what this node asked of the store since it started.
+// StoreUsage counts what this node asked of the object store since it started.
 type StoreUsage struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Puts            uint64                 `protobuf:"varint,1,opt,name=puts,proto3" json:"puts,omitempty"`
@@ -1017,8 +1017,8 @@ func (x *DiskUsageRequest) GetLocal() bool {
 type DiskUsageResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Relations     []*RelationUsage       `protobuf:"bytes,1,rep,name=relations,proto3" json:"relations,omitempty"`                      // largest first
-	StoreBytes    uint64                 `protobuf:"varint,2,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"` // in the store, of layers
-	WalBytes      uint64                 `protobuf:"varint,3,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`       // in the store, of WAL
+	StoreBytes    uint64                 `protobuf:"varint,2,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"` // in the object store, of layers
+	WalBytes      uint64                 `protobuf:"varint,3,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`       // in the object store, of WAL
 	LocalBytes    uint64                 `protobuf:"varint,4,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"` // of the stores of all nodes that answered
 	SpoolBytes    uint64                 `protobuf:"varint,5,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"` // of their WAL
 	Silent        []string               `protobuf:"bytes,6,rep,name=silent,proto3" json:"silent,omitempty"`                            // nodes that did not answer: what they alone have is missing

@@ -33,10 +33,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupService is what the command line's commands around the store call.
+// BackupService is what the command line's commands around the object store call.
 type BackupServiceClient interface {
 	Backups(ctx context.Context, in *BackupsRequest, opts ...grpc.CallOption) (*BackupsResponse, error)
-	// BackupNow returns when all that could be read at the call is in the store.
+	// BackupNow returns when all that could be read at the call is in the object store.
 	BackupNow(ctx context.Context, in *BackupNowRequest, opts ...grpc.CallOption) (*BackupsResponse, error)
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
 	// CollectGarbage removes what nobody needs any more, or tells what that is.
@@ -46,7 +46,7 @@ type BackupServiceClient interface {
 	DiskUsage(ctx context.Context, in *DiskUsageRequest, opts ...grpc.CallOption) (*DiskUsageResponse, error)
 	// Retention tells how long history is kept and what holds it.
 	Retention(ctx context.Context, in *RetentionRequest, opts ...grpc.CallOption) (*RetentionResponse, error)
-	// ProbeStore writes an object to the store and removes it: whether this node can do what the leader has to.
+	// ProbeStore writes an object to the object store and removes it: whether this node can do what the leader has to.
 	ProbeStore(ctx context.Context, in *ProbeStoreRequest, opts ...grpc.CallOption) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
 	ConfirmKeyCopy(ctx context.Context, in *ConfirmKeyCopyRequest, opts ...grpc.CallOption) (*ConfirmKeyCopyResponse, error)
@@ -163,10 +163,10 @@ func (c *backupServiceClient) ConfirmKeyCopy(ctx context.Context, in *ConfirmKey
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
 //
-// BackupService is what the command line's commands around the store call.
+// BackupService is what the command line's commands around the object store call.
 type BackupServiceServer interface {
 	Backups(context.Context, *BackupsRequest) (*BackupsResponse, error)
-	// BackupNow returns when all that could be read at the call is in the store.
+	// BackupNow returns when all that could be read at the call is in the object store.
 	BackupNow(context.Context, *BackupNowRequest) (*BackupsResponse, error)
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
 	// CollectGarbage removes what nobody needs any more, or tells what that is.
@@ -176,7 +176,7 @@ type BackupServiceServer interface {
 	DiskUsage(context.Context, *DiskUsageRequest) (*DiskUsageResponse, error)
 	// Retention tells how long history is kept and what holds it.
 	Retention(context.Context, *RetentionRequest) (*RetentionResponse, error)
-	// ProbeStore writes an object to the store and removes it: whether this node can do what the leader has to.
+	// ProbeStore writes an object to the object store and removes it: whether this node can do what the leader has to.
 	ProbeStore(context.Context, *ProbeStoreRequest) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
 	ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error)

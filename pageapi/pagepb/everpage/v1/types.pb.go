@@ -655,7 +655,7 @@ type DiskBudget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	UsedBytes     uint64                 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // of pages, and of WAL
-	EvictedChunks uint64                 `protobuf:"varint,3,opt,name=evicted_chunks,json=evictedChunks,proto3" json:"evicted_chunks,omitempty"` // that are answered from the store now
+	EvictedChunks uint64                 `protobuf:"varint,3,opt,name=evicted_chunks,json=evictedChunks,proto3" json:"evicted_chunks,omitempty"` // that are answered from the object store now
 	Evictions     uint64                 `protobuf:"varint,4,opt,name=evictions,proto3" json:"evictions,omitempty"`                              // since the start
 	Fills         uint64                 `protobuf:"varint,5,opt,name=fills,proto3" json:"fills,omitempty"`                                      // chunks that came back since then
 	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`                                       // why it takes more than it may
