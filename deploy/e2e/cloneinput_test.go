@@ -116,6 +116,11 @@ func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneH
 	}
 	s.MustSQL(t, "shop", "update two set what = what || 'y'")
 	caughtUp(t, n, s)
+	// History moves on only as far as versions are on disk. A node writes them when it stops.
+	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	waitState(t, n, "streaming", "")
 	n.Must(t, "retention", "set", "16kB")
 	waitLeases(t, n, 0)
 	eventually(t, "history begins after the clone", func() (bool, string) {
