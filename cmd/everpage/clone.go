@@ -80,13 +80,14 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 	var r clone.Request
 	var copied, mounted, standby bool
 	var primary string
-	r.Lease = cloneLease
+	r.Lease, r.Wait = cloneLease, new(pageWait)
 	c := &cobra.Command{
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
 		Short: "Make a clone and start it",
 		Long: `Make a clone as of a moment, start it, and print how to connect. Without a target it is the newest readable LSN.
 
 The server is a stock PostgreSQL of the source's major. It must be installed on this machine. Root's clones run as postgres, or as --user.
+The account of the page server is refused.
 
 A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its network has no way out. Foreign tables and extensions like dblink reach
 nothing unless --allow-network is given. Of the source's settings it has only those that change what a query answers.
@@ -114,6 +115,9 @@ their role had at that moment.`,
 				return usageError{errors.New("--standby begins at the last checkpoint: it takes --primary, but no target")}
 			}
 			r.Network = r.Network || standby // it has to reach the primary and the page server
+			if r.Workers > 0 {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: with --workers the source's extensions run their jobs in the clone, too. They may change its data, and with --allow-network that of other servers")
+			}
 			ctx := cmd.Context()
 			began := time.Now()
 			client, err := g.client()
@@ -168,10 +172,12 @@ their role had at that moment.`,
 	f := c.Flags()
 	f.IntVar(&r.Port, "port", 0, "`port` on localhost, for clients that don't use the Unix socket")
 	f.BoolVar(&mounted, "mount", false, "fetch pages when they are read (default)")
+	values.SpanVar(f, r.Wait, "page-wait", pageWaitUsage)
 	f.BoolVar(&copied, "copy", false, "write all pages first; the clone then needs no page server any more")
 	f.BoolVar(&standby, "standby", false, "make a standby of the primary, which has all pages after a while")
 	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` by which it streams from the primary (default: its WAL comes from the page server)")
 	f.StringVar(&r.User, "user", "", "`account` of the server, if root makes the clone (default postgres)")
+	f.BoolVar(&r.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 	f.StringVar(&r.Bin, "pg-bin", "", "`directory` of the server's programs (default: found by the major)")
 	f.IntVar(&r.Workers, "workers", 0, "background `workers` that parallel queries and extensions may have; jobs of extensions like pg_cron run then, too")
 	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the source that the clone does without")
@@ -192,6 +198,9 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	}
 	if n := len(v.Unsorted); n > 0 {
 		fmt.Fprintf(w, "note: %d indexes are not used until REINDEX, since this machine sorts text by other versions of its libraries: %s\n", n, strings.Join(v.Unsorted, ", "))
+	}
+	if v.Standby && !v.Complete {
+		fmt.Fprintf(w, "note: this standby needs the page server until it has all pages. Under Patroni give it the tag nofailover until everpage clone hydrate %s returns\n", v.Name)
 	}
 	for _, n := range v.Notes {
 		fmt.Fprintln(w, "note:", n)
@@ -245,7 +254,7 @@ func printClones(w io.Writer, list []clone.State) error {
 		if !c.Complete {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04")
 		}
-		rows = append(rows, []string{c.Name, c.State, as, time.Since(c.Created).Round(time.Second).String(), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
+		rows = append(rows, []string{c.Name, c.State, as, values.Age(time.Since(c.Created)), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
 	}
 	if err := columns(w, rows...); err != nil {
 		return err

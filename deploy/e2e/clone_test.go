@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cluster/link"
 	"everpage/cmd/clone"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
@@ -64,6 +65,16 @@ func (h cloneHome) processes(t *testing.T, name string) (mount, server int) {
 	return mount, server
 }
 
+// waitLeases waits until the cluster holds a number of leases.
+func waitLeases(t *testing.T, n *nodetest.Node, leases int) {
+	t.Helper()
+	eventually(t, fmt.Sprint(leases, " leases"), func() (bool, string) {
+		var v struct{ Branches []struct{ Leases int } }
+		err := n.JSON(t.Context(), &v, "retention", "show")
+		return err == nil && len(v.Branches) == 1 && v.Branches[0].Leases == leases, fmt.Sprintf("%+v, error: %v", v, err)
+	})
+}
+
 // freePort is a port that nobody else takes while the test runs.
 func freePort(t *testing.T) int {
 	t.Helper()
@@ -83,9 +94,9 @@ func want(t *testing.T, uri, sql, value string) {
 }
 
 // shopPrimary has a table with a thousand rows, and a restore point before they were deleted.
-func shopPrimary(t *testing.T, n *nodetest.Node) *pgtest.Server {
+func shopPrimary(t *testing.T, n *nodetest.Node, settings ...map[string]string) *pgtest.Server {
 	t.Helper()
-	s := newPrimary(t)
+	s := newPrimary(t, settings...)
 	s.MustSQL(t, "postgres", "create database shop", "create role app login password 'secret'")
 	s.MustSQL(t, "shop", "create table orders as select g as id, repeat('x', 500) as what from generate_series(1, 1000) g", "grant all on orders to app",
 		"create unlogged table cached as select 1 as a")
@@ -142,6 +153,7 @@ func TestClone(t *testing.T) {
 	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
 	want(t, c.URI, "select count(*) from orders where what = 'changed'", "10")
 	n.Must(t, "clone", "hydrate", "a", "--clones", h.Dir)
+	waitLeases(t, n, 0)
 	n.Must(t, "clone", "stop", "a", "--clones", h.Dir)
 	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
 	if mount, _ := h.processes(t, "a"); mount != 0 {
@@ -166,7 +178,10 @@ func TestClone(t *testing.T) {
 func TestCloneReachesNobody(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	s := shopPrimary(t, n)
+	s := shopPrimary(t, n, map[string]string{"shared_preload_libraries": "pg_prewarm"})
+	s.MustSQL(t, "shop", "create extension pg_prewarm", "create extension postgres_fdw",
+		fmt.Sprintf("create server source foreign data wrapper postgres_fdw options (host '127.0.0.1', port '%d', dbname 'shop')", s.Port()),
+		"create user mapping for postgres server source", "create foreign table far (id int) server source options (table_name 'orders')")
 	s.MustSQL(t, "shop", "create extension dblink", `create table words (w text collate "und-x-icu")`, "create index by_word on words (w)", "create index by_length on words (length(w))",
 		"update pg_collation set collversion = 'older' where collname = 'und-x-icu'")
 	s.MustSQL(t, "postgres", "create database latin encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0 is_template true")
@@ -182,13 +197,33 @@ func TestCloneReachesNobody(t *testing.T) {
 	if _, err := pgtest.Query(t.Context(), c.URI, local); err == nil {
 		t.Error("a clone wrote to its source by a Unix socket")
 	}
+	if _, err := pgtest.Query(t.Context(), c.URI, "insert into far values (1)"); err == nil {
+		t.Error("a clone wrote to its source by a foreign table")
+	}
+	// The library is loaded, but its worker does not run and can't be started.
+	const startWorker = "select autoprewarm_start_worker()"
+	want(t, c.URI, "select current_setting('shared_preload_libraries') || ' ' || current_setting('max_worker_processes')", "pg_prewarm 0")
+	if _, err := pgtest.Query(t.Context(), c.URI, startWorker); err == nil || !strings.Contains(err.Error(), "could not register") {
+		t.Errorf("a worker in a clone: %v", err)
+	}
 	// Nor does it go by the order of an index that it may not agree with.
 	if len(c.Unsorted) != 1 || c.Unsorted[0] != "shop: public.by_word" {
 		t.Errorf("indexes that are not used: %q", c.Unsorted)
 	}
 	want(t, c.URI, "select string_agg(indexrelid::regclass::text, ',') from pg_index where not indisvalid", "by_word")
-	c = h.create(t, "b", "--allow-network")
+
+	// All of that works where it is allowed.
+	r := n.Run(t.Context(), "clone", "create", "b", "--clones", h.Dir, "--allow-network", "--workers", "2", "-o", "json")
+	if err := json.Unmarshal([]byte(r.Stdout), &c); err != nil || !strings.Contains(r.Stderr, "warning: with --workers") {
+		t.Fatalf("clone create --workers: %+v, error: %v", r, err)
+	}
 	want(t, c.URI, write, "CREATE TABLE")
+	want(t, c.URI, "insert into far values (2)", "")
+	want(t, s.URI("shop"), "select string_agg(id::text, ',') from orders", "2")
+	eventually(t, "the worker runs", func() (bool, string) {
+		_, err := pgtest.Query(t.Context(), c.URI, startWorker)
+		return err != nil && strings.Contains(err.Error(), "already running"), fmt.Sprint(err)
+	})
 }
 
 // serveSQL lets ordinary clients ask a node's past for as long as the test runs. It returns the port.
@@ -236,6 +271,34 @@ func TestAskThePast(t *testing.T) {
 	fails(uri("changed", "shop"), "22023", "without a moment")
 	fails(uri("changed", "shop@nowhere"), "22023", "restore point")
 	fails(uri("changed", "none@before_accident"), "3D000", "does not exist")
+
+	// A role that could log in then stays out if it can't today.
+	for _, c := range []struct{ change, text string }{
+		{"nologin", "password authentication failed"},
+		{"login valid until '2001-01-01'", "password authentication failed"},
+		{"valid until 'infinity' password null", "everpage clone create"},
+	} {
+		s.MustSQL(t, "postgres", "alter role app "+c.change)
+		caughtUp(t, n, s)
+		fails(uri("changed", "shop@before_accident"), "28P01", c.text)
+	}
+	xid := s.MustSQL(t, "postgres", "begin", "alter role app password 'changed'", "select pg_current_xact_id()::xid", "commit")[0][0]
+	committed := s.MustSQL(t, "postgres", "select pg_xact_commit_timestamp('"+xid+"')")[0][0]
+	caughtUp(t, n, s)
+
+	// psql goes from one moment to another, and the session can ask where it is.
+	var at struct{ LSN string }
+	if err := n.JSON(ctx, &at, "lsn", "--xid", xid); err != nil {
+		t.Fatal(err)
+	}
+	script := fmt.Sprintf(`select count(*) from orders;
+		\c "dbname=shop@xid-%s host=127.0.0.1 port=%d user=app password=changed"
+		select count(*), current_setting('everpage.lsn'), current_setting('everpage.time')::timestamptz = '%s' from orders;
+		\c shop@before_accident
+		select count(*) from orders;`, xid, port, committed)
+	if out, err := s.Psql(ctx, uri("changed", "shop@before_accident"), script, nil); err != nil || out != "1000\n0|"+at.LSN+"|t\n1000\n" {
+		t.Errorf("psql at %s and %s: %q, error: %v", at.LSN, committed, out, err)
+	}
 
 	// Sessions at a moment share a server until one writes.
 	before := len(h.list(t))
@@ -309,6 +372,22 @@ func TestAskThePast(t *testing.T) {
 	if got := copied.MustSQL(t, "shop", "select count(*) from orders")[0][0]; got != "1000" {
 		t.Errorf("the base backup has %s rows, want 1000", got)
 	}
+
+	// A node does the same by itself, with the cluster's certificate.
+	authority := filepath.Join(t.TempDir(), "ann.pem")
+	n.Must(t, "cert", "issue", "ann", "--out", authority)
+	n.Kill9()
+	address = fmt.Sprint("127.0.0.1:", freePort(t))
+	n.SetArgs("--segment-blocks", "16", "--sql", address, "--clones", h.Dir)
+	if err := n.StartAgain(ctx); err != nil {
+		t.Fatal(err)
+	}
+	caughtUp(t, n, s)
+	eventually(t, "serve --sql listens", func() (bool, string) { return link.Reachable(ctx, address), address })
+	want(t, uri("changed", "shop@before_accident?sslmode=require"), "select count(*) from orders", "1000")
+	if out, err := s.Psql(ctx, uri("changed", "shop@before_accident?sslmode=verify-ca&sslrootcert="+authority), "select count(*) from orders", nil); err != nil || out != "1000\n" {
+		t.Errorf("psql checks the node's certificate: %q, error: %v", out, err)
+	}
 }
 
 // A table comes back beside the one of today, and the commit that emptied it is found.
@@ -319,6 +398,8 @@ func TestRescueAndBisect(t *testing.T) {
 	h := newCloneHome(t, n)
 	s.MustSQL(t, "shop", "create type mood as enum ('good')", "create table odd (id int primary key, t text, d date, i interval, m mood, gone int)",
 		"alter table odd drop column gone", "create schema sales create table bill (a int)", `insert into odd values (1, E'éit''s\n\\ "odd"\t', '2026-02-01', '1 mon 2 days', 'good'), (2, null, null, null, null)`)
+	s.MustSQL(t, "shop", "alter table odd alter id add generated by default as identity, alter t set default 'none'", "create unique index by_day on odd (d)",
+		"create table child (d date references odd (d))", "create view seen as select id, t from odd")
 	before := caughtUp(t, n, s).String()
 	s.MustSQL(t, "shop", "create table noise as select 1 as a", "update odd set d = d + 1", "insert into noise values (2)")
 	xid := s.MustSQL(t, "shop", "begin", "delete from odd where id = 1", "select pg_current_xact_id()::xid", "commit")[0][0]
@@ -327,7 +408,15 @@ func TestRescueAndBisect(t *testing.T) {
 
 	const rows = "select string_agg(x::text, ';' order by id) from %s x"
 	s.MustSQL(t, "shop", "alter database shop set datestyle = 'SQL, DMY'")
-	n.Must(t, "rescue", "--clones", h.Dir, "--table", "odd", "--lsn", before, "--into", s.URI("shop"))
+	told := n.Must(t, "rescue", "--clones", h.Dir, "--table", "odd", "--lsn", before, "--into", s.URI("shop"))
+	for _, text := range []string{
+		"needs type public.mood", "lacks constraint odd_pkey", "INDEX by_day", "lacks default of t: 'none'", "lacks sequence of id: public.odd_id_seq",
+		"used by constraint child_d_fkey of public.child", "used by view public.seen",
+	} {
+		if strings.Count(told, text) != 1 {
+			t.Errorf("rescue does not say %q once:\n%s", text, told)
+		}
+	}
 	s.MustSQL(t, "shop", "alter database shop reset datestyle")
 	wanted := `(1,"éit's` + "\n" + `\\ ""odd""` + "\t" + `",2026-02-01,"1 mon 2 days",good);(2,,,,)`
 	if got := s.MustSQL(t, "shop", fmt.Sprintf(rows, "odd_rescued"))[0][0]; got != wanted {
