@@ -130,6 +130,13 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 			return nil, err
 		}
 	}
+	if at < m.Lo() && !below { // only the base layer knows which leases it was made for
+		base, err := s.open(m.Layers[0])
+		if err != nil {
+			return nil, s.failed(ctx, m.Layers[0], err)
+		}
+		below = slices.Contains(base.Leased, at)
+	}
 	if at > m.Hi || at < m.Lo() && !below {
 		return nil, fmt.Errorf("the backup of shard %d reaches from %s to %s, not to %s", k.shard, m.Lo(), m.Hi, at)
 	}

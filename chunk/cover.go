@@ -23,10 +23,13 @@ type Coverage struct {
 	// Complete: all that reads from From on need is here. Else only the versions beyond From are.
 	Complete bool
 	From     pg.LSN
+	pins     pinSet // LSNs below From that are complete, too: a base layer brought them
 }
 
 // answers tells whether reads at an LSN find all they need here.
-func (c Coverage) answers(at pg.LSN) bool { return c.Owned && c.Complete && at >= c.From }
+func (c Coverage) answers(at pg.LSN) bool {
+	return c.Owned && c.Complete && (at >= c.From || c.pins.has(at))
+}
 
 // limit is the LSN at or below which a read must not trust what it finds here; 0: it may trust everything.
 func (c Coverage) limit(at pg.LSN) pg.LSN {
@@ -300,7 +303,7 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 const (
 	coverGone = 2 // a value's kind: nothing is said any more
 	coverSet  = 1
-	coverBody = 1 + 8
+	coverBody = 1 + 8 // flags and From; the pins follow
 )
 
 func shardNumber(i int) placement.Shard { return placement.Shard(i) }
@@ -327,7 +330,7 @@ func (c *cover) pair(branch uint32, k format.CoverKey) pair {
 	default:
 		e = c.shard(k.Shard)
 	}
-	v := make([]byte, format.ValueOver+coverBody)
+	v := make([]byte, format.ValueOver+coverBody+len(e.pins))
 	v[0] = kind
 	if e.Owned {
 		v[format.ValueHead] |= 1
@@ -336,16 +339,17 @@ func (c *cover) pair(branch uint32, k format.CoverKey) pair {
 		v[format.ValueHead] |= 2
 	}
 	binary.LittleEndian.PutUint64(v[format.ValueHead+1:], uint64(e.From))
+	copy(v[format.ValueHead+coverBody:], e.pins)
 	format.Seal(p.AppendKey(nil, 0), v)
 	return pair{p: p, value: v}
 }
 
 func getCoverage(v []byte) (c Coverage, gone bool, err error) {
 	b := format.Body(v)
-	if len(b) != coverBody || b[0] > 3 || v[0] != coverSet && v[0] != coverGone {
+	if len(b) < coverBody || (len(b)-coverBody)%pinBytes != 0 || b[0] > 3 || v[0] != coverSet && v[0] != coverGone {
 		return c, false, format.ErrShape
 	}
-	return Coverage{Owned: b[0]&1 != 0, Complete: b[0]&2 != 0, From: pg.LSN(binary.LittleEndian.Uint64(b[1:]))}, v[0] == coverGone, nil
+	return Coverage{Owned: b[0]&1 != 0, Complete: b[0]&2 != 0, From: pg.LSN(binary.LittleEndian.Uint64(b[1:])), pins: pinSet(b[coverBody:])}, v[0] == coverGone, nil
 }
 
 // sortedPairs lists the pairs of changed coverage in key order.

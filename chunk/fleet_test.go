@@ -24,6 +24,8 @@ type fleet struct {
 	right  int // reads that were answered
 	away   int // and refused
 	layers int // imported
+
+	wholeLayers bool // base layers reach as far down as their store does, as those of nodes do
 }
 
 // newFleet is one store that has all, and stores that have not joined yet.
@@ -250,7 +252,7 @@ func (x *fleet) fill(k placement.Shard) {
 		}
 		from := x.any()
 		p, _ := from.s.Durable(testBranch)
-		if x.rng.IntN(2) == 0 && p.Readable != 0 {
+		if x.rng.IntN(2) == 0 && p.Readable != 0 && !x.wholeLayers {
 			spec.From = x.nodes[0].m.start + pg.LSN(x.rng.Uint64N(uint64(p.Readable-x.nodes[0].m.start)+1))
 		}
 		var b bytes.Buffer

@@ -53,7 +53,8 @@ type Layer struct {
 	Delta  bool
 	Lo, Hi pg.LSN
 
-	Pins   []pg.LSN    `json:",omitempty"` // LSNs below Lo that a base layer serves, too: what branches that forked off need
+	Pins   []pg.LSN    `json:",omitempty"` // LSNs below Lo that a base layer serves, too: what leases and branches that forked off need
+	Leased []pg.LSN    `json:",omitempty"` // those of Pins that are for leases
 	Copies []LayerCopy `json:",omitempty"` // and those that it serves for the pages of one directory: what copies of databases need
 
 	Progress *Progress `json:",omitempty"` // small only: as of Hi
@@ -131,7 +132,13 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		return l, fmt.Errorf("export of %s: it would reach from %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if !spec.Delta {
-		for _, at := range append(x.r.lines.children(spec.Branch), horizon.Pins...) {
+		// The shard may have come with pins that this store's horizon has not passed yet.
+		for at := range pinSetOf(append(slices.Collect(have.pins.all), horizon.Pins...)).all {
+			if at < l.Lo && have.answers(at) && horizon.Retains(at) {
+				l.Leased = append(l.Leased, at)
+			}
+		}
+		for _, at := range append(x.r.lines.children(spec.Branch), l.Leased...) {
 			if at < l.Lo {
 				l.Pins = append(l.Pins, at)
 			}
@@ -315,7 +322,7 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 		if !c.Complete && !spec.Delta {
 			return have, fmt.Errorf("%w: of chunk %s only what is beyond %s is", ErrNotHere, k, c.From)
 		}
-		have.From = max(have.From, c.From)
+		have = have.within(c)
 	}
 	return have, nil
 }

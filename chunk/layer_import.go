@@ -37,6 +37,8 @@ type Import struct {
 	parts  int
 	last   format.Prefix // of the layer that is being added
 
+	brings   Coverage  // what the layers answer, once they reach what the store has itself
+	base     *Progress // small only: that of the first layer
 	progress *Progress // small only
 	err      error
 }
@@ -252,6 +254,7 @@ func (im *Import) accept(l Layer) error {
 	}
 	if im.parts == 0 {
 		im.l.Lo, im.l.Pins = l.Lo, l.Pins
+		im.brings, im.base = Coverage{Owned: true, Complete: true, From: l.Lo, pins: pinSetOf(l.Leased)}, l.Progress
 	}
 	im.progress = l.Progress
 	return nil
@@ -573,10 +576,10 @@ func (im *Import) complete(n *cover, changed map[format.CoverKey]bool, k placeme
 	if im.l.Hi < have.From || !im.meets(have) || have.Complete && have.From <= im.l.Lo {
 		return
 	}
-	if shard.Complete && shard.From >= im.l.Lo {
+	if shard.Complete && im.brings.includes(shard) {
 		delete(n.chunks, k)
 	} else {
-		n.chunks[k] = Coverage{Owned: true, Complete: true, From: im.l.Lo}
+		n.chunks[k] = im.brings
 	}
 	changed[format.CoverKey{One: true, Chunk: k}] = true
 }
@@ -597,7 +600,7 @@ func (im *Import) Finish() error {
 			return
 		}
 		if !have.Complete || have.From > im.l.Lo {
-			have = Coverage{Owned: true, Complete: true, From: im.l.Lo}
+			have = im.brings
 			n.shards[im.l.Shard] = have
 			changed[format.CoverKey{Shard: im.l.Shard}] = true
 		}
@@ -605,14 +608,10 @@ func (im *Import) Finish() error {
 			if placement.ShardOf(k, im.s.opt.Shards) != im.l.Shard || c.From > im.l.Hi || !im.meets(c) {
 				continue
 			}
-			from := im.l.Lo
-			if c.Complete {
-				from = min(from, c.From)
-			}
-			if from <= have.From {
+			if im.brings.includes(have) || c.includes(have) {
 				delete(n.chunks, k)
-			} else { // it was given up, and the layer begins later than the shard does
-				n.chunks[k] = Coverage{Owned: true, Complete: true, From: from}
+			} else if !c.Complete || c.From > im.l.Lo { // it was given up, and the layer answers less than the shard does
+				n.chunks[k] = im.brings
 			}
 			changed[format.CoverKey{One: true, Chunk: k}] = true
 		}
@@ -719,6 +718,8 @@ func (im *Import) finishMetadata() error {
 	}
 	p := *im.progress
 	p.Note, p.Copied = slices.Clone(p.Note), p.Resume
+	// The last layer may come from a node that had not yet heard of a pin's end.
+	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), func(at pg.LSN) bool { return !im.base.Retains(at) })
 	bp := branchProgress{b: b, p: &p, high: p.Readable}
 	v, err := bp.encode()
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"everpage/chunk/format"
@@ -33,10 +32,8 @@ func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) 
 
 // isRetained tells whether a branch's versions at an LSN were not collected.
 func (s *Store) isRetained(p *Progress, at pg.LSN) bool {
-	for p != nil && p.Fork != 0 && at <= p.Fork {
-		p = s.branch(p.Parent).current()
-	}
-	return p == nil || at >= p.Horizon || slices.Contains(p.Pins, at)
+	p = s.keeper(p, at)
+	return p == nil || p.Retains(at)
 }
 
 // Oldest is the first LSN that a branch answers, 0 while it answers none.

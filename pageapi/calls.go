@@ -268,7 +268,7 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 	if err != nil {
 		return l, err
 	}
-	req := &pb.LeaseLsnRequest{Branch: l.Pos.Branch, Lsn: uint64(l.Pos.LSN), Seconds: uint32((d + time.Second - 1) / time.Second), Lease: l.ID, Holder: l.Holder}
+	req := &pb.LeaseLsnRequest{Branch: l.Pos.Branch, Lsn: uint64(l.Pos.LSN), Seconds: uint32((d + time.Second - 1) / time.Second), Lease: l.ID, Holder: l.Holder, Moment: l.Moment}
 	var errs []error
 	for _, n := range nodes {
 		resp, err := n.pages.LeaseLsn(ctx, req)
@@ -278,7 +278,7 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 			err = fromGRPC(n.address, err)
 		}
 		if err == nil {
-			l.ID, l.Expires = resp.Lease, pg.Timestamp(resp.ExpiresUs).Time()
+			l.ID, l.Expires, l.Moment = resp.Lease, pg.Timestamp(resp.ExpiresUs).Time(), resp.Moment
 			return l, nil
 		}
 		errs = append(errs, err)

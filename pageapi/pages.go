@@ -63,6 +63,8 @@ type Lease struct {
 	Pos     Position
 	Holder  string // told to people who ask what holds history back
 	Expires time.Time
+	// Moment asks to keep this LSN only, so that the horizon can pass it. Other leases keep all history since. The answer tells which kind the lease is.
+	Moment bool
 }
 
 // SLRUSegment is one existing segment and the number of pages that its file has.

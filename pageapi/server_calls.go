@@ -203,11 +203,11 @@ func (s *Server) LeaseLsn(ctx context.Context, req *pb.LeaseLsnRequest) (*pb.Lea
 	case d == 0 && req.Lease == 0:
 		return nil, toGRPC(Errorf(Invalid, "a lease of no time: name the lease that is to end, or how long the new one is to last"))
 	}
-	l, err := s.leases.Lease(ctx, Lease{ID: req.Lease, Pos: Position{Branch: req.Branch, LSN: pg.LSN(req.Lsn)}, Holder: req.Holder}, d)
+	l, err := s.leases.Lease(ctx, Lease{ID: req.Lease, Pos: Position{Branch: req.Branch, LSN: pg.LSN(req.Lsn)}, Holder: req.Holder, Moment: req.Moment}, d)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return seal("LeaseLsn", req, unary, &pb.LeaseLsnResponse{Lease: l.ID, ExpiresUs: int64(pg.TimestampOf(l.Expires))})
+	return seal("LeaseLsn", req, unary, &pb.LeaseLsnResponse{Lease: l.ID, ExpiresUs: int64(pg.TimestampOf(l.Expires)), Moment: l.Moment})
 }
 
 // GetShardMap answers the newest map.

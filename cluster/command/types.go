@@ -434,7 +434,7 @@ type PlanHorizon struct {
 	For *SetRetention `json:",omitempty"`
 }
 
-// ApplyHorizon makes a planned horizon final. Leases hold it back.
+// ApplyHorizon makes a planned horizon final. Leases hold it back, except those of one moment.
 type ApplyHorizon struct {
 	Branch uint32
 	LSN    pg.LSN
@@ -447,6 +447,11 @@ type Lease struct {
 	Seconds uint32
 	Renew   uint64 // the lease to extend; 0: a new one
 	Holder  string `json:",omitempty"` // for people
+
+	// Only nodes of fsm.LeaseFormat know the rest.
+	Moment    bool   `json:",omitempty"` // it needs its LSN only. A renewal can set this, but never takes it back
+	Owner     string `json:",omitempty"` // of a new one
+	ExpiresUS int64  `json:",omitempty"` // µs since 1970 by the proposer's clock, for people
 }
 
 // EndLeases ends leases that the leader found expired, or that were given back.

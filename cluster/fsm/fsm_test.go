@@ -108,7 +108,7 @@ func draw(r *rand.Rand, s *State) command.Command {
 		}
 		return &command.SplitChunk{Chunk: chunk, Pinned: r.IntN(2) == 0}
 	default:
-		return []command.Command{&command.Lease{Branch: branch, LSN: lsn, Seconds: 9, Renew: uint64(r.IntN(3))}, &command.EndLeases{Leases: []uint64{uint64(r.IntN(5))}},
+		return []command.Command{&command.Lease{Branch: branch, LSN: lsn, Seconds: 9, Renew: uint64(r.IntN(3)), Moment: r.IntN(2) == 0}, &command.EndLeases{Leases: []uint64{uint64(r.IntN(5))}},
 			&command.ForgetSlot{Slot: "a"}, &command.SetHole{Hole: "x"}, &command.Sync{}, &command.SetStore{URL: "file:///x"},
 			&command.SetHole{Hole: "x", Branch: s.Main, Importer: node()},
 			&command.ForkBranch{Parent: s.Main, Fork: lsn, Timeline: pg.TimelineID(2 + r.IntN(5)), History: []byte("1\t0/10\tx\n")},
@@ -152,7 +152,7 @@ func check(t *testing.T, s *State) {
 		}
 	}
 	for _, l := range s.Leases {
-		if h := s.Horizon(l.Branch); h.Applied > l.LSN {
+		if h := s.Horizon(l.Branch); h.Applied > l.LSN && !l.Moment {
 			t.Fatalf("lease %+v is below the horizon %+v", l, h)
 		}
 	}

@@ -9,6 +9,9 @@ import (
 
 // The horizon of a branch moves in two steps: once it is planned nothing new may rely on what lies below, and only when it is applied the nodes take it away.
 
+// LeaseFormat is the format of nodes that know leases of one moment, and owners of leases.
+const LeaseFormat = 6
+
 func (s *State) setRetention(c *command.SetRetention) error {
 	if c.Retention < 0 || c.Retention > 0 && c.Bytes > 0 {
 		return refuse("retention of %s and %d bytes: want a positive time, or bytes of WAL, or neither to keep all", c.Retention, c.Bytes)
@@ -117,26 +120,45 @@ func (s *State) Applicable(h Horizon) pg.LSN {
 	return h.Planned
 }
 
-// OldestLease is the oldest LSN of a branch that a lease pins, 0 if there is none. A lease of a branch that forked off later counts.
+// OldestLease is the oldest LSN of a branch at which a lease holds the horizon, 0 if there is none. A lease of a branch that forked off later counts.
 func (s *State) OldestLease(branch uint32) pg.LSN {
 	var oldest pg.LSN
 	for _, l := range s.Leases {
-		if s.Keeper(l.Branch, l.LSN) == branch && (oldest == 0 || l.LSN < oldest) {
+		if !l.Moment && s.Keeper(l.Branch, l.LSN) == branch && (oldest == 0 || l.LSN < oldest) {
 			oldest = l.LSN
 		}
 	}
 	return oldest
 }
 
+// Pins are the leased LSNs whose versions a branch keeps, in order. No lease begins below the horizon, so the pins there only ever become fewer.
+func (s *State) Pins(branch uint32) (pins []pg.LSN) {
+	for _, l := range s.Leases {
+		if s.Keeper(l.Branch, l.LSN) == branch {
+			pins = append(pins, l.LSN)
+		}
+	}
+	slices.Sort(pins)
+	return slices.Compact(pins)
+}
+
+// Lease finds a lease by its number.
+func (s *State) Lease(number uint64) *Lease {
+	for i := range s.Leases {
+		if s.Leases[i].Number == number {
+			return &s.Leases[i]
+		}
+	}
+	return nil
+}
+
 // lease answers the lease's number.
 func (s *State) lease(c *command.Lease) (any, error) {
 	s.Leases = slices.Clone(s.Leases)
 	if c.Renew != 0 {
-		for i := range s.Leases {
-			if l := &s.Leases[i]; l.Number == c.Renew {
-				l.Seconds, l.Renewed = c.Seconds, s.Index
-				return l.Number, nil
-			}
+		if l := s.Lease(c.Renew); l != nil {
+			l.Seconds, l.Renewed, l.Moment, l.ExpiresUS = c.Seconds, s.Index, l.Moment || c.Moment, c.ExpiresUS
+			return l.Number, nil
 		}
 		return nil, refuse("lease %d has ended", c.Renew)
 	}
@@ -146,7 +168,7 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned {
 		return nil, refuse("%s is below the horizon of branch %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
-	l := Lease{s.NextLease, c.Branch, c.LSN, c.Seconds, s.Index, c.Holder}
+	l := Lease{s.NextLease, c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS}
 	s.NextLease++
 	s.Leases = append(s.Leases, l)
 	return l.Number, nil

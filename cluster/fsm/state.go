@@ -14,8 +14,8 @@ import (
 )
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps the format it was made with. 2 knows several histories, 3 newer
-// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs.
-const Format = SecureFormat
+// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment.
+const Format = LeaseFormat
 
 // MaxReplicas bounds replicas where nobody says how many there are to be.
 const MaxReplicas = 3
@@ -176,6 +176,10 @@ type Lease struct {
 	Seconds uint32
 	Renewed uint64 // index of the command that made or renewed it
 	Holder  string `json:",omitempty"` // who wants it, for people
+
+	Moment    bool   `json:",omitempty"` // it needs its LSN only, so the horizon passes it
+	Owner     string `json:",omitempty"` // who may end it, beside admins; "": that is not known
+	ExpiresUS int64  `json:",omitempty"` // µs since 1970, for people: the leader does not go by it; 0: not known
 }
 
 // Node finds a member by id.

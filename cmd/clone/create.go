@@ -140,8 +140,8 @@ func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.S
 	g, reading := errgroup.WithContext(ctx)
 	g.Go(func() error { s.known(); return nil })
 	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
-		held, err := client.Lease(ctx, pageapi.Lease{Pos: src.Position(), Holder: c.holder()}, r.Lease)
-		lease = Lease{ID: held.ID, For: r.Lease, Expires: held.Expires}
+		held, err := client.Lease(ctx, pageapi.Lease{Pos: src.Position(), Holder: c.holder(), Moment: c.oneMoment()}, r.Lease)
+		lease = Lease{ID: held.ID, For: r.Lease, Expires: held.Expires, Moment: held.Moment}
 		return err
 	})
 	g.Go(func() error { return c.findSuperuser(reading, src) })

@@ -78,6 +78,7 @@ type Lease struct {
 	ID      uint64        `json:"id"`
 	For     time.Duration `json:"for"` // beyond each renewal
 	Expires time.Time     `json:"expires"`
+	Moment  bool          `json:"moment,omitempty"` // it keeps the LSN only, not the history since
 }
 
 // Account is whom a clone's server runs as.
@@ -261,6 +262,9 @@ func (c *Clone) holder() string {
 	host, _ := os.Hostname()
 	return fmt.Sprintf("clone %s of %s on %s", c.Name, c.Account.Name, host)
 }
+
+// oneMoment tells whether the clone's lease may let the horizon pass. A standby needs the WAL since. A command like bisect goes on to other LSNs.
+func (c *Clone) oneMoment() bool { return !c.Standby && !c.Once }
 
 // SocketPort is the number in the name of the server's socket.
 func (c *Clone) SocketPort() int { return cmp.Or(c.Port, defaultPort) }

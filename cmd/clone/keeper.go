@@ -533,7 +533,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 		return
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder()}
+		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder(), Moment: k.clone.oneMoment()}
 		renewed, err := client.Lease(ctx, want, l.For)
 		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
 			want.ID = 0
@@ -542,7 +542,9 @@ func (k *keeper) keepLease(ctx context.Context) {
 		if err != nil {
 			return err
 		}
-		return k.change(func(c *Clone) { c.Lease.ID, c.Lease.Expires = renewed.ID, renewed.Expires })
+		return k.change(func(c *Clone) {
+			c.Lease.ID, c.Lease.Expires, c.Lease.Moment = renewed.ID, renewed.Expires, renewed.Moment
+		})
 	})
 	if err != nil {
 		k.renew = time.Now().Add(renewRetry)

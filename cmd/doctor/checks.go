@@ -245,7 +245,8 @@ func leases(r *Report) (list []Fault) {
 			})
 		}
 		for _, c := range r.Clones {
-			if c.Branch == b.Branch && uint64(c.LSN) < b.AppliedLsn {
+			leased := slices.ContainsFunc(r.Status.GetLeases(), func(l *pb.LeaseStatus) bool { return l.Branch == c.Branch && l.Lsn == uint64(c.LSN) })
+			if c.Branch == b.Branch && uint64(c.LSN) < b.AppliedLsn && !leased {
 				list = append(list, Fault{
 					Fault: fmt.Sprintf("clone %s is as of %s, and history begins at %s: pages that it has not read yet are gone", c.Name, c.LSN, pg.LSN(b.AppliedLsn)),
 					Cause: "its lease ended while no supervisor ran", Cure: "everpage clone rm " + c.Name + "; and for the next ones, let this always run: everpage clone supervise",

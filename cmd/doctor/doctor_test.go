@@ -57,6 +57,14 @@ func faults(t *testing.T, r *Report) (list []string) {
 	return list
 }
 
+func TestLeasedCloneBelowTheHorizon(t *testing.T) {
+	r := healthy()
+	r.Clones[0].LSN, r.Status.Leases = 4<<30, []*pb.LeaseStatus{{Branch: 1, Lsn: 4 << 30, Moment: true}}
+	if list := faults(t, r); len(list) != 0 {
+		t.Errorf("%q", list)
+	}
+}
+
 func TestHealthy(t *testing.T) {
 	if list := faults(t, healthy()); len(list) > 0 {
 		t.Errorf("%q", list)

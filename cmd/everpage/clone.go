@@ -242,7 +242,7 @@ func printClones(w io.Writer, list []clone.State) error {
 			as += " " + values.Time(pg.TimestampOf(c.Time))
 		}
 		if !c.Complete {
-			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04")
+			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
 		}
 		rows = append(rows, []string{c.Name, c.State, as, time.Since(c.Created).Round(time.Second).String(), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
 	}

@@ -22,7 +22,7 @@ func newRetention(g *globals) *cobra.Command {
 		Use:   "set DURATION|BYTES|forever",
 		Short: "Keep history for a time, or for so many bytes of WAL",
 		Long: `Keep history for a time, or for so many bytes of WAL. Reads of older history fail (exit code 4), and the nodes and the object store remove it. History is kept for longer
-while a restore, a lease or a branch needs it, or while the object store does not have it yet.
+while a restore, a standby clone or a branch needs it, or while the object store does not have it yet. Other clones keep only their own moment.
 
 Retention applies to the history that is followed, or was followed last, with all its branches. Older histories stay whole until everpage history drop deletes them.
 
@@ -71,8 +71,30 @@ A new cluster keeps everything (forever). A change takes effect at once. History
 			})
 		},
 	}
-	cmd.AddCommand(set, show)
+	cmd.AddCommand(set, show, newEndLease(g))
 	return cmd
+}
+
+func newEndLease(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "end-lease NUMBER",
+		Short: "End a lease, so that what it keeps can go",
+		Long: `End a lease that everpage status lists. Only its owner or an admin may do that.
+
+This is for clones whose machine is gone. A clone that still runs can lose the pages that it has not fetched.`,
+		Example: "  everpage retention end-lease 12",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := strconv.ParseUint(args[0], 10, 64)
+			if err != nil || id == 0 {
+				return usageError{fmt.Errorf("%q is not the number of a lease: everpage status lists them", args[0])}
+			}
+			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
+				_, err := c.Lease(ctx, pageapi.Lease{ID: id}, 0)
+				return err
+			})
+		},
+	}
 }
 
 // withBackup runs fn with the service around the store of a node.

@@ -71,6 +71,50 @@ type statusView struct {
 	Cluster string           `json:"cluster"`
 	Nodes   []*pb.NodeStatus `json:"nodes"`
 	Follow  followView       `json:"follow"`
+	Leases  []leaseView      `json:"leases,omitempty"`
+}
+
+type leaseView struct {
+	ID      uint64    `json:"id"`
+	Branch  uint32    `json:"branch"`
+	LSN     pg.LSN    `json:"lsn"`
+	Holder  string    `json:"holder,omitempty"`
+	Owner   string    `json:"owner,omitempty"`
+	Moment  bool      `json:"moment"`
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+func leasesJSON(st *pb.StatusResponse) (list []leaseView) {
+	for _, l := range st.Leases {
+		v := leaseView{ID: l.Lease, Branch: l.Branch, LSN: pg.LSN(l.Lsn), Holder: l.Holder, Owner: l.Owner, Moment: l.Moment}
+		if l.ExpiresUs != 0 {
+			v.Expires = pg.Timestamp(l.ExpiresUs).Time()
+		}
+		list = append(list, v)
+	}
+	return list
+}
+
+// leaseKeeps tells what a lease holds back.
+func leaseKeeps(moment bool) string {
+	if moment {
+		return "one version of each page"
+	}
+	return "all history since"
+}
+
+func leaseText(l leaseView) string {
+	text := fmt.Sprintf("at %s of branch %d, keeps %s", l.LSN, l.Branch, leaseKeeps(l.Moment))
+	if !l.Expires.IsZero() {
+		text += ", until " + l.Expires.Local().Format("2006-01-02 15:04")
+	}
+	if l.Holder != "" {
+		text += ", for " + l.Holder
+	}
+	if l.Owner != "" {
+		text += ", owner " + l.Owner
+	}
+	return text
 }
 
 type followView struct {
@@ -105,7 +149,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 	if f.SystemIdentifier != 0 {
 		v.SystemIdentifier = strconv.FormatUint(f.SystemIdentifier, 10)
 	}
-	return statusView{Cluster: st.Cluster, Nodes: st.Nodes, Follow: v}
+	return statusView{Cluster: st.Cluster, Nodes: st.Nodes, Follow: v, Leases: leasesJSON(st)}
 }
 
 func printStatus(w io.Writer, st *pb.StatusResponse) error {
@@ -156,6 +200,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 		add("imported", fmt.Sprintf("%s of %s", values.Size(f.ImportBytesDone), values.Size(f.ImportBytesTotal)))
 	}
 	add("records", strconv.FormatUint(f.Records, 10))
+	for _, l := range leasesJSON(st) {
+		add(fmt.Sprint("lease ", l.ID), leaseText(l))
+	}
 	for _, warning := range f.Warnings {
 		rows = append(rows, []string{"warning", warning})
 	}

@@ -50,7 +50,7 @@ func TestClonesThatCannotBe(t *testing.T) {
 	if list := h.list(t); len(list) != 0 {
 		t.Errorf("refused clones are left: %+v", list)
 	}
-	if text := n.Must(t, "retention", "show"); strings.Contains(text, "clone a") {
+	if text := n.Must(t, "status"); strings.Contains(text, "clone a") {
 		t.Errorf("a refused clone still holds history:\n%s", text)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -36,17 +37,18 @@ type Retention struct {
 	opt   Options
 	store *chunk.Store
 
-	one sync.Mutex // a pass at a time
+	one    sync.Mutex // a pass at a time
+	taking sync.Mutex // a change of horizon and pins at a time
 
 	mu   sync.Mutex
-	last Status            // of collecting
-	done map[uint32]pg.LSN // the horizon up to which a pass went, by branch
-	fail time.Time         // when one failed last
+	last Status                    // of collecting
+	done map[uint32]chunk.Progress // the horizon and the pins of the last pass, by branch
+	fail time.Time                 // when one failed last
 }
 
 // New collects nothing until it runs.
 func New(opt Options) *Retention {
-	return &Retention{opt: opt, store: opt.Store, done: map[uint32]pg.LSN{}}
+	return &Retention{opt: opt, store: opt.Store, done: map[uint32]chunk.Progress{}}
 }
 
 // Status is how collecting what lies below the horizon goes.
@@ -110,11 +112,19 @@ func (r *Retention) eachHorizon(ctx context.Context, fn func(s *cluster.State, b
 	}
 }
 
-// take makes the store begin where the cluster agreed that a branch's history does, as soon as all up to there is durable here.
+// take makes the store begin where the cluster agreed that a branch's history does, as soon as all up to there is durable here. It pins what is leased below.
 func (r *Retention) take(s *cluster.State, branch uint32) error {
+	r.taking.Lock()
+	defer r.taking.Unlock()
 	to := s.Horizon(branch).Applied
 	p, ok := r.store.Progress(branch)
 	d, durable := r.store.Durable(branch)
+	if !ok || !durable || p.Consistent == 0 {
+		return nil
+	}
+	if to < p.Horizon { // the state is older than the store, so it may lack leases that still last
+		return nil
+	}
 	// What forked off needs each page's newest version before the fork: it must be here, and must not be read before it any more.
 	for _, b := range s.Branches {
 		if b.Parent == branch && b.Fork < to {
@@ -123,10 +133,14 @@ func (r *Retention) take(s *cluster.State, branch uint32) error {
 			}
 		}
 	}
-	if !ok || !durable || p.Consistent == 0 || to <= max(p.Horizon, p.Consistent) || to > d.Resume {
+	if to <= max(p.Horizon, p.Consistent) || to > d.Resume {
+		to = p.Horizon
+	}
+	pins := slices.DeleteFunc(s.Pins(branch), func(at pg.LSN) bool { return at >= to || !p.Retains(at) })
+	if to > d.Resume || to == p.Horizon && slices.Equal(pins, p.Pins) {
 		return nil
 	}
-	return r.store.SetHorizon(branch, to, nil)
+	return r.store.SetHorizon(branch, to, pins)
 }
 
 // worthPass tells whether enough may go for all versions to be read.
@@ -141,10 +155,13 @@ func (r *Retention) worthPass(branch uint32) bool {
 	if !fail.IsZero() && time.Since(fail) < collectRetry {
 		return false
 	}
-	if done == 0 {
+	if done.Horizon == 0 {
 		return true // since the start
 	}
-	return p.Horizon > done && uint64(p.Horizon-done) >= max(collectLeast, r.store.Stats().DiskBytes/collectWorth)
+	if slices.ContainsFunc(done.Pins, func(at pg.LSN) bool { return !p.Retains(at) }) {
+		return true // a lease has ended
+	}
+	return p.Horizon > done.Horizon && uint64(p.Horizon-done.Horizon) >= max(collectLeast, r.store.Stats().DiskBytes/collectWorth)
 }
 
 // pass collects a branch once.
@@ -175,7 +192,7 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 		r.last.Err = fmt.Sprintf("branch %d up to %s: %v", branch, p.Horizon, err)
 	default:
 		r.last.Passes++
-		r.done[branch] = p.Horizon
+		r.done[branch] = p
 		r.opt.Log.Debug("versions below the horizon are collected", "branch", branch, "horizon", p.Horizon, "bytes", got.Bytes, "gone", got.GoneBytes, "in", time.Since(began))
 	}
 	return got, err

@@ -107,7 +107,7 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 	if pin := s.OldestLease(b.Number); pin != 0 {
 		who := "a lease"
 		for _, l := range s.Leases {
-			if l.LSN == pin && l.Holder != "" {
+			if l.LSN == pin && !l.Moment && l.Holder != "" {
 				who = "the lease of " + l.Holder
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -106,7 +107,9 @@ func adminError(err error) error {
 }
 
 func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	return a.n.clusterStatus(ctx), nil
+	resp := a.n.clusterStatus(ctx)
+	addLeases(resp, a.n.cluster.State(), time.Now())
+	return resp, nil
 }
 
 func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, error) {

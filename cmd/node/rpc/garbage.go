@@ -174,7 +174,7 @@ func (n *Services) garbage(ctx context.Context, branch uint32, horizon pg.LSN, d
 		l.HorizonLsn = uint64(p.Horizon)
 		return l, err
 	}
-	got, err := n.store.CollectDry(ctx, branch, horizon, nil)
+	got, err := n.store.CollectDry(ctx, branch, horizon, n.cluster.State().Pins(branch))
 	l.HorizonLsn, l.SeenBytes, l.GoneBytes, l.GoneVersions = uint64(horizon), got.Bytes, got.GoneBytes, got.GoneVersions
 	return l, err
 }

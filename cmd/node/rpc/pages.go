@@ -118,7 +118,7 @@ func (p *pages) Position(ctx context.Context, at pageapi.Position, wait time.Dur
 		return at, pageapi.Errorf(pageapi.OutOfWindow, "branch %d is not consistent yet: %s", at.Branch, p.behind(at.Branch, 0))
 	case at.LSN == 0:
 		at.LSN = progress.Readable
-	case progress.Consistent != 0 && at.LSN < p.store.Oldest(at.Branch):
+	case progress.Consistent != 0 && at.LSN < p.store.Oldest(at.Branch) && !p.leased(at):
 		return at, tooOld(at, p.store.Oldest(at.Branch))
 	}
 	if at.LSN > progress.Readable {

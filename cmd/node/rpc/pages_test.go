@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/chunk"
+	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	"everpage/redo"
 	"everpage/wal/pg"
@@ -33,7 +34,8 @@ func testPages(t *testing.T, p chunk.Progress) *pages {
 	if err := w.Commit(p); err != nil {
 		t.Fatal(err)
 	}
-	return &pages{store: store, read: func(pg.PageKey) {}, name: func(pg.RelFork) string { return "" }, main: func() uint32 { return 1 }, behind: func(uint32, pg.LSN) string { return "the test has no more" }}
+	return &pages{store: store, state: func() *fsm.State { return &fsm.State{} },
+		read: func(pg.PageKey) {}, name: func(pg.RelFork) string { return "" }, main: func() uint32 { return 1 }, behind: func(uint32, pg.LSN) string { return "the test has no more" }}
 }
 
 func TestUnprovenIsRefusedWhateverIsAsked(t *testing.T) {

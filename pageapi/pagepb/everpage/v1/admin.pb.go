@@ -804,6 +804,7 @@ type StatusResponse struct {
 	Replicas        uint32                 `protobuf:"varint,6,opt,name=replicas,proto3" json:"replicas,omitempty"`                                      // wanted of each shard now
 	MissingReplicas uint32                 `protobuf:"varint,7,opt,name=missing_replicas,json=missingReplicas,proto3" json:"missing_replicas,omitempty"` // how many less there are, over all shards
 	JoiningReplicas uint32                 `protobuf:"varint,8,opt,name=joining_replicas,json=joiningReplicas,proto3" json:"joining_replicas,omitempty"` // of these, how many are on their way
+	Leases          []*LeaseStatus         `protobuf:"bytes,9,rep,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -894,6 +895,105 @@ func (x *StatusResponse) GetJoiningReplicas() uint32 {
 	return 0
 }
 
+func (x *StatusResponse) GetLeases() []*LeaseStatus {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+type LeaseStatus struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lease         uint64                 `protobuf:"varint,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	Holder        string                 `protobuf:"bytes,4,opt,name=holder,proto3" json:"holder,omitempty"`
+	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`                            // empty: not known
+	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`                         // it keeps its LSN only, not the history since
+	ExpiresUs     int64                  `protobuf:"fixed64,7,opt,name=expires_us,json=expiresUs,proto3" json:"expires_us,omitempty"` // as in LeaseLsnResponse; 0: not known
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseStatus) Reset() {
+	*x = LeaseStatus{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseStatus) ProtoMessage() {}
+
+func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
+func (*LeaseStatus) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *LeaseStatus) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *LeaseStatus) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *LeaseStatus) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *LeaseStatus) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *LeaseStatus) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *LeaseStatus) GetMoment() bool {
+	if x != nil {
+		return x.Moment
+	}
+	return false
+}
+
+func (x *LeaseStatus) GetExpiresUs() int64 {
+	if x != nil {
+		return x.ExpiresUs
+	}
+	return 0
+}
+
 type NodeStatus struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -926,7 +1026,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1038,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1051,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -1148,7 +1248,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1160,7 +1260,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1173,7 +1273,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -1311,7 +1411,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1323,7 +1423,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1336,7 +1436,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -1357,7 +1457,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1469,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1482,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -1420,7 +1520,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1532,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1545,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -1491,7 +1591,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1603,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1616,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 type InfoResponse struct {
@@ -1532,7 +1632,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1544,7 +1644,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1557,7 +1657,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -1612,7 +1712,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1624,7 +1724,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1637,7 +1737,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -1705,7 +1805,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1817,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1830,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -1748,7 +1848,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1860,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1873,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 type BranchInfo struct {
@@ -1814,7 +1914,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +1926,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +1939,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -2063,7 +2163,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2075,7 +2175,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2088,7 +2188,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -2123,7 +2223,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2235,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2248,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -2180,7 +2280,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2292,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2305,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 type CheckResponse struct {
@@ -2220,7 +2320,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2332,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2345,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -2290,7 +2390,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2402,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2415,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -2363,7 +2463,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2475,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2488,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -2415,7 +2515,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2527,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2540,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -2469,7 +2569,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2581,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2594,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -2529,7 +2629,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2641,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2654,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -2589,7 +2689,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2601,7 +2701,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2614,7 +2714,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -2649,7 +2749,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2761,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2774,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -2706,7 +2806,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2718,7 +2818,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2731,7 +2831,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 type ListShardsRequest struct {
@@ -2742,7 +2842,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2854,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2867,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 type ListShardsResponse struct {
@@ -2780,7 +2880,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2792,7 +2892,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2805,7 +2905,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -2833,7 +2933,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +2945,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +2958,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -2893,7 +2993,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2905,7 +3005,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2918,7 +3018,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -2953,7 +3053,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3065,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3078,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -3010,7 +3110,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3122,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3135,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 type SetClusterRequest struct {
@@ -3048,7 +3148,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3160,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3173,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -3098,7 +3198,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3210,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3223,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 type ListChunksRequest struct {
@@ -3141,7 +3241,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3153,7 +3253,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3166,7 +3266,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -3228,7 +3328,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3340,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3353,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -3280,7 +3380,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3392,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3405,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -3342,7 +3442,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3354,7 +3454,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3367,7 +3467,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -3465,7 +3565,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3577,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3590,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -3522,7 +3622,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3634,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3647,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 type MakeTokenRequest struct {
@@ -3560,7 +3660,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3672,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3685,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -3611,7 +3711,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +3723,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3736,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -3658,7 +3758,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3770,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3783,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -3724,7 +3824,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3836,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3849,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -3774,7 +3874,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3786,7 +3886,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3799,7 +3899,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 type ListCertificatesResponse struct {
@@ -3811,7 +3911,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +3923,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +3936,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -3859,7 +3959,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +3971,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +3984,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -3932,7 +4032,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4044,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4057,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -3982,7 +4082,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4094,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4107,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 type RotateSecretsRequest struct {
@@ -4021,7 +4121,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4133,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4146,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -4079,7 +4179,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4191,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4204,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -4172,7 +4272,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\rdropped_slots\x18\x01 \x03(\tR\fdroppedSlots\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\"\x0f\n" +
-	"\rStatusRequest\"\xae\x02\n" +
+	"\rStatusRequest\"\xe0\x02\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.everpage.v1.NodeStatusR\x05nodes\x121\n" +
@@ -4181,7 +4281,17 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06shards\x18\x05 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x06 \x01(\rR\breplicas\x12)\n" +
 	"\x10missing_replicas\x18\a \x01(\rR\x0fmissingReplicas\x12)\n" +
-	"\x10joining_replicas\x18\b \x01(\rR\x0fjoiningReplicas\"\x8d\x06\n" +
+	"\x10joining_replicas\x18\b \x01(\rR\x0fjoiningReplicas\x120\n" +
+	"\x06leases\x18\t \x03(\v2\x18.everpage.v1.LeaseStatusR\x06leases\"\xb2\x01\n" +
+	"\vLeaseStatus\x12\x14\n" +
+	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x16\n" +
+	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
+	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\x12\x16\n" +
+	"\x06holder\x18\x04 \x01(\tR\x06holder\x12\x14\n" +
+	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x16\n" +
+	"\x06moment\x18\x06 \x01(\bR\x06moment\x12\x1d\n" +
+	"\n" +
+	"expires_us\x18\a \x01(\x10R\texpiresUs\"\x8d\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -4485,7 +4595,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -4501,59 +4611,60 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*DetachResponse)(nil),            // 11: everpage.v1.DetachResponse
 	(*StatusRequest)(nil),             // 12: everpage.v1.StatusRequest
 	(*StatusResponse)(nil),            // 13: everpage.v1.StatusResponse
-	(*NodeStatus)(nil),                // 14: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),              // 15: everpage.v1.FollowStatus
-	(*RepairRequest)(nil),             // 16: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),            // 17: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),           // 18: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),               // 19: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),              // 20: everpage.v1.InfoResponse
-	(*Proof)(nil),                     // 21: everpage.v1.Proof
-	(*ReportProofRequest)(nil),        // 22: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),       // 23: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                // 24: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),              // 25: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                // 26: everpage.v1.LostCommit
-	(*CheckRequest)(nil),              // 27: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),             // 28: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),    // 29: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),   // 30: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),           // 31: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),          // 32: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),        // 33: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),       // 34: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),            // 35: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),           // 36: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),         // 37: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),        // 38: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                 // 39: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),              // 40: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),          // 41: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),         // 42: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),         // 43: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),        // 44: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),         // 45: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                 // 46: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),        // 47: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                 // 48: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),          // 49: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),         // 50: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),          // 51: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),         // 52: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),   // 53: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 54: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),   // 55: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 56: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),               // 57: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),  // 58: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 59: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),      // 60: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),     // 61: everpage.v1.RotateSecretsResponse
-	nil,                               // 62: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	(*Collecting)(nil),                // 63: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 64: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 65: everpage.v1.NodeHealth
-	(*RelFork)(nil),                   // 66: everpage.v1.RelFork
+	(*LeaseStatus)(nil),               // 14: everpage.v1.LeaseStatus
+	(*NodeStatus)(nil),                // 15: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),              // 16: everpage.v1.FollowStatus
+	(*RepairRequest)(nil),             // 17: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),            // 18: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),           // 19: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),               // 20: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),              // 21: everpage.v1.InfoResponse
+	(*Proof)(nil),                     // 22: everpage.v1.Proof
+	(*ReportProofRequest)(nil),        // 23: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),       // 24: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                // 25: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),              // 26: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                // 27: everpage.v1.LostCommit
+	(*CheckRequest)(nil),              // 28: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),             // 29: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),    // 30: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),   // 31: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),           // 32: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),          // 33: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),        // 34: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),       // 35: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),            // 36: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),           // 37: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),         // 38: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),        // 39: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                 // 40: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),              // 41: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),          // 42: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),         // 43: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),         // 44: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),        // 45: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),         // 46: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                 // 47: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),        // 48: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                 // 49: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),          // 50: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),         // 51: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),          // 52: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),         // 53: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),   // 54: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 55: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),   // 56: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 57: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),               // 58: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),  // 59: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 60: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),      // 61: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),     // 62: everpage.v1.RotateSecretsResponse
+	nil,                               // 63: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	(*Collecting)(nil),                // 64: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 65: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 66: everpage.v1.NodeHealth
+	(*RelFork)(nil),                   // 67: everpage.v1.RelFork
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -4562,80 +4673,81 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,  // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
 	4,  // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,  // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
-	14, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	15, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
-	63, // 8: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	64, // 9: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	65, // 10: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	18, // 11: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	24, // 12: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	21, // 13: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	21, // 14: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	26, // 15: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	18, // 16: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	25, // 17: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	62, // 18: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	39, // 19: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	40, // 20: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	66, // 21: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	46, // 22: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	66, // 23: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	48, // 24: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	46, // 25: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	40, // 26: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	46, // 27: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	57, // 28: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	5,  // 29: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 30: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 31: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	12, // 32: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	19, // 33: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	29, // 34: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	31, // 35: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	33, // 36: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	27, // 37: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	16, // 38: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	35, // 39: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	37, // 40: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	41, // 41: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	43, // 42: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	45, // 43: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	49, // 44: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	51, // 45: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	53, // 46: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	55, // 47: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	58, // 48: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	60, // 49: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	22, // 50: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 51: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	6,  // 52: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 53: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 54: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 55: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	20, // 56: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	30, // 57: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	32, // 58: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	34, // 59: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	28, // 60: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	17, // 61: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	36, // 62: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	38, // 63: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	42, // 64: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	44, // 65: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	47, // 66: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	50, // 67: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	52, // 68: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	54, // 69: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	56, // 70: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	59, // 71: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	61, // 72: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	23, // 73: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 74: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	52, // [52:75] is the sub-list for method output_type
-	29, // [29:52] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	15, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	16, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	14, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
+	64, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	65, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	66, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	19, // 12: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	25, // 13: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	22, // 14: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	22, // 15: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	27, // 16: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	19, // 17: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	26, // 18: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	63, // 19: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	40, // 20: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	41, // 21: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	67, // 22: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	47, // 23: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	67, // 24: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	49, // 25: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	47, // 26: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	41, // 27: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	47, // 28: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	58, // 29: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	5,  // 30: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 31: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 32: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	12, // 33: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	20, // 34: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	30, // 35: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	32, // 36: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	34, // 37: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	28, // 38: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	17, // 39: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	36, // 40: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	38, // 41: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	42, // 42: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	44, // 43: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	46, // 44: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	50, // 45: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	52, // 46: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	54, // 47: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	56, // 48: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	59, // 49: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	61, // 50: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	23, // 51: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 52: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	6,  // 53: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 54: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 55: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 56: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 57: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 58: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 59: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 60: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 61: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 62: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 63: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 64: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 65: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 66: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 67: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 68: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 69: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 70: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 71: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 72: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 73: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 74: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 75: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	53, // [53:76] is the sub-list for method output_type
+	30, // [30:53] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -4644,14 +4756,14 @@ func file_everpage_v1_admin_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_init()
-	file_everpage_v1_admin_proto_msgTypes[24].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1828,6 +1828,7 @@ type LeaseLsnRequest struct {
 	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // from now; 0 ends the lease
 	Lease         uint64                 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`     // the one to renew or to end; 0 makes a new one
 	Holder        string                 `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`    // told to people who ask what holds history back
+	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`   // only this LSN is needed, not the history since
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1897,10 +1898,18 @@ func (x *LeaseLsnRequest) GetHolder() string {
 	return ""
 }
 
+func (x *LeaseLsnRequest) GetMoment() bool {
+	if x != nil {
+		return x.Moment
+	}
+	return false
+}
+
 type LeaseLsnResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lease         uint64                 `protobuf:"varint,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	ExpiresUs     int64                  `protobuf:"fixed64,2,opt,name=expires_us,json=expiresUs,proto3" json:"expires_us,omitempty"`
+	Moment        bool                   `protobuf:"varint,3,opt,name=moment,proto3" json:"moment,omitempty"` // the horizon passes the lease. It does not while a node runs an older release
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1948,6 +1957,13 @@ func (x *LeaseLsnResponse) GetExpiresUs() int64 {
 		return x.ExpiresUs
 	}
 	return 0
+}
+
+func (x *LeaseLsnResponse) GetMoment() bool {
+	if x != nil {
+		return x.Moment
+	}
+	return false
 }
 
 func (x *LeaseLsnResponse) GetChecksum() uint64 {
@@ -2403,17 +2419,19 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03xid\x18\x04 \x01(\rR\x03xid\x12\x17\n" +
 	"\atime_us\x18\x05 \x01(\x10R\x06timeUs\x12\x12\n" +
-	"\x04name\x18\x06 \x01(\fR\x04name\"\x83\x01\n" +
+	"\x04name\x18\x06 \x01(\fR\x04name\"\x9b\x01\n" +
 	"\x0fLeaseLsnRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\rR\aseconds\x12\x14\n" +
 	"\x05lease\x18\x04 \x01(\x04R\x05lease\x12\x16\n" +
-	"\x06holder\x18\x05 \x01(\tR\x06holder\"c\n" +
+	"\x06holder\x18\x05 \x01(\tR\x06holder\x12\x16\n" +
+	"\x06moment\x18\x06 \x01(\bR\x06moment\"{\n" +
 	"\x10LeaseLsnResponse\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x1d\n" +
 	"\n" +
-	"expires_us\x18\x02 \x01(\x10R\texpiresUs\x12\x1a\n" +
+	"expires_us\x18\x02 \x01(\x10R\texpiresUs\x12\x16\n" +
+	"\x06moment\x18\x03 \x01(\bR\x06moment\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x14\n" +
 	"\x12GetShardMapRequest\"\xaf\x02\n" +
 	"\x13GetShardMapResponse\x12\x14\n" +
