@@ -543,7 +543,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 		return
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder()}
+		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder(), Moment: k.clone.oneMoment()}
 		renewed, err := client.Lease(ctx, want, l.For)
 		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
 			want.ID = 0
@@ -552,7 +552,9 @@ func (k *keeper) keepLease(ctx context.Context) {
 		if err != nil {
 			return err
 		}
-		return k.change(func(c *Clone) { c.Lease.ID, c.Lease.Expires = renewed.ID, renewed.Expires })
+		return k.change(func(c *Clone) {
+			c.Lease.ID, c.Lease.Expires, c.Lease.Moment = renewed.ID, renewed.Expires, renewed.Moment
+		})
 	})
 	if err != nil {
 		k.renew = time.Now().Add(min(renewRetry, max(l.For/7, time.Second)))
