@@ -3,14 +3,16 @@ package backup
 import (
 	"context"
 	"io"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/backup/store"
 )
 
 // maxExtents bounds the bytes of objects that are kept.
-const maxExtents = 16 << 20
+const maxExtents = 32 << 20
 
 // extents keeps what of objects was read last, by where it begins and how long it is: whoever reads a layer asks for the same parts again and again.
 type extents struct {
@@ -18,6 +20,9 @@ type extents struct {
 	clock uint64
 	bytes int64
 	m     map[extentKey]*extent
+
+	scannedAt    atomic.Int64 // when a window was used last, in Unix nanoseconds
+	scannedBytes atomic.Int64 // that were downloaded as windows
 }
 
 type extentKey struct {
@@ -96,57 +101,63 @@ func (c *extents) evict() {
 	c.drop(oldest)
 }
 
-// ranged reads a layer within an object as a file.
+// ranged reads a layer within an object as a file. It downloads exactly what is asked for, until it sees a scan: one block asked for behind the other. For a scan
+// it downloads windows. They have fixed places, so several readers share them, and each byte comes once.
 type ranged struct {
 	store        store.Store
 	extents      *extents
 	name         string
 	offset, size int64
+	window       int64 // bytes
 
-	mu      sync.Mutex
-	streams [maxStreams]stream // those used last come first
+	mu   sync.Mutex
+	runs []run // the latest one comes last
 }
 
-// stream is a part of the layer that is read one block after the other, as whoever reads all pages of a relation does. Each block as a request of its own would cost
-// them more than all else.
-type stream struct {
-	last, before span  // what was read of it last: a block is asked for again when the one behind it was looked at
-	ahead        int64 // how much is read at once; 0: not known to be a stream yet
+// run is a part of the layer that was read without a gap.
+type run struct {
+	start, end int64
+	steps      int // reads that went on at its end
 }
-
-// span is from where to where in a layer.
-type span struct{ start, end int64 }
-
-func (s span) holds(x span) bool { return x.start >= s.start && x.end <= s.end }
 
 const (
-	// maxStreams is how many streams a layer may have at once: as many as a restore writes files at a time.
-	maxStreams = 4
-	// How much is read at once of a stream, from its second block on and at most: all that are read at once must fit into extents.
-	minAhead = 64 << 10
-	maxAhead = 256 << 10
+	maxRuns   = 32
+	scanSteps = 3 // make a run a scan
+
+	minWindow     = 128 << 10
+	maxWindow     = 2 << 20
+	windowsAtOnce = 4 // are downloaded side by side
 )
+
+// windowOf is the size of a layer's windows. A scan reads all layers of a shard side by side, and their windows take half of the extents together.
+func windowOf(m *Manifest, l Layer) int64 {
+	share := float64(l.Length) / float64(m.Bytes())
+	return min(max(int64(share*maxExtents/2/windowsAtOnce), minWindow), maxWindow)
+}
 
 // rangedTimeout bounds one request for a part of an object.
 const rangedTimeout = 30 * time.Second
 
-// ReadAt implements io.ReaderAt. It reads exactly what is asked for, since a layer's reader knows what lies side by side, until it sees one block asked for
-// behind the other.
+// ReadAt implements io.ReaderAt.
 func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
-	want := p
-	if left := r.size - at; int64(len(want)) > left {
-		want = want[:max(left, 0)]
-	}
-	if len(want) > 0 {
-		x := span{at, at + int64(len(want))}
-		if !r.extents.has(r.key(x)) {
-			x = r.follow(x)
+	end := min(at+int64(len(p)), r.size)
+	for scan := r.isScan(at, end); at < end; {
+		var b []byte
+		exact, start := r.key(at, end-at), at-at%r.window
+		if r.size <= minWindow { // one request, where its ends, index and block would take four
+			start = 0
+			b, err = r.extents.get(r.key(0, r.size), func() ([]byte, error) { return r.read(0, r.size) })
+		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, r.window)) {
+			start = at
+			b, err = r.extents.get(exact, func() ([]byte, error) { return r.read(at, end-at) })
+		} else {
+			b, err = r.windowAt(start)
 		}
-		b, err := r.extents.get(r.key(x), func() ([]byte, error) { return r.read(x.start, x.end-x.start) })
 		if err != nil {
 			return 0, err
 		}
-		n = copy(want, b[at-x.start:])
+		k := copy(p[n:], b[at-start:])
+		n, at = n+k, at+int64(k)
 	}
 	if n < len(p) {
 		return n, io.EOF
@@ -154,41 +165,49 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 	return n, nil
 }
 
-func (r *ranged) key(x span) extentKey {
-	return extentKey{r.name, r.offset + x.start, x.end - x.start}
+func (r *ranged) key(start, length int64) extentKey {
+	return extentKey{r.name, r.offset + start, min(length, r.size-start)}
 }
 
-// follow is what to read at once where a block is needed: more than the block, where it follows another one.
-func (r *ranged) follow(block span) span {
+// isScan notes a read, and tells whether it is a part of a scan.
+func (r *ranged) isScan(start, end int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i, s := range r.streams {
-		var read span
-		switch {
-		case s.last.end == 0:
-			continue
-		case s.last.holds(block):
-			read = s.last
-		case s.before.holds(block):
-			read = s.before
-		case block.start >= s.last.start && block.start <= s.last.end+s.ahead:
-			s.ahead = min(max(2*s.ahead, minAhead), maxAhead)
-			read = span{block.start, min(max(block.end, block.start+s.ahead), r.size)}
-			s.before, s.last = s.last, read
-		default:
-			continue
+	joined := run{start: start, end: end}
+	r.runs = slices.DeleteFunc(r.runs, func(x run) bool {
+		if start > x.end || end < x.start {
+			return false
 		}
-		r.use(i, s)
-		return read
-	}
-	r.use(maxStreams-1, stream{last: block})
-	return block
+		if start == x.end {
+			x.steps++
+		}
+		joined = run{min(joined.start, x.start), max(joined.end, x.end), joined.steps + x.steps}
+		return true
+	})
+	joined.start = max(joined.start, start-r.window) // a single read of what was scanned long ago is no scan
+	joined.end = min(joined.end, end+r.window)
+	r.runs = append(slices.Delete(r.runs, 0, len(r.runs)/maxRuns), joined)
+	return joined.steps >= scanSteps
 }
 
-// use has a stream come first, in the place of the one at i. The caller holds mu.
-func (r *ranged) use(i int, s stream) {
-	copy(r.streams[1:i+1], r.streams[:i])
-	r.streams[0] = s
+// windowAt returns a window. A scan that has passed a window before gets the next few, too.
+func (r *ranged) windowAt(start int64) ([]byte, error) {
+	r.extents.scannedAt.Store(time.Now().UnixNano())
+	get := func(start int64) ([]byte, error) {
+		key := r.key(start, r.window)
+		return r.extents.get(key, func() ([]byte, error) {
+			r.extents.scannedBytes.Add(key.length)
+			return r.read(start, key.length)
+		})
+	}
+	if !r.extents.has(r.key(start, r.window)) && r.extents.has(r.key(start-r.window, r.window)) {
+		var ahead sync.WaitGroup
+		defer ahead.Wait()
+		for next := start + r.window; next < min(start+windowsAtOnce*r.window, r.size); next += r.window {
+			ahead.Go(func() { _, _ = get(next) }) // whoever needs it hears of an error
+		}
+	}
+	return get(start)
 }
 
 func (r *ranged) read(at, length int64) (b []byte, err error) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"math/rand/v2"
+	"sync"
 	"testing"
 
 	"everpage/backup/store"
@@ -14,22 +15,25 @@ import (
 // counted is a store that counts what is read.
 type counted struct {
 	store.Store
+	mu       sync.Mutex
 	requests int
 	bytes    int64
 }
 
 func (c *counted) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.requests++
 	c.bytes += length
 	return c.Store.Get(ctx, name, offset, length)
 }
 
-// TestReadAhead reads an object in blocks: one behind the other, in as many streams as there may be, a block again once the next one was looked at, it takes few
+// TestReadAhead reads an object in blocks: one behind the other, in several streams, a block again once the next one was looked at, it takes few
 // requests and each byte about once; at random nothing is read that wasn't asked for. It is always what was written.
 func TestReadAhead(t *testing.T) {
 	seed := randtest.Seed(t)
 	rng := rand.New(rand.NewPCG(seed, 7))
-	const offset, size, block = 1000, 8 << 20, 20_000
+	const offset, size, block, window = 1000, 8 << 20, 20_000, 256 << 10
 	object := make([]byte, offset+size+500)
 	for i := range object {
 		object[i] = byte(rng.Uint32())
@@ -40,7 +44,7 @@ func TestReadAhead(t *testing.T) {
 	}
 	open := func() (*ranged, *counted) {
 		c := &counted{Store: objects}
-		return &ranged{store: c, extents: newExtents(), name: "object", offset: offset, size: size}, c
+		return &ranged{store: c, extents: newExtents(), name: "object", offset: offset, size: size, window: window}, c
 	}
 	read := func(r *ranged, at, length int64) {
 		t.Helper()
@@ -50,7 +54,7 @@ func TestReadAhead(t *testing.T) {
 			t.Fatalf("%d bytes at %d: %d were read, right %t, error %v", length, at, n, bytes.Equal(b[:n], object[offset+at:offset+at+int64(n)]), err)
 		}
 	}
-	for streams := int64(1); streams <= maxStreams; streams++ {
+	for streams := int64(1); streams <= 8; streams++ {
 		r, c := open()
 		each := size / streams / block * block
 		for at := int64(0); at < each; at += block {
@@ -62,10 +66,10 @@ func TestReadAhead(t *testing.T) {
 			}
 		}
 		read(r, size-block/2, block)
-		if most := int(size/maxAhead + 5*streams + 1); c.requests > most {
+		if most := int(size/window + 5*streams + 1); c.requests > most {
 			t.Errorf("%d streams: %d requests, %d would do", streams, c.requests, most)
 		}
-		if most := int64(size + size/8 + streams*maxAhead); c.bytes > most {
+		if most := int64(size + streams*scanSteps*block); c.bytes > most {
 			t.Errorf("%d streams: %d bytes were read of %d", streams, c.bytes, size)
 		}
 	}

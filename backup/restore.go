@@ -292,7 +292,7 @@ func (f *ShardRestorer) layersOf(ctx context.Context, branch uint32, k placement
 		return nil, nil, 0, err
 	}
 	for _, l := range m.Layers {
-		file, err := f.Source.open(l)
+		file, err := f.Source.open(m, l)
 		if err != nil {
 			return nil, nil, 0, f.Source.failed(ctx, l, err)
 		}
@@ -353,11 +353,26 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 	}
 	for _, l := range m.Layers {
 		r := newLayerReader(ctx, f.Store, l)
-		_, err := im.Add(ctx, r)
+		_, err := im.Add(ctx, yielding{r, f.Source})
 		r.close()
 		if err != nil {
 			return err
 		}
 	}
 	return im.Finish()
+}
+
+// yielding reads a layer slowly while a restore scans the layers. Somebody waits for the restore, and both need the same network, cores and disk.
+type yielding struct {
+	*layerReader
+	to *Source
+}
+
+func (y yielding) Read(p []byte) (int, error) {
+	if y.to.firstScan() {
+		if err := retry.Sleep(y.ctx, scanPause); err != nil {
+			return 0, err
+		}
+	}
+	return y.layerReader.Read(p)
 }

@@ -61,6 +61,23 @@ func (s *Source) asked(key shardKey) time.Time {
 	return s.last[key]
 }
 
+// scanPause is how long a scan may read nothing and still count as going on.
+const scanPause = 500 * time.Millisecond
+
+// firstScan tells whether somebody scans layers, as a restore does. It is false once scans have downloaded much more than there is: then they repeat each other.
+func (s *Source) firstScan() bool {
+	if time.Since(time.Unix(0, s.extents.scannedAt.Load())) > scanPause {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := int64(0)
+	for _, m := range s.manifests {
+		all += m.Bytes()
+	}
+	return s.extents.scannedBytes.Load() < all+all/2
+}
+
 // manifest is a shard's current manifest, from memory where that is it.
 func (s *Source) manifest(ctx context.Context, key shardKey) (*Manifest, error) {
 	current := s.registry.Current(key.branch, key.shard)
@@ -131,7 +148,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 		}
 	}
 	if at < m.Lo() && !below { // only the base layer knows which leases it was made for
-		base, err := s.open(m.Layers[0])
+		base, err := s.open(m, m.Layers[0])
 		if err != nil {
 			return nil, s.failed(ctx, m.Layers[0], err)
 		}
@@ -150,7 +167,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	for len(layers) > 0 {
 		wave := layers[:min(waveLayers, len(layers))]
 		layers = layers[len(wave):]
-		for i, got := range s.wave(ctx, wave, first, n, at) {
+		for i, got := range s.wave(ctx, m, wave, first, n, at) {
 			if got.err != nil {
 				return nil, got.err
 			}
@@ -184,12 +201,12 @@ type found struct {
 }
 
 // wave asks several layers for the versions of consecutive pages side by side.
-func (s *Source) wave(ctx context.Context, layers []Layer, first pg.PageKey, n int, at pg.LSN) []found {
+func (s *Source) wave(ctx context.Context, m *Manifest, layers []Layer, first pg.PageKey, n int, at pg.LSN) []found {
 	out := make([]found, len(layers))
 	var wg sync.WaitGroup
 	for i, l := range layers {
 		wg.Go(func() {
-			f, err := s.open(l)
+			f, err := s.open(m, l)
 			if err == nil {
 				out[i].pages, err = f.PageVersions(ctx, first, n, at)
 			}
@@ -228,8 +245,8 @@ func (s *Source) failed(ctx context.Context, l Layer, err error) error {
 	return &damagedLayer{l, err}
 }
 
-// open opens a layer, or finds it open.
-func (s *Source) open(l Layer) (*chunk.LayerFile, error) {
+// open opens a layer of a manifest, or finds it open.
+func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	key := layerKey{l.Object, l.Offset}
 	s.mu.Lock()
 	s.clock++
@@ -242,7 +259,7 @@ func (s *Source) open(l Layer) (*chunk.LayerFile, error) {
 	o.used = s.clock
 	s.mu.Unlock()
 	o.once.Do(func() {
-		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length}, l.Length)
+		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, window: windowOf(m, l)}, l.Length)
 		if o.err == nil && (o.file.Lo != l.Lo || o.file.Hi != l.Hi || o.file.Delta != l.Delta) {
 			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d is from %s to %s, its manifest says %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
 		}

@@ -79,16 +79,16 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 			p.v.src = &p.ahead
 		}
 	}
+	p.ahead.hit = false
 	err = p.r.page(p.v, p.b, key, p.at, dst)
-	if err == nil && !p.r.fetched {
-		return FromDisk, nil
-	}
-	// The source may take long, and a reader holds memtables and tables.
 	from = FromDisk
 	if p.r.fetched {
 		from = FromElsewhere
 	}
-	p.end()
+	if err == nil && (!p.r.fetched || p.ahead.hit) {
+		return from, nil
+	}
+	p.end() // the source may take long, and a reader holds memtables and tables
 	_, err = p.s.readRepair(ctx, p.b, key, p.at, dst, 0, err)
 	return from, err
 }
@@ -103,16 +103,19 @@ type ahead struct {
 	first  pg.PageKey // what lists are of: this page, and those behind it
 	at     pg.LSN
 	lists  [][]PageVersion
+	hit    bool // the last page was in lists
 }
 
 // maxAhead is how many pages a source is asked for at once. Each may have 32 KiB of deltas.
-const maxAhead = 64
+const maxAhead = 128
 
 // Versions implements LayerSource.
 func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error) {
 	if i := uint64(key.Block) - uint64(a.first.Block); a.branch == branch && a.at == at && a.first.RelFork == key.RelFork && i < uint64(len(a.lists)) {
+		a.hit = true
 		return a.lists[i], nil
 	}
+	a.hit = false
 	n := min(uint32(a.end-key.Block), a.segment-key.Block%a.segment, maxAhead)
 	lists, err := a.VersionsFrom(ctx, branch, key, int(n), at)
 	if err != nil {
