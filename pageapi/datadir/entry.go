@@ -152,23 +152,10 @@ type BlockReader interface {
 	ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error
 }
 
-// ReadPages fills dst with consecutive pages of a relation fork as a data directory has them: it is for files that Entry.Blocks tells.
+// ReadPages fills dst with consecutive pages of a relation fork as a data directory has them: it is for Tree.Forks.
 func ReadPages(ctx context.Context, src BlockReader, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, checksums bool, dst []byte) error {
 	if err := src.ReadBlocks(ctx, fork, first, at, dst); err != nil {
 		return err
 	}
 	return finish(dst, first, at, checksums)
-}
-
-// Blocks tells how many pages of its own relation fork a file has. ok is false for all files that hold anything else.
-func (e *Entry) Blocks() (n pg.BlockNumber, ok bool) {
-	c, ok := e.content.(*pageFile)
-	if !ok || !c.relation || len(c.patches) > 0 {
-		return 0, false
-	}
-	f, err := pg.Classify(e.Path)
-	if err != nil || f.Kind != pg.FileRelation || f.Rel != c.fork { // the first content of an unlogged relation is that of another fork
-		return 0, false
-	}
-	return c.known, true
 }

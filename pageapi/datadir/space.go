@@ -13,7 +13,7 @@ import (
 // enoughSpace refuses to begin what cannot fit on the file systems that the tree goes to.
 func enoughSpace(t *Tree, dir string) error {
 	links := map[string]string{}
-	for _, e := range t.entries {
+	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
 			links[e.Path] = e.Link
 		}
@@ -21,7 +21,7 @@ func enoughSpace(t *Tree, dir string) error {
 	need := map[uint64]int64{} // by device
 	where := map[uint64]string{}
 	device := map[string]uint64{}
-	for _, e := range t.entries {
+	for _, e := range t.Entries() {
 		root := dir
 		if parts := strings.SplitN(e.Path, "/", 3); len(parts) == 3 && links[parts[0]+"/"+parts[1]] != "" {
 			root = links[parts[0]+"/"+parts[1]]

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"sync"
 	"time"
 
 	"everpage/wal"
@@ -66,29 +67,59 @@ type Tree struct {
 	// Checksums tells that pages bear checksums.
 	Checksums bool
 
-	entries []*Entry
+	// Forks are those whose files have just the pages that the source has, in order. They become entries only when somebody asks for Entries.
+	Forks []Relation
+
+	src     Source
+	entries []*Entry // all but the files of Forks
+	all     func() []*Entry
 	part    bool
 }
 
-// Part is the tree without the files that drop tells. Write writes it like a whole one, also without pg_control.
-func (t *Tree) Part(drop func(*Entry) bool) *Tree {
+// WithoutForks is the tree without the files of Forks, and apart from it pg_control. Write writes it like a whole one.
+func (t *Tree) WithoutForks() (part *Tree, control *Entry) {
 	p := *t
-	p.part, p.entries, p.Bytes, p.Files = true, nil, 0, 0
+	p.part, p.Forks, p.entries, p.Bytes, p.Files = true, nil, nil, 0, 0
 	for _, e := range t.entries {
+		if e.Path == ControlPath {
+			control = e
+			continue
+		}
 		if e.Mode.IsRegular() {
-			if drop(e) {
-				continue
-			}
 			p.Bytes += e.Size
 			p.Files++
 		}
 		p.entries = append(p.entries, e)
 	}
-	return &p
+	p.all = sync.OnceValue(p.list)
+	return &p, control
 }
 
 // Entries are all files, directories and links, each directory before what is in it.
-func (t *Tree) Entries() []*Entry { return t.entries }
+func (t *Tree) Entries() []*Entry { return t.all() }
+
+func (t *Tree) list() []*Entry {
+	all := slices.Clone(t.entries)
+	for _, r := range t.Forks {
+		all = t.appendFiles(all, r, r.RelFork, nil)
+	}
+	slices.SortFunc(all, func(x, y *Entry) int { return cmp.Compare(x.Path, y.Path) })
+	return all
+}
+
+// segments is how many files a fork has. An empty one has one.
+func (r Relation) segments() uint32 { return (max(r.Blocks, 1)-1)/pg.SegmentBlocks + 1 }
+
+// appendFiles appends the segments of one fork, read from r, as the files of fork as.
+func (t *Tree) appendFiles(to []*Entry, r Relation, as pg.RelFork, patches []patch) []*Entry {
+	for segment := range r.segments() {
+		first := segment * pg.SegmentBlocks
+		blocks := min(r.Blocks-first, pg.SegmentBlocks)
+		c := &pageFile{src: t.src, fork: r.RelFork, first: first, known: blocks, at: t.At, relation: true, checksums: t.Checksums, patches: patches}
+		to = append(to, &Entry{Path: t.Major.RelationPath(as, segment), Mode: fileMode, Size: int64(blocks) * pg.BlockSize, content: c})
+	}
+	return to
+}
 
 // pgDirs are the directories that initdb makes.
 func pgDirs(m pg.Major) []string {
@@ -128,7 +159,7 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	}
 	b := &builder{src: src, o: o, c: c, major: c.Control.Major, seen: map[string]bool{}, missing: map[pg.RelFileLocator]bool{},
 		patches: map[pg.RelFork][]patch{}}
-	b.tree = &Tree{At: o.At, Major: b.major, Timeline: o.Timeline, Checksums: c.Control.DataChecksumVersion != 0}
+	b.tree = &Tree{At: o.At, Major: b.major, Timeline: o.Timeline, Checksums: c.Control.DataChecksumVersion != 0, src: src}
 	if err := b.preflight(ctx); err != nil {
 		return nil, err
 	}
@@ -137,7 +168,7 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 			return nil, err
 		}
 	}
-	slices.SortFunc(b.tree.entries, func(x, y *Entry) int { return cmp.Compare(x.Path, y.Path) })
+	b.tree.all = sync.OnceValue(b.tree.list)
 	return b.tree, nil
 }
 
@@ -153,7 +184,7 @@ func (b *builder) dir(p string) {
 
 func (b *builder) file(p string, mode fs.FileMode, size int64, c content) error {
 	if b.seen[p] {
-		return fmt.Errorf("%s would be written twice: the source is at odds with itself", p)
+		return twice(p)
 	}
 	b.dir(path.Dir(p))
 	b.seen[p] = true
@@ -161,6 +192,10 @@ func (b *builder) file(p string, mode fs.FileMode, size int64, c content) error 
 	b.tree.Bytes += size
 	b.tree.Files++
 	return nil
+}
+
+func twice(p string) error {
+	return fmt.Errorf("%s would be written twice: the source is at odds with itself", p)
 }
 
 func (b *builder) static(p string, data []byte) error {
@@ -213,7 +248,12 @@ func (b *builder) relations(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range all {
+	slices.SortFunc(all, func(x, y Relation) int { return pg.PageKey{RelFork: x.RelFork}.Compare(pg.PageKey{RelFork: y.RelFork}) })
+	b.tree.Forks = make([]Relation, 0, len(all))
+	for i, r := range all {
+		if i > 0 && all[i-1].RelFork == r.RelFork {
+			return twice(b.major.RelationPath(r.RelFork, 0))
+		}
 		if r.Fork == pg.MainFork && r.Blocks > 0 && r.RelFileLocator == subscriptions {
 			b.subscriptions = true
 		}
@@ -277,12 +317,18 @@ func (b *builder) checkTablespace(r pg.RelFileLocator) error {
 
 // relation adds the segments of one fork, read from r, as the files of fork as.
 func (b *builder) relation(r Relation, as pg.RelFork) error {
-	for segment := uint32(0); segment == 0 || uint64(segment)*pg.SegmentBlocks < uint64(r.Blocks); segment++ {
-		first := segment * pg.SegmentBlocks
-		blocks := min(r.Blocks-first, pg.SegmentBlocks)
-		c := &pageFile{src: b.src, fork: r.RelFork, first: first, known: blocks, at: b.o.At, relation: true,
-			checksums: b.c.Control.DataChecksumVersion != 0, patches: b.patches[r.RelFork]}
-		if err := b.file(b.major.RelationPath(as, segment), fileMode, int64(blocks)*pg.BlockSize, c); err != nil {
+	t := b.tree
+	if as == r.RelFork && len(b.patches[as]) == 0 {
+		if n := len(t.Forks); n == 0 || t.Forks[n-1].Spc != r.Spc || t.Forks[n-1].DB != r.DB {
+			b.dir(b.major.DatabaseDir(r.Spc, r.DB))
+		}
+		t.Forks = append(t.Forks, r)
+		t.Bytes += int64(r.Blocks) * pg.BlockSize
+		t.Files += int(r.segments())
+		return nil
+	}
+	for _, e := range t.appendFiles(nil, r, as, b.patches[r.RelFork]) {
+		if err := b.file(e.Path, e.Mode, e.Size, e.content); err != nil {
 			return err
 		}
 	}

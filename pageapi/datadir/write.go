@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,7 +21,7 @@ import (
 
 // WriteOptions say how a directory is written.
 type WriteOptions struct {
-	// Workers is how many read and write at a time, parts of large files or many small ones; 0 means 4. Each has a buffer of 1 MiB.
+	// Workers is how many read and write parts of large files at a time. As many again write small files; 0 means 4. Each has a buffer of 1 MiB.
 	Workers int
 	// Progress is called now and then, and at the end, by one goroutine at a time.
 	Progress func(Progress)
@@ -73,7 +72,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if err := CheckEmpty(dir); err != nil {
 		return err
 	}
-	for _, e := range t.entries {
+	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
 			if err := CheckEmpty(e.Link); err != nil {
 				return fmt.Errorf("tablespace %s: %w", filepath.Base(e.Path), err)
@@ -133,7 +132,7 @@ func (w *writer) makePlaces() error {
 	if err := w.o.Owner.claim(w.dir); err != nil {
 		return err
 	}
-	for _, e := range w.tree.entries {
+	for _, e := range w.tree.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
 			if err := w.o.Owner.claim(e.Link); err != nil {
 				return fmt.Errorf("tablespace: %w", err)
@@ -146,9 +145,9 @@ func (w *writer) makePlaces() error {
 // write fills them. It has the owner's rights.
 func (w *writer) write(ctx context.Context) error {
 	var control *Entry
-	var files []*Entry
+	var small, large []*Entry
 	dirs, roots := []string{w.dir}, []string{w.dir} // roots may lie on file systems of their own
-	for _, e := range w.tree.entries {
+	for _, e := range w.tree.Entries() {
 		switch e.Mode.Type() {
 		case fs.ModeDir:
 			if err := os.Mkdir(w.path(e), e.Mode.Perm()); err != nil {
@@ -161,10 +160,13 @@ func (w *writer) write(ctx context.Context) error {
 			}
 			dirs, roots = append(dirs, e.Link, filepath.Dir(e.Link)), append(roots, e.Link)
 		case 0:
-			if e.Path == ControlPath {
+			switch {
+			case e.Path == ControlPath:
 				control = e
-			} else {
-				files = append(files, e)
+			case e.Size < diskStretch:
+				small = append(small, e)
+			default:
+				large = append(large, e)
 			}
 		default:
 			return fmt.Errorf("%s: mode %v is none that a data directory has", e.Path, e.Mode)
@@ -173,15 +175,17 @@ func (w *writer) write(ctx context.Context) error {
 	if control == nil && !w.tree.part {
 		return fmt.Errorf("the tree has no %s", ControlPath)
 	}
-	// Small files first: the disk writes them while large ones are read.
-	slices.SortStableFunc(files, func(x, y *Entry) int { return cmp.Compare(x.Size, y.Size) })
 	barriers, err := w.barriers(roots)
 	if err != nil {
 		return err
 	}
 	defer barriers.Close()
 	w.together = barriers != nil
-	if err := w.parallel(ctx, files); err != nil {
+	// Small files cost requests and system calls, and large ones the disk's time. So both kinds are written side by side.
+	g, both := errgroup.WithContext(ctx)
+	g.Go(func() error { return w.parallel(both, small) })
+	g.Go(func() error { return w.parallel(both, large) })
+	if err := g.Wait(); err != nil {
 		return err
 	}
 	if w.together {
@@ -245,8 +249,11 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 	var wg sync.WaitGroup
 	for range w.o.Workers {
 		wg.Go(func() {
-			buf := make([]byte, writeBuffer) // so large a buffer begins at a page of memory
+			var buf []byte
 			for parts := range work {
+				if buf == nil {
+					buf = make([]byte, writeBuffer) // so large a buffer begins at a page of memory
+				}
 				if err := w.parts(ctx, parts, buf); err != nil {
 					cancel(err)
 				}

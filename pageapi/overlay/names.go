@@ -7,6 +7,8 @@ import (
 	"path"
 	"strings"
 	"syscall"
+
+	"everpage/wal/pg"
 )
 
 // Name is an entry of a directory.
@@ -134,21 +136,15 @@ func (d *Dir) ReadDir(dir string) ([]Name, error) {
 		return nil, err
 	}
 	names := make([]Name, 0, len(entries))
-	base := map[string]bool{}
 	d.rels.within(dir, func(s segment) {
 		if _, over := d.ends.of[s]; !over {
-			name := path.Base(d.rels.path(s))
-			base[name] = true
-			names = append(names, Name{name, syscall.S_IFREG})
+			names = append(names, Name{pg.RelationFileName(s.RelFork, s.number), syscall.S_IFREG})
 		}
 	})
-	for p := range d.leftover {
-		if path.Dir(p) == dir {
-			base[path.Base(p)] = true
-		}
-	}
 	for _, e := range entries {
-		if !base[e.Name] && (dir != "." || e.Name != metaDir) {
+		p := path.Join(dir, e.Name)
+		_, _, listed := d.lives(p)
+		if _, removed := d.leftover[p]; !listed && !removed && p != metaDir {
 			names = append(names, e)
 		}
 	}

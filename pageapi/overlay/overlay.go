@@ -108,14 +108,8 @@ func Complete(dir string) bool {
 // Create writes all of a tree but the pages of relations, and the list of these. dir must be absent or empty. It is an overlay when Create has returned, and nothing
 // before. If o says that nothing is to be synced, that is so only once the caller has done it.
 func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, o datadir.WriteOptions) error {
-	rels, lazy := relationsOf(t)
-	var control *datadir.Entry
-	part := t.Part(func(e *datadir.Entry) bool {
-		if e.Path == datadir.ControlPath {
-			control = e
-		}
-		return lazy[e] || e == control
-	})
+	rels := relations{t.Major, t.Forks}
+	part, control := t.WithoutForks()
 	if control == nil {
 		return fmt.Errorf("the tree has no %s", datadir.ControlPath)
 	}

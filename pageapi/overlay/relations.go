@@ -26,29 +26,6 @@ type relations struct {
 	list  []datadir.Relation
 }
 
-// relationsOf are those of a tree. lazy tells its files.
-func relationsOf(t *datadir.Tree) (r relations, lazy map[*datadir.Entry]bool) {
-	r.major, lazy = t.Major, map[*datadir.Entry]bool{}
-	blocks := map[pg.RelFork]pg.BlockNumber{}
-	for _, e := range t.Entries() {
-		n, ok := e.Blocks()
-		if !ok {
-			continue
-		}
-		f, err := pg.Classify(e.Path)
-		if err != nil { // Blocks has read it
-			continue
-		}
-		lazy[e] = true
-		blocks[f.Rel] += n
-	}
-	for fork, n := range blocks {
-		r.list = append(r.list, datadir.Relation{RelFork: fork, Blocks: n})
-	}
-	slices.SortFunc(r.list, func(a, b datadir.Relation) int { return compareForks(a.RelFork, b.RelFork) })
-	return r, lazy
-}
-
 func compareForks(a, b pg.RelFork) int {
 	return pg.PageKey{RelFork: a}.Compare(pg.PageKey{RelFork: b})
 }

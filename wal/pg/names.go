@@ -28,7 +28,12 @@ func (m Major) DatabaseDir(spc, db Oid) string {
 
 // RelationPath is the path below PGDATA of one segment of a relation fork (GetRelationPath and _mdfd_segpath).
 func (m Major) RelationPath(r RelFork, segment uint32) string {
-	p := m.DatabaseDir(r.Spc, r.DB) + "/" + strconv.FormatUint(uint64(r.Rel), 10) + forkSuffix(r.Fork)
+	return m.DatabaseDir(r.Spc, r.DB) + "/" + RelationFileName(r, segment)
+}
+
+// RelationFileName is the last part of RelationPath.
+func RelationFileName(r RelFork, segment uint32) string {
+	p := strconv.FormatUint(uint64(r.Rel), 10) + forkSuffix(r.Fork)
 	if segment == 0 {
 		return p
 	}
