@@ -28,9 +28,14 @@ var ErrPlain = errors.New("this node wants a certificate")
 // tlsHandshake is the first byte of TLS. Neither HTTP/2 nor Raft's greeting begins with it.
 const tlsHandshake = 0x16
 
+// socketBuffer is how many bytes a node may send ahead on its Unix socket, as far as net.core.wmem_max allows. Linux lets a TCP connection's buffer grow by itself, but
+// keeps a Unix socket's smaller than one answer of 32 pages.
+const socketBuffer = 1 << 20
+
 // Admit says who a client is. The caller bounds how long that may take, by a deadline of the connection, and closes that on an error.
 func (d *Door) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 	if u, ok := raw.(*net.UnixConn); ok {
+		_ = u.SetWriteBuffer(socketBuffer) // else answers are only slower
 		uid, err := account(u)
 		return raw, d.local(uid), err
 	}
