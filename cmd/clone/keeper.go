@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -60,6 +61,7 @@ type keeper struct {
 	ended   chan struct{} // closed when run returns
 	exits   chan exit
 	watched sync.WaitGroup
+	bytes   atomic.Int64 // on disk, as measured last
 
 	processes
 	early  *process // mounts the clone since it was made; nil: it does so no more
@@ -614,8 +616,8 @@ func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageap
 // leaseWarning is how long before the end of a lease its clone's state tells of it.
 const leaseWarning = 24 * time.Hour
 
-// tell describes the clone for people. It may be called by any goroutine.
-func (k *keeper) tell() State {
+// tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured last: with many files that takes longer than a start.
+func (k *keeper) tell(measure bool) State {
 	k.mu.Lock()
 	s := State{Clone: k.clone, State: k.state}
 	if k.problem != nil {
@@ -638,6 +640,9 @@ func (k *keeper) tell() State {
 		s.Fetched, s.Total = k.home.fetched(s.Name)
 	}
 	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
-	s.Bytes = disk.Used(k.home.data(s.Name))
+	if s.Bytes = k.bytes.Load(); measure || s.Bytes == 0 {
+		s.Bytes = disk.Used(k.home.data(s.Name))
+		k.bytes.Store(s.Bytes)
+	}
 	return s
 }

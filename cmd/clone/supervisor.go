@@ -196,7 +196,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 			if err := k.ask(ctx, v); err != nil {
 				return nil, err
 			}
-			return []State{k.tell()}, nil
+			return []State{k.tell(v != start)}, nil
 		})
 	}
 	return mux
@@ -214,7 +214,7 @@ func (s *Supervisor) list(life context.Context) ([]State, error) {
 			states = append(states, State{Clone: &Clone{Name: name}, State: Unfinished, Problem: err.Error(), Bytes: disk.Used(s.home.data(name))})
 			continue
 		}
-		states = append(states, k.tell())
+		states = append(states, k.tell(true))
 	}
 	return states, nil
 }
