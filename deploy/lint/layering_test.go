@@ -200,18 +200,20 @@ func TestImportsPointDown(t *testing.T) {
 
 const (
 	mostLines   = 6000 // of a package, without its tests
-	mostMethods = 45   // of a type
+	mostMethods = 40   // of a type
 )
 
 // large says why a package or type may be larger than that.
 var large = map[string]string{
-	"chunk":             "one engine under one lock order: what stands alone leaves it piece by piece",
-	"chunk.Store":       "the engine's face: reads, writes, layers and collection share what its mutex guards",
-	"cmd/everpage":      "one file a command, none of which knows another",
-	"redo":              "one file a resource manager, none of which knows another",
-	"cluster/fsm.State": "questions and transitions of what was agreed on: each is a pure function of a few lines",
-	"cluster.Cluster":   "a node's part in its cluster is started, asked and stopped as one",
-	"pageapi.Client":    "a method a call of the service, and what routes them",
+	"chunk":                    "one engine under one lock order: what stands alone leaves it piece by piece",
+	"chunk.Writer":             "a method for each kind of change that a record makes: all share its place in the WAL and what it knows of sizes",
+	"cmd/node/follow.Follower": "what commands and other rooms ask of a followed server; receiving and ingesting are types of their own",
+	"chunk.Store":              "the engine's face: reads, writes, layers and collection share what its mutex guards",
+	"cmd/everpage":             "one file a command, none of which knows another",
+	"redo":                     "one file a resource manager, none of which knows another",
+	"cluster/fsm.State":        "questions and transitions of what was agreed on: each is a pure function of a few lines",
+	"cluster.Cluster":          "a node's part in its cluster is started, asked and stopped as one",
+	"pageapi.Client":           "a method a call of the service, and what routes them",
 }
 
 // A package or type that has grown too large to be read is split, or it is said here why not.
