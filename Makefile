@@ -74,7 +74,7 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 
 .PHONY: bench
 bench: build servers ## the table of RESULTS.md, beside peers, in one run; PART=ingest (or node, clones, ...) only prints that part, and what has moved
-	$(GO) run ./deploy/bench $(if $(PART),-only $(PART) -runs 2 -against deploy/bench,-out deploy/bench)
+	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,-out deploy/bench)
 
 .PHONY: bench-large
 bench-large: SCALE = 1000

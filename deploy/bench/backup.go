@@ -57,7 +57,7 @@ type backupBench struct {
 	rel  string  // pgbench_accounts
 }
 
-// backup measures what the store costs and gives: bytes and requests, how fast it is filled, how soon a page can be read from it, how fast all is back.
+// backup measures what the object store costs and gives: bytes and requests, how fast it is filled, how soon a page can be read from it, how fast all is back.
 func (b *bench) backup(ctx context.Context) (err error) {
 	x := &backupBench{b: b, dir: filepath.Join(b.work, "backup")}
 	defer os.RemoveAll(x.dir)
@@ -159,12 +159,12 @@ func (x *backupBench) first(ctx context.Context) error {
 	}
 	x.b.report.add("first backup", "", true, 0, fmt.Sprintf("a database of %.0f MB, imported before, into S3 on this machine; the peer reads the server's files and writes its repository on the same disk", x.size/1e6),
 		of("backup now", "MB/s", x.size/1e6/took), of(strings.Replace(x.peer.name(), "restore + replay", "backup", 1), "MB/s", x.size/1e6/theirs))
-	x.b.report.add("store bytes per database byte", "", true, 0, fmt.Sprintf("%.0f MB of layers in %d layers", l.Branches[0].Bytes/1e6, l.Branches[0].Layers),
+	x.b.report.add("object store bytes per database byte", "", true, 0, fmt.Sprintf("%.0f MB of layers in %d layers", l.Branches[0].Bytes/1e6, l.Branches[0].Layers),
 		of("layers", "bytes", l.Branches[0].Bytes/x.size))
 	return nil
 }
 
-// load measures what a GB of WAL costs in the store.
+// load measures what a GB of WAL costs in the object store.
 func (x *backupBench) load(ctx context.Context) error {
 	before, err := x.list(ctx)
 	if err != nil {
@@ -194,9 +194,9 @@ func (x *backupBench) load(ctx context.Context) error {
 	layers := after.Branches[0].Bytes - before.Branches[0].Bytes
 	up := after.Uploaded - before.Uploaded
 	note := fmt.Sprintf("%.0f MB of WAL of pgbench in %s, archived at once as whole segments and every 10 s in pieces, layers every minute", wal/1e6, took.Round(time.Second))
-	x.b.report.add("store bytes per WAL byte", "", true, 0, note, of("layers kept", "bytes", layers/wal), of("uploaded: WAL, layers, manifests", "bytes", up/wal))
+	x.b.report.add("object store bytes per WAL byte", "", true, 0, note, of("layers kept", "bytes", layers/wal), of("uploaded: WAL, layers, manifests", "bytes", up/wal))
 	requests := of("requests", "a GB of WAL", (after.requests()-before.requests())/(wal/1e9))
-	x.b.report.add("store requests per GB of WAL", "", true, 0, fmt.Sprintf("%.0f a minute; put, get, stat, delete, list: %v", (after.requests()-before.requests())/took.Minutes(), after.Requests), requests)
+	x.b.report.add("object store requests per GB of WAL", "", true, 0, fmt.Sprintf("%.0f a minute; put, get, stat, delete, list: %v", (after.requests()-before.requests())/took.Minutes(), after.Requests), requests)
 	return nil
 }
 
@@ -208,7 +208,7 @@ func (x *backupBench) lost() error {
 
 const firstPages = 7 // how often a first page is read: each time by a node that has nothing
 
-// firstPage measures how soon a node that has nothing but the store answers for a page of a relation's segment.
+// firstPage measures how soon a node that has nothing but the object store answers for a page of a relation's segment.
 func (x *backupBench) firstPage(ctx context.Context) error {
 	l, err := x.list(ctx)
 	if err != nil {
@@ -261,8 +261,8 @@ func (x *backupBench) firstPage(ctx context.Context) error {
 	}
 	m, kb := of("first page", "ms", took...), of("transferred", "KB", bytes...)
 	met := m.Median <= 200 && kb.Median <= 1000
-	x.b.report.add("first page from the store", "≤ 200 ms, ≤ 1 MB", met, 0,
-		fmt.Sprintf("a random page of a segment of %.0f MB, at the backup's LSN, of a node made of the store alone, whose manifests name %.0f layers", float64(min(blocks, pg.SegmentBlocks))*pg.BlockSize/1e6, shown[0]),
+	x.b.report.add("first page from the object store", "≤ 200 ms, ≤ 1 MB", met, 0,
+		fmt.Sprintf("a random page of a segment of %.0f MB, at the backup's LSN, of a node made of the object store alone, whose manifests name %.0f layers", float64(min(blocks, pg.SegmentBlocks))*pg.BlockSize/1e6, shown[0]),
 		m, kb, of("requests", "", requests...), of("node up from nothing", "ms", up...))
 	return x.beyond(ctx, fork)
 }
@@ -311,7 +311,7 @@ func (x *backupBench) beyond(ctx context.Context, fork pg.RelFork) error {
 	if err != nil {
 		return err
 	}
-	x.b.report.add("first page beyond the layers", "", true, 0, fmt.Sprintf("from the start of a node made of the store alone; %.1f MB of WAL are read from the store and replayed first", float64(end-newest)/1e6),
+	x.b.report.add("first page beyond the layers", "", true, 0, fmt.Sprintf("from the start of a node made of the object store alone; %.1f MB of WAL are read from the object store and replayed first", float64(end-newest)/1e6),
 		of("first page", "ms", time.Since(began).Seconds()*1e3))
 	return nil
 }
@@ -350,7 +350,7 @@ func (x *backupBench) all(ctx context.Context) error {
 		return err
 	}
 	settle()
-	// A directory out of nothing but the store: the node comes up, the directory's pages are read through it.
+	// A directory out of nothing but the object store: the node comes up, the directory's pages are read through it.
 	var read stored
 	ours, err := x.b.restored(ctx, want, func(data string) (err error) {
 		if err := errors.Join(x.run(ctx, "--recover"), x.must(ctx, "restore", data, "--lsn", target.String(), "--quiet")); err != nil {
@@ -369,16 +369,16 @@ func (x *backupBench) all(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", x.peer.name(), err)
 	}
-	x.b.report.add("a node's data restored from the store", "", true, 0, "all shards of the node above, with all of their history; reads are answered meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
+	x.b.report.add("a node's data restored from the object store", "", true, 0, "all shards of the node above, with all of their history; reads are answered meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
 	ratio := theirs.written / ours.written
-	x.b.report.add("a data directory restored from the store alone", "≥ 1×", ratio >= 1, ratio,
+	x.b.report.add("a data directory restored from the object store alone", "≥ 1×", ratio >= 1, ratio,
 		fmt.Sprintf("node up from nothing, then everpage restore of %.0f MB; the first SELECT came after %.1f s, the peer's after %.1f s; %.0f requests and %.0f MB, where the layers have %.0f MB; the ratio is their time to ours",
 			x.size/1e6, ours.total, theirs.total, read.requests(), read.Downloaded/1e6, read.Branches[0].Bytes/1e6),
 		of("recover + restore", "MB/s", x.size/1e6/ours.written), of(x.peer.name()+", written", "MB/s", x.size/1e6/theirs.written))
 	return nil
 }
 
-// recover makes a node out of the store alone, and returns after how many seconds it has all shards.
+// recover makes a node out of the object store alone, and returns after how many seconds it has all shards.
 func (x *backupBench) recover(ctx context.Context, args ...string) (float64, error) {
 	began := time.Now()
 	if err := x.run(ctx, append([]string{"--recover"}, args...)...); err != nil {

@@ -93,11 +93,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		if err != nil {
 			return 0, err
 		}
-		server, err := pgtest.Of(ctx, pgtest.DefaultMajor, filepath.Join(clones.Dir, c.Name, "socket"), c.SocketPort())
-		if err != nil {
-			return 0, err
-		}
-		_, err = server.Value(ctx, "postgres", fmt.Sprintf("select abalance from pgbench_accounts where aid = %d", 1+random.IntN(scale*rowsPerScale)))
+		_, err = pgtest.Query(ctx, c.URI, fmt.Sprintf("select abalance from pgbench_accounts where aid = %d", 1+random.IntN(scale*rowsPerScale)))
 		return time.Since(began).Seconds(), err
 	}
 	run := func(args ...string) error {
@@ -127,7 +123,8 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		return err
 	}
 	var ours, plain, scans, restores []float64
-	for i := range b.runs {
+	starts := 3 * b.runs // they are short, and differ much
+	for i := range starts {
 		if err := run("clone", "stop", "plain"); err != nil {
 			return err
 		}
@@ -137,14 +134,14 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 			return err
 		}
 		ours = append(ours, t)
-		if relations == 0 {
+		if relations == 0 && i < b.runs {
 			scan, restore, err := b.coldScan(ctx, n, filepath.Join(clones.Dir, name, "socket"), table, mb/1e6)
 			if err != nil {
 				return err
 			}
 			scans, restores = append(scans, scan), append(restores, restore)
 		}
-		if i < b.runs-1 { // the last one stays
+		if i < starts-1 { // the last one stays
 			if err := run("clone", "rm", name); err != nil {
 				return err
 			}
@@ -161,11 +158,11 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	b.report.add("first row of a clone: "+what, "≤ 1.3×, ≤ 1 s", we.Median <= 1.3*peer.Median && we.Median <= 1, we.Median/peer.Median,
 		"from clone create to one random row of the largest table by its key; nothing is prepared; the ratio is our time to the other", we, peer)
 	if relations > 0 {
-		return nil
+		return b.restoreMany(ctx, n, what)
 	}
 	we, peer = of("clone", "MB/s", scans...), of("everpage restore", "MB/s", restores...)
 	b.report.add("sequential scan of a clone, cold: "+what, "≥ 0.8×", we.Median >= 0.8*peer.Median, we.Median/peer.Median, "", we, peer)
-	if err := b.clonesUnderLoad(ctx, what, filepath.Join(clones.Dir, fmt.Sprintf("run%d", b.runs-1), "socket"), filepath.Join(clones.Dir, "plain", "socket")); err != nil {
+	if err := b.clonesUnderLoad(ctx, what, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "socket"), filepath.Join(clones.Dir, "plain", "socket")); err != nil {
 		return err
 	}
 	if scale != b.cloneScale/10 {
@@ -195,6 +192,29 @@ func (b *bench) coldScan(ctx context.Context, n *nodetest.Node, socket string, t
 	return scan, databaseMB / time.Since(began).Seconds(), os.RemoveAll(dir)
 }
 
+// restoreMany measures the restore of many small files, beside a copy of them.
+func (b *bench) restoreMany(ctx context.Context, n *nodetest.Node, what string) error {
+	restored, copied := filepath.Join(b.work, "restored"), filepath.Join(b.work, "copied")
+	var ours, theirs []float64
+	for range b.restoreRuns() {
+		settle()
+		began := time.Now()
+		if r := n.Run(ctx, "restore", restored, "--quiet"); r.Code != 0 {
+			return errors.New(r.Stderr)
+		}
+		ours, began = append(ours, time.Since(began).Seconds()), time.Now()
+		err := copyDir(ctx, restored, copied)
+		settle()
+		theirs = append(theirs, time.Since(began).Seconds())
+		if err := errors.Join(err, os.RemoveAll(restored), os.RemoveAll(copied)); err != nil {
+			return err
+		}
+	}
+	we, peer := of("everpage restore", "s", ours...), of("cp and sync", "s", theirs...)
+	b.report.add("a data directory restored from a node: "+what, "", true, peer.Median/we.Median, "the ratio is their time to ours", we, peer)
+	return nil
+}
+
 // askedBySQL measures how soon an ordinary client that names a moment has a row, as the first one there and as a later one.
 func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodetest.Clones, what string) error {
 	port, err := pgtest.HoldPort("127.0.0.1")
@@ -207,7 +227,7 @@ func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodete
 	if err != nil {
 		return err
 	}
-	var first, next []float64
+	var first, next, created []float64
 	ask := func(lsn string) (float64, error) {
 		began := time.Now()
 		c, err := pgx.Connect(ctx, fmt.Sprintf("postgresql://asker:secret@%s/postgres@%s", address, url.PathEscape(lsn)))
@@ -218,13 +238,31 @@ func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodete
 		_, err = c.Exec(ctx, "select 1")
 		return time.Since(began).Seconds() * 1000, err
 	}
+	newMoment := func() (string, error) {
+		defer settle()
+		if _, err := s.SQL(ctx, "postgres", "set synchronous_commit = local", "update pgbench_branches set bbalance = 0 where bid = 1"); err != nil {
+			return "", err
+		}
+		return s.FlushedLSN(ctx)
+	}
 	measure := func() error {
-		for range b.runs {
-			lsn, err := s.FlushedLSN(ctx)
+		for run := range b.runs {
+			lsn, err := newMoment()
 			if err != nil {
 				return err
 			}
-			settle()
+			began := time.Now()
+			c, err := clones.Create(ctx, fmt.Sprintf("beside%d", run), "--lsn", lsn)
+			if err == nil {
+				_, err = pgtest.Query(ctx, c.URI, "select 1")
+			}
+			if err != nil {
+				return err
+			}
+			created = append(created, time.Since(began).Seconds()*1000)
+			if lsn, err = newMoment(); err != nil {
+				return err
+			}
 			for i := range 6 {
 				t, err := ask(lsn)
 				if err != nil {
@@ -236,16 +274,14 @@ func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodete
 					next = append(next, t)
 				}
 			}
-			if _, err := s.SQL(ctx, "postgres", "update pgbench_branches set bbalance = 0 where bid = 1"); err != nil { // the next run asks another moment
-				return err
-			}
 		}
 		return nil
 	}
 	if err := errors.Join(measure(), stop()); err != nil {
 		return err
 	}
-	b.report.add("first connection to a moment: "+what, "", true, 0, "clone create and its first row, through everpage sql", of("clone", "ms", first...))
+	we, peer := of("everpage sql", "ms", first...), of("clone create and a query", "ms", created...)
+	b.report.add("first connection to a moment: "+what, "≤ 50 ms more", we.Median <= peer.Median+50, 0, "", we, peer)
 	later := of("clone", "ms", next...)
 	b.report.add("next connection to a moment: "+what, "≤ 20 ms", later.Median <= 20, 0, "", later)
 	return nil

@@ -84,7 +84,7 @@ func (b *bench) collect(ctx context.Context) (err error) {
 	ours, peer := of("while it collects", "pages/s", during...), of("while it doesn't", "pages/s", idle...)
 	ratio := ours.Median / peer.Median
 	b.report.add("GetPage, warm, pipelined, while versions below the horizon are collected", "≥ 0.8×", ratio >= 0.8, ratio,
-		fmt.Sprintf("a pass over a store of %d times 15 MB of accounts and their history, at the default of 32 MiB/s; about %s MB had gone when the reads ended", b.nodeScale, number(of("", "", freed...).Median)),
+		fmt.Sprintf("a pass over a page store of %d times 15 MB of accounts and their history, at the default of 32 MiB/s; about %s MB had gone when the reads ended", b.nodeScale, number(of("", "", freed...).Median)),
 		ours, peer)
 	return nil
 }

@@ -55,7 +55,7 @@ func (b *bench) encryption(ctx context.Context) (err error) {
 	for _, m := range []struct {
 		what string
 		of   [2][]float64
-	}{{"first backup, encrypted", up}, {"a node's data restored from the store, encrypted", back}} {
+	}{{"first backup, encrypted", up}, {"a node's data restored from the object store, encrypted", back}} {
 		with, without := of("encrypted", "MB/s", m.of[1]...), of("plain", "MB/s", m.of[0]...)
 		b.report.add(m.what, "", true, with.Median/without.Median, note, with, without)
 	}

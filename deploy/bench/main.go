@@ -73,6 +73,7 @@ type bench struct {
 	work     string // directory for everything big
 	everpage string // the binary under test
 	self     string // this program, for the other end of the echo
+	oneCore  bool   // the binary under test gets only one
 	report   report
 	seed     int64
 }

@@ -146,7 +146,7 @@ func (b *bench) node(ctx context.Context) (err error) {
 	for _, node := range st.Nodes {
 		store += float64(node.StoreBytes) / 1e6
 	}
-	b.report.add("store beside database + WAL", "", true, store/(bytes/1e6+written), "", of("store", "MB", store), of("database + WAL", "MB", bytes/1e6+written))
+	b.report.add("page store beside database + WAL", "", true, store/(bytes/1e6+written), "", of("store", "MB", store), of("database + WAL", "MB", bytes/1e6+written))
 
 	if err := b.pages(ctx, n); err != nil {
 		return err

@@ -146,7 +146,7 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 	if err != nil {
 		return err
 	}
-	var recovered, recoveredCPU, ours, oursCPU, decoded, imported, peak []float64
+	var recovered, recoveredCPU, ours, oursCPU, decoded, imported, peak, busy []float64
 	var last ingestResult
 	for i := range b.runs {
 		p, err := b.recover(ctx, k, c)
@@ -168,16 +168,25 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		recovered, recoveredCPU = append(recovered, mb/p.elapsed), append(recoveredCPU, mb/p.cpu)
 		ours, oursCPU, decoded = append(ours, r.MBPerSecond), append(oursCPU, r.MBPerCPU), append(decoded, d.MBPerCPU)
 		imported, peak = append(imported, float64(r.ImportBytes)/1e6/r.ImportSeconds), append(peak, float64(r.PeakRSSBytes)/(1<<20))
-		last = r
+		last, busy = r, append(busy, r.CPUSeconds/r.Seconds)
 		progress("%s, run %d: PostgreSQL %.2f s, everpage %.2f s, decode %.2f s of CPU", k.name, i+1, p.elapsed, r.Seconds, d.CPUSeconds)
 	}
 	peer, we := of("PostgreSQL's recovery", "MB/s", recovered...), of("ingest", "MB/s", ours...)
 	ratio := we.Median / peer.Median
 	note := fmt.Sprintf("%d MB of WAL, %d records, %.0f bytes each; PostgreSQL took %.2f µs a record, everpage %.2f µs; "+
-		"PostgreSQL's recovery ends with its pages in memory (fsync=off), ours with all versions in tables that are on disk. Store afterwards %d MB, import included.",
+		"PostgreSQL's recovery ends with its pages in memory (fsync=off), ours with all versions in tables that are on disk. Page store afterwards %d MB, import included.",
 		last.WALBytes>>20, last.Records, float64(last.WALBytes)/float64(last.Records), float64(last.WALBytes)/peer.Median/float64(last.Records),
 		float64(last.WALBytes)/we.Median/float64(last.Records), last.StoreBytes>>20)
-	b.report.add("ingest, "+k.name, "≥ 1× (aim 3×)", ratio >= 1, ratio, note, we, peer)
+	b.report.add("ingest, "+k.name, "≥ 2×", ratio >= 2, ratio, note, we, peer)
+	cores := of("ingest", "cores", busy...)
+	b.report.add("cores busy with ingest, "+k.name, "≥ 1.67", cores.Median >= 1/0.6, 0, "", cores)
+	single := *b
+	single.oneCore = true
+	r, err := single.ingest(ctx, c)
+	if err != nil {
+		return err
+	}
+	b.report.add("ingest on all cores, "+k.name, "", true, we.Median/r.MBPerSecond, "", we, of("on one core", "MB/s", r.MBPerSecond))
 	cpu, peerCPU := of("ingest", "MB a CPU second", oursCPU...), of("PostgreSQL's recovery", "MB a CPU second", recoveredCPU...)
 	b.report.add("ingest by CPU time, "+k.name, "", true, cpu.Median/peerCPU.Median, "", cpu, peerCPU)
 	dec := of("decode and filter", "MB/s a core", decoded...)
@@ -292,6 +301,9 @@ func (b *bench) ingest(ctx context.Context, c corpus, more ...string) (r ingestR
 // command runs the binary under test and reads the JSON that it prints.
 func (b *bench) command(ctx context.Context, into any, args ...string) error {
 	cmd := exec.CommandContext(ctx, b.everpage, append(args, "-o", "json", "--quiet")...)
+	if b.oneCore {
+		cmd = exec.CommandContext(ctx, "taskset", append([]string{"-c", "0"}, cmd.Args...)...)
+	}
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
