@@ -21,7 +21,7 @@ type extents struct {
 	bytes int64
 	m     map[extentKey]*extent
 
-	scannedAt    atomic.Int64 // when a window was used last, in Unix nanoseconds
+	scannedAt    atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
 	scannedBytes atomic.Int64 // that were downloaded as windows
 }
 
@@ -192,10 +192,10 @@ func (r *ranged) isScan(start, end int64) bool {
 
 // windowAt returns a window. A scan that has passed a window before gets the next few, too.
 func (r *ranged) windowAt(start int64) ([]byte, error) {
-	r.extents.scannedAt.Store(time.Now().UnixNano())
 	get := func(start int64) ([]byte, error) {
 		key := r.key(start, r.window)
 		return r.extents.get(key, func() ([]byte, error) {
+			r.extents.scannedAt.Store(time.Now().UnixNano())
 			r.extents.scannedBytes.Add(key.length)
 			return r.read(start, key.length)
 		})

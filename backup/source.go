@@ -61,8 +61,8 @@ func (s *Source) asked(key shardKey) time.Time {
 	return s.last[key]
 }
 
-// scanPause is how long a scan may read nothing and still count as going on.
-const scanPause = 500 * time.Millisecond
+// scanPause is how long a scan may download nothing and still count as going on.
+const scanPause = time.Second
 
 // firstScan tells whether somebody scans layers, as a restore does. It is false once scans have downloaded much more than there is: then they repeat each other.
 func (s *Source) firstScan() bool {

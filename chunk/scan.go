@@ -79,13 +79,13 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 			p.v.src = &p.ahead
 		}
 	}
-	p.ahead.hit = false
+	p.ahead.asked = false
 	err = p.r.page(p.v, p.b, key, p.at, dst)
 	from = FromDisk
 	if p.r.fetched {
 		from = FromElsewhere
 	}
-	if err == nil && (!p.r.fetched || p.ahead.hit) {
+	if err == nil && (!p.r.fetched || p.ahead.PagesSource != nil && !p.ahead.asked) {
 		return from, nil
 	}
 	p.end() // the source may take long, and a reader holds memtables and tables
@@ -103,7 +103,7 @@ type ahead struct {
 	first  pg.PageKey // what lists are of: this page, and those behind it
 	at     pg.LSN
 	lists  [][]PageVersion
-	hit    bool // the last page was in lists
+	asked  bool // the source itself was asked for the last page
 }
 
 // maxAhead is how many pages a source is asked for at once. Each may have 32 KiB of deltas.
@@ -112,10 +112,9 @@ const maxAhead = 128
 // Versions implements LayerSource.
 func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error) {
 	if i := uint64(key.Block) - uint64(a.first.Block); a.branch == branch && a.at == at && a.first.RelFork == key.RelFork && i < uint64(len(a.lists)) {
-		a.hit = true
 		return a.lists[i], nil
 	}
-	a.hit = false
+	a.asked = true
 	n := min(uint32(a.end-key.Block), a.segment-key.Block%a.segment, maxAhead)
 	lists, err := a.VersionsFrom(ctx, branch, key, int(n), at)
 	if err != nil {
