@@ -43,6 +43,7 @@ type Root struct {
 	Horizons       map[uint32]pg.LSN `json:",omitempty"`
 	Retention      time.Duration     `json:",omitempty"`
 	RetentionBytes uint64            `json:",omitempty"`
+	Leases         []Lease           `json:",omitempty"`
 
 	// What main is, and how the branches descend from each other, as far as they have a base backup of their own or through another. A root of an older release
 	// has neither: it knows one branch.
@@ -51,6 +52,15 @@ type Root struct {
 
 	// Files is what the cluster keeps of the primary's configuration files, in its own words.
 	Files json.RawMessage `json:",omitempty"`
+}
+
+// Lease is one of one moment. Its clone needs it after a recovery: nobody can take a new one below the horizon.
+type Lease struct {
+	Number        uint64
+	Branch        uint32
+	LSN           pg.LSN
+	Seconds       uint32
+	Holder, Owner string
 }
 
 // BranchRecord is how a branch came to be.

@@ -760,7 +760,7 @@ func (u *Uploader) nextRoot() (Root, bool) {
 		}
 	}
 	if now, ok := u.opt.Root(); ok { // no manifest that was listed begins beyond this
-		r.Horizons = now.Horizons
+		r.Horizons, r.Leases = now.Horizons, now.Leases
 	}
 	return r, true
 }

@@ -116,8 +116,8 @@ func (c *Cluster) refuses(r JoinRequest) string {
 		return fmt.Sprintf("it was started for cluster %s, this is cluster %s: name it with --cluster", r.Cluster, s.Name)
 	case r.ClusterID != "" && r.ClusterID != s.ID:
 		return fmt.Sprintf("its data directory belongs to another cluster (%s, this one is %s): take an empty --data", r.ClusterID, s.ID)
-	case r.Format < s.Format:
-		return fmt.Sprintf("it knows formats up to %d, the cluster has %d: run the newer release on it", r.Format, s.Format)
+	case r.Format < s.LeastFormat():
+		return fmt.Sprintf("it knows formats up to %d, the cluster has %d: run the newer release on it", r.Format, s.LeastFormat())
 	case r.SegmentBlocks != s.SegmentBlocks:
 		return fmt.Sprintf("its chunks have %d blocks, the cluster's %d", r.SegmentBlocks, s.SegmentBlocks)
 	}

@@ -449,6 +449,7 @@ type Lease struct {
 	Holder  string `json:",omitempty"` // for people
 
 	// Only nodes of fsm.LeaseFormat know the rest.
+	Number    uint64 `json:",omitempty"` // of one that a recovery brings back; 0: the next
 	Moment    bool   `json:",omitempty"` // it needs its LSN only. A renewal can set this, but never takes it back
 	Owner     string `json:",omitempty"` // of a new one
 	ExpiresUS int64  `json:",omitempty"` // µs since 1970 by the proposer's clock, for people

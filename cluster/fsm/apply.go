@@ -177,8 +177,8 @@ func (s *State) putNode(c *command.PutNode) error {
 	if c.ID == "" || c.Name == "" || c.PageAddress == "" {
 		return refuse("a node needs an id, a name and an address")
 	}
-	if c.Format < s.Format {
-		return refuse("node %s knows formats up to %d, the cluster has %d: run the newer release on it", c.Name, c.Format, s.Format)
+	if c.Format < s.LeastFormat() {
+		return refuse("node %s knows formats up to %d, the cluster has %d: run the newer release on it", c.Name, c.Format, s.LeastFormat())
 	}
 	other := s.NodeNamed(c.Name)
 	if other != nil && other.ID != c.ID {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"everpage/cluster/command"
@@ -142,6 +143,14 @@ func (s *State) Pins(branch uint32) (pins []pg.LSN) {
 	return slices.Compact(pins)
 }
 
+// LeastFormat is the format that a member must know. An older release would take a lease of one moment for one that holds the horizon.
+func (s *State) LeastFormat() uint32 {
+	if slices.ContainsFunc(s.Leases, func(l Lease) bool { return l.Moment }) {
+		return max(s.Format, LeaseFormat)
+	}
+	return s.Format
+}
+
 // Lease finds a lease by its number.
 func (s *State) Lease(number uint64) *Lease {
 	for i := range s.Leases {
@@ -168,8 +177,11 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned {
 		return nil, refuse("%s is below the horizon of branch %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
-	l := Lease{s.NextLease, c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS}
-	s.NextLease++
+	if s.Lease(c.Number) != nil {
+		return nil, refuse("lease %d is there already", c.Number)
+	}
+	l := Lease{cmp.Or(c.Number, s.NextLease), c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS}
+	s.NextLease = max(s.NextLease, l.Number+1)
 	s.Leases = append(s.Leases, l)
 	return l.Number, nil
 }

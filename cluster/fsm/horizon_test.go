@@ -28,6 +28,8 @@ func TestLeaseOfOneMoment(t *testing.T) {
 	l.must(&command.PlanHorizon{Branch: 1, LSN: 2000})
 	l.refused(&command.ApplyHorizon{Branch: 1, LSN: 2000}, "a lease pins")
 	l.must(&command.ApplyHorizon{Branch: 1, LSN: 1500})
+	l.s.Format = LeaseFormat - 1 // as in a cluster that was upgraded
+	l.refused(&command.PutNode{ID: "old", Name: "old", PageAddress: "old", Format: LeaseFormat - 1}, "run the newer release")
 	l.must(&command.Lease{Renew: moment, Seconds: 9, Owner: "bob"})
 	if got := l.s.Lease(moment); !got.Moment || got.Owner != "ann" {
 		t.Fatalf("a renewal has changed the lease: %+v", got)

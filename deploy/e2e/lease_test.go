@@ -89,6 +89,13 @@ func TestLeaseOfOneMoment(t *testing.T) {
 	caughtUp(t, n, s)
 	same("collection and a crash", n)
 
+	run(n, "backup", "now")
+	n.Kill9()
+	n = newNode(t, append([]string{"--recover"}, args...)...)
+	caughtUp(t, n, s)
+	restored(t, n)
+	same("a recovery from the object store", n)
+
 	second := joinNode(t, "node2", n, args...)
 	settled(t, n, map[string]int{"node2": 4})
 	run(n, "node", "drain", "node1")

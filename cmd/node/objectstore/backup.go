@@ -178,6 +178,11 @@ func (o *Objects) root() (backup.Root, bool) {
 	for _, h := range s.Horizons {
 		r.Horizons[h.Branch] = h.Applied
 	}
+	for _, l := range s.Leases {
+		if l.Moment {
+			r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner})
+		}
+	}
 	if len(s.Files) > 0 {
 		if r.Files, err = json.Marshal(s.Files); err != nil {
 			return r, false

@@ -246,8 +246,16 @@ func systemOf(l backup.BranchRecord) *command.System {
 	return &command.System{SystemIdentifier: l.System.SystemID, Major: l.System.Major, WALSegmentSize: uint32(l.System.SegmentSize), Place: l.System.Place}
 }
 
-// recoverHorizon has the new cluster agree on where history begins, and on how long it is kept.
+// recoverHorizon has the new cluster agree on where history begins, on how long it is kept, and on the leases of clones.
 func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
+	for _, l := range root.Leases { // first, since they may lie below the horizon
+		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: true})
+		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
+			n.Log.Warn("a lease is not recovered", "holder", l.Holder, "lsn", l.LSN, "reason", err)
+		} else if err != nil {
+			return err
+		}
+	}
 	list := []command.Command{&command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes}}
 	if h := root.Horizons[main]; h != 0 {
 		list = append(list, &command.PlanHorizon{Branch: main, LSN: h}, &command.ApplyHorizon{Branch: main, LSN: h})
