@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"everpage/backup/store"
 	"everpage/deploy/randtest"
@@ -94,4 +96,34 @@ func TestReadAhead(t *testing.T) {
 			}
 		}
 	}
+}
+
+// Filling yields to a long scan, but not to a short one, one that has ended, or one that repeats itself.
+func TestFillingYields(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, block = 2 * maxExtents, 32 << 10
+		s := NewSource(store.NewMemory(), nil)
+		if err := s.store.Put(t.Context(), "object", store.Bytes(make([]byte, size))); err != nil {
+			t.Fatal(err)
+		}
+		s.manifests[shardKey{}] = &Manifest{Layers: []Layer{{Length: size}}}
+		r, b := &ranged{store: s.store, extents: s.extents, name: "object", size: size, window: maxWindow}, make([]byte, block)
+		for _, c := range []struct {
+			scanned int64
+			yields  bool
+		}{{1 << 20, false}, {size, true}, {0, false}, {size, false}} {
+			for at := int64(0); at < c.scanned; at += block {
+				if _, err := r.ReadAt(b, at); err != nil {
+					t.Fatal(err)
+				}
+			}
+			began := time.Now()
+			if _, err := (yielding{newLayerReader(t.Context(), s.store, Layer{}), s}).Read(b); err != io.EOF {
+				t.Fatal(err)
+			}
+			if waited := time.Since(began); (waited > 0) != c.yields {
+				t.Errorf("after a scan of %d bytes, filling has waited for %s", c.scanned, waited)
+			}
+		}
+	})
 }

@@ -64,9 +64,12 @@ func (s *Source) asked(key shardKey) time.Time {
 // scanPause is how long a scan may download nothing and still count as going on.
 const scanPause = time.Second
 
+// shortScan is how many bytes scans download before filling yields to them. A scan of a small table is over too soon for that.
+const shortScan = 8 << 20
+
 // firstScan tells whether somebody scans layers, as a restore does. It is false once scans have downloaded much more than there is: then they repeat each other.
 func (s *Source) firstScan() bool {
-	if time.Since(time.Unix(0, s.extents.scannedAt.Load())) > scanPause {
+	if s.extents.scannedBytes.Load() < shortScan || time.Since(time.Unix(0, s.extents.scannedAt.Load())) >= scanPause {
 		return false
 	}
 	s.mu.Lock()
