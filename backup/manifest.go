@@ -76,6 +76,7 @@ type Layer struct {
 	Offset, Length int64
 	CRC            uint32
 	Delta          bool `json:",omitempty"`
+	Empty          bool `json:",omitempty"` // it has no version, so reads need not fetch it. Older releases don't say
 	Lo, Hi         pg.LSN
 }
 

@@ -21,6 +21,8 @@ type extents struct {
 	bytes int64
 	m     map[extentKey]*extent
 
+	ahead chan func(context.Context) // downloads for readAhead
+
 	scannedAt    atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
 	scannedBytes atomic.Int64 // that were downloaded as windows
 }
@@ -38,7 +40,30 @@ type extent struct {
 	used uint64
 }
 
-func newExtents() *extents { return &extents{m: map[extentKey]*extent{}} }
+func newExtents() *extents {
+	return &extents{m: map[extentKey]*extent{}, ahead: make(chan func(context.Context))}
+}
+
+// readers is how many windows are read ahead side by side.
+const readers = 16
+
+// readAhead downloads the windows that scans come to next, until ctx ends. Without it scans wait for each window.
+func (c *extents) readAhead(ctx context.Context) {
+	var all sync.WaitGroup
+	defer all.Wait()
+	for range readers {
+		all.Go(func() {
+			for {
+				select {
+				case <-ctx.Done():
+					return
+				case download := <-c.ahead:
+					download(ctx)
+				}
+			}
+		})
+	}
+}
 
 func (c *extents) get(key extentKey, read func() ([]byte, error)) ([]byte, error) {
 	c.mu.Lock()
@@ -108,7 +133,7 @@ type ranged struct {
 	extents      *extents
 	name         string
 	offset, size int64
-	window       int64 // bytes
+	lead         int64 // bytes that a scan may have read ahead
 
 	mu   sync.Mutex
 	runs []run // the latest one comes last
@@ -124,16 +149,18 @@ const (
 	maxRuns   = 32
 	scanSteps = 3 // make a run a scan
 
-	minWindow     = 128 << 10
-	maxWindow     = 2 << 20
-	windowsAtOnce = 4 // are downloaded side by side
+	minWindow = 128 << 10
+	maxWindow = 2 << 20
 )
 
-// windowOf is the size of a layer's windows. A scan reads all layers of a shard side by side, and their windows take half of the extents together.
-func windowOf(m *Manifest, l Layer) int64 {
+// leadOf is a layer's part of the extents. A scan reads all layers of a shard side by side. Each has a window at hand, and what it has read ahead.
+func leadOf(m *Manifest, l Layer) int64 {
 	share := float64(l.Length) / float64(m.Bytes())
-	return min(max(int64(share*maxExtents/2/windowsAtOnce), minWindow), maxWindow)
+	return max(int64(share*maxExtents*3/8), minWindow)
 }
+
+// window is the size of the layer's windows, in bytes.
+func (r *ranged) window() int64 { return min(r.lead, maxWindow) }
 
 // rangedTimeout bounds one request for a part of an object.
 const rangedTimeout = 30 * time.Second
@@ -143,15 +170,18 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 	end := min(at+int64(len(p)), r.size)
 	for scan := r.isScan(at, end); at < end; {
 		var b []byte
-		exact, start := r.key(at, end-at), at-at%r.window
+		exact, start := r.key(at, end-at), at-at%r.window()
 		if r.size <= minWindow { // one request, where its ends, index and block would take four
 			start = 0
-			b, err = r.extents.get(r.key(0, r.size), func() ([]byte, error) { return r.read(0, r.size) })
-		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, r.window)) {
+			b, err = r.extents.get(r.key(0, r.size), func() ([]byte, error) { return r.read(context.Background(), 0, r.size) })
+		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, r.window())) {
 			start = at
-			b, err = r.extents.get(exact, func() ([]byte, error) { return r.read(at, end-at) })
+			b, err = r.extents.get(exact, func() ([]byte, error) { return r.read(context.Background(), at, end-at) })
 		} else {
-			b, err = r.windowAt(start)
+			if scan {
+				r.prefetch(at)
+			}
+			b, err = r.windowAt(context.Background(), start)
 		}
 		if err != nil {
 			return 0, err
@@ -184,35 +214,41 @@ func (r *ranged) isScan(start, end int64) bool {
 		joined = run{min(joined.start, x.start), max(joined.end, x.end), joined.steps + x.steps}
 		return true
 	})
-	joined.start = max(joined.start, start-r.window) // a single read of what was scanned long ago is no scan
-	joined.end = min(joined.end, end+r.window)
+	joined.start = max(joined.start, start-r.window()) // a single read of what was scanned long ago is no scan
+	joined.end = min(joined.end, end+r.window())
 	r.runs = append(slices.Delete(r.runs, 0, len(r.runs)/maxRuns), joined)
 	return joined.steps >= scanSteps
 }
 
-// windowAt returns a window. A scan that has passed a window before gets the next few, too.
-func (r *ranged) windowAt(start int64) ([]byte, error) {
-	get := func(start int64) ([]byte, error) {
-		key := r.key(start, r.window)
-		return r.extents.get(key, func() ([]byte, error) {
-			r.extents.scannedAt.Store(time.Now().UnixNano())
-			r.extents.scannedBytes.Add(key.length)
-			return r.read(start, key.length)
-		})
-	}
-	if !r.extents.has(r.key(start, r.window)) && r.extents.has(r.key(start-r.window, r.window)) {
-		var ahead sync.WaitGroup
-		defer ahead.Wait()
-		for next := start + r.window; next < min(start+windowsAtOnce*r.window, r.size); next += r.window {
-			ahead.Go(func() { _, _ = get(next) }) // whoever needs it hears of an error
-		}
-	}
-	return get(start)
+func (r *ranged) windowAt(ctx context.Context, start int64) ([]byte, error) {
+	key := r.key(start, r.window())
+	return r.extents.get(key, func() ([]byte, error) {
+		r.extents.scannedAt.Store(time.Now().UnixNano())
+		r.extents.scannedBytes.Add(key.length)
+		return r.read(ctx, start, key.length)
+	})
 }
 
-func (r *ranged) read(at, length int64) (b []byte, err error) {
+// prefetch has the windows behind a place read ahead, once a scan has passed a window. It waits for none.
+func (r *ranged) prefetch(at int64) {
+	start := at - at%r.window()
+	if !r.extents.has(r.key(start-r.window(), r.window())) {
+		return
+	}
+	for next := start + r.window(); next < min(at+r.lead-r.window()/2, r.size); next += r.window() {
+		if r.extents.has(r.key(next, r.window())) {
+			continue
+		}
+		select {
+		case r.extents.ahead <- func(ctx context.Context) { _, _ = r.windowAt(ctx, next) }: // whoever needs it hears of an error
+		default:
+		}
+	}
+}
+
+func (r *ranged) read(ctx context.Context, at, length int64) (b []byte, err error) {
 	for range layerRetries {
-		ctx, cancel := context.WithTimeout(context.Background(), rangedTimeout)
+		ctx, cancel := context.WithTimeout(ctx, rangedTimeout)
 		b, err = store.ReadAll(ctx, r.store, r.name, r.offset+at, length)
 		cancel()
 		if err == nil || !store.Temporary(err) {

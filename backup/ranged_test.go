@@ -46,7 +46,7 @@ func TestReadAhead(t *testing.T) {
 	}
 	open := func() (*ranged, *counted) {
 		c := &counted{Store: objects}
-		return &ranged{store: c, extents: newExtents(), name: "object", offset: offset, size: size, window: window}, c
+		return &ranged{store: c, extents: newExtents(), name: "object", offset: offset, size: size, lead: window}, c
 	}
 	read := func(r *ranged, at, length int64) {
 		t.Helper()
@@ -107,7 +107,7 @@ func TestFillingYields(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.manifests[shardKey{}] = &Manifest{Layers: []Layer{{Length: size}}}
-		r, b := &ranged{store: s.store, extents: s.extents, name: "object", size: size, window: maxWindow}, make([]byte, block)
+		r, b := &ranged{store: s.store, extents: s.extents, name: "object", size: size, lead: maxWindow}, make([]byte, block)
 		for _, c := range []struct {
 			scanned int64
 			yields  bool

@@ -200,9 +200,10 @@ func (f *ShardRestorer) missing() (list []shardKey) {
 	return list
 }
 
-// Run fills until nothing is missing, looks again from time to time, and ends with ctx.
+// Run fills until nothing is missing, looks again from time to time, and ends with ctx. Meanwhile it reads ahead for scans of Source.
 func (f *ShardRestorer) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { f.Source.extents.readAhead(ctx); return nil })
 	for range fillers {
 		g.Go(func() error { return f.run(ctx) })
 	}

@@ -162,15 +162,19 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	}
 	var layers []Layer // newest first
 	for _, l := range slices.Backward(m.Layers) {
-		if !l.Delta || l.Lo < at {
+		if !l.Delta || l.Lo < at && !l.Empty {
 			layers = append(layers, l)
 		}
 	}
 	out, whole, left := make([][]chunk.PageVersion, n), make([]bool, n), n
+	atOnce := waveLayers
+	if n >= scanPages && first.Block > 0 {
+		atOnce = 1 // its layers are read ahead, and older ones can skip the pages that newer ones have answered
+	}
 	for len(layers) > 0 {
-		wave := layers[:min(waveLayers, len(layers))]
+		wave := layers[:min(atOnce, len(layers))]
 		layers = layers[len(wave):]
-		for i, got := range s.wave(ctx, m, wave, first, n, at) {
+		for i, got := range s.wave(ctx, m, wave, first, whole, at) {
 			if got.err != nil {
 				return nil, got.err
 			}
@@ -198,26 +202,31 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 // waveLayers is how many layers are asked at once. Most pages need the newest and the oldest, and no request waits for the one before.
 const waveLayers = 6
 
+// scanPages are so many pages that only a scan asks for them at once.
+const scanPages = 128
+
 type found struct {
 	pages []chunk.LayerVersions
 	err   error
 }
 
-// wave asks several layers for the versions of consecutive pages side by side.
-func (s *Source) wave(ctx context.Context, m *Manifest, layers []Layer, first pg.PageKey, n int, at pg.LSN) []found {
+// wave asks several layers side by side for the versions of consecutive pages, but for those to skip.
+func (s *Source) wave(ctx context.Context, m *Manifest, layers []Layer, first pg.PageKey, skip []bool, at pg.LSN) []found {
 	out := make([]found, len(layers))
-	var wg sync.WaitGroup
-	for i, l := range layers {
-		wg.Go(func() {
-			f, err := s.open(m, l)
-			if err == nil {
-				out[i].pages, err = f.PageVersions(ctx, first, n, at)
-			}
-			if err != nil {
-				out[i].err = s.failed(ctx, l, err)
-			}
-		})
+	ask := func(i int) {
+		f, err := s.open(m, layers[i])
+		if err == nil {
+			out[i].pages, err = f.PageVersions(ctx, first, skip, at)
+		}
+		if err != nil {
+			out[i].err = s.failed(ctx, layers[i], err)
+		}
 	}
+	var wg sync.WaitGroup
+	for i := 1; i < len(layers); i++ {
+		wg.Go(func() { ask(i) })
+	}
+	ask(0)
 	wg.Wait()
 	return out
 }
@@ -262,7 +271,7 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	o.used = s.clock
 	s.mu.Unlock()
 	o.once.Do(func() {
-		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, window: windowOf(m, l)}, l.Length)
+		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}, l.Length)
 		if o.err == nil && (o.file.Lo != l.Lo || o.file.Hi != l.Hi || o.file.Delta != l.Delta) {
 			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d is from %s to %s, its manifest says %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
 		}

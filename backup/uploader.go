@@ -601,7 +601,7 @@ func (u *Uploader) export(ctx context.Context, p *pack, c *change, to pg.LSN) (_
 	if m.Hi != 0 && l.Lo != m.Hi || l.Hi < to {
 		return nil, fmt.Errorf("the layer of shard %d goes from %s to %s, wanted was %s to %s", m.Shard, l.Lo, l.Hi, m.Hi, to)
 	}
-	m.Layers = append(m.Layers, Layer{Offset: p.from, Length: p.length(), CRC: p.part.Sum32(), Delta: l.Delta, Lo: l.Lo, Hi: l.Hi})
+	m.Layers = append(m.Layers, Layer{Offset: p.from, Length: p.length(), CRC: p.part.Sum32(), Delta: l.Delta, Empty: l.Empty, Lo: l.Lo, Hi: l.Hi})
 	m.Hi = l.Hi
 	u.mu.Lock()
 	u.st.Layers++

@@ -193,7 +193,12 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	b.dirty = true
 	counted.commit(b)
 	b.wake(false)
-	if s.active.Size >= s.opt.MemtableBytes>>s.early {
+	// WAL stays in the spool until its memtable is written. So what compression has saved counts, too: all of it where the disk is small.
+	size := max(s.active.Size, s.active.saved/savedPerByte)
+	if s.opt.DiskBytes != 0 {
+		size = s.active.Size + s.active.saved
+	}
+	if size >= s.opt.MemtableBytes>>s.early {
 		return s.freeze()
 	}
 	return nil

@@ -589,11 +589,6 @@ func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 	if c.pages.version != v.lsn {
 		return madeNothing, nil // something has cut it off
 	}
-	off, n := format.ImageHole(c.buf)
-	c.image = slices.Grow(c.image[:0], format.ValueOver+format.ImageHead+pg.BlockSize)[:format.ValueOver+format.ImageHead+pg.BlockSize-n]
-	c.image[0], c.image[1], c.image[2] = byte(KindImage), origin.Rmgr, origin.Info
-	format.PutImage(c.image[format.ValueHead:], c.buf, off, n)
-	var k [format.KeyLen]byte
-	format.Seal(p.AppendKey(k[:0], v.lsn), c.image)
+	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, c.s.compress.Load())
 	return madeImage, nil
 }

@@ -41,7 +41,8 @@ func (s *Store) Compose(branch uint32, key pg.PageKey, versions []PageVersion, d
 }
 
 // SameVersions tells whether two lists of a page's versions, as Versions and a LayerSource give them, tell the same history. They are equal, but that a chain may be
-// cut short by an image in one of them, which another store has added elsewhere or could not add, since it had got the chain's beginning later.
+// cut short by an image in one of them, which another store has added elsewhere or could not add, since it had got the chain's beginning later. And one may have compressed an image
+// that the other has not.
 func (s *Store) SameVersions(branch uint32, key pg.PageKey, a, b []PageVersion) (bool, error) {
 	i := 0
 	for i < len(a) && i < len(b) && a[i].LSN == b[i].LSN && bytes.Equal(a[i].Value, b[i].Value) {
@@ -50,7 +51,7 @@ func (s *Store) SameVersions(branch uint32, key pg.PageKey, a, b []PageVersion) 
 	if i == len(a) && i == len(b) {
 		return true, nil
 	}
-	if i == len(a) || i == len(b) || a[i].LSN != b[i].LSN || (VersionKind(a[i].Value[0]) == KindImage) == (VersionKind(b[i].Value[0]) == KindImage) {
+	if i == len(a) || i == len(b) || a[i].LSN != b[i].LSN || VersionKind(a[i].Value[0]) != KindImage && VersionKind(b[i].Value[0]) != KindImage {
 		return false, nil
 	}
 	one, other := make(pg.Page, pg.BlockSize), make(pg.Page, pg.BlockSize)

@@ -40,7 +40,7 @@ type iterator interface {
 
 // table is a table that is read for itself.
 type table interface {
-	each(lo, hi []byte, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
+	each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
 	Close() error
 }
 

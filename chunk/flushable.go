@@ -9,7 +9,8 @@ import (
 // flushable is a memtable, and what its table will tell beside versions.
 type flushable struct {
 	memtable.Table
-	refs int // states that it is part of; under iterators.mu
+	saved int64 // bytes by which its images are shorter than their pages; under Store.mu
+	refs  int   // states that it is part of; under iterators.mu
 
 	// overlapping is set before the first entry that is not newer than everything in older memtables and tables of its branch: then readers must
 	// look into all of them, else they may stop at the first base that they meet.

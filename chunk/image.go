@@ -124,16 +124,21 @@ func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version,
 		return unlessCorrupt(err)
 	}
 	t.made = i
-	off, n := format.ImageHole(t.buf)
 	start := len(t.image)
-	t.image = slices.Grow(t.image, format.ValueOver+format.ImageHead+pg.BlockSize-n)[:start+format.ValueOver+format.ImageHead+pg.BlockSize-n]
-	img, v := t.image[start:], t.mem.Value(versions[i].Value)
-	img[0], img[1], img[2] = byte(KindImage), v[1], v[2]
-	format.PutImage(img[format.ValueHead:], t.buf, off, n)
-	format.Seal(p.AppendKey(t.key[:0], lsn), img)
+	t.image = appendSealedImage(t.image, p, lsn, originOf(t.mem.Value(versions[i].Value)), t.buf, t.s.compress.Load())
 	t.swaps = append(t.swaps, swap{i: i, off: start, end: len(t.image)})
 	t.s.images.Add(1)
 	return nil
+}
+
+// appendSealedImage appends the value of a version that is a whole page.
+func appendSealedImage(dst []byte, p *format.Prefix, lsn pg.LSN, origin Origin, page pg.Page, compress bool) []byte {
+	var key [format.KeyLen]byte
+	start := len(dst)
+	dst = format.AppendImage(append(dst, byte(KindImage), origin.Rmgr, origin.Info), page, compress)
+	dst = append(dst, make([]byte, format.ValueTail)...)
+	format.Seal(p.AppendKey(key[:0], lsn), dst[start:])
+	return dst
 }
 
 // forward makes the page of version i from that of version made, which is at hand, and the memtable's versions in between, as a read would: for a page that

@@ -26,7 +26,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // is tagTable, the length and the bytes of an sstable, and tagWhole if the chunks in it end there, tagPart if the last one goes on in the next table. Keys
 // ascend throughout. The end lists the tables, so that a layer that lies in a file or an object is also read page by page.
 const (
-	layerMagic = "everpage layer 2\n"
+	layerMagic = "everpage layer 4\n"
+	plainMagic = "everpage layer 2\n" // of a layer without compressed images
 	layerFoot  = "EPL2"
 	crcBytes   = 4
 	tagTable   = 'T'
@@ -56,6 +57,8 @@ type Layer struct {
 	Pins   []pg.LSN    `json:",omitempty"` // LSNs below Lo that a base layer serves, too: what leases and branches that forked off need
 	Leased []pg.LSN    `json:",omitempty"` // those of Pins that are for leases
 	Copies []LayerCopy `json:",omitempty"` // and those that it serves for the pages of one directory: what copies of databases need
+
+	Empty bool `json:"-"` // it has no version; only ExportLayer tells
 
 	Progress *Progress `json:",omitempty"` // small only: as of Hi
 }
@@ -153,6 +156,7 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 	}
 	x.begin(w, &l)
 	x.walk(lo, hi)
+	l.Empty = x.count.Versions == 0
 	return l, x.end()
 }
 
@@ -329,7 +333,11 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 
 func (x *exporter) begin(w io.Writer, l *Layer) {
 	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
-	x.write([]byte(layerMagic))
+	if x.s.compress.Load() {
+		x.write([]byte(layerMagic))
+	} else {
+		x.write([]byte(plainMagic))
+	}
 	x.json(l)
 }
 

@@ -54,6 +54,9 @@ func (f *LayerFile) header(size int64) error {
 		return err
 	}
 	b, ok := bytes.CutPrefix(head, []byte(layerMagic))
+	if !ok {
+		b, ok = bytes.CutPrefix(head, []byte(plainMagic))
+	}
 	if !ok || len(b) < 4 {
 		return ErrFormat
 	}
@@ -183,22 +186,29 @@ type LayerVersions struct {
 	Based bool
 }
 
-// PageVersions reads the versions of n consecutive pages of a chunk at or below an LSN, in one pass.
-func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, n int, at pg.LSN) ([]LayerVersions, error) {
+// PageVersions reads the versions of consecutive pages of a chunk at or below an LSN, in one pass. skip has an element for each page. Nothing is told of
+// a page whose element is set.
+func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []bool, at pg.LSN) ([]LayerVersions, error) {
+	n := len(skip)
 	out := make([]LayerVersions, n)
 	based := f.Serves(first, min(at, f.Hi))
 	for i := range out {
-		out[i].Based = based
+		out[i].Based = based && !skip[i]
 	}
 	c := chunks{f.SegmentBlocks, f.Shards}
 	lo, hi := c.pagePrefix(f.Branch, first), c.pagePrefix(f.Branch, pg.PageKey{RelFork: first.RelFork, Block: first.Block + pg.BlockNumber(n-1)}).Next()
+	wanted := func(p *format.Prefix) bool {
+		i := p.PageKey().Block - first.Block
+		list := out[i].List
+		return !skip[i] && (len(list) == 0 || !ends(list[len(list)-1].Value[0]))
+	}
 	i := sort.Search(len(f.parts), func(i int) bool { return bytes.Compare(f.parts[i].Last, lo[:]) >= 0 })
 	for ; i < len(f.parts) && bytes.Compare(f.parts[i].First, hi[:]) < 0; i++ {
 		t, err := f.table(ctx, i)
 		if err != nil {
 			return nil, err
 		}
-		if err := t.each(lo[:], hi[:], func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
+		if err := t.each(lo[:], hi[:], wanted, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 			v := &out[p.PageKey().Block-first.Block]
 			if k := len(v.List); lsn > at || k > 0 && ends(v.List[k-1].Value[0]) {
 				return nil
@@ -223,7 +233,7 @@ func (f *LayerFile) Walk(ctx context.Context, fn func(key pg.PageKey, lsn pg.LSN
 		}
 		var last format.Prefix
 		var at pg.LSN
-		err = t.each(nil, nil, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
+		err = t.each(nil, nil, nil, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 			versions++
 			if *p == last && lsn >= at || p.Compare(&last) < 0 {
 				return fmt.Errorf("%w: %s at %s is out of order", format.ErrShape, *p, lsn)
@@ -249,18 +259,19 @@ func (f *LayerFile) Walk(ctx context.Context, fn func(key pg.PageKey, lsn pg.LSN
 	return nil
 }
 
-// each calls fn with the versions in a table, verified, in the order of its pairs.
-func (t tableReader) each(lo, hi []byte, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) (err error) {
+// each calls fn with the versions in a table, verified, in the order of its pairs. wanted, where set, is asked before each pair.
+func (t tableReader) each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) (err error) {
 	it, err := t.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
-	kv := it.First()
-	if lo != nil {
-		kv = it.SeekGE(lo, 0)
-	}
-	for ; kv != nil; kv = it.Next() {
+	var p format.Prefix
+	for kv := it.First(); kv != nil; kv = it.Next() { // First heeds lo
+		var ok bool
+		if p, _, ok = format.SplitKey(kv.K.UserKey); ok && wanted != nil && !wanted(&p) {
+			continue
+		}
 		value, _, err := kv.Value(nil)
 		if err != nil {
 			return err

@@ -97,7 +97,7 @@ func (im *Import) have(c *cover) Coverage {
 // ImportLayer takes one base layer that reaches far enough.
 func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
-	l, err := readLayer(in)
+	l, err := readLayer(s, in)
 	if err != nil {
 		return l, err
 	}
@@ -151,17 +151,20 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 	return *im.progress, nil
 }
 
-// readLayer reads a layer's beginning.
-func readLayer(in *bufio.Reader) (l Layer, err error) {
+// readLayer reads a layer's beginning. It upgrades the store if the layer may have compressed images: another node has heard of the new format first.
+func readLayer(s *Store, in *bufio.Reader) (l Layer, err error) {
 	magic := make([]byte, len(layerMagic))
 	if _, err := io.ReadFull(in, magic); err != nil {
 		return l, fmt.Errorf("layer: %w", truncated(err))
 	}
-	if string(magic) != layerMagic {
+	if string(magic) != layerMagic && string(magic) != plainMagic {
 		return l, fmt.Errorf("layer: %w: it begins with %q", ErrFormat, magic)
 	}
 	if err := readJSON(in, &l); err != nil {
 		return l, fmt.Errorf("layer: %w", err)
+	}
+	if string(magic) == layerMagic {
+		return l, s.Upgrade()
 	}
 	return l, nil
 }
@@ -212,7 +215,7 @@ func readLength(in *bufio.Reader, most uint32) (uint32, error) {
 // Add takes the next layer: the base, or a delta layer that begins no later than where the one before ended.
 func (im *Import) Add(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
-	l, err := readLayer(in)
+	l, err := readLayer(im.s, in)
 	if err != nil {
 		return l, err
 	}
@@ -491,7 +494,7 @@ func fits(ctx context.Context, s *Store, t *sstable.Reader) (bool, error) {
 // each verifies all versions of a table, and sets the pairs of those that are kept.
 func (t *trimmer) each(ctx context.Context, in table, set func(key, value []byte) error) error {
 	pairs := format.PairWriter{Set: set}
-	if err := in.each(t.lo, t.hi, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
+	if err := in.each(t.lo, t.hi, nil, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 		return errors.Join(t.version(&pairs, p, lsn, sealed), ctx.Err())
 	}); err != nil {
 		return err

@@ -6,8 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"everpage/chunk/format"
-
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -64,9 +62,7 @@ func (w *Writer) copyPages(from pg.RelFileLocator, to pg.RelFork, blocks uint32)
 		if !ok {
 			continue
 		}
-		off, n := format.ImageHole(page)
-		p := w.s.pagePrefix(w.b.num, key)
-		if err := w.put(&p, uint8(KindImage), copyOrigin, format.ImageHead+pg.BlockSize-n, func(b []byte) { format.PutImage(b, page, off, n) }); err != nil {
+		if err := w.page(&key, KindImage, copyOrigin, page, false); err != nil {
 			return err
 		}
 	}

@@ -3,32 +3,38 @@ package chunk
 import (
 	"cmp"
 	"slices"
+	"sync"
 
 	"everpage/chunk/format"
 	"everpage/wal/pg"
 )
 
 // A writer gathers versions before it puts them into a memtable: the store's lock is taken once for many, and what a memtable's table has to be asked for is asked for
-// together, so that the processor doesn't wait for memory once a version. A batch that is full is put into the memtable by a goroutine while the next one fills.
+// together, so that the processor doesn't wait for memory once a version. Each full batch gets a goroutine. These compress images side by side, and
+// put their batches into the memtable in order.
 
 // A batch is full with so many versions or bytes. A value longer than maxGathered is not gathered.
 const (
-	batchVersions = 1024
-	batchBytes    = 64 << 10
-	maxGathered   = 1 << 10
+	batchVersions = 2048
+	batchBytes    = 256 << 10
+	maxGathered   = pg.BlockSize
 )
+
+// maxBatches is how many full batches may be under way.
+const maxBatches = 4
 
 // batch is versions in the order in which they came.
 type batch struct {
 	puts  []put
 	bytes []byte
 	err   error // that kept it, or some of it, from the memtable
-	done  int   // so many are in the memtable
+	saved int   // bytes by which images are shorter than their pages
 
+	running sync.WaitGroup
 	touched uint32
 }
 
-// put is one version of a batch. Its value lies in the batch's bytes, without its checksum.
+// put is one version of a batch. Its value lies in the batch's bytes, without its checksum. An image's content is the page itself until prepare has run.
 type put struct {
 	p      format.Prefix
 	kind   uint8
@@ -38,7 +44,7 @@ type put struct {
 	off, n uint32
 }
 
-func (b *batch) reset() { b.puts, b.bytes, b.err, b.done = b.puts[:0], b.bytes[:0], nil, 0 }
+func (b *batch) reset() { b.puts, b.bytes, b.err, b.saved = b.puts[:0], b.bytes[:0], nil, 0 }
 
 // add makes room for a version with n bytes of content. It returns the batch's copy of the prefix, too.
 func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n int) (*format.Prefix, []byte) {
@@ -55,17 +61,30 @@ func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n i
 	return &u.p, v[format.ValueHead:]
 }
 
-// apply puts a batch into the branch's memtable.
+// prepare does what needs neither a lock nor an order: it hashes prefixes and encodes images.
+func (b *batch) prepare(compress bool) {
+	for i := range b.puts {
+		u := &b.puts[i]
+		u.hash = u.p.Hash()
+		if VersionKind(u.kind) != KindImage || u.p.IsMetadata() {
+			continue
+		}
+		v, off := b.bytes[u.off:u.off+u.n], len(b.bytes)
+		b.bytes = format.AppendImage(append(b.bytes, v[:format.ValueHead]...), v[format.ValueHead:], compress)
+		u.off, u.n = uint32(off), uint32(len(b.bytes)-off)
+		b.saved += len(v) - int(u.n)
+	}
+}
+
+// apply puts a prepared batch into the branch's memtable.
 func (s *Store) apply(br *branchState, b *batch) error {
 	var key [format.KeyLen]byte
-	for i := range b.puts {
-		b.puts[i].hash = b.puts[i].p.Hash()
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b.touched ^= s.active.touch(b.puts)
-	for ; b.done < len(b.puts); b.done++ {
-		v := &b.puts[b.done]
+	s.active.saved += int64(b.saved)
+	for i := range b.puts {
+		v := &b.puts[i]
 		mem, err := s.room(br, v.lsn)
 		if err != nil {
 			return err
@@ -90,58 +109,66 @@ func (r *flushable) touch(puts []put) (x uint32) {
 	return x
 }
 
-// batches is a writer's way to the memtable: while one is filled, a goroutine may put the one before there.
+// batches is a writer's way to the memtable.
 type batches struct {
-	filling, spare *batch
-	under          *batch // the goroutine's; nil: there is none
-	done           chan struct{}
+	filling *batch
+	under   []*batch // each has a goroutine; oldest first
+	spare   []*batch
+	turn    chan error // gets the outcome of the batch that was handed over last
 }
 
-func newBatches() batches {
-	return batches{filling: &batch{}, spare: &batch{}, done: make(chan struct{}, 1)}
-}
-
-// handIfFull puts a full batch into the memtable while the next one is filled.
+// handIfFull hands a full batch to a goroutine.
 func (w *Writer) handIfFull() error {
 	if len(w.filling.puts) < cmp.Or(w.s.opt.testBatch, batchVersions) && len(w.filling.bytes) < batchBytes {
 		return nil
 	}
-	if err := w.back(); err != nil {
+	if err := w.back(maxBatches - 1); err != nil {
 		return err
 	}
-	b := w.filling
-	w.filling, w.spare, w.under = w.spare, nil, b
-	go func() {
-		b.err = w.s.apply(w.b, b)
-		w.done <- struct{}{}
-	}()
+	b, before, turn := w.filling, w.turn, make(chan error, 1)
+	w.under, w.turn = append(w.under, b), turn
+	if n := len(w.spare) - 1; n >= 0 {
+		w.filling, w.spare = w.spare[n], w.spare[:n]
+	} else {
+		w.filling = &batch{}
+	}
+	b.running.Go(func() {
+		b.prepare(w.s.compress.Load())
+		if before != nil {
+			b.err = <-before // nothing may follow a batch that has failed
+		}
+		if b.err == nil {
+			b.err = w.s.apply(w.b, b)
+		}
+		turn <- b.err
+	})
 	return nil
 }
 
-// back waits for the batch that is under way.
-func (w *Writer) back() error {
-	b := w.under
-	if b == nil {
-		return nil
+// back waits until at most so many batches are under way. After a failure none is.
+func (w *Writer) back(most int) (err error) {
+	for len(w.under) > most {
+		b := w.under[0]
+		b.running.Wait()
+		if b.err != nil {
+			w.lost(b)
+			err, most = w.fail(b.err), 0
+		}
+		b.reset()
+		w.under, w.spare = slices.Delete(w.under, 0, 1), append(w.spare, b)
 	}
-	<-w.done
-	w.under, w.spare = nil, b
-	if b.err != nil {
-		w.lost(b)
-		return w.fail(b.err)
-	}
-	b.reset()
-	return nil
+	return err
 }
 
 // gathered puts all that was gathered into the memtable: what the writer reads of the store has it then, and what it commits.
 func (w *Writer) gathered() error {
-	if err := w.back(); err != nil {
-		return err
+	if w.err != nil {
+		return w.err
 	}
 	b := w.filling
-	if len(b.puts) == 0 {
-		return nil
+	b.prepare(w.s.compress.Load())
+	if err := w.back(0); err != nil || len(b.puts) == 0 {
+		return err
 	}
 	if err := w.s.apply(w.b, b); err != nil {
 		return w.fail(err)
@@ -152,7 +179,7 @@ func (w *Writer) gathered() error {
 
 // end gives up what is not in the memtable yet.
 func (w *Writer) end() {
-	_ = w.back() // the writer is closed; if it failed, that was told or is of what was not committed
+	_ = w.back(0) // the writer is closed; if it failed, that was told or is of what was not committed
 	w.lost(w.filling)
 }
 

@@ -25,9 +25,6 @@ import (
 	"everpage/wal/pg"
 )
 
-// FormatVersion is the version of all that a store's directory holds. A store refuses a directory with a later one.
-const FormatVersion = 3
-
 // memtables: one that is filled, and at most maxFrozen that become tables.
 const (
 	maxFrozen    = 2
@@ -37,6 +34,9 @@ const (
 // earlyMemtables is how many memtables are frozen before they are full after a writer was opened, each at twice the size of the one before, so that the first
 // table doesn't wait until a whole memtable was filled.
 const earlyMemtables = 2
+
+// savedPerByte bounds how much compression may save in a memtable, in multiples of its size.
+const savedPerByte = 4
 
 // maxSublevels is how many overlapping tables may lie on top of the database before new ones wait for compactions. Half as many are compacted.
 const maxSublevels = 40
@@ -56,6 +56,9 @@ type Store struct {
 	redoFailures redoFailures
 	order        memtable.Sorted // the flusher's
 	memory       *memtable.Pool
+
+	upgrading sync.Mutex
+	compress  atomic.Bool // the directory has FormatVersion: images may be compressed
 
 	ids      atomic.Uint64
 	branches sync.Map // uint32 → *branchState
@@ -188,7 +191,7 @@ func Open(opt Options) (*Store, error) {
 			s.lock.Close()
 		}
 	}()
-	if err := s.checkFormat(); err != nil {
+	if err := checkFormat(s); err != nil {
 		return nil, err
 	}
 	tmp := s.fs.PathJoin(opt.Dir, ingestDir)
@@ -385,42 +388,6 @@ func lockDir(fs vfs.FS, dir string) (io.Closer, error) {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	return c, nil
-}
-
-// checkFormat reads the format marker, or writes it in a new directory.
-func (s *Store) checkFormat() error {
-	name := s.fs.PathJoin(s.opt.Dir, "FORMAT")
-	b, err := readFile(s.fs, name)
-	if errors.Is(err, os.ErrNotExist) {
-		if _, err := s.fs.Stat(s.fs.PathJoin(s.opt.Dir, "pebble")); err == nil {
-			return fmt.Errorf("page store %s: %w: the file FORMAT is missing", s.opt.Dir, ErrFormat)
-		}
-		return writeFile(s.fs, s.opt.Dir, "FORMAT", fmt.Sprintf("everpage store %d\nsegment blocks %d\nshards %d\n", FormatVersion, s.opt.SegmentBlocks, s.opt.Shards))
-	}
-	if err != nil {
-		return fmt.Errorf("open page store: %w", err)
-	}
-	var version int
-	var blocks, shards uint32
-	if _, err := fmt.Sscanf(string(b), "everpage store %d\n", &version); err != nil {
-		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
-	}
-	if version > FormatVersion || version < 1 {
-		return fmt.Errorf("page store %s: %w: it has version %d, this release knows up to %d: use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
-	}
-	if version < FormatVersion {
-		return fmt.Errorf("page store %s: %w: it has version %d of an older release, which kept versions in another way: import the database anew", s.opt.Dir, ErrFormat, version)
-	}
-	if _, err := fmt.Sscanf(string(b), "everpage store %d\nsegment blocks %d\nshards %d\n", &version, &blocks, &shards); err != nil {
-		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
-	}
-	if shards != s.opt.Shards {
-		return fmt.Errorf("page store %s was made with %d shards and can't be opened with %d", s.opt.Dir, shards, s.opt.Shards)
-	}
-	if blocks != s.opt.SegmentBlocks {
-		return fmt.Errorf("page store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
-	}
-	return nil
 }
 
 // MaxShards is the greatest number of shards: keys bear it in two bytes.

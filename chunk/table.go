@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/objstorage"
 	"github.com/cockroachdb/pebble/v2/sstable"
+	"github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sync/errgroup"
 
@@ -76,7 +77,11 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 }
 
 func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last bool) (err error) {
-	w := newTable(s, &tableFile{f: keptOpen{f}})
+	opt := writerOptions(s)
+	if s.compress.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
+		opt.Compression = block.NoCompression
+	}
+	w := sstable.NewWriter(&tableFile{f: keptOpen{f}}, opt)
 	t := tableWriter{s: s, mem: r, pairs: format.PairWriter{Set: w.Set}}
 	err = t.objects(o, from, to)
 	if err == nil && last {
@@ -94,10 +99,27 @@ func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, t
 	return nil
 }
 
+// overOlder tells whether most pages of a table go on from older versions. Such a table lies over others, so a compaction will write it again, and compress it then.
+// A table of new pages may stay as it is for ever.
+func overOlder(o *memtable.Sorted, from, to int) bool {
+	n := 0
+	to = min(to, o.Pages)
+	for i := from; i < to; i++ {
+		if !starts(o.Versions[o.Starts[i+1]-1].Value.Kind()) {
+			n++
+		}
+	}
+	return 2*n > to-from
+}
+
 func newTable(s *Store, out objstorage.Writable) *sstable.Writer {
+	return sstable.NewWriter(out, writerOptions(s))
+}
+
+func writerOptions(s *Store) sstable.WriterOptions {
 	opt := database(s).opt.MakeWriterOptions(0, database(s).TableFormat())
 	opt.DisableValueBlocks = true // see pebbleOptions
-	return sstable.NewWriter(out, opt)
+	return opt
 }
 
 // keptOpen is a file that its owner syncs and closes.
@@ -157,7 +179,6 @@ type tableWriter struct {
 	s     *Store
 	mem   *flushable
 	pairs format.PairWriter
-	key   [format.KeyLen]byte
 	image []byte // sealed images that take deltas' places
 	swaps []swap
 	buf   pg.Page

@@ -72,7 +72,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: newBatches()}, nil
+	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{filling: &batch{}}}, nil
 }
 
 // Close gives up the branch. What was not committed is not visible, and must be fed again.
@@ -265,7 +265,8 @@ func sameFork(a, b *pg.RelFork) bool {
 	return a.Rel == b.Rel && a.Spc == b.Spc && a.Fork == b.Fork && a.DB == b.DB
 }
 
-// page stores a page version with content b, if the page's shard is kept. The index of damage, which every node keeps, lists those that are suspect.
+// page stores a page version with content b, if the page's shard is kept. An image's b is the page.
+// The index of damage, which every node keeps, lists those that are suspect.
 func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte, suspect bool) error {
 	if suspect {
 		if err := mark(w, *key, origin); err != nil {
@@ -301,8 +302,7 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 	if err := w.at(lsn); err != nil {
 		return err
 	}
-	keep := w.chunkOf(&key).kept
-	if keep && len(page) != pg.BlockSize {
+	if w.chunkOf(&key).kept && len(page) != pg.BlockSize {
 		return w.fail(fmt.Errorf("branch %d: image of %s at %s has %d bytes, want %d", w.b.num, key, lsn, len(page), pg.BlockSize))
 	}
 	if err := w.checkKey(key); err != nil {
@@ -311,12 +311,7 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 	if err := w.grow(key); err != nil {
 		return err
 	}
-	if !keep {
-		return nil
-	}
-	off, n := format.ImageHole(page)
-	p := w.s.pagePrefix(w.b.num, key)
-	return w.put(&p, uint8(KindImage), origin, format.ImageHead+pg.BlockSize-n, func(b []byte) { format.PutImage(b, page, off, n) })
+	return w.page(&key, KindImage, origin, page, false)
 }
 
 // Delta is a version that Redoer makes from the one before.

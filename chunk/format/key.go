@@ -1,4 +1,4 @@
-// Package format is how the page store lays out what it keeps: keys, sealed values, images without their hole, and packs of several versions.
+// Package format is how the page store lays out what it keeps: keys, sealed values, images, and packs of several versions.
 package format
 
 import (

@@ -1,7 +1,6 @@
 package format
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"math/bits"
@@ -54,50 +53,3 @@ func Sealed(key, v []byte) bool {
 
 // Body is a sealed value's content.
 func Body(v []byte) []byte { return v[ValueHead : len(v)-4] }
-
-// Images are stored without the free space between pd_lower and pd_upper where that is all zero: content is the hole's offset and length
-// (two uint16) and the bytes outside it.
-const ImageHead = 4
-
-var zeros [pg.BlockSize]byte
-
-// ImageHole finds the zero bytes that needn't be stored.
-func ImageHole(page pg.Page) (off, n int) {
-	lo, up := int(page.Lower()), int(page.Upper())
-	if up == 0 && lo == 0 {
-		if page.IsZero() {
-			return 0, pg.BlockSize
-		}
-		return 0, 0
-	}
-	if lo < pg.PageHeaderSize || lo >= up || up > pg.BlockSize {
-		return 0, 0
-	}
-	if !bytes.Equal(page[lo:up], zeros[:up-lo]) {
-		return 0, 0
-	}
-	return lo, up - lo
-}
-
-func PutImage(dst []byte, page pg.Page, off, n int) {
-	binary.LittleEndian.PutUint16(dst, uint16(off))
-	binary.LittleEndian.PutUint16(dst[2:], uint16(n))
-	copy(dst[ImageHead:], page[:off])
-	copy(dst[ImageHead+off:], page[off+n:])
-}
-
-// GetImage makes the page from an image's content.
-func GetImage(dst pg.Page, b []byte) error {
-	if len(b) < ImageHead {
-		return ErrShape
-	}
-	off, n := int(binary.LittleEndian.Uint16(b)), int(binary.LittleEndian.Uint16(b[2:]))
-	if off+n > pg.BlockSize || len(b) != ImageHead+pg.BlockSize-n {
-		return ErrShape
-	}
-	b = b[ImageHead:]
-	copy(dst[:off], b)
-	clear(dst[off : off+n])
-	copy(dst[off+n:], b[off:])
-	return nil
-}

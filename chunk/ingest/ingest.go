@@ -41,7 +41,7 @@ type Options struct {
 	Sample func([]Sample)
 	// Extract tells what records change; nil: redo.Plain and redo.Extract. Verification spoils it, to see that faults are found.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
-	// BatchBytes of WAL become visible together at most; 0: 1 MiB.
+	// BatchBytes of WAL become visible together at most; 0: 4 MiB.
 	BatchBytes uint64
 }
 
@@ -83,7 +83,7 @@ const samplesOfType = 3
 // Open continues a branch at its Progress.Resume.
 func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
 	if opts.BatchBytes == 0 {
-		opts.BatchBytes = 1 << 20
+		opts.BatchBytes = 4 << 20
 	}
 	progress, ok := store.Progress(opts.Branch)
 	if !ok {

@@ -55,6 +55,7 @@ const (
 	kindRevokeCertificate
 	kindSealConninfo
 	kindKeepProof
+	kindRaiseFormat
 )
 
 // known are all commands, once each.
@@ -63,7 +64,7 @@ var known = []Command{
 	&AddReplica{}, &ReplicaReady{}, &DropReplica{}, &OrderReplicas{}, &SetManifest{}, &SetRetention{}, &PlanHorizon{}, &ApplyHorizon{}, &Lease{}, &EndLeases{},
 	&ForgetSlot{}, &Sync{}, &SetHole{}, &LoseReplica{}, &SetStore{}, &CancelRemoval{}, &SplitChunk{}, &UnsplitChunk{}, &ForkBranch{},
 	&ReportChunks{}, &CollectObjects{}, &BeginHistory{}, &DropHistory{}, &AgeDropped{}, &KeepFiles{},
-	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{},
+	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{}, &RaiseFormat{},
 }
 
 // types are the known commands by kind.
@@ -164,6 +165,9 @@ type DropHistory struct {
 
 // AgeDropped says that a leader has run for another hour. What was marked as deleted for more than DroppedHours of these is forgotten.
 type AgeDropped struct{}
+
+// RaiseFormat gives the cluster a newer format, which all members must know. No node of an older release can be a member afterwards.
+type RaiseFormat struct{ Format uint32 }
 
 // KeepFiles says which configuration files a server has from an LSN on. Those that are as they were before are left out.
 type KeepFiles struct{ FilesVersion }
@@ -508,6 +512,7 @@ func (*CollectObjects) kind() Kind    { return kindCollectObjects }
 func (*BeginHistory) kind() Kind      { return kindBeginHistory }
 func (*DropHistory) kind() Kind       { return kindDropHistory }
 func (*AgeDropped) kind() Kind        { return kindAgeDropped }
+func (*RaiseFormat) kind() Kind       { return kindRaiseFormat }
 func (*KeepFiles) kind() Kind         { return kindKeepFiles }
 func (*RequireTLS) kind() Kind        { return kindRequireTLS }
 func (*KeepSecrets) kind() Kind       { return kindKeepSecrets }

@@ -124,6 +124,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, s.beginHistory(c)
 	case *command.DropHistory:
 		return nil, s.dropHistory(c)
+	case *command.RaiseFormat:
+		return nil, s.raiseFormat(c)
 	case *command.AgeDropped:
 		s.ageDropped()
 		return nil, nil
@@ -169,6 +171,14 @@ func (s *State) makeCluster(c *command.MakeCluster) error {
 	if c.RequireTLS {
 		s.Security = Security{Required: true, Secrets: 1, Digest: c.Digest}
 	}
+	return nil
+}
+
+func (s *State) raiseFormat(c *command.RaiseFormat) error {
+	if !s.AllKnow(c.Format) {
+		return refuse("not all nodes know format %d", c.Format)
+	}
+	s.Format = max(s.Format, c.Format)
 	return nil
 }
 

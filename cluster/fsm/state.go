@@ -13,9 +13,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Format is the newest format of cluster state that this release knows. A cluster keeps the format it was made with. 2 knows several histories, 3 newer
-// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment.
-const Format = LeaseFormat
+// Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
+// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images.
+const Format = CompressedFormat
+
+// CompressedFormat is the format of clusters whose page stores compress images.
+const CompressedFormat = 7
 
 // MaxReplicas bounds replicas where nobody says how many there are to be.
 const MaxReplicas = 3

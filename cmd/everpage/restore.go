@@ -72,7 +72,7 @@ PostgreSQL does not run as root. If root restores, the files belong to the owner
 	c.Flags().BoolVar(&standby, "standby", false, "write a new standby of the primary, without a base backup")
 	c.Flags().StringVar(&primary, "primary", "", "with --standby: `conninfo` by which the standby streams from the primary")
 	c.Flags().BoolVar(&scan, "scan", false, "read all pages first, so that relations that can't be read are named before anything is written")
-	c.Flags().IntVar(&workers, "jobs", 4, "`workers` that write large files at a time; as many again write small ones")
+	c.Flags().IntVar(&workers, "jobs", 4, "`workers` that fetch large files at a time; as many again fetch small ones")
 	return c
 }
 

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/cluster/raft"
 	"everpage/cmd/node/follow"
 	"everpage/cmd/node/rpc"
@@ -95,6 +96,11 @@ func (n *node) watchCluster(ctx context.Context, follower *follow.Follower, serv
 			follower.Warn("can't follow the cluster's state: " + err.Error())
 		}
 		services.Refresh(s)
+		if s.Format >= fsm.CompressedFormat {
+			if err := n.store.Upgrade(); err != nil {
+				n.cfg.Logger.Warn("the page store keeps its old format for now", "error", err)
+			}
+		}
 		if now := n.cluster.Skipped(); now.Commands != skipped {
 			skipped = now.Commands
 			n.cfg.Logger.Error("no node can carry out a command in the cluster's Raft log; all skip it", "reason", now.Last)

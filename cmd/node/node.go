@@ -17,6 +17,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
@@ -175,7 +176,7 @@ func (n *node) openStore() (*chunk.Store, error) {
 	cfg := &n.cfg
 	return chunk.Open(chunk.Options{
 		Dir: n.path(storeDir), RedoerOf: n.redoers.of, Logger: cfg.Logger, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
-		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(),
+		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(), PlainImages: n.cluster.State().Format < fsm.CompressedFormat,
 		SegmentBlocks: cfg.SegmentBlocks, Shards: cfg.Shards, Checksum: pg.Checksum, Took: n.reads.Took,
 		Fatal: func(msg string) {
 			cfg.Logger.Error("the page store has failed and the node stops; nothing acknowledged is lost, the next start reads it from the spool", "reason", msg)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,7 @@ import (
 
 // WriteOptions say how a directory is written.
 type WriteOptions struct {
-	// Workers is how many read and write parts of large files at a time. As many again write small files; 0 means 4. Each has a buffer of 1 MiB.
+	// Workers is how many parts of large files are read at a time, 1 MiB each. As many workers again write small files; 0 means 4.
 	Workers int
 	// Progress is called now and then, and at the end, by one goroutine at a time.
 	Progress func(Progress)
@@ -55,10 +56,12 @@ type Progress struct {
 }
 
 const (
-	writeBuffer = 1 << 20 // read and written at once
-	diskStretch = 8 << 20 // of a large file that the disk begins with at once
-	partsAtOnce = 256     // small files that a worker takes at once
-	readsAtOnce = 16      // of which so many are read side by side
+	writeBuffer  = 1 << 20  // read and written at once
+	diskStretch  = 8 << 20  // of a large file that the disk begins with at once
+	flushStretch = 16 << 20 // of a direct file, after which the disk's cache is flushed
+	writeBehind  = 24       // buffers that may wait for the disk while reading goes on
+	partsAtOnce  = 256      // small files that a worker takes at once
+	readsAtOnce  = 16       // of which so many are read side by side
 )
 
 // Write writes a tree to a directory, which must be absent or empty, and to the targets of its tablespaces' links, which must be so too. All is
@@ -247,14 +250,26 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 	defer cancel(nil)
 	work := make(chan []part)
 	var wg sync.WaitGroup
-	for range w.o.Workers {
+	var direct []byte
+	workers, reading := w.o.Workers, make(chan struct{}, w.o.Workers)
+	if slices.ContainsFunc(files, wantsDirect) {
+		workers += writeBehind
+		direct = disk.DirectBuffer(workers * writeBuffer)
+	}
+	for i := range workers {
 		wg.Go(func() {
 			var buf []byte
+			if direct != nil {
+				buf = direct[i*writeBuffer:][:writeBuffer]
+			}
 			for parts := range work {
 				if buf == nil {
-					buf = make([]byte, writeBuffer) // so large a buffer begins at a page of memory
+					buf = make([]byte, writeBuffer)
 				}
-				if err := w.parts(ctx, parts, buf); err != nil {
+				reading <- struct{}{}
+				err := readParts(ctx, parts, buf)
+				<-reading
+				if err := w.writeParts(parts, buf, err); err != nil {
 					cancel(err)
 				}
 			}
@@ -265,6 +280,12 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 	close(work)
 	wg.Wait()
 	return cmp.Or(context.Cause(ctx), err)
+}
+
+// wantsDirect tells whether a file should bypass the page cache.
+func wantsDirect(e *Entry) bool {
+	_, pages := e.content.(*pageFile)
+	return pages && e.Size >= diskStretch
 }
 
 // make makes files, and hands out what is to be written to them.
@@ -292,7 +313,7 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 			end = int64(len(p))
 			w.count(e.Size-end, 0)
 		}
-		if _, pages := e.content.(*pageFile); pages && e.Size >= diskStretch { // each of its parts is the first in a buffer
+		if wantsDirect(e) { // each of its parts is the first in a buffer
 			out.direct = disk.Direct(f, e.Size)
 		}
 		out.left.Store(int32(max(1, (end+writeBuffer-1)/writeBuffer)))
@@ -307,8 +328,8 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 	return nil
 }
 
-// parts reads and writes what one worker has taken, and finishes the files of which that was the last.
-func (w *writer) parts(ctx context.Context, parts []part, buf []byte) error {
+// readParts reads what one worker has taken.
+func readParts(ctx context.Context, parts []part, buf []byte) error {
 	var g errgroup.Group
 	g.SetLimit(readsAtOnce)
 	n := 0
@@ -326,8 +347,12 @@ func (w *writer) parts(ctx context.Context, parts []part, buf []byte) error {
 			return err
 		})
 	}
-	err := g.Wait()
-	n = 0
+	return g.Wait()
+}
+
+// writeParts writes what was read, unless err says that it was not. It finishes the files of which that was the last.
+func (w *writer) writeParts(parts []part, buf []byte, err error) error {
+	n := 0
 	for _, p := range parts {
 		if err == nil {
 			_, err = p.f.WriteAt(buf[n:n+p.n], p.offset)
@@ -348,13 +373,16 @@ func (w *writer) written(p part, err error) error {
 	if end := p.offset + int64(p.n); durable && !p.f.direct && end > 0 && end%diskStretch == 0 {
 		begin(end-diskStretch, diskStretch)
 	}
+	if end := p.offset + int64(p.n); durable && p.f.direct && end%flushStretch == 0 {
+		err = unix.Fdatasync(int(p.f.Fd())) // else the disk's own cache keeps it until the end
+	}
 	done := 0
 	if p.f.left.Add(-1) == 0 {
 		done = 1
 		switch {
 		case durable && w.together:
 			begin(0, 0) // all of it
-		case durable:
+		case durable && err == nil:
 			err = p.f.Sync()
 		}
 		err = errors.Join(err, p.f.Close())

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -205,4 +206,16 @@ func Direct(f *os.File, size int64) bool {
 	}
 	_, err := unix.FcntlInt(f.Fd(), unix.F_SETFL, unix.O_DIRECT)
 	return err == nil
+}
+
+// DirectBuffer makes a buffer of n bytes for files that are Direct. It lies in huge pages where the kernel has some. A write then reaches the disk in one piece instead of
+// one for each 4 KiB, which took a virtual disk four times as long.
+func DirectBuffer(n int) []byte {
+	const huge = 2 << 20
+	b := make([]byte, n+2*huge)
+	b = b[-uintptr(unsafe.Pointer(&b[0]))%huge:]
+	b = b[:(n+huge-1)/huge*huge]
+	// Small pages that the memory may have from an earlier use must go first. Both calls are only advice.
+	_, _ = unix.Madvise(b, unix.MADV_DONTNEED), unix.Madvise(b, unix.MADV_HUGEPAGE)
+	return b[:n]
 }

@@ -61,6 +61,7 @@ type leader struct {
 	told   map[string]bool      // warnings that were given
 	active map[string]time.Time // when a slot of a former cluster was last seen in use
 	aged   time.Time            // when an hour was last counted
+	alike  time.Time            // since when all nodes know this release's format; zero: they don't
 	usage  placement.Usage      // as the nodes said
 	asked  time.Time            // for it
 
@@ -107,7 +108,8 @@ func (l *leader) duties(ctx context.Context) error {
 	if s.ID == "" {
 		return nil
 	}
-	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s), l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.transferIfStoreDown(ctx, s))
+	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s), l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.raiseFormat(ctx, s),
+		l.transferIfStoreDown(ctx, s))
 }
 
 // downFor is how long a node has been away, 0 if it is there. A node that was never seen counts from when this node began to lead.
@@ -157,6 +159,23 @@ func (l *leader) ageDropped(ctx context.Context, s *cluster.State) error {
 		return nil
 	}
 	return l.propose(ctx, &command.AgeDropped{})
+}
+
+// trialHours is how long all nodes run a new release until the cluster takes its format. Until then they can go back.
+const trialHours = 24
+
+// raiseFormat gives an upgraded cluster this release's format.
+func (l *leader) raiseFormat(ctx context.Context, s *cluster.State) error {
+	switch {
+	case s.Format >= fsm.Format || !s.AllKnow(fsm.Format):
+		l.alike = time.Time{}
+	case l.alike.IsZero():
+		l.alike = time.Now()
+		l.log.Info("all nodes know a newer format; the cluster takes it in a day, and no node can go back then", "format", fsm.Format)
+	case time.Since(l.alike) >= trialHours*l.opt.DroppedHour:
+		return l.propose(ctx, &command.RaiseFormat{Format: fsm.Format})
+	}
+	return nil
 }
 
 // expire ends leases that were not renewed in time.

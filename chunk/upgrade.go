@@ -1,0 +1,70 @@
+package chunk
+
+import (
+	"errors"
+	"fmt"
+	"os"
+)
+
+// FormatVersion is the version of all that a store's directory holds. A store refuses a directory with a later one.
+const FormatVersion = 4
+
+// plainVersion is the version before images were compressed. It is the oldest one that can be opened.
+const plainVersion = 3
+
+const formatFile, formatText = "FORMAT", "everpage store %d\nsegment blocks %d\nshards %d\n"
+
+// Upgrade ends Options.PlainImages for good. Older releases can't open the store afterwards, nor read its layers. Images that are stored stay as they are.
+func (s *Store) Upgrade() error {
+	s.upgrading.Lock()
+	defer s.upgrading.Unlock()
+	if s.compress.Load() {
+		return nil
+	}
+	if err := writeFormat(s, FormatVersion); err != nil {
+		return fmt.Errorf("upgrade page store %s: %w", s.opt.Dir, err)
+	}
+	s.compress.Store(true)
+	return nil
+}
+
+func writeFormat(s *Store, version int) error {
+	return writeFile(s.fs, s.opt.Dir, formatFile, fmt.Sprintf(formatText, version, s.opt.SegmentBlocks, s.opt.Shards))
+}
+
+// checkFormat reads the format marker, or writes it in a new directory.
+func checkFormat(s *Store) error {
+	b, err := readFile(s.fs, s.fs.PathJoin(s.opt.Dir, formatFile))
+	if errors.Is(err, os.ErrNotExist) {
+		if _, err := s.fs.Stat(s.fs.PathJoin(s.opt.Dir, "pebble")); err == nil {
+			return fmt.Errorf("page store %s: %w: the file FORMAT is missing", s.opt.Dir, ErrFormat)
+		}
+		if s.opt.PlainImages {
+			return writeFormat(s, plainVersion)
+		}
+		return s.Upgrade()
+	}
+	if err != nil {
+		return fmt.Errorf("open page store: %w", err)
+	}
+	var version int
+	var blocks, shards uint32
+	n, err := fmt.Sscanf(string(b), formatText, &version, &blocks, &shards)
+	switch {
+	case n > 0 && (version > FormatVersion || version < 1):
+		return fmt.Errorf("page store %s: %w: it has version %d, this release knows up to %d: use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
+	case n > 0 && version < plainVersion:
+		return fmt.Errorf("page store %s: %w: it has version %d of an older release, which kept versions in another way: import the database anew", s.opt.Dir, ErrFormat, version)
+	case err != nil:
+		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
+	case shards != s.opt.Shards:
+		return fmt.Errorf("page store %s was made with %d shards and can't be opened with %d", s.opt.Dir, shards, s.opt.Shards)
+	case blocks != s.opt.SegmentBlocks:
+		return fmt.Errorf("page store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
+	}
+	s.compress.Store(version == FormatVersion)
+	if s.opt.PlainImages {
+		return nil
+	}
+	return s.Upgrade()
+}
