@@ -23,7 +23,6 @@ type extents struct {
 
 	ahead chan func(context.Context) // downloads for readAhead
 
-	scannedAt    atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
 	scannedBytes atomic.Int64 // that were downloaded as windows
 }
 
@@ -223,7 +222,6 @@ func (r *ranged) isScan(start, end int64) bool {
 func (r *ranged) windowAt(ctx context.Context, start int64) ([]byte, error) {
 	key := r.key(start, r.window())
 	return r.extents.get(key, func() ([]byte, error) {
-		r.extents.scannedAt.Store(time.Now().UnixNano())
 		r.extents.scannedBytes.Add(key.length)
 		return r.read(ctx, start, key.length)
 	})

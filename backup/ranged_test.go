@@ -12,6 +12,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/randtest"
+	"everpage/wal/pg"
 )
 
 // counted is a store that counts what is read.
@@ -116,6 +117,9 @@ func TestFillingYields(t *testing.T) {
 				if _, err := r.ReadAt(b, at); err != nil {
 					t.Fatal(err)
 				}
+			}
+			if c.scanned > 0 {
+				s.scanned, s.scannedAt = s.scanned+int(c.scanned/pg.BlockSize), time.Now()
 			}
 			began := time.Now()
 			if _, err := (yielding{newLayerReader(t.Context(), s.store, Layer{}), s}).Read(b); err != io.EOF {

@@ -353,9 +353,13 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 		return err
 	}
 	for _, l := range m.Layers {
-		r := newLayerReader(ctx, f.Store, l)
-		_, err := im.Add(ctx, yielding{r, f.Source})
-		r.close()
+		if l.Delta && l.Empty {
+			err = im.AddEmpty(l.Lo, l.Hi)
+		} else {
+			r := newLayerReader(ctx, f.Store, l)
+			_, err = im.Add(ctx, yielding{r, f.Source})
+			r.close()
+		}
 		if err != nil {
 			return err
 		}

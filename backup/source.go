@@ -30,7 +30,8 @@ type Source struct {
 	layers    map[layerKey]*openLayer
 	extents   *extents
 	clock     uint64
-	reads     uint64
+	scanned   int       // pages that scans have asked for
+	scannedAt time.Time // when one did so last
 }
 
 type layerKey struct {
@@ -61,24 +62,27 @@ func (s *Source) asked(key shardKey) time.Time {
 	return s.last[key]
 }
 
-// scanPause is how long a scan may download nothing and still count as going on.
+// scanPause is how long a scan may ask for nothing and still count as going on.
 const scanPause = time.Second
 
-// shortScan is how many bytes scans download before filling yields to them. A scan of a small table is over too soon for that.
-const shortScan = 8 << 20
+// shortScan is how many pages scans ask for before filling yields to them. A scan of a small table is over too soon for that.
+const shortScan = 4 * scanPages
+
+// leastPageBytes is less than a page takes in a layer. It shows that scans repeat each other where all that they read is cached.
+const leastPageBytes = 32
 
 // firstScan tells whether somebody scans layers, as a restore does. It is false once scans have downloaded much more than there is: then they repeat each other.
 func (s *Source) firstScan() bool {
-	if s.extents.scannedBytes.Load() < shortScan || time.Since(time.Unix(0, s.extents.scannedAt.Load())) >= scanPause {
-		return false
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.scanned < shortScan || time.Since(s.scannedAt) >= scanPause {
+		return false
+	}
 	all := int64(0)
 	for _, m := range s.manifests {
 		all += m.Bytes()
 	}
-	return s.extents.scannedBytes.Load() < all+all/2
+	return s.extents.scannedBytes.Load() < all+all/2 && int64(s.scanned)*leastPageBytes < all
 }
 
 // manifest is a shard's current manifest, from memory where that is it.
@@ -138,7 +142,9 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	k := shardKey{branch, placement.ShardOf(placement.ChunkOf(first, small.SegmentBlocks), small.Shards)}
 	s.mu.Lock()
 	s.last[k] = time.Now()
-	s.reads += uint64(n)
+	if n >= scanPages {
+		s.scanned, s.scannedAt = s.scanned+n, time.Now()
+	}
 	s.mu.Unlock()
 	m, err := s.manifest(ctx, k)
 	if err != nil {

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sys/cpu"
+
 	"everpage/chunk/activity"
 	"everpage/chunk/format"
 
@@ -29,6 +31,8 @@ type branchState struct {
 
 	mu    sync.RWMutex
 	sizes map[pg.RelFork]sizeEntry // newest size of forks that were written to lately; only the writer changes it
+
+	_ cpu.CacheLinePad // the writer uses what is above for each record, and its batches what is below, on another core
 
 	// Under Store.mu:
 	durable *Progress

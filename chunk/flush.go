@@ -84,7 +84,9 @@ func (s *Store) await(ok func() bool) error {
 			default:
 			}
 		}
+		s.waiting.Add(1)
 		s.cond.Wait()
+		s.waiting.Add(-1)
 	}
 	return nil
 }

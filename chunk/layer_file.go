@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 
 	"everpage/chunk/format"
 
@@ -37,6 +39,26 @@ var tableOptions = sync.OnceValue(func() sstable.ReaderOptions {
 	o.EnsureDefaults()
 	return o.MakeReaderOptions()
 })
+
+// cachedTableOptions are tableOptions for one more table, with a block cache that all layers share. Each part of a scan begins in the block where the one before has
+// ended, and would decompress it again.
+func cachedTableOptions() sstable.ReaderOptions {
+	o := withLayerCache()
+	setNumber(&o.CacheOpts.FileNum, layerTables.Add(1))
+	return o
+}
+
+var withLayerCache = sync.OnceValue(func() sstable.ReaderOptions {
+	o := tableOptions()
+	o.CacheOpts.CacheHandle = pebble.NewCache(8 << 20).NewHandle()
+	return o
+})
+
+// layerTables counts the tables that were opened. The cache knows them by their numbers.
+var layerTables atomic.Uint64
+
+// setNumber sets a number whose type Pebble does not export.
+func setNumber[T ~uint64](p *T, n uint64) { *p = T(n) }
 
 // OpenLayer opens a layer of size bytes. It reads its beginning and its end.
 func OpenLayer(src io.ReaderAt, size int64) (*LayerFile, error) {
@@ -170,7 +192,7 @@ func (f *LayerFile) table(ctx context.Context, i int) (table, error) {
 	if t := f.open[i]; t != nil {
 		return t, nil
 	}
-	r, err := sstable.NewReader(ctx, &part{f.src, f.parts[i].Offset, f.parts[i].Length}, tableOptions())
+	r, err := sstable.NewReader(ctx, &part{f.src, f.parts[i].Offset, f.parts[i].Length}, cachedTableOptions())
 	if err != nil {
 		return nil, fmt.Errorf("table %d of the layer: %w", i, err)
 	}
@@ -197,6 +219,8 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 	}
 	c := chunks{f.SegmentBlocks, f.Shards}
 	lo, hi := c.pagePrefix(f.Branch, first), c.pagePrefix(f.Branch, pg.PageKey{RelFork: first.RelFork, Block: first.Block + pg.BlockNumber(n-1)}).Next()
+	var all []PageVersion
+	var values []byte
 	wanted := func(p *format.Prefix) bool {
 		i := p.PageKey().Block - first.Block
 		list := out[i].List
@@ -213,7 +237,12 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 			if k := len(v.List); lsn > at || k > 0 && ends(v.List[k-1].Value[0]) {
 				return nil
 			}
-			v.List = append(v.List, PageVersion{lsn, bytes.Clone(sealed)})
+			if len(values)+len(sealed) > cap(values) {
+				values = make([]byte, 0, max(len(sealed), 64*n))
+			}
+			values = append(values, sealed...)
+			all = append(all, PageVersion{lsn, slices.Clip(values[len(values)-len(sealed):])})
+			v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions come together
 			v.Based = v.Based || ends(sealed[0])
 			return nil
 		}); err != nil {

@@ -239,6 +239,19 @@ func (im *Import) add(ctx context.Context, l Layer, in *bufio.Reader) error {
 	return im.err
 }
 
+// AddEmpty takes the place of Add for a delta layer that has no version in (lo, hi].
+func (im *Import) AddEmpty(lo, hi pg.LSN) error {
+	l := im.l
+	l.Delta, l.Lo, l.Hi, l.Shards, l.SegmentBlocks = true, lo, hi, im.s.opt.Shards, im.s.opt.SegmentBlocks
+	if im.err == nil {
+		im.err = im.accept(l)
+	}
+	if im.err == nil {
+		im.l.Hi = max(im.l.Hi, hi)
+	}
+	return im.err
+}
+
 // accept compares a layer with what was begun.
 func (im *Import) accept(l Layer) error {
 	sameChunk := im.l.Chunk == nil && l.Chunk == nil || im.l.Chunk != nil && l.Chunk != nil && *im.l.Chunk == *l.Chunk
@@ -398,7 +411,10 @@ func (im *Import) take(ctx context.Context, t *trimmer, size int64, in io.Reader
 func (im *Import) lacksAll(l Layer) bool {
 	c := im.b.cover.Load()
 	lacks := func(have Coverage) bool { return l.Hi <= have.From && im.meets(have) }
-	if l.Metadata || im.l.Chunk != nil || !lacks(c.shard(im.l.Shard)) {
+	if l.Metadata {
+		return true // the branch is new
+	}
+	if im.l.Chunk != nil || !lacks(c.shard(im.l.Shard)) {
 		return false
 	}
 	for k, have := range c.chunks {

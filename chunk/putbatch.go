@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"cmp"
 	"slices"
 	"sync"
 
@@ -13,38 +12,43 @@ import (
 // together, so that the processor doesn't wait for memory once a version. Each full batch gets a goroutine. These compress images side by side, and
 // put their batches into the memtable in order.
 
-// A batch is full with so many versions or bytes. A value longer than maxGathered is not gathered.
+// A batch is full with so many versions or bytes.
 const (
 	batchVersions = 2048
 	batchBytes    = 256 << 10
-	maxGathered   = pg.BlockSize
 )
+
+// touchAtOnce is for how many versions the memtable's memory is loaded together.
+const touchAtOnce = 128
 
 // maxBatches is how many full batches may be under way.
 const maxBatches = 4
 
 // batch is versions in the order in which they came.
 type batch struct {
-	puts  []put
-	bytes []byte
-	err   error // that kept it, or some of it, from the memtable
-	saved int   // bytes by which images are shorter than their pages
+	puts   []put
+	bytes  []byte
+	hashes []uint64 // of the prefixes, once prepare has run
+	err    error    // that kept it, or some of it, from the memtable
+	saved  int      // bytes by which images are shorter than their pages
 
 	running sync.WaitGroup
-	touched uint32
 }
 
 // put is one version of a batch. Its value lies in the batch's bytes, without its checksum. An image's content is the page itself until prepare has run.
 type put struct {
 	p      format.Prefix
 	kind   uint8
-	node   uint32 // scratch of touch
 	lsn    pg.LSN
-	hash   uint64
 	off, n uint32
 }
 
-func (b *batch) reset() { b.puts, b.bytes, b.err, b.saved = b.puts[:0], b.bytes[:0], nil, 0 }
+func (b *batch) reset() {
+	b.puts, b.bytes, b.err, b.saved = b.puts[:0], b.bytes[:0], nil, 0
+	if cap(b.bytes) > 8*batchBytes { // it has grown for a giant value
+		b.bytes = nil
+	}
+}
 
 // add makes room for a version with n bytes of content. It returns the batch's copy of the prefix, too.
 func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n int) (*format.Prefix, []byte) {
@@ -63,10 +67,11 @@ func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n i
 
 // prepare does what needs neither a lock nor an order: it hashes prefixes and encodes images.
 func (b *batch) prepare(compress bool) {
+	b.hashes = slices.Grow(b.hashes[:0], len(b.puts))[:len(b.puts)]
 	for i := range b.puts {
 		u := &b.puts[i]
-		u.hash = u.p.Hash()
-		if VersionKind(u.kind) != KindImage || u.p.IsMetadata() {
+		b.hashes[i] = u.p.Hash()
+		if u.n != format.ValueHead+pg.BlockSize || VersionKind(u.kind) != KindImage || u.p.IsMetadata() {
 			continue
 		}
 		v, off := b.bytes[u.off:u.off+u.n], len(b.bytes)
@@ -78,39 +83,26 @@ func (b *batch) prepare(compress bool) {
 
 // apply puts a prepared batch into the branch's memtable.
 func (s *Store) apply(br *branchState, b *batch) error {
-	var key [format.KeyLen]byte
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.touched ^= s.active.touch(b.puts)
 	s.active.saved += int64(b.saved)
 	for i := range b.puts {
+		if i%touchAtOnce == 0 {
+			s.active.Touch(b.hashes[i:min(i+touchAtOnce, len(b.hashes))])
+		}
 		v := &b.puts[i]
 		mem, err := s.room(br, v.lsn)
 		if err != nil {
 			return err
 		}
-		dst, ref := mem.Alloc(int(v.n) + format.ValueTail)
-		format.SealCopy(v.p.AppendKey(key[:0], v.lsn), dst, b.bytes[v.off:v.off+v.n])
-		mem.Push(&v.p, v.hash, v.kind, v.lsn, ref)
+		mem.Push(&v.p, b.hashes[i], v.lsn, b.bytes[v.off:v.off+v.n])
 	}
 	return nil
 }
 
-// touch asks for the memory that these versions' objects are found by.
-func (r *flushable) touch(puts []put) (x uint32) {
-	for i := range puts {
-		puts[i].node = r.First(&puts[i].p, puts[i].hash)
-	}
-	for i := range puts {
-		if n := puts[i].node; n != 0 {
-			x ^= r.After(&puts[i].p, n)
-		}
-	}
-	return x
-}
-
 // batches is a writer's way to the memtable.
 type batches struct {
+	full    int // versions in a full batch
 	filling *batch
 	under   []*batch // each has a goroutine; oldest first
 	spare   []*batch
@@ -119,9 +111,13 @@ type batches struct {
 
 // handIfFull hands a full batch to a goroutine.
 func (w *Writer) handIfFull() error {
-	if len(w.filling.puts) < cmp.Or(w.s.opt.testBatch, batchVersions) && len(w.filling.bytes) < batchBytes {
+	if len(w.filling.puts) < w.full && len(w.filling.bytes) < batchBytes {
 		return nil
 	}
+	return hand(w)
+}
+
+func hand(w *Writer) error {
 	if err := w.back(maxBatches - 1); err != nil {
 		return err
 	}

@@ -92,6 +92,7 @@ type Store struct {
 	replaced  chan struct{} // the same for idleLoop
 	quit      chan struct{}
 	flusher   sync.WaitGroup
+	waiting   atomic.Int32 // goroutines that wait for the flusher
 	images    atomic.Uint64
 	fetched   atomic.Uint64
 	repaired  atomic.Uint64

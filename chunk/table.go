@@ -17,7 +17,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// A memtable of at least splitBytes becomes a table for each core, up to maxTables. They are written side by side.
+// A memtable of at least splitBytes becomes a table for each free core, up to maxTables. They are written side by side.
 const (
 	splitBytes = 4 << 20
 	maxTables  = 4
@@ -55,7 +55,11 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	defer func() { clear(o.Nodes) }() // they are the memtable's
 	n := 1
 	if r.Size >= splitBytes {
-		n = min(runtime.GOMAXPROCS(0), maxTables)
+		n = runtime.GOMAXPROCS(0)
+		if s.waiting.Load() == 0 {
+			n-- // decoding is one goroutine, which all else waits for
+		}
+		n = min(max(n, 1), maxTables)
 	}
 	var g errgroup.Group
 	from := 0

@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -72,7 +73,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{filling: &batch{}}}, nil
+	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions), filling: &batch{}}}, nil
 }
 
 // Close gives up the branch. What was not committed is not visible, and must be fed again.
@@ -198,28 +199,10 @@ func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill fu
 	if n > memtable.MaxValue-format.ValueOver {
 		return w.fail(fmt.Errorf("branch %d: %s at %s has %d bytes, more than the page store takes", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
 	}
-	if n <= maxGathered {
-		if _, content := w.filling.add(p, kind, origin, w.lsn, n); fill != nil {
-			fill(content)
-		}
-		return w.handIfFull()
+	if _, content := w.filling.add(p, kind, origin, w.lsn, n); fill != nil {
+		fill(content)
 	}
-	if err := w.gathered(); err != nil {
-		return err
-	}
-	w.s.mu.Lock()
-	defer w.s.mu.Unlock()
-	mem, err := w.s.room(w.b, w.lsn)
-	if err != nil {
-		return w.fail(err)
-	}
-	v, ref := mem.Alloc(n + format.ValueOver)
-	v[0], v[1], v[2] = kind, origin.Rmgr, origin.Info
-	fill(v[format.ValueHead : format.ValueHead+n])
-	var key [format.KeyLen]byte
-	format.Seal(p.AppendKey(key[:0], w.lsn), v)
-	mem.Push(p, p.Hash(), kind, w.lsn, ref)
-	return nil
+	return w.handIfFull()
 }
 
 // Keeps tells whether the version of a page that a record at lsn makes will be stored. If not, the content that Image and Delta are given does not matter;
@@ -277,7 +260,7 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 	if !c.kept {
 		return nil
 	}
-	if len(b) > maxGathered {
+	if len(b) > batchBytes { // put refuses what is too long
 		p := w.s.pagePrefix(w.b.num, *key)
 		return w.put(&p, uint8(kind), origin, len(b), func(v []byte) { copy(v, b) })
 	}

@@ -42,5 +42,10 @@ var plainHeap = [16]plainForm{
 
 // AppendPlain appends the encoded delta of a plain record.
 func AppendPlain(dst []byte, rec *wal.Record, main []byte) []byte {
-	return AppendDelta(dst, &Delta{Rmgr: rec.Rmgr, Info: rec.Info, XID: rec.XID, Main: main, Data: rec.Blocks[0].Data})
+	if rec.XID == 0 || len(main) == 0 || len(main) >= 0x80 {
+		return AppendDelta(dst, &Delta{Rmgr: rec.Rmgr, Info: rec.Info, XID: rec.XID, Main: main, Data: rec.Blocks[0].Data})
+	}
+	x := rec.XID
+	dst = append(dst, 0, uint8(rec.Rmgr), rec.Info, deltaXID|deltaMain, uint8(x), uint8(x>>8), uint8(x>>16), uint8(x>>24), uint8(len(main)))
+	return append(append(dst, main...), rec.Blocks[0].Data...)
 }

@@ -26,16 +26,24 @@ func Seal(key, v []byte) {
 }
 
 // SealCopy copies a value without its checksum to dst, which is ValueTail bytes longer, and seals it there.
-func SealCopy(key, dst, v []byte) {
-	binary.LittleEndian.PutUint32(dst[copy(dst, v):], pg.CRC32C(keySum(key), v))
+func SealCopy(p *Prefix, lsn pg.LSN, dst, v []byte) {
+	le := binary.LittleEndian
+	h := mix(mix(mix(mix(keySeed, le.Uint64(p[0:])), le.Uint64(p[8:])), le.Uint64(p[16:])), bits.ReverseBytes64(^uint64(lsn))) // keySum, without making the key
+	le.PutUint32(dst[copy(dst, v):], pg.CRC32C(uint32(h^h>>32), v))
+}
+
+const keySeed = 0x9E3779B97F4A7C15
+
+func mix(h, word uint64) uint64 {
+	hi, lo := bits.Mul64(h^word, 0xD6E8FEB86659FD93)
+	return hi ^ lo ^ h<<29 ^ h>>35
 }
 
 // keySum is what the CRC of a value starts from: a hash of its key, cheaper than a CRC of so few bytes.
 func keySum(key []byte) uint32 {
-	h := uint64(0x9E3779B97F4A7C15)
+	h := uint64(keySeed)
 	for len(key) >= 8 {
-		hi, lo := bits.Mul64(h^binary.LittleEndian.Uint64(key), 0xD6E8FEB86659FD93)
-		h = hi ^ lo ^ h<<29 ^ h>>35
+		h = mix(h, binary.LittleEndian.Uint64(key))
 		key = key[8:]
 	}
 	for _, b := range key {

@@ -50,7 +50,7 @@ type Entry struct {
 	node  uint32 // whose it is: its number in its table, with metadataNode where that is the one of metadata
 }
 
-const laneStep = 8
+const laneStep = 16
 
 const metadataNode = 1 << 31
 
@@ -99,8 +99,8 @@ func (r *Table) Full() bool {
 
 func (r *Table) Empty() bool { return r.nentries == 0 }
 
-// Alloc makes room for a value of n bytes.
-func (r *Table) Alloc(n int) (buf []byte, ref Ref) {
+// alloc makes room for a value of n bytes.
+func (r *Table) alloc(n int) (buf []byte, ref Ref) {
 	if n > len(r.free) {
 		if n > r.slabBytes/4 {
 			r.slabs[r.nslabs] = make([]byte, n)
@@ -131,14 +131,18 @@ func (r *Table) Entry(i uint32) *Entry { return &r.entries[(i-1)/entrySlab][(i-1
 
 func (t *index) node(i uint32) *Node { return &t.nodes[(i-1)/nodeSlab][(i-1)%nodeSlab] }
 
-// First is the first node in an object's bucket, 0 if there is none. With After it finds the memory that a search for the object needs.
-func (r *Table) First(p *format.Prefix, h uint64) uint32 {
-	t := r.index(p)
-	return t.buckets[h&uint64(len(t.buckets)-1)].Load()
+// Touch loads the memory by which pages with these hashes are found. It has no branch that depends on them, so the processor waits for many loads at once.
+// Only the goroutine that adds may call it.
+func (r *Table) Touch(hashes []uint64) {
+	t := &r.pages
+	if t.n.Load() == 0 {
+		return
+	}
+	for _, h := range hashes {
+		i := t.buckets[h&uint64(len(t.buckets)-1)].Load()
+		t.node(i + (i-1)>>31).head.Load() // node 1 for an empty bucket
+	}
 }
-
-// After is the node that follows another one in an object's bucket.
-func (r *Table) After(p *format.Prefix, n uint32) uint32 { return r.index(p).node(n).chain }
 
 func (t *index) find(p *format.Prefix, h uint64) (*Node, uint32) {
 	for i := t.buckets[h&uint64(len(t.buckets)-1)].Load(); i != 0; {
@@ -151,8 +155,8 @@ func (t *index) find(p *format.Prefix, h uint64) (*Node, uint32) {
 	return nil, 0
 }
 
-// Push adds the newest version of an object, whose prefix has the hash h. kind is below 32.
-func (r *Table) Push(p *format.Prefix, h uint64, kind uint8, lsn pg.LSN, ref Ref) {
+// Push adds the newest version of an object, whose prefix has the hash h. It copies the value and seals the copy. The value's kind is below 32.
+func (r *Table) Push(p *format.Prefix, h uint64, lsn pg.LSN, value []byte) {
 	t := r.index(p)
 	n, number := t.find(p, h)
 	fresh := n == nil
@@ -166,6 +170,8 @@ func (r *Table) Push(p *format.Prefix, h uint64, kind uint8, lsn pg.LSN, ref Ref
 		n.Prefix, n.count, n.lane = *p, 0, 0
 		n.head.Store(0)
 	}
+	dst, ref := r.alloc(len(value) + format.ValueTail)
+	format.SealCopy(p, lsn, dst, value)
 	i := r.nentries
 	if r.entries[i/entrySlab] == nil {
 		r.entries[i/entrySlab] = r.pool.entry()
@@ -175,7 +181,7 @@ func (r *Table) Push(p *format.Prefix, h uint64, kind uint8, lsn pg.LSN, ref Ref
 	if t == &r.metadata {
 		number |= metadataNode
 	}
-	*e = Entry{LSN: lsn, Value: ref | Ref(kind)<<59, Older: n.head.Load(), node: number}
+	*e = Entry{LSN: lsn, Value: ref | Ref(value[0])<<59, Older: n.head.Load(), node: number}
 	if n.count%laneStep == 0 {
 		if n.lane != 0 {
 			r.jump(e, n.lane)

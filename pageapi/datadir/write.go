@@ -22,7 +22,7 @@ import (
 
 // WriteOptions say how a directory is written.
 type WriteOptions struct {
-	// Workers is how many parts of large files are read at a time, 1 MiB each. As many workers again write small files; 0 means 4.
+	// Workers is how many parts of large files are read at a time, 2 MiB each. As many workers again write small files; 0 means 4.
 	Workers int
 	// Progress is called now and then, and at the end, by one goroutine at a time.
 	Progress func(Progress)
@@ -56,10 +56,10 @@ type Progress struct {
 }
 
 const (
-	writeBuffer  = 1 << 20  // read and written at once
+	writeBuffer  = 2 << 20  // read and written at once
 	diskStretch  = 8 << 20  // of a large file that the disk begins with at once
 	flushStretch = 16 << 20 // of a direct file, after which the disk's cache is flushed
-	writeBehind  = 24       // buffers that may wait for the disk while reading goes on
+	writeBehind  = 12       // buffers that may wait for the disk while reading goes on
 	partsAtOnce  = 256      // small files that a worker takes at once
 	readsAtOnce  = 16       // of which so many are read side by side
 )
