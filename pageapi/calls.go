@@ -123,7 +123,7 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 	l := listing[pb.ListRelationsResponse, *pb.ListRelationsResponse]{
 		method: "ListRelations",
 		request: func() proto.Message {
-			return &pb.ListRelationsRequest{At: positionToWire(*at), TimeoutMs: timeoutMS(ctx)}
+			return &pb.ListRelationsRequest{At: positionToWire(*at), TimeoutMs: timeoutMS(ctx), Packed: true}
 		},
 		open: func(ctx context.Context, n *node, req proto.Message) (grpc.ServerStreamingClient[pb.ListRelationsResponse], error) {
 			return n.pages.ListRelations(ctx, req.(*pb.ListRelationsRequest))
@@ -131,16 +131,23 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 		begin: func() { seen = 0 },
 		each: func(m *pb.ListRelationsResponse) error {
 			at.LSN = pg.LSN(m.Lsn)
+			packed := m.Packed
 			for _, r := range m.Relations {
+				packed = append(packed, r.Rel.GetSpc(), r.Rel.GetDb(), r.Rel.GetRel(), r.Rel.GetFork(), r.Blocks)
+			}
+			if len(packed)%packedRelation != 0 {
+				return Errorf(Corrupt, "a list of relations ends within one")
+			}
+			for r := packed; len(r) > 0; r = r[packedRelation:] {
 				if seen++; seen <= told {
 					continue
 				}
-				rel, err := relFromWire(r.Rel)
+				rel, err := relFromWire(&pb.RelFork{Spc: r[0], Db: r[1], Rel: r[2], Fork: r[3]})
 				if err != nil {
 					return err
 				}
 				told++
-				if err := fn(rel, r.Blocks); err != nil {
+				if err := fn(rel, r[4]); err != nil {
 					return err
 				}
 			}

@@ -34,6 +34,9 @@ func (s *Server) GetRelSize(ctx context.Context, req *pb.GetRelSizeRequest) (*pb
 // partLength bounds one message of a streamed answer.
 const partLength = 1024
 
+// packedRelation is how many numbers a relation has in ListRelationsResponse.packed.
+const packedRelation = 5
+
 // parts sends a streamed answer in messages of bounded length.
 type parts[T any, M interface {
 	*T
@@ -63,12 +66,16 @@ func (s *Server) ListRelations(req *pb.ListRelationsRequest, stream pb.PageServi
 	out := parts[pb.ListRelationsResponse, *pb.ListRelationsResponse]{method: "ListRelations", req: req, stream: stream}
 	msg := &pb.ListRelationsResponse{Lsn: uint64(at.LSN)}
 	err = s.pages.Relations(stream.Context(), at, func(rel pg.RelFork, blocks pg.BlockNumber) error {
-		msg.Relations = append(msg.Relations, &pb.Relation{Rel: RelToWire(rel), Blocks: blocks})
-		if len(msg.Relations) < partLength {
+		if req.Packed {
+			msg.Packed = append(msg.Packed, rel.Spc, rel.DB, rel.Rel, uint32(rel.Fork), blocks)
+		} else {
+			msg.Relations = append(msg.Relations, &pb.Relation{Rel: RelToWire(rel), Blocks: blocks})
+		}
+		if len(msg.Relations)+len(msg.Packed)/packedRelation < partLength {
 			return nil
 		}
 		err := out.send(msg)
-		msg = &pb.ListRelationsResponse{Lsn: uint64(at.LSN)}
+		msg = &pb.ListRelationsResponse{Lsn: uint64(at.LSN), Packed: make([]uint32, 0, len(msg.Packed))}
 		return err
 	})
 	if err != nil {

@@ -116,7 +116,11 @@ const (
 var startPause = retry.Backoff{Min: 100 * time.Millisecond, Max: longestPause}
 
 func newKeeper(h Home, c *Clone, program string, log *slog.Logger) *keeper {
-	return &keeper{home: h, clone: c, program: program, log: log.With("clone", c.Name), asked: make(chan request), ended: make(chan struct{}), exits: make(chan exit), state: Stopped}
+	k := &keeper{home: h, clone: c, program: program, log: log.With("clone", c.Name), asked: make(chan request), ended: make(chan struct{}), exits: make(chan exit), state: Stopped}
+	if c.Boot != "" { // its lease was just taken
+		k.renew = time.Now().Add(min(c.Lease.For/7, time.Until(c.Lease.Expires)/2))
+	}
+	return k
 }
 
 // run keeps the clone until it is removed or ctx ends. Its processes go on then, and a later keeper finds them.

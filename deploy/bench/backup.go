@@ -346,35 +346,54 @@ func (x *backupBench) all(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := x.lost(); err != nil {
-		return err
-	}
-	settle()
-	// A directory out of nothing but the object store: the node comes up, the directory's pages are read through it.
+	x.b.report.add("a node's data restored from the object store", "", true, 0, "all shards of the node above, with all of their history; reads are answered meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
+	return x.directory(ctx, target, want)
+}
+
+// directory measures a restore out of nothing but the object store: a node comes up, and the pages are read through it. Only the peer's first run replays its WAL.
+func (x *backupBench) directory(ctx context.Context, target pg.LSN, want string) error {
 	var read stored
-	ours, err := x.b.restored(ctx, want, func(data string) (err error) {
-		if err := errors.Join(x.run(ctx, "--recover"), x.must(ctx, "restore", data, "--lsn", target.String(), "--quiet")); err != nil {
+	var ours, theirs []float64
+	var our, their restoreTime
+	peer := func(data string) error { return errors.Join(x.s.MakeDir(data), x.peer.restore(ctx, data, target)) }
+	for i := range x.b.runs {
+		err := x.lost()
+		if err != nil {
 			return err
 		}
-		read, err = x.list(ctx)
-		return err
-	})
-	if err != nil {
-		return err
+		settle()
+		our, err = x.b.restored(ctx, want, func(data string) error {
+			if err := x.run(ctx, "--recover"); err != nil {
+				return err
+			}
+			err := x.must(ctx, "restore", data, "--lsn", target.String(), "--quiet")
+			if err == nil && i == 0 {
+				read, err = x.list(ctx)
+			}
+			return err
+		})
+		if err = errors.Join(err, x.lost()); err != nil { // the node would fill its shards during the peer's turn
+			return err
+		}
+		settle()
+		if i == 0 {
+			their, err = x.b.restored(ctx, want, peer)
+		} else {
+			data, began := filepath.Join(x.dir, "peer"), time.Now()
+			err = peer(data)
+			their.written = time.Since(began).Seconds()
+			err = errors.Join(err, os.RemoveAll(data))
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", x.peer.name(), err)
+		}
+		progress("restore from the object store, run %d: everpage %.1f s, the peer %.1f s", i+1, our.written, their.written)
+		ours, theirs = append(ours, x.size/1e6/our.written), append(theirs, x.size/1e6/their.written)
 	}
-	settle()
-	theirs, err := x.b.restored(ctx, want, func(data string) error {
-		return errors.Join(x.s.MakeDir(data), x.peer.restore(ctx, data, target))
-	})
-	if err != nil {
-		return fmt.Errorf("%s: %w", x.peer.name(), err)
-	}
-	x.b.report.add("a node's data restored from the object store", "", true, 0, "all shards of the node above, with all of their history; reads are answered meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
-	ratio := theirs.written / ours.written
-	x.b.report.add("a data directory restored from the object store alone", "≥ 1×", ratio >= 1, ratio,
-		fmt.Sprintf("node up from nothing, then everpage restore of %.0f MB; the first SELECT came after %.1f s, the peer's after %.1f s; %.0f requests and %.0f MB, where the layers have %.0f MB; the ratio is their time to ours",
-			x.size/1e6, ours.total, theirs.total, read.requests(), read.Downloaded/1e6, read.Branches[0].Bytes/1e6),
-		of("recover + restore", "MB/s", x.size/1e6/ours.written), of(x.peer.name()+", written", "MB/s", x.size/1e6/theirs.written))
+	we, they := of("recover + restore", "MB/s", ours...), of(x.peer.name()+", written", "MB/s", theirs...)
+	x.b.report.add("a data directory restored from the object store alone", "≥ 1×", we.Median >= they.Median, we.Median/they.Median,
+		fmt.Sprintf("node up from nothing, then everpage restore of %.0f MB; the peer's time is without its replay of WAL; the first SELECT came after %.1f s, the peer's after %.1f s; %.0f requests and %.0f MB, where the layers have %.0f MB",
+			x.size/1e6, our.total, their.total, read.requests(), read.Downloaded/1e6, read.Branches[0].Bytes/1e6), we, they)
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
 
 	"everpage/cmd/clone"
 	"everpage/deploy/nodetest"
@@ -162,7 +163,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	}
 	we, peer = of("clone", "MB/s", scans...), of("everpage restore", "MB/s", restores...)
 	b.report.add("sequential scan of a clone, cold: "+what, "≥ 0.8×", we.Median >= 0.8*peer.Median, we.Median/peer.Median, "", we, peer)
-	if err := b.clonesUnderLoad(ctx, what, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "socket"), filepath.Join(clones.Dir, "plain", "socket")); err != nil {
+	if err := b.clonesUnderLoad(ctx, what, mb/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1)), filepath.Join(clones.Dir, "plain")); err != nil {
 		return err
 	}
 	if scale != b.cloneScale/10 {
@@ -328,10 +329,30 @@ func availableMB() (float64, error) {
 	return 0, errors.New("/proc/meminfo has no MemAvailable")
 }
 
+// uncache has the kernel drop a clone's relations from memory.
+func uncache(clone string) error {
+	settle()
+	files, err := filepath.Glob(filepath.Join(clone, "*", "base", "*", "[0-9]*"))
+	for _, name := range files {
+		f, err := os.Open(name)
+		if err == nil {
+			err = errors.Join(unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return err
+}
+
 var tps = regexp.MustCompile(`tps = ([0-9.]+)`)
 
 // clonesUnderLoad runs pgbench on a mounted clone and on the plain one, in turns.
-func (b *bench) clonesUnderLoad(ctx context.Context, what string, mounted, plain string) error {
+func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB float64, mounted, plain string) error {
+	memory, err := availableMB()
+	if err != nil {
+		return err
+	}
 	for _, load := range []struct {
 		name, reach string
 		least       float64
@@ -339,8 +360,13 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, mounted, plain
 	}{{"reads by key, warm", "≥ 0.9×", 0.9, []string{"-S"}}, {"TPC-B", "≥ 0.8×", 0.8, nil}} {
 		var rates [2][]float64
 		for range b.runs {
-			for i, sockets := range []string{mounted, plain} {
-				s, err := pgtest.Of(ctx, pgtest.DefaultMajor, sockets, 5432)
+			for i, dir := range []string{mounted, plain} {
+				if 2*databaseMB > memory { // only one of them can be warm
+					if err := uncache([]string{plain, mounted}[i]); err != nil {
+						return err
+					}
+				}
+				s, err := pgtest.Of(ctx, pgtest.DefaultMajor, filepath.Join(dir, "socket"), 5432)
 				if err != nil {
 					return err
 				}

@@ -38,6 +38,7 @@ type file interface {
 	Chown(uid, gid int) error
 	Sync() error
 	syncData() error
+	uncache() // has the kernel write the file's pages, and drop those that are written
 	stat() (syscall.Stat_t, error)
 	allocate(offset, n int64, keepSize bool) error
 }
@@ -119,6 +120,12 @@ func (d rootDisk) space() (free, all uint64, err error) {
 }
 
 func (f rootFile) syncData() error { return unix.Fdatasync(int(f.Fd())) }
+
+func (f rootFile) uncache() {
+	if raw, err := f.SyscallConn(); err == nil { // it may be closed meanwhile
+		_ = raw.Control(func(fd uintptr) { _ = unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED) })
+	}
+}
 
 func (f rootFile) stat() (st syscall.Stat_t, err error) { return st, syscall.Fstat(int(f.Fd()), &st) }
 

@@ -22,6 +22,9 @@ const (
 	keptLookAfter  = 64 << 20         // and after how many bytes more
 )
 
+// keptCached is after how many pages read the kernel is told to drop the kept ones from memory. It has them as pages of the mount, too, and would push those out.
+const keptCached = 1 << 30 / pg.BlockSize
+
 // kept has pages of the page servers that were read once. The kernel forgets them whenever it likes to, and a page server takes much longer than a disk. They are no
 // part of the overlay: their file has no name, is never synced, and goes with the process. No page in it ever changes, as it is that of the overlay's LSN. Since nobody
 // syncs the file, nobody hears of a write that the disk refused: each page is held against its checksum.
@@ -31,7 +34,9 @@ type kept struct {
 	mu      sync.Mutex
 	file    file // nil: none was kept yet, or there is no space
 	size    int64
-	added   int64 // since the space was looked at
+	added   int64          // since the space was looked at
+	read    pg.BlockNumber // since the kernel was told to drop them
+	drop    chan struct{}  // has watch tell it
 	full    bool
 	closed  bool // for good
 	regions map[segment]*region
@@ -63,6 +68,13 @@ func (k *kept) stretch(s segment, from, end pg.BlockNumber) (r *region, n pg.Blo
 	}
 	there := r.state[from] == keptThere
 	for n = 1; from+n < end && (r.state[from+n] == keptThere) == there; n++ {
+	}
+	if k.read += n; k.read >= keptCached {
+		k.read = 0
+		select {
+		case k.drop <- struct{}{}:
+		default:
+		}
 	}
 	if !there {
 		r = nil
@@ -150,7 +162,7 @@ func (k *kept) make() error {
 	k.file, k.size, k.regions = f, 0, map[segment]*region{}
 	if k.over == nil {
 		over := make(chan struct{})
-		k.over = over
+		k.over, k.drop = over, make(chan struct{}, 1)
 		k.watched.Go(func() { k.watch(over) })
 	}
 	return nil
@@ -184,6 +196,13 @@ func (k *kept) watch(over chan struct{}) {
 		case <-over:
 			return
 		case <-tick.C:
+		case <-k.drop:
+			k.mu.Lock()
+			f := k.file
+			k.mu.Unlock()
+			if f != nil {
+				f.uncache()
+			}
 		}
 		k.mu.Lock()
 		k.look()

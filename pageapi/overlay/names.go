@@ -135,7 +135,9 @@ func (d *Dir) ReadDir(dir string) ([]Name, error) {
 	if err != nil {
 		return nil, err
 	}
-	names := make([]Name, 0, len(entries))
+	n := len(entries) + 1
+	d.rels.within(dir, func(segment) { n++ })
+	names := make([]Name, 0, n)
 	d.rels.within(dir, func(s segment) {
 		if _, over := d.ends.of[s]; !over {
 			names = append(names, Name{pg.RelationFileName(s.RelFork, s.number), syscall.S_IFREG})

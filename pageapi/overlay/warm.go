@@ -14,7 +14,7 @@ import (
 // firstRead are the catalogs and indexes that the first session of a server reads, by the numbers that initdb gives their files. The few that were rewritten since are not
 // found by these: they are read when they are needed.
 var firstRead = []pg.Oid{
-	1213, 1247, 1249, 1259, 1260, 1262, 2228, 2601, 2602, 2603, 2605, 2610, 2615, 2616, 2617, 2653, 2654, 2655, 2659, 2661, 2662, 2663, 2671, 2672, 2678, 2679, 2684, 2686,
+	1213, 1247, 1249, 1259, 1260, 1262, 2228, 2601, 2602, 2603, 2605, 2610, 2615, 2616, 2617, 2653, 2654, 2655, 2659, 2661, 2662, 2663, 2671, 2672, 2676, 2677, 2678, 2679, 2684, 2686,
 	2687, 2688, 2689, 2690, 2696, 2697, 2703, 2704, 2965, 3085, 3379, 3456, 3542,
 }
 

@@ -336,6 +336,7 @@ type ListRelationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	TimeoutMs     uint32                 `protobuf:"varint,2,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	Packed        bool                   `protobuf:"varint,3,opt,name=packed,proto3" json:"packed,omitempty"` // answer in the field packed, which is quicker. Older releases answer in relations all the same
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -384,10 +385,18 @@ func (x *ListRelationsRequest) GetTimeoutMs() uint32 {
 	return 0
 }
 
+func (x *ListRelationsRequest) GetPacked() bool {
+	if x != nil {
+		return x.Packed
+	}
+	return false
+}
+
 type ListRelationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	Relations     []*Relation            `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`
+	Packed        []uint32               `protobuf:"fixed32,3,rep,packed,name=packed,proto3" json:"packed,omitempty"` // five numbers for each relation: spc, db, rel, fork, blocks
 	Last          bool                   `protobuf:"varint,14,opt,name=last,proto3" json:"last,omitempty"`
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -434,6 +443,13 @@ func (x *ListRelationsResponse) GetLsn() uint64 {
 func (x *ListRelationsResponse) GetRelations() []*Relation {
 	if x != nil {
 		return x.Relations
+	}
+	return nil
+}
+
+func (x *ListRelationsResponse) GetPacked() []uint32 {
+	if x != nil {
+		return x.Packed
 	}
 	return nil
 }
@@ -2305,14 +2321,16 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x12GetRelSizeResponse\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x16\n" +
 	"\x06blocks\x18\x02 \x01(\rR\x06blocks\x12\x1a\n" +
-	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\\\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"t\n" +
 	"\x14ListRelationsRequest\x12%\n" +
 	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x02 \x01(\rR\ttimeoutMs\"\x8e\x01\n" +
+	"timeout_ms\x18\x02 \x01(\rR\ttimeoutMs\x12\x16\n" +
+	"\x06packed\x18\x03 \x01(\bR\x06packed\"\xa6\x01\n" +
 	"\x15ListRelationsResponse\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x123\n" +
-	"\trelations\x18\x02 \x03(\v2\x15.everpage.v1.RelationR\trelations\x12\x12\n" +
+	"\trelations\x18\x02 \x03(\v2\x15.everpage.v1.RelationR\trelations\x12\x16\n" +
+	"\x06packed\x18\x03 \x03(\aR\x06packed\x12\x12\n" +
 	"\x04last\x18\x0e \x01(\bR\x04last\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"J\n" +
 	"\bRelation\x12&\n" +
