@@ -38,9 +38,11 @@ func (copier) Redo(page pg.Page, _ pg.PageKey, lsn pg.LSN, _ bool, delta []byte)
 	return true, nil
 }
 
-func openStore(t *testing.T) *chunk.Store {
+func openStore(t *testing.T) *chunk.Store { return openStoreOf(t, 8) }
+
+func openStoreOf(t *testing.T, segmentBlocks uint32) *chunk.Store {
 	t.Helper()
-	s, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: copier{}, ReserveBytes: -1, Shards: testShards, SegmentBlocks: 8, CacheBytes: 1 << 20, MemtableBytes: 1 << 20})
+	s, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: copier{}, ReserveBytes: -1, Shards: testShards, SegmentBlocks: segmentBlocks, CacheBytes: 1 << 20, MemtableBytes: 1 << 20})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,7 +187,7 @@ func (w *world) uploaded(u *Uploader, objects store.Store) *chunk.Store {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	s := openStore(w.t)
+	s := openStoreOf(w.t, w.s.SegmentBlocks())
 	if _, err := RestoreMetadata(w.t.Context(), objects, s, root); err != nil {
 		w.t.Fatal(err)
 	}

@@ -17,8 +17,11 @@ import (
 // Formats that this release writes and reads.
 const (
 	manifestFormat = 1
-	rootFormat     = 1
+	rootFormat     = CompressedRoot
 )
+
+// CompressedRoot is the format of a root whose layers may have compressed images. Other roots have format 1, which older releases read.
+const CompressedRoot = 2
 
 // Ref names a manifest: a part of an object. Its text is what the registry keeps.
 type Ref struct {

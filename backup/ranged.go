@@ -23,6 +23,8 @@ type extents struct {
 
 	ahead chan func(context.Context) // downloads for readAhead
 
+	scans        atomic.Int32 // that go on side by side
+	downloadedAt atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
 	scannedBytes atomic.Int64 // that were downloaded as windows
 }
 
@@ -158,29 +160,34 @@ func leadOf(m *Manifest, l Layer) int64 {
 	return max(int64(share*maxExtents*3/8), minWindow)
 }
 
-// window is the size of the layer's windows, in bytes.
-func (r *ranged) window() int64 { return min(r.lead, maxWindow) }
+// window is the size of the layer's windows, in bytes. Those of all scans must fit into the extents.
+func (r *ranged) window() int64 {
+	if r.extents.scans.Load() > 2 {
+		return min(max(r.lead/4, minWindow), maxWindow)
+	}
+	return min(r.lead, maxWindow)
+}
 
 // rangedTimeout bounds one request for a part of an object.
 const rangedTimeout = 30 * time.Second
 
 // ReadAt implements io.ReaderAt.
 func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
-	end := min(at+int64(len(p)), r.size)
+	end, window := min(at+int64(len(p)), r.size), r.window()
 	for scan := r.isScan(at, end); at < end; {
 		var b []byte
-		exact, start := r.key(at, end-at), at-at%r.window()
+		exact, start := r.key(at, end-at), at-at%window
 		if r.size <= minWindow { // one request, where its ends, index and block would take four
 			start = 0
 			b, err = r.extents.get(r.key(0, r.size), func() ([]byte, error) { return r.read(context.Background(), 0, r.size) })
-		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, r.window())) {
+		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, window)) {
 			start = at
 			b, err = r.extents.get(exact, func() ([]byte, error) { return r.read(context.Background(), at, end-at) })
 		} else {
-			if scan {
-				r.prefetch(at)
+			if scan && r.extents.scans.Load() <= 1 { // there is no room for more
+				r.prefetch(at, window)
 			}
-			b, err = r.windowAt(context.Background(), start)
+			b, err = r.windowAt(context.Background(), start, window)
 		}
 		if err != nil {
 			return 0, err
@@ -219,26 +226,27 @@ func (r *ranged) isScan(start, end int64) bool {
 	return joined.steps >= scanSteps
 }
 
-func (r *ranged) windowAt(ctx context.Context, start int64) ([]byte, error) {
-	key := r.key(start, r.window())
+func (r *ranged) windowAt(ctx context.Context, start, window int64) ([]byte, error) {
+	key := r.key(start, window)
 	return r.extents.get(key, func() ([]byte, error) {
+		r.extents.downloadedAt.Store(time.Now().UnixNano())
 		r.extents.scannedBytes.Add(key.length)
 		return r.read(ctx, start, key.length)
 	})
 }
 
 // prefetch has the windows behind a place read ahead, once a scan has passed a window. It waits for none.
-func (r *ranged) prefetch(at int64) {
-	start := at - at%r.window()
-	if !r.extents.has(r.key(start-r.window(), r.window())) {
+func (r *ranged) prefetch(at, window int64) {
+	start := at - at%window
+	if !r.extents.has(r.key(start-window, window)) {
 		return
 	}
-	for next := start + r.window(); next < min(at+r.lead-r.window()/2, r.size); next += r.window() {
-		if r.extents.has(r.key(next, r.window())) {
+	for next := start + window; next < min(at+r.lead-window/2, r.size); next += window {
+		if r.extents.has(r.key(next, window)) {
 			continue
 		}
 		select {
-		case r.extents.ahead <- func(ctx context.Context) { _, _ = r.windowAt(ctx, next) }: // whoever needs it hears of an error
+		case r.extents.ahead <- func(ctx context.Context) { _, _ = r.windowAt(ctx, next, window) }: // whoever needs it hears of an error
 		default:
 		}
 	}

@@ -118,9 +118,7 @@ func TestFillingYields(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if c.scanned > 0 {
-				s.scanned, s.scannedAt = s.scanned+int(c.scanned/pg.BlockSize), time.Now()
-			}
+			s.noteScan(pg.PageKey{}, int(c.scanned/pg.BlockSize))
 			began := time.Now()
 			if _, err := (yielding{newLayerReader(t.Context(), s.store, Layer{}), s}).Read(b); err != io.EOF {
 				t.Fatal(err)

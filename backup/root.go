@@ -222,7 +222,7 @@ func openRoots(ctx context.Context, s store.Store, term uint64) (*rootWriter, er
 // write writes the next root. After an error the writer is of no more use: the root may be there, and an epoch that another one has taken is not shared.
 func (w *rootWriter) write(ctx context.Context, r Root) error {
 	w.counter++
-	r.Format, r.Epoch, r.Counter, r.Written = rootFormat, w.epoch, w.counter, time.Now().UTC()
+	r.Format, r.Epoch, r.Counter, r.Written = max(r.Format, 1), w.epoch, w.counter, time.Now().UTC()
 	b, err := sealJSON(r)
 	if err != nil {
 		return err

@@ -30,8 +30,8 @@ type Source struct {
 	layers    map[layerKey]*openLayer
 	extents   *extents
 	clock     uint64
-	scanned   int       // pages that scans have asked for
-	scannedAt time.Time // when one did so last
+	scanned   int          // pages that scans have asked for
+	latest    []pg.PageKey // where their latest requests began
 }
 
 type layerKey struct {
@@ -62,27 +62,44 @@ func (s *Source) asked(key shardKey) time.Time {
 	return s.last[key]
 }
 
-// scanPause is how long a scan may ask for nothing and still count as going on.
+// scanPause is how long a scan may download nothing and still count as going on.
 const scanPause = time.Second
 
 // shortScan is how many pages scans ask for before filling yields to them. A scan of a small table is over too soon for that.
 const shortScan = 4 * scanPages
 
-// leastPageBytes is less than a page takes in a layer. It shows that scans repeat each other where all that they read is cached.
-const leastPageBytes = 32
+// noteScan notes a request of a scan, and counts the scans. A request belongs to the same one as another that lies shortly before it. The caller holds mu.
+func (s *Source) noteScan(first pg.PageKey, n int) {
+	s.scanned += n
+	if slices.Contains(s.latest, first) {
+		return
+	}
+	s.latest = append(slices.Delete(s.latest, 0, len(s.latest)/latestRequests), first)
+	scans := int32(0)
+	for _, k := range s.latest {
+		if !slices.ContainsFunc(s.latest, func(o pg.PageKey) bool {
+			return o.RelFork == k.RelFork && o.Block < k.Block && k.Block-o.Block <= latestRequests*scanPages
+		}) {
+			scans++
+		}
+	}
+	s.extents.scans.Store(scans)
+}
+
+const latestRequests = 16
 
 // firstScan tells whether somebody scans layers, as a restore does. It is false once scans have downloaded much more than there is: then they repeat each other.
 func (s *Source) firstScan() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.scanned < shortScan || time.Since(s.scannedAt) >= scanPause {
+	if s.scanned < shortScan || time.Since(time.Unix(0, s.extents.downloadedAt.Load())) >= scanPause {
 		return false
 	}
 	all := int64(0)
 	for _, m := range s.manifests {
 		all += m.Bytes()
 	}
-	return s.extents.scannedBytes.Load() < all+all/2 && int64(s.scanned)*leastPageBytes < all
+	return s.extents.scannedBytes.Load() < all+all/2
 }
 
 // manifest is a shard's current manifest, from memory where that is it.
@@ -143,7 +160,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	s.mu.Lock()
 	s.last[k] = time.Now()
 	if n >= scanPages {
-		s.scanned, s.scannedAt = s.scanned+n, time.Now()
+		s.noteScan(first, n)
 	}
 	s.mu.Unlock()
 	m, err := s.manifest(ctx, k)

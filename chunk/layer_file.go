@@ -249,6 +249,10 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 			return nil, fmt.Errorf("%s in a layer of %s: %w", first, f.what(), err)
 		}
 	}
+	for i := range out { // else the lists would keep each array that all has outgrown
+		k := len(out[i].List)
+		out[i].List, all = all[:k:k], all[k:]
+	}
 	return out, nil
 }
 

@@ -107,7 +107,7 @@ type ahead struct {
 }
 
 // maxAhead is how many pages a source is asked for at once. Each may have 32 KiB of deltas.
-const maxAhead = 256
+const maxAhead = 128
 
 // Versions implements LayerSource.
 func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error) {

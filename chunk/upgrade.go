@@ -66,5 +66,8 @@ func checkFormat(s *Store) error {
 	if s.opt.PlainImages {
 		return nil
 	}
-	return s.Upgrade()
+	if err := s.Upgrade(); err != nil {
+		s.log.Warn("the page store keeps its old format for now", "err", err)
+	}
+	return nil
 }

@@ -150,3 +150,13 @@ func TestManifestsOfCollectedObjects(t *testing.T) {
 	l.s = s
 	l.refused(set("m3", "m4", 200, 999), "taken its objects for garbage")
 }
+
+func TestRaiseFormat(t *testing.T) {
+	l := followed(t)
+	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: Format})
+	l.refused(&command.RaiseFormat{Format: Format}, "not all nodes know")
+	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: Format})
+	l.must(&command.RaiseFormat{Format: Format})
+	l.must(&command.RaiseFormat{Format: 1})
+	l.refused(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: Format - 1}, "run the newer release")
+}

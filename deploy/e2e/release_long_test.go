@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -22,11 +24,7 @@ const longestWait = 30 * time.Second
 // TestRollingUpgrade: three nodes of the release before this one are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
 // and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
 func TestRollingUpgrade(t *testing.T) {
-	built, err := exec.CommandContext(t.Context(), "../package/before.sh").Output()
-	if err != nil {
-		t.Fatalf("build the release before: %v\n%s", err, stderrOf(err))
-	}
-	before := strings.TrimSpace(string(built))
+	before := releaseBefore(t)
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
 		t.Fatal(err)
@@ -112,6 +110,43 @@ func TestRollingUpgrade(t *testing.T) {
 	load.stop()
 	s.MustSQL(t, "postgres", "alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
 	compareStopped(t, c.Nodes[0], s)
+}
+
+// TestRollingUpgradeEnds: a day after an upgrade the page store takes the new format. Pages of both formats are the primary's, also after a recovery from the object store.
+func TestRollingUpgradeEnds(t *testing.T) {
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, data, objects := newPrimary(t, nil), filepath.Join(t.TempDir(), "node"), "file://"+t.TempDir()
+	s.MustSQL(t, "postgres", "create table t as select i, repeat('x', 80) from generate_series(1, 20000) i")
+	n := nodetest.New(t, nodetest.Config{Binary: releaseBefore(t), Data: data, Args: []string{"--store", objects, "--segment-blocks", "16"}})
+	attach(t, n, s)
+	n.Must(t, "backup", "now")
+	for _, c := range []struct{ hour, format string }{{"1h", "everpage store 3"}, {"20ms", "everpage store 4"}} {
+		n.Kill9()
+		n = nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Command: []string{self}, Env: []string{hourEnv + "=" + c.hour}, Args: []string{"--store", objects}})
+		eventually(t, c.format, func() (bool, string) {
+			b, _ := os.ReadFile(filepath.Join(data, "store", "FORMAT"))
+			return strings.HasPrefix(string(b), c.format), string(b)
+		})
+		s.MustSQL(t, "postgres", "checkpoint", "update t set i = -i where random() < 0.01")
+		caughtUp(t, n, s)
+		n.Must(t, "backup", "now")
+	}
+	n.Kill9()
+	n = nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--store", objects, "--recover"}})
+	caughtUp(t, n, s)
+	compareStopped(t, n, s)
+}
+
+// releaseBefore is the path of that release's binary.
+func releaseBefore(t *testing.T) string {
+	built, err := exec.CommandContext(t.Context(), "../package/before.sh").Output()
+	if err != nil {
+		t.Fatalf("build the release before: %v\n%s", err, stderrOf(err))
+	}
+	return strings.TrimSpace(string(built))
 }
 
 // repeated is something that users do all the time, and that must not fail.

@@ -61,7 +61,7 @@ type leader struct {
 	told   map[string]bool      // warnings that were given
 	active map[string]time.Time // when a slot of a former cluster was last seen in use
 	aged   time.Time            // when an hour was last counted
-	alike  time.Time            // since when all nodes know this release's format; zero: they don't
+	alike  time.Time            // since when all nodes run, and know this release's format; zero: they don't
 	usage  placement.Usage      // as the nodes said
 	asked  time.Time            // for it
 
@@ -167,7 +167,7 @@ const trialHours = 24
 // raiseFormat gives an upgraded cluster this release's format.
 func (l *leader) raiseFormat(ctx context.Context, s *cluster.State) error {
 	switch {
-	case s.Format >= fsm.Format || !s.AllKnow(fsm.Format):
+	case s.Format >= fsm.Format || !s.AllKnow(fsm.Format) || slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool { return l.downFor(n.ID) > 0 }):
 		l.alike = time.Time{}
 	case l.alike.IsZero():
 		l.alike = time.Now()

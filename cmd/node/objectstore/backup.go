@@ -17,6 +17,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/follow"
 	"everpage/wal"
@@ -152,6 +153,9 @@ func (o *Objects) root() (backup.Root, bool) {
 		Cluster: o.opt.ClusterName, SystemID: of.SystemID, Major: of.Major, WALSegmentSize: of.SegmentSize, History: history,
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, NextTimeline: s.NextTimeline,
 		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{},
+	}
+	if s.Format >= fsm.CompressedFormat {
+		r.Format = backup.CompressedRoot
 	}
 	for _, x := range s.Nodes {
 		if slot, err := stream.NodeSlot(o.opt.ClusterName, x.Name); err == nil {

@@ -249,7 +249,8 @@ func systemOf(l backup.BranchRecord) *command.System {
 // recoverHorizon has the new cluster agree on where history begins, on how long it is kept, and on the leases of clones.
 func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
 	for _, l := range root.Leases { // first, since they may lie below the horizon
-		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: true})
+		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: true,
+			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro()})
 		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
 			n.Log.Warn("a lease is not recovered", "holder", l.Holder, "lsn", l.LSN, "reason", err)
 		} else if err != nil {
