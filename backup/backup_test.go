@@ -129,7 +129,7 @@ func (w *world) uploader(s store.Store, dir string) (*Uploader, *Local) {
 	return New(Options{
 		Store: s, Registry: r, History: w.s, Dir: dir, Every: time.Second, Bytes: 1 << 20, Archived: func(uint32) pg.LSN { return ^pg.LSN(0) }, Hurry: func() {},
 		Root: func() (Root, bool) {
-			return Root{Cluster: "test", SystemID: 7, Major: 15, WALSegmentSize: wal.MinSegmentSize, History: wal.History{Timeline: 1}}, true
+			return Root{Format: CompressedRoot, Cluster: "test", SystemID: 7, Major: 15, WALSegmentSize: wal.MinSegmentSize, History: wal.History{Timeline: 1}}, true
 		},
 	}), r
 }
@@ -242,7 +242,7 @@ func TestBackupAndRecovery(t *testing.T) {
 	w.grow(120)
 	for i := range 30 { // far enough for layers to be made one, and for bases to be made anew
 		u, r := w.uploader(counted, dir)
-		u.most = 12
+		u.most, u.saves = 12, 0
 		if err := u.upload(t.Context()); err != nil {
 			t.Fatal(err)
 		}

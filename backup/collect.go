@@ -75,7 +75,7 @@ func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 				return nil, err
 			}
 			inv.Needed[ref.Object] = true
-			for _, l := range m.Layers {
+			for _, l := range m.all() {
 				inv.Needed[l.Object] = true
 			}
 			if shard == placement.Metadata {
@@ -135,7 +135,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 				return fmt.Errorf("the newest root's manifest of shard %d of branch %d: %w", have.Shard, b.Branch, err)
 			}
 			inv.Rooted = append(inv.Rooted, m)
-			for _, l := range m.Layers {
+			for _, l := range m.all() {
 				inv.Needed[l.Object] = true
 			}
 		}
@@ -354,8 +354,8 @@ func Summarize(list []*Manifest) (out []BranchSummary) {
 			i = len(out) - 1
 		}
 		b := &out[i]
-		b.Layers += len(m.Layers)
-		b.Bytes += m.Bytes()
+		b.Layers += len(m.all())
+		b.Bytes += bytesOf(m.all())
 		if m.Shard == placement.Metadata {
 			b.Newest = m.Hi
 			continue

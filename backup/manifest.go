@@ -20,7 +20,7 @@ const (
 	rootFormat     = CompressedRoot
 )
 
-// CompressedRoot is the format of a root whose layers may have compressed images. Other roots have format 1, which older releases read.
+// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards image layers. Other roots have format 1, which older releases read.
 const CompressedRoot = 2
 
 // Ref names a manifest: a part of an object. Its text is what the registry keeps.
@@ -71,6 +71,7 @@ type Manifest struct {
 	Epoch         uint64 // of the shard, when it was written
 	Hi            pg.LSN // the layers have all versions up to here
 	Layers        []Layer
+	Image         *Layer `json:",omitempty"` // see image.go
 }
 
 // Layer is one layer in the store: the stream that chunk exports, which can also be read at random.
@@ -91,9 +92,11 @@ func (m *Manifest) Lo() pg.LSN {
 	return m.Layers[0].Lo
 }
 
-// Bytes is what the layers take in the store.
-func (m *Manifest) Bytes() (n int64) {
-	for _, l := range m.Layers {
+// Bytes is what the layers take in the store, without the image layer.
+func (m *Manifest) Bytes() int64 { return bytesOf(m.Layers) }
+
+func bytesOf(layers []Layer) (n int64) {
+	for _, l := range layers {
 		n += l.Length
 	}
 	return n
@@ -103,6 +106,9 @@ func (m *Manifest) Bytes() (n int64) {
 func (m *Manifest) check() error {
 	if m.Format < 1 || m.Format > manifestFormat {
 		return fmt.Errorf("manifest of shard %d: format %d, this release knows up to %d", m.Shard, m.Format, manifestFormat)
+	}
+	if l := m.Image; l != nil && (l.Delta || l.Lo != l.Hi || l.Hi > m.Hi || store.CheckName(l.Object) != nil || l.Offset < 0 || l.Length <= 0) {
+		return fmt.Errorf("manifest of shard %d: the image layer is malformed", m.Shard)
 	}
 	for i, l := range m.Layers {
 		switch {

@@ -156,7 +156,11 @@ const (
 
 // leadOf is a layer's part of the extents. A scan reads all layers of a shard side by side. Each has a window at hand, and what it has read ahead.
 func leadOf(m *Manifest, l Layer) int64 {
-	share := float64(l.Length) / float64(m.Bytes())
+	together := m.path(m.Hi, true)
+	if !slices.Contains(together, l) {
+		together = m.Layers
+	}
+	share := float64(l.Length) / float64(bytesOf(together))
 	return max(int64(share*maxExtents*3/8), minWindow)
 }
 

@@ -93,7 +93,7 @@ func (s *Scrub) layers(ctx context.Context, inv *Inventory) error {
 	for round := 1; ; round++ {
 		var gone []placed
 		for _, m := range slices.Concat(inv.Lists, inv.Rooted) {
-			for _, l := range m.Layers {
+			for _, l := range m.all() {
 				key := layerKey{l.Object, l.Offset}
 				if read[key] {
 					continue

@@ -139,9 +139,9 @@ func (s *Source) Versions(ctx context.Context, branch uint32, key pg.PageKey, at
 // VersionsFrom implements chunk.PagesSource.
 func (s *Source) VersionsFrom(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN) (lists [][]chunk.PageVersion, err error) {
 	// A manifest that was replaced while it was read may name objects that are gone by now: then the new one is asked, once. What arrived damaged was forgotten,
-	// and may arrive whole.
-	for range 2 {
-		lists, err = s.versions(ctx, branch, first, n, at)
+	// and may arrive whole. The second attempt does without the image layer, which may be what has failed.
+	for _, shortCut := range []bool{true, false} {
+		lists, err = s.versions(ctx, branch, first, n, at, shortCut)
 		var damaged *damagedLayer
 		if !errors.Is(err, store.ErrNotExist) && !errors.As(err, &damaged) {
 			break
@@ -150,7 +150,7 @@ func (s *Source) VersionsFrom(ctx context.Context, branch uint32, first pg.PageK
 	return lists, err
 }
 
-func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN) ([][]chunk.PageVersion, error) {
+func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN, shortCut bool) ([][]chunk.PageVersion, error) {
 	// The shard depends on how the cluster was made, which every manifest says.
 	small, err := s.manifest(ctx, shardKey{branch, placement.Metadata})
 	if err != nil {
@@ -183,11 +183,9 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	if at > m.Hi || at < m.Lo() && !below {
 		return nil, fmt.Errorf("the backup of shard %d reaches from %s to %s, not to %s", k.shard, m.Lo(), m.Hi, at)
 	}
-	var layers []Layer // newest first
-	for _, l := range slices.Backward(m.Layers) {
-		if !l.Delta || l.Lo < at && !l.Empty {
-			layers = append(layers, l)
-		}
+	layers, bottom := m.path(at, shortCut), pg.LSN(0)
+	if len(layers) > 0 {
+		bottom = layers[len(layers)-1].Hi
 	}
 	out, whole, left := make([][]chunk.PageVersion, n), make([]bool, n), n
 	atOnce := waveLayers
@@ -204,6 +202,9 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 			for j, page := range got.pages {
 				if whole[j] {
 					continue
+				}
+				if !page.Based && wave[i].Delta && wave[i].Lo < bottom { // the image layer has the rest
+					page.List = slices.DeleteFunc(page.List, func(v chunk.PageVersion) bool { return v.LSN <= bottom })
 				}
 				if o := out[j]; len(o) > 0 && len(page.List) > 0 && page.List[0].LSN >= o[len(o)-1].LSN {
 					return nil, &store.Error{Op: "get", Name: wave[i].Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("version %s of the page %d behind %s is in two layers", page.List[0].LSN, j, first)}

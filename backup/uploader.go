@@ -55,7 +55,8 @@ type Uploader struct {
 	now   chan chan error
 	known map[shardKey]*Manifest // what Current refers to
 	refs  map[shardKey]string
-	most  int // layers of a shard
+	most  int   // layers of a shard
+	saves int64 // minImageSaves
 	packs atomic.Int64
 	seen  map[uint32][]pg.LSN // where each branch was resumable, behind what is archived
 
@@ -89,7 +90,7 @@ func New(opt Options) *Uploader {
 		opt.Log = slog.New(slog.DiscardHandler)
 	}
 	return &Uploader{
-		opt: opt, most: maxLayers, now: make(chan chan error), known: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, seen: map[uint32][]pg.LSN{},
+		opt: opt, most: maxLayers, saves: minImageSaves, now: make(chan chan error), known: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, seen: map[uint32][]pg.LSN{},
 		rooting: make(chan struct{}, 1), want: map[shardKey]bool{},
 	}
 }
@@ -408,8 +409,15 @@ func (g *gathering) add(ctx context.Context, c *change, to pg.LSN) (err error) {
 	if err != nil {
 		return err
 	}
+	image := c.manifest.Image
+	if c.key.shard != placement.Metadata {
+		if err := g.renewImage(ctx, c.manifest); err != nil {
+			g.u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", g.branch, "shard", c.key.shard, "error", err)
+		}
+	}
 	g.changes = append(g.changes, c)
-	if l.Length >= ownDelta || !l.Delta && l.Length >= ownBase {
+	// With a new image layer the manifest must be among the next ones that are published: oldest counts for these only.
+	if l.Length >= ownDelta || !l.Delta && l.Length >= ownBase || c.manifest.Image != image {
 		return g.put(ctx, &gathered{one, []*Layer{l}})
 	}
 	kind := packKind{l.Delta, l.Length < smallLayer}
@@ -473,8 +481,15 @@ func (g *gathering) seal(ctx context.Context) error {
 	return nil
 }
 
-// put uploads an object.
+// put uploads an object, and publishes manifests that have waited for long.
 func (g *gathering) put(ctx context.Context, p *gathered) error {
+	if err := g.upload(ctx, p); err != nil || time.Since(g.since) < publishEvery {
+		return err
+	}
+	return g.publish(ctx)
+}
+
+func (g *gathering) upload(ctx context.Context, p *gathered) error {
 	object, err := p.upload(ctx, g.u.opt.Store, "layers", g.branch, g.epoch)
 	if err != nil {
 		return err
@@ -491,10 +506,7 @@ func (g *gathering) put(ctx context.Context, p *gathered) error {
 	if object.Modified.Before(g.oldest) {
 		g.oldest = object.Modified
 	}
-	if time.Since(g.since) < publishEvery {
-		return nil
-	}
-	return g.publish(ctx)
+	return nil
 }
 
 // begin starts the next manifest of a shard; nil if there is nothing to add.
@@ -509,7 +521,7 @@ func (u *Uploader) begin(ctx context.Context, branch uint32, shard placement.Sha
 		if m.Hi >= to && !(m.Hi == to && u.shrinks(m)) {
 			return nil, nil
 		}
-		next.Hi = m.Hi
+		next.Hi, next.Image = m.Hi, m.Image
 		next.Layers = append(next.Layers, m.Layers...)
 	}
 	c.manifest = next

@@ -1,0 +1,77 @@
+package backup
+
+import (
+	"bytes"
+	"errors"
+	"testing"
+
+	"everpage/backup/store"
+	"everpage/deploy/randtest"
+	"everpage/wal/pg"
+)
+
+// Image layers bound what a read of the newest pages takes. Pages are the same through them: also where deltas were merged across one, and when it is lost.
+func TestImageLayers(t *testing.T) {
+	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	u, registry := w.uploader(objects, dir)
+	u.most = minMerged + 1
+	w.grow(len(w.keys))
+	manifests := func() []*Manifest {
+		inv, err := TakeInventory(t.Context(), objects, registry, []uint32{testBranch}, testShards)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return inv.Lists[1:] // without the metadata's
+	}
+	compare := func() {
+		t.Helper()
+		s := w.uploaded(u, objects)
+		s.SetSource(NewSource(objects, registry))
+		want, got := make(pg.Page, pg.BlockSize), make(pg.Page, pg.BlockSize)
+		for _, at := range w.lsns[max(0, len(w.lsns)-6):] {
+			for _, key := range w.keys {
+				if err := errors.Join(w.s.Page(t.Context(), testBranch, key, at, want), s.Page(t.Context(), testBranch, key, at, got)); err != nil || !bytes.Equal(got, want) {
+					t.Fatalf("page %s at %s differs: %v", key, at, err)
+				}
+			}
+		}
+	}
+	for round := range u.most + 1 {
+		if u.saves = 1 << 10; round >= u.most-2 { // the last image layers stay while the deltas are merged
+			u.saves = minImageSaves
+		}
+		compare()
+		for _, m := range manifests() {
+			if _, due := m.imageDue(u.saves); due {
+				t.Errorf("round %d: shard %d lacks an image layer", round, m.Shard)
+			}
+		}
+		if round < u.most {
+			w.grow(100)
+			w.grow(100)
+		}
+	}
+	if _, err := collector(t, objects, dir).Collect(t.Context(), false); err != nil {
+		t.Fatal(err)
+	}
+	scrubbed(t, objects, dir, 0)
+	across := 0
+	for _, m := range manifests() {
+		if m.Image == nil {
+			continue
+		}
+		if p := m.path(m.Hi, true); len(p) == 2 && p[1] == *m.Image && p[0].Lo < m.Image.Hi {
+			across++
+		}
+		if _, err := objects.Stat(t.Context(), m.Image.Object); err != nil {
+			t.Errorf("an image layer was collected: %v", err)
+		}
+		if err := objects.Delete(t.Context(), m.Image.Object); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if across == 0 {
+		t.Error("no delta reaches across an image layer")
+	}
+	compare()
+}
