@@ -211,6 +211,13 @@ func (f *ShardRestorer) Run(ctx context.Context) error {
 }
 
 func (f *ShardRestorer) run(ctx context.Context) error {
+	// Whoever has waited for this node to start comes first. If that is a restore, filling goes on yielding.
+	f.mu.Lock()
+	f.left = len(f.missing())
+	f.mu.Unlock()
+	if err := retry.Sleep(ctx, scanPause); err != nil {
+		return err
+	}
 	for failures := 1; ; {
 		wait := backoff.After(failures)
 		key, ok := f.next(ctx)

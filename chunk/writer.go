@@ -386,7 +386,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
 	}
-	p := format.CommitPrefix(w.b.num)
+	p, byXID := format.CommitPrefix(w.b.num), format.XIDPrefix(w.b.num, end.XID)
 	if !w.hasMaxTime {
 		if err := w.gathered(); err != nil {
 			return err
@@ -411,11 +411,11 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	}
 	w.maxTime = max(w.maxTime, end.Time)
 	e := commitEntry{Commit: Commit{TransactionEnd: end, Start: start, End: lsn}, maxTime: w.maxTime}
-	if err := w.put(&p, commitKind, Origin{}, commitBody, func(b []byte) { e.put(b) }); err != nil {
-		return err
-	}
-	p = format.XIDPrefix(w.b.num, end.XID)
-	return w.put(&p, commitKind, Origin{}, commitBody, func(b []byte) { e.put(b) })
+	_, entry := w.filling.add(&p, commitKind, Origin{}, lsn, commitBody)
+	e.put(entry)
+	_, again := w.filling.add(&byXID, commitKind, Origin{}, lsn, commitBody)
+	copy(again, entry)
+	return w.handIfFull()
 }
 
 // RestorePoint enters a named restore point. start and lsn are the record's start and end.

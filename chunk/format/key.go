@@ -98,6 +98,11 @@ func (p *Prefix) Num(i int) uint32      { return binary.BigEndian.Uint32(p[7+4*i
 func (p *Prefix) IsMetadata() bool      { return p[0] != ClassPage }
 func (p *Prefix) Compare(o *Prefix) int { return bytes.Compare(p[:], o[:]) }
 
+// Equal is ==, which the compiler would make a call of.
+func (p *Prefix) Equal(o *Prefix) bool {
+	return [8]byte(p[16:]) == [8]byte(o[16:]) && [16]byte(p[:16]) == [16]byte(o[:16])
+}
+
 // SetBlock makes a page's prefix that of another page of the same chunk.
 func (p *Prefix) SetBlock(block pg.BlockNumber) { binary.BigEndian.PutUint32(p[20:], block) }
 

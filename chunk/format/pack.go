@@ -51,7 +51,7 @@ type PairWriter struct {
 // Add takes one version. Finish must follow the last one.
 func (w *PairWriter) Add(p *Prefix, lsn pg.LSN, sealed []byte) error {
 	n := len(w.lsns)
-	if n > 0 && (w.prefix != *p || len(w.buf)-1+len(sealed) > PackBytes || BucketEnd(lsn) != BucketEnd(w.lsns[0])) {
+	if n > 0 && (!w.prefix.Equal(p) || len(w.buf)-1+len(sealed) > PackBytes || BucketEnd(lsn) != BucketEnd(w.lsns[0])) {
 		if err := w.Finish(); err != nil {
 			return err
 		}
@@ -88,12 +88,12 @@ func (w *PairWriter) Finish() error {
 		return w.Set(key, w.buf[1:])
 	}
 	start := len(w.buf)
-	w.low = w.low[:0]
+	buf, low, ends := w.buf, w.low[:0], w.ends[:n]
 	for i, lsn := range w.lsns {
-		w.buf = append(w.buf, byte(lsn>>16), byte(lsn>>8), byte(lsn), byte(w.ends[i]>>8), byte(w.ends[i]))
-		w.low = append(w.low, byte(lsn>>16), byte(lsn>>8), byte(lsn))
+		buf = append(buf, byte(lsn>>16), byte(lsn>>8), byte(lsn), byte(ends[i]>>8), byte(ends[i]))
+		low = append(low, byte(lsn>>16), byte(lsn>>8), byte(lsn))
 	}
-	w.buf = binary.BigEndian.AppendUint16(w.buf, uint16(n))
+	w.buf, w.low = binary.BigEndian.AppendUint16(buf, uint16(n)), low
 	key = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint16(key, uint16(n)), pg.CRC32C(0, w.low))
 	w.buf = binary.BigEndian.AppendUint32(w.buf, packSum(key, w.buf[start:]))
 	w.lsns, w.ends = w.lsns[:0], w.ends[:0]

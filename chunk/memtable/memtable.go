@@ -22,7 +22,7 @@ type Table struct {
 	nentries        uint32
 	slabs           [maxValueSlabs][]byte
 	nslabs          int
-	free            []byte // what is left of slab number filling
+	free            int // bytes that are left of slab number filling
 	filling         int
 	slabBytes       int
 	Size            int64 // bytes; not for those who read without a lock
@@ -101,7 +101,7 @@ func (r *Table) Empty() bool { return r.nentries == 0 }
 
 // alloc makes room for a value of n bytes.
 func (r *Table) alloc(n int) (buf []byte, ref Ref) {
-	if n > len(r.free) {
+	if n > r.free {
 		if n > r.slabBytes/4 {
 			r.slabs[r.nslabs] = make([]byte, n)
 			r.nslabs++
@@ -109,12 +109,12 @@ func (r *Table) alloc(n int) (buf []byte, ref Ref) {
 			return r.slabs[r.nslabs-1], Ref(r.nslabs-1)<<48 | Ref(n)
 		}
 		r.slabs[r.nslabs] = r.pool.value(r.slabBytes)
-		r.free, r.filling = r.slabs[r.nslabs], r.nslabs
+		r.free, r.filling = r.slabBytes, r.nslabs
 		r.nslabs++
 	}
-	off := r.slabBytes - len(r.free)
-	buf = r.free[:n:n]
-	r.free = r.free[n:]
+	off := r.slabBytes - r.free
+	buf = r.slabs[r.filling][off : off+n]
+	r.free -= n
 	r.Size += int64(n)
 	return buf, Ref(r.filling)<<48 | Ref(off)<<28 | Ref(n)
 }
@@ -147,7 +147,7 @@ func (r *Table) Touch(hashes []uint64) {
 func (t *index) find(p *format.Prefix, h uint64) (*Node, uint32) {
 	for i := t.buckets[h&uint64(len(t.buckets)-1)].Load(); i != 0; {
 		n := t.node(i)
-		if n.Prefix == *p {
+		if n.Prefix.Equal(p) {
 			return n, i
 		}
 		i = n.chain

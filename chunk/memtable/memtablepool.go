@@ -132,5 +132,5 @@ func (m *Pool) Give(r *Table) {
 		}
 		r.slabs[i] = nil
 	}
-	r.free = nil
+	r.free = 0
 }
