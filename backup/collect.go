@@ -302,7 +302,7 @@ func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 		if err != nil {
 			return nil, err
 		}
-		missing := inv.Missing()
+		missing := slices.DeleteFunc(inv.Missing(), inv.isImage) // nothing is lost with one of these
 		if len(missing) == 0 {
 			return inv, nil
 		}

@@ -1,11 +1,15 @@
 package backup
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"everpage/chunk"
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
 
@@ -38,46 +42,90 @@ func (m *Manifest) path(at pg.LSN, shortCut bool) (layers []Layer) {
 	return layers
 }
 
-// imageDue tells whether a new image layer would halve what a read of all newest pages takes, and about how large it would be.
-func (m *Manifest) imageDue(saves int64) (size int64, due bool) {
-	size = m.Layers[0].Length
-	if m.Image != nil {
-		size = m.Image.Length
+// renewImages uploads the image layers that are due, and tells whether there were any. Failures are only logged.
+func (u *Uploader) renewImages(ctx context.Context) (renewed bool) {
+	if root, _ := u.opt.Root(); root.Format < CompressedRoot { // older releases would take them for garbage
+		return false
 	}
-	return size, bytesOf(m.path(m.Hi, true)) >= size+max(size, saves)
+	for _, branch := range u.opt.History.Branches() {
+		at := u.opt.Registry.Current(branch, placement.Metadata).LSN // a recovered node reads the layers there
+		if p, ok := u.opt.History.Progress(branch); !ok || at < p.Horizon {
+			continue
+		}
+		for _, shard := range u.opt.Registry.Mine(branch) {
+			done, err := u.renewImage(ctx, shardKey{branch, shard}, at)
+			if renewed = renewed || done; err != nil && ctx.Err() == nil {
+				u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", branch, "shard", shard, "error", err)
+			}
+		}
+	}
+	return renewed
 }
 
-// renewImage uploads a new image layer for a shard's next manifest, if one is due and can be made here. After an error the manifest is good without it.
-func (g *gathering) renewImage(ctx context.Context, m *Manifest) error {
-	u := g.u
-	size, due := m.imageDue(u.saves)
-	if m.Image != nil && m.Image.Hi < m.Layers[0].Hi { // no read takes it since the new base
-		m.Image = nil
+// renewImage gives a shard a new image layer if that is expected to halve what a restore reads. It gives up one that would not save a quarter.
+// After that, or after a failure, the shard's layers must grow by half until the next attempt.
+func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) (done bool, err error) {
+	old, m := u.opt.Registry.Current(key.branch, key.shard), u.known[key]
+	if key.shard == placement.Metadata || m == nil || u.refs[key] != old.Ref || at < m.Layers[0].Hi || at > m.Hi || m.Image != nil && at <= m.Image.Hi {
+		return false, nil
 	}
-	if !due || u.opt.PackBytes != 0 && size > u.opt.PackBytes {
-		return nil
+	path := slices.DeleteFunc(m.path(at, true), func(l Layer) bool { return l.Hi > at })
+	replaced, size := bytesOf(path), cmp.Or(u.images[key], path[len(path)-1].Length)
+	if replaced < size+max(size, u.saves) {
+		return false, nil
 	}
-	root, _ := u.opt.Root()
-	if _, whole := u.opt.History.Since(m.Branch, m.Shard); !whole || root.Format < CompressedRoot { // older releases would take it for garbage
-		return nil
+	if from, whole := u.opt.History.Since(key.branch, key.shard); !whole || from > at {
+		return false, nil
 	}
+	most := replaced * 3 / 4
+	u.images[key] = most
 	p, err := newPack(u.opt.Dir, &u.packs)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer p.close()
 	p.begin()
-	l, err := u.opt.History.ExportLayer(ctx, chunk.LayerSpec{Branch: m.Branch, Shard: m.Shard, From: m.Hi, To: m.Hi}, p)
-	if err != nil {
-		return err
+	l, err := u.opt.History.ExportLayer(ctx, chunk.LayerSpec{Branch: key.branch, Shard: key.shard, From: at, To: at}, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
+	switch {
+	case errors.Is(err, errTooLarge):
+		return false, nil
+	case err != nil:
+		return false, err
+	case l.Lo != at || l.Hi != at:
+		return false, fmt.Errorf("it goes from %s to %s, wanted was %s", l.Lo, l.Hi, at)
 	}
-	if l.Lo != m.Hi || l.Hi != m.Hi {
-		return fmt.Errorf("it goes from %s to %s, wanted was %s", l.Lo, l.Hi, m.Hi)
+	next := *m
+	next.Epoch, next.Image = old.Epoch, &Layer{Length: p.length(), CRC: p.part.Sum32(), Lo: at, Hi: at}
+	g := &gathering{u: u, branch: key.branch, epoch: old.Epoch, changes: []*change{{key, old, &next}}}
+	if err := g.put(ctx, &gathered{p, []*Layer{next.Image}}); err != nil {
+		return false, err
 	}
-	image := &Layer{Length: p.length(), CRC: p.part.Sum32(), Lo: l.Lo, Hi: l.Hi}
-	if err := g.upload(ctx, &gathered{p, []*Layer{image}}); err != nil {
-		return err
+	if err := g.publish(ctx); err != nil || len(g.refused) > 0 {
+		return false, errors.Join(append(g.refused, err)...)
 	}
-	m.Image = image
-	return nil
+	u.images[key] = next.Image.Length
+	return true, nil
+}
+
+// bounded is a pack that takes at most so many bytes.
+type bounded struct {
+	p    *pack
+	most int64
+}
+
+var errTooLarge = errors.New("the layer is too large")
+
+func (b bounded) Write(data []byte) (int, error) {
+	if b.p.size+int64(len(data)) > b.most {
+		return 0, errTooLarge
+	}
+	return b.p.Write(data)
+}
+
+// imagePause is how long reads do without a shard's image layer after it has failed.
+const imagePause = time.Minute
+
+// isImage tells whether an object is the image layer of a manifest in an inventory.
+func (inv *Inventory) isImage(name string) bool {
+	return slices.ContainsFunc(slices.Concat(inv.Lists, inv.Rooted), func(m *Manifest) bool { return m.Image != nil && m.Image.Object == name })
 }

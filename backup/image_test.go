@@ -42,13 +42,13 @@ func TestImageLayers(t *testing.T) {
 		}
 		compare()
 		for _, m := range manifests() {
-			if _, due := m.imageDue(u.saves); due {
-				t.Errorf("round %d: shard %d lacks an image layer", round, m.Shard)
+			if round == u.most-3 && m.Bytes() > 1<<16 && bytesOf(m.path(m.Hi, true)) > m.Bytes()*3/4 {
+				t.Errorf("round %d: shard %d lacks a recent image layer", round, m.Shard)
 			}
 		}
 		if round < u.most {
-			w.grow(100)
-			w.grow(100)
+			w.grow(200)
+			w.grow(200)
 		}
 	}
 	if _, err := collector(t, objects, dir).Collect(t.Context(), false); err != nil {
@@ -69,6 +69,14 @@ func TestImageLayers(t *testing.T) {
 		if err := objects.Delete(t.Context(), m.Image.Object); err != nil {
 			t.Fatal(err)
 		}
+		if m.Shard%2 == 0 {
+			if err := objects.Put(t.Context(), m.Image.Object, store.Bytes([]byte("cut short"))); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if _, err := collector(t, objects, dir).Collect(t.Context(), false); err != nil {
+		t.Errorf("a lost image layer stops the collection: %v", err)
 	}
 	if across == 0 {
 		t.Error("no delta reaches across an image layer")

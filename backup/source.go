@@ -23,15 +23,16 @@ type Source struct {
 	// forked off there. Base layers have that, too, below where they begin.
 	Kept func(branch uint32, key pg.PageKey, at pg.LSN) (bool, error)
 
-	mu        sync.Mutex
-	manifests map[shardKey]*Manifest
-	refs      map[shardKey]string
-	last      map[shardKey]time.Time
-	layers    map[layerKey]*openLayer
-	extents   *extents
-	clock     uint64
-	scanned   int          // pages that scans have asked for
-	latest    []pg.PageKey // where their latest requests began
+	mu          sync.Mutex
+	manifests   map[shardKey]*Manifest
+	refs        map[shardKey]string
+	last        map[shardKey]time.Time
+	imageFailed map[shardKey]time.Time
+	layers      map[layerKey]*openLayer
+	extents     *extents
+	clock       uint64
+	scanned     int          // pages that scans have asked for
+	latest      []pg.PageKey // where their latest requests began
 }
 
 type layerKey struct {
@@ -52,7 +53,8 @@ const maxOpenLayers = 512
 
 // NewSource makes a source for what a registry names.
 func NewSource(s store.Store, r Registry) *Source {
-	return &Source{store: s, registry: r, manifests: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, last: map[shardKey]time.Time{}, layers: map[layerKey]*openLayer{}, extents: newExtents()}
+	return &Source{store: s, registry: r, manifests: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, last: map[shardKey]time.Time{},
+		imageFailed: map[shardKey]time.Time{}, layers: map[layerKey]*openLayer{}, extents: newExtents()}
 }
 
 // asked is when a page of a shard was read last.
@@ -137,10 +139,23 @@ func (s *Source) Versions(ctx context.Context, branch uint32, key pg.PageKey, at
 }
 
 // VersionsFrom implements chunk.PagesSource.
-func (s *Source) VersionsFrom(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN) (lists [][]chunk.PageVersion, err error) {
+func (s *Source) VersionsFrom(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN) ([][]chunk.PageVersion, error) {
+	return s.tryTwice(ctx, branch, first, n, at, true)
+}
+
+// VersionsFromBase is Versions without image layers: it reads what a shard is filled from.
+func (s *Source) VersionsFromBase(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]chunk.PageVersion, error) {
+	lists, err := s.tryTwice(ctx, branch, key, 1, at, false)
+	if err != nil {
+		return nil, err
+	}
+	return lists[0], nil
+}
+
+func (s *Source) tryTwice(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN, shortCut bool) (lists [][]chunk.PageVersion, err error) {
 	// A manifest that was replaced while it was read may name objects that are gone by now: then the new one is asked, once. What arrived damaged was forgotten,
-	// and may arrive whole. The second attempt does without the image layer, which may be what has failed.
-	for _, shortCut := range []bool{true, false} {
+	// and may arrive whole.
+	for range 2 {
 		lists, err = s.versions(ctx, branch, first, n, at, shortCut)
 		var damaged *damagedLayer
 		if !errors.Is(err, store.ErrNotExist) && !errors.As(err, &damaged) {
@@ -159,6 +174,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	k := shardKey{branch, placement.ShardOf(placement.ChunkOf(first, small.SegmentBlocks), small.Shards)}
 	s.mu.Lock()
 	s.last[k] = time.Now()
+	shortCut = shortCut && time.Since(s.imageFailed[k]) > imagePause
 	if n >= scanPages {
 		s.noteScan(first, n)
 	}
@@ -196,6 +212,12 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 		wave := layers[:min(atOnce, len(layers))]
 		layers = layers[len(wave):]
 		for i, got := range s.wave(ctx, m, wave, first, whole, at) {
+			if got.err != nil && m.Image != nil && wave[i] == *m.Image && shortCut && ctx.Err() == nil {
+				s.mu.Lock()
+				s.imageFailed[k] = time.Now()
+				s.mu.Unlock()
+				return s.versions(ctx, branch, first, n, at, false)
+			}
 			if got.err != nil {
 				return nil, got.err
 			}

@@ -51,14 +51,15 @@ type Options struct {
 
 // Uploader brings the object store up to the page store, over and over.
 type Uploader struct {
-	opt   Options
-	now   chan chan error
-	known map[shardKey]*Manifest // what Current refers to
-	refs  map[shardKey]string
-	most  int   // layers of a shard
-	saves int64 // minImageSaves
-	packs atomic.Int64
-	seen  map[uint32][]pg.LSN // where each branch was resumable, behind what is archived
+	opt    Options
+	now    chan chan error
+	known  map[shardKey]*Manifest // what Current refers to
+	refs   map[shardKey]string
+	most   int                // layers of a shard
+	saves  int64              // minImageSaves
+	images map[shardKey]int64 // bytes that a shard's next image layer is expected to take, where the manifest does not tell
+	packs  atomic.Int64
+	seen   map[uint32][]pg.LSN // where each branch was resumable, behind what is archived
 
 	rooting chan struct{} // holds one while a root is being written, or must not be; it guards what follows
 	roots   *rootWriter   // nil: not open
@@ -90,7 +91,7 @@ func New(opt Options) *Uploader {
 		opt.Log = slog.New(slog.DiscardHandler)
 	}
 	return &Uploader{
-		opt: opt, most: maxLayers, saves: minImageSaves, now: make(chan chan error), known: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, seen: map[uint32][]pg.LSN{},
+		opt: opt, most: maxLayers, saves: minImageSaves, images: map[shardKey]int64{}, now: make(chan chan error), known: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, seen: map[uint32][]pg.LSN{},
 		rooting: make(chan struct{}, 1), want: map[shardKey]bool{},
 	}
 }
@@ -265,7 +266,7 @@ func (u *Uploader) behind() (most uint64) {
 	return most
 }
 
-// upload brings every branch up to date, then says so in a root.
+// upload brings every branch up to date, then says so in a root. Image layers come after that.
 func (u *Uploader) upload(ctx context.Context) error {
 	if u.opt.Owns != nil {
 		if err := u.opt.Owns(ctx); err != nil {
@@ -278,7 +279,10 @@ func (u *Uploader) upload(ctx context.Context) error {
 			errs = append(errs, fmt.Errorf("branch %d: %w", b, err))
 		}
 	}
-	return errors.Join(append(errs, u.writeRoot(ctx))...)
+	if err := errors.Join(append(errs, u.writeRoot(ctx))...); err != nil || !u.renewImages(ctx) {
+		return err
+	}
+	return u.writeRoot(ctx)
 }
 
 // change is a manifest that is being made.
@@ -409,15 +413,8 @@ func (g *gathering) add(ctx context.Context, c *change, to pg.LSN) (err error) {
 	if err != nil {
 		return err
 	}
-	image := c.manifest.Image
-	if c.key.shard != placement.Metadata {
-		if err := g.renewImage(ctx, c.manifest); err != nil {
-			g.u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", g.branch, "shard", c.key.shard, "error", err)
-		}
-	}
 	g.changes = append(g.changes, c)
-	// With a new image layer the manifest must be among the next ones that are published: oldest counts for these only.
-	if l.Length >= ownDelta || !l.Delta && l.Length >= ownBase || c.manifest.Image != image {
+	if l.Length >= ownDelta || !l.Delta && l.Length >= ownBase {
 		return g.put(ctx, &gathered{one, []*Layer{l}})
 	}
 	kind := packKind{l.Delta, l.Length < smallLayer}
@@ -481,15 +478,8 @@ func (g *gathering) seal(ctx context.Context) error {
 	return nil
 }
 
-// put uploads an object, and publishes manifests that have waited for long.
+// put uploads an object.
 func (g *gathering) put(ctx context.Context, p *gathered) error {
-	if err := g.upload(ctx, p); err != nil || time.Since(g.since) < publishEvery {
-		return err
-	}
-	return g.publish(ctx)
-}
-
-func (g *gathering) upload(ctx context.Context, p *gathered) error {
 	object, err := p.upload(ctx, g.u.opt.Store, "layers", g.branch, g.epoch)
 	if err != nil {
 		return err
@@ -506,7 +496,10 @@ func (g *gathering) upload(ctx context.Context, p *gathered) error {
 	if object.Modified.Before(g.oldest) {
 		g.oldest = object.Modified
 	}
-	return nil
+	if time.Since(g.since) < publishEvery {
+		return nil
+	}
+	return g.publish(ctx)
 }
 
 // begin starts the next manifest of a shard; nil if there is nothing to add.
@@ -593,7 +586,7 @@ func (u *Uploader) export(ctx context.Context, p *pack, c *change, to pg.LSN) (_
 		u.mu.Unlock()
 	}
 	if m.Layers = m.Layers[:keep]; base {
-		m.Hi = 0
+		m.Hi, m.Image = 0, nil
 	} else {
 		m.Hi = m.Layers[keep-1].Hi
 	}

@@ -67,7 +67,11 @@ func (o *Objects) comparePage(ctx context.Context, key pg.PageKey, at pg.LSN, re
 		report(fmt.Sprintf("page %s at %s: here: %v", key, at, err))
 		return nil
 	}
-	there, err := o.Source.Versions(ctx, o.cluster.State().MainBranch(), key, at)
+	read := o.Source.VersionsFromBase
+	if key.Block%2 == 1 { // half of the sample goes through image layers
+		read = o.Source.Versions
+	}
+	there, err := read(ctx, o.cluster.State().MainBranch(), key, at)
 	if err != nil {
 		if ctx.Err() != nil || store.Temporary(err) && errors.Is(err, store.ErrUnavailable) {
 			return err
