@@ -790,7 +790,7 @@ func TestOtherAnswersAreVerifiedToo(t *testing.T) {
 	for name, change := range map[string]func(int, any) bool{
 		"a changed part": func(n int, m any) bool {
 			r := m.(*pb.ListRelationsResponse)
-			r.Relations = r.Relations[:len(r.Relations)/2]
+			r.Packed = r.Packed[:max(len(r.Packed)-packedRelation, 0)]
 			return false
 		},
 		"a part left out":     func(n int, _ any) bool { return n == 2 },

@@ -37,7 +37,7 @@ func TestImageLayer(t *testing.T) {
 	}) {
 		t.Fatalf("none of %d manifests has an image layer (%v)", len(manifests), err)
 	}
-	n.Must(t, "backup", "verify")
+	n.Must(t, "verify")
 	n.Kill9()
 	n = start("--recover", "--restore-rate", "1")
 	caughtUp(t, n, s)

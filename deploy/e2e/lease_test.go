@@ -110,3 +110,27 @@ func TestLeaseOfOneMoment(t *testing.T) {
 	})
 	second.Must(t, "check")
 }
+
+// TestCloneBelowTheHorizon: a server reads its moment's rows for the first time after the horizon has passed, and collection has run.
+func TestCloneBelowTheHorizon(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	s := shopPrimary(t, n)
+	h := newCloneHome(t, n)
+	c := h.create(t, "old", "--name", "before_accident")
+	s.MustSQL(t, "shop", "drop table orders", "vacuum full pg_class")
+	dropped := caughtUp(t, n, s)
+	s.MustSQL(t, "shop", "create table more as select generate_series(1, 20000)")
+	caughtUp(t, n, s)
+	n.Must(t, "retention", "set", "64kB")
+	eventually(t, "the horizon has passed the clone", func() (bool, string) {
+		n.Must(t, "gc")
+		w := windowOf(t, n)
+		return w.Oldest > dropped, fmt.Sprintf("%+v", w)
+	})
+	n.Must(t, "gc")
+	if err := h.Restart(t.Context(), "old"); err != nil {
+		t.Fatal(err)
+	}
+	want(t, c.URI, "select count(*) || ' ' || sum(id) from orders", "1000 500500")
+}
