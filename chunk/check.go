@@ -245,9 +245,9 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 		if c.commits {
 			c.checkCommit(e)
 		}
-		if e.XID != 0 && lsn > c.horizon[p.Branch()] && lsn <= c.readable[p.Branch()] {
+		if e.XID != 0 && lsn/xidSpan > c.horizon[p.Branch()]/xidSpan && lsn <= c.readable[p.Branch()] {
 			x := format.XIDPrefix(p.Branch(), e.XID)
-			if d, ok, err := c.r.newest(&x, lsn); err != nil || !ok || d.lsn != lsn {
+			if d, ok, err := c.r.newest(&x, lsn); err != nil || !ok || d.lsn/xidSpan != lsn/xidSpan {
 				c.violation(lsn, "transaction %d can't be found by its number: %v", e.XID, err)
 			}
 		}

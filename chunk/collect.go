@@ -589,6 +589,6 @@ func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 	if c.pages.version != v.lsn {
 		return madeNothing, nil // something has cut it off
 	}
-	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, c.s.compress.Load())
+	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, c.s.upgraded.Load())
 	return madeImage, nil
 }

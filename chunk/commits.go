@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"everpage/chunk/format"
 
@@ -16,6 +17,15 @@ import (
 
 // The commit index has one object whose versions are all the commits and aborts of a branch, by LSN. Each bears the maximum of all commit times
 // up to it: times are not monotonic in WAL order, but their running maximum is, so the first record beyond a time is found by bisection.
+
+// The index by transaction has an object for each group of transaction ids. It need not have every commit: one entry says that the commit index has more of the group in
+// the same span of WAL.
+const xidSpan = 256 << 10
+
+// together tells whether two commits are of the same group and span.
+func together(a, b *Commit) bool {
+	return a.XID/format.XIDsTogether == b.XID/format.XIDsTogether && a.End/xidSpan == b.End/xidSpan
+}
 
 // Commit is one entry of the commit index: a transaction's end.
 type Commit struct {
@@ -135,19 +145,46 @@ func (s *Store) CommitOfXID(branch uint32, xid pg.TransactionID) (c Commit, ok b
 		return c, false, err
 	}
 	defer r.release()
+	spans, err := r.spansOf(branch, xid, hi)
+	if err != nil {
+		return c, false, err
+	}
+	p := format.CommitPrefix(branch)
+	for _, span := range slices.Backward(spans) {
+		for r.seek(&p, min(hi, (span+1)*xidSpan-1)); ; {
+			v, ok, err := r.next()
+			if err != nil {
+				return c, false, err
+			}
+			if !ok || v.lsn/xidSpan != span {
+				break
+			}
+			e, err := getCommit(v.lsn, v.value)
+			if err != nil {
+				return c, false, r.corrupt(&p, v.lsn, err)
+			}
+			if e.XID == xid {
+				return e.Commit, true, nil
+			}
+		}
+	}
+	return c, false, nil
+}
+
+// spansOf lists the numbers of the spans up to an LSN in which a transaction may have ended, in order. Those with a horizon are among them: their entries may be collected.
+func (r *reader) spansOf(branch uint32, xid pg.TransactionID, hi pg.LSN) ([]pg.LSN, error) {
+	spans := []pg.LSN{r.s.horizon(branch) / xidSpan}
+	for f, ok := r.lines[branch]; ok; f, ok = r.lines[f.parent] {
+		spans = append(spans, r.s.horizon(f.parent)/xidSpan)
+	}
 	p := format.XIDPrefix(branch, xid)
 	for r.seek(&p, hi); ; {
 		v, ok, err := r.next()
 		if err != nil || !ok {
-			return c, false, err
+			slices.Sort(spans)
+			return slices.Compact(spans), err
 		}
-		e, err := getCommit(v.lsn, v.value)
-		if err != nil {
-			return c, false, r.corrupt(&p, v.lsn, err)
-		}
-		if e.XID == xid {
-			return e.Commit, true, nil
-		}
+		spans = append(spans, v.lsn/xidSpan)
 	}
 }
 

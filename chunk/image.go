@@ -10,6 +10,7 @@ import (
 	"everpage/chunk/format"
 	"everpage/chunk/memtable"
 
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -125,7 +126,7 @@ func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version,
 	}
 	t.made = i
 	start := len(t.image)
-	t.image = appendSealedImage(t.image, p, lsn, originOf(t.mem.Value(versions[i].Value)), t.buf, t.s.compress.Load())
+	t.image = appendSealedImage(t.image, p, lsn, originOf(t.mem.Value(versions[i].Value)), t.buf, t.s.upgraded.Load())
 	t.swaps = append(t.swaps, swap{i: i, off: start, end: len(t.image)})
 	t.s.images.Add(1)
 	return nil
@@ -164,6 +165,7 @@ func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.Page
 		return false, nil
 	}
 	redoer := t.s.opt.RedoerOf(b.num)
+	ours, direct := redoer.(redo.Redoer)
 	for k := t.made - 1; k >= i; k-- {
 		t.mem.Prefetch(versions[max(k-prefetchAhead, 0)].Value)
 		v := t.mem.Value(versions[k].Value)
@@ -183,7 +185,12 @@ func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.Page
 		default:
 			return false, nil
 		}
-		if _, err := redoer.Redo(t.buf, key, versions[k].LSN, kind == KindInit, format.Body(v)); err != nil {
+		if direct {
+			_, err = ours.RedoWith(&t.delta, t.buf, key, versions[k].LSN, kind == KindInit, format.Body(v))
+		} else {
+			_, err = redoer.Redo(t.buf, key, versions[k].LSN, kind == KindInit, format.Body(v))
+		}
+		if err != nil {
 			return false, nil // the read will say why
 		}
 	}

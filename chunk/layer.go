@@ -333,7 +333,7 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 
 func (x *exporter) begin(w io.Writer, l *Layer) {
 	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
-	if x.s.compress.Load() {
+	if x.s.upgraded.Load() {
 		x.write([]byte(layerMagic))
 	} else {
 		x.write([]byte(plainMagic))

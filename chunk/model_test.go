@@ -567,7 +567,7 @@ func (g *generator) next() record {
 		r.ops = append(r.ops, o)
 	case n < 99:
 		r.ops = append(r.ops, op{kind: "xact", end: redo.TransactionEnd{
-			Commit: rng.IntN(4) != 0, XID: 700 + rng.Uint32N(50), Time: pg.Timestamp(int64(g.lsn)+rng.Int64N(4000)-2000) * 10, Origin: uint16(rng.IntN(3)),
+			Commit: rng.IntN(4) != 0, XID: 740 + rng.Uint32N(50), Time: pg.Timestamp(int64(g.lsn)+rng.Int64N(4000)-2000) * 10, Origin: uint16(rng.IntN(3)),
 		}})
 	default:
 		r.ops = append(r.ops, op{kind: "point", name: fmt.Sprintf("point %d", rng.IntN(3)), end: redo.TransactionEnd{Time: pg.Timestamp(rng.Int64())}})

@@ -129,7 +129,7 @@ func hand(w *Writer) error {
 		w.filling = &batch{}
 	}
 	b.running.Go(func() {
-		b.prepare(w.s.compress.Load())
+		b.prepare(w.s.upgraded.Load())
 		if before != nil {
 			b.err = <-before // nothing may follow a batch that has failed
 		}
@@ -162,7 +162,7 @@ func (w *Writer) gathered() error {
 		return w.err
 	}
 	b := w.filling
-	b.prepare(w.s.compress.Load())
+	b.prepare(w.s.upgraded.Load())
 	if err := w.back(0); err != nil || len(b.puts) == 0 {
 		return err
 	}

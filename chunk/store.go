@@ -58,7 +58,7 @@ type Store struct {
 	memory       *memtable.Pool
 
 	upgrading sync.Mutex
-	compress  atomic.Bool // the directory has FormatVersion: images may be compressed
+	upgraded  atomic.Bool // the directory has FormatVersion
 
 	ids      atomic.Uint64
 	branches sync.Map // uint32 → *branchState

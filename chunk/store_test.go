@@ -390,7 +390,7 @@ func (x *world) compareCommits() {
 		if err != nil || ok != (i >= 0) || ok && got != commits[i] {
 			x.t.Fatalf("first commit after %d (%v): got %v %v %v, want number %d of %d", t, or, got, ok, err, i, len(commits))
 		}
-		xid := 700 + x.rng.Uint32N(50)
+		xid := 740 + x.rng.Uint32N(50)
 		got, ok, err = x.s.CommitOfXID(testBranch, xid)
 		i = -1
 		for j, c := range commits {

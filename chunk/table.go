@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sync/errgroup"
 
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -82,7 +83,7 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 
 func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last bool) (err error) {
 	opt := writerOptions(s)
-	if s.compress.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
+	if s.upgraded.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
 		opt.Compression = block.NoCompression
 	}
 	w := sstable.NewWriter(&tableFile{f: keptOpen{f}}, opt)
@@ -186,7 +187,8 @@ type tableWriter struct {
 	image []byte // sealed images that take deltas' places
 	swaps []swap
 	buf   pg.Page
-	made  int // the version of the object at hand that buf is; -1: none
+	delta redo.Delta // scratch
+	made  int        // the version of the object at hand that buf is; -1: none
 }
 
 // prefetchAhead is how many versions before its turn a value is prefetched.

@@ -9,7 +9,7 @@ import (
 // FormatVersion is the version of all that a store's directory holds. A store refuses a directory with a later one.
 const FormatVersion = 4
 
-// plainVersion is the version before images were compressed. It is the oldest one that can be opened.
+// plainVersion is the version before images were compressed and the index by transaction became sparse. It is the oldest one that can be opened.
 const plainVersion = 3
 
 const formatFile, formatText = "FORMAT", "everpage store %d\nsegment blocks %d\nshards %d\n"
@@ -18,13 +18,13 @@ const formatFile, formatText = "FORMAT", "everpage store %d\nsegment blocks %d\n
 func (s *Store) Upgrade() error {
 	s.upgrading.Lock()
 	defer s.upgrading.Unlock()
-	if s.compress.Load() {
+	if s.upgraded.Load() {
 		return nil
 	}
 	if err := writeFormat(s, FormatVersion); err != nil {
 		return fmt.Errorf("upgrade page store %s: %w", s.opt.Dir, err)
 	}
-	s.compress.Store(true)
+	s.upgraded.Store(true)
 	return nil
 }
 
@@ -62,7 +62,7 @@ func checkFormat(s *Store) error {
 	case blocks != s.opt.SegmentBlocks:
 		return fmt.Errorf("page store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
 	}
-	s.compress.Store(version == FormatVersion)
+	s.upgraded.Store(version == FormatVersion)
 	if s.opt.PlainImages {
 		return nil
 	}

@@ -70,7 +70,7 @@ func TestUpgrade(t *testing.T) {
 	if err == nil {
 		_, err = late.ImportMetadata(t.Context(), testBranch, &layer)
 	}
-	if err != nil || !late.compress.Load() {
+	if err != nil || !late.upgraded.Load() {
 		t.Errorf("a layer of an upgraded store does not upgrade the one that takes it: %v", err)
 	}
 }

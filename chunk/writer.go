@@ -33,6 +33,7 @@ type Writer struct {
 
 	maxTime    pg.Timestamp // the running maximum of commit times
 	hasMaxTime bool
+	lastCommit Commit // of the branch itself; zero: there is none
 
 	// What a record says of sizes and small objects is held back until the record is over, since it may say several things of one of them: a reader
 	// must not find the first ones while old WAL is fed again.
@@ -386,7 +387,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
 	}
-	p, byXID := format.CommitPrefix(w.b.num), format.XIDPrefix(w.b.num, end.XID)
+	p := format.CommitPrefix(w.b.num)
 	if !w.hasMaxTime {
 		if err := w.gathered(); err != nil {
 			return err
@@ -402,6 +403,9 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 			if e, err = getCommit(v.lsn, v.value); err == nil {
 				w.maxTime = e.maxTime
 			}
+			if e.End > r.lines[w.b.num].at {
+				w.lastCommit = e.Commit
+			}
 		}
 		r.release()
 		if err != nil {
@@ -413,8 +417,12 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	e := commitEntry{Commit: Commit{TransactionEnd: end, Start: start, End: lsn}, maxTime: w.maxTime}
 	_, entry := w.filling.add(&p, commitKind, Origin{}, lsn, commitBody)
 	e.put(entry)
-	_, again := w.filling.add(&byXID, commitKind, Origin{}, lsn, commitBody)
-	copy(again, entry)
+	if w.lastCommit.End == 0 || !together(&w.lastCommit, &e.Commit) || !w.s.upgraded.Load() { // older releases need every entry
+		p = format.XIDPrefix(w.b.num, end.XID)
+		_, again := w.filling.add(&p, commitKind, Origin{}, lsn, commitBody)
+		copy(again, entry)
+	}
+	w.lastCommit = e.Commit
 	return w.handIfFull()
 }
 

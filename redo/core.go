@@ -308,6 +308,11 @@ type Redoer struct{ Major pg.Major }
 func (r Redoer) Redo(page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, delta []byte) (changed bool, err error) {
 	d := deltas.Get().(*Delta)
 	defer deltas.Put(d)
+	return r.RedoWith(d, page, key, lsn, init, delta)
+}
+
+// RedoWith is Redo for a caller that has room for the decoded delta. That is quicker for long chains.
+func (r Redoer) RedoWith(d *Delta, page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, delta []byte) (changed bool, err error) {
 	defer recovered(&err)
 	if err := DecodeDelta(delta, d); err != nil {
 		return false, fmt.Errorf("version %s of %s: %w", lsn, key, err)
