@@ -24,6 +24,7 @@ type extents struct {
 	ahead chan func(context.Context) // downloads for readAhead
 
 	scans        atomic.Int32 // that go on side by side
+	askedAt      atomic.Int64 // when a scan asked last, in Unix nanoseconds
 	downloadedAt atomic.Int64 // when a window was downloaded last, in Unix nanoseconds
 	scannedBytes atomic.Int64 // that were downloaded as windows
 }
@@ -150,6 +151,9 @@ const (
 	maxRuns   = 32
 	scanSteps = 3 // make a run a scan
 
+	// While a scan goes on, other reads take so many bytes: a restore also needs what lies beside them, and a request costs more than these bytes.
+	nearBytes = 256 << 10
+
 	minWindow = 128 << 10
 	maxWindow = 2 << 20
 )
@@ -181,17 +185,27 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 	for scan := r.isScan(at, end); at < end; {
 		var b []byte
 		exact, start := r.key(at, end-at), at-at%window
-		if r.size <= minWindow { // one request, where its ends, index and block would take four
-			start = 0
-			b, err = r.extents.get(r.key(0, r.size), func() ([]byte, error) { return r.read(context.Background(), 0, r.size) })
-		} else if r.extents.has(exact) || !scan && !r.extents.has(r.key(start, window)) {
-			start = at
-			b, err = r.extents.get(exact, func() ([]byte, error) { return r.read(context.Background(), at, end-at) })
-		} else {
+		get := func(key extentKey) ([]byte, error) {
+			start = key.start - r.offset
+			return r.extents.get(key, func() ([]byte, error) { return r.read(context.Background(), start, key.length) })
+		}
+		near := r.key(at-at%nearBytes, nearBytes)
+		restoring := time.Since(time.Unix(0, r.extents.askedAt.Load())) < scanPause
+		scan = scan || restoring && r.extents.has(r.key(start-window, window)) // a restore's workers overtake each other
+		switch {
+		case r.size <= minWindow: // one request, where its ends, index and block would take four
+			b, err = get(r.key(0, r.size))
+		case r.extents.has(exact):
+			b, err = get(exact)
+		case r.extents.has(r.key(start, window)) || scan && !r.extents.has(near):
 			if scan && r.extents.scans.Load() <= 1 { // there is no room for more
 				r.prefetch(at, window)
 			}
 			b, err = r.windowAt(context.Background(), start, window)
+		case r.extents.has(near) || restoring:
+			b, err = get(near)
+		default:
+			b, err = get(exact)
 		}
 		if err != nil {
 			return 0, err

@@ -73,6 +73,7 @@ const shortScan = 4 * scanPages
 // noteScan notes a request of a scan, and counts the scans. A request belongs to the same one as another that lies shortly before it. The caller holds mu.
 func (s *Source) noteScan(first pg.PageKey, n int) {
 	s.scanned += n
+	s.extents.askedAt.Store(time.Now().UnixNano())
 	if slices.Contains(s.latest, first) {
 		return
 	}
