@@ -32,6 +32,11 @@ func List(ctx context.Context, s store.Store, id ID) (*Inventory, error) {
 	return list(ctx, s, id, id.dir())
 }
 
+// ListSegment is List for the one segment of a timeline that holds an LSN. It takes one request, however large the archive is.
+func ListSegment(ctx context.Context, s store.Store, id ID, tli pg.TimelineID, at pg.LSN) (*Inventory, error) {
+	return list(ctx, s, id, id.segmentName(tli, id.SegmentSize.Number(at)))
+}
+
 func list(ctx context.Context, s store.Store, id ID, prefix string) (*Inventory, error) {
 	inv := &Inventory{ID: id, segments: map[key][]object{}, histories: map[pg.TimelineID]bool{}}
 	err := s.List(ctx, prefix, func(i store.Info) error {

@@ -59,7 +59,7 @@ const (
 	writeBuffer  = 2 << 20  // read and written at once
 	diskStretch  = 8 << 20  // of a large file that the disk begins with at once
 	flushStretch = 16 << 20 // of a direct file, after which the disk's cache is flushed
-	writeBehind  = 12       // buffers that may wait for the disk while reading goes on
+	writeBehind  = 20       // buffers that may wait for the disk while reading goes on
 	partsAtOnce  = 128      // small files that a worker takes at once
 	readsAtOnce  = 16       // of which so many are read side by side
 )

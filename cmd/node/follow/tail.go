@@ -35,13 +35,18 @@ func (f *Follower) Tail(ctx context.Context, branch uint32, at pg.LSN) (*wal.Tai
 	if f.opt.Objects == nil {
 		return nil, err
 	}
-	inv, listErr := archive.List(ctx, f.opt.Objects, id)
-	if listErr != nil {
-		return nil, errors.Join(err, listErr)
+	read := func(inv *archive.Inventory, err error) (*wal.Tail, error) {
+		if err != nil {
+			return nil, err
+		}
+		archived := archive.NewSource(ctx, f.opt.Objects, inv, history, f.opt.Pack)
+		defer archived.Close()
+		return wal.ReadTail(archived, opts, at)
 	}
-	archived := archive.NewSource(ctx, f.opt.Objects, inv, history, f.opt.Pack)
-	defer archived.Close()
-	t, archiveErr := wal.ReadTail(archived, opts, at)
+	t, archiveErr := read(archive.ListSegment(ctx, f.opt.Objects, id, history.TimelineAt(at), at))
+	if archiveErr != nil { // the last record may begin in an earlier segment
+		t, archiveErr = read(archive.List(ctx, f.opt.Objects, id))
+	}
 	if archiveErr != nil {
 		return nil, errors.Join(err, archiveErr)
 	}

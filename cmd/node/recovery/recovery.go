@@ -13,6 +13,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"everpage/backup"
 	"everpage/backup/archive"
 	"everpage/backup/store"
@@ -51,6 +53,8 @@ type Recovery struct {
 	Cluster           *cluster.Cluster
 	Store             *chunk.Store
 	Registry          *objectstore.Registry
+
+	archived *archive.Inventory // of main's history
 }
 
 // Root reads from where the node is to be recovered, before anything is opened: it says how the data directory must be made. nil: there is nothing
@@ -94,8 +98,17 @@ func (n *Recovery) From(ctx context.Context, root *backup.Root) error {
 	if err := objectstore.Claim(objects, n.Cluster, n.ClusterName, n.Node).Take(ctx); err != nil {
 		return err
 	}
-	resume, err := backup.RestoreMetadata(ctx, objects, n.Store, root)
-	if err != nil {
+	var resume map[uint32]chunk.Progress
+	g, both := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		resume, err = backup.RestoreMetadata(both, objects, n.Store, root)
+		return err
+	})
+	g.Go(func() (err error) {
+		n.archived, err = archive.List(both, objects, root.SystemOf(root.Main).ID)
+		return err
+	})
+	if err := g.Wait(); err != nil {
 		return err
 	}
 	if err := n.Store.Flush(); err != nil {
@@ -295,9 +308,11 @@ func (n *Recovery) recoverSpool(ctx context.Context, root *backup.Root, branch u
 	of := root.SystemOf(branch)
 	id := of.ID
 	objects := n.patient(0)
-	inv, err := archive.List(ctx, objects, id)
-	if err != nil {
-		return 0, err
+	inv := n.archived
+	if inv == nil || inv.ID != id {
+		if inv, err = archive.List(ctx, objects, id); err != nil {
+			return 0, err
+		}
 	}
 	from := id.SegmentSize.Floor(resume - 1)
 	if begins || inv.End(history, from) < resume {
