@@ -129,7 +129,7 @@ func (c *extents) evict() {
 }
 
 // ranged reads a layer within an object as a file. It downloads exactly what is asked for, until it sees a scan: one block asked for behind the other. For a scan
-// it downloads windows. They have fixed places, so several readers share them, and each byte comes once.
+// it downloads windows. They have fixed places, so several readers share them, and most bytes come once. Other reads take nearBytes meanwhile.
 type ranged struct {
 	store        store.Store
 	extents      *extents

@@ -29,7 +29,8 @@ type Options struct {
 	Shards         uint32 // that chunks hash into; placement.DefaultShards, at most MaxShards. A store keeps the number that it was made with
 	MaxChain       int    // deltas over an image before another image is added; 400, whose redo takes about 30 µs. Shorter chains make ingest slower, which pays for each image with a read
 	MaxChainBytes  int    // bytes of deltas over an image before another image is added; 32 KiB
-	// PlainImages keeps the store readable for releases that know no compressed images, until Store.Upgrade.
+	// PlainImages keeps the store readable for releases that know no compressed images, until Store.Upgrade. The index by transaction
+	// has every commit until then.
 	PlainImages bool
 	// Checksum computes pd_checksum for the pages of branches whose Progress says DataChecksums (pg.Checksum). nil: a read of such a branch fails.
 	Checksum func(page pg.Page, block pg.BlockNumber) uint16
