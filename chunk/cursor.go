@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"bytes"
 	"sync"
 
 	"everpage/chunk/format"
@@ -76,7 +77,8 @@ type reader struct {
 	version pg.LSN // of the page made last: its newest version; 0 if it has none of its own
 	fetched bool   // the source has given some of its versions
 
-	scan scan
+	scan    scan
+	settled []byte // the value that eachSettled lends
 }
 
 // openPack is a pack that a walk has reached: a copy, since the iterator moves on.
@@ -154,7 +156,7 @@ func (r *reader) release() {
 	s, st := r.s, r.st
 	r.st = nil
 	r.cur = cursor{}
-	r.scan = scan{}
+	r.scan, r.settled = scan{}, nil
 	r.open = r.open[:0]
 	if cap(r.open) > maxOpen {
 		r.open = nil
@@ -530,6 +532,21 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 		if !found {
 			return nil
 		}
+		if len(walk) == 1 { // most objects are in the tables only
+			end := hi
+			for _, heads := range walk[0].heads {
+				if len(heads) > 0 && heads[0].Prefix.Compare(&end) < 0 {
+					end = heads[0].Prefix
+				}
+			}
+			var err error
+			if at, err = r.eachSettled(best, end, lsn, fn); err != nil {
+				return err
+			}
+			if at != best {
+				continue
+			}
+		}
 		v, ok, err := r.newest(&best, lsn)
 		if err != nil {
 			return err
@@ -541,4 +558,44 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 		}
 		at = best.Next()
 	}
+}
+
+// eachSettled is each for a stretch of objects that no memtable and no parent branch has. The iterator is on the first pair at or behind lo. It stops at the first
+// object that needs a cursor, because it has changed since lsn, has its newest version twice or is damaged. It returns where each has to go on.
+func (r *reader) eachSettled(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) (format.Prefix, error) {
+	p := &r.cur.prefix
+	for valid := r.it.Valid(); valid; {
+		key, v, ok := r.it.Key(), version{lent: true}, false
+		if *p, v.lsn, ok = format.SplitKey(key); !ok || v.lsn > lsn || p.Compare(&hi) >= 0 {
+			break
+		}
+		value, err := r.it.ValueAndErr()
+		if err == nil && len(key) > format.KeyLen {
+			var k format.Pack
+			if k, err = format.OpenPair(key, v.lsn, value); err == nil {
+				value = k.Value(0)
+			}
+		}
+		if err != nil || !format.Sealed(key[:format.KeyLen], value) {
+			break
+		}
+		r.settled = append(r.settled[:0], value...)
+		v.value, r.scan.last = r.settled, *p
+		valid = r.it.Next()
+		older := valid && bytes.HasPrefix(r.it.Key(), p[:])
+		if older {
+			if _, next, ok := format.SplitKey(r.it.Key()); !ok || next == v.lsn {
+				break
+			}
+		} else if !valid && r.it.Error() != nil {
+			return lo, r.corrupt(p, v.lsn, r.it.Error())
+		}
+		if err := fn(p, v); err != nil {
+			return lo, err
+		}
+		if lo = p.Next(); older { // each steps over these
+			break
+		}
+	}
+	return lo, nil
 }
