@@ -161,7 +161,7 @@ func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution,
 	if err := check(n.address, "ResolveTarget", req, unary, resp); err != nil {
 		return nil, err
 	}
-	r := &Resolution{LSN: pg.LSN(resp.Lsn), Note: resp.Note, Branch: resp.Branch}
+	r := &Resolution{LSN: pg.LSN(resp.Lsn), Note: resp.Note, Branch: resp.Branch, Major: pg.Major(resp.Major)}
 	for _, e := range resp.Around {
 		r.Around = append(r.Around, CommitEntry{
 			Start: pg.LSN(e.StartLsn), End: pg.LSN(e.EndLsn), Kind: e.Kind, XID: e.Xid, Time: pg.Timestamp(e.TimeUs), Name: string(e.Name),

@@ -115,7 +115,8 @@ type Resolution struct {
 	Note   string        `json:"note,omitempty"` // that the target was clamped, for example
 	Around []CommitEntry `json:"around"`
 	// Branch is the number of the branch that the LSN is of. Main moves when the primary fails over: whoever reads more than once asks for the number.
-	Branch uint32 `json:"branch,omitempty"`
+	Branch uint32   `json:"branch,omitempty"`
+	Major  pg.Major `json:"-"` // of PostgreSQL on that branch; 0: the node does not tell
 }
 
 // CommitEntry is a commit, an abort or a restore point.

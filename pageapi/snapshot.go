@@ -119,6 +119,9 @@ func (s *Snapshot) LSN() pg.LSN { return s.pos.LSN }
 // Position is the branch and the LSN that are read, both set.
 func (s *Snapshot) Position() Position { return s.pos }
 
+// Major is that of the server.
+func (s *Snapshot) Major() pg.Major { return s.state.Cluster.Control.Major }
+
 // SegmentSize is that of the server's WAL segments, in bytes.
 func (s *Snapshot) SegmentSize() uint32 { return s.state.Cluster.Control.WALSegmentSize }
 

@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 )
 
@@ -72,8 +74,8 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 	}
 }
 
-func (c *Client) call(ctx context.Context, method, path string) ([]State, error) {
-	req, err := http.NewRequestWithContext(ctx, method, "http://supervisor"+path, nil)
+func (c *Client) call(ctx context.Context, method, path string, body []byte) ([]State, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://supervisor"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -102,7 +104,7 @@ func (c *Client) one(ctx context.Context, name string, v verb) (State, error) {
 	if err := CheckName(name); err != nil {
 		return State{}, err
 	}
-	list, err := c.call(ctx, http.MethodPost, "/clones/"+name+"/"+string(v))
+	list, err := c.call(ctx, http.MethodPost, "/clones/"+name+"/"+string(v), nil)
 	if err != nil || len(list) != 1 {
 		return State{}, err
 	}
@@ -111,7 +113,7 @@ func (c *Client) one(ctx context.Context, name string, v verb) (State, error) {
 
 // List tells how all clones do.
 func (c *Client) List(ctx context.Context) ([]State, error) {
-	return c.call(ctx, http.MethodGet, "/clones")
+	return c.call(ctx, http.MethodGet, "/clones", nil)
 }
 
 // Start starts a clone, and returns when it accepts connections.
@@ -119,9 +121,32 @@ func (c *Client) Start(ctx context.Context, name string) (State, error) {
 	return c.one(ctx, name, start)
 }
 
-// expect tells that a clone is being made, which is to be mounted. Its directories are there.
-func (c *Client) expect(ctx context.Context, name string) error {
-	_, err := c.one(ctx, name, expect)
+// StartNew is Start for a clone that Create has just returned. One that does not start is removed: whoever asks again wants the name.
+func (c *Client) StartNew(ctx context.Context, made *Clone) (State, error) {
+	var warming sync.WaitGroup
+	starting, done := context.WithCancel(ctx)
+	if made.Mounted {
+		warming.Go(func() { c.home.warm(starting, made) })
+	}
+	s, err := c.Start(ctx, made.Name)
+	done()
+	warming.Wait()
+	if err != nil {
+		err = errors.Join(err, c.Remove(context.WithoutCancel(ctx), made.Name))
+	}
+	return s, err
+}
+
+// expect tells that a clone is being made, which is to be mounted. Its directories are there. The end of ctx does not end the call: the caller could not know what it
+// has to clean up.
+func (c *Client) expect(ctx context.Context, draft Clone) error {
+	body, err := json.Marshal(draft)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), supervisorPatience)
+	defer cancel()
+	_, err = c.call(ctx, http.MethodPost, "/clones/"+draft.Name+"/"+string(expect), body)
 	return err
 }
 
@@ -143,7 +168,7 @@ func (c *Client) Remove(ctx context.Context, name string) error {
 	}
 	_, err := c.home.Get(name)
 	if errors.Is(err, errUnfinished) {
-		return c.home.removeFiles(name)
+		return c.home.removeUnfinished(ctx, name)
 	}
 	if _, missing := errors.AsType[*NotFoundError](err); missing {
 		return err

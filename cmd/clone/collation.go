@@ -41,9 +41,6 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 	if first != nil {
 		defer func() { first.Close(context.WithoutCancel(ctx)) }()
 	}
-	if c.Unsorted != nil {
-		return c.Unsorted, nil
-	}
 	if first == nil {
 		config.Database = "template1"
 		if first, err = pgconn.ConnectConfig(ctx, config); err != nil {

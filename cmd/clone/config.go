@@ -87,11 +87,10 @@ func (s *settings) files(ctx context.Context, c *datadir.Cluster, source map[str
 	}
 
 	b.WriteString("# What the source has set and answers depend on.\n")
-	known := s.known()
 	for _, name := range slices.Sorted(maps.Keys(source)) {
 		value := source[name]
 		custom := strings.Contains(name, ".")
-		if !custom && !slices.Contains(answering, name) || strings.HasPrefix(name, "lc_") && !known(value) {
+		if !custom && !slices.Contains(answering, name) || strings.HasPrefix(name, "lc_") && !slices.Contains([]string{"", "C", "POSIX"}, value) && !s.known()(value) {
 			continue
 		}
 		set(name, value)

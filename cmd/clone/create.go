@@ -18,15 +18,16 @@ import (
 	"everpage/cluster/link"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
+	"everpage/wal/pg"
 )
 
 // Request says what clone is wanted.
 type Request struct {
 	Name     string
 	At       pageapi.Position
+	Major    pg.Major    // of PostgreSQL there, which lets the server start sooner; 0: not known yet
 	Time     time.Time   // of the last commit in it, as far as it is known
 	Servers  []string    // nodes of the page server
 	Access   link.Access // how they are reached
@@ -74,15 +75,31 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, home.removeFiles(r.Name))
+			err = errors.Join(err, home.removeUnfinished(context.WithoutCancel(ctx), r.Name))
 		}
 	}()
-	if !r.Copy {
+	c = &Clone{
+		Name: r.Name, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time, Major: r.Major,
+		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil,
+		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
+	}
+	snapshot := sync.OnceValues(func() (*pageapi.Snapshot, error) { return client.Snapshot(ctx, r.At) })
+	if c.Major == 0 {
+		src, err := snapshot()
+		if err != nil {
+			return nil, err
+		}
+		c.Major = src.Major()
+	}
+	if c.Bin, err = FindServer(ctx, c.Major, r.Bin); err != nil {
+		return nil, err
+	}
+	if draft := *c; c.Mounted && canMount() == nil {
 		var expecting sync.WaitGroup
 		defer expecting.Wait()
-		expecting.Go(func() { _ = r.Supervisor.expect(ctx, r.Name) }) // else it is mounted later
+		expecting.Go(func() { _ = r.Supervisor.expect(ctx, draft) }) // else its processes are started later
 	}
-	src, err := client.Snapshot(ctx, r.At)
+	src, err := snapshot()
 	if err != nil {
 		return nil, err
 	}
@@ -91,19 +108,8 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		return nil, err
 	}
 	at := src.Position()
-	c = &Clone{
-		Name: r.Name, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Branch: at.Branch, LSN: at.LSN, Time: r.Time, Major: cluster.Control.Major,
-		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil, Prepared: len(cluster.TwoPhase),
-		NextXID: uint64(cluster.Control.Copy.NextXID),
-		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
-	}
-	if c.Bin, err = FindServer(ctx, c.Major, r.Bin); err != nil {
-		return nil, err
-	}
-	tree, err := c.plan(ctx, client, src, home, r)
-	if err == nil {
-		err = c.write(ctx, tree, home, r)
-	}
+	c.Branch, c.LSN, c.Prepared, c.NextXID = at.Branch, at.LSN, len(cluster.TwoPhase), uint64(cluster.Control.Copy.NextXID)
+	err = c.make(ctx, client, src, home, r)
 	if c.Lease.ID != 0 && (err != nil || r.Copy) { // what is written needs no pages any more
 		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseWait)
 		defer cancel()
@@ -137,50 +143,61 @@ func (r *Request) check(ctx context.Context, home Home) (account Account, err er
 	return account, l.Close()
 }
 
-// plan takes a lease on the clone's pages, and describes its directory. The cluster has to write the lease and the directory's timeline to its log: it does so at once,
-// beside what is only read.
-func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (tree *datadir.Tree, err error) {
+// make writes the clone's directory, takes a lease on its pages, and reads its roles and databases. What the server waits for comes first.
+func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) error {
+	g, reading := errgroup.WithContext(ctx)
+	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
+		held, err := client.Lease(ctx, pageapi.Lease{Pos: src.Position(), Holder: c.holder(), Moment: c.oneMoment()}, r.Lease)
+		c.Lease = Lease{ID: held.ID, For: r.Lease, Expires: held.Expires, Moment: held.Moment}
+		return err
+	})
+	g.Go(func() error {
+		tree, err := c.plan(reading, client, src, home, r)
+		if err != nil {
+			return err
+		}
+		c.Timeline, c.Notes = tree.Timeline, tree.Notes
+		g.Go(func() error { return c.findSuperuser(reading, src) })
+		g.Go(func() error { return c.findDatabases(reading, src) })
+		if c.Mounted {
+			c.Boot = thisBoot()
+			return overlay.Finish(reading, tree, home.data(c.Name), c.owner())
+		}
+		o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
+		return errors.Join(datadir.Write(reading, tree, home.data(c.Name), o), disk.Sync(string(home)))
+	})
+	return g.Wait()
+}
+
+// plan describes the clone's directory. It begins the overlay of a mounted clone on the way.
+func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (*datadir.Tree, error) {
 	s := settings{clone: c, standby: r.Standby, sockets: home.sockets(c.Name), workers: r.Workers, without: r.Without, having: func(ctx context.Context, extension string) ([]string, error) {
 		return datadir.WithExtension(ctx, src, c.LSN, extension)
 	}, known: sync.OnceValue(locales)}
-	var lease Lease
-	g, reading := errgroup.WithContext(ctx)
-	g.Go(func() error { s.known(); return nil })
-	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
-		held, err := client.Lease(ctx, pageapi.Lease{Pos: src.Position(), Holder: c.holder(), Moment: c.oneMoment()}, r.Lease)
-		lease = Lease{ID: held.ID, For: r.Lease, Expires: held.Expires, Moment: held.Moment}
-		return err
-	})
-	g.Go(func() error { return c.findSuperuser(reading, src) })
-	g.Go(func() error { return c.findDatabases(reading, src) })
-	g.Go(func() (err error) {
-		tree, err = client.PlanDirectory(reading, src, datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
-			return s.files(reading, cluster, source)
-		}}, 0)
-		return err
-	})
-	err = g.Wait()
-	c.Lease = lease
-	return tree, err
-}
-
-// write writes the clone's directory: all of it, or what must be there before it is mounted.
-func (c *Clone) write(ctx context.Context, tree *datadir.Tree, home Home, r Request) error {
-	c.Timeline, c.Notes = tree.Timeline, tree.Notes
-	if r.Copy {
-		o := datadir.WriteOptions{Progress: r.Progress, Every: 200 * time.Millisecond}
-		if os.Geteuid() == 0 {
-			o.Owner = &datadir.Owner{UID: c.Account.UID, GID: c.Account.GID}
-		}
-		return errors.Join(datadir.Write(ctx, tree, home.data(c.Name), o), disk.Sync(string(home)))
+	o := datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
+		return s.files(ctx, cluster, source)
+	}}
+	if c.Mounted {
+		from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
+		o.Begun = func(t *datadir.Tree) error { return overlay.Begin(ctx, t, from, home.data(c.Name), c.owner()) }
 	}
-	c.Boot = thisBoot()
+	tree, err := client.PlanDirectory(ctx, src, o, 0)
+	if err != nil || !c.Mounted {
+		return tree, err
+	}
 	if why := canMount(); why != nil {
 		free, _ := disk.Free(string(home))
-		return &NoMountError{Why: why, Bytes: tree.Bytes, Free: int64(free)}
+		return nil, &NoMountError{Why: why, Bytes: tree.Bytes, Free: int64(free)}
 	}
-	from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Database: c.first, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
-	return fusefs.Create(ctx, tree, from, fusefs.Options{Overlay: home.data(c.Name), Owner: c.Account.UID, Group: c.Account.GID})
+	return tree, nil
+}
+
+// owner is whom the clone's files are given to; nil: whoever writes them.
+func (c *Clone) owner() *datadir.Owner {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return &datadir.Owner{UID: c.Account.UID, GID: c.Account.GID}
 }
 
 // findSuperuser reads as whom a clone is used.

@@ -119,6 +119,7 @@ func (h Home) mountLog(name string) string {
 	return filepath.Join(h.dir(name), "mount.log")
 }
 func (h Home) processes(name string) string { return filepath.Join(h.dir(name), "processes.json") }
+func (h Home) pidFile(name string) string   { return filepath.Join(h.data(name), "postmaster.pid") }
 func (h Home) mountSays(name string) string { return filepath.Join(h.dir(name), "mount.out") }
 func (h Home) control() string              { return filepath.Join(string(h), "supervisor.sock") }
 
@@ -199,6 +200,26 @@ func (h Home) put(c *Clone) error {
 		return disk.Swap(h.spec(c.Name), append(b, '\n'))
 	}
 	return disk.Replace(h.spec(c.Name), append(b, '\n'))
+}
+
+// getProcesses reads which processes were started last for a clone. They may have ended.
+func (h Home) getProcesses(name string) (p processes, err error) {
+	b, err := os.ReadFile(h.processes(name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return p, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(b, &p)
+	}
+	return p, err
+}
+
+func (h Home) putProcesses(name string, p processes) error {
+	b, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	return disk.Swap(h.processes(name), b)
 }
 
 // sync makes the files of a new clone durable that are not mounted.

@@ -3,12 +3,9 @@ package clone
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -46,12 +43,6 @@ const (
 	Unfinished = "unfinished"
 )
 
-// processes are those of a clone. They are in processes.json for a later supervisor.
-type processes struct {
-	Mount  *process `json:"mount,omitempty"`
-	Server *process `json:"server,omitempty"`
-}
-
 // keeper keeps one clone as it should be. Its goroutine is the only one that starts, stops or changes the clone.
 type keeper struct {
 	home    Home
@@ -64,7 +55,7 @@ type keeper struct {
 	bytes   atomic.Int64 // on disk, as measured last
 
 	processes
-	early  *process // mounts the clone since it was made; nil: it does so no more
+	saved  processes // as processes.json has them
 	gate   *gate
 	failed int       // starts in a row
 	again  time.Time // when the next start is tried; zero: at once
@@ -305,23 +296,24 @@ func (k *keeper) now(state string, problem error) {
 	k.state, k.problem = state, problem
 }
 
-// adopt finds the processes that an earlier supervisor started.
+// adopt takes over the processes that were started before there was a keeper, by this supervisor or an earlier one.
 func (k *keeper) adopt(ctx context.Context) {
-	b, err := os.ReadFile(k.home.processes(k.clone.Name))
-	if err == nil {
-		err = json.Unmarshal(b, &k.processes)
+	defer k.home.lock(k.clone.Name)()
+	p := k.processes
+	if p == (processes{}) {
+		var err error
+		if p, err = k.home.getProcesses(k.clone.Name); err != nil {
+			k.log.Warn("the clone's processes are not known: it is started anew", "error", err)
+		}
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		k.log.Warn("the clone's processes are not known: it is started anew", "error", err)
+	living := func(p *process) *process {
+		if k.watch(ctx, p); !p.alive() {
+			return nil
+		}
+		return p
 	}
-	if !k.Mount.alive() {
-		k.own(nil, k.Server)
-	}
-	if !k.Server.alive() {
-		k.own(k.Mount, nil)
-	}
-	k.watch(ctx, k.Mount)
-	k.watch(ctx, k.Server)
+	k.saved = p
+	k.own(living(p.Mount), living(p.Server))
 }
 
 // watch tells the keeper when a process ends.
@@ -347,12 +339,16 @@ func (k *keeper) own(mount, server *process) {
 	k.processes = processes{mount, server}
 }
 
+// save writes processes.json, unless it is up to date.
 func (k *keeper) save() error {
-	b, err := json.Marshal(k.processes)
-	if err != nil {
-		return err
+	if k.saved == k.processes {
+		return nil
 	}
-	return disk.Swap(k.home.processes(k.clone.Name), b)
+	err := k.home.putProcesses(k.clone.Name, k.processes)
+	if err == nil {
+		k.saved = k.processes
+	}
+	return err
 }
 
 // start starts what does not run. Where that fails it is tried again later, each time after a longer pause.
@@ -384,27 +380,27 @@ func (k *keeper) interruptible(by context.CancelFunc) {
 
 // mount has the data directory mounted, by a process that does so already or by a new one.
 func (k *keeper) mount(ctx, short context.Context) error {
-	c, p := k.clone, k.early
-	if k.early = nil; p == nil {
-		var err error
-		if p, err = k.home.startMount(c.Name, k.program, "--user", c.Account.Name); err != nil {
+	c := k.clone
+	if k.Mount == nil {
+		p, err := k.home.startMount(c.Name, k.program, nil, "--user", c.Account.Name)
+		if err != nil {
 			return err
 		}
+		k.own(p, k.Server)
+		k.watch(ctx, p)
 	}
-	if err := k.home.mounted(short, c.Name, p); err != nil {
+	if err := k.home.mounted(short, c.Name, k.Mount); err != nil {
 		return err
 	}
-	k.own(p, k.Server)
-	k.watch(ctx, p)
 	if c.Hydrate { // it goes on where it was
-		p.signal(syscall.SIGUSR1)
+		k.Mount.signal(syscall.SIGUSR1)
 	}
 	return nil
 }
 
 // up mounts the data directory and starts the server. What it started lives as long as it will, and is watched until ctx ends; short ends the waiting for it.
 func (k *keeper) up(ctx, short context.Context) (err error) {
-	if k.clone.Mounted && !k.Mount.alive() && k.early == nil {
+	if k.clone.Mounted && !k.Mount.alive() {
 		// A server that has lost its files is of no use, and some of its processes may wait for ever.
 		if k.Server.alive() {
 			k.Server.kill()
@@ -417,12 +413,16 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 				return err
 			}
 		}
+		k.own(nil, nil)
+		if err := k.home.removeTornPID(k.clone.Name); err != nil {
+			return err
+		}
 		if err := k.settle(ctx); err != nil {
 			return err
 		}
 	}
 	c := k.clone
-	if c.Mounted && !k.Mount.alive() {
+	if c.Mounted {
 		if err := k.mount(ctx, short); err != nil {
 			return err
 		}
@@ -453,18 +453,22 @@ func (k *keeper) open(ctx context.Context) error {
 	c := *k.clone
 	fresh, onDisk := c.Boot != "" || c.Unsorted == nil, c
 	g, ctx := errgroup.WithContext(ctx)
+	starting, started := context.WithCancel(ctx)
 	g.Go(func() error {
 		if onDisk.Boot == "" {
 			return nil
 		}
+		_ = k.home.allocating(starting, onDisk.Name) // else the start is over
 		if err := k.home.sync(onDisk.Name); err != nil {
 			return err
 		}
+		k.bytes.Store(disk.Used(k.home.data(onDisk.Name)))
 		onDisk.Boot = ""
 		return k.home.put(&onDisk)
 	})
 	g.Go(func() error {
-		if !fresh {
+		defer started()
+		if c.Unsorted != nil {
 			return k.home.ready(ctx, k.clone, k.Server, func() reply { return ping(k.home.socket(&c), &c) })
 		}
 		marked, err := k.home.sorted(ctx, k.clone, k.Server)
@@ -479,7 +483,7 @@ func (k *keeper) open(ctx context.Context) error {
 	}
 	// Nobody need wait until this is written: a supervisor that does not find it looks after the indexes again.
 	c.Boot = ""
-	k.replace(&c, true)
+	k.replace(&c, onDisk.Unsorted == nil)
 	return nil
 }
 
@@ -508,7 +512,7 @@ func (k *keeper) gone(e exit) {
 		k.now(Stopped, nil)
 	case e.of == k.Server, e.of == k.Mount:
 		k.log.Warn("a process of the clone ended: it is started again", "server", e.of == k.Server)
-		k.now(Failed, errors.New("a process ended"))
+		k.now(Failed, cmp.Or(k.problem, errors.New("a process ended")))
 	}
 }
 

@@ -20,10 +20,10 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
-	if _, err := p.Supervisor.Start(ctx, c.Name); err != nil {
+	if _, err := p.Supervisor.StartNew(ctx, c); err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
 	config, err := p.Home.config(c)
 	if err != nil {
 		return err

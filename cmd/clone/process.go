@@ -24,6 +24,12 @@ type process struct {
 	cmd *exec.Cmd // nil for one that another supervisor started
 }
 
+// processes are those of a clone. They are in processes.json for a later supervisor.
+type processes struct {
+	Mount  *process `json:"mount,omitempty"`
+	Server *process `json:"server,omitempty"`
+}
+
 // started is the process that a command started.
 func started(cmd *exec.Cmd) (*process, error) {
 	start, err := startOf(cmd.Process.Pid)
@@ -84,7 +90,7 @@ func (p *process) wait(ctx context.Context) error {
 }
 
 // reap takes the exit status of an ended process, once, and tells whether all went well. That of another supervisor's child is not known.
-func (p *process) reap() (clean bool) { return p.cmd != nil && p.cmd.Wait() == nil }
+func (p *process) reap() (clean bool) { return p != nil && p.cmd != nil && p.cmd.Wait() == nil }
 
 // children are the processes that a process started and that still run.
 func children(pid int) (pids []int) {

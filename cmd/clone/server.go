@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"everpage/wal/retry"
 )
 
 // command prepares a program that goes on without the supervisor, with its output in a log.
@@ -67,6 +69,39 @@ func (h Home) startServer(c *Clone) (*process, error) {
 	return started(cmd)
 }
 
+// pidLines counts the lines that a clone's postmaster.pid has in the overlay. The server's account may have put anything in its place.
+func (h Home) pidLines(name string) (int, error) {
+	fd, err := syscall.Open(h.pidFile(name), syscall.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer syscall.Close(fd)
+	var b [1 << 10]byte
+	n, err := syscall.Read(fd, b[:])
+	return bytes.Count(b[:max(n, 0)], []byte("\n")), err
+}
+
+// removeTornPID removes a postmaster.pid that a power loss has left without a process number: no server would start (CreateLockFile). The clone is not mounted.
+func (h Home) removeTornPID(name string) error {
+	if lines, err := h.pidLines(name); err != nil || lines > 0 {
+		return nil
+	}
+	return os.Remove(h.pidFile(name))
+}
+
+// allocating returns when a new clone's server has begun to set up its shared memory. It then needs no file for a third of its start, so other work delays it least.
+func (h Home) allocating(ctx context.Context, name string) error {
+	const shmemLine = 7 // LOCK_FILE_LINE_SHMEM_KEY
+	for {
+		if lines, _ := h.pidLines(name); lines >= shmemLine {
+			return nil
+		}
+		if err := retry.Sleep(ctx, readyPoll/2); err != nil {
+			return err
+		}
+	}
+}
+
 const (
 	readyPoll = 2 * time.Millisecond   // how often what starts is looked at
 	alivePoll = 50 * time.Millisecond  // how often a starting process is checked for its end, which is the slowest of these checks
@@ -88,12 +123,16 @@ func (h Home) ready(ctx context.Context, c *Clone, server *process, ask func() r
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
 	said, asked, seen := int64(0), time.Time{}, time.Now()
+	earlier := int64(0) // bytes of the log that are from other starts
 	for {
 		info, err := os.Stat(h.log(c.Name))
 		if err != nil {
 			return err
 		}
-		if n := info.Size(); n != said && !beginning(h.log(c.Name), n) || time.Since(asked) > quietPoll {
+		if asked.IsZero() && c.Boot == "" {
+			earlier = info.Size()
+		}
+		if n := info.Size(); n != said && !beginning(h.log(c.Name), earlier, n) || time.Since(asked) > quietPoll {
 			said = n
 			switch ask() {
 			case accepts:
@@ -117,14 +156,20 @@ func (h Home) ready(ctx context.Context, c *Clone, server *process, ask func() r
 	}
 }
 
-// beginning tells whether a log has fewer lines than a server writes until it accepts connections: which release it is, where it listens, when it was shut down, and that it
+// beginning tells whether a part of a log has fewer lines than a server writes until it accepts connections: which release it is, where it listens, when it was shut down, and that it
 // is ready.
-func beginning(log string, size int64) bool {
+func beginning(log string, from, to int64) bool {
 	const lines, most = 4, 4 << 10
-	if size > most {
+	if to < from || to-from > most {
 		return false
 	}
-	b, err := os.ReadFile(log)
+	f, err := os.Open(log)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	b := make([]byte, to-from)
+	_, err = f.ReadAt(b, from)
 	return err == nil && bytes.Count(b, []byte("\n")) < lines
 }
 
@@ -211,8 +256,8 @@ func lastLines(path string) string {
 	return lines[len(lines)-1]
 }
 
-// startMount starts the process that mounts a clone's data directory.
-func (h Home) startMount(name, program string, more ...string) (*process, error) {
+// startMount starts the process that mounts a clone's data directory. connection is that of fusefs.Connect, or nil.
+func (h Home) startMount(name, program string, connection *os.File, more ...string) (*process, error) {
 	log, err := openLog(h.mountLog(name))
 	if err != nil {
 		return nil, err
@@ -226,6 +271,9 @@ func (h Home) startMount(name, program string, more ...string) (*process, error)
 	defer out.Close()
 	cmd := command(log, program, append([]string{"mount", "--overlay", h.data(name), "--at", h.mount(name)}, more...)...)
 	cmd.Stdout = out
+	if connection != nil {
+		cmd.Args, cmd.ExtraFiles = append(cmd.Args, "--connection", "3"), []*os.File{connection}
+	}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -245,13 +293,10 @@ func (h Home) mounted(ctx context.Context, name string, p *process) error {
 			return nil
 		}
 		if !p.alive() {
-			p.reap()
 			return fmt.Errorf("clone %s can't be mounted: %s", name, lastLines(h.mountLog(name)))
 		}
 		select {
 		case <-ctx.Done():
-			p.kill()
-			p.reap()
 			return context.Cause(ctx)
 		case <-tick.C:
 		}

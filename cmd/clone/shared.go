@@ -148,11 +148,8 @@ func (p *Pool) open(ctx context.Context, at pageapi.Position, last time.Time) (*
 		p.mu.Lock()
 		delete(p.written, c.Name) // an earlier one had the name
 		p.mu.Unlock()
-		s, err := p.Supervisor.Start(ctx, c.Name)
-		if err != nil {
-			return nil, errors.Join(err, p.Supervisor.Remove(ctx, c.Name))
-		}
-		return s.Clone, nil // which knows what the supervisor has written to it
+		s, err := p.Supervisor.StartNew(ctx, c)
+		return s.Clone, err // which knows what the supervisor has written to it
 	}
 }
 

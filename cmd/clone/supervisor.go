@@ -28,7 +28,7 @@ type Supervisor struct {
 
 	mu      sync.Mutex
 	keepers map[string]*keeper
-	early   map[string]*process // mounts of clones that are being made
+	early   map[string]*processes // of clones that are being made
 	running sync.WaitGroup
 }
 
@@ -64,7 +64,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 		return errors.Join(err, listener.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}, early: map[string]*process{}}
+	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}, early: map[string]*processes{}}
 	defer s.running.Wait()
 	defer cancel()
 	names, err := home.names()
@@ -74,6 +74,9 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	for _, name := range names {
 		if _, err := s.keeper(ctx, name); err != nil {
 			log.Warn("a clone can't be kept", "clone", name, "error", err)
+			if p, _ := home.getProcesses(name); errors.Is(err, errUnfinished) {
+				s.holdEarly(ctx, name, &p)
+			}
 		}
 	}
 	server := &http.Server{Handler: s.handler(ctx), ReadHeaderTimeout: 10 * time.Second}
@@ -127,7 +130,9 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 		return nil, err
 	}
 	k := newKeeper(s.home, c, s.program, s.log)
-	k.early = s.early[name]
+	if p := s.early[name]; p != nil {
+		k.processes = *p
+	}
 	delete(s.early, name)
 	s.keepers[name] = k
 	s.running.Go(func() {
@@ -139,27 +144,6 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 	return k, nil
 }
 
-// expect starts the mount of a clone while that is being made: a process takes as long to begin as the clone's directory to be written. It ends by itself if the clone is
-// not finished.
-func (s *Supervisor) expect(name string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for other, p := range s.early {
-		if !p.alive() {
-			p.reap()
-			delete(s.early, other)
-		}
-	}
-	if s.keepers[name] != nil || s.early[name] != nil {
-		return nil
-	}
-	p, err := s.home.startMount(name, s.program, "--await")
-	if err == nil {
-		s.early[name] = p
-	}
-	return err
-}
-
 // answer is what the supervisor says to its clients.
 type answer struct {
 	Clones   []State `json:"clones,omitempty"`
@@ -169,14 +153,14 @@ type answer struct {
 
 func (s *Supervisor) handler(life context.Context) http.Handler {
 	mux := http.NewServeMux()
-	handle := func(pattern string, fn func(ctx context.Context, name string) ([]State, error)) {
+	handle := func(pattern string, fn func(ctx context.Context, r *http.Request) ([]State, error)) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			defer context.AfterFunc(life, cancel)()
 			var a answer
 			var err error
-			if a.Clones, err = fn(ctx, r.PathValue("name")); err != nil {
+			if a.Clones, err = fn(ctx, r); err != nil {
 				a.Error = err.Error()
 				if missing, ok := errors.AsType[*NotFoundError](err); ok {
 					a.NotFound = missing.Name
@@ -185,11 +169,17 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 			_ = json.NewEncoder(w).Encode(a)
 		})
 	}
-	handle("GET /clones", func(context.Context, string) ([]State, error) { return s.list(life) })
-	handle("POST /clones/{name}/"+string(expect), func(_ context.Context, name string) ([]State, error) { return nil, s.expect(name) })
+	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
+	handle("POST /clones/{name}/"+string(expect), func(_ context.Context, r *http.Request) ([]State, error) {
+		var c Clone
+		if err := json.NewDecoder(r.Body).Decode(&c); err != nil {
+			return nil, err
+		}
+		return nil, s.expect(life, &c)
+	})
 	for _, v := range []verb{start, stop, hydrate, keep, remove} {
-		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, name string) ([]State, error) {
-			k, err := s.keeper(life, name)
+		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {
+			k, err := s.keeper(life, r.PathValue("name"))
 			if err != nil {
 				return nil, err
 			}

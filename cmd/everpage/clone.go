@@ -135,6 +135,7 @@ their role had at that moment.`,
 				return err
 			}
 			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, copied, strings.Split(g.server, ","), g.access
+			r.Major = resolution.Major
 			for _, e := range resolution.Around {
 				if e.End <= resolution.LSN {
 					r.Time = e.Time.Time()
@@ -150,7 +151,7 @@ their role had at that moment.`,
 					return err
 				}
 				r.Supervisor = s
-				_, err = clone.Create(ctx, client, h, r)
+				made, err := clone.Create(ctx, client, h, r)
 				p.done()
 				if none, ok := errors.AsType[*clone.NoMountError](err); ok {
 					return fmt.Errorf("clones can't be mounted here: %w; --copy writes all %s instead, and %s are free", none.Why, values.Size(none.Bytes), values.Size(none.Free))
@@ -158,10 +159,9 @@ their role had at that moment.`,
 				if err != nil {
 					return err
 				}
-				state, err := s.Start(ctx, r.Name)
+				state, err := s.StartNew(ctx, made)
 				if err != nil {
-					// The clone can't be used: whoever asks again wants the name.
-					return errors.Join(err, s.Remove(context.WithoutCancel(ctx), r.Name))
+					return err
 				}
 				v := createdClone{State: state, Seconds: time.Since(began).Seconds(), Target: resolutionJSON(resolution)}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printCreated(w, v, resolution) })

@@ -171,7 +171,8 @@ func newMounted(t *testing.T, n *nodetest.Node, servers string, primary *pgtest.
 	tree, from := planned(t, n, at)
 	from.Servers = strings.Split(servers, ",")
 	described := time.Since(began)
-	if err := fusefs.Create(t.Context(), tree, from, m.Options); err != nil {
+	account := &datadir.Owner{UID: m.Owner, GID: m.Group}
+	if err := errors.Join(overlay.Begin(t.Context(), tree, from, m.Overlay, account), overlay.Finish(t.Context(), tree, m.Overlay, account)); err != nil {
 		t.Fatal(err)
 	}
 	created := time.Since(began)

@@ -34,6 +34,8 @@ type Options struct {
 	Histories map[pg.TimelineID][]byte
 	// Reason stands in the new history file, for people.
 	Reason string
+	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs Configuration.
+	Begun func(*Tree) error
 	// Now is the time that pg_control bears.
 	Now time.Time
 	// TablespaceTarget tells where the link of a tablespace points. Nil makes directories in pg_tblspc of all tablespaces.
@@ -73,16 +75,37 @@ type Tree struct {
 	src     Source
 	entries []*Entry // all but the files of Forks
 	all     func() []*Entry
-	part    bool
+	part    bool // it is a Head or a Rest
+	rest    bool
 }
 
-// WithoutForks is the tree without the files of Forks, and apart from it pg_control. Write writes it like a whole one.
-func (t *Tree) WithoutForks() (part *Tree, control *Entry) {
+// InHead tells whether a server reads a path before it sets up its shared memory (PostmasterMain).
+func InHead(path string) bool {
+	switch path {
+	case "PG_VERSION", mainConf, autoConf, "global", ControlPath:
+		return true
+	}
+	return false
+}
+
+// Head is the part of the tree that is InHead, and apart from it pg_control. Write writes it like a whole tree.
+func (t *Tree) Head() (part *Tree, control *Entry) {
+	control = t.entries[slices.IndexFunc(t.entries, func(e *Entry) bool { return e.Path == ControlPath })]
+	return t.only(func(e *Entry) bool { return InHead(e.Path) && e != control }), control
+}
+
+// Rest is the tree without its Head and the files of Forks. Write adds it to the directory that has the Head.
+func (t *Tree) Rest() *Tree {
+	p := t.only(func(e *Entry) bool { return !InHead(e.Path) })
+	p.rest = true
+	return p
+}
+
+func (t *Tree) only(wanted func(*Entry) bool) *Tree {
 	p := *t
 	p.part, p.Forks, p.entries, p.Bytes, p.Files = true, nil, nil, 0, 0
 	for _, e := range t.entries {
-		if e.Path == ControlPath {
-			control = e
+		if !wanted(e) {
 			continue
 		}
 		if e.Mode.IsRegular() {
@@ -92,7 +115,7 @@ func (t *Tree) WithoutForks() (part *Tree, control *Entry) {
 		p.entries = append(p.entries, e)
 	}
 	p.all = sync.OnceValue(p.list)
-	return &p, control
+	return &p
 }
 
 // Entries are all files, directories and links, each directory before what is in it.
@@ -163,7 +186,12 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	if err := b.preflight(ctx); err != nil {
 		return nil, err
 	}
-	for _, step := range []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config} {
+	steps := []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config}
+	if o.Begun != nil {
+		begun := func(context.Context) error { return o.Begun(b.tree) }
+		steps = []func(context.Context) error{b.fixed, b.control, b.config, begun, b.relations, b.slrus, b.small}
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
@@ -230,15 +258,20 @@ func (b *builder) fixed(context.Context) error {
 	return b.static("PG_VERSION", fmt.Appendf(nil, "%d\n", b.major))
 }
 
+const relationsPart = 1024
+
 // relations adds the files of all relations: no free space maps, which the WAL does not cover, and what unlogged relations have after a crash.
 func (b *builder) relations(ctx context.Context) error {
-	var all []Relation
+	var parts [][]Relation // one slice that grows would be copied many times
 	unlogged := map[pg.RelFileLocator]bool{}
 	err := b.src.Relations(ctx, b.o.At, func(r Relation) error {
 		if r.Fork == pg.InitFork {
 			unlogged[r.RelFileLocator] = true
 		}
-		all = append(all, r)
+		if len(parts) == 0 || len(parts[len(parts)-1]) == relationsPart {
+			parts = append(parts, make([]Relation, 0, relationsPart))
+		}
+		parts[len(parts)-1] = append(parts[len(parts)-1], r)
 		return nil
 	})
 	if err != nil {
@@ -248,10 +281,16 @@ func (b *builder) relations(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(all, func(x, y Relation) int { return pg.PageKey{RelFork: x.RelFork}.Compare(pg.PageKey{RelFork: y.RelFork}) })
-	b.tree.Forks = make([]Relation, 0, len(all))
+	all := slices.Concat(parts...)
+	slices.SortFunc(all, func(x, y Relation) int {
+		if x.Rel != y.Rel && x.DB == y.DB && x.Spc == y.Spc { // as nearly always
+			return cmp.Compare(x.Rel, y.Rel)
+		}
+		return pg.PageKey{RelFork: x.RelFork}.Compare(pg.PageKey{RelFork: y.RelFork})
+	})
+	b.tree.Forks = all[:0] // filtered in place
 	for i, r := range all {
-		if i > 0 && all[i-1].RelFork == r.RelFork {
+		if i+1 < len(all) && all[i+1].RelFork == r.RelFork {
 			return twice(b.major.RelationPath(r.RelFork, 0))
 		}
 		if r.Fork == pg.MainFork && r.Blocks > 0 && r.RelFileLocator == subscriptions {

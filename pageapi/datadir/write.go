@@ -72,7 +72,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if err != nil {
 		return err
 	}
-	if err := CheckEmpty(dir); err != nil {
+	if err := CheckEmpty(dir); err != nil && !t.rest {
 		return err
 	}
 	for _, e := range t.Entries() {
@@ -132,8 +132,10 @@ func (w *writer) path(e *Entry) string { return filepath.Join(w.dir, filepath.Fr
 
 // makePlaces makes the directory and those of tablespaces.
 func (w *writer) makePlaces() error {
-	if err := w.o.Owner.claim(w.dir); err != nil {
-		return err
+	if !w.tree.rest {
+		if err := w.o.Owner.claim(w.dir); err != nil {
+			return err
+		}
 	}
 	for _, e := range w.tree.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
@@ -246,6 +248,9 @@ type part struct {
 
 // parallel writes files with several workers, until the first error. What a worker takes at once is a part of a large file, or many small files.
 func (w *writer) parallel(ctx context.Context, files []*Entry) error {
+	if len(files) == 0 {
+		return nil
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	work := make(chan []part)
@@ -263,8 +268,12 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 				buf = direct[i*writeBuffer:][:writeBuffer]
 			}
 			for parts := range work {
-				if buf == nil {
-					buf = make([]byte, writeBuffer)
+				n := 0
+				for _, p := range parts {
+					n += p.n
+				}
+				if len(buf) < n {
+					buf = make([]byte, min(2*n, writeBuffer))
 				}
 				reading <- struct{}{}
 				err := readParts(ctx, parts, buf)

@@ -23,27 +23,19 @@ import (
 
 // Options say what is mounted where, and for whom.
 type Options struct {
-	Overlay      string        // local directory, laid out like PGDATA; Create makes it
+	Overlay      string        // local directory, laid out like PGDATA
 	Mountpoint   string        // an existing directory
 	Owner, Group int           // uid and gid of the server's user
 	Wait         time.Duration // how long a read waits for the cluster until it fails with an I/O error; 0: as long as it takes
 	Log          *slog.Logger
-}
-
-// Create writes to the overlay what must be local before a first mount: all of a tree but the pages of relations. The caller makes it durable.
-func Create(ctx context.Context, t *datadir.Tree, from overlay.Origin, o Options) error {
-	w := datadir.WriteOptions{Unsynced: true}
-	if os.Geteuid() == 0 {
-		w.Owner = &datadir.Owner{UID: o.Owner, GID: o.Group}
-	}
-	return overlay.Create(ctx, t, from, o.Overlay, w)
+	Await        time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
+	Connection   int           // the descriptor of what Connect returned for the mount point; 0: nothing is mounted there yet
 }
 
 // FS is a mounted overlay.
 type FS struct {
 	dir    *overlay.Dir
 	server *fuse.Server
-	point  string
 	served sync.WaitGroup
 	err    error // of the end, once served
 }
@@ -53,6 +45,20 @@ const (
 	readAheadKB   = 4096
 	maxBackground = 64
 )
+
+// Connect mounts a file system that nobody serves yet, and returns the kernel's connection for Options.Connection. Whoever uses the mount point waits until Mount
+// serves it, or gets an error when the last copy of the connection is closed. Only root may call it.
+func Connect(mountpoint string) (*os.File, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) // os.Open would make it non-blocking
+	if err != nil {
+		return nil, fmt.Errorf("FUSE can't be used: %w", err)
+	}
+	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
+	if err := unix.Mount("everpage", mountpoint, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", mountpoint, err), unix.Close(fd))
+	}
+	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
+}
 
 // Mount serves the overlay at the mount point, until it is unmounted or ctx ends. It is ready when Mount returns.
 func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, error) {
@@ -64,28 +70,35 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, err
 	}
 	point, err := filepath.Abs(o.Mountpoint)
-	if err == nil {
+	if err == nil && o.Connection == 0 { // else a look at it would wait for this process
 		point, err = filepath.EvalSymlinks(point) // as the kernel will name it
 	}
 	if err != nil {
 		return nil, err
 	}
-	d, err := overlay.Open(dir, pages, overlay.Options{UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log})
+	d, err := overlay.Open(dir, pages, overlay.Options{UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Begun: o.Await > 0})
 	if err != nil {
 		return nil, err
 	}
-	f := &FS{dir: d, point: point}
+	f := &FS{dir: d}
 	options := &fuse.MountOptions{
 		FsName: "everpage", Name: "everpage", DirectMount: os.Geteuid() == 0, AllowOther: os.Geteuid() == 0, Options: []string{"default_permissions"},
 		MaxWrite: requestBytes, MaxBackground: maxBackground,
-		ExplicitDataCacheControl: true, DisableXAttrs: true, DisableReadDirPlus: true, DisableSplice: true, // a pipe is smaller than such a request
+		ExplicitDataCacheControl: true, EnableSymlinkCaching: true, DisableXAttrs: true, DisableReadDirPlus: true, DisableSplice: true, // a pipe is smaller than such a request
 		// Writes that the kernel gathers cost a sixth. It can't have that and files of its own at once.
 		ExtraCapabilities: fuse.CAP_WRITEBACK_CACHE, DisabledCapabilities: fuse.CAP_PASSTHROUGH,
 	}
 	t := newTree(d, filepath.Join(dir, walDir))
-	f.server, err = fuse.NewServer(t, point, options)
+	at := point
+	if o.Connection != 0 {
+		at, options.DirectMount = fmt.Sprint("/dev/fd/", o.Connection), false
+	}
+	f.server, err = fuse.NewServer(t, at, options)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), d.Close())
+	}
+	if err := readAhead(point); err != nil { // a file keeps the one that it was opened with
+		o.Log.Warn("sequential scans will be slower: the read-ahead can't be set", "error", err)
 	}
 	f.served.Go(func() {
 		f.server.Serve()
@@ -93,18 +106,16 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		f.err = d.Close()
 	})
 	f.served.Go(t.warn)
-	f.served.Go(d.Warm)
-	if err := errors.Join(closeOnExec(), f.server.WaitMount()); err != nil {
+	if o.Await > 0 {
+		short, cancel := context.WithTimeout(ctx, o.Await)
+		defer cancel()
+		t.unfinished = d.AwaitFinished(short)
+	}
+	close(t.opened)
+	if err := errors.Join(t.unfinished, closeOnExec(), f.server.WaitMount()); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), Abort(point), f.Wait())
 	}
-	if err := readAhead(point); err != nil {
-		o.Log.Warn("sequential scans will be slower: the read-ahead can't be set", "error", err)
-	}
-	context.AfterFunc(ctx, func() {
-		if f.Unmount() != nil {
-			_ = detach(point, 0) // whoever is still there is served to the end
-		}
-	})
+	context.AfterFunc(ctx, func() { _ = detach(point, 0) }) // whoever is still there is served to the end
 	return f, nil
 }
 
@@ -112,14 +123,6 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 func (f *FS) Wait() error {
 	f.served.Wait()
 	return f.err
-}
-
-// Unmount ends the mount. It fails while a process has a file of it open.
-func (f *FS) Unmount() error {
-	if err := f.server.Unmount(); err != nil {
-		return fmt.Errorf("%s can't be unmounted: %w; is a server still running there?", f.point, err)
-	}
-	return f.Wait()
 }
 
 // Hydrate makes all pages local, while the server goes on. The overlay is then an ordinary data directory.

@@ -14,6 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 )
 
@@ -30,6 +31,10 @@ type tree struct {
 	server             *fuse.Server
 	wal                string // where pg_wal leads
 	space              space
+	sweep              sweep
+
+	opened     chan struct{} // closed when the overlay is finished, or will not be
+	unfinished error         // why it will not
 
 	mu    sync.RWMutex
 	nodes map[uint64]*node
@@ -48,7 +53,7 @@ type node struct {
 
 func newTree(d *overlay.Dir, wal string) *tree {
 	root := &node{id: fuse.FUSE_ROOT_ID, path: ".", lookups: 1}
-	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, last: fuse.FUSE_ROOT_ID,
+	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, opened: make(chan struct{}), last: fuse.FUSE_ROOT_ID,
 		nodes: map[uint64]*node{root.id: root}, names: map[string]*node{}, lists: map[uint64][]overlay.Name{}, space: space{over: make(chan struct{}, 1)}}
 }
 
@@ -91,7 +96,17 @@ func (t *tree) child(dir uint64, name string) string { return path.Join(t.path(d
 
 // Lookup implements fuse.RawFileSystem.
 func (t *tree) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	return t.enter(t.child(h.NodeId, name), out)
+	p := t.child(h.NodeId, name)
+	if !datadir.InHead(p) && p != pidFile && !t.finished() {
+		return fuse.EIO
+	}
+	return t.enter(p, out)
+}
+
+// finished waits until the overlay has all names. It is false if that has failed. The kernel looks a name up before it does anything else with it.
+func (t *tree) finished() bool {
+	<-t.opened
+	return t.unfinished == nil
 }
 
 // enter gives the kernel the node of a path, or tells it to remember that there is none.
@@ -311,6 +326,7 @@ func (t *tree) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fu
 	t.mu.Lock()
 	t.add(p, f)
 	t.mu.Unlock()
+	t.sweep.created(p, in.Pid)
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	return t.enter(p, &out.EntryOut)
 }
@@ -347,6 +363,10 @@ func (t *tree) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (
 
 // Fsync implements fuse.RawFileSystem.
 func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	if t.path(in.NodeId) == pidFile { // a server syncs it six times at its start, though it means nothing after a power loss
+		t.sweep.end()
+		return fuse.OK
+	}
 	return status(t.node(in.NodeId).file.Sync(in.FsyncFlags&1 != 0))
 }
 
@@ -372,12 +392,19 @@ func (t *tree) OpenDir(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fus
 
 // ReadDir implements fuse.RawFileSystem. An open directory is listed as it is when it is read from its start.
 func (t *tree) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	if !t.finished() {
+		return fuse.EIO
+	}
 	t.mu.RLock()
 	list := t.lists[in.Fh]
 	t.mu.RUnlock()
 	if in.Offset == 0 {
 		p := t.path(in.NodeId)
-		names, err := t.dir.ReadDir(p)
+		read := t.dir.ReadDir
+		if t.sweep.by(in.Pid) {
+			read = t.dir.ReadLocalDir
+		}
+		names, err := read(p)
 		if err != nil {
 			return status(err)
 		}

@@ -24,7 +24,7 @@ type disk interface {
 	chmod(name string, mode fs.FileMode) error
 	chown(name string, uid, gid int) error
 	syncDir(name string) error
-	// space tells the bytes that are free for this process, and all.
+	// space tells the bytes that are free for this process, and those together with the used ones, as df counts them.
 	space() (free, all uint64, err error)
 	close() error
 }
@@ -116,7 +116,7 @@ func (d rootDisk) space() (free, all uint64, err error) {
 	defer f.Close()
 	var st syscall.Statfs_t
 	err = syscall.Fstatfs(int(f.Fd()), &st)
-	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), err
+	return st.Bavail * uint64(st.Bsize), (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize), err
 }
 
 func (f rootFile) syncData() error { return unix.Fdatasync(int(f.Fd())) }
@@ -161,7 +161,9 @@ func readFile(d disk, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return io.ReadAll(io.NewSectionReader(f, 0, st.Size))
+	b := make([]byte, st.Size)
+	_, err = io.ReadFull(io.NewSectionReader(f, 0, st.Size), b)
+	return b, err
 }
 
 // replaceFile makes a file with a content durable, whole or not at all.

@@ -25,6 +25,9 @@ const (
 // keptCached is after how many pages read the kernel is told to drop the kept ones from memory. It has them as pages of the mount, too, and would push those out.
 const keptCached = 1 << 30 / pg.BlockSize
 
+// keptAfter is how many bytes are read before any are kept. A server reads so much to start, and has those pages in its own buffers.
+const keptAfter = 4 << 20
+
 // kept has pages of the page servers that were read once. The kernel forgets them whenever it likes to, and a page server takes much longer than a disk. They are no
 // part of the overlay: their file has no name, is never synced, and goes with the process. No page in it ever changes, as it is that of the overlay's LSN. Since nobody
 // syncs the file, nobody hears of a write that the disk refused: each page is held against its checksum.
@@ -34,6 +37,7 @@ type kept struct {
 	mu      sync.Mutex
 	file    file // nil: none was kept yet, or there is no space
 	size    int64
+	skip    int64          // bytes that are still to pass before any are kept
 	added   int64          // since the space was looked at
 	read    pg.BlockNumber // since the kernel was told to drop them
 	drop    chan struct{}  // has watch tell it
@@ -128,7 +132,7 @@ func (k *kept) add(s segment, blocks, first pg.BlockNumber, pages []byte) {
 func (k *kept) claim(s segment, blocks, from, end pg.BlockNumber) (r *region, first, n pg.BlockNumber) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.closed {
+	if k.skip -= int64(end-from) * pg.BlockSize; k.closed || k.skip > 0 {
 		return nil, 0, 0
 	}
 	if k.added += int64(end-from) * pg.BlockSize; k.added >= keptLookAfter {

@@ -138,7 +138,7 @@ func newModel(t *testing.T, r *rand.Rand) *model {
 	for _, dir := range []string{"global", "base", "base/5"} {
 		err = errors.Join(err, m.disk.mkdir(dir, 0))
 	}
-	m.must(errors.Join(err, m.disk.syncDir("."), m.disk.syncDir("base"), writeMeta(m.disk, rels.encode(), []byte("control"), origin)))
+	m.must(errors.Join(err, m.disk.syncDir("."), m.disk.syncDir("base"), writeMeta(m.disk, []byte("control"), origin, nil), replaceFile(m.disk, relationsFile, rels.encode())))
 	m.open()
 	return m
 }

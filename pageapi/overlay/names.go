@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -131,18 +132,33 @@ func (d *Dir) drop(f *File) {
 func (d *Dir) ReadDir(dir string) ([]Name, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	entries, err := d.disk.readDir(dir)
+	names, err := d.readLocalDir(dir)
 	if err != nil {
 		return nil, err
 	}
-	n := len(entries) + 1
+	n := 0
 	d.rels.within(dir, func(segment) { n++ })
-	names := make([]Name, 0, n)
+	names = slices.Grow(names, n)
 	d.rels.within(dir, func(s segment) {
 		if _, over := d.ends.of[s]; !over {
 			names = append(names, Name{pg.RelationFileName(s.RelFork, s.number), syscall.S_IFREG})
 		}
 	})
+	return names, nil
+}
+
+// ReadLocalDir is ReadDir without the files that have pages at the page servers.
+func (d *Dir) ReadLocalDir(dir string) ([]Name, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.readLocalDir(dir)
+}
+
+func (d *Dir) readLocalDir(dir string) (names []Name, err error) {
+	entries, err := d.disk.readDir(dir)
+	if err != nil {
+		return nil, err
+	}
 	for _, e := range entries {
 		p := path.Join(dir, e.Name)
 		_, _, listed := d.lives(p)

@@ -25,6 +25,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Names below the overlay.
@@ -42,7 +43,7 @@ type Origin struct {
 	// Wait is the Options.Wait that a mount should use; nil: its default.
 	Wait *time.Duration `json:"wait,omitempty"`
 
-	Format    int         `json:"format"` // set by Create
+	Format    int         `json:"format"` // set by Begin
 	Servers   []string    `json:"servers"`
 	Access    link.Access `json:"access,omitzero"` // how they are reached
 	Branch    uint32      `json:"branch"`
@@ -50,7 +51,6 @@ type Origin struct {
 	Major     pg.Major    `json:"major"`
 	Checksums bool        `json:"checksums"`
 	HintBits  bool        `json:"hint_bits,omitempty"` // pages are to be read through a datadir.Hinter
-	Database  pg.Oid      `json:"database,omitempty"`  // in which the first session will begin; 0: that is not known
 }
 
 const format = 1
@@ -73,28 +73,25 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	return o, nil
 }
 
-const (
-	awaitPoll = time.Millisecond // how often an overlay is looked for that is being made
-	awaitLook = 50               // polls, after which its directory is looked for, too
-)
+// awaitPoll is how often an overlay is looked for that is being made.
+const awaitPoll = time.Millisecond
 
-// Await returns when another process has finished an overlay. It fails if the directory goes.
+// Await returns when another process has begun an overlay, or when ctx ends.
 func Await(ctx context.Context, dir string) error {
-	tick := time.NewTicker(awaitPoll)
-	defer tick.Stop()
-	for n := 0; ; n++ {
-		if _, err := os.Stat(path.Join(dir, originFile)); err == nil {
-			return nil
+	return await(ctx, func() error {
+		_, err := os.Stat(path.Join(dir, originFile))
+		return err
+	})
+}
+
+// await calls read until its file exists.
+func await(ctx context.Context, read func() error) error {
+	for {
+		if err := read(); !errors.Is(err, fs.ErrNotExist) {
+			return err
 		}
-		if n%awaitLook == 0 {
-			if _, err := os.Stat(dir); err != nil {
-				return err
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
+		if err := retry.Sleep(ctx, awaitPoll); err != nil {
+			return fmt.Errorf("the overlay was not finished: %w", err)
 		}
 	}
 }
@@ -105,15 +102,11 @@ func Complete(dir string) bool {
 	return err == nil
 }
 
-// Create writes all of a tree but the pages of relations, and the list of these. dir must be absent or empty. It is an overlay when Create has returned, and nothing
-// before. If o says that nothing is to be synced, that is so only once the caller has done it.
-func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, o datadir.WriteOptions) error {
-	rels := relations{t.Major, t.Forks}
-	part, control := t.WithoutForks()
-	if control == nil {
-		return fmt.Errorf("the tree has no %s", datadir.ControlPath)
-	}
-	if err := datadir.Write(ctx, part, dir, o); err != nil {
+// Begin writes the head of a tree, on which a server can begin to start. dir must be absent or empty. It is an overlay after Finish. Neither syncs anything: the caller
+// does, before anybody relies on it. owner is that of datadir.WriteOptions.
+func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
+	part, control := t.Head()
+	if err := datadir.Write(ctx, part, dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
 		return err
 	}
 	content := make([]byte, control.Size)
@@ -129,31 +122,33 @@ func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, o dat
 	if err != nil {
 		return err
 	}
-	to := disk
-	if o.Unsynced {
-		to = unsyncedDisk{disk}
-	}
-	err = writeMeta(to, rels.encode(), content, origin)
-	if err == nil && o.Owner != nil { // the server reads it, and finds it in its place once all pages are local
-		err = disk.chown(controlFile, o.Owner.UID, o.Owner.GID)
-	}
-	return errors.Join(err, disk.close())
+	return errors.Join(writeMeta(unsyncedDisk{disk}, content, origin, owner), disk.close())
 }
 
-// writeMeta makes an overlay of a directory that has all that is local. What ReadOrigin reads comes last.
-func writeMeta(d disk, rels, control, origin []byte) error {
-	if err := errors.Join(d.mkdir(metaDir, 0o700), d.mkdir(pagesDir, 0o700), d.syncDir("."), d.syncDir(metaDir)); err != nil {
+// writeMeta writes the folder of a new overlay, but for the list of relations. What ReadOrigin reads comes last.
+func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
+	if err := errors.Join(d.mkdir(metaDir, 0o700), d.mkdir(pagesDir, 0o700), d.syncDir("."), replaceFile(d, endsFile, nil), replaceFile(d, controlFile, control)); err != nil {
 		return err
 	}
-	for _, f := range []struct {
-		name    string
-		content []byte
-	}{{relationsFile, rels}, {endsFile, nil}, {controlFile, control}, {originFile, origin}} {
-		if err := replaceFile(d, f.name, f.content); err != nil {
+	if owner != nil { // the server reads it, and finds it in its place once all pages are local
+		if err := d.chown(controlFile, owner.UID, owner.GID); err != nil {
 			return err
 		}
 	}
-	return nil
+	return replaceFile(d, originFile, origin)
+}
+
+// Finish writes what Begin has left of a tree, but for the pages of relations. The list of these comes last.
+func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
+	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
+		return err
+	}
+	disk, err := openDisk(dir)
+	if err != nil {
+		return err
+	}
+	rels := relations{t.Major, t.Forks}
+	return errors.Join(replaceFile(unsyncedDisk{disk}, relationsFile, rels.encode()), disk.close())
 }
 
 // Options say how an overlay is served.
@@ -161,6 +156,8 @@ type Options struct {
 	UID, GID int           // whom new files of relations belong to
 	Wait     time.Duration // bounds how long a page is waited for; 0: as long as it takes
 	Log      *slog.Logger  // is told why a page could not be read
+	// Begun says that the overlay may not be finished yet. Until AwaitFinished has returned nil, it knows only what is datadir.InHead.
+	Begun bool
 }
 
 // Dir is an open overlay. Paths are below it, with slashes; "." is itself. It may be used by many goroutines, but only by one process.
@@ -207,7 +204,7 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", dir, err), lock.Close())
 	}
-	d.lock = lock
+	d.lock, d.kept.skip = lock, keptAfter
 	return d, nil
 }
 
@@ -224,13 +221,27 @@ func open(disk disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 	return d, nil
 }
 
-func (d *Dir) load() (err error) {
+// AwaitFinished returns when another process has finished an overlay that was opened as Begun, or when ctx ends.
+func (d *Dir) AwaitFinished(ctx context.Context) error { return await(ctx, d.loadRelations) }
+
+func (d *Dir) loadRelations() error {
 	b, err := readFile(d.disk, relationsFile)
 	if err != nil {
 		return err
 	}
-	if d.rels, err = decodeRelations(d.origin.Major, b); err != nil {
-		return err
+	rels, err := decodeRelations(d.origin.Major, b)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.rels.list = rels.list
+	return err
+}
+
+func (d *Dir) load() (err error) {
+	d.rels.major = d.origin.Major
+	if !d.o.Begun {
+		if err := d.loadRelations(); err != nil {
+			return err
+		}
 	}
 	if d.ends, err = openEnds(d.disk, endsFile); err != nil {
 		return err

@@ -415,6 +415,9 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 		return nil, err
 	}
 	r.Branch = branch
+	if note, err := p.note(branch); err == nil {
+		r.Major = note.Major
+	}
 	if newest := t.LSN == 0 && t.Time == nil && t.XID == nil && t.Name == ""; !newest && r.LSN <= progress.Readable {
 		if err := p.beforeRemovals(ctx, branch, progress, r, t.LSN != 0); err != nil {
 			return nil, err

@@ -1,0 +1,192 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"everpage/cmd/clone"
+	"everpage/deploy/pgtest"
+	"everpage/pageapi"
+	"everpage/pageapi/fusefs"
+	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
+)
+
+// A clone's processes start before it is made. They don't outlive one that is never finished, and a slow cluster only delays it.
+func TestCloneIsInterrupted(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	at := caughtUp(t, n, shopPrimary(t, n))
+	h := newCloneHome(t, n)
+	dir := filepath.Join(h.Dir, "a")
+	running := func(want int) {
+		t.Helper()
+		eventually(t, fmt.Sprint(want, " processes of the clone"), func() (bool, string) {
+			list := naming(dir + "/")
+			return len(list) == want, fmt.Sprintf("%q", list)
+		})
+	}
+	nothingLeft := func(after string) {
+		t.Helper()
+		mounts, _ := os.ReadFile("/proc/self/mountinfo")
+		if _, err := os.Stat(dir); err == nil || strings.Contains(string(mounts), dir+"/") {
+			t.Fatalf("the clone's directory or mount is left after %s", after)
+		}
+		running(0)
+	}
+
+	for _, file := range []string{"socket", "processes.json", "data/.everpage/origin.json", "data/.everpage/relations", "clone.json"} {
+		create := exec.Command(everpage, "clone", "create", "a", "--clones", h.Dir, "--server", n.Address())
+		if err := create.Start(); err != nil {
+			t.Fatal(err)
+		}
+		for began := time.Now(); syscall.Access(filepath.Join(dir, file), 0) != nil; runtime.Gosched() { // each step takes a few milliseconds
+			if time.Since(began) > patience {
+				t.Fatalf("clone create wrote no %s", file)
+			}
+		}
+		_, _ = create.Process.Kill(), create.Wait()
+		n.Must(t, "clone", "rm", "a", "--clones", h.Dir)
+		nothingLeft("a kill at " + file)
+	}
+
+	// The maker dies just before its last step, and nobody removes the clone.
+	h.create(t, "a")
+	if err := errors.Join(h.KillSupervisor(), os.Remove(filepath.Join(dir, "clone.json")), h.Supervise()); err != nil {
+		t.Fatal(err)
+	}
+	running(0)
+	n.Must(t, "clone", "rm", "a", "--clones", h.Dir)
+
+	client, supervisor := newClient(t, n), clone.NewClient(clone.Home(h.Dir), everpage)
+	done := make(chan error, 1)
+	create := func(ctx context.Context) {
+		c, err := clone.Create(ctx, client, clone.Home(h.Dir), clone.Request{
+			Name: "a", At: pageapi.Position{LSN: at}, Major: pg.Major(pgtest.DefaultMajor), Servers: []string{n.Address()}, Lease: time.Hour, Supervisor: supervisor,
+		})
+		if err == nil {
+			_, err = supervisor.StartNew(ctx, c)
+		}
+		done <- err
+	}
+	if _, err := client.Map(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := n.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = n.Signal(syscall.SIGCONT) }()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	go create(ctx)
+	running(2)
+	if cancel(); <-done == nil {
+		t.Fatal("a clone was made without a node")
+	}
+	nothingLeft("Ctrl-C")
+
+	go create(t.Context())
+	running(2)
+	running(0) // they give up
+	if err := errors.Join(n.Signal(syscall.SIGCONT), <-done); err != nil {
+		t.Fatal(err)
+	}
+	uri := h.list(t)[0].URI
+	want(t, uri, "select count(*) from orders", "0")
+
+	// A power loss may leave postmaster.pid without its content.
+	n.Must(t, "clone", "stop", "a", "--clones", h.Dir)
+	if err := os.WriteFile(filepath.Join(dir, "data", "postmaster.pid"), make([]byte, 80), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
+	want(t, uri, "select count(*) from orders", "0")
+}
+
+// naming are the command lines that have a text.
+func naming(text string) (list []string) {
+	all, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+	for _, path := range all {
+		if b, _ := os.ReadFile(path); strings.Contains(string(b), text) {
+			list = append(list, string(b))
+		}
+	}
+	return list
+}
+
+// An overlay that is only begun serves its head. It calls no other file absent. Only the postmaster's search for temporary files is spared the relations.
+func TestMountOfABegunOverlay(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	tree, from := planned(t, n, caughtUp(t, n, shopPrimary(t, n)))
+	from.Servers = []string{n.Address()}
+	data, point := t.TempDir(), t.TempDir()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(overlay.Begin(t.Context(), tree, from, data, nil))
+	mount := func() {
+		t.Helper()
+		must(fusefs.Abort(point))
+		connection, err := fusefs.Connect(point)
+		must(err)
+		process := exec.Command(everpage, "mount", "--overlay", data, "--at", point, "--await", "--connection", "3")
+		process.ExtraFiles = []*os.File{connection}
+		must(errors.Join(process.Start(), connection.Close()))
+		t.Cleanup(func() { _, _, _ = process.Process.Kill(), process.Wait(), fusefs.Abort(point) })
+		_, err = os.Stat(filepath.Join(point, "global/pg_control"))
+		must(err)
+	}
+	const pgDatabase = "global/1262"
+	mount()
+	if _, err := os.Stat(filepath.Join(point, pgDatabase)); err == nil || errors.Is(err, fs.ErrNotExist) {
+		t.Fatalf("a relation of an overlay that is never finished: %v, want an I/O error", err)
+	}
+	eventually(t, "the mount gives up", func() (bool, string) { return len(naming(point)) == 0, "" })
+	mount()
+	found := make(chan error, 1)
+	go func() { found <- syscall.Access(filepath.Join(point, pgDatabase), 0) }()
+	must(errors.Join(overlay.Finish(t.Context(), tree, data, nil), <-found))
+
+	runtime.LockOSThread() // the kernel names the thread that asks
+	defer runtime.UnlockOSThread()
+	template := filepath.Join(point, "base/1")
+	listed := func() int {
+		names, err := os.ReadDir(template)
+		must(err)
+		return len(names)
+	}
+	must(os.WriteFile(filepath.Join(template, "t3_16384"), nil, 0o600))
+	all := listed()
+	for _, end := range []func(){
+		func() {
+			pid, err := os.Create(filepath.Join(point, "postmaster.pid"))
+			must(errors.Join(err, pid.Sync(), pid.Close()))
+		},
+		func() {
+			if out, err := exec.Command("ls", template).Output(); len(strings.Fields(string(out))) != all {
+				t.Errorf("another process lists %q, want %d names; error: %v", out, all, err)
+			}
+		},
+	} {
+		options := filepath.Join(point, "postmaster.opts")
+		must(errors.Join(os.WriteFile(options, nil, 0o600), os.Remove(options)))
+		during := listed()
+		if end(); during != 3 || listed() != all || all < 100 {
+			t.Errorf("%d names before the search, %d during it and %d after it; want PG_VERSION, the map and the temporary file during it", all, during, listed())
+		}
+	}
+}
