@@ -78,8 +78,8 @@ bench: build servers ## the table of RESULTS.md, beside peers, in one run; PART=
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
-bench-large: build servers ## clones of a database of 15 GB, in deploy/bench/clones-large.log; about 20 minutes, and 50 GB of disk
-	$(GO) run ./deploy/bench -only clones -clone-scale $(SCALE) -runs 3 > deploy/bench/clones-large.log.new
+bench-large: build servers ## clones of a database of 15 GB, in deploy/bench/clones-large.log; about 30 minutes, and 50 GB of disk
+	$(GO) run ./deploy/bench -only clones -clone-scale $(SCALE) > deploy/bench/clones-large.log.new
 	mv deploy/bench/clones-large.log.new deploy/bench/clones-large.log
 
 .PHONY: ci-long

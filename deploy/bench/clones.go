@@ -51,7 +51,8 @@ func (b *bench) clones(ctx context.Context) error {
 const rowsPerScale = 100_000
 
 func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) {
-	s, err := pgtest.Start(ctx, pgtest.Config{Settings: pgtest.Merge(nodeSettings(), map[string]string{"max_locks_per_transaction": "1000"})})
+	// A clone has its source's max_locks_per_transaction. More than the default would make both starts longer, and so their ratio better.
+	s, err := pgtest.Start(ctx, pgtest.Config{Settings: nodeSettings()})
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		return err
 	}
 	var ours, plain, scans, restores []float64
-	starts := 3 * b.runs // they are short, and differ much
+	starts := 7 * b.runs // they are short, and differ much
 	for i := range starts {
 		if err := run("clone", "stop", "plain"); err != nil {
 			return err
@@ -157,13 +158,13 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	}
 	we, peer := of("clone", "s", ours...), of("the server's start on a plain directory", "s", plain...)
 	b.report.add("first row of a clone: "+what, "≤ 1.3×, ≤ 1 s", we.Median <= 1.3*peer.Median && we.Median <= 1, we.Median/peer.Median,
-		"from clone create to one random row of the largest table by its key; nothing is prepared; the ratio is our time to the other", we, peer)
+		"from clone create to one random row of the largest table by its key; nothing is prepared, but node and supervisor are running, and neither side's caches are emptied; the ratio is our time to the other", we, peer)
 	if relations > 0 {
 		return b.restoreMany(ctx, n, what)
 	}
 	we, peer = of("clone", "MB/s", scans...), of("everpage restore", "MB/s", restores...)
 	b.report.add("sequential scan of a clone, cold: "+what, "≥ 0.8×", we.Median >= 0.8*peer.Median, we.Median/peer.Median, "", we, peer)
-	if err := b.clonesUnderLoad(ctx, what, mb/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1)), filepath.Join(clones.Dir, "plain")); err != nil {
+	if err := b.clonesUnderLoad(ctx, what, mb/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "mount"), filepath.Join(clones.Dir, "plain", "data")); err != nil {
 		return err
 	}
 	if scale != b.cloneScale/10 {
@@ -329,68 +330,113 @@ func availableMB() (float64, error) {
 	return 0, errors.New("/proc/meminfo has no MemAvailable")
 }
 
-// uncache has the kernel drop a clone's relations from memory.
-func uncache(clone string) error {
-	settle()
-	files, err := filepath.Glob(filepath.Join(clone, "*", "base", "*", "[0-9]*"))
+// eachRelation calls fn for the files of a data directory's relations that are not empty.
+func eachRelation(pgdata string, fn func(fd, size int) error) error {
+	files, err := filepath.Glob(filepath.Join(pgdata, "base", "*", "[0-9]*"))
 	for _, name := range files {
 		f, err := os.Open(name)
-		if err == nil {
-			err = errors.Join(unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
-		}
 		if err != nil {
 			return err
 		}
+		info, err := f.Stat()
+		if err == nil && info.Size() > 0 {
+			err = fn(int(f.Fd()), int(info.Size()))
+		}
+		if err := errors.Join(err, f.Close()); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return err
+}
+
+// uncache has the kernel drop a data directory's relations from memory.
+func uncache(pgdata string) error {
+	settle()
+	return eachRelation(pgdata, func(fd, _ int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
+}
+
+// whileCached runs fn while a data directory's relations are locked in memory. Reading them is not enough: some virtual machines keep only a few GB of page cache.
+func whileCached(pgdata string, fn func() error) error {
+	var mapped [][]byte
+	err := eachRelation(pgdata, func(fd, size int) error {
+		b, err := unix.Mmap(fd, 0, size, unix.PROT_READ, unix.MAP_SHARED)
+		if err != nil {
+			return err
+		}
+		mapped = append(mapped, b)
+		if err := errors.Join(unix.Madvise(b, unix.MADV_SEQUENTIAL), unix.Mlock(b)); err != nil {
+			return fmt.Errorf("it can't be locked in memory (ulimit -l): %w", err)
+		}
+		return nil
+	})
+	if err == nil {
+		err = fn()
+	}
+	for _, b := range mapped {
+		err = errors.Join(err, unix.Munmap(b))
 	}
 	return err
 }
 
 var tps = regexp.MustCompile(`tps = ([0-9.]+)`)
 
-// clonesUnderLoad runs pgbench on a mounted clone and on the plain one, in turns.
-func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB float64, mounted, plain string) error {
-	memory, err := availableMB()
+// pgbench runs two clients, and appends their transactions a second.
+func (b *bench) pgbench(ctx context.Context, s *pgtest.Server, script string, rates *[]float64) error {
+	out, err := s.Pgbench(ctx, "-b", script, "-n", "-c", "2", "-T", fmt.Sprint(b.readSeconds), "postgres")
 	if err != nil {
 		return err
 	}
-	for _, load := range []struct {
-		name, reach string
-		least       float64
-		args        []string
-	}{{"reads by key, warm", "≥ 0.9×", 0.9, []string{"-S"}}, {"TPC-B", "≥ 0.8×", 0.8, nil}} {
-		var rates [2][]float64
-		for range b.runs {
-			for i, dir := range []string{mounted, plain} {
-				if 2*databaseMB > memory { // only one of them can be warm
-					if err := uncache([]string{plain, mounted}[i]); err != nil {
-						return err
-					}
-				}
-				s, err := pgtest.Of(ctx, pgtest.DefaultMajor, filepath.Join(dir, "socket"), 5432)
-				if err != nil {
+	m := tps.FindStringSubmatch(out)
+	if m == nil {
+		return fmt.Errorf("pgbench tells no rate: %s", out)
+	}
+	rate, err := strconv.ParseFloat(m[1], 64)
+	*rates = append(*rates, rate)
+	return err
+}
+
+// clonesUnderLoad runs pgbench on the data directories of a mounted clone and of the plain one, in turns. Only one of them is in memory at a time.
+func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB float64, mounted, plain string) error {
+	if memory, err := availableMB(); err != nil {
+		return err
+	} else if databaseMB > 0.8*memory {
+		return fmt.Errorf("%s can't be warm in %.0f MB of free memory: choose a smaller -clone-scale", what, memory)
+	}
+	var reads, writes, uncached [2][]float64
+	for range b.runs {
+		for i, dir := range []string{mounted, plain} {
+			s, err := pgtest.Of(ctx, pgtest.DefaultMajor, filepath.Join(dir, "..", "socket"), 5432)
+			if err != nil {
+				return err
+			}
+			if err := whileCached(dir, func() error {
+				settle()
+				return errors.Join(b.pgbench(ctx, s, "select-only", &reads[i]), b.pgbench(ctx, s, "tpcb-like", &writes[i]))
+			}); err != nil {
+				return err
+			}
+			if _, err := s.SQL(ctx, "postgres", "checkpoint"); err != nil { // else it writes during the other one's turn
+				return err
+			}
+			if err := uncache(dir); err != nil {
+				return err
+			}
+			if b.cloneAlone { // a small database would be in memory again at once
+				if err := b.pgbench(ctx, s, "select-only", &uncached[i]); err != nil {
 					return err
 				}
-				// Table and index are in memory then, whatever the kernel has forgotten since the other one's turn.
-				if _, err := s.SQL(ctx, "postgres", "select sum(abalance) from pgbench_accounts", "set enable_seqscan = off", "select count(aid) from pgbench_accounts where aid > 0"); err != nil {
-					return err
-				}
-				out, err := s.Pgbench(ctx, append(load.args, "-n", "-c", "2", "-T", fmt.Sprint(b.readSeconds), "postgres")...)
-				if err != nil {
-					return err
-				}
-				m := tps.FindStringSubmatch(out)
-				if m == nil {
-					return fmt.Errorf("pgbench tells no rate: %s", out)
-				}
-				rate, err := strconv.ParseFloat(m[1], 64)
-				if err != nil {
-					return err
-				}
-				rates[i] = append(rates[i], rate)
 			}
 		}
+	}
+	report := func(load, reach string, least float64, note string, rates [2][]float64) {
 		we, peer := of("clone", "tps", rates[0]...), of("plain directory", "tps", rates[1]...)
-		b.report.add("pgbench on a clone, "+load.name+": "+what, load.reach, we.Median >= load.least*peer.Median, we.Median/peer.Median, "", we, peer)
+		b.report.add("pgbench on a clone, "+load+": "+what, reach, we.Median >= least*peer.Median, we.Median/peer.Median, note, we, peer)
+	}
+	const locked = "each side's relations are locked in memory for its turn"
+	report("reads by key, warm", "≥ 0.9×", 0.9, locked, reads)
+	report("TPC-B", "≥ 0.8×", 0.8, locked, writes)
+	if b.cloneAlone {
+		report("reads by key, not in memory", "", 0, "the clone has read each page before", uncached)
 	}
 	return nil
 }
