@@ -78,7 +78,7 @@ bench: build servers ## the table of RESULTS.md, beside peers, in one run; PART=
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
-bench-large: build servers ## clones of a database of 15 GB, in deploy/bench/clones-large.log; about 30 minutes, and 50 GB of disk
+bench-large: build servers ## clones of a database of 15 GB, in deploy/bench/clones-large.log; about 20 minutes, 50 GB of disk and 20 GB of memory
 	$(GO) run ./deploy/bench -only clones -clone-scale $(SCALE) > deploy/bench/clones-large.log.new
 	mv deploy/bench/clones-large.log.new deploy/bench/clones-large.log
 
