@@ -114,6 +114,9 @@ func breathe(ctx context.Context) {
 func (l *load) session(ctx context.Context, s *pgtest.Server, next func() string) {
 	for ctx.Err() == nil {
 		conn, err := s.Conn(ctx, "postgres")
+		if err == nil { // a kill may leave a transaction prepared, whose locks would keep this session from ever pausing
+			_, err = conn.Exec(ctx, "set lock_timeout = '1s'")
+		}
 		for err == nil && ctx.Err() == nil {
 			l.pause.RLock()
 			for _, statement := range strings.Split(next(), "; ") {
