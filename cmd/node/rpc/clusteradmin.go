@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -183,6 +184,9 @@ func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.Se
 		if r.Value != "required" && r.Value != "optional" {
 			return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("tls %q: want required or optional", r.Value))
 		}
+		if r.Value == "required" {
+			a.awaitCertificates(ctx)
+		}
 		_, err := a.n.cluster.Propose(ctx, &command.RequireTLS{Required: r.Value == "required"})
 		return &pb.SetClusterResponse{}, adminError(err)
 	}
@@ -222,4 +226,28 @@ func (n *Services) walNotes(ctx context.Context) []string {
 			strings.Join(silent, ", ")))
 	}
 	return notes
+}
+
+// announceWait is how long a node may take to tell the cluster of its certificate. It tries once a second, and needs a leader.
+const announceWait = 5 * time.Second
+
+// awaitCertificates waits a while for all nodes to say that they have a certificate. Right after a rolling restart some have not said it yet.
+func (a *admin) awaitCertificates(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, announceWait)
+	defer cancel()
+	for {
+		s, changed := a.n.cluster.Watch()
+		all := true
+		for _, n := range s.Nodes {
+			all = all && n.Secrets > 0
+		}
+		if all || s.Security.Secrets == 0 {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
