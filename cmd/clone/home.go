@@ -119,7 +119,7 @@ func (h Home) mountLog(name string) string {
 	return filepath.Join(h.dir(name), "mount.log")
 }
 func (h Home) processes(name string) string { return filepath.Join(h.dir(name), "processes.json") }
-func (h Home) pidFile(name string) string   { return filepath.Join(h.data(name), "postmaster.pid") }
+func (h Home) pidFile(name string) pidFile  { return pidFile(h.data(name) + "/postmaster.pid") }
 func (h Home) mountSays(name string) string { return filepath.Join(h.dir(name), "mount.out") }
 func (h Home) control() string              { return filepath.Join(string(h), "supervisor.sock") }
 

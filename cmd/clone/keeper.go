@@ -414,7 +414,7 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 			}
 		}
 		k.own(nil, nil)
-		if err := k.home.removeTornPID(k.clone.Name); err != nil {
+		if err := k.home.pidFile(k.clone.Name).removeTorn(); err != nil {
 			return err
 		}
 		if err := k.settle(ctx); err != nil {
@@ -458,7 +458,7 @@ func (k *keeper) open(ctx context.Context) error {
 		if onDisk.Boot == "" {
 			return nil
 		}
-		_ = k.home.allocating(starting, onDisk.Name) // else the start is over
+		_ = k.home.pidFile(onDisk.Name).allocating(starting) // else the start is over
 		if err := k.home.sync(onDisk.Name); err != nil {
 			return err
 		}

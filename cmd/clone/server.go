@@ -69,9 +69,11 @@ func (h Home) startServer(c *Clone) (*process, error) {
 	return started(cmd)
 }
 
-// pidLines counts the lines that a clone's postmaster.pid has in the overlay. The server's account may have put anything in its place.
-func (h Home) pidLines(name string) (int, error) {
-	fd, err := syscall.Open(h.pidFile(name), syscall.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
+// pidFile is the path of a clone's postmaster.pid in the overlay. The server's account may have put anything in its place.
+type pidFile string
+
+func (p pidFile) lines() (int, error) {
+	fd, err := syscall.Open(string(p), syscall.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
 	if err != nil {
 		return 0, err
 	}
@@ -81,19 +83,19 @@ func (h Home) pidLines(name string) (int, error) {
 	return bytes.Count(b[:max(n, 0)], []byte("\n")), err
 }
 
-// removeTornPID removes a postmaster.pid that a power loss has left without a process number: no server would start (CreateLockFile). The clone is not mounted.
-func (h Home) removeTornPID(name string) error {
-	if lines, err := h.pidLines(name); err != nil || lines > 0 {
+// removeTorn removes a postmaster.pid that a power loss has left without a process number: no server would start (CreateLockFile). The clone is not mounted.
+func (p pidFile) removeTorn() error {
+	if lines, err := p.lines(); err != nil || lines > 0 {
 		return nil
 	}
-	return os.Remove(h.pidFile(name))
+	return os.Remove(string(p))
 }
 
 // allocating returns when a new clone's server has begun to set up its shared memory. It then needs no file for a third of its start, so other work delays it least.
-func (h Home) allocating(ctx context.Context, name string) error {
+func (p pidFile) allocating(ctx context.Context) error {
 	const shmemLine = 7 // LOCK_FILE_LINE_SHMEM_KEY
 	for {
-		if lines, _ := h.pidLines(name); lines >= shmemLine {
+		if lines, _ := p.lines(); lines >= shmemLine {
 			return nil
 		}
 		if err := retry.Sleep(ctx, readyPoll/2); err != nil {

@@ -109,10 +109,10 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	if o.Await > 0 {
 		short, cancel := context.WithTimeout(ctx, o.Await)
 		defer cancel()
-		t.unfinished = d.AwaitFinished(short)
+		t.making.err = d.AwaitFinished(short)
 	}
-	close(t.opened)
-	if err := errors.Join(t.unfinished, closeOnExec(), f.server.WaitMount()); err != nil {
+	close(t.making.over)
+	if err := errors.Join(t.making.err, closeOnExec(), f.server.WaitMount()); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), Abort(point), f.Wait())
 	}
 	context.AfterFunc(ctx, func() { _ = detach(point, 0) }) // whoever is still there is served to the end

@@ -32,9 +32,7 @@ type tree struct {
 	wal                string // where pg_wal leads
 	space              space
 	sweep              sweep
-
-	opened     chan struct{} // closed when the overlay is finished, or will not be
-	unfinished error         // why it will not
+	making             making
 
 	mu    sync.RWMutex
 	nodes map[uint64]*node
@@ -53,7 +51,7 @@ type node struct {
 
 func newTree(d *overlay.Dir, wal string) *tree {
 	root := &node{id: fuse.FUSE_ROOT_ID, path: ".", lookups: 1}
-	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, opened: make(chan struct{}), last: fuse.FUSE_ROOT_ID,
+	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, making: making{over: make(chan struct{})}, last: fuse.FUSE_ROOT_ID,
 		nodes: map[uint64]*node{root.id: root}, names: map[string]*node{}, lists: map[uint64][]overlay.Name{}, space: space{over: make(chan struct{}, 1)}}
 }
 
@@ -97,16 +95,22 @@ func (t *tree) child(dir uint64, name string) string { return path.Join(t.path(d
 // Lookup implements fuse.RawFileSystem.
 func (t *tree) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	p := t.child(h.NodeId, name)
-	if !datadir.InHead(p) && p != pidFile && !t.finished() {
+	if !datadir.InHead(p) && p != pidFile && !t.making.finished() {
 		return fuse.EIO
 	}
 	return t.enter(p, out)
 }
 
+// making is the wait for an overlay that is still being written.
+type making struct {
+	over chan struct{} // closed when the overlay is finished, or will not be
+	err  error         // why it will not
+}
+
 // finished waits until the overlay has all names. It is false if that has failed. The kernel looks a name up before it does anything else with it.
-func (t *tree) finished() bool {
-	<-t.opened
-	return t.unfinished == nil
+func (m *making) finished() bool {
+	<-m.over
+	return m.err == nil
 }
 
 // enter gives the kernel the node of a path, or tells it to remember that there is none.
@@ -392,7 +396,7 @@ func (t *tree) OpenDir(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fus
 
 // ReadDir implements fuse.RawFileSystem. An open directory is listed as it is when it is read from its start.
 func (t *tree) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	if !t.finished() {
+	if !t.making.finished() {
 		return fuse.EIO
 	}
 	t.mu.RLock()
@@ -400,11 +404,7 @@ func (t *tree) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryLis
 	t.mu.RUnlock()
 	if in.Offset == 0 {
 		p := t.path(in.NodeId)
-		read := t.dir.ReadDir
-		if t.sweep.by(in.Pid) {
-			read = t.dir.ReadLocalDir
-		}
-		names, err := read(p)
+		names, err := t.dir.List(p, !t.sweep.by(in.Pid))
 		if err != nil {
 			return status(err)
 		}

@@ -359,7 +359,7 @@ func (f *File) make() error {
 	if f.gone {
 		err = f.dir.disk.remove(name)
 	} else {
-		err = f.dir.own(local)
+		err = give(local, f.dir.o.UID, f.dir.o.GID)
 	}
 	if err == nil {
 		err = local.Truncate(f.pages.size)

@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -18,9 +17,7 @@ type Name struct {
 	Mode uint32 // only its type counts
 }
 
-// own gives a new file to the server's user.
-func (d *Dir) own(f file) error { return give(f, d.o.UID, d.o.GID) }
-
+// give hands a new file to an account.
 func give(f file, uid, gid int) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -129,35 +126,25 @@ func (d *Dir) drop(f *File) {
 }
 
 // ReadDir lists a directory.
-func (d *Dir) ReadDir(dir string) ([]Name, error) {
+func (d *Dir) ReadDir(dir string) ([]Name, error) { return d.List(dir, true) }
+
+// List is ReadDir. Without remote it leaves out the files that have pages at the page servers.
+func (d *Dir) List(dir string, remote bool) (names []Name, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	names, err := d.readLocalDir(dir)
-	if err != nil {
-		return nil, err
-	}
-	n := 0
-	d.rels.within(dir, func(segment) { n++ })
-	names = slices.Grow(names, n)
-	d.rels.within(dir, func(s segment) {
-		if _, over := d.ends.of[s]; !over {
-			names = append(names, Name{pg.RelationFileName(s.RelFork, s.number), syscall.S_IFREG})
-		}
-	})
-	return names, nil
-}
-
-// ReadLocalDir is ReadDir without the files that have pages at the page servers.
-func (d *Dir) ReadLocalDir(dir string) ([]Name, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.readLocalDir(dir)
-}
-
-func (d *Dir) readLocalDir(dir string) (names []Name, err error) {
 	entries, err := d.disk.readDir(dir)
 	if err != nil {
 		return nil, err
+	}
+	if remote {
+		n := len(entries) + 1
+		d.rels.within(dir, func(segment) { n++ })
+		names = make([]Name, 0, n)
+		d.rels.within(dir, func(s segment) {
+			if _, over := d.ends.of[s]; !over {
+				names = append(names, Name{pg.RelationFileName(s.RelFork, s.number), syscall.S_IFREG})
+			}
+		})
 	}
 	for _, e := range entries {
 		p := path.Join(dir, e.Name)

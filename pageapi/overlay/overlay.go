@@ -25,7 +25,6 @@ import (
 	"everpage/cluster/link"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
-	"everpage/wal/retry"
 )
 
 // Names below the overlay.
@@ -90,8 +89,10 @@ func await(ctx context.Context, read func() error) error {
 		if err := read(); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if err := retry.Sleep(ctx, awaitPoll); err != nil {
-			return fmt.Errorf("the overlay was not finished: %w", err)
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("the overlay was not finished: %w", context.Cause(ctx))
+		case <-time.After(awaitPoll):
 		}
 	}
 }
