@@ -62,6 +62,7 @@ var may = map[string][]string{
 	"cmd/bisect":        {"redo", "wal", "wal/pg"},
 	"cmd/console":       {},
 	"cmd/doctor":        {"pageapi/pagepb", "wal/pg", "wal/stream"},
+	"cmd/internal":      {"pageapi/datadir", "wal/pg"},
 	"cmd/prove":         {"wal/pg"},
 	"cmd/rescue":        {},
 	"cmd/sqlproxy":      {"pageapi/datadir", "wal/pg"},
@@ -97,7 +98,7 @@ var outside = map[string][]string{
 	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/node/peer", "cmd/node/rpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/prove", "cmd/rescue", "cmd/sqlproxy", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/rescue", "cmd/sqlproxy", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster"},
@@ -107,6 +108,12 @@ var outside = map[string][]string{
 
 func under(path, prefix string) bool {
 	return prefix == "" || path == prefix || strings.HasPrefix(path, prefix+"/")
+}
+
+// internalTo reports whether dep is an internal package that the compiler lets pkg import.
+func internalTo(pkg, dep string) bool {
+	parent, _, found := strings.Cut(dep, "/internal/")
+	return found && under(pkg, parent)
 }
 
 func allowed(pkg string) ([]string, bool) {
@@ -184,7 +191,7 @@ func TestImportsPointDown(t *testing.T) {
 			if !inside || test && under(own, "deploy") || own == pkg {
 				continue
 			}
-			ok := false
+			ok := internalTo(pkg, own)
 			for _, a := range list {
 				ok = ok || a == own || a == "" || a == "pageapi/pagepb" && under(own, a)
 			}

@@ -15,7 +15,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,16 +26,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Build makes the everpage binary in dir, with more build tags than the Makefile's, and returns its path.
+// Build makes the everpage binary in dir, with more build tags than the Makefile's, and returns its path. The working
+// directory must be inside the module.
 func Build(ctx context.Context, dir string, tags ...string) (string, error) {
-	_, self, _, ok := runtime.Caller(0)
-	if !ok {
-		return "", errors.New("where the sources are is not known")
-	}
 	binary := filepath.Join(dir, "everpage")
 	tags = append(tags, "pebblegozstd") // -tags takes the place of those in GOFLAGS, and other tags compile Pebble once more
-	cmd := exec.CommandContext(ctx, "go", "build", "-pgo=off", "-tags", strings.Join(tags, ","), "-o", binary, "./cmd/everpage")
-	cmd.Dir = filepath.Join(filepath.Dir(self), "..", "..")
+	cmd := exec.CommandContext(ctx, "go", "build", "-pgo=off", "-tags", strings.Join(tags, ","), "-o", binary, "everpage/cmd/everpage")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build everpage: %w\n%s", err, out)
 	}
