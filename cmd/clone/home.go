@@ -73,14 +73,6 @@ func thisBoot() string {
 	return cmp.Or(strings.TrimSpace(string(b)), "unknown")
 }
 
-// Lease keeps the pages of a clone's LSN on the page server.
-type Lease struct {
-	ID      uint64        `json:"id"`
-	For     time.Duration `json:"for"` // beyond each renewal
-	Expires time.Time     `json:"expires"`
-	Moment  bool          `json:"moment,omitempty"` // it keeps the LSN only, not the history since
-}
-
 // Account is whom a clone's server runs as.
 type Account struct {
 	Name string `json:"name"`

@@ -13,34 +13,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/retry"
-)
-
-// State is a clone and how it does.
-type State struct {
-	*Clone
-	State       string `json:"state"`             // one of the constants below
-	Problem     string `json:"problem,omitempty"` // why it does not run, or what needs attention
-	URI         string `json:"uri,omitempty"`
-	Bytes       int64  `json:"bytes"` // of its data on disk
-	Connections int    `json:"connections"`
-	Complete    bool   `json:"complete"` // all pages are in its directory
-	// Fetched are the bytes of pages that are looked after while all are fetched, of Total.
-	Fetched int64 `json:"fetched,omitempty"`
-	Total   int64 `json:"total,omitempty"`
-}
-
-// The states of a clone.
-const (
-	Running    = "running"
-	Starting   = "starting"
-	Stopped    = "stopped"
-	Failed     = "failed" // and tried again
-	Unfinished = "unfinished"
 )
 
 // keeper keeps one clone as it should be. Its goroutine is the only one that starts, stops or changes the clone.
@@ -537,120 +513,4 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
 	k.failed, k.again = 0, time.Time{}
 	k.now(Stopped, nil)
 	return k.save()
-}
-
-// keepLease renews the lease long before it ends. A clone whose pages are all here needs none.
-func (k *keeper) keepLease(ctx context.Context) {
-	if k.clone.Lease.ID != 0 && overlay.Complete(k.home.data(k.clone.Name)) {
-		k.dropLease(ctx)
-		return
-	}
-	l := k.clone.Lease
-	if now := time.Now(); l.ID == 0 || now.Before(k.renew) {
-		if l.ID == 0 {
-			k.renew = now.Add(longestPause)
-		}
-		return
-	}
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder(), Moment: k.clone.oneMoment()}
-		renewed, err := client.Lease(ctx, want, l.For)
-		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
-			want.ID = 0
-			renewed, err = client.Lease(ctx, want, l.For)
-		}
-		if err != nil {
-			return err
-		}
-		return k.change(func(c *Clone) {
-			c.Lease.ID, c.Lease.Expires, c.Lease.Moment = renewed.ID, renewed.Expires, renewed.Moment
-		})
-	})
-	if err != nil {
-		k.renew = time.Now().Add(min(renewRetry, max(l.For/7, time.Second)))
-		k.log.Warn("the lease on the clone's pages can't be renewed", "ends", l.Expires, "error", err)
-		return
-	}
-	k.renew = time.Now().Add(l.For / 7)
-}
-
-// dropLease ends the lease of a clone that has all pages. If no node answers, the keeper tries again until the lease has ended by itself.
-func (k *keeper) dropLease(ctx context.Context) {
-	if k.dropping && time.Now().Before(k.renew) {
-		return
-	}
-	k.dropping, k.renew = true, time.Now().Add(renewRetry)
-	if !k.endLease(ctx) && time.Now().Before(k.clone.Lease.Expires) {
-		return
-	}
-	if err := k.change(func(c *Clone) { c.Lease = Lease{} }); err != nil {
-		k.log.Error("the clone's description can't be written", "error", err)
-	}
-}
-
-// endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
-func (k *keeper) endLease(ctx context.Context) (ended bool) {
-	l := k.clone.Lease
-	if l.ID == 0 {
-		return true
-	}
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		_, err := client.Lease(ctx, pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}}, 0)
-		return err
-	})
-	if err != nil {
-		k.log.Warn("the lease on the clone's pages goes on until it ends by itself", "ends", l.Expires, "error", err)
-	}
-	return err == nil
-}
-
-const leaseWait = 5 * time.Second
-
-func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
-	dialer, err := k.clone.Access.Dialer()
-	if err != nil {
-		return err
-	}
-	client, err := pageapi.NewClientWith(k.clone.Servers, dialer)
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(ctx, leaseWait)
-	defer cancel()
-	return fn(ctx, client)
-}
-
-// leaseWarning is how long before the end of a lease its clone's state tells of it.
-const leaseWarning = 24 * time.Hour
-
-// tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured last: with many files that takes longer than a start.
-func (k *keeper) tell(measure bool) State {
-	k.mu.Lock()
-	s := State{Clone: k.clone, State: k.state}
-	if k.problem != nil {
-		s.Problem = k.problem.Error()
-	}
-	server := k.Server
-	k.mu.Unlock()
-	if s.State == Running {
-		s.URI = k.home.URI(s.Clone, s.Clone.database())
-		if server.alive() {
-			s.Connections = connections(server)
-		}
-	}
-	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease ended at %s, so its pages may be gone: if everpage info no longer shows %s, remove the clone", l.Expires.Local().Format(time.DateTime), s.LSN))
-	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("the page server keeps its pages until %s only: is it reachable?", l.Expires.Local().Format(time.DateTime)))
-	}
-	if s.Hydrate {
-		s.Fetched, s.Total = k.home.fetched(s.Name)
-	}
-	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
-	if s.Bytes = k.bytes.Load(); measure || s.Bytes == 0 {
-		s.Bytes = disk.Used(k.home.data(s.Name))
-		k.bytes.Store(s.Bytes)
-	}
-	return s
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -19,7 +18,6 @@ import (
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	"everpage/wal/pg"
 )
 
 func newClone(g *globals) *cobra.Command {
@@ -207,64 +205,6 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	}
 	_, err := fmt.Fprintf(w, "connect with: psql %s\n", shellQuote(v.URI))
 	return err
-}
-
-func newCloneList(g *globals, home homeFunc) *cobra.Command {
-	return &cobra.Command{
-		Use:   "list",
-		Short: "Tell how all clones do",
-		Long: `Tell how all clones of this account do: as of when they are, what they take on disk, who is connected, and until when the page server keeps their pages at least.
-The supervisor renews that while it runs.`,
-		Example: `  everpage clone list
-  everpage clone list -o json`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			list := []clone.State{}
-			h, err := home()
-			if err != nil {
-				return err
-			}
-			entries, err := os.ReadDir(string(h))
-			if err == nil && !slices.ContainsFunc(entries, fs.DirEntry.IsDir) || errors.Is(err, fs.ErrNotExist) {
-				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return printClones(w, list) }) // no supervisor is needed to say that there is none
-			}
-			return supervised(home, func(s *clone.Client) error {
-				all, err := s.List(cmd.Context())
-				if err != nil {
-					return err
-				}
-				list = append(list, all...)
-				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return printClones(w, list) })
-			})
-		},
-	}
-}
-
-func printClones(w io.Writer, list []clone.State) error {
-	rows := [][]string{{"NAME", "STATE", "AS OF", "AGE", "ON DISK", "CLIENTS", "PAGES KEPT UNTIL", "URI"}}
-	for _, c := range list {
-		if c.State == clone.Unfinished {
-			rows = append(rows, []string{c.Name, c.State, "", "", values.Size(c.Bytes), "", "", c.Problem})
-			continue
-		}
-		as, kept := c.LSN.String(), "all are here"
-		if !c.Time.IsZero() {
-			as += " " + values.Time(pg.TimestampOf(c.Time))
-		}
-		if !c.Complete {
-			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
-		}
-		rows = append(rows, []string{c.Name, c.State, as, values.Age(time.Since(c.Created)), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
-	}
-	if err := columns(w, rows...); err != nil {
-		return err
-	}
-	for _, c := range list {
-		if c.Problem != "" && c.State != clone.Unfinished {
-			fmt.Fprintf(w, "%s: %s\n", c.Name, c.Problem)
-		}
-	}
-	return nil
 }
 
 func newCloneStart(g *globals, home homeFunc) *cobra.Command {

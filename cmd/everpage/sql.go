@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/ecdsa"
@@ -11,15 +10,11 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/big"
 	"net"
 	"os"
 	"path/filepath"
-	"regexp"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,11 +23,8 @@ import (
 	"everpage/cluster/link"
 	"everpage/cmd/node"
 	"everpage/cmd/sqlproxy"
-	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	"everpage/wal"
-	"everpage/wal/pg"
 )
 
 // sqlFlags say how clients ask the past.
@@ -176,73 +168,6 @@ func rolesAt(ctx context.Context, g *globals, client *pageapi.Client, at pageapi
 	return datadir.Roles(ctx, src, at.LSN)
 }
 
-// backupOf describes a data directory for pg_basebackup, and holds its pages until it is taken. The zero position is that of a new standby.
-func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) (b *sqlproxy.Backup, err error) {
-	o := datadir.Options{TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }}
-	if at.LSN == 0 {
-		o.Standby = &datadir.Standby{Backup: true}
-		if at, o.Standby.CheckPoint, err = client.LastCheckPoint(ctx); err != nil {
-			return nil, err
-		}
-	}
-	release, err := hold(ctx, client, at)
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			release()
-		}
-	}()
-	src, err := client.Snapshot(ctx, at)
-	if err != nil {
-		return nil, err
-	}
-	tree, err := client.PlanDirectory(ctx, src, o, 0)
-	if err != nil {
-		return nil, err
-	}
-	newest, err := client.Line(ctx, pageapi.Position{Branch: at.Branch})
-	if err != nil {
-		return nil, err
-	}
-	b = &sqlproxy.Backup{Tree: tree, Start: tree.CheckPoint, System: systemOf(newest), Release: release}
-	if o.Standby != nil {
-		b.Start = at.LSN // the checkpoint's record is between it and the newest LSN
-	} else {
-		b.System.Timeline, b.System.End = tree.Timeline, tree.WALEnd
-	}
-	return b, nil
-}
-
-func systemOf(l *pageapi.Line) sqlproxy.System {
-	return sqlproxy.System{
-		ID: l.Control.SystemID, Major: l.Control.Major, SegmentSize: uint32(l.SegmentSize()), Timeline: l.History.Timeline, End: l.End,
-		Settings: map[string]string{"wal_segment_size": fmt.Sprintf("%dMB", l.SegmentSize()>>20), "data_directory_mode": "0700", "in_hot_standby": "on"},
-	}
-}
-
-// walOf is the primary's WAL as the nodes have it.
-type walOf struct{ client *pageapi.Client }
-
-func (w walOf) Identify(ctx context.Context) (sqlproxy.System, error) {
-	l, err := w.client.Line(ctx, pageapi.Position{})
-	if err != nil {
-		return sqlproxy.System{}, err
-	}
-	return systemOf(l), nil
-}
-
-func (w walOf) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
-	var b bytes.Buffer
-	err := w.client.WALFile(ctx, 0, wal.HistoryName(tli), &b)
-	return b.Bytes(), err
-}
-
-func (w walOf) Follow(ctx context.Context, tli pg.TimelineID, from pg.LSN, fn func(pg.LSN, []byte) error) (pg.LSN, pg.TimelineID, error) {
-	return w.client.FollowWAL(ctx, tli, from, fn)
-}
-
 // showing chooses the certificate for each client. Unless the flags name one, that of the node comes first: the node renews it.
 func (s *sqlFlags) showing(own *tls.Certificate) func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	return func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -273,114 +198,4 @@ func (s *sqlFlags) certificate() (tls.Certificate, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
-}
-
-var (
-	lsnText  = regexp.MustCompile(`^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$`)
-	xidText  = regexp.MustCompile(`^(before-)?xid-([0-9]+)$`)
-	spanText = regexp.MustCompile(`^[0-9]`)
-)
-
-// targetOf reads a moment as one text. zone is that of times without one; nil: the caller's.
-func targetOf(text string, zone *time.Location) targetFlags {
-	at := targetFlags{anywhere: true, zone: zone}
-	if m := xidText.FindStringSubmatch(text); m != nil {
-		at.before, at.xid = m[1] != "", m[2]
-		return at
-	}
-	if lsnText.MatchString(text) {
-		at.lsn = text
-		return at
-	}
-	spaced := strings.ReplaceAll(text, "_", " ")
-	at.time = spaced
-	if _, err := at.target(); err == nil || spanText.MatchString(text) {
-		return at
-	}
-	return targetFlags{anywhere: true, name: text}
-}
-
-// momentOf finds the moment that a client's text means.
-func momentOf(ctx context.Context, client *pageapi.Client, text, zone string) (sqlproxy.Moment, error) {
-	hint := "A moment is a time like '2026-03-01 12:00' or '10 minutes ago', an LSN, the name of a restore point, or before-xid-4711. everpage info shows which can be reached."
-	at := targetOf(text, time.UTC)
-	if clock := onClock(at.time); clock || zone != "" {
-		location, err := zoneOf(ctx, client, zone)
-		switch {
-		case err == nil:
-			at.zone = location
-		case clock:
-			return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: err, Hint: "Set TimeZone to a name such as Europe/Berlin, or name the time's own zone."}
-		}
-	}
-	if _, err := at.target(); err != nil { // what begins like a time may be a restore point's name, too
-		if named := (targetFlags{anywhere: true, name: text}); resolves(ctx, client, named) {
-			at = named
-		}
-	}
-	pos, r, err := at.resolve(ctx, client)
-	if err != nil {
-		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: hint}
-	}
-	if r.Branch != 0 {
-		pos.Branch = r.Branch
-	}
-	m := sqlproxy.Moment{Branch: pos.Branch, LSN: pos.LSN, Note: r.Note}
-	for _, e := range r.Around {
-		if e.End <= r.LSN {
-			m.Last = e.Time.Time()
-		}
-	}
-	return m, nil
-}
-
-func resolves(ctx context.Context, client *pageapi.Client, at targetFlags) bool {
-	_, _, err := at.resolve(ctx, client)
-	return err == nil
-}
-
-// onClock tells whether a time is that of a clock, which depends on the zone.
-func onClock(text string) bool {
-	if _, exact := values.ParseTimestamp(text); exact {
-		return false
-	}
-	now := time.Now().UTC()
-	here, _, err := values.ParseLocalTime(text, now)
-	east, _, _ := values.ParseLocalTime(text, now.In(time.FixedZone("", 3600)))
-	return err == nil && !here.Equal(east)
-}
-
-// zoneOf finds a client's time zone, or that of the primary if it didn't name one.
-func zoneOf(ctx context.Context, client *pageapi.Client, name string) (*time.Location, error) {
-	if name == "" {
-		now, err := client.State(ctx, pageapi.Position{})
-		if err != nil {
-			return nil, err
-		}
-		name = cmp.Or(datadir.Settings(now.Cluster.Files)["timezone"], "GMT")
-	}
-	return parseZone(name)
-}
-
-// offsetZone is a zone that is written as its distance, as drivers do for clocks that are never changed.
-var offsetZone = regexp.MustCompile(`^(?:[A-Za-z]{3,}|<[A-Za-z0-9+-]+>)([+-]?)(\d{1,2})(?::?(\d{2}))?$`)
-
-// parseZone reads a value of TimeZone: a name, or a distance, which POSIX counts to the west.
-func parseZone(name string) (*time.Location, error) {
-	for _, n := range []string{name, strings.ToUpper(name)} {
-		if zone, err := time.LoadLocation(n); err == nil && n != "Local" {
-			return zone, nil
-		}
-	}
-	m := offsetZone.FindStringSubmatch(name)
-	if m == nil {
-		return nil, fmt.Errorf("time zone %q is not known here", name)
-	}
-	hours, _ := strconv.Atoi(m[2])
-	minutes, _ := strconv.Atoi("0" + m[3])
-	west := hours*3600 + minutes*60
-	if m[1] == "-" {
-		west = -west
-	}
-	return time.FixedZone(name, -west), nil
 }

@@ -1,0 +1,99 @@
+package clone
+
+import (
+	"context"
+	"time"
+
+	"everpage/pageapi"
+	"everpage/pageapi/overlay"
+)
+
+// Lease keeps the pages of a clone's LSN on the page server.
+type Lease struct {
+	ID      uint64        `json:"id"`
+	For     time.Duration `json:"for"` // beyond each renewal
+	Expires time.Time     `json:"expires"`
+	Moment  bool          `json:"moment,omitempty"` // it keeps the LSN only, not the history since
+}
+
+// keepLease renews the lease long before it ends. A clone whose pages are all here needs none.
+func (k *keeper) keepLease(ctx context.Context) {
+	if k.clone.Lease.ID != 0 && overlay.Complete(k.home.data(k.clone.Name)) {
+		k.dropLease(ctx)
+		return
+	}
+	l := k.clone.Lease
+	if now := time.Now(); l.ID == 0 || now.Before(k.renew) {
+		if l.ID == 0 {
+			k.renew = now.Add(longestPause)
+		}
+		return
+	}
+	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
+		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder(), Moment: k.clone.oneMoment()}
+		renewed, err := client.Lease(ctx, want, l.For)
+		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
+			want.ID = 0
+			renewed, err = client.Lease(ctx, want, l.For)
+		}
+		if err != nil {
+			return err
+		}
+		return k.change(func(c *Clone) {
+			c.Lease.ID, c.Lease.Expires, c.Lease.Moment = renewed.ID, renewed.Expires, renewed.Moment
+		})
+	})
+	if err != nil {
+		k.renew = time.Now().Add(min(renewRetry, max(l.For/7, time.Second)))
+		k.log.Warn("the lease on the clone's pages can't be renewed", "ends", l.Expires, "error", err)
+		return
+	}
+	k.renew = time.Now().Add(l.For / 7)
+}
+
+// dropLease ends the lease of a clone that has all pages. If no node answers, the keeper tries again until the lease has ended by itself.
+func (k *keeper) dropLease(ctx context.Context) {
+	if k.dropping && time.Now().Before(k.renew) {
+		return
+	}
+	k.dropping, k.renew = true, time.Now().Add(renewRetry)
+	if !k.endLease(ctx) && time.Now().Before(k.clone.Lease.Expires) {
+		return
+	}
+	if err := k.change(func(c *Clone) { c.Lease = Lease{} }); err != nil {
+		k.log.Error("the clone's description can't be written", "error", err)
+	}
+}
+
+// endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
+func (k *keeper) endLease(ctx context.Context) (ended bool) {
+	l := k.clone.Lease
+	if l.ID == 0 {
+		return true
+	}
+	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
+		_, err := client.Lease(ctx, pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}}, 0)
+		return err
+	})
+	if err != nil {
+		k.log.Warn("the lease on the clone's pages goes on until it ends by itself", "ends", l.Expires, "error", err)
+	}
+	return err == nil
+}
+
+const leaseWait = 5 * time.Second
+
+func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
+	dialer, err := k.clone.Access.Dialer()
+	if err != nil {
+		return err
+	}
+	client, err := pageapi.NewClientWith(k.clone.Servers, dialer)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, leaseWait)
+	defer cancel()
+	return fn(ctx, client)
+}

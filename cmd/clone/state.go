@@ -1,0 +1,67 @@
+package clone
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"everpage/pageapi/overlay"
+	"everpage/wal/disk"
+)
+
+// State is a clone and how it does.
+type State struct {
+	*Clone
+	State       string `json:"state"`             // one of the constants below
+	Problem     string `json:"problem,omitempty"` // why it does not run, or what needs attention
+	URI         string `json:"uri,omitempty"`
+	Bytes       int64  `json:"bytes"` // of its data on disk
+	Connections int    `json:"connections"`
+	Complete    bool   `json:"complete"` // all pages are in its directory
+	// Fetched are the bytes of pages that are looked after while all are fetched, of Total.
+	Fetched int64 `json:"fetched,omitempty"`
+	Total   int64 `json:"total,omitempty"`
+}
+
+// The states of a clone.
+const (
+	Running    = "running"
+	Starting   = "starting"
+	Stopped    = "stopped"
+	Failed     = "failed" // and tried again
+	Unfinished = "unfinished"
+)
+
+// leaseWarning is how long before the end of a lease its clone's state tells of it.
+const leaseWarning = 24 * time.Hour
+
+// tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured last: with many files that takes longer than a start.
+func (k *keeper) tell(measure bool) State {
+	k.mu.Lock()
+	s := State{Clone: k.clone, State: k.state}
+	if k.problem != nil {
+		s.Problem = k.problem.Error()
+	}
+	server := k.Server
+	k.mu.Unlock()
+	if s.State == Running {
+		s.URI = k.home.URI(s.Clone, s.Clone.database())
+		if server.alive() {
+			s.Connections = connections(server)
+		}
+	}
+	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease ended at %s, so its pages may be gone: if everpage info no longer shows %s, remove the clone", l.Expires.Local().Format(time.DateTime), s.LSN))
+	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("the page server keeps its pages until %s only: is it reachable?", l.Expires.Local().Format(time.DateTime)))
+	}
+	if s.Hydrate {
+		s.Fetched, s.Total = k.home.fetched(s.Name)
+	}
+	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
+	if s.Bytes = k.bytes.Load(); measure || s.Bytes == 0 {
+		s.Bytes = disk.Used(k.home.data(s.Name))
+		k.bytes.Store(s.Bytes)
+	}
+	return s
+}

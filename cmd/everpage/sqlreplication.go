@@ -1,0 +1,80 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"everpage/cmd/sqlproxy"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+// backupOf describes a data directory for pg_basebackup, and holds its pages until it is taken. The zero position is that of a new standby.
+func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) (b *sqlproxy.Backup, err error) {
+	o := datadir.Options{TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }}
+	if at.LSN == 0 {
+		o.Standby = &datadir.Standby{Backup: true}
+		if at, o.Standby.CheckPoint, err = client.LastCheckPoint(ctx); err != nil {
+			return nil, err
+		}
+	}
+	release, err := hold(ctx, client, at)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			release()
+		}
+	}()
+	src, err := client.Snapshot(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	tree, err := client.PlanDirectory(ctx, src, o, 0)
+	if err != nil {
+		return nil, err
+	}
+	newest, err := client.Line(ctx, pageapi.Position{Branch: at.Branch})
+	if err != nil {
+		return nil, err
+	}
+	b = &sqlproxy.Backup{Tree: tree, Start: tree.CheckPoint, System: systemOf(newest), Release: release}
+	if o.Standby != nil {
+		b.Start = at.LSN // the checkpoint's record is between it and the newest LSN
+	} else {
+		b.System.Timeline, b.System.End = tree.Timeline, tree.WALEnd
+	}
+	return b, nil
+}
+
+func systemOf(l *pageapi.Line) sqlproxy.System {
+	return sqlproxy.System{
+		ID: l.Control.SystemID, Major: l.Control.Major, SegmentSize: uint32(l.SegmentSize()), Timeline: l.History.Timeline, End: l.End,
+		Settings: map[string]string{"wal_segment_size": fmt.Sprintf("%dMB", l.SegmentSize()>>20), "data_directory_mode": "0700", "in_hot_standby": "on"},
+	}
+}
+
+// walOf is the primary's WAL as the nodes have it.
+type walOf struct{ client *pageapi.Client }
+
+func (w walOf) Identify(ctx context.Context) (sqlproxy.System, error) {
+	l, err := w.client.Line(ctx, pageapi.Position{})
+	if err != nil {
+		return sqlproxy.System{}, err
+	}
+	return systemOf(l), nil
+}
+
+func (w walOf) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
+	var b bytes.Buffer
+	err := w.client.WALFile(ctx, 0, wal.HistoryName(tli), &b)
+	return b.Bytes(), err
+}
+
+func (w walOf) Follow(ctx context.Context, tli pg.TimelineID, from pg.LSN, fn func(pg.LSN, []byte) error) (pg.LSN, pg.TimelineID, error) {
+	return w.client.FollowWAL(ctx, tli, from, fn)
+}
