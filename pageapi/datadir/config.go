@@ -82,18 +82,10 @@ func (b *builder) config(context.Context) error {
 	}
 	auto := r.files[autoConf]
 	auto.Content = append(endLine(auto.Content), overrides(b.c, &r, b.o)...)
-	if b.o.Standby != nil {
-		for _, name := range recoveryTargets {
-			if was := r.settings[name]; was != "" {
-				auto.Content = fmt.Appendf(auto.Content, "%s = ''\n", name)
-				r.notes = append(r.notes, fmt.Sprintf("%s is '', where the source's files say '%s': it is left from a recovery, and would end that of the standby", name, was))
-			}
-		}
-	}
-	if b.o.Standby != nil && len(b.o.Standby.Settings) > 0 {
-		auto.Content = append(auto.Content, "# Where this standby gets its WAL from.\n"...)
-		for _, s := range b.o.Standby.Settings {
-			auto.Content = fmt.Appendf(auto.Content, "%s = '%s'\n", s[0], strings.NewReplacer(`\`, `\\`, "'", "''").Replace(s[1]))
+	for _, c := range b.recoverySettings(r.settings) {
+		auto.Content = fmt.Appendf(auto.Content, "%s = '%s'\n", c.name, strings.NewReplacer(`\`, `\\`, "'", "''").Replace(c.value))
+		if was := r.settings[c.name]; was != c.value && was != "" {
+			r.notes = append(r.notes, fmt.Sprintf("%s is '%s', where the source's files say '%s': %s", c.name, c.value, was, c.why))
 		}
 	}
 	if b.o.InPlace {
@@ -149,9 +141,6 @@ func endLine(b []byte) []byte {
 	}
 	return b
 }
-
-// recoveryTargets are settings that a primary does not look at, but its new standby does.
-var recoveryTargets = []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid"}
 
 // isolating are the settings with which a copy leaves its source alone, and why each has to be.
 var isolating = []struct{ name, value, standard, why string }{
@@ -230,11 +219,11 @@ func (r *confReader) switchedOff(name, value, why string) {
 	r.notes = append(r.notes, fmt.Sprintf("%s is '%s': %s; to have it as the source: %s", name, value, why, back))
 }
 
-// fitted is a setting that had to change for others.
-type fitted struct{ name, value, why string }
+// override is a setting that a copy gets in place of its source's, and the reason.
+type override struct{ name, value, why string }
 
 // fit finds settings that no server starts with beside those that the WAL tells, which may be younger than the files (PostmasterMain of 14 to 19).
-func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []fitted) {
+func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
 	number := func(name string, standard int64) int64 {
 		if v, ok := r.settings[name]; ok {
 			if n, err := strconv.ParseFloat(v, 64); err == nil {
@@ -253,10 +242,10 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []fitted) {
 	if superuser+reserved >= connections {
 		why := fmt.Sprintf("reserved connections must be less than max_connections, which is %d", connections)
 		if reserved > 0 {
-			out = append(out, fitted{"reserved_connections", "0", why})
+			out = append(out, override{"reserved_connections", "0", why})
 		}
 		if superuser >= connections || reserved == 0 {
-			out = append(out, fitted{"superuser_reserved_connections", fmt.Sprint(min(3, connections-1)), why})
+			out = append(out, override{"superuser_reserved_connections", fmt.Sprint(min(3, connections-1)), why})
 		}
 	}
 	if k.WALLevel != pg.WALLevelMinimal {
@@ -271,7 +260,7 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []fitted) {
 	}
 	for _, name := range needing {
 		if !isOff(r.settings[name]) {
-			out = append(out, fitted{name, "off", "it needs more than wal_level = minimal"})
+			out = append(out, override{name, "off", "it needs more than wal_level = minimal"})
 		}
 	}
 	return out

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+)
+
+// plan resolves the target, reserves a timeline and describes the directory.
+func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi.Resolution, error) {
+	targets := map[string]string{}
+	for _, m := range r.mappings {
+		from, to, err := datadir.ParseTablespaceMapping(m)
+		if err != nil {
+			return nil, nil, usageError{err}
+		}
+		targets[filepath.Clean(from)] = to
+	}
+	short, cancel := context.WithTimeout(ctx, r.g.timeout)
+	defer cancel()
+	pos, resolution, err := r.at.resolve(short, r.client)
+	var standby *datadir.Standby
+	if r.standby && err == nil {
+		pos, standby, err = newStandby(short, r.g, r.client, r.primary)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if pos.Branch == 0 { // main may move while a directory is written
+		if pinned, err := r.client.Resolve(short, pageapi.Target{LSN: pos.LSN}); err == nil {
+			pos.Branch = pinned.Branch
+		}
+	}
+	src, err := r.client.Snapshot(short, pos)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster, err := src.Cluster(short, src.LSN())
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := datadir.CheckMapping(targets, cluster.Tablespaces); err != nil {
+		return nil, nil, usageError{err}
+	}
+	if r.release, err = hold(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
+		return nil, nil, err
+	}
+	// What surrounds the target is known only now that it has been received.
+	if found, err := r.client.Resolve(short, pageapi.Target{Branch: pos.Branch, LSN: src.LSN()}); err == nil {
+		resolution.Around = found.Around
+	}
+	if r.scan {
+		if err := r.scanAll(ctx, src); err != nil {
+			return nil, nil, err
+		}
+	}
+	o := datadir.Options{
+		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing,
+		TablespaceTarget: datadir.TablespacesBeside(dir, targets),
+		PathExists: func(path string) bool {
+			_, err := os.Stat(path)
+			return err == nil
+		},
+	}
+	var keep time.Duration
+	if r.inPlace {
+		keep = inPlaceLease
+	}
+	tree, err := r.client.PlanDirectory(ctx, src, o, keep)
+	return tree, resolution, err
+}
+
+// newStandby finds where a new standby begins, and tells it where its WAL comes from.
+func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary string) (pageapi.Position, *datadir.Standby, error) {
+	program, err := os.Executable()
+	if err != nil {
+		return pageapi.Position{}, nil, err
+	}
+	pos, record, err := client.LastCheckPoint(ctx)
+	fetch := fmt.Sprintf(`%s wal fetch --quiet --server %s%s %%f "%%p"`, shellQuote(program), shellQuote(g.server), g.accessFlags())
+	return pos, &datadir.Standby{CheckPoint: record, Settings: [][2]string{{"primary_conninfo", primary}, {"primary_slot_name", ""}, {"restore_command", fetch}, {"hot_standby", "on"}}}, err
+}
+
+// inPlaceLease is for how long the LSN of a copy is kept that is to take the primary's place.
+const inPlaceLease = 7 * 24 * time.Hour

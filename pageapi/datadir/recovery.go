@@ -1,0 +1,20 @@
+package datadir
+
+// recoveryTargets are settings that a primary ignores, but its new standby does not.
+var recoveryTargets = []string{"recovery_target", "recovery_target_lsn", "recovery_target_name", "recovery_target_time", "recovery_target_xid"}
+
+// recoverySettings returns the overrides that control the copy's recovery. source holds the source's settings.
+func (b *builder) recoverySettings(source map[string]string) (out []override) {
+	if b.o.Standby == nil {
+		return nil
+	}
+	for _, name := range recoveryTargets {
+		if source[name] != "" {
+			out = append(out, override{name, "", "it is left from a recovery, and would end that of the standby"})
+		}
+	}
+	for _, s := range b.o.Standby.Settings {
+		out = append(out, override{s[0], s[1], "the standby needs it to get its WAL"})
+	}
+	return out
+}
