@@ -8,11 +8,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
-// Once runs fn with the configuration of connections to a clone as of a position, which is removed afterwards.
+// Once runs fn with the configuration of connections to a clone as of a position, which is removed afterwards. Its
+// prepared transactions are rolled back first.
 func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) (err error) {
 	r := p.Like
 	r.At, r.Name, r.Once, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), true, p.Supervisor
@@ -26,6 +28,9 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
 	config, err := p.Home.config(c)
 	if err != nil {
+		return err
+	}
+	if err := session.RollBackPrepared(ctx, config); err != nil {
 		return err
 	}
 	return fn(config)
@@ -55,11 +60,7 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	}
 	config.Host, config.Port, config.User, config.Database, config.Password = h.sockets(c.Name), uint16(c.SocketPort()), c.Superuser, "template1", ""
 	config.TLSConfig, config.Fallbacks = nil, nil
-	// The source's settings for databases and roles are not meant for us, and its users' functions and operators must not run as a superuser.
-	config.RuntimeParams = map[string]string{"search_path": "pg_catalog", "default_transaction_read_only": "off", "statement_timeout": "0", "lock_timeout": "0"}
-	if c.Major >= noTriggersSince {
-		config.RuntimeParams[eventTriggers] = "off"
-	}
+	config.RuntimeParams = session.Params(c.Major)
 	return config, nil
 }
 

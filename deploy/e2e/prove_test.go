@@ -98,7 +98,7 @@ func TestProve(t *testing.T) {
 	}
 }
 
-// The oldest and the newest major can be checked, too. A table that a prepared transaction has locked is left out, and is no fault.
+// The oldest and the newest major can be checked, too. So can a table that a prepared transaction has locked.
 func TestProveOtherMajors(t *testing.T) {
 	t.Parallel()
 	for _, major := range []pg.Major{pg.MajorFirst, pg.MajorLast} {
@@ -121,7 +121,7 @@ func TestProveOtherMajors(t *testing.T) {
 			if err := n.JSON(t.Context(), &v, "prove", "--clones", newCloneHome(t, n).Dir, "--pg-bin", bin, "--lsn", at); err != nil {
 				t.Fatal(err)
 			}
-			if v.Relations < 100 || len(v.Failures) > 0 || len(v.Skipped) != 1 || !strings.Contains(v.Skipped[0], "postgres.public.locked") {
+			if v.Relations < 100 || len(v.Failures) > 0 || len(v.Skipped) > 0 {
 				t.Errorf("%+v", v)
 			}
 		})
