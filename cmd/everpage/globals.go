@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -19,7 +18,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"gopkg.in/yaml.v3"
 
 	"everpage/cluster/link"
 	"everpage/cmd/node"
@@ -86,19 +84,15 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	}
 	var errs []error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		value, inFile := file[f.Name]
-		delete(file, f.Name)
-		switch env, v, ok := fromEnv(f.Name); {
-		case f.Changed || f.Name == "config" || f.Name == "help":
-		case ok:
-			if err := cmd.Flags().Set(f.Name, v); err != nil {
-				errs = append(errs, fmt.Errorf("environment %s: %w", env, err))
-			}
-		case inFile:
-			if err := cmd.Flags().Set(f.Name, string(value)); err != nil {
-				errs = append(errs, fmt.Errorf("%s: %s: %w", g.config, f.Name, err))
-			}
+		source, err := g.fill(cmd.Flags(), f, file)
+		if err == nil {
+			err = checkEmpty(f)
 		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", source, err))
+		}
+		errs = append(errs, checkRepeated(cmd, f))
+		delete(file, f.Name)
 	})
 	for name := range file {
 		if !knownFlag(cmd.Root(), name) {
@@ -124,6 +118,30 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	return nil
 }
 
+// fill sets a flag that the command line does not have, and returns where its value comes from.
+func (g *globals) fill(flags *pflag.FlagSet, f *pflag.Flag, file map[string]fileValue) (source string, err error) {
+	if f.Changed || f.Name == "config" || f.Name == "help" {
+		return "--" + f.Name, nil
+	}
+	if env, v, ok := fromEnv(f.Name); ok {
+		return "environment " + env, flags.Set(f.Name, v)
+	}
+	items, ok := file[f.Name]
+	if !ok {
+		return "", nil
+	}
+	if _, list := f.Value.(pflag.SliceValue); !list || len(items) == 0 {
+		if len(items) > 1 && f.Name != "server" {
+			err = errors.New("takes one value, not a list")
+		}
+		items = fileValue{strings.Join(items, ",")}
+	}
+	for _, item := range items {
+		err = errors.Join(err, flags.Set(f.Name, item))
+	}
+	return g.config + ": " + f.Name, err
+}
+
 // knownFlag tells whether any command has the flag: one file may serve several commands.
 func knownFlag(c *cobra.Command, name string) bool {
 	if c.LocalFlags().Lookup(name) != nil {
@@ -137,53 +155,12 @@ func knownFlag(c *cobra.Command, name string) bool {
 	return false
 }
 
-func readConfig(path string) (map[string]fileValue, error) {
-	if path == "" {
-		return nil, nil
-	}
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	values := map[string]fileValue{}
-	if err := yaml.NewDecoder(bytes.NewReader(b)).Decode(&values); err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	for first, now := range firstNames {
-		if v, ok := values[first]; ok {
-			delete(values, first)
-			if _, ok := values[now]; !ok {
-				values[now] = v
-			}
-		}
-	}
-	return values, nil
-}
-
-// fileValue is a flag's value as it is written in the file: YAML itself would take a time without a zone for UTC.
-type fileValue string
-
-// UnmarshalYAML takes a value, or a list of them.
-func (v *fileValue) UnmarshalYAML(n *yaml.Node) error {
-	switch n.Kind {
-	case yaml.ScalarNode:
-		*v = fileValue(n.Value)
-	case yaml.SequenceNode:
-		var list []string
-		if err := n.Decode(&list); err != nil {
-			return err
-		}
-		*v = fileValue(strings.Join(list, ","))
-	default:
-		return fmt.Errorf("line %d: want a value, not a section", n.Line)
-	}
-	return nil
-}
-
 // client connects to the cluster; the caller closes it.
 func (g *globals) client() (*pageapi.Client, error) {
 	servers := strings.Split(g.server, ",")
-	for _, s := range servers {
+	for i, s := range servers {
+		s = strings.TrimSpace(s)
+		servers[i] = s
 		_, port, err := net.SplitHostPort(s)
 		if n, perr := strconv.ParseUint(port, 10, 16); s != "" && (err != nil || perr != nil || n == 0) {
 			return nil, usageError{fmt.Errorf("--server %s: want HOST:PORT[,HOST:PORT…]", s)}

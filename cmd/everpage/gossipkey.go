@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"os"
 	"strings"
+
+	"everpage/wal/disk"
 )
 
 // gossipKey reads the key that was given as text or in a file.
@@ -19,7 +21,7 @@ func gossipKey(text, file string) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("--gossip-key-file: %w", err)
 		}
-		text = strings.TrimSpace(string(b))
+		text = strings.TrimSpace(string(disk.Text(b)))
 		if text == "" {
 			return nil, fmt.Errorf("--gossip-key-file %s is empty", file)
 		}

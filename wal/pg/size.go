@@ -2,28 +2,41 @@ package pg
 
 import (
 	"fmt"
+	"math/big"
 	"regexp"
 	"strconv"
 	"strings"
 )
 
-var sizeRE = regexp.MustCompile(`(?i)^(\d+(?:\.\d+)?) ?([KMGT])i?B$`)
+var sizeRE = regexp.MustCompile(`^(\d*\.?\d+)[\s\x{a0}]*(?:([kmgtp])i?b?|b|bytes?)?$`)
 
-// ParseSize reads a size: bytes, or a number with a unit. Units are powers of 1024, as in PostgreSQL's settings: 1GB is 1GiB.
+// ParseSize reads a size: bytes, or a number with a unit such as GB, GiB, Gi or G, in any case. Units are powers of
+// 1024, as in PostgreSQL's settings.
 func ParseSize(text string) (int64, error) {
-	for _, bytes := range []string{text, strings.TrimSuffix(text, " bytes"), strings.TrimSuffix(text, "B")} {
-		if n, err := strconv.ParseInt(bytes, 0, 64); err == nil && n >= 0 {
+	lower := strings.ToLower(strings.TrimSpace(text))
+	m := sizeRE.FindStringSubmatch(lower)
+	switch {
+	case m == nil: // 0x1000 or 1_000_000
+		n, err := strconv.ParseInt(lower, 0, 64)
+		if err == nil && n >= 0 && (lower[0] != '0' || strings.ContainsAny(lower, "xob")) {
 			return n, nil
 		}
-	}
-	if m := sizeRE.FindStringSubmatch(text); m != nil {
-		n, err := strconv.ParseFloat(m[1], 64)
-		n *= float64(uint64(1) << (10 * strings.Index("BKMGT", strings.ToUpper(m[2]))))
-		if err == nil && n < 1<<63 {
-			return int64(n), nil
+	case m[2] == "":
+		if n, err := strconv.ParseInt(m[1], 10, 64); err == nil {
+			return n, nil
+		}
+	default:
+		n, _ := new(big.Rat).SetString(m[1])
+		if n == nil {
+			break
+		}
+		bytes := new(big.Int).Lsh(n.Num(), uint(10*strings.Index("bkmgtp", m[2])))
+		// Less than a byte must not become 0, which often means "no limit".
+		if bytes.Quo(bytes, n.Denom()); bytes.IsInt64() && bytes.Sign() == n.Sign() {
+			return bytes.Int64(), nil
 		}
 	}
-	return 0, fmt.Errorf("%q is not a size: want bytes, or a unit as in 50GB or 512MiB", text)
+	return 0, fmt.Errorf("invalid size %q: use a number of bytes, or a unit as in 50GB or 512MiB", text)
 }
 
 // PrettySize prints a size for people, rounded as pg_size_pretty does: at most five digits.

@@ -1,0 +1,58 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"gopkg.in/yaml.v3"
+
+	"everpage/wal/disk"
+)
+
+// readConfig reads the YAML file of --config: flags by name.
+func readConfig(path string) (map[string]fileValue, error) {
+	if path == "" {
+		return nil, nil
+	}
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	values := map[string]fileValue{}
+	decoder := yaml.NewDecoder(bytes.NewReader(disk.Text(b)))
+	if err := decoder.Decode(&values); err != nil && !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	var more map[string]fileValue
+	if err := decoder.Decode(&more); len(more) > 0 || err != nil && !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("%s: the file has more than one YAML document: remove the line \"---\" between them", path)
+	}
+	for first, now := range firstNames {
+		if v, ok := values[first]; ok {
+			delete(values, first)
+			if _, ok := values[now]; !ok {
+				values[now] = v
+			}
+		}
+	}
+	return values, nil
+}
+
+// fileValue is a flag's value, or its list of values, as written in the file: YAML itself would take a time without a
+// zone for UTC.
+type fileValue []string
+
+// UnmarshalYAML takes a value, or a list of them.
+func (v *fileValue) UnmarshalYAML(n *yaml.Node) error {
+	switch n.Kind {
+	case yaml.ScalarNode:
+		*v = fileValue{n.Value}
+		return nil
+	case yaml.SequenceNode:
+		return n.Decode((*[]string)(v))
+	}
+	return fmt.Errorf("line %d: want a value, not a section", n.Line)
+}

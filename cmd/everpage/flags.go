@@ -1,0 +1,114 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// These rules go by a flag's name. They hold in every command, and for the command line, the environment and the
+// configuration file alike.
+var (
+	// selectingFlags say what a command acts on. An empty one is usually an unset shell variable, not a request for
+	// the default.
+	selectingFlags = []string{"lsn", "time", "xid", "name", "branch", "from", "to", "start", "end", "table"}
+	// keywordFlags take one of a few words, in any case.
+	keywordFlags = []string{"output", "format", "fork", "role", "log-level", "branch"}
+	// trimmedFlags are the other text flags in which surrounding blanks mean nothing. Paths, names of restore points
+	// and SQL are taken as they are.
+	trimmedFlags = []string{
+		"lsn", "time", "xid", "start", "end", "serial", "gossip-key",
+		"server", "listen", "http", "raft", "gossip", "advertise", "sql", "store",
+	}
+)
+
+// booleanWords are the spellings of YAML 1.1 and postgresql.conf that pflag does not know.
+var booleanWords = map[string]string{"on": "true", "yes": "true", "y": "true", "off": "false", "no": "false", "n": "false"}
+
+// leadingZeros would make pflag read a number as octal.
+var leadingZeros = regexp.MustCompile(`^0+([0-9]+)$`)
+
+// singleValue wraps a flag that takes one value. It normalizes the spelling, and notices when a value is replaced.
+type singleValue struct {
+	pflag.Value
+	name     string
+	given    bool
+	replaced bool
+}
+
+func (v *singleValue) Set(text string) error {
+	previous := v.String()
+	if err := v.Value.Set(v.normalize(text)); err != nil {
+		return err
+	}
+	v.replaced = v.replaced || v.given && v.String() != previous
+	v.given = true
+	return nil
+}
+
+func (v *singleValue) normalize(text string) string {
+	trimmed := strings.TrimSpace(text)
+	switch kind := v.Type(); {
+	case kind == "bool":
+		if word, ok := booleanWords[strings.ToLower(trimmed)]; ok {
+			return word
+		}
+		return strings.ToLower(trimmed)
+	case kind != "string":
+		return leadingZeros.ReplaceAllString(trimmed, "$1")
+	case slices.Contains(keywordFlags, v.name):
+		return strings.ToLower(trimmed)
+	case slices.Contains(trimmedFlags, v.name):
+		return trimmed
+	}
+	return text
+}
+
+// guardFlags wraps the single-valued flags of a command and of all commands below it.
+func guardFlags(c *cobra.Command) {
+	for _, set := range []*pflag.FlagSet{c.PersistentFlags(), c.Flags()} {
+		set.VisitAll(func(f *pflag.Flag) {
+			switch f.Value.(type) {
+			case pflag.SliceValue, *singleValue:
+			default:
+				f.Value = &singleValue{Value: f.Value, name: f.Name}
+			}
+		})
+	}
+	for _, sub := range c.Commands() {
+		guardFlags(sub)
+	}
+}
+
+// checkRepeated refuses a flag that was given different values. Global flags and the settings of a node are often
+// preset by an alias or a unit file and then overridden, so there the last value counts, with a warning. Values are
+// not quoted: they may hold passwords.
+func checkRepeated(cmd *cobra.Command, f *pflag.Flag) error {
+	if v, ok := f.Value.(*singleValue); !ok || !v.replaced {
+		return nil
+	}
+	if cmd.Root().PersistentFlags().Lookup(f.Name) == f || cmd.Name() == "serve" {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: --%s is given more than once; only its last value is used\n", f.Name)
+		return nil
+	}
+	return fmt.Errorf("--%s is given more than once, but takes only one value: run the command once for each", f.Name)
+}
+
+// checkEmpty refuses an empty target.
+func checkEmpty(f *pflag.Flag) error {
+	if f.Changed && slices.Contains(selectingFlags, f.Name) && strings.TrimSpace(f.Value.String()) == "" {
+		return errors.New("the value is empty (is a variable not set?): give a value, or leave the setting out")
+	}
+	return nil
+}
+
+// inputHelp describes in the main help how values are written.
+const inputHelp = `Sizes are a number of bytes, or have a unit, as in 50GB, 50G or 512MiB. GB and GiB mean the same: 1024 MB.
+Durations are written as 90s, 1h30m, 7d or '1 month'. The unit m means minutes.
+Times are written as PostgreSQL's log, psql or date print them, or as 18:35, 'yesterday 14:00', '10 minutes ago', 2h or now.
+A time without a zone is in your zone: that of PGTZ, of TZ or of the machine. Times are printed in that zone, too.`
