@@ -7,7 +7,9 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 
+	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )
 
@@ -31,6 +33,20 @@ type settings struct {
 	having  func(context.Context, string) ([]string, error) // databases with an extension
 	known   func() func(locale string) bool                 // locales that the machine has
 }
+
+// options describes the clone's directory.
+func (c *Clone) options(ctx context.Context, src *pageapi.Snapshot, home Home, r Request) datadir.Options {
+	s := settings{clone: c, standby: r.Standby, sockets: home.sockets(c.Name), workers: r.Workers, without: r.Without, known: sync.OnceValue(locales),
+		having: func(ctx context.Context, extension string) ([]string, error) {
+			return datadir.WithExtension(ctx, src, c.LSN, extension)
+		}}
+	return datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
+		return s.files(ctx, cluster, source)
+	}}
+}
+
+// Locales returns a function that tells whether this machine has a locale.
+func Locales() func(string) bool { return locales() }
 
 // files makes the clone's configuration. Nothing of the source's comes along but what changes answers: its memory, its archive, its clients and its workers are not
 // this machine's.
