@@ -54,13 +54,14 @@ type Root struct {
 	Files json.RawMessage `json:",omitempty"`
 }
 
-// Lease is one of one moment. Its clone needs it after a recovery: nobody can take a new one below the horizon.
+// Lease is recorded for its holder, who can't take a new one below the horizon after a recovery.
 type Lease struct {
 	Number        uint64
 	Branch        uint32
 	LSN           pg.LSN
 	Seconds       uint32
 	Holder, Owner string
+	History       bool `json:",omitempty"` // it keeps all history since its LSN, not only that moment
 }
 
 // BranchRecord is how a branch came to be.

@@ -183,9 +183,7 @@ func (o *Objects) root() (backup.Root, bool) {
 		r.Horizons[h.Branch] = h.Applied
 	}
 	for _, l := range s.Leases {
-		if l.Moment {
-			r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner})
-		}
+		r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment})
 	}
 	if len(s.Files) > 0 {
 		if r.Files, err = json.Marshal(s.Files); err != nil {
