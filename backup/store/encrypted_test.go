@@ -38,6 +38,12 @@ func keyFile(t *testing.T, lines ...string) store.Keys {
 	return keys
 }
 
+func TestKeyFileWithByteOrderMark(t *testing.T) {
+	if keyFile(t, "\ufeff", line("a", 1)).Fingerprint() != keyFile(t, line("a", 1)).Fingerprint() {
+		t.Error("a byte order mark changes the keys")
+	}
+}
+
 func TestEncryptedConforms(t *testing.T) {
 	conform(t, store.Encrypt(open(t, "file://"+t.TempDir()), keyFile(t, line("a", 1))))
 	conform(t, store.Encrypt(store.NewMemory(), keyFile(t, line("a", 1))))

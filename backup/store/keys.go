@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"everpage/wal/disk"
 )
 
 // Keys encrypt objects. Each has a name, which the objects that it encrypted bear. The zero value has none: nothing is encrypted.
@@ -83,7 +85,7 @@ func parseKeys(b []byte) (Keys, error) {
 	k := Keys{secrets: map[string][]byte{}}
 	first := true
 	number := 0
-	for line := range strings.Lines(string(b)) {
+	for line := range strings.Lines(string(disk.Text(b))) {
 		number++
 		fields := strings.Fields(line)
 		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
@@ -138,6 +140,9 @@ func AddKey(path, name string) error {
 	default:
 		if old, err = os.ReadFile(path); err != nil {
 			return err
+		}
+		if disk.IsUTF16(old) {
+			return fmt.Errorf("%s is encoded in UTF-16: save it as UTF-8 before adding a key", path)
 		}
 		if k.secrets[name] != nil {
 			return fmt.Errorf("%s has a key %s already: give the new one another name", path, name)

@@ -22,6 +22,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
+
+	"everpage/wal/disk"
 )
 
 // S3Options describe a bucket. Only Bucket must be given; keys come from where the AWS tools look for them: environment, shared files, roles.
@@ -151,7 +153,7 @@ func readCA(path string) (*x509.CertPool, error) {
 	if err != nil {
 		pool = x509.NewCertPool()
 	}
-	if !pool.AppendCertsFromPEM(pem) {
+	if !pool.AppendCertsFromPEM(disk.Text(pem)) {
 		return nil, fmt.Errorf("store: %s holds no certificate in PEM form", path)
 	}
 	return pool, nil
