@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"reflect"
-	"regexp"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -38,20 +36,24 @@ var libpqRefused = []string{"requirepeer", "requiressl", "sslcrl", "sslcrldir", 
 
 // parseConninfo reads a libpq URI or keyword string with libpq's defaults: PG* variables, service files, .pgpass.
 func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.Config, error) {
-	cfg, err := pgconn.ParseConfig(conninfo)
+	settings, err := parseSettings(conninfo)
 	if err != nil {
-		return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "give a libpq URI or keywords, as in postgres://user@host/db or 'host=… user=…'"}
+		return nil, malformedConninfo(err)
+	}
+	cfg, err := settings.config()
+	if err != nil {
+		return nil, err
 	}
 	if addr := cfg.RuntimeParams["hostaddr"]; addr != "" && strings.HasPrefix(cfg.Host, "/") {
 		// hostaddr alone: without a host the driver would take the socket, and no TLS with it.
-		conninfo = withKeyword(conninfo, "host", addr)
-		if cfg, err = pgconn.ParseConfig(conninfo); err != nil {
-			return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err}
+		settings["host"] = addr
+		if cfg, err = settings.config(); err != nil {
+			return nil, err
 		}
 	}
 	if mode == Replication {
 		// A walsender has no database, and .pgpass names it "replication", as libpq's walreceiver does (libpqrcv_connect).
-		if named, err := pgconn.ParseConfig(withKeyword(conninfo, "dbname", "replication")); err == nil && named.Password != "" {
+		if named, err := pgconn.ParseConfig(settings.with("dbname", "replication")); err == nil && named.Password != "" {
 			cfg.Password = named.Password
 		}
 		cfg.Database = "replication"
@@ -74,7 +76,7 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	}
 	// The server converts nothing: names and paths are bytes, which a conversion changes or refuses.
 	cfg.RuntimeParams["client_encoding"] = "SQL_ASCII"
-	if cfg.ConnectTimeout == 0 || !strings.Contains(conninfo, "connect_timeout") && cfg.ConnectTimeout > connectTimeout {
+	if cfg.ConnectTimeout == 0 || settings["connect_timeout"] == "" && cfg.ConnectTimeout > connectTimeout {
 		cfg.ConnectTimeout = connectTimeout
 	}
 	// The kernel finds a dead peer where the protocol is silent for long, as while a base backup waits for its checkpoint.
@@ -90,6 +92,26 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 		}
 	}
 	return cfg, nil
+}
+
+// config applies libpq's defaults to the settings. The driver quotes the connection string in its errors and hides
+// only some passwords there, so the quotation is removed.
+func (s connSettings) config() (*pgconn.Config, error) {
+	cfg, err := pgconn.ParseConfig(s.conninfo())
+	if err == nil {
+		return cfg, nil
+	}
+	if err := s.checkPasswordPlacement(); err != nil {
+		return nil, err
+	}
+	if parse, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
+		parse.ConnString = ""
+	}
+	return nil, malformedConninfo(errors.New(strings.TrimPrefix(err.Error(), "cannot parse ``: ")))
+}
+
+func malformedConninfo(err error) error {
+	return &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "give a libpq URI or keywords, as in postgres://user@host/db or 'host=… user=…'"}
 }
 
 // choosePrimary makes target_session_attrs work with a walsender, which takes no SQL: the server reports in_hot_standby by itself.
@@ -125,27 +147,6 @@ func useHostAddr(cfg *pgconn.Config) error {
 	return nil
 }
 
-// withKeyword is the conninfo with another value for a keyword. The last of several equal keywords counts.
-func withKeyword(conninfo, keyword, value string) string {
-	if strings.HasPrefix(conninfo, "postgres://") || strings.HasPrefix(conninfo, "postgresql://") {
-		u, err := url.Parse(conninfo)
-		if err != nil {
-			return conninfo
-		}
-		q := u.Query()
-		if keyword == "dbname" {
-			q.Del("dbname")
-			q.Del("database")
-			u.Path = "/" + value
-		} else {
-			q.Set(keyword, value)
-		}
-		u.RawQuery = q.Encode()
-		return u.String()
-	}
-	return conninfo + " " + keyword + "='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
-}
-
 // describe names the server and role of a configuration for messages, without the password.
 func describe(cfg *pgconn.Config) string {
 	where := fmt.Sprintf("%s port %d", cfg.Host, cfg.Port)
@@ -157,76 +158,17 @@ func describe(cfg *pgconn.Config) string {
 	return where + " as " + cfg.User
 }
 
-// WithoutPassword is a conninfo without its password, for places where that doesn't belong. What can't be read becomes "".
-func WithoutPassword(conninfo string) string {
-	if u, err := url.Parse(conninfo); err == nil && (u.Scheme == "postgres" || u.Scheme == "postgresql") {
-		if u.User != nil {
-			u.User = url.User(u.User.Username())
-		}
-		q := u.Query()
-		q.Del("password")
-		u.RawQuery = q.Encode()
-		return u.String()
-	}
-	if _, err := pgconn.ParseConfig(conninfo); err != nil {
-		return ""
-	}
-	return passwordRE.ReplaceAllString(conninfo, "$1")
-}
-
-// passwordRE is a password in keyword form: quoted, with backslashes, or up to the next blank.
-var passwordRE = regexp.MustCompile(`(^|\s)(?:ssl)?password\s*=\s*(?:'(?:[^'\\]|\\.)*'|(?:[^\s\\]|\\.)*)`)
-
-// ASCIIConninfo is the same conninfo in a form that JSON and protobuf keep. One that has other bytes than UTF-8, such as the name of a LATIN1 role, becomes a URI with
-// these bytes as %NN. What can't be read is left as it is, for the server's answer.
+// ASCIIConninfo is the same conninfo in a form that JSON and protobuf keep. One that is not valid UTF-8, as with the
+// name of a LATIN1 role, becomes a URI with those bytes as %NN. A malformed one stays malformed, for the node to report.
 func ASCIIConninfo(conninfo string) string {
 	if utf8.ValidString(conninfo) {
 		return conninfo
 	}
-	if strings.HasPrefix(conninfo, "postgres://") || strings.HasPrefix(conninfo, "postgresql://") {
-		var b strings.Builder
-		for i := range len(conninfo) {
-			if c := conninfo[i]; c >= utf8.RuneSelf {
-				fmt.Fprintf(&b, "%%%02X", c)
-			} else {
-				b.WriteByte(c)
-			}
-		}
-		return b.String()
+	settings, err := parseSettings(conninfo)
+	if err != nil {
+		return strings.ToValidUTF8(conninfo, "_")
 	}
-	q, ok := keywords(conninfo)
-	if !ok {
-		return conninfo
-	}
-	return "postgresql:///?" + strings.ReplaceAll(q.Encode(), "+", "%20")
-}
-
-// keywords are those of a conninfo and their values. It is false if the string can't be read.
-func keywords(conninfo string) (url.Values, bool) {
-	if strings.HasPrefix(conninfo, "postgres://") || strings.HasPrefix(conninfo, "postgresql://") {
-		u, err := url.Parse(conninfo)
-		if err != nil {
-			return nil, false
-		}
-		q := u.Query()
-		if u.Host != "" {
-			q.Set("host", u.Host)
-		}
-		if password, ok := u.User.Password(); ok {
-			q.Set("password", password)
-		}
-		return q, true
-	}
-	q := url.Values{}
-	for rest := strings.TrimSpace(conninfo); rest != ""; rest = strings.TrimSpace(rest) {
-		name, value, ok := strings.Cut(rest, "=")
-		if !ok {
-			return nil, false
-		}
-		value, rest = conninfoValue(strings.TrimLeft(value, " \t\r\n"))
-		q.Set(strings.TrimSpace(name), value)
-	}
-	return q, true
+	return settings.conninfo()
 }
 
 // filesOf are the keywords that have the client read files, or become somebody by a socket.
@@ -238,47 +180,20 @@ func FromElsewhere(conninfo string) (string, error) {
 	refuse := func(err error) (string, error) {
 		return "", &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "run everpage attach on the node's own machine"}
 	}
-	q, ok := keywords(conninfo)
-	if !ok {
-		return refuse(errors.New("it can't be read"))
+	settings, err := parseSettings(conninfo)
+	if err != nil {
+		return "", malformedConninfo(err)
 	}
 	for _, k := range filesOf {
-		if v := q.Get(k); v != "" && !(k == "sslrootcert" && v == "system") {
+		if v := settings[k]; v != "" && !(k == "sslrootcert" && v == "system") {
 			return refuse(fmt.Errorf("%s names something on the node's machine, and this came from another one", k))
 		}
 	}
-	for _, host := range strings.Split(q.Get("host")+","+q.Get("hostaddr"), ",") {
-		if strings.HasPrefix(host, "/") || strings.HasPrefix(host, "@") || strings.HasPrefix(host, "%2F") || strings.HasPrefix(host, "%2f") {
-			return refuse(fmt.Errorf("host %s is a socket on the node's machine, and this came from another one", host))
+	for host := range strings.SplitSeq(settings["host"]+","+settings["hostaddr"], ",") {
+		if strings.HasPrefix(host, "/") || strings.HasPrefix(host, "@") {
+			return refuse(errors.New("the host is a socket on the node's machine, and this came from another one"))
 		}
 	}
-	conninfo = withKeyword(conninfo, "passfile", "/dev/null")
-	if q.Get("password") == "" {
-		conninfo = withKeyword(conninfo, "password", "")
-	}
-	return conninfo, nil
-}
-
-// conninfoValue reads the value that a keyword string begins with (conninfo_parse).
-func conninfoValue(s string) (value, rest string) {
-	var b strings.Builder
-	quoted := strings.HasPrefix(s, "'")
-	i := 0
-	if quoted {
-		i++
-	}
-	for ; i < len(s); i++ {
-		switch c := s[i]; {
-		case c == '\\' && i+1 < len(s):
-			i++
-			b.WriteByte(s[i])
-		case quoted && c == '\'':
-			return b.String(), s[i+1:]
-		case !quoted && strings.IndexByte(" \t\r\n", c) >= 0:
-			return b.String(), s[i:]
-		default:
-			b.WriteByte(c)
-		}
-	}
-	return b.String(), ""
+	settings["passfile"] = "/dev/null"
+	return settings.with("password", settings["password"]), nil // an empty one overrides PGPASSWORD
 }

@@ -15,6 +15,7 @@ var (
 	ErrConninfo     = errors.New("bad connection string")
 	ErrUnreachable  = errors.New("server unreachable")
 	ErrPassword     = errors.New("password refused")
+	ErrCertificate  = errors.New("client certificate missing or not accepted")
 	ErrNoHBA        = errors.New("no pg_hba.conf entry")
 	ErrRole         = errors.New("role may not log in")
 	ErrNoPrivilege  = errors.New("role lacks REPLICATION")
@@ -116,6 +117,14 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		e.Err = context.Cause(ctx)
 		return e
 	}
+	if connect, ok := errors.AsType[*pgconn.ConnectError](err); ok {
+		e.Err = connect.Unwrap() // without the database's name, which may be the rest of a password with an unescaped "/"
+	}
+	if refusal := certificateRefusal(err); refusal != nil {
+		e.Kind, e.Err = ErrCertificate, refusal
+		e.Hint = "set sslcert and sslkey in the conninfo to a certificate that the server trusts; the files must be on every node, readable by its account"
+		return e
+	}
 	var pe *pgconn.PgError
 	if !errors.As(err, &pe) {
 		var ne net.Error
@@ -132,7 +141,8 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	}
 	switch pe.Code {
 	case codeInvalidPassword:
-		e.Kind, e.Hint = ErrPassword, "give the role's password in the conninfo, PGPASSWORD or .pgpass"
+		e.Kind, e.Hint = ErrPassword, "give the role's password in the conninfo, or in PGPASSWORD or .pgpass of every node (everpage serve); "+
+			"the environment of everpage attach is not used"
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":
@@ -155,6 +165,30 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		e.Kind, e.Hint = ErrPooler, "connect to PostgreSQL itself: replication does not go through poolers such as pgbouncer"
 	}
 	return e
+}
+
+// certificateRefusal finds, among all attempts of a connection, one that failed for its client certificate.
+func certificateRefusal(err error) error {
+	switch e := err.(type) {
+	case *pgconn.PgError:
+		// The routine's other messages name pg_hba.conf, in every language.
+		if e.Code == codeInvalidAuth && e.Routine == "ClientAuthentication" && !strings.Contains(e.Message, "pg_hba") {
+			return serverError(e)
+		}
+	case *net.OpError:
+		if e.Op == "remote error" && strings.Contains(e.Error(), "certificate") { // a TLS alert
+			return e
+		}
+	case interface{ Unwrap() error }:
+		return certificateRefusal(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, attempt := range e.Unwrap() {
+			if refusal := certificateRefusal(attempt); refusal != nil {
+				return refusal
+			}
+		}
+	}
+	return nil
 }
 
 // quoteIdent quotes an SQL identifier.

@@ -16,11 +16,14 @@ func TestConninfoFromElsewhere(t *testing.T) {
 	}
 	t.Setenv("PGPASSFILE", file)
 	for conninfo, password := range map[string]string{
-		"host=evil.example user=x":                      "",
-		"postgres://x@evil.example/db":                  "",
-		"postgres://x:mine@db.example/db":               "mine",
-		"host=db.example user=x password='it\\'s mine'": "it's mine",
-		"host=db.example user=x password=mine":          "mine",
+		"host=evil.example user=x":                       "",
+		"host=evil.example user=x options=":              "",
+		"postgres://x:mi^ne@a.example:5432,b.example/db": "mi^ne",
+		"postgres://x@a.example:5432,b.example/db":       "",
+		"postgres://x@evil.example/db":                   "",
+		"postgres://x:mine@db.example/db":                "mine",
+		"host=db.example user=x password='it\\'s mine'":  "it's mine",
+		"host=db.example user=x password=mine":           "mine",
 	} {
 		got, err := FromElsewhere(conninfo)
 		if err != nil {

@@ -129,7 +129,7 @@ func (p *Plan) access(c *Conn, replErr error) {
 		role.State, role.Why, role.Fix = Missing, replErr.Error(), []string{"ALTER ROLE " + quoteIdent(p.Role) + " REPLICATION;"}
 	case errors.Is(replErr, ErrRole):
 		role.State, role.Why, role.Fix = Missing, replErr.Error(), []string{"CREATE ROLE " + quoteIdent(p.Role) + " REPLICATION LOGIN PASSWORD '…';"}
-	case errors.Is(replErr, ErrNoHBA), errors.Is(replErr, ErrPassword):
+	case errors.Is(replErr, ErrNoHBA):
 		role.State = Unknown
 		hba.State, hba.Why, hba.Want, hba.Fix = Missing, replErr.Error(), line, []string{line, "SELECT pg_reload_conf();"}
 	default:

@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"fmt"
 	"regexp"
 	"strings"
 	"unicode"
@@ -10,14 +11,16 @@ import (
 )
 
 // word is a value as shells and configuration files write it, within a quoted setting, too.
-const word = `("[^"\n]*"|''[^'\n]*''|\\'[^'\n]*\\'|[^\s'"\\;&|]+)`
+const word = `("[^"\n]*"|''(?:\\\\''|[^'\n])*''|\\'[^'\n]*\\'|(?:\\\\[^'\n]|[^\s'"\\;&|])+)`
 
 // How passwords stand in connection strings, in the options of pg_hba.conf and in commands such as archive_command.
 var (
-	conninfoPassword = regexp.MustCompile(`(?i)\bpassword[ \t]*=[ \t]*` + word)
-	uriPassword      = regexp.MustCompile(`(://[^\s/:@'"]*):[^\s/@'"]*@`)
+	conninfoPassword = regexp.MustCompile(`(?i)\b(?:ssl)?password[ \t]*=[ \t]*` + word)
+	uriPassword      = regexp.MustCompile(`(://[^\s/:@'"]*):(?:[^\s/@']|'')*@`)
 	assigned         = regexp.MustCompile(`(?i)([\w-]*(?:password|passwd|passphrase|[_-]pass|sshpass|secrets?|token|secret[_-]access[_-]key|(?:storage|account|application|api|encryption|libsodium)[_-]key)=|\bpass:)` + word)
 	option           = regexp.MustCompile(`(?i)(\s--?[\w-]*(?:password|passphrase|[_-]pass|secret|token|secret-access-key)[ \t]+)` + word)
+	echoed           = regexp.MustCompile(`^([ \t]*'[ \t]*(?:\S*/)?(?:echo|printf)[ \t]+(?:-n[ \t]+)?)((?:[^'\\\n]|''|\\.)+)`)
+	quotedValue      = regexp.MustCompile(`^([ \t]*)'((?:[^'\\\n]|''|\\.)*)'`)
 	settingsName     = regexp.MustCompile(`^[ \t#]*[A-Za-z_][\w.]*[ \t]*=?`)
 )
 
@@ -36,15 +39,39 @@ func WithoutSecrets(b []byte) []byte {
 			continue
 		}
 		name := settingsName.Find(line)
-		value := uriPassword.ReplaceAll(line[len(name):], []byte("$1@"))
-		if strings.EqualFold(strings.Trim(string(name), "# \t="), "primary_conninfo") { // without one the server looks into its .pgpass
-			value = conninfoPassword.ReplaceAll(value, nil)
-		} else {
-			value = leaveOut(option, leaveOut(assigned, value))
+		value := line[len(name):]
+		switch strings.ToLower(strings.Trim(string(name), "# \t=")) {
+		case "primary_conninfo": // without a password the server looks into its .pgpass
+			value = conninfoPassword.ReplaceAll(uriPassword.ReplaceAll(withoutCredentials(value), []byte("$1@")), nil)
+		case "ssl_passphrase_command":
+			value = leaveOut(echoed, value)
+			fallthrough
+		default:
+			value = leaveOut(option, leaveOut(assigned, uriPassword.ReplaceAll(value, []byte("$1@"))))
 		}
 		lines[i] = append(name[:len(name):len(name)], value...)
 	}
 	return bytes.Join(lines, nil)
+}
+
+// withoutCredentials rewrites a setting's quoted connection string without its credentials. What cannot be parsed, or
+// has none, is returned as it is.
+func withoutCredentials(value []byte) []byte {
+	m := quotedValue.FindSubmatch(value)
+	if m == nil {
+		return value
+	}
+	conninfo := strings.NewReplacer(`''`, `'`, `\'`, `'`, `\\`, `\`).Replace(string(m[2]))
+	settings, err := parseSettings(conninfo)
+	secrets := ConninfoSecrets(conninfo)
+	if err != nil || len(secrets) == 0 {
+		return value
+	}
+	for keyword := range secrets {
+		delete(settings, keyword)
+	}
+	quoted := strings.NewReplacer(`'`, `''`, `\`, `\\`).Replace(settings.conninfo())
+	return fmt.Appendf(nil, "%s'%s'%s", m[1], quoted, value[len(m[0]):])
 }
 
 // mayHaveSecret tells whether any of the expressions above could find something in a line. Each wants one of a few words, which few lines have: a

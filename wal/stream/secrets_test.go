@@ -11,9 +11,18 @@ import (
 func TestWithoutSecrets(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
-		"primary_conninfo = 'host=a password=x user=b'\n":                "primary_conninfo = 'host=a  user=b'\n",
-		"primary_conninfo = 'password=''a b'' user=b'":                   "primary_conninfo = ' user=b'",
-		"primary_conninfo = 'postgresql://b:x%40@a:5432/'\n":             "primary_conninfo = 'postgresql://b@a:5432/'\n",
+		"primary_conninfo = 'host=a password=x user=b'\n":                "primary_conninfo = 'host=a user=b'\n",
+		"primary_conninfo = 'password=''a b'' user=b'":                   "primary_conninfo = 'user=b'",
+		"primary_conninfo = 'postgresql://b:x%40@a:5432/'\n":             "primary_conninfo = 'host=a port=5432 user=b'\n",
+		`primary_conninfo = 'host=a sslpassword=x password=a&b;c' # why`: `primary_conninfo = 'host=a' # why`,
+		`primary_conninfo = 'password=''it\\''s'' options=''-c a=b'''`:   `primary_conninfo = 'options=''-c a=b'''`,
+		`primary_conninfo = 'postgres://b:x"''y@a?sslpassword=z'`:        `primary_conninfo = 'host=a user=b'`,
+		`primary_conninfo = 'user=b  host=a passfile=/p'`:                `primary_conninfo = 'user=b  host=a passfile=/p'`,
+		`#primary_conninfo = 'malformed sslpassword=x'`:                  `#primary_conninfo = 'malformed '`,
+		`archive_command = 'PGPASSWORD=a\\&b x %p'`:                      `archive_command = 'PGPASSWORD=left_out x %p'`,
+		`ssl_passphrase_command = 'echo "open sesame"'`:                  `ssl_passphrase_command = 'echo left_out'`,
+		`ssl_passphrase_command = 'echo $PHRASE'`:                        `ssl_passphrase_command = 'echo $PHRASE'`,
+		`archive_command = 'psql "host=a password=x" -f y && z "%p"'`:    `archive_command = 'psql "host=a password=left_out" -f y && z "%p"'`,
 		"password_encryption=md5\nmy.password = x\n":                     "password_encryption=md5\nmy.password = x\n",
 		"host all all ::/0 ldap ldapbindpasswd=\"a b\" ldapport=1":       "host all all ::/0 ldap ldapbindpasswd=left_out ldapport=1",
 		"host all all ::/0 radius radiussecrets=abc\n":                   "host all all ::/0 radius radiussecrets=left_out\n",
