@@ -109,10 +109,7 @@ It writes data directories as of any moment of the past, on which a stock Postgr
 
 Flags can also be set in the environment (--wal-keep-size as EVERPAGE_WAL_KEEP_SIZE) or in a YAML file (--config).
 
-Sizes are a number of bytes, or have a unit, as in 50GB or 512MiB. GB and GiB mean the same: 1024 MB.
-Durations are written as 90s, 1h30m or 7d.
-Times are written as '2026-03-01 12:00:00+00', '2026-03-01 12:00', 'today 09:30', 'yesterday 14:00', '10 minutes ago' or -2h.
-A time without a zone is in your zone: that of PGTZ, of TZ or of the machine. Times are printed in that zone, too.`,
+` + inputHelp,
 		Example: `  everpage serve --data /var/lib/everpage
   everpage attach 'postgresql://replicator@db.example/postgres' --wait
   everpage rel find orders
@@ -134,6 +131,7 @@ A time without a zone is in your zone: that of PGTZ, of TZ or of the machine. Ti
 	for _, c := range append(root.Commands(), root) {
 		usageArgs(c)
 	}
+	guardFlags(root)
 	return root
 }
 
