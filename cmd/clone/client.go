@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -121,7 +123,7 @@ func (c *Client) Start(ctx context.Context, name string) (State, error) {
 	return c.one(ctx, name, start)
 }
 
-// StartNew is Start for a clone that Create has just returned. One that does not start is removed: whoever asks again wants the name.
+// StartNew is Start for a clone that Create has just returned, and brings made up to date. One that does not start is removed: whoever asks again wants the name.
 func (c *Client) StartNew(ctx context.Context, made *Clone) (State, error) {
 	var warming sync.WaitGroup
 	starting, done := context.WithCancel(ctx)
@@ -132,22 +134,39 @@ func (c *Client) StartNew(ctx context.Context, made *Clone) (State, error) {
 	done()
 	warming.Wait()
 	if err != nil {
-		err = errors.Join(err, c.Remove(context.WithoutCancel(ctx), made.Name))
+		return s, errors.Join(err, c.Remove(context.WithoutCancel(ctx), made.Name))
 	}
-	return s, err
+	*made = *s.Clone
+	return s, nil
 }
 
-// expect tells that a clone is being made, which is to be mounted. Its directories are there. The end of ctx does not end the call: the caller could not know what it
-// has to clean up.
-func (c *Client) expect(ctx context.Context, draft Clone) error {
-	body, err := json.Marshal(draft)
+// replaceOutdated ends a supervisor of an earlier release, which would start a new clone without isolating it. The
+// clones go on, and the next call starts a new supervisor.
+func (c *Client) replaceOutdated(ctx context.Context) error {
+	conn, err := c.dial(ctx)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), supervisorPatience)
-	defer cancel()
-	_, err = c.call(ctx, http.MethodPost, "/clones/"+draft.Name+"/"+string(expect), body)
-	return err
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if _, err := fmt.Fprint(conn, "GET /protocol HTTP/1.0\r\n\r\n"); err != nil {
+		return nil // it is ending already
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return context.Cause(ctx)
+	}
+	defer resp.Body.Close()
+	var a answer
+	if json.NewDecoder(resp.Body).Decode(&a) == nil && a.Protocol >= protocol {
+		return nil
+	}
+	old, err := peerOf(conn.(*net.UnixConn))
+	if err != nil {
+		return fmt.Errorf("the supervisor of clones in %s is of an earlier release: restart it (%w)", c.home, err)
+	}
+	old.signal(syscall.SIGTERM)
+	return old.wait(ctx)
 }
 
 // Stop stops a clone. What was written to it stays.

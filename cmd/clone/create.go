@@ -20,14 +20,12 @@ import (
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
-	"everpage/wal/pg"
 )
 
 // Request says what clone is wanted.
 type Request struct {
 	Name     string
 	At       pageapi.Position
-	Major    pg.Major    // of PostgreSQL there, which lets the server start sooner; 0: not known yet
 	Time     time.Time   // of the last commit in it, as far as it is known
 	Servers  []string    // nodes of the page server
 	Access   link.Access // how they are reached
@@ -64,10 +62,13 @@ func (e *NoMountError) Error() string {
 
 func (e *NoMountError) Unwrap() error { return e.Why }
 
-// Create makes a clone, which a supervisor can then start. What an error leaves behind is removed.
+// Create makes a durable clone, which a supervisor can then start. What an error leaves behind is removed.
 func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (c *Clone, err error) {
 	account, err := r.check(ctx, home)
 	if err != nil {
+		return nil, err
+	}
+	if err := r.Supervisor.replaceOutdated(ctx); err != nil {
 		return nil, err
 	}
 	if err := home.makeDirs(r.Name, account); err != nil {
@@ -79,28 +80,16 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		}
 	}()
 	c = &Clone{
-		Name: r.Name, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time, Major: r.Major,
+		Name: r.Name, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
 		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil,
 		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
 	}
-	snapshot := sync.OnceValues(func() (*pageapi.Snapshot, error) { return client.Snapshot(ctx, r.At) })
-	if c.Major == 0 {
-		src, err := snapshot()
-		if err != nil {
-			return nil, err
-		}
-		c.Major = src.Major()
-	}
-	if c.Bin, err = FindServer(ctx, c.Major, r.Bin); err != nil {
+	src, err := client.Snapshot(ctx, r.At)
+	if err != nil {
 		return nil, err
 	}
-	if draft := *c; c.Mounted && canMount() == nil {
-		var expecting sync.WaitGroup
-		defer expecting.Wait()
-		expecting.Go(func() { _ = r.Supervisor.expect(ctx, draft) }) // else its processes are started later
-	}
-	src, err := snapshot()
-	if err != nil {
+	c.Major = src.Major()
+	if c.Bin, err = FindServer(ctx, c.Major, r.Bin); err != nil {
 		return nil, err
 	}
 	cluster, err := src.Cluster(ctx, src.LSN())
@@ -119,6 +108,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	if err != nil {
 		return nil, err
 	}
+	c.Phase = c.firstPhase()
 	return c, home.put(c)
 }
 
@@ -143,7 +133,7 @@ func (r *Request) check(ctx context.Context, home Home) (account Account, err er
 	return account, l.Close()
 }
 
-// make writes the clone's directory, takes a lease on its pages, and reads its roles and databases. What the server waits for comes first.
+// make writes the clone's directory, takes a lease on its pages, and reads its roles and databases.
 func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) error {
 	g, reading := errgroup.WithContext(ctx)
 	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
@@ -160,8 +150,11 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		g.Go(func() error { return c.findSuperuser(reading, src) })
 		g.Go(func() error { return c.findDatabases(reading, src) })
 		if c.Mounted {
-			c.Boot = thisBoot()
-			return overlay.Finish(reading, tree, home.data(c.Name), c.owner())
+			from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
+			if err := overlay.Create(reading, tree, from, home.data(c.Name), c.owner()); err != nil {
+				return err
+			}
+			return home.sync(c.Name)
 		}
 		o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
 		return errors.Join(datadir.Write(reading, tree, home.data(c.Name), o), disk.Sync(string(home)))
@@ -169,7 +162,7 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 	return g.Wait()
 }
 
-// plan describes the clone's directory. It begins the overlay of a mounted clone on the way.
+// plan describes the clone's directory.
 func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (*datadir.Tree, error) {
 	s := settings{clone: c, standby: r.Standby, sockets: home.sockets(c.Name), workers: r.Workers, without: r.Without, having: func(ctx context.Context, extension string) ([]string, error) {
 		return datadir.WithExtension(ctx, src, c.LSN, extension)
@@ -177,10 +170,6 @@ func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.S
 	o := datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
 		return s.files(ctx, cluster, source)
 	}}
-	if c.Mounted {
-		from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
-		o.Begun = func(t *datadir.Tree) error { return overlay.Begin(ctx, t, from, home.data(c.Name), c.owner()) }
-	}
 	tree, err := client.PlanDirectory(ctx, src, o, 0)
 	if err != nil || !c.Mounted {
 		return tree, err

@@ -5,6 +5,7 @@ package clone
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 	"unicode/utf8"
 
@@ -61,16 +63,11 @@ type Clone struct {
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
 	Stopped  bool     `json:"stopped"`
 	Lease    Lease    `json:"lease"`
-	// Boot is the run of the machine in which a clone was made that may not be on disk yet. Nobody uses it before it is, so after a power loss it goes. Empty: it is on disk.
+	Phase    Phase    `json:"phase,omitempty"`
+	// Boot is the kernel's boot ID at the time when an Unsynced clone was made.
 	Boot string `json:"boot,omitempty"`
 
 	first pg.Oid // of the databases, as database names it; known while the clone is made
-}
-
-// thisBoot tells this run of the machine from all others.
-func thisBoot() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return cmp.Or(strings.TrimSpace(string(b)), "unknown")
 }
 
 // Account is whom a clone's server runs as.
@@ -179,6 +176,7 @@ func (h Home) Get(name string) (*Clone, error) {
 	if err := json.Unmarshal(b, c); err != nil {
 		return nil, fmt.Errorf("%s: %w", h.spec(name), err)
 	}
+	c.Phase = cmp.Or(c.Phase, c.firstPhase())
 	return c, nil
 }
 
@@ -187,9 +185,6 @@ func (h Home) put(c *Clone) error {
 	b, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err
-	}
-	if c.Boot != "" {
-		return disk.Swap(h.spec(c.Name), append(b, '\n'))
 	}
 	return disk.Replace(h.spec(c.Name), append(b, '\n'))
 }
@@ -214,9 +209,22 @@ func (h Home) putProcesses(name string, p processes) error {
 	return disk.Swap(h.processes(name), b)
 }
 
-// sync makes the files of a new clone durable that are not mounted.
-func (h Home) sync(name string) error {
-	return errors.Join(disk.SyncAll(h.data(name)), disk.Sync(h.dir(name)), disk.Sync(string(h)))
+// endProcesses ends the processes of a clone that has no keeper. Earlier releases started them before it was finished.
+func (h Home) endProcesses(ctx context.Context, name string) error {
+	p, _ := h.getProcesses(name) // only a power loss damages the file, and no process outlives that
+	p.Mount.kill()               // first, so that nothing waits for it
+	if err := fusefs.Abort(h.mount(name)); err != nil || !p.Server.alive() {
+		return err
+	}
+	return p.Server.end(ctx, stopPatience, syscall.SIGQUIT) // a killed server would leave its shared memory
+}
+
+// removeUnfinished removes a clone that has no keeper.
+func (h Home) removeUnfinished(ctx context.Context, name string) error {
+	if err := h.endProcesses(ctx, name); err != nil {
+		return err
+	}
+	return h.removeFiles(name)
 }
 
 // removeFiles removes a clone that is neither running nor mounted.
@@ -284,7 +292,7 @@ func (c *Clone) SocketPort() int { return cmp.Or(c.Port, defaultPort) }
 
 // socket is the path of a clone's Unix socket.
 func (h Home) socket(c *Clone) string {
-	return filepath.Join(h.sockets(c.Name), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
+	return filepath.Join(h.listening(c), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
 }
 
 // URI is how a client on this machine reaches a database of the clone.

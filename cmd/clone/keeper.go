@@ -11,11 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
-	"everpage/wal/disk"
 	"everpage/wal/retry"
 )
 
@@ -42,7 +39,6 @@ type keeper struct {
 
 	mu        sync.Mutex
 	clone     *Clone // never changed, but replaced
-	unwritten bool   // clone.json has it as it was
 	state     string
 	problem   error
 	interrupt context.CancelFunc // of a start that is under way
@@ -58,7 +54,6 @@ const (
 	remove  verb = "remove"
 	hydrate verb = "hydrate"
 	keep    verb = "keep"
-	expect  verb = "expect" // of the supervisor: there is no keeper yet
 )
 
 type request struct {
@@ -84,7 +79,7 @@ var startPause = retry.Backoff{Min: 100 * time.Millisecond, Max: longestPause}
 
 func newKeeper(h Home, c *Clone, program string, log *slog.Logger) *keeper {
 	k := &keeper{home: h, clone: c, program: program, log: log.With("clone", c.Name), asked: make(chan request), ended: make(chan struct{}), exits: make(chan exit), state: Stopped}
-	if c.Boot != "" { // its lease was just taken
+	if time.Since(c.Created) < 10*time.Second { // its lease was just taken
 		k.renew = time.Now().Add(min(c.Lease.For/7, time.Until(c.Lease.Expires)/2))
 	}
 	return k
@@ -98,7 +93,7 @@ func (k *keeper) run(ctx context.Context) {
 	defer cancel()
 	defer func() { k.gate.close() }()
 	k.adopt(ctx)
-	if b := k.clone.Boot; b != "" && b != thisBoot() { // nobody has used it, and the machine may have lost a part of it
+	if k.clone.tornByPowerLoss() {
 		k.log.Warn("the machine ended while the clone was made: it is removed")
 		if err := k.do(ctx, remove); err == nil {
 			return
@@ -120,11 +115,6 @@ func (k *keeper) run(ctx context.Context) {
 			serve(r)
 			continue
 		default:
-		}
-		if k.unwritten {
-			if err := k.change(func(*Clone) {}); err != nil {
-				k.log.Error("the clone's description can't be written", "error", err)
-			}
 		}
 		k.keepLease(ctx)
 		wake := k.renew
@@ -255,15 +245,10 @@ func (k *keeper) change(fn func(*Clone)) error {
 	if err := k.home.put(&c); err != nil {
 		return err
 	}
-	k.replace(&c, false)
-	return nil
-}
-
-// replace has the clone described anew.
-func (k *keeper) replace(c *Clone, unwritten bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.clone, k.unwritten = c, unwritten
+	k.clone = &c
+	return nil
 }
 
 func (k *keeper) now(state string, problem error) {
@@ -272,15 +257,11 @@ func (k *keeper) now(state string, problem error) {
 	k.state, k.problem = state, problem
 }
 
-// adopt takes over the processes that were started before there was a keeper, by this supervisor or an earlier one.
+// adopt takes over the processes that an earlier supervisor started.
 func (k *keeper) adopt(ctx context.Context) {
-	defer k.home.lock(k.clone.Name)()
-	p := k.processes
-	if p == (processes{}) {
-		var err error
-		if p, err = k.home.getProcesses(k.clone.Name); err != nil {
-			k.log.Warn("the clone's processes are not known: it is started anew", "error", err)
-		}
+	p, err := k.home.getProcesses(k.clone.Name)
+	if err != nil {
+		k.log.Warn("the clone's processes are not known: it is started anew", "error", err)
 	}
 	living := func(p *process) *process {
 		if k.watch(ctx, p); !p.alive() {
@@ -358,12 +339,15 @@ func (k *keeper) interruptible(by context.CancelFunc) {
 func (k *keeper) mount(ctx, short context.Context) error {
 	c := k.clone
 	if k.Mount == nil {
-		p, err := k.home.startMount(c.Name, k.program, nil, "--user", c.Account.Name)
+		p, err := k.home.startMount(c, k.program)
 		if err != nil {
 			return err
 		}
 		k.own(p, k.Server)
 		k.watch(ctx, p)
+		if err := k.home.putProcesses(c.Name, processes{p, k.saved.Server}); err != nil { // in case this supervisor dies
+			return err
+		}
 	}
 	if err := k.home.mounted(short, c.Name, k.Mount); err != nil {
 		return err
@@ -397,25 +381,19 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 			return err
 		}
 	}
-	c := k.clone
-	if c.Mounted {
+	if k.clone.Mounted {
 		if err := k.mount(ctx, short); err != nil {
 			return err
 		}
 	}
-	if !k.Server.alive() {
-		k.closeGate()
-		server, err := k.home.startServer(c)
-		if err != nil {
-			return err
-		}
-		k.own(k.Mount, server)
-		k.watch(ctx, server)
-	}
-	if err := k.save(); err != nil {
+	if err := k.advance(ctx, short); err != nil {
 		return err
 	}
-	if err := k.open(short); err != nil {
+	if err := k.runServer(ctx, short); err != nil {
+		return err
+	}
+	c := k.clone
+	if err := k.home.ready(short, c, k.Server, func() reply { return ping(k.home.socket(c), c) }); err != nil {
 		return err
 	}
 	if c.Port != 0 && !c.Network && k.gate == nil {
@@ -424,43 +402,19 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 	return err
 }
 
-// open waits until the server can be used. By then a new clone is on disk, and no query goes by the order of an index that this machine may not agree with.
-func (k *keeper) open(ctx context.Context) error {
-	c := *k.clone
-	fresh, onDisk := c.Boot != "" || c.Unsorted == nil, c
-	g, ctx := errgroup.WithContext(ctx)
-	starting, started := context.WithCancel(ctx)
-	g.Go(func() error {
-		if onDisk.Boot == "" {
-			return nil
-		}
-		_ = k.home.pidFile(onDisk.Name).allocating(starting) // else the start is over
-		if err := k.home.sync(onDisk.Name); err != nil {
-			return err
-		}
-		k.bytes.Store(disk.Used(k.home.data(onDisk.Name)))
-		onDisk.Boot = ""
-		return k.home.put(&onDisk)
-	})
-	g.Go(func() error {
-		defer started()
-		if c.Unsorted != nil {
-			return k.home.ready(ctx, k.clone, k.Server, func() reply { return ping(k.home.socket(&c), &c) })
-		}
-		marked, err := k.home.sorted(ctx, k.clone, k.Server)
-		c.Unsorted = append([]string{}, marked...)
-		if err == nil && len(marked) > 0 { // that is nobody's writing
-			c.NextXID, err = k.home.nextXID(ctx, k.clone)
-		}
-		return err
-	})
-	if err := g.Wait(); err != nil || !fresh {
+// runServer starts the server, unless it is running. It may not accept connections yet.
+func (k *keeper) runServer(ctx, _ context.Context) error {
+	if err := k.home.placeSockets(k.clone); err != nil || k.Server.alive() {
 		return err
 	}
-	// Nobody need wait until this is written: a supervisor that does not find it looks after the indexes again.
-	c.Boot = ""
-	k.replace(&c, onDisk.Unsorted == nil)
-	return nil
+	k.closeGate()
+	server, err := k.home.startServer(k.clone)
+	if err != nil {
+		return err
+	}
+	k.own(k.Mount, server)
+	k.watch(ctx, server)
+	return k.save()
 }
 
 // settle turns a mounted clone that has all pages into one that needs neither mount nor page server.
@@ -492,8 +446,8 @@ func (k *keeper) gone(e exit) {
 	}
 }
 
-// stop ends the server, then the mount. What the clone wrote is durable then.
-func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
+// stopServer ends the server by a signal, or by force if that takes too long.
+func (k *keeper) stopServer(ctx context.Context, how syscall.Signal) error {
 	k.closeGate()
 	if k.Server.alive() {
 		if err := k.Server.end(ctx, stopPatience, how); err != nil {
@@ -501,6 +455,14 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
 		}
 	}
 	k.own(k.Mount, nil)
+	return nil
+}
+
+// stop ends the server, then the mount. What the clone wrote is durable then.
+func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
+	if err := k.stopServer(ctx, how); err != nil {
+		return err
+	}
 	if k.Mount.alive() {
 		if err := k.Mount.end(ctx, stopPatience, syscall.SIGTERM); err != nil {
 			return err

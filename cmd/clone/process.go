@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"strconv"
@@ -21,7 +22,8 @@ type process struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"` // clock ticks after the machine's
 
-	cmd *exec.Cmd // nil for one that another supervisor started
+	cmd     *exec.Cmd // nil for one that another supervisor started
+	logFrom int64     // where its output begins in the log, if cmd is set
 }
 
 // processes are those of a clone. They are in processes.json for a later supervisor.
@@ -37,6 +39,20 @@ func started(cmd *exec.Cmd) (*process, error) {
 		return nil, errors.Join(err, cmd.Process.Kill(), cmd.Wait())
 	}
 	return &process{PID: cmd.Process.Pid, Start: start, cmd: cmd}, nil
+}
+
+// peerOf is the process that listens at the other end of a connection.
+func peerOf(conn *net.UnixConn) (*process, error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var peer *unix.Ucred
+	if cerr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); cerr != nil || err != nil {
+		return nil, errors.Join(cerr, err)
+	}
+	start, err := startOf(int(peer.Pid))
+	return &process{PID: int(peer.Pid), Start: start}, err
 }
 
 // startOf reads when a process began (proc_pid_stat(5), field 22).

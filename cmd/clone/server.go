@@ -39,7 +39,14 @@ func (h Home) startServer(c *Clone) (*process, error) {
 		return nil, err
 	}
 	defer log.Close()
+	logFrom, err := log.Seek(0, io.SeekEnd)
+	if err != nil {
+		return nil, err
+	}
 	cmd := command(log, filepath.Join(c.Bin, "postgres"), "-D", h.pgdata(c))
+	if c.Phase == Unchecked {
+		cmd.Args = append(cmd.Args, "-k", `"`+h.listening(c)+`"`, "-h", "")
+	}
 	// Whoever can run programs in the clone sees its environment, and the node's may have passwords.
 	for _, e := range os.Environ() {
 		if name, _, _ := strings.Cut(e, "="); slices.Contains([]string{"PATH", "HOME", "LANG", "TZ", "LD_LIBRARY_PATH"}, name) || strings.HasPrefix(name, "LC_") {
@@ -66,7 +73,11 @@ func (h Home) startServer(c *Clone) (*process, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the server: %w", err)
 	}
-	return started(cmd)
+	p, err := started(cmd)
+	if err == nil {
+		p.logFrom = logFrom
+	}
+	return p, err
 }
 
 // pidFile is the path of a clone's postmaster.pid in the overlay. The server's account may have put anything in its place.
@@ -125,16 +136,12 @@ func (h Home) ready(ctx context.Context, c *Clone, server *process, ask func() r
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
 	said, asked, seen := int64(0), time.Time{}, time.Now()
-	earlier := int64(0) // bytes of the log that are from other starts
 	for {
 		info, err := os.Stat(h.log(c.Name))
 		if err != nil {
 			return err
 		}
-		if asked.IsZero() && c.Boot == "" {
-			earlier = info.Size()
-		}
-		if n := info.Size(); n != said && !beginning(h.log(c.Name), earlier, n) || time.Since(asked) > quietPoll {
+		if n := info.Size(); n != said && !beginning(h.log(c.Name), server.logFrom, n) || time.Since(asked) > quietPoll {
 			said = n
 			switch ask() {
 			case accepts:
@@ -258,8 +265,9 @@ func lastLines(path string) string {
 	return lines[len(lines)-1]
 }
 
-// startMount starts the process that mounts a clone's data directory. connection is that of fusefs.Connect, or nil.
-func (h Home) startMount(name, program string, connection *os.File, more ...string) (*process, error) {
+// startMount starts the process that mounts a clone's data directory.
+func (h Home) startMount(c *Clone, program string) (*process, error) {
+	name := c.Name
 	log, err := openLog(h.mountLog(name))
 	if err != nil {
 		return nil, err
@@ -271,11 +279,8 @@ func (h Home) startMount(name, program string, connection *os.File, more ...stri
 		return nil, err
 	}
 	defer out.Close()
-	cmd := command(log, program, append([]string{"mount", "--overlay", h.data(name), "--at", h.mount(name)}, more...)...)
+	cmd := command(log, program, "mount", "--overlay", h.data(name), "--at", h.mount(name), "--user", c.Account.Name)
 	cmd.Stdout = out
-	if connection != nil {
-		cmd.Args, cmd.ExtraFiles = append(cmd.Args, "--connection", "3"), []*os.File{connection}
-	}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}

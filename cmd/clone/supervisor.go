@@ -28,7 +28,6 @@ type Supervisor struct {
 
 	mu      sync.Mutex
 	keepers map[string]*keeper
-	early   map[string]*processes // of clones that are being made
 	running sync.WaitGroup
 }
 
@@ -64,7 +63,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 		return errors.Join(err, listener.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}, early: map[string]*processes{}}
+	s := &Supervisor{home: home, program: program, log: log, keepers: map[string]*keeper{}}
 	defer s.running.Wait()
 	defer cancel()
 	names, err := home.names()
@@ -73,10 +72,10 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	}
 	for _, name := range names {
 		if _, err := s.keeper(ctx, name); err != nil {
-			log.Warn("a clone can't be kept", "clone", name, "error", err)
-			if p, _ := home.getProcesses(name); errors.Is(err, errUnfinished) {
-				s.holdEarly(ctx, name, &p)
+			if errors.Is(err, errUnfinished) {
+				err = errors.Join(err, home.endProcesses(ctx, name))
 			}
+			log.Warn("a clone can't be kept", "clone", name, "error", err)
 		}
 	}
 	server := &http.Server{Handler: s.handler(ctx), ReadHeaderTimeout: 10 * time.Second}
@@ -130,10 +129,6 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 		return nil, err
 	}
 	k := newKeeper(s.home, c, s.program, s.log)
-	if p := s.early[name]; p != nil {
-		k.processes = *p
-	}
-	delete(s.early, name)
 	s.keepers[name] = k
 	s.running.Go(func() {
 		k.run(ctx)
@@ -144,8 +139,12 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 	return k, nil
 }
 
+// protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox.
+const protocol = 1
+
 // answer is what the supervisor says to its clients.
 type answer struct {
+	Protocol int     `json:"protocol"`
 	Clones   []State `json:"clones,omitempty"`
 	Error    string  `json:"error,omitempty"`
 	NotFound string  `json:"not_found,omitempty"` // the clone that there isn't
@@ -158,7 +157,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 			ctx, cancel := context.WithCancel(r.Context())
 			defer cancel()
 			defer context.AfterFunc(life, cancel)()
-			var a answer
+			a := answer{Protocol: protocol}
 			var err error
 			if a.Clones, err = fn(ctx, r); err != nil {
 				a.Error = err.Error()
@@ -169,14 +168,8 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 			_ = json.NewEncoder(w).Encode(a)
 		})
 	}
+	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
-	handle("POST /clones/{name}/"+string(expect), func(_ context.Context, r *http.Request) ([]State, error) {
-		var c Clone
-		if err := json.NewDecoder(r.Body).Decode(&c); err != nil {
-			return nil, err
-		}
-		return nil, s.expect(life, &c)
-	})
 	for _, v := range []verb{start, stop, hydrate, keep, remove} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {
 			k, err := s.keeper(life, r.PathValue("name"))

@@ -133,7 +133,6 @@ their role had at that moment.`,
 				return err
 			}
 			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, copied, strings.Split(g.server, ","), g.access
-			r.Major = resolution.Major
 			for _, e := range resolution.Around {
 				if e.End <= resolution.LSN {
 					r.Time = e.Time.Time()
@@ -187,7 +186,7 @@ their role had at that moment.`,
 
 func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	fmt.Fprintf(w, "clone %s runs PostgreSQL %d as of %s, %.1f s after the command\n", v.Name, v.Major, v.LSN, v.Seconds)
-	if len(r.Around) > 0 {
+	if len(r.Around) > 0 || r.Note != "" {
 		fmt.Fprint(w, "\nthe target is ")
 		if err := printResolution(w, r); err != nil {
 			return err

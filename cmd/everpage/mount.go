@@ -26,16 +26,12 @@ import (
 // pageWait is how long a clone waits for a page while no node answers.
 const pageWait = 30 * time.Second
 
-// awaitFor bounds the wait for an overlay that is being made: its maker may be dead, and whoever looks at the mount point waits, too.
-const awaitFor = 5 * time.Second
-
 const pageWaitUsage = "how `long` a statement waits for a page before it fails with an I/O error; 0: as long as it takes"
 
 // newMount serves the data directory of a clone. Whoever looks after clones starts it as a process of its own.
 func newMount(g *globals) *cobra.Command {
 	o := fusefs.Options{Wait: pageWait}
 	var account string
-	var await bool
 	c := &cobra.Command{
 		Use:    "mount --overlay DIR --at MOUNTPOINT",
 		Short:  "Serve the data directory of a clone",
@@ -56,14 +52,6 @@ served to the end.`,
 				return usageError{err}
 			}
 			o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
-			if await {
-				o.Await = awaitFor
-				short, cancel := context.WithTimeout(cmd.Context(), awaitFor)
-				defer cancel()
-				if err := overlay.Await(short, o.Overlay); err != nil {
-					return err
-				}
-			}
 			return runMount(cmd.Context(), g, cmd.Flags(), o)
 		},
 	}
@@ -71,8 +59,6 @@ served to the end.`,
 	f.StringVar(&o.Overlay, "overlay", "", "`directory` that keeps what the server writes")
 	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to mount it at")
 	f.StringVar(&account, "user", "", "`account` that the server runs as; without it, the owner of the overlay")
-	f.BoolVar(&await, "await", false, "the overlay is just being made: wait a few seconds for it")
-	f.IntVar(&o.Connection, "connection", 0, "inherited `descriptor` of /dev/fuse, by which the caller has mounted the directory already")
 	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+". The overlay may name another default")
 	return c
 }

@@ -157,7 +157,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		plain = append(plain, t)
 	}
 	we, peer := of("clone", "s", ours...), of("the server's start on a plain directory", "s", plain...)
-	b.report.add("first row of a clone: "+what, "≤ 1.3×, ≤ 1 s", we.Median <= 1.3*peer.Median && we.Median <= 1, we.Median/peer.Median,
+	b.report.add("first row of a clone: "+what, "≤ 0.25 s", we.Median <= 0.25, we.Median/peer.Median,
 		"from clone create to one random row of the largest table by its key; nothing is prepared, but node and supervisor are running, and neither side's caches are emptied; the ratio is our time to the other", we, peer)
 	if relations > 0 {
 		return b.restoreMany(ctx, n, what)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,14 +14,12 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
-	"everpage/deploy/pgtest"
 	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
-	"everpage/wal/pg"
 )
 
-// A clone's processes start before it is made. They don't outlive one that is never finished, and a slow cluster only delays it.
+// No process outlives a clone that is never finished, and a slow cluster only delays it.
 func TestCloneIsInterrupted(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -45,7 +42,7 @@ func TestCloneIsInterrupted(t *testing.T) {
 		running(0)
 	}
 
-	for _, file := range []string{"socket", "processes.json", "data/.everpage/origin.json", "data/.everpage/relations", "clone.json"} {
+	for _, file := range []string{"socket", "data/.everpage/origin.json", "data/.everpage/relations", "clone.json", "processes.json"} {
 		create := exec.Command(everpage, "clone", "create", "a", "--clones", h.Dir, "--server", n.Address())
 		if err := create.Start(); err != nil {
 			t.Fatal(err)
@@ -72,7 +69,7 @@ func TestCloneIsInterrupted(t *testing.T) {
 	done := make(chan error, 1)
 	create := func(ctx context.Context) {
 		c, err := clone.Create(ctx, client, clone.Home(h.Dir), clone.Request{
-			Name: "a", At: pageapi.Position{LSN: at}, Major: pg.Major(pgtest.DefaultMajor), Servers: []string{n.Address()}, Lease: time.Hour, Supervisor: supervisor,
+			Name: "a", At: pageapi.Position{LSN: at}, Servers: []string{n.Address()}, Lease: time.Hour, Supervisor: supervisor,
 		})
 		if err == nil {
 			_, err = supervisor.StartNew(ctx, c)
@@ -88,16 +85,20 @@ func TestCloneIsInterrupted(t *testing.T) {
 	defer func() { _ = n.Signal(syscall.SIGCONT) }()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+	begun := func() {
+		t.Helper()
+		eventually(t, "the clone's directory", func() (bool, string) { return syscall.Access(filepath.Join(dir, "mount"), 0) == nil, "" })
+		running(0)
+	}
 	go create(ctx)
-	running(2)
+	begun()
 	if cancel(); <-done == nil {
 		t.Fatal("a clone was made without a node")
 	}
 	nothingLeft("Ctrl-C")
 
 	go create(t.Context())
-	running(2)
-	running(0) // they give up
+	begun()
 	if err := errors.Join(n.Signal(syscall.SIGCONT), <-done); err != nil {
 		t.Fatal(err)
 	}
@@ -124,8 +125,8 @@ func naming(text string) (list []string) {
 	return list
 }
 
-// An overlay that is only begun serves its head. It calls no other file absent. Only the postmaster's search for temporary files is spared the relations.
-func TestMountOfABegunOverlay(t *testing.T) {
+// Only the postmaster's search for temporary files is spared the relations.
+func TestMountDuringThePostmastersSweep(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	tree, from := planned(t, n, caughtUp(t, n, shopPrimary(t, n)))
@@ -137,29 +138,13 @@ func TestMountOfABegunOverlay(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(overlay.Begin(t.Context(), tree, from, data, nil))
-	mount := func() {
-		t.Helper()
-		must(fusefs.Abort(point))
-		connection, err := fusefs.Connect(point)
-		must(err)
-		process := exec.Command(everpage, "mount", "--overlay", data, "--at", point, "--await", "--connection", "3")
-		process.ExtraFiles = []*os.File{connection}
-		must(errors.Join(process.Start(), connection.Close()))
-		t.Cleanup(func() { _, _, _ = process.Process.Kill(), process.Wait(), fusefs.Abort(point) })
-		_, err = os.Stat(filepath.Join(point, "global/pg_control"))
-		must(err)
-	}
-	const pgDatabase = "global/1262"
-	mount()
-	if _, err := os.Stat(filepath.Join(point, pgDatabase)); err == nil || errors.Is(err, fs.ErrNotExist) {
-		t.Fatalf("a relation of an overlay that is never finished: %v, want an I/O error", err)
-	}
-	eventually(t, "the mount gives up", func() (bool, string) { return len(naming(point)) == 0, "" })
-	mount()
-	found := make(chan error, 1)
-	go func() { found <- syscall.Access(filepath.Join(point, pgDatabase), 0) }()
-	must(errors.Join(overlay.Finish(t.Context(), tree, data, nil), <-found))
+	must(overlay.Create(t.Context(), tree, from, data, nil))
+	process := exec.Command(everpage, "mount", "--overlay", data, "--at", point)
+	says, err := process.StdoutPipe()
+	must(errors.Join(err, process.Start()))
+	t.Cleanup(func() { _, _, _ = process.Process.Kill(), process.Wait(), fusefs.Abort(point) })
+	_, err = fmt.Fscanf(says, "ready\n")
+	must(err)
 
 	runtime.LockOSThread() // the kernel names the thread that asks
 	defer runtime.UnlockOSThread()

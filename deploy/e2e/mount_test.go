@@ -172,7 +172,7 @@ func newMounted(t *testing.T, n *nodetest.Node, servers string, primary *pgtest.
 	from.Servers = strings.Split(servers, ",")
 	described := time.Since(began)
 	account := &datadir.Owner{UID: m.Owner, GID: m.Group}
-	if err := errors.Join(overlay.Begin(t.Context(), tree, from, m.Overlay, account), overlay.Finish(t.Context(), tree, m.Overlay, account)); err != nil {
+	if err := overlay.Create(t.Context(), tree, from, m.Overlay, account); err != nil {
 		t.Fatal(err)
 	}
 	created := time.Since(began)

@@ -28,8 +28,10 @@ type Options struct {
 	Owner, Group int           // uid and gid of the server's user
 	Wait         time.Duration // how long a read waits for the cluster until it fails with an I/O error; 0: as long as it takes
 	Log          *slog.Logger
-	Await        time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
-	Connection   int           // the descriptor of what Connect returned for the mount point; 0: nothing is mounted there yet
+
+	// These are for callers of earlier releases.
+	Await      time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
+	Connection int           // the descriptor of what Connect returned for the mount point; 0: nothing is mounted there yet
 }
 
 // FS is a mounted overlay.
@@ -45,20 +47,6 @@ const (
 	readAheadKB   = 4096
 	maxBackground = 64
 )
-
-// Connect mounts a file system that nobody serves yet, and returns the kernel's connection for Options.Connection. Whoever uses the mount point waits until Mount
-// serves it, or gets an error when the last copy of the connection is closed. Only root may call it.
-func Connect(mountpoint string) (*os.File, error) {
-	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) // os.Open would make it non-blocking
-	if err != nil {
-		return nil, fmt.Errorf("FUSE can't be used: %w", err)
-	}
-	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
-	if err := unix.Mount("everpage", mountpoint, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
-		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", mountpoint, err), unix.Close(fd))
-	}
-	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
-}
 
 // Mount serves the overlay at the mount point, until it is unmounted or ctx ends. It is ready when Mount returns.
 func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, error) {
@@ -79,6 +67,9 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	d, err := overlay.Open(dir, pages, overlay.Options{UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Begun: o.Await > 0})
 	if err != nil {
 		return nil, err
+	}
+	if err := awaitFinished(ctx, d, o.Await); err != nil {
+		return nil, errors.Join(err, d.Close())
 	}
 	f := &FS{dir: d}
 	options := &fuse.MountOptions{
@@ -106,13 +97,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		f.err = d.Close()
 	})
 	f.served.Go(t.warn)
-	if o.Await > 0 {
-		short, cancel := context.WithTimeout(ctx, o.Await)
-		defer cancel()
-		t.making.err = d.AwaitFinished(short)
-	}
-	close(t.making.over)
-	if err := errors.Join(t.making.err, closeOnExec(), f.server.WaitMount()); err != nil {
+	if err := errors.Join(closeOnExec(), f.server.WaitMount()); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), Abort(point), f.Wait())
 	}
 	context.AfterFunc(ctx, func() { _ = detach(point, 0) }) // whoever is still there is served to the end
@@ -200,22 +185,6 @@ func deviceOf(point string) (device string, err error) {
 		}
 	}
 	return device, err
-}
-
-// DetachOthers takes all overlays but one out of this thread's mount namespace, which must be its own. A mount goes on for as long as any namespace has it: whoever
-// unmounts it elsewhere would wait for this one.
-func DetachOthers(point string) error {
-	device, err := deviceOf(point)
-	if err != nil {
-		return err
-	}
-	all, err := mounts()
-	for _, m := range all {
-		if m.device != "" && m.device != device {
-			err = errors.Join(err, unix.Unmount(m.point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW))
-		}
-	}
-	return err
 }
 
 // readAhead lets the kernel read ahead of sequential scans by several requests.

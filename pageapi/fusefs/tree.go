@@ -14,7 +14,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 )
 
@@ -32,7 +31,6 @@ type tree struct {
 	wal                string // where pg_wal leads
 	space              space
 	sweep              sweep
-	making             making
 
 	mu    sync.RWMutex
 	nodes map[uint64]*node
@@ -51,7 +49,7 @@ type node struct {
 
 func newTree(d *overlay.Dir, wal string) *tree {
 	root := &node{id: fuse.FUSE_ROOT_ID, path: ".", lookups: 1}
-	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, making: making{over: make(chan struct{})}, last: fuse.FUSE_ROOT_ID,
+	return &tree{RawFileSystem: fuse.NewDefaultRawFileSystem(), dir: d, wal: wal, last: fuse.FUSE_ROOT_ID,
 		nodes: map[uint64]*node{root.id: root}, names: map[string]*node{}, lists: map[uint64][]overlay.Name{}, space: space{over: make(chan struct{}, 1)}}
 }
 
@@ -94,23 +92,7 @@ func (t *tree) child(dir uint64, name string) string { return path.Join(t.path(d
 
 // Lookup implements fuse.RawFileSystem.
 func (t *tree) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	p := t.child(h.NodeId, name)
-	if !datadir.InHead(p) && p != pidFile && !t.making.finished() {
-		return fuse.EIO
-	}
-	return t.enter(p, out)
-}
-
-// making is the wait for an overlay that is still being written.
-type making struct {
-	over chan struct{} // closed when the overlay is finished, or will not be
-	err  error         // why it will not
-}
-
-// finished waits until the overlay has all names. It is false if that has failed. The kernel looks a name up before it does anything else with it.
-func (m *making) finished() bool {
-	<-m.over
-	return m.err == nil
+	return t.enter(t.child(h.NodeId, name), out)
 }
 
 // enter gives the kernel the node of a path, or tells it to remember that there is none.
@@ -396,9 +378,6 @@ func (t *tree) OpenDir(_ <-chan struct{}, _ *fuse.OpenIn, out *fuse.OpenOut) fus
 
 // ReadDir implements fuse.RawFileSystem. An open directory is listed as it is when it is read from its start.
 func (t *tree) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	if !t.making.finished() {
-		return fuse.EIO
-	}
 	t.mu.RLock()
 	list := t.lists[in.Fh]
 	t.mu.RUnlock()

@@ -72,39 +72,22 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	return o, nil
 }
 
-// awaitPoll is how often an overlay is looked for that is being made.
-const awaitPoll = time.Millisecond
-
-// Await returns when another process has begun an overlay, or when ctx ends.
-func Await(ctx context.Context, dir string) error {
-	return await(ctx, func() error {
-		_, err := os.Stat(path.Join(dir, originFile))
-		return err
-	})
-}
-
-// await calls read until its file exists.
-func await(ctx context.Context, read func() error) error {
-	for {
-		if err := read(); !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("the overlay was not finished: %w", context.Cause(ctx))
-		case <-time.After(awaitPoll):
-		}
-	}
-}
-
 // Complete tells whether all pages of an overlay are local, so that a server can start on the directory itself.
 func Complete(dir string) bool {
 	_, err := os.Stat(path.Join(dir, datadir.ControlPath))
 	return err == nil
 }
 
-// Begin writes the head of a tree, on which a server can begin to start. dir must be absent or empty. It is an overlay after Finish. Neither syncs anything: the caller
-// does, before anybody relies on it. owner is that of datadir.WriteOptions.
+// Create writes all of a tree but the pages of relations. dir must be absent or empty. Nothing is synced: the caller
+// does that, before anybody relies on the overlay. owner is that of datadir.WriteOptions.
+func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
+	if err := Begin(ctx, t, from, dir, owner); err != nil {
+		return err
+	}
+	return Finish(ctx, t, dir, owner)
+}
+
+// Begin is the first half of Create: it writes the configuration, pg_control and the origin.
 func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
 	part, control := t.Head()
 	if err := datadir.Write(ctx, part, dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
@@ -139,7 +122,7 @@ func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
 	return replaceFile(d, originFile, origin)
 }
 
-// Finish writes what Begin has left of a tree, but for the pages of relations. The list of these comes last.
+// Finish is the second half of Create: it writes the other files, and last the list of relations.
 func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
 	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
 		return err
@@ -157,7 +140,7 @@ type Options struct {
 	UID, GID int           // whom new files of relations belong to
 	Wait     time.Duration // bounds how long a page is waited for; 0: as long as it takes
 	Log      *slog.Logger  // is told why a page could not be read
-	// Begun says that the overlay may not be finished yet. Until AwaitFinished has returned nil, it knows only what is datadir.InHead.
+	// Begun leaves it to AwaitFinished to read the list of relations. It is for callers of earlier releases.
 	Begun bool
 }
 
@@ -221,9 +204,6 @@ func open(disk disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 	}
 	return d, nil
 }
-
-// AwaitFinished returns when another process has finished an overlay that was opened as Begun, or when ctx ends.
-func (d *Dir) AwaitFinished(ctx context.Context) error { return await(ctx, d.loadRelations) }
 
 func (d *Dir) loadRelations() error {
 	b, err := readFile(d.disk, relationsFile)

@@ -1,0 +1,57 @@
+package fusefs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"everpage/pageapi/overlay"
+)
+
+// Connect mounts a file system that nobody serves yet, and returns the kernel's connection for Options.Connection.
+// Only root may call it.
+//
+// Deprecated: Call Mount, and start the server when it has returned.
+func Connect(mountpoint string) (*os.File, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0) // os.Open would make it non-blocking
+	if err != nil {
+		return nil, fmt.Errorf("FUSE can't be used: %w", err)
+	}
+	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
+	if err := unix.Mount("everpage", mountpoint, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", mountpoint, err), unix.Close(fd))
+	}
+	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
+}
+
+// DetachOthers takes all overlays but one out of this thread's mount namespace, which must be its own.
+//
+// Deprecated: Give the namespace a new root, with only the mounts that it needs.
+func DetachOthers(point string) error {
+	device, err := deviceOf(point)
+	if err != nil {
+		return err
+	}
+	all, err := mounts()
+	for _, m := range all {
+		if m.device != "" && m.device != device {
+			err = errors.Join(err, unix.Unmount(m.point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW))
+		}
+	}
+	return err
+}
+
+// awaitFinished implements Options.Await.
+func awaitFinished(ctx context.Context, d *overlay.Dir, limit time.Duration) error {
+	if limit == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	//lint:ignore SA1019 for callers of earlier releases
+	return d.AwaitFinished(ctx)
+}
