@@ -10,7 +10,6 @@ import (
 	"os/user"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -146,7 +145,7 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		if err != nil {
 			return err
 		}
-		c.Timeline, c.Notes = tree.Timeline, tree.Notes
+		c.Timeline, c.Notes = tree.Timeline, append(c.Notes, tree.Notes...)
 		g.Go(func() error { return c.findSuperuser(reading, src) })
 		g.Go(func() error { return c.findDatabases(reading, src) })
 		if c.Mounted {
@@ -164,12 +163,7 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 
 // plan describes the clone's directory.
 func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (*datadir.Tree, error) {
-	s := settings{clone: c, standby: r.Standby, sockets: home.sockets(c.Name), workers: r.Workers, without: r.Without, having: func(ctx context.Context, extension string) ([]string, error) {
-		return datadir.WithExtension(ctx, src, c.LSN, extension)
-	}, known: sync.OnceValue(locales)}
-	o := datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
-		return s.files(ctx, cluster, source)
-	}}
+	o := c.options(ctx, src, home, r)
 	tree, err := client.PlanDirectory(ctx, src, o, 0)
 	if err != nil || !c.Mounted {
 		return tree, err

@@ -61,9 +61,11 @@ type Clone struct {
 	// Unsorted are indexes that no query uses until REINDEX: this machine may sort text differently. Nil: that was not looked at yet.
 	Unsorted []string `json:"unsorted"`
 	Notes    []string `json:"notes,omitempty"` // on what it lacks
-	Stopped  bool     `json:"stopped"`
-	Lease    Lease    `json:"lease"`
-	Phase    Phase    `json:"phase,omitempty"`
+	// Differences are those between its configuration and the source's.
+	Differences []string `json:"differences,omitempty"`
+	Stopped     bool     `json:"stopped"`
+	Lease       Lease    `json:"lease"`
+	Phase       Phase    `json:"phase,omitempty"`
 	// Boot is the kernel's boot ID at the time when an Unsynced clone was made.
 	Boot string `json:"boot,omitempty"`
 

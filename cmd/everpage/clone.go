@@ -88,7 +88,7 @@ The server is a stock PostgreSQL of the source's major. It must be installed on 
 The account of the page server is refused.
 
 A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its network has no way out. Foreign tables and extensions like dblink reach
-nothing unless --allow-network is given. Of the source's settings it has only those that change what a query answers.
+nothing unless --allow-network is given. It has the source's settings for sessions, queries and locks; every setting that differs is printed.
 
 Whoever can open the clone's socket directory connects without a password. With --port, clients on this machine also connect to localhost, with the password that
 their role had at that moment.`,
@@ -199,7 +199,7 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	if v.Standby && !v.Complete {
 		fmt.Fprintf(w, "note: this standby needs the page server until it has all pages. Under Patroni give it the tag nofailover until everpage clone hydrate %s returns\n", v.Name)
 	}
-	for _, n := range v.Notes {
+	for _, n := range slices.Concat(v.Notes, v.Differences) {
 		fmt.Fprintln(w, "note:", n)
 	}
 	_, err := fmt.Fprintf(w, "connect with: psql %s\n", shellQuote(v.URI))

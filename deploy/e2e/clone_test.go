@@ -356,8 +356,9 @@ func TestAskThePast(t *testing.T) {
 	if out, err := s.Client(ctx, "pg_basebackup", take...); err == nil || !strings.Contains(err.Error(), "replication role") {
 		t.Errorf("a role that may not replicate: %s, %v", out, err)
 	}
-	s.MustSQL(t, "postgres", "alter role app replication")
+	s.MustSQL(t, "postgres", "alter role postgres password 'changed'")
 	caughtUp(t, n, s)
+	take[3] = strings.Replace(take[3], "user=app", "user=postgres", 1)
 	if out, err := s.Client(ctx, "pg_basebackup", take...); err != nil {
 		t.Fatalf("%s, %v", out, err)
 	}
