@@ -15,6 +15,8 @@ import (
 	"fmt"
 	"math/big"
 	"time"
+
+	"everpage/wal/disk"
 )
 
 // organisation marks the certificates that nodes make. Only those name a role.
@@ -134,7 +136,7 @@ func EncodePEM(key *ecdsa.PrivateKey, certificate []byte, authorities [][]byte) 
 
 // parsePEM reads certificates and private keys, in any order.
 func parsePEM(b []byte) (certificates []*x509.Certificate, key crypto.PrivateKey, err error) {
-	for len(b) > 0 {
+	for b = disk.Text(b); len(b) > 0; {
 		var block *pem.Block
 		if block, b = pem.Decode(b); block == nil {
 			break

@@ -191,6 +191,22 @@ func TestOrganisationsOwnCertificates(t *testing.T) {
 	}
 }
 
+// Files that were saved on Windows and then concatenated have a byte order mark before each block.
+func TestPEMWithByteOrderMarks(t *testing.T) {
+	company := must(NewAuthority("company", start))(t)
+	key, _, err := NewKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	leaf := must(company.Issue(Admin, "ann", key.Public(), time.Hour, start))(t)
+	plain := must(EncodePEM(key, leaf.Raw, [][]byte{company.Certificate}))(t)
+	saved := strings.NewReplacer("-----BEGIN", "\ufeff-----BEGIN", "\n", "\r\n").Replace(string(plain))
+	certificates, private, err := parsePEM([]byte(saved))
+	if err != nil || len(certificates) != 2 || !certificates[0].Equal(leaf) || !key.Equal(private) {
+		t.Errorf("%d certificates, key of type %T, error %v", len(certificates), private, err)
+	}
+}
+
 func TestSealedText(t *testing.T) {
 	s := must(NewSecrets("main", start))(t)
 	const text = "host=db user=replicator password='very secret'"
@@ -231,6 +247,9 @@ func TestTokens(t *testing.T) {
 	token := s.NewToken(start)
 	if got, err := ParseToken(" " + token.String() + "\n"); err != nil || got != token {
 		t.Fatalf("%v, %v", got, err)
+	}
+	if got, err := ParseToken("\ufeff" + token.String() + "\r\n"); err != nil || got != token {
+		t.Fatalf("with a byte order mark: %v, %v", got, err)
 	}
 	for _, bad := range []string{"", "x", token.Secret, token.String() + "0", strings.ToUpper(token.String())} {
 		if _, err := ParseToken(bad); err == nil {

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"everpage/wal/disk"
 )
 
 // Secrets are what all nodes of a cluster know, and nobody else. They are handed from node to node, and are in no log, snapshot or backup.
@@ -210,7 +212,7 @@ func HashToken(secret string) string {
 
 // ParseToken reads a token.
 func ParseToken(text string) (Token, error) {
-	secret, authority, ok := strings.Cut(strings.TrimSpace(text), ".")
+	secret, authority, ok := strings.Cut(strings.TrimSpace(string(disk.Text([]byte(text)))), ".")
 	if !ok || len(secret) != 32 || len(authority) != 64 || slices.ContainsFunc([]byte(secret+authority), func(c byte) bool { return !strings.ContainsRune("0123456789abcdef", rune(c)) }) {
 		return Token{}, fmt.Errorf("this is no token: copy all of the line that everpage node token printed")
 	}
