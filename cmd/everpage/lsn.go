@@ -16,7 +16,7 @@ import (
 func newLSN(g *globals) *cobra.Command {
 	var at targetFlags
 	c := &cobra.Command{
-		Use:   "lsn {--time T | --xid X | --name N} [--before]",
+		Use:   "lsn [MOMENT | --time T | --xid X | --name N] [--before]",
 		Short: "Find the LSN of a time, a transaction or a restore point, and the commits around it",
 		Long: `Find the LSN of a time, a transaction or a restore point, and list the commits around it.
 
@@ -24,26 +24,36 @@ func newLSN(g *globals) *cobra.Command {
   --xid X     end of the transaction's commit or abort record (with --before: its start)
   --name N    end of the restore point's record (with --before: its start)
 
+` + momentHelp + `
+It is read as everpage sql and the console read it: a restore point named like a time wins.
+
 If T is later than the last commit, the command prints the newest readable LSN, and says so. Without a target it prints the newest readable LSN, too.
-A time without a zone is in the zone of PGTZ, of TZ or of this machine, as in psql. It is printed with its zone.
+A time in the future is refused. A time without a zone is in the zone of PGTZ, of TZ or of this machine. It is printed with that zone, and with a
+warning if the primary's differs.
 
 No commit listed as "after" has happened yet at this LSN.`,
 		Example: `  everpage lsn --time '2026-03-01 12:00:00+00'
   everpage lsn --time '10 minutes ago'
-  everpage lsn --xid 4711 --before`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+  everpage lsn --xid 4711 --before
+  everpage lsn 'before transaction 4711'`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 {
+				if at.lsn+at.time+at.xid+at.name != "" {
+					return usageError{fmt.Errorf("%q is a second target: put a time with blanks in quotes, and give only one target", args[0])}
+				}
+				at.moment = &args[0]
+			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				target, err := at.target()
+				_, r, err := at.find(ctx, c)
 				if err != nil {
 					return err
 				}
-				r, err := c.Resolve(ctx, target)
-				if err != nil {
-					return at.explainError(err)
+				v := resolutionJSON(r)
+				if v.Warning = at.reading.warning; v.Warning != "" {
+					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", v.Warning)
 				}
-				at.explain(r)
-				return g.print(cmd.OutOrStdout(), resolutionJSON(r), func(w io.Writer) error { return printResolution(w, r) })
+				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printResolution(w, r) })
 			})
 		},
 	}
@@ -52,10 +62,11 @@ No commit listed as "after" has happened yet at this LSN.`,
 }
 
 type resolutionView struct {
-	LSN    pg.LSN       `json:"lsn"`
-	Branch uint32       `json:"branch,omitempty"`
-	Note   string       `json:"note,omitempty"`
-	Around []aroundView `json:"around"`
+	LSN     pg.LSN       `json:"lsn"`
+	Branch  uint32       `json:"branch,omitempty"`
+	Note    string       `json:"note,omitempty"`
+	Warning string       `json:"warning,omitempty"`
+	Around  []aroundView `json:"around"`
 }
 
 // aroundView is an event beside the LSN: it is part of the state there if it ends at or before it.

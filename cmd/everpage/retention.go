@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cluster/command"
-	"everpage/cmd/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -18,46 +17,6 @@ import (
 
 func newRetention(g *globals) *cobra.Command {
 	cmd := &cobra.Command{Use: "retention", Short: "Set and show how long history is kept"}
-	set := &cobra.Command{
-		Use:   "set DURATION|BYTES|forever",
-		Short: "Keep history for a time, or for so many bytes of WAL",
-		Long: `Keep history for a time, or for so many bytes of WAL. Reads of older history fail (exit code 4), and the nodes and the object store remove it. History is kept for longer
-while a restore, a standby clone or a branch needs it, or while the object store does not have it yet. Other clones keep only their own moment.
-
-Retention applies to the history that is followed, or was followed last, with all its branches. Older histories stay whole until everpage history drop deletes them.
-
-A new cluster keeps everything (forever). A change takes effect at once. History that was about to be removed stays if the new retention keeps it.`,
-		Example: `  everpage retention set 7d
-  everpage retention set 48h
-  everpage retention set 100GB
-  everpage retention set forever`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			req, err := parseRetention(args[0])
-			if err != nil {
-				return usageError{err}
-			}
-			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				resp, err := service.SetRetention(ctx, req)
-				if err != nil {
-					return err
-				}
-				v := struct {
-					Seconds uint64 `json:"seconds"`
-					Bytes   uint64 `json:"wal_bytes"`
-					Oldest  pg.LSN `json:"oldest_lsn"`
-				}{req.Seconds, req.WalBytes, pg.LSN(resp.HorizonLsn)}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					text := "retention is " + retentionText(req.Seconds, req.WalBytes)
-					if v.Oldest != 0 {
-						text += "; main is going to begin at " + v.Oldest.String()
-					}
-					_, err := fmt.Fprintln(w, text)
-					return err
-				})
-			})
-		},
-	}
 	show := &cobra.Command{
 		Use: "show", Short: "Show how long history is kept, where it begins, and what keeps it longer", Args: cobra.NoArgs,
 		Example: "  everpage retention show -o json",
@@ -71,7 +30,7 @@ A new cluster keeps everything (forever). A change takes effect at once. History
 			})
 		},
 	}
-	cmd.AddCommand(set, show, newEndLease(g))
+	cmd.AddCommand(newRetentionSet(g), show, newEndLease(g))
 	return cmd
 }
 
@@ -147,22 +106,4 @@ func printRetention(g *globals, out io.Writer, r *pb.RetentionResponse) error {
 
 func retentionText(seconds, bytes uint64) string {
 	return (&command.SetRetention{Retention: time.Duration(seconds) * time.Second, Bytes: bytes}).String()
-}
-
-// parseRetention reads 7d, 48h, 100GB or forever. A plain number could be either, and is neither.
-func parseRetention(text string) (*pb.SetRetentionRequest, error) {
-	if text == "forever" {
-		return &pb.SetRetentionRequest{}, nil
-	}
-	if d, err := values.ParseSpan(text); err == nil {
-		if d < time.Second {
-			return nil, fmt.Errorf("retention %q: want at least a second", text)
-		}
-		return &pb.SetRetentionRequest{Seconds: uint64((d + time.Second - 1) / time.Second)}, nil
-	}
-	n, err := pg.ParseSize(text)
-	if _, plain := strconv.ParseInt(text, 0, 64); err != nil || n == 0 || plain == nil {
-		return nil, fmt.Errorf("retention %q: want a time such as 7d or 48h, a size of WAL such as 100GB, or forever. A number needs its unit", text)
-	}
-	return &pb.SetRetentionRequest{WalBytes: uint64(n)}, nil
 }

@@ -1,12 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/pflag"
 
@@ -19,15 +19,16 @@ import (
 type targetFlags struct {
 	lsn, time, xid, name, branch string
 	before                       bool
-	anywhere                     bool           // without --branch the target may be on any
-	zone                         *time.Location // of times without one; nil: the caller's
-	understood                   string         // which moment --time is, where it doesn't say so itself
+	moment                       *string // the target as one text, instead of lsn, time, xid or name
+	anywhere                     bool    // without --branch the target may be on any
+	zones                        timeZones
+	reading                      timeReading // of the time, once the target is resolved
 }
 
 // readFlags are the target flags of reads: an LSN or a time.
 func (t *targetFlags) readFlags(f *pflag.FlagSet) {
 	f.StringVar(&t.lsn, "lsn", "", "at this `LSN`: after every record that ends at or before it (default: the newest readable)")
-	f.StringVar(&t.time, "time", "", "at this `time`: right before the first later commit; '2026-03-01 12:00:00+00', 'yesterday 14:00' or '10 minutes ago'")
+	f.StringVar(&t.time, "time", "", "at this `time`: right before the first later commit; '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'")
 	f.StringVar(&t.branch, "branch", "main", "branch `number`, or main")
 }
 
@@ -42,6 +43,7 @@ func (t *targetFlags) allFlags(f *pflag.FlagSet) {
 	f.BoolVar(&t.before, "before", false, "leave the target itself out: right before the commit, the restore point, or the record that ends at the LSN")
 }
 
+// target checks the flags without asking the cluster. Its Time only says that there is one: find fills it in.
 func (t *targetFlags) target() (pageapi.Target, error) {
 	var target pageapi.Target
 	n := 0
@@ -70,20 +72,10 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 			return target, usageError{fmt.Errorf("--lsn 0/0 is no LSN")}
 		}
 	case t.time != "":
-		at, exact := values.ParseTimestamp(t.time)
-		if !exact {
-			note := ""
-			now, err := t.now()
-			if err == nil {
-				at, note, err = values.ParseLocalTime(t.time, now)
-			}
-			if err != nil {
-				return target, usageError{fmt.Errorf("--time %q: %w", t.time, err)}
-			}
-			t.understood = fmt.Sprintf("%s is %s%s", t.time, at.Format(values.ZonedLayout), note)
+		if _, err := values.ParseTime(t.time); err != nil {
+			return target, invalidTime(t.time, err)
 		}
-		ts := pg.TimestampOf(at)
-		target.Time = &ts
+		target.Time = new(pg.Timestamp)
 	case t.xid != "":
 		x, err := strconv.ParseUint(t.xid, 10, 32)
 		if err != nil {
@@ -95,56 +87,71 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 	return target, nil
 }
 
-// now is the time in the zone that times without one are in.
-func (t *targetFlags) now() (time.Time, error) {
-	if t.zone != nil {
-		return time.Now().In(t.zone), nil
+// find resolves the target at the cluster. The resolution's note tells how a time was understood; a warning about
+// that is left in t.reading.
+func (t *targetFlags) find(ctx context.Context, c *pageapi.Client) (pageapi.Position, *pageapi.Resolution, error) {
+	if t.moment != nil {
+		return t.findMoment(ctx, c)
 	}
-	return values.Now()
-}
-
-// resolve turns the flags into a position.
-func (t *targetFlags) resolve(ctx context.Context, c *pageapi.Client) (pageapi.Position, *pageapi.Resolution, error) {
 	target, err := t.target()
+	if err == nil && target.Time != nil {
+		err = t.readTime(ctx, c, &target)
+	}
 	if err != nil {
 		return pageapi.Position{}, nil, err
 	}
-	if target.LSN != 0 && !target.Before && !t.anywhere { // a read: nothing is to be found out
+	r, err := c.Resolve(ctx, target)
+	if trimmed := strings.TrimSpace(target.Name); trimmed != target.Name && trimmed != "" && noSuchRestorePoint(err) {
+		target.Name = trimmed
+		r, err = c.Resolve(ctx, target)
+	}
+	if err != nil {
+		return pageapi.Position{}, nil, t.reading.explain(err)
+	}
+	r.Note = joinNotes(t.reading.echo, r.Note)
+	return pageapi.Position{Branch: cmp.Or(r.Branch, target.Branch), LSN: r.LSN}, r, nil
+}
+
+// readTime fills in the time of a target.
+func (t *targetFlags) readTime(ctx context.Context, c *pageapi.Client, target *pageapi.Target) (err error) {
+	if written, err := values.ParseTime(t.time); err == nil && written.IsNow() { // whatever this machine's clock says
+		*target = pageapi.Target{Branch: target.Branch}
+		return nil
+	}
+	if t.reading, err = t.zones.read(ctx, c, t.time); err != nil {
+		return err
+	}
+	*target.Time = pg.TimestampOf(t.reading.At)
+	return refuseFuture(ctx, c, target.Branch, t.time, t.reading)
+}
+
+// resolve turns the flags into a position, and prints a warning about the time at once.
+func (t *targetFlags) resolve(ctx context.Context, c *pageapi.Client) (pageapi.Position, *pageapi.Resolution, error) {
+	if target, err := t.target(); err == nil && target.LSN != 0 && !target.Before && !t.anywhere { // a read: nothing is to be found out
 		return pageapi.Position{Branch: target.Branch, LSN: target.LSN}, &pageapi.Resolution{LSN: target.LSN}, nil
 	}
-	r, err := c.Resolve(ctx, target)
-	if err != nil {
-		return pageapi.Position{}, nil, t.explainError(err)
+	pos, r, err := t.find(ctx, c)
+	if err == nil && t.reading.warning != "" {
+		fmt.Fprintln(os.Stderr, "warning:", t.reading.warning)
 	}
-	if r.Branch != 0 {
-		target.Branch = r.Branch
-	}
-	t.explain(r)
-	return pageapi.Position{Branch: target.Branch, LSN: r.LSN}, r, nil
+	return pos, r, err
 }
 
-// explain adds to a resolution's note how the time was understood.
-func (t *targetFlags) explain(r *pageapi.Resolution) {
-	if t.understood != "" {
-		r.Note = strings.TrimSuffix(t.understood+"; "+r.Note, "; ")
-	}
-}
-
-// explainError does so with an error.
-func (t *targetFlags) explainError(err error) error {
-	if t.understood != "" {
-		return fmt.Errorf("%s: %w", t.understood, err)
-	}
-	return err
-}
-
-// position is resolve for commands whose output has no place for the note: it goes beside it.
+// position is resolve for commands whose output has no place for the note: it goes beside it. --quiet does not hide
+// which zone was assumed.
 func (t *targetFlags) position(ctx context.Context, g *globals, c *pageapi.Client) (pageapi.Position, error) {
 	pos, r, err := t.resolve(ctx, c)
-	if err == nil && r.Note != "" && !g.quiet {
+	if err == nil && r.Note != "" && (!g.quiet || t.reading.Assumed) {
 		fmt.Fprintln(os.Stderr, "note:", r.Note)
 	}
 	return pos, err
+}
+
+func joinNotes(first, second string) string {
+	if first == "" || second == "" {
+		return first + second
+	}
+	return first + "; " + second
 }
 
 func parseBranch(s string) (uint32, error) {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"everpage/cluster/link"
-	"everpage/pageapi"
+	"everpage/cmd/values"
 )
 
 func TestShellQuote(t *testing.T) {
@@ -17,19 +17,29 @@ func TestShellQuote(t *testing.T) {
 	}
 }
 
-// What a command understood is in its note, beside what the node has to say.
+// A time without a zone is echoed with the zone that was used, and compared with the primary's.
 func TestTimesAreEchoed(t *testing.T) {
-	for text, want := range map[string]string{"2026-03-01 12:00": "2026-03-01 12:00 is 2026-03-01 12:00:00", "2026-03-01 12:00:00Z": ""} {
-		at := targetFlags{time: text}
-		if _, err := at.target(); err != nil {
+	zone := func(name string) *time.Location {
+		z, err := values.ParseZone(name)
+		if err != nil {
 			t.Fatal(err)
 		}
-		for _, note := range []string{"", "clamped"} {
-			r := &pageapi.Resolution{Note: note}
-			at.explain(r)
-			if !strings.HasPrefix(r.Note, want) || !strings.HasSuffix(r.Note, note) || want == "" && r.Note != note || strings.HasSuffix(r.Note, " ") {
-				t.Errorf("%s with note %q: %q", text, note, r.Note)
-			}
+		return z
+	}
+	const berlin = "2026-03-01 12:00 is 2026-03-01 12:00:00+01:00 (time zone Europe/Berlin)"
+	for _, c := range []struct{ text, session, log, echo, warning string }{
+		{"2026-03-01 12:00", "Europe/Paris", "Europe/Paris", berlin, ""},
+		{"2026-03-01 12:00", "Europe/Paris", "UTC", berlin + "; the primary's log is in UTC", ""},
+		{"2026-03-01 12:00", "Asia/Tokyo", "UTC", berlin, "'2026-03-01 12:00:00 Asia/Tokyo'"},
+		{"2026-03-01 12:00 JST", "UTC", "UTC", "2026-03-01 12:00 JST is 2026-03-01 12:00:00+09:00", ""},
+		{"2026-03-01 12:00:00Z", "Asia/Tokyo", "UTC", "", ""},
+	} {
+		r, err := timeZones{
+			caller:  func() (*time.Location, error) { return zone("Europe/Berlin"), nil },
+			primary: func() (primaryZones, error) { return primaryZones{zone(c.session), zone(c.log)}, nil },
+		}.read(t.Context(), nil, c.text)
+		if err != nil || r.echo != c.echo || !strings.Contains(r.warning, c.warning) || (r.warning == "") != (c.warning == "") {
+			t.Errorf("%+v: echo %q, warning %q, error %v", c, r.echo, r.warning, err)
 		}
 	}
 }
@@ -45,24 +55,6 @@ func TestUnknownZoneIsAnError(t *testing.T) {
 	}
 	if code, err := invoke(t, t.Context(), "lsn", "--server", "127.0.0.1:1", "--time", "2026-03-01 12:00Z", "--timeout", "2s"); code != exitUnreachable {
 		t.Errorf("exit code %d, %v", code, err)
-	}
-}
-
-// Drivers name zones in several ways, and relative times need none.
-func TestZonesOfClients(t *testing.T) {
-	at := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	for name, want := range map[string]string{"Europe/Berlin": "14:00", "utc": "12:00", "GMT-02:00": "14:00", "<+0530>-05:30": "17:30", "UTC+3": "09:00"} {
-		if zone, err := parseZone(name); err != nil || at.In(zone).Format("15:04") != want {
-			t.Errorf("%s: %v, %v, want %s", name, zone, err, want)
-		}
-	}
-	if _, err := parseZone("Nowhere/Land"); err == nil {
-		t.Error("an unknown zone is taken")
-	}
-	for text, want := range map[string]bool{"yesterday 14:00": true, "2026-03-01 12:00": true, "2026-03-01 12:00+00": false, "10 minutes ago": false, "": false, "deploy": false} {
-		if got := onClock(text); got != want {
-			t.Errorf("%q depends on the zone: %t", text, got)
-		}
 	}
 }
 

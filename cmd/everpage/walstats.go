@@ -73,16 +73,21 @@ What is older than this release, or than the horizon, is not known.
 			if err != nil {
 				return err
 			}
-			begin, err := timeFlag("--from", from)
-			if err != nil {
-				return err
-			}
-			end, err := timeFlag("--to", to)
-			if err != nil {
-				return err
-			}
-			req := &pb.ActivityRequest{Branch: number, FromUs: int64(begin), ToUs: int64(end), Steps: steps, Relations: top}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
+				begin, err := timeFlag(ctx, c, cmd.ErrOrStderr(), from)
+				if err == nil {
+					err = refuseFuture(ctx, c, number, from, begin)
+				}
+				if err != nil {
+					return fmt.Errorf("--from: %w", err)
+				}
+				end, err := timeFlag(ctx, c, cmd.ErrOrStderr(), to) // it only bounds the report, so it may lie ahead
+				if err != nil {
+					return fmt.Errorf("--to: %w", err)
+				}
+				req := &pb.ActivityRequest{
+					Branch: number, FromUs: int64(pg.TimestampOf(begin.At)), ToUs: int64(pg.TimestampOf(end.At)), Steps: steps, Relations: top,
+				}
 				admin, address, err := c.Admin(ctx)
 				if err != nil {
 					return err
@@ -110,19 +115,16 @@ What is older than this release, or than the horizon, is not known.
 	return c
 }
 
-// timeFlag reads a time as --time does.
-func timeFlag(flag, text string) (pg.Timestamp, error) {
-	now, err := values.Now()
-	if err != nil || text == "now" {
-		return pg.TimestampOf(now), err
+// timeFlag reads a time as --time does, and tells which zone it assumed.
+func timeFlag(ctx context.Context, c *pageapi.Client, notes io.Writer, text string) (timeReading, error) {
+	r, err := timeZones{}.read(ctx, c, text)
+	if r.Assumed {
+		fmt.Fprintln(notes, "note:", r.echo)
 	}
-	at, exact := values.ParseTimestamp(text)
-	if !exact {
-		if at, _, err = values.ParseLocalTime(text, now); err != nil {
-			return 0, usageError{fmt.Errorf("%s %q: %w", flag, text, err)}
-		}
+	if r.warning != "" {
+		fmt.Fprintln(notes, "warning:", r.warning)
 	}
-	return pg.TimestampOf(at), nil
+	return r, err
 }
 
 func statsOf(r *pb.ActivityResponse) *statsView {

@@ -4,14 +4,9 @@ package values
 import (
 	"errors"
 	"fmt"
-	"os"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
-	_ "time/tzdata" // a machine without zones of its own would take TZ for UTC
-
-	"github.com/spf13/pflag"
 
 	"everpage/wal/pg"
 )
@@ -22,8 +17,8 @@ const ZonedLayout = "2006-01-02 15:04:05.999999-07:00"
 // Time prints a time as psql does: in the caller's zone.
 func Time(t pg.Timestamp) string {
 	at := t.Time()
-	if now, err := Now(); err == nil {
-		at = at.In(now.Location())
+	if zone, err := CallerZone(); err == nil {
+		at = at.In(zone)
 	}
 	layout := "2006-01-02 15:04:05.999999-07"
 	if _, offset := at.Zone(); offset%3600 != 0 {
@@ -32,191 +27,153 @@ func Time(t pg.Timestamp) string {
 	return at.Format(layout)
 }
 
-// timeLayouts are the forms of timestamptz that are read, with their zone.
-var timeLayouts = []string{
-	"2006-01-02 15:04:05.999999999Z07:00", "2006-01-02 15:04:05.999999999-07", "2006-01-02 15:04:05.999999999-0700",
-	"2006-01-02 15:04:05.999999999 Z07:00", "2006-01-02 15:04:05.999999999 -07", "2006-01-02 15:04:05.999999999 -0700",
-	"2006-01-02 15:04Z07:00", "2006-01-02 15:04-07", "2006-01-02 15:04 Z07:00", "2006-01-02 15:04 -07",
+// Context is what the meaning of a written time can depend on. Its functions are only called when it does.
+type Context struct {
+	Now time.Time
+	// Zone returns the caller's zone, which applies to times without one.
+	Zone func() (*time.Location, error)
+	// PrimaryZones returns the zones in which the primary prints times, as far as they are known.
+	PrimaryZones func() []*time.Location
 }
 
-var localLayouts = []string{"2006-01-02 15:04:05.999999999", "2006-01-02 15:04", "2006-01-02"}
-
-// spaced has a space between date and time, where ISO 8601 has a T.
-func spaced(text string) string {
-	if len(text) > 10 && (text[10] == 'T' || text[10] == 't') {
-		return text[:10] + " " + text[11:]
-	}
-	return text
+// Reading is what a written time means.
+type Reading struct {
+	At time.Time
+	// Explicit tells that the text has the year and the offset, so that there is nothing to echo.
+	Explicit bool
+	// Assumed tells that the text has no zone, and that At is in the caller's.
+	Assumed bool
+	// Note says what else the text might have meant. It is empty or begins with a comma.
+	Note string
 }
 
-// ParseTimestamp reads a time that names its zone.
-func ParseTimestamp(text string) (time.Time, bool) {
-	text = spaced(text)
-	for _, utc := range []string{" UTC", " GMT", "z"} {
-		if head, ok := strings.CutSuffix(text, utc); ok {
-			text = head + "Z"
+// Resolve finds the instant that was meant, or says why that is not certain.
+func (w *WrittenTime) Resolve(c Context) (Reading, error) {
+	switch w.kind {
+	case epochTime:
+		return Reading{At: w.instant}, nil
+	case relativeTime:
+		now := c.Now.UTC()
+		if zone, err := c.Zone(); err == nil { // not essential here
+			now = now.In(zone)
 		}
+		return Reading{At: w.ago.before(now)}, nil
 	}
-	for _, l := range timeLayouts {
-		if t, err := time.Parse(l, text); err == nil {
-			return t, true
-		}
-	}
-	return time.Time{}, false
-}
-
-// Now is the time in the caller's zone: that of PGTZ, which psql goes by, of TZ, or the machine's.
-func Now() (time.Time, error) {
-	if tz := os.Getenv("PGTZ"); tz != "" {
-		zone, err := time.LoadLocation(tz)
-		if err != nil {
-			return time.Time{}, fmt.Errorf("PGTZ=%s is not a known zone: want a name such as Europe/Berlin, or a time with its zone as in '2026-03-01 12:00:00+00'", tz)
-		}
-		return time.Now().In(zone), nil
-	}
-	if tz := strings.TrimPrefix(os.Getenv("TZ"), ":"); tz != "" && tz != "UTC" && time.Local.String() == "UTC" { // which Go takes for what it can't read
-		return time.Time{}, fmt.Errorf("TZ=%s is not a known zone: want a name such as Europe/Berlin, or a time with its zone as in '2026-03-01 12:00:00+00'", tz)
-	}
-	return time.Now(), nil
-}
-
-// ParseLocalTime reads a time that is meant as seen from now, and in its zone: 10 minutes ago, -2h, yesterday 14:00, 2026-03-01 12:00. The note says what else it
-// might have meant.
-func ParseLocalTime(text string, now time.Time) (at time.Time, note string, err error) {
-	span, ago := strings.CutSuffix(text, " ago")
-	if !ago {
-		span, ago = strings.CutPrefix(text, "-")
-	}
-	if ago {
-		if d, err := ParseSpan(span); err == nil {
-			return now.Add(-d), "", nil
-		}
-	}
-	date := spaced(text)
-	for back, word := range []string{"today ", "yesterday "} {
-		if clock, ok := strings.CutPrefix(text, word); ok {
-			date = time.Date(now.Year(), now.Month(), now.Day()-back, 0, 0, 0, 0, time.UTC).Format(time.DateOnly) + " " + clock
-		}
-	}
-	for _, l := range localLayouts {
-		if wall, err := time.Parse(l, date); err == nil {
-			at, note = atWall(wall, now.Location())
-			return at, note, nil
-		}
-	}
-	return time.Time{}, "", errors.New("want it as in '2026-03-01 12:00:00+00', 'yesterday 14:00', '10 minutes ago' or -2h")
-}
-
-// atWall is the moment at which the clocks of a zone showed a time, as PostgreSQL reads it (DetermineTimeZoneOffset): where they were changed and showed it twice,
-// or never, the later one of the readings by the offsets before and after. The note tells that.
-func atWall(wall time.Time, zone *time.Location) (at time.Time, note string) {
-	by := func(moment time.Time) time.Time {
-		_, offset := moment.In(zone).Zone()
-		return wall.Add(-time.Duration(offset) * time.Second).In(zone)
-	}
-	yesterday := wall.Add(-24 * time.Hour).In(zone)
-	before := by(yesterday)
-	_, change := yesterday.ZoneBounds()
-	if change.IsZero() {
-		return before, ""
-	}
-	after := by(change)
-	switch {
-	case before.Before(change) && after.Before(change):
-		return before, ""
-	case !before.Before(change) && !after.Before(change):
-		return after, ""
-	case before.After(after):
-		return before, ", as psql reads it: clocks were set forward and never showed that"
-	}
-	return after, fmt.Sprintf(", as psql reads it: clocks were set back and showed that twice, first at '%s'", before.Format(ZonedLayout))
-}
-
-// spanUnits are the units of spans of time. A day is 24 hours, also when clocks are changed.
-var spanUnits = map[string]time.Duration{
-	"ms": time.Millisecond,
-	"s":  time.Second, "sec": time.Second, "secs": time.Second, "second": time.Second, "seconds": time.Second,
-	"m": time.Minute, "min": time.Minute, "mins": time.Minute, "minute": time.Minute, "minutes": time.Minute,
-	"h": time.Hour, "hour": time.Hour, "hours": time.Hour,
-	"d": 24 * time.Hour, "day": 24 * time.Hour, "days": 24 * time.Hour,
-	"w": 7 * 24 * time.Hour, "week": 7 * 24 * time.Hour, "weeks": 7 * 24 * time.Hour,
-}
-
-var spanPart = regexp.MustCompile(`^(\d*\.?\d+) ?([a-z]+) ?`)
-
-// longestSpan is a hundred years: what is longer is a mistake.
-const longestSpan = 36500 * 24 * time.Hour
-
-// ParseSpan reads a span of time: 7d, 1h30m, 10 minutes.
-func ParseSpan(text string) (time.Duration, error) {
-	sum := 0.0
-	for rest := text; rest != ""; {
-		m := spanPart.FindStringSubmatch(rest)
-		if m == nil || spanUnits[m[2]] == 0 {
-			return 0, errors.New("not a span of time")
-		}
-		n, err := strconv.ParseFloat(m[1], 64)
-		if err != nil {
-			return 0, err
-		}
-		sum += n * float64(spanUnits[m[2]])
-		rest = rest[len(m[0]):]
-	}
-	if sum < 1 || sum > float64(longestSpan) {
-		return 0, errors.New("out of range")
-	}
-	return time.Duration(sum), nil
-}
-
-// Age prints how old something is, in at most two units: 45s, 5m30s, 2h5m, 7d, 7d3h.
-func Age(d time.Duration) string {
-	const day = 24 * time.Hour
-	switch {
-	case d >= day && d%day < time.Hour:
-		return fmt.Sprintf("%dd", d/day)
-	case d >= day:
-		return fmt.Sprintf("%dd%dh", d/day, d%day/time.Hour)
-	case d >= time.Hour:
-		d = d.Truncate(time.Minute)
-	}
-	v := spanValue(d.Truncate(time.Second))
-	return v.String()
-}
-
-// SpanVar adds a flag that is a span of time. What *p has is its default.
-func SpanVar(f *pflag.FlagSet, p *time.Duration, name, usage string) {
-	f.Var((*spanValue)(p), name, usage)
-}
-
-type spanValue time.Duration
-
-func (v *spanValue) Set(text string) error {
-	d, err := ParseSpan(text)
-	if err != nil { // 0, or less than that where it means never
-		d, err = time.ParseDuration(text)
-	}
+	zone, fixed, err := w.location(c)
 	if err != nil {
-		return fmt.Errorf("%q is not a span of time: want it as in 90s, '10 minutes', 1h30m or 7d", text)
+		return Reading{}, err
 	}
-	*v = spanValue(d)
-	return nil
+	wall, err := w.wallClock(c, zone)
+	if err != nil {
+		return Reading{}, err
+	}
+	r := Reading{Explicit: fixed && w.year != 0, Assumed: w.zone == "" && w.offset == nil}
+	r.At, r.Note = atWall(wall, zone)
+	if !fixed && r.Note == "" && w.zone != "" {
+		r.Note = w.seasonNote(c, r.At, wall)
+	}
+	return r, nil
 }
 
-// String leaves out the parts that are zero: 1h0m0s is 1h.
-func (v *spanValue) String() string {
-	const day = 24 * time.Hour
-	if d := time.Duration(*v); d > day && d%day == 0 {
-		return fmt.Sprintf("%dd", d/day)
+// location finds the zone of a calendar time. fixed tells that the text itself gives the offset.
+func (w *WrittenTime) location(c Context) (zone *time.Location, fixed bool, err error) {
+	name := strings.ToUpper(w.zone)
+	hours, unique := abbreviations[name]
+	utc := slices.Contains(utcNames, name)
+	switch {
+	case w.offset != nil:
+		agree := w.zone == "" || ambiguousAbbreviations[name] != nil || (unique || utc) && *w.offset == int(hours*3600)
+		if !agree {
+			return nil, false, fmt.Errorf("the offset and %q do not name the same zone: give only one of them", w.zone)
+		}
+		return time.FixedZone("", *w.offset), true, nil
+	case w.zone == "":
+		zone, err = c.Zone()
+		return zone, false, err
+	case utc:
+		return time.UTC, true, nil
+	case unique:
+		return time.FixedZone(name, int(hours*3600)), false, nil
 	}
-	text := time.Duration(*v).String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
+	if zone := loadZone(w.zone); zone != nil {
+		return zone, false, nil
 	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
+	if strings.Contains(name, "/") {
+		return nil, false, fmt.Errorf("unknown time zone %q: use a name such as Europe/Berlin, or an offset such as +01", w.zone)
 	}
-	return text
+	zone, err = w.ownAbbreviation(c, name)
+	return zone, false, err
 }
 
-// Type is how pflag's messages call the value.
-func (v *spanValue) Type() string { return "duration" }
+// ownAbbreviation reads an ambiguous or unknown abbreviation as the caller's or the primary's zone uses it.
+func (w *WrittenTime) ownAbbreviation(c Context, name string) (*time.Location, error) {
+	zones := slices.Clone(c.PrimaryZones())
+	if own, err := c.Zone(); err == nil {
+		zones = append(zones, own)
+	}
+	var user *time.Location
+	var offset int
+	for _, zone := range zones {
+		wall, err := w.wallClock(c, zone)
+		if err != nil {
+			wall = c.Now // Resolve reports the error
+		}
+		found, ok := offsetOf(name, zone, wall)
+		switch {
+		case !ok:
+		case user != nil && found != offset:
+			return nil, fmt.Errorf("time zone abbreviation %q is ambiguous: %s and %s both use it; write one of these names instead",
+				w.zone, ZoneName(user, wall), ZoneName(zone, wall))
+		default:
+			user, offset = zone, found
+		}
+	}
+	if user != nil {
+		return time.FixedZone(name, offset), nil
+	}
+	if candidates := ambiguousAbbreviations[name]; candidates != nil {
+		return nil, fmt.Errorf("time zone abbreviation %q is ambiguous, and is neither yours nor the primary's: write %s or an offset instead",
+			w.zone, strings.Join(candidates, ", "))
+	}
+	return nil, fmt.Errorf("unknown time zone abbreviation %q: use a name such as Europe/Berlin, or an offset such as +01", w.zone)
+}
+
+// seasonNote points out an abbreviation that the caller's zone uses at another time of the year, as CET in July.
+func (w *WrittenTime) seasonNote(c Context, at, wall time.Time) string {
+	own, err := c.Zone()
+	if err != nil {
+		return ""
+	}
+	_, used := offsetOf(w.zone, own, wall)
+	if current, _ := at.In(own).Zone(); used && !strings.EqualFold(current, w.zone) {
+		return fmt.Sprintf(", as psql reads it, although %s was on %s then", ZoneName(own, at), current)
+	}
+	return ""
+}
+
+// wallClock completes the date, and returns what the clocks of a zone showed, as a time in UTC.
+func (w *WrittenTime) wallClock(c Context, zone *time.Location) (time.Time, error) {
+	now := c.Now.In(zone)
+	y, m, d := now.Date()
+	today := time.Date(y, m, d, 0, 0, 0, 0, time.UTC)
+	if w.month == 0 {
+		if own, err := c.Zone(); w.dayWord != "" && err == nil && c.Now.In(own).Day() != d {
+			return time.Time{}, fmt.Errorf("%q is ambiguous, because your zone and the given one are on different days now: give the date", w.dayWord)
+		}
+		return today.AddDate(0, 0, dayWords[w.dayWord]).Add(w.clock), nil
+	}
+	switch {
+	case w.year != 0:
+		y = w.year
+	case time.Date(y, w.month, w.day, 0, 0, 0, 0, time.UTC).Sub(today) > year/2: // December, seen from January
+		y--
+	}
+	date := time.Date(y, w.month, w.day, 0, 0, 0, 0, time.UTC)
+	if date.Month() != w.month {
+		return time.Time{}, fmt.Errorf("%s %d has no day %d", w.month, y, w.day)
+	}
+	if w.weekday != nil && *w.weekday != date.Weekday() {
+		return time.Time{}, errors.New(date.Format("2006-01-02 is a Monday, not a ") + w.weekday.String())
+	}
+	return date.Add(w.clock), nil
+}

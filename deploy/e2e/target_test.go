@@ -168,6 +168,10 @@ func TestTargetsWithTimesRunningBackwards(t *testing.T) {
 			if before {
 				args = append(args, "--before")
 			}
+			if minute > 50 { // no commit vouches for this time
+				refused(t, n, 2, []string{"in the future"}, append([]string{"lsn"}, args...)...)
+				continue
+			}
 			got := lsn(t, n, args...)
 			want := pg.LSN(0)
 			for _, x := range ours {
@@ -294,8 +298,8 @@ func TestTargets(t *testing.T) {
 	if got := lsn(t, n, "--name", "between"); got.LSN != point || !strings.Contains(got.Note, "2 restore points") {
 		t.Errorf("the restore point is at %s (%s), want %s", got.LSN, got.Note, point)
 	}
-	if got := lsn(t, n, "--time", "2199-01-01 00:00:00+00"); got.LSN < end || !strings.Contains(got.Note, "after the last commit") {
-		t.Errorf("a time in the future is %s (%s)", got.LSN, got.Note)
+	if got := lsn(t, n, "--time", timeText(time.Now())); got.LSN < end || !strings.Contains(got.Note, "after the last commit") {
+		t.Errorf("a time after the last commit is %s (%s)", got.LSN, got.Note)
 	}
 
 	absent := filepath.Join(t.TempDir(), "absent")
@@ -306,7 +310,9 @@ func TestTargets(t *testing.T) {
 	}{
 		{2, []string{"not several"}, []string{"--xid", x1, "--name", "between"}},
 		{2, []string{"--before needs a target"}, []string{"--before"}},
-		{2, []string{"want it as in"}, []string{"--time", "yesterday"}},
+		{2, []string{"time of day is missing"}, []string{"--time", "yesterday"}},
+		{2, []string{"in the future"}, []string{"--time", "2199-01-01 00:00:00+00"}},
+		{2, []string{"--time", "empty"}, []string{"--time", ""}},
 		{2, nil, []string{"--lsn", "12"}},
 		{2, []string{"--xid -1"}, []string{"--xid", "-1"}},
 		{3, []string{"4000000"}, []string{"--xid", "4000000"}},
