@@ -448,10 +448,68 @@ func TestConsoleAfterFailover(t *testing.T) {
 	b.do(chromedp.Navigate(link), chromedp.Click(`nav a[href="#time"]`))
 	b.until(`document.querySelectorAll('.branch').length === 2 && !!document.querySelector('.time table')`)
 	b.do(chromedp.SetValue(`#moment`, lost), chromedp.Click(`.ask button`))
-	b.until(fmt.Sprintf(`[...document.querySelectorAll('.command code')].some((c) => c.textContent === 'everpage restore /srv/before --lsn %s --branch %d --server %s')`, point.LSN, point.Branch, node.Address()))
+	b.until(fmt.Sprintf(`[...document.querySelectorAll('.command code')].some((c) => c.textContent === 'everpage restore /srv/after --lsn %s --branch %d --server %s')`, point.LSN, point.Branch, node.Address()))
 	b.picture("failover")
 	b.do(chromedp.Click(`.time section a[href^="#pages"]`))
 	b.until(`document.querySelector('.page h2')?.textContent === 'postgres.public.log' && !!document.querySelector('.picture .tuple')`)
+}
+
+// The console goes to right before an accident, and tells locked rows from deleted ones.
+func TestConsoleBeforeAnAccident(t *testing.T) {
+	pgtest.NeedsServer(t)
+	build(t)
+	primary := pgtest.New(t, pgtest.Config{Settings: map[string]string{"autovacuum": "off", "timezone": "Pacific/Chatham"}})
+	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node")})
+	node.Must(t, "attach", primary.URI("postgres"), "--wait", "--timeout", "60s")
+	xid := func(sql string) string {
+		return primary.MustSQL(t, "postgres", sql+" returning pg_current_xact_id()::xid")[0][0]
+	}
+	primary.MustSQL(t, "postgres", "create table orders as select generate_series(1, 3) as id", "select pg_create_restore_point('1h')")
+	locker := primary.MustSQL(t, "postgres", "select pg_current_xact_id()::xid from orders where id = 1 for update")[0][0]
+	accident := xid("delete from orders where id = 2")
+	lsn := func(args ...string) string {
+		var r struct{ LSN string }
+		eventually(t, func() (bool, string) {
+			err := node.JSON(t.Context(), &r, append([]string{"lsn"}, args...)...)
+			return err == nil, fmt.Sprint(err)
+		})
+		return r.LSN
+	}
+	before, after := lsn("--xid", accident, "--before"), lsn("--xid", accident)
+
+	link, stop := startConsole(t, node)
+	defer stop()
+	b := openBrowser(t)
+	b.do(chromedp.Navigate(link), chromedp.Click(`nav a[href="#time"]`), chromedp.WaitVisible(`.time table`))
+	enter := func(moment string) { b.do(chromedp.SetValue(`#moment`, moment), chromedp.Click(`.ask button`)) }
+	offers := func(name, at string) {
+		t.Helper()
+		b.until(fmt.Sprintf(`document.getElementById('clone')?.value === %q &&
+			[...document.querySelectorAll('.command code')].some((c) => c.textContent.startsWith('everpage clone create %[1]s --lsn %s '))`, name, at))
+	}
+	enter("before transaction " + accident)
+	offers("before", before)
+	enter(accident)
+	offers("after", after)
+	b.do(chromedp.Click(fmt.Sprintf(`button[aria-label="Go to right before transaction %s"]`, accident)))
+	offers("before", before)
+	b.picture("accident")
+	enter("1h")
+	offers("before", lsn("--name", "1h"))
+	enter("03/04/2026 12:00")
+	b.until(`document.querySelector('.time .problem')?.textContent.includes('ambiguous')`)
+	enter(time.Now().Format("Jan 2 15:04:05.000"))
+	b.until(`document.querySelector('.time section .problem')?.textContent.includes('Pacific/Chatham')`)
+
+	b.do(chromedp.Navigate(strings.Split(link, "#")[0]+"#pages?rel=postgres.public.orders"), chromedp.WaitVisible(`.items tbody tr`))
+	got := get[string](b, `[...document.querySelectorAll('.items tbody tr')].map((r) => 'ended ' + r.cells[5].textContent + ' locked ' + r.cells[7].textContent).join(';')`)
+	if want := fmt.Sprintf("ended  locked %s;ended %s locked ;ended  locked ", locker, accident); got != want {
+		t.Errorf("the rows are shown as %q, want %q", got, want)
+	}
+	if n := get[int](b, `document.querySelectorAll('.picture .ended').length`); n != 1 {
+		t.Errorf("%d tuples are drawn as ended, want 1", n)
+	}
+	b.picture("locked")
 }
 
 // A certificate of another role than admin shows what the role may see, and the page says plainly what that is not.

@@ -26,6 +26,7 @@ var views = map[string]view{
 	"clones":    {command: []string{"clone", "list"}},
 	"clone":     {command: []string{"clone", "create"}, flags: moment, arguments: []string{"name"}, acts: true},
 	"lsn":       {command: []string{"lsn"}, flags: []string{"time", "lsn", "xid", "name", "branch", "before"}},
+	"moment":    {command: []string{"lsn"}, flags: []string{"branch"}, arguments: []string{"text"}},
 	"activity":  {command: []string{"wal", "stats"}, flags: []string{"from", "to", "steps", "top", "branch"}},
 	"relations": {command: []string{"rel", "list"}, flags: moment},
 	"usage":     {command: []string{"du", "--top=0"}},

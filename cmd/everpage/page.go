@@ -35,7 +35,8 @@ func newPageGet(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "get REL BLOCK",
 		Short: "Print one page as it was at an LSN",
-		Long:  "Print one page as it was at an LSN.\n\n" + relHelp + "\n--format raw writes exactly 8192 bytes.",
+		Long: "Print one page as it was at an LSN.\n\n" + relHelp + "\n--format raw writes exactly 8192 bytes.\n\n" +
+			"STATE is what the transaction in XMAX did to a row: locked, updated or deleted it, or changed it and rolled back.",
 		Example: `  everpage page get shop.public.orders 0 --time 'yesterday 14:00'
   everpage page get base/5/16384 7 --lsn 0/16B3740 --format raw > page`,
 		Args: cobra.ExactArgs(2),
@@ -66,7 +67,7 @@ func newPageGet(g *globals) *cobra.Command {
 				if err != nil {
 					return rel.about(err)
 				}
-				shown := shownPage{rel, block, lsn, page}
+				shown := shownPage{rel, block, lsn, page, abortedAt(ctx, c, pageapi.Position{Branch: pos.Branch, LSN: lsn})}
 				if g.output == "json" && format != "raw" {
 					return g.print(cmd.OutOrStdout(), pageJSON(shown), nil)
 				}
@@ -82,10 +83,11 @@ func newPageGet(g *globals) *cobra.Command {
 
 // shownPage is a page and what it is.
 type shownPage struct {
-	rel   relation
-	block pg.BlockNumber
-	at    pg.LSN
-	page  pg.Page
+	rel     relation
+	block   pg.BlockNumber
+	at      pg.LSN
+	page    pg.Page
+	aborted func(pg.TransactionID) bool
 }
 
 func (s *shownPage) key() pg.PageKey { return pg.PageKey{RelFork: s.rel.RelFork, Block: s.block} }

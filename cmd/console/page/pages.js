@@ -6,6 +6,7 @@ const wide = 128; // bytes in a row of the picture
 const shown = 60; // relations at once
 const most = 500; // versions
 const states = ['unused', 'normal', 'redirect', 'dead'];
+const xmaxIsMulti = 0x1000; // in t_infomask
 
 export default function pages(root, { every, signal, fields, report }) {
   const at = fields.get('lsn') || '';
@@ -141,13 +142,19 @@ function strips(from, to, props) {
   return out;
 }
 
+// A row's t_xmax is also set when the row was only locked, or when its change was rolled back.
+const ended = (tuple) => ['updated', 'deleted'].includes(tuple?.state);
+const xmax = (tuple) => (tuple.t_infomask & xmaxIsMulti ? `multixact ${tuple.t_xmax}` : tuple.t_xmax);
+const endedBy = (tuple) => (ended(tuple) ? xmax(tuple) : '');
+const lockedBy = (tuple) => (tuple?.state === 'locked' ? xmax(tuple) : '');
+
 function draw(page, changes) {
   const stored = page.items.filter((i) => i.lp_len > 0).sort((a, b) => a.lp_off - b.lp_off);
   const label = page.new ? 'An empty page' : `The page: ${stored.length} tuples between byte ${page.upper} and ${page.special}, free from byte ${page.lower}`;
   return s('svg', { viewBox: `0 0 ${wide} ${pageSize / wide}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
     !page.new && [
       strips(0, 24, { class: 'header' }), strips(24, page.lower, { class: 'pointers' }),
-      stored.map((i, n) => strips(i.lp_off, i.lp_off + i.lp_len, { class: `tuple${n % 2 ? ' odd' : ''}${i.tuple?.t_xmax ? ' ended' : ''}` })),
+      stored.map((i, n) => strips(i.lp_off, i.lp_off + i.lp_len, { class: `tuple${n % 2 ? ' odd' : ''}${ended(i.tuple) ? ' ended' : ''}` })),
       strips(page.special, pageSize, { class: 'header' }),
     ],
     changes.map(([from, to]) => strips(from, to, { class: 'changed' })));
@@ -156,8 +163,8 @@ function draw(page, changes) {
 function table(page, changes) {
   const touched = (i) => changes.some(([from, to]) => (from < i.lp_off + i.lp_len && to > i.lp_off) || (from < 24 + 4 * i.lp && to > 20 + 4 * i.lp));
   if (!page.items.length) return h('p', { class: 'quiet' }, 'The page has no line pointers.');
-  return h('table', {}, h('thead', {}, h('tr', {}, ['Pointer', 'State', 'Byte', 'Length', 'Made by', 'Ended by', 'Next version'].map((t) => h('th', { scope: 'col' }, t)))),
+  return h('table', {}, h('thead', {}, h('tr', {}, ['Pointer', 'State', 'Byte', 'Length', 'Made by', 'Ended by', 'Next version', 'Locked by'].map((t) => h('th', { scope: 'col' }, t)))),
     h('tbody', {}, page.items.map((i) => h('tr', { class: touched(i) ? 'touched' : '' },
       h('th', { scope: 'row' }, String(i.lp), touched(i) && h('span', { class: 'tag' }, 'changed')),
-      [states[i.lp_flags], i.lp_off, i.lp_len, i.tuple?.t_xmin ?? '', i.tuple?.t_xmax || '', i.tuple && i.tuple.t_ctid !== `(${page.page.match(/\d+$/)?.[0]},${i.lp})` ? i.tuple.t_ctid : ''].map((v) => h('td', {}, String(v)))))));
+      [states[i.lp_flags], i.lp_off, i.lp_len, i.tuple?.t_xmin ?? '', endedBy(i.tuple), i.tuple?.state === 'updated' ? i.tuple.t_ctid : '', lockedBy(i.tuple)].map((v) => h('td', {}, String(v)))))));
 }

@@ -22,7 +22,7 @@ export default function time(root, { every, signal, fields }) {
     h('form', { class: 'ask', onsubmit: (e) => { e.preventDefault(); choose(field.value); } },
       h('label', { for: 'moment' }, 'Moment'), field, h('button', {}, 'Show'), which,
       h('datalist', { id: 'usual' }, usual.map((value) => h('option', { value }))),
-      h('p', { class: 'quiet' }, 'A time, as in “yesterday 14:00” or “2026-03-01 12:00:00+00”, an LSN, a transaction number, or the name of a restore point.')),
+      h('p', { class: 'quiet' }, 'A time, as in “yesterday 14:00” or as the server’s log prints it, an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point.')),
     answer,
     h('section', {}, h('h2', {}, 'WAL by kind of record'), kinds),
   );
@@ -127,7 +127,8 @@ export default function time(root, { every, signal, fields }) {
         mark();
       }
       const elsewhere = known.some((b) => b.number === found.branch && b.alias !== 'main');
-      put(answer, found, () => show(found, before.length, elsewhere, (lsn) => choose(lsn, false, found.branch), look));
+      const side = sideOf(chosen);
+      put(answer, [found, side], () => show(found, before.length, elsewhere, side, (to) => choose(to, false, found.branch), look));
     } catch (e) {
       if (mine === turn && !signal.aborted) put(answer, e.message, h('p', { class: 'problem', role: 'alert' }, sentence(e.message)));
     }
@@ -138,38 +139,38 @@ const number = (text) => text.split('/').reduce((sum, part) => sum * 2 ** 32 + p
 const lower = (a, b) => number(a) <= number(b);
 const stamp = (t) => `${new Date(t * 1000).toISOString().slice(0, 23).replace('T', ' ')}+00`;
 
-// resolve reads what was typed: an LSN, a transaction, a time, or else the name of a restore point.
-function resolve(text, branch) {
-  if (text === 'latest') return ask('lsn', { branch });
-  if (/^[0-9a-f]+\/[0-9a-f]+$/i.test(text)) return ask('lsn', { lsn: text, branch });
-  if (/^\d+$/.test(text)) return ask('lsn', { xid: text, branch });
-  return ask('lsn', /^(-|\d|today|yesterday)| ago$/.test(text) ? { time: text, branch } : { name: text, branch });
-}
+// resolve has what was typed read as everpage sql reads it.
+const resolve = (text, branch) => (text === 'latest' ? ask('lsn', { branch }) : ask('moment', { text, branch }));
+
+// sideOf names copies of a moment. One that was asked for as "after a transaction" has that transaction, and must not
+// be called "before".
+const sideOf = (text) => (/^(after[-_ ]+)?((xid|transaction)[-_ ]*)?\d+$/i.test(text) ? 'after' : 'before');
 
 // show lists the commits around a moment, and the lines that lead there. LSNs of another branch than main need its number.
-function show(found, before, elsewhere, choose, look) {
+function show(found, before, elsewhere, side, choose, look) {
   const at = `--lsn ${found.lsn}${elsewhere ? ` --branch ${found.branch}` : ''}`;
   const rows = found.around.map((e, i) => h('tr', { class: i < before ? '' : 'after' },
     h('td', {}, i < before ? 'before' : 'after'),
     h('td', {}, h('time', {}, e.time)),
     h('td', {}, e.name ? `${e.kind} “${e.name}”` : `${e.kind}${e.xid ? ` of transaction ${e.xid}` : ''}`),
     h('td', { class: 'lsn' }, e.end_lsn),
-    h('td', {}, h('button', { type: 'button', 'aria-label': `Go to right after ${e.kind} at ${e.end_lsn}`, onclick: () => choose(e.end_lsn) }, 'Right after it'))));
+    ['before', 'after'].map((to) => h('td', {}, h('button', { type: 'button', 'aria-label': `Go to right ${to} transaction ${e.xid}`, onclick: () => choose(`${to} transaction ${e.xid}`) }, `Right ${to} it`)))));
   return [
     h('section', {}, h('h2', {}, 'Commits around it'),
       h('p', {}, 'The moment is ', h('strong', { class: 'lsn' }, found.lsn), elsewhere ? ` on branch ${found.branch}` : '', found.note ? `. ${sentence(found.note)}` : '. Nothing listed as “after” has happened yet.'),
-      rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'What', 'LSN', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'No commit is near.')),
+      found.warning && h('p', { class: 'problem', role: 'alert' }, sentence(found.warning)),
+      rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'What', 'LSN', '', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'No commit is near.')),
     h('section', {}, h('h2', {}, 'Go there'),
-      start(found, elsewhere, look), h('p', {}, 'The same in a terminal:'), command(`everpage clone create before ${at}`),
+      start(found, elsewhere, side, look), h('p', {}, 'The same in a terminal:'), command(`everpage clone create ${side} ${at}`),
       !elsewhere && [h('p', {}, 'Any client, while ', h('code', {}, 'everpage sql'), ' runs:'), command(`psql "host=127.0.0.1 port=5433 dbname='postgres@${found.lsn}'"`)],
-      h('p', {}, 'A data directory:'), command(`everpage restore /srv/before ${at}`),
+      h('p', {}, 'A data directory:'), command(`everpage restore /srv/${side} ${at}`),
       h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Look at the pages of this moment'))),
   ];
 }
 
 // start is a form that starts a clone of a moment on the machine where the console runs, and tells how to connect.
-function start(found, elsewhere, look) {
-  const name = h('input', { id: 'clone', value: 'before', required: true, pattern: '[A-Za-z0-9][A-Za-z0-9._\\-]*', maxlength: 63, autocomplete: 'off', spellcheck: 'false' });
+function start(found, elsewhere, side, look) {
+  const name = h('input', { id: 'clone', value: side, required: true, pattern: '[A-Za-z0-9][A-Za-z0-9._\\-]*', maxlength: 63, autocomplete: 'off', spellcheck: 'false' });
   const button = h('button', {}, 'Start a clone');
   const result = h('div', { 'aria-live': 'polite' });
   const submit = async (e) => {
