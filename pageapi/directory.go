@@ -8,15 +8,25 @@ import (
 
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal"
 	"everpage/wal/pg"
 )
 
-// PlanDirectory describes the data directory of a snapshot, with a timeline of its own, which the cluster reserves, or that of a standby. The caller fills in of o what concerns the
-// place where the directory will be. keep is for how long the cluster keeps the snapshot's LSN for a server that takes the primary's place; 0 for any other.
+// PlanDirectory describes the data directory of a snapshot, with a timeline of its own, which the cluster reserves unless it is a clone's, or that of a standby.
+// The caller fills in of o what concerns the place where the directory will be.
+// keep is for how long the cluster keeps the snapshot's LSN for a server that takes the primary's place; 0 for any other.
 func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Options, keep time.Duration) (*datadir.Tree, error) {
 	o.At, o.Parents, o.Now = s.LSN(), s.History(), time.Now()
-	if o.Standby == nil {
+	switch {
+	case o.Standby != nil:
+		now, err := c.State(ctx, Position{Branch: s.pos.Branch})
+		if err != nil {
+			return nil, err
+		}
+		o.Current = &now.Cluster
+	case o.Configuration != nil && keep == 0:
+		// A clone has no archive and no standbys, and is never followed, so its number need not be unique.
+		o.Timeline, o.Reason = s.state.Cluster.Control.Copy.Timeline+1, "cloned by everpage at "+s.LSN().String()
+	default:
 		if err := c.branchOff(ctx, s, &o, keep); err != nil {
 			return nil, err
 		}
@@ -31,19 +41,16 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 		return nil, err
 	}
 	if o.WAL == nil && o.Standby == nil && o.Configuration == nil {
-		tree.Notes = append(tree.Notes, fmt.Sprintf("the WAL before %s is nowhere any more: standbys of the copy need a base backup of it", s.LSN()))
+		tree.Notes = append(tree.Notes, fmt.Sprintf("the WAL before %s is nowhere any more: standbys of the copy, and recoveries from its archive, need a base backup of it", s.LSN()))
 	}
 	return tree, nil
 }
 
 // branchOff reserves a timeline that begins at a snapshot.
 func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options, keep time.Duration) error {
-	var tail *wal.Tail
-	if o.Configuration == nil { // one that has its own is nobody's primary: no standby has to cross to its timeline
-		var err error
-		if tail, err = c.Tail(ctx, s); err != nil && ctx.Err() != nil {
-			return err
-		}
+	tail, err := c.Tail(ctx, s)
+	if err != nil && ctx.Err() != nil {
+		return err
 	}
 	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing, LeaseSeconds: uint32(keep.Seconds())}
 	if tail != nil {
@@ -62,6 +69,9 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 		return CallError(address, err)
 	}
 	o.Timeline, o.Histories, o.WAL, o.Reason = reserved.Timeline, reserved.Histories, tail, "restored by everpage at "+s.LSN().String()
+	if o.InPlace {
+		o.Reason = datadir.InPlaceReason + " at " + s.LSN().String()
+	}
 	return nil
 }
 

@@ -1,74 +1,146 @@
 package pageapi
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal"
 )
 
-// WALFile writes to w what an archive of the WAL would have under a name: a segment, or the history of a timeline. Where no node has a whole segment, it is the one with
-// most WAL, and zeros behind that. An error that is NotFound says that there is no such WAL yet: a node that hears from the
-// primary says so, or all nodes. After any other error there may be some.
+// probeWait is how long a node may take to show that it is running before a WAL file is fetched without it.
+const probeWait = 3 * time.Second
+
+// WALFile writes to w what FetchWAL returns, unless that fails.
 func (c *Client) WALFile(ctx context.Context, branch uint32, name string, w io.Writer) error {
-	if _, err := c.Map(ctx); err != nil { // it names all nodes
-		return err
+	content, err := c.FetchWAL(ctx, branch, name)
+	if err == nil {
+		_, err = w.Write(content)
+	}
+	return err
+}
+
+// FetchWAL returns what a WAL archive would have under a name: a segment, or a timeline's history. An unfinished segment
+// comes from the node that has most of it, padded with zeros.
+//
+// A NotFound error means that there is no such WAL yet, according to all nodes or to one that streams from the primary.
+// After any other error more WAL may exist; what the reachable nodes have, if anything, is then returned with the error.
+func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) ([]byte, error) {
+	if name == wal.HistoryName(1) { // PostgreSQL asks for it at every promotion
+		return nil, Errorf(NotFound, "timeline 1 has no history file")
+	}
+	short, cancel := context.WithTimeout(ctx, probeWait)
+	defer cancel()
+	if _, err := c.Map(short); err != nil { // it names all nodes
+		return nil, err
 	}
 	nodes, err := c.seedNodes()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel = context.WithCancel(ctx)
 	defer cancel()
-	type file struct {
-		first   *pb.ReadWALFileResponse
-		rest    grpc.ServerStreamingClient[pb.ReadWALFileResponse]
-		address string
-	}
-	var best *file
-	var missing, failed []error
-	certain := false // a node knows that nobody has more
-	for _, n := range nodes {
-		s, err := pb.NewAdminServiceClient(n.conn).ReadWALFile(ctx, &pb.ReadWALFileRequest{Branch: branch, Name: name})
-		var first *pb.ReadWALFileResponse
-		if err == nil {
-			first, err = s.Recv()
+	probes := probeAll(ctx, c, nodes)
+	s := walSearch{name: name}
+	for range nodes {
+		p := <-probes
+		if p.err != nil {
+			s.unreachable = append(s.unreachable, p.err)
+			continue
 		}
-		code := status.Code(err)
-		switch err = fromGRPC(n.address, err); {
-		case err == nil && (best == nil || first.EndLsn == 0 || first.EndLsn > best.first.EndLsn):
-			best = &file{first, s, n.address}
-		case err == nil:
-		case code == codes.NotFound, code == codes.OutOfRange:
-			missing = append(missing, err)
-			certain = certain || code == codes.NotFound
-		default:
-			failed = append(failed, err)
-		}
-		if certain || best != nil && best.first.EndLsn == 0 {
+		content, certain, err := readWALFile(ctx, p.n, branch, name)
+		if s.add(p.n, content, certain, err); s.finished {
 			break
 		}
 	}
+	return s.best, s.err()
+}
+
+type probed struct {
+	n   *node
+	err error
+}
+
+// probeAll delivers one result for each node, in the order in which they answer.
+func probeAll(ctx context.Context, c *Client, nodes []*node) <-chan probed {
+	results := make(chan probed, len(nodes))
+	for _, n := range nodes {
+		started := c.goAsync(func() {
+			ctx, cancel := context.WithTimeout(ctx, probeWait)
+			defer cancel()
+			_, err := c.fetchMap(ctx, n)
+			results <- probed{n, err}
+		})
+		if !started {
+			results <- probed{n, Errorf(Unavailable, "the client is closed")}
+		}
+	}
+	return results
+}
+
+// readWALFile reads a file from one node. certain reports that the node knows of no other that may be far ahead of it.
+func readWALFile(ctx context.Context, n *node, branch uint32, name string) (content []byte, certain bool, err error) {
+	s, err := pb.NewAdminServiceClient(n.conn).ReadWALFile(ctx, &pb.ReadWALFileRequest{Branch: branch, Name: name})
+	for err == nil {
+		var m *pb.ReadWALFileResponse
+		if m, err = s.Recv(); err == nil {
+			content, certain = append(content, m.Data...), m.EndLsn == 0
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return content, certain, nil
+	}
+	return nil, status.Code(err) == codes.NotFound, err
+}
+
+// walSearch combines the nodes' answers about one file.
+type walSearch struct {
+	name     string
+	best     []byte
+	used     int  // length of best without its padding
+	finished bool // nothing can be added to best
+	certain  bool
+
+	missing     error   // of a node that has not received the file yet
+	removed     []error // of nodes that should have the file and cannot read it
+	unreachable []error
+}
+
+func (s *walSearch) add(n *node, content []byte, certain bool, err error) {
+	s.certain = s.certain || certain
+	switch status.Code(err) {
+	case codes.OK:
+		if used := len(bytes.TrimRight(content, "\x00")); used > s.used {
+			_, notHistory := wal.ParseHistoryName(s.name)
+			s.best, s.used, s.finished = content, used, notHistory == nil || wal.MeasureSegment(s.name, content).Finished
+		}
+	case codes.NotFound, codes.OutOfRange:
+		s.missing = fromGRPC(n.address, err)
+	case codes.FailedPrecondition:
+		s.removed = append(s.removed, fromGRPC(n.address, err))
+	default:
+		s.unreachable = append(s.unreachable, fromGRPC(n.address, err))
+	}
+}
+
+func (s *walSearch) err() error {
 	switch {
-	case best == nil && len(missing) > 0 && (certain || len(failed) == 0):
-		return &Error{NotFound, missing[len(missing)-1]}
-	case best == nil, best.first.EndLsn != 0 && len(failed) > 0 && !certain:
-		return Errorf(Unavailable, "%s: a node that does not answer may have more of it: %w", name, errors.Join(failed...))
+	case s.finished, s.best != nil && (s.certain || len(s.unreachable) == 0):
+		return nil
+	case s.best == nil && len(s.removed) > 0 && !s.certain && len(s.unreachable) == 0:
+		return &Error{OutOfWindow, s.removed[0]}
+	case s.best == nil && len(s.removed) > 0 && !s.certain:
+		return Errorf(Unavailable, "%w; not all nodes could be asked: %w", s.removed[0], errors.Join(s.unreachable...))
+	case !s.certain && len(s.unreachable) > 0:
+		return Errorf(Unavailable, "a node that could not be asked may have more of %s: %w", s.name, errors.Join(s.unreachable...))
+	case s.missing != nil:
+		return &Error{NotFound, s.missing}
 	}
-	for m := best.first; ; {
-		if _, err := w.Write(m.Data); err != nil {
-			return err
-		}
-		if m, err = best.rest.Recv(); errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fromGRPC(best.address, err)
-		}
-	}
+	return Errorf(NotFound, "%s holds no WAL yet", s.name)
 }

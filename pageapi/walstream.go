@@ -84,12 +84,16 @@ func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, fn func(p
 // walPause is how long one who has read all WAL waits until more is looked for.
 const walPause = 100 * time.Millisecond
 
+// lineFresh is how long FollowWAL relies on the history of a branch.
+const lineFresh = time.Second
+
 // FollowWAL hands out the WAL of a timeline from an LSN on, as it arrives, until ctx ends or the timeline is left. Then it tells where that was and which one follows.
 func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (left pg.LSN, next pg.TimelineID, err error) {
 	line, err := c.Line(ctx, Position{})
 	if err != nil {
 		return 0, 0, err
 	}
+	read := time.Now()
 	for {
 		if !line.History.ContainsBranch(tli, at) {
 			return 0, 0, Errorf(NotFound, "timeline %d has no WAL at %s in the history that is followed, which is on timeline %d", tli, at, line.History.Timeline)
@@ -120,9 +124,14 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 		if err := retry.Sleep(ctx, walPause); err != nil {
 			return 0, 0, err
 		}
-		if now, err := c.newest(ctx, 0); err == nil && now.Branch != line.Branch {
-			if line, err = c.Line(ctx, Position{}); err != nil {
-				return 0, 0, err
+		// A line that was read at the fork has the new branch, but still the old timeline. So it is read again
+		// whenever the cluster has moved on, not only when the branch changes.
+		if now, err := c.newest(ctx, 0); err == nil && (now.Branch != line.Branch || now.LSN != line.End && time.Since(read) > lineFresh) {
+			if newer, err := c.Line(ctx, now); err == nil { // else the next round tries again
+				if newer.Control.SystemID != line.Control.SystemID {
+					return 0, 0, Errorf(NotFound, "the cluster now follows another database system, %d", newer.Control.SystemID)
+				}
+				line, read = newer, time.Now()
 			}
 		}
 	}

@@ -312,6 +312,9 @@ type ReserveTimeline struct {
 	Begin   pg.LSN `json:",omitempty"` // where its WAL begins; 0: at Fork
 	Seconds uint32 `json:",omitempty"` // of a lease of Fork, which ends once the timeline is followed; 0: none
 	Changed bool   `json:",omitempty"` // its pages are not those of the branch: only a base backup can follow it
+	// Reclaim lets a restore in place take a number that an older release gave to a clone, and keeps its record in
+	// preference to those of other copies. Only nodes of fsm.TimelineFormat know it.
+	Reclaim bool `json:",omitempty"`
 }
 
 // Of is the shard that a command is about, or one chunk that has replicas of its own.

@@ -36,12 +36,58 @@ func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 	if r.Timeline == math.MaxUint32 {
 		return nil, refuse("there are no timeline ids left")
 	}
-	s.NextTimeline = r.Timeline + 1
-	if c.Branch != 0 {
-		s.Restored = append(slices.Clone(s.Restored), r)
-		s.Restored = s.Restored[max(0, len(s.Restored)-maxRestored):]
+	s.Restored = slices.Clone(s.Restored)
+	if c.Reclaim && r.inPlace() {
+		r.Timeline = min(r.Timeline, s.reclaimable())
+		s.Restored = slices.DeleteFunc(s.Restored, func(x Restored) bool { return x.Timeline == r.Timeline })
 	}
+	s.raiseTimeline(r.Timeline)
+	if c.Branch == 0 {
+		return r.Timeline, nil
+	}
+	if len(s.Restored) >= maxRestored {
+		evict := 0
+		if c.Reclaim {
+			evict = max(0, slices.IndexFunc(s.Restored, func(x Restored) bool { return !x.inPlace() }))
+		}
+		s.Restored = slices.Delete(s.Restored, evict, evict+1)
+	}
+	s.Restored = append(s.Restored, r)
 	return r.Timeline, nil
+}
+
+// inPlace reports whether the copy was made to replace the primary.
+func (r Restored) inPlace() bool { return r.Lease != 0 }
+
+// clone reports whether the record looks like those that older releases made for every clone. So does that of a plain
+// copy whose WAL was gone, which has no archive and no standbys either.
+func (r Restored) clone() bool { return r.Begin != 0 && !r.inPlace() }
+
+// reclaimable returns the lowest timeline above those of all primaries, past or planned, that no known copy has. Every
+// number that a primary skips costs a history file. Without evidence that clones took the numbers, none is reclaimed.
+func (s *State) reclaimable() pg.TimelineID {
+	var tli pg.TimelineID
+	for _, b := range s.Branches {
+		tli = max(tli, b.Timeline+1)
+	}
+	for _, r := range s.Restored {
+		if r.inPlace() {
+			tli = max(tli, r.Timeline+1)
+		}
+	}
+	if !slices.ContainsFunc(s.Restored, func(r Restored) bool { return r.clone() && r.Timeline >= tli }) {
+		return math.MaxUint32
+	}
+	for slices.ContainsFunc(s.Restored, func(r Restored) bool { return r.Timeline == tli && !r.clone() }) {
+		tli++
+	}
+	return tli
+}
+
+// WantsReclaim reports whether ReserveTimeline.Reclaim may be set and can make a difference. It is left out otherwise,
+// so that older releases can still read the log.
+func (s *State) WantsReclaim() bool {
+	return s.AllKnow(TimelineFormat) && (len(s.Restored) > maxRestored/2 || slices.ContainsFunc(s.Restored, Restored.clone))
 }
 
 // Copy is the copy that was given a timeline, if it left a branch there: a promoted standby may take a number that was reserved for a copy.

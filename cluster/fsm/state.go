@@ -14,8 +14,12 @@ import (
 )
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
-// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images.
-const Format = CompressedFormat
+// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
+// 8 reclaims the timelines of clones.
+const Format = TimelineFormat
+
+// TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
+const TimelineFormat = 8
 
 // CompressedFormat is the format of clusters whose page stores compress images.
 const CompressedFormat = 7
@@ -63,7 +67,7 @@ type State struct {
 	// Inventory are all chunks of all branches, as their owners reported them; nil: none. It has an encoding of its own.
 	Inventory *catalog.Catalog `json:"-"`
 
-	Restored []Restored `json:",omitempty"` // by timeline; the newest ones
+	Restored []Restored `json:",omitempty"` // the newest ones, oldest first
 
 	Files []command.FilesVersion `json:",omitempty"` // configuration files behind the base backup's: of each branch by LSN
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"everpage/pageapi"
@@ -81,9 +83,29 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 	if err != nil {
 		return pageapi.Position{}, nil, err
 	}
-	pos, record, err := client.LastCheckPoint(ctx)
-	fetch := fmt.Sprintf(`%s wal fetch --quiet --server %s%s %%f "%%p"`, shellQuote(program), shellQuote(g.server), g.accessFlags())
-	return pos, &datadir.Standby{CheckPoint: record, Settings: [][2]string{{"primary_conninfo", primary}, {"primary_slot_name", ""}, {"restore_command", fetch}, {"hot_standby", "on"}}}, err
+	pos, standby, err := client.NewStandby(ctx)
+	if err != nil {
+		return pos, nil, err
+	}
+	if standby.Overflowed {
+		fmt.Fprintln(os.Stderr, "warning: a transaction with more than 64 subtransactions was open at the last checkpoint. "+
+			"The standby accepts connections only after it has ended on the primary; a CHECKPOINT then shortens the wait")
+	}
+	// The standby must reach the cluster even when the node that this command was given is down.
+	servers := strings.FieldsFunc(g.server, func(r rune) bool { return r == ',' })
+	m, err := client.Map(ctx)
+	if err != nil {
+		return pos, nil, err
+	}
+	for _, n := range m.Nodes {
+		if n.Address != "" && len(m.Nodes) > 1 && !slices.Contains(servers, n.Address) {
+			servers = append(servers, n.Address)
+		}
+	}
+	fetch := fmt.Sprintf("%s wal fetch --quiet --server %s%s", shellQuote(program), shellQuote(strings.Join(servers, ",")), g.accessFlags())
+	fetch = strings.ReplaceAll(fetch, "%", "%%") + ` %f "%p"`
+	standby.Settings = [][2]string{{"primary_conninfo", primary}, {"primary_slot_name", ""}, {"restore_command", fetch}, {"hot_standby", "on"}}
+	return pos, standby, nil
 }
 
 // inPlaceLease is for how long the LSN of a copy is kept that is to take the primary's place.

@@ -16,10 +16,10 @@ import (
 func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) (b *sqlproxy.Backup, err error) {
 	o := datadir.Options{TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }}
 	if at.LSN == 0 {
-		o.Standby = &datadir.Standby{Backup: true}
-		if at, o.Standby.CheckPoint, err = client.LastCheckPoint(ctx); err != nil {
+		if at, o.Standby, err = client.NewStandby(ctx); err != nil {
 			return nil, err
 		}
+		o.Standby.Backup = true
 	}
 	release, err := hold(ctx, client, at)
 	if err != nil {
@@ -44,7 +44,10 @@ func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) 
 	}
 	b = &sqlproxy.Backup{Tree: tree, Start: tree.CheckPoint, System: systemOf(newest), Release: release}
 	if o.Standby != nil {
-		b.Start = at.LSN // the checkpoint's record is between it and the newest LSN
+		b.Start = at.LSN                                                 // the checkpoint's record is between it and the newest LSN
+		if left, _, ok := newest.History.SwitchFrom(tree.Timeline); ok { // the primary has failed over since the checkpoint
+			b.System.Timeline, b.System.End = tree.Timeline, left
+		}
 	} else {
 		b.System.Timeline, b.System.End = tree.Timeline, tree.WALEnd
 	}

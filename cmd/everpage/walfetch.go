@@ -10,24 +10,32 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/walrestore"
 	"everpage/cmd/values"
-	"everpage/pageapi"
-	"everpage/wal/retry"
 )
 
-// fetchError ends wal fetch. PostgreSQL takes every exit code up to 125 for the end of the WAL, and opens the server there.
+// fetchError ends wal fetch.
 type fetchError struct {
 	error
-	missing bool // the file does not exist
+	missing bool
 }
 
 func (e fetchError) Unwrap() error { return e.error }
 
-// The exit codes of wal fetch.
+// The exit codes of wal fetch. PostgreSQL takes every code up to 125 for a missing file, and stops at a higher one.
 const (
 	exitNoFile      = 1
 	exitFetchFailed = 126
 )
+
+// fetchExitCode is the exit code of wal fetch for any error, including those in its flags. A standby never opens because
+// a file is missing, so no error has to stop it.
+func fetchExitCode(err error) int {
+	if errors.Is(err, walrestore.ErrMissing) || walrestore.CallerIn(".").Role == walrestore.Standby {
+		return exitNoFile
+	}
+	return exitFetchFailed
+}
 
 func newWALFetch(g *globals) *cobra.Command {
 	var branch string
@@ -39,9 +47,16 @@ func newWALFetch(g *globals) *cobra.Command {
 
   restore_command = 'everpage wal fetch %f "%p"'
 
-The newest segment comes with as much WAL as any node has. The exit code is 1 only if there is no such file yet: a node that hears from the primary says so, or all nodes. Any other failure is 126, upon which
-PostgreSQL stops the recovery, or a standby, instead of opening the server too early. Until then the command tries again for as long as --wait says.`,
-		Example: `  everpage wal fetch 000000010000000000000003 /srv/standby/pg_wal/000000010000000000000003`,
+The newest segment comes with as much WAL as any node has. WAL that the server already has in pg_wal is never replaced by less.
+PostgreSQL runs the command in its data directory, where standby.signal tells the two uses apart:
+
+A standby gets what the reachable nodes have, without waiting for the others. Every failure has exit code 1, so the standby
+keeps running and can be promoted. An unfinished segment is written straight to pg_wal, also with exit code 1.
+
+For a recovery, and outside of a server, the exit code is 1 only if there is no such file yet, according to all nodes or to
+one that streams from the primary. While that is unknown the command retries for as long as --wait says. Any other failure
+has exit code 126, upon which PostgreSQL stops instead of opening too early.`,
+		Example: `  everpage wal fetch 000000010000000000000003 /srv/wal/000000010000000000000003`,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			debug.SetTraceback("crash") // a panic ends it by a signal: its usual exit code would mean that the WAL ends here
@@ -56,36 +71,18 @@ PostgreSQL stops the recovery, or a standby, instead of opening the server too e
 			defer client.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), wait)
 			defer cancel()
-			return fetchWAL(ctx, client, number, args[0], args[1])
+			r := walrestore.Request{
+				Caller: walrestore.CallerOf(args[1]), Name: args[0], Path: args[1],
+				Fetch: func(ctx context.Context) ([]byte, error) { return client.FetchWAL(ctx, number, args[0]) },
+				Warn:  func(err error) { fmt.Fprintln(os.Stderr, "everpage: warning:", err) },
+			}
+			if err := r.Run(ctx); err != nil {
+				return fetchError{err, fetchExitCode(err) == exitNoFile}
+			}
+			return nil
 		},
 	}
 	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
 	values.SpanVar(c.Flags(), &wait, "wait", "how `long` to try while nodes do not answer")
 	return c
-}
-
-// fetchWAL writes the file beside its place first, so that nobody sees half of one.
-func fetchWAL(ctx context.Context, client *pageapi.Client, branch uint32, name, path string) error {
-	partial := path + ".everpage"
-	defer os.Remove(partial)
-	for {
-		f, err := os.Create(partial)
-		if err != nil {
-			return fetchError{err, false}
-		}
-		err = client.WALFile(ctx, branch, name, f)
-		if err := errors.Join(err, f.Close()); err == nil {
-			return os.Rename(partial, path)
-		}
-		switch pageapi.CodeOf(err) {
-		case pageapi.NotFound:
-			return fetchError{err, true}
-		case pageapi.Unavailable:
-		default:
-			return fetchError{err, false}
-		}
-		if retry.Sleep(ctx, time.Second) != nil {
-			return fetchError{fmt.Errorf("%s can't be fetched: %w", name, err), false}
-		}
-	}
 }

@@ -14,11 +14,13 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/time/rate"
 
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
@@ -69,6 +71,20 @@ func archives(t *datadir.Tree, wal bool) []*archive {
 type copying struct {
 	to    *pgproto3.Backend
 	typed bool
+	wait  func(bytes int) error // until that much may be sent
+}
+
+// maxRate reads the option MAX_RATE, in kB a second.
+func maxRate(option string) (*rate.Limiter, error) {
+	const lowest, highest = 32, 1 << 20 // MAX_RATE_LOWER, MAX_RATE_UPPER
+	if option == "" {
+		return rate.NewLimiter(rate.Inf, 0), nil
+	}
+	kB, err := strconv.Atoi(option)
+	if err != nil || kB < lowest || kB > highest {
+		return nil, fmt.Errorf("%s is outside the valid range for MAX_RATE (%d .. %d)", option, lowest, highest)
+	}
+	return rate.NewLimiter(rate.Limit(kB<<10), max(copyPiece, kB<<10/8)), nil
 }
 
 const (
@@ -78,6 +94,9 @@ const (
 
 func (c copying) Write(p []byte) (int, error) {
 	for piece := range slices.Chunk(p, copyPiece) {
+		if err := c.wait(len(piece)); err != nil {
+			return 0, err
+		}
 		if c.typed {
 			piece = append([]byte{dataMessage}, piece...)
 		}
@@ -102,6 +121,10 @@ func (r *replication) baseBackup(ctx context.Context, options map[string]string)
 			return fmt.Errorf("a base backup of the past has no option %s: leave it out, or let the client do it", name)
 		}
 	}
+	limit, err := maxRate(options["MAX_RATE"])
+	if err != nil {
+		return err
+	}
 	backup, release, err := r.take(ctx)
 	if err != nil {
 		return err
@@ -112,6 +135,9 @@ func (r *replication) baseBackup(ctx context.Context, options map[string]string)
 		return errors.New("the WAL comes by streaming only: take the backup with -X stream, or name a moment")
 	}
 	list := archives(t, isOn(options, "WAL"))
+	for _, note := range t.Notes {
+		r.to.Send(&pgproto3.NoticeResponse{Severity: "NOTICE", SeverityUnlocalized: "NOTICE", Code: "00000", Message: note})
+	}
 	r.position(backup.Start, t.Timeline)
 	r.describe("spcoid", "spclocation", "size")
 	for _, a := range list {
@@ -128,7 +154,7 @@ func (r *replication) baseBackup(ctx context.Context, options map[string]string)
 	}
 	begin := func() { r.to.Send(&pgproto3.CopyOutResponse{}) }
 	end := func() { r.to.Send(&pgproto3.CopyDone{}) }
-	out := copying{r.to, typed}
+	out := copying{r.to, typed, func(bytes int) error { return limit.WaitN(ctx, bytes) }}
 	if typed {
 		begin()
 	}

@@ -176,6 +176,7 @@ func (r *replication) command(ctx context.Context, text string) error {
 		if err != nil {
 			return err
 		}
+		r.system = now
 		r.row([]string{"systemid", "timeline", "xlogpos", "dbname"}, fmt.Append(nil, now.ID), fmt.Append(nil, now.Timeline), fmt.Append(nil, now.End), nil)
 		r.done("IDENTIFY_SYSTEM")
 		return nil
@@ -348,6 +349,7 @@ func (r *replication) stream(ctx context.Context, words []string) error {
 		r.row([]string{"next_tli", "next_tli_startpos"}, fmt.Append(nil, next), fmt.Append(nil, left))
 	}
 	r.done("START_STREAMING")
+	r.done("START_REPLICATION") // clients expect both (exec_replication_command)
 	return nil
 }
 

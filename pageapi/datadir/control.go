@@ -81,22 +81,11 @@ func (b *builder) control(context.Context) error {
 		data = data[n:]
 	}
 	if b.o.InPlace {
-		// A standby asks for the history files of all timelines up to the new one, whoever they were of (WalRcvFetchTimeLineHistoryFiles).
-		for tli := parent + 1; tli < b.o.Timeline; tli++ {
-			other := b.o.Histories[tli]
-			if len(other) == 0 { // it was given to a copy that nobody followed
-				other = history
-			}
-			if err := b.history(tli, other); err != nil {
-				return err
-			}
+		if err := b.inPlaceHistories(history); err != nil {
+			return err
 		}
 	}
 	return b.history(b.o.Timeline, history)
-}
-
-func (b *builder) history(tli pg.TimelineID, content []byte) error {
-	return b.static(fmt.Sprintf("pg_wal/%08X.history", tli), content)
 }
 
 // NextSegment is the start of the first segment beyond an LSN.

@@ -13,6 +13,9 @@ func (b *builder) recoverySettings(source map[string]string) (out []override) {
 			out = append(out, override{name, "", "it is left from a recovery, and would end that of the standby"})
 		}
 	}
+	if was := source["recovery_target_timeline"]; was != "" && was != "latest" {
+		out = append(out, override{"recovery_target_timeline", "latest", "it is left from a recovery, and would keep the standby from following a failover"})
+	}
 	for _, s := range b.o.Standby.Settings {
 		out = append(out, override{s[0], s[1], "the standby needs it to get its WAL"})
 	}

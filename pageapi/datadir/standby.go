@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -11,6 +12,12 @@ import (
 // the primary's timeline.
 type Standby struct {
 	CheckPoint pg.LSN // where the checkpoint's record starts; its redo pointer is Options.At
+	// History is that of a timeline that contains the checkpoint. It may be omitted unless the checkpoint is the first
+	// record of its timeline, as after a restore in place: the state at Options.At is then still that of the parent.
+	History wal.History
+	// Overflowed reports that a transaction with many subtransactions was open at the checkpoint. The server accepts
+	// connections only after that has ended.
+	Overflowed bool
 	// Settings tell the server where its WAL comes from: primary_conninfo, restore_command and their like.
 	Settings [][2]string
 	// Backup leaves it to others whether the server becomes a standby, as a base backup does: there is no standby.signal.
@@ -25,11 +32,17 @@ func (b *builder) standby() error {
 	if redo == 0 || b.o.Standby.CheckPoint < redo || c.WALSegmentSize == 0 {
 		return fmt.Errorf("a checkpoint at %s can't have its redo pointer at %s", b.o.Standby.CheckPoint, redo)
 	}
+	before, history := tli, b.o.Parents
+	if h := b.o.Standby.History; h.Timeline != 0 {
+		before, tli = h.TimelineAt(redo-1), h.TimelineAt(redo)
+		history = h.File(tli)
+	}
+	c.Copy.Timeline = tli
 	c.State = pg.DBInArchiveRecovery
 	c.Time = b.o.Now.Unix()
 	c.CheckPoint, c.Copy.Redo = b.o.Standby.CheckPoint, redo
 	c.UnloggedLSN = firstUnloggedLSN
-	c.MinRecoveryPoint, c.MinRecoveryTimeline = redo, tli
+	c.MinRecoveryPoint, c.MinRecoveryTimeline = redo, before
 	c.BackupStart, c.BackupEnd, c.BackupEndRequired = 0, 0, false
 	content, err := c.Encode()
 	if err != nil {
@@ -54,5 +67,5 @@ func (b *builder) standby() error {
 	if tli == 1 {
 		return nil
 	}
-	return b.history(tli, b.o.Parents)
+	return b.history(tli, history)
 }

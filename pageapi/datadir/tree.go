@@ -20,7 +20,7 @@ const ControlPath = "global/pg_control"
 // Options say which tree to make.
 type Options struct {
 	At pg.LSN
-	// Timeline is the new timeline that the server will write. It must be above every timeline known of the system, and never given twice.
+	// Timeline is the new timeline that the server will write. If the server may become the primary, it must be above every timeline that a primary has used.
 	Timeline pg.TimelineID
 	// Parents is the content of the history file of the timeline that At lies on; empty on timeline 1.
 	Parents []byte
@@ -30,7 +30,7 @@ type Options struct {
 	InPlace bool
 	// Standby, if set, makes the tree that of a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories don't count.
 	Standby *Standby
-	// Histories are the history files of other timelines of the system, as far as they are known.
+	// Histories are the history files of the timelines that primaries of the system have used, as far as they are known.
 	Histories map[pg.TimelineID][]byte
 	// Reason stands in the new history file, for people.
 	Reason string
@@ -43,6 +43,10 @@ type Options struct {
 	// PathExists tells whether an absolute path outside of the data directory exists where the server will run, for settings that name one.
 	// Nil takes none to exist.
 	PathExists func(string) bool
+	// LocaleExists tells whether the machine that will run the server has a locale. Nil assumes that it has all.
+	LocaleExists func(string) bool
+	// Current is the source at its newest LSN. A standby takes its configuration from it. Nil: from the LSN At.
+	Current *Cluster
 	// Configuration makes the configuration files of a server that is not like its source. It gets the source's settings, as far as its files tell. Nil keeps the
 	// source's files, but for what a copy can't have.
 	Configuration func(c *Cluster, source map[string]string) ([]ConfigFile, error)

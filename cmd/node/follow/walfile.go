@@ -1,9 +1,11 @@
 package follow
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"everpage/backup/archive"
 	"everpage/cluster/fsm"
@@ -16,6 +18,9 @@ var ErrNoWAL = errors.New("there is no such WAL yet")
 
 // ErrNotHeard says the same as far as a node knows that does not hear from the primary now: another one may have more.
 var ErrNotHeard = errors.New("this node has heard of no such WAL, and does not hear from the primary now")
+
+// ErrNotHere says that a timeline has begun, and that this node has not reached it yet.
+var ErrNotHere = errors.New("this node is still switching to that timeline")
 
 // notYet tells that WAL is not there, as certainly as this node can.
 func (f Files) notYet(format string, args ...any) error {
@@ -35,13 +40,39 @@ func (f Files) streamsFromPrimary() bool {
 // Files hands out WAL by the names of its files, as an archive does.
 type Files struct{ *Follower }
 
-// History is the content of a timeline's .history file.
+// History is the content of a timeline's .history file. A server looks for the latest timeline by counting up to the
+// first missing file, so there is one for every number up to main's timeline, and for none above: those were abandoned.
+// If a branch is named, all timelines of its history count.
 func (f Files) History(branch uint32, tli pg.TimelineID) ([]byte, error) {
-	b := f.cluster.State().OnTimeline(branch, tli)
-	if b == nil || len(b.History) == 0 {
+	s := f.cluster.State()
+	latest := s.Branch(branch)
+	for i := range s.Branches {
+		if b := &s.Branches[i]; branch != 0 && latest != nil && b.Timeline > latest.Timeline && s.SameHistory(b.Number, branch) {
+			latest = b
+		}
+	}
+	if latest == nil || tli < 2 || tli > latest.Timeline {
 		return nil, f.notYet("timeline %d", tli)
 	}
-	return b.History, nil
+	if b := onTimeline(s, branch, tli); b != nil && len(b.History) > 0 {
+		return b.History, nil
+	}
+	h, err := HistoryOf(latest)
+	if err != nil {
+		return nil, err
+	}
+	return h.File(tli), nil
+}
+
+// onTimeline finds the branch of a timeline. Of two with the same number it takes the ancestor of the named branch.
+func onTimeline(s *fsm.State, branch uint32, tli pg.TimelineID) *fsm.Branch {
+	newest := s.OnTimeline(branch, tli)
+	for _, b := range slices.Backward(s.Line(branch)) {
+		if b.Timeline == tli && newest != nil && !bytes.Equal(b.History, newest.History) {
+			return b
+		}
+	}
+	return newest
 }
 
 // Segment reads a WAL segment of a history by its name, out of the spool or else the object store. send gets all of its bytes, in order; end is where the WAL in it
@@ -66,8 +97,13 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	if err != nil {
 		return err
 	}
-	b := s.OnTimeline(branch, g.Timeline)
+	b := onTimeline(s, branch, g.Timeline)
 	if b == nil {
+		if asked := s.Branch(branch); asked != nil {
+			if h, err := HistoryOf(asked); err == nil && h.Member(g.Timeline) {
+				return fmt.Errorf("segment %s is from before the cluster's base backup", name)
+			}
+		}
 		return f.notYet("timeline %d", g.Timeline)
 	}
 	c := segmentCopy{start: size.Start(g.Number), end: size.Start(g.Number + 1), size: size, send: send}
@@ -77,53 +113,76 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 		}
 		c.start, c.part = from, true
 	}
+	if c.start < size.Floor(b.Begin) && c.end > b.Fork {
+		return fmt.Errorf("timeline %d has no WAL from %s to %s: it was restored after the WAL before it had been removed; take a new base backup", b.Timeline, b.Fork, b.Begin)
+	}
 	c.known = c.end
 	spool := f.Spool(b.Number)
+	progress, here := f.store.Progress(b.Number)
 	if c.part {
 		if c.known = min(c.end, f.written(s, b, spool)); c.known <= c.start {
 			return f.notYet("it ends at %s", c.known)
 		}
 	}
-	switch p, ok := f.store.Progress(b.Number); {
+	switch {
 	case spool != nil && spool.Durable() > c.start:
 		c.known = min(c.known, spool.Durable())
-		if c.known < c.end && !f.streamsFromPrimary() {
+		if c.known < c.end && (!f.streamsFromPrimary() || b.Number != s.Main) {
 			c.told = c.known
 		}
 		if first := spool.First(); first != 0 && first <= c.start {
 			return c.from(spool)
 		}
-	case spool == nil && ok && p.Readable < c.end: // the files may have more, or nothing but zeros
-		c.told = max(p.Readable, c.start+1)
+		c.needed = c.known
+	case spool != nil, progress.Readable < c.end: // the files may have more, or nothing but zeros
+		c.told = max(progress.Readable, c.start+1)
 	}
+	if err := f.stored(ctx, &c, b, g, system); !wal.IsEnd(err) {
+		return err
+	}
+	left, wasLeft := leftAt(s, b)
+	switch {
+	case !here && c.end > b.Fork && b.Number == s.Main, spool != nil && spool.Durable() <= c.start && c.start < b.Fork && c.end > b.Fork:
+		return fmt.Errorf("%w: timeline %d", ErrNotHere, g.Timeline)
+	case spool != nil && spool.Durable() != 0 && c.start >= spool.Durable():
+		return f.notYet("it ends at %s", spool.Durable())
+	case here && c.start >= progress.Readable:
+		return fmt.Errorf("%w: it ends at %s", ErrNotHeard, progress.Readable)
+	case !here && c.start >= b.Fork && !wasLeft:
+		return fmt.Errorf("%w: it does not have branch %d", ErrNotHere, b.Number)
+	case wasLeft && !here && c.start >= left:
+		return fmt.Errorf("%w: timeline %d was left at %s", ErrNotHeard, g.Timeline, left)
+	}
+	return fmt.Errorf("segment %s has been removed from the node, and the object store does not have it", name)
+}
+
+// stored sends a segment from the spool's directory, or else from the object store. If neither has it, the error is the end of the WAL.
+func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.Segment, system fsm.System) error {
 	history, err := HistoryOf(b)
 	if err != nil {
 		return err
 	}
-	if dir, err := wal.OpenDir(SpoolDir(f.opt.Spool, system.Place), size, history); err == nil {
-		defer dir.Close()
-		if err := c.from(dir); !wal.IsEnd(err) {
-			return err
+	// Only the timeline's own file will do. A Dir would fall back to the parent's, which goes on beyond the fork.
+	path := SpoolDir(f.opt.Spool, system.Place)
+	files, _, _ := wal.ListDir(path, c.size)
+	if slices.ContainsFunc(files, func(x wal.Segment) bool { return x.Timeline == history.TimelineAt(c.end-1) && x.Number == g.Number }) {
+		if dir, err := wal.OpenDir(path, c.size, history); err == nil {
+			defer dir.Close()
+			if err := c.from(dir); !wal.IsEnd(err) {
+				return err
+			}
 		}
 	}
-	if f.opt.Objects != nil {
-		inv, err := archive.List(ctx, f.opt.Objects, archive.ID{SystemID: system.SystemIdentifier, SegmentSize: size, Place: system.Place})
-		if err != nil {
-			return err
-		}
-		src := archive.NewSource(ctx, f.opt.Objects, inv, history, f.opt.Pack)
-		defer src.Close()
-		if err := c.from(src); !wal.IsEnd(err) {
-			return err
-		}
+	if f.opt.Objects == nil {
+		return &wal.EndError{LSN: c.start, Reason: "there is no object store"}
 	}
-	if spool != nil && c.start >= spool.Durable() {
-		return f.notYet("it ends at %s", spool.Durable())
+	inv, err := archive.List(ctx, f.opt.Objects, archive.ID{SystemID: system.SystemIdentifier, SegmentSize: c.size, Place: system.Place})
+	if err != nil {
+		return err
 	}
-	if left, ok := leftAt(s, b); ok && c.start >= left {
-		return f.notYet("timeline %d was left at %s", g.Timeline, left)
-	}
-	return fmt.Errorf("segment %s was removed here, and the object store does not have it", name)
+	src := archive.NewSource(ctx, f.opt.Objects, inv, history, f.opt.Pack)
+	defer src.Close()
+	return c.from(src)
 }
 
 // written is how far this node has the WAL of a branch, without what nobody followed.
@@ -157,6 +216,7 @@ type segmentCopy struct {
 	start, end pg.LSN
 	part       bool   // only what is there is sent
 	known      pg.LSN // up to where there is WAL; what follows is sent as zeros
+	needed     pg.LSN // a source that ends before this lacks WAL that is known to exist
 	told       pg.LSN // what the receiver hears of that; 0: nobody has more
 	size       wal.SegmentSize
 	send       func(end, at pg.LSN, piece []byte) error
@@ -169,6 +229,9 @@ func (c *segmentCopy) from(src wal.Source) error {
 	for at < c.known {
 		n, err := src.ReadWAL(buf[:min(pg.LSN(len(buf)), c.known-at)], at)
 		if wal.IsEnd(err) && at > c.start {
+			if at < c.needed && !c.part {
+				return fmt.Errorf("the WAL from %s to %s is neither on this node nor in the object store", at, c.needed)
+			}
 			break
 		}
 		if err != nil {

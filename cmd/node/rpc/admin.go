@@ -216,13 +216,17 @@ func damagedToWire(list []damage.Relation) (out []*pb.DamagedRelation) {
 func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequest) (*pb.ReserveTimelineResponse, error) {
 	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, &command.ReserveTimeline{
 		Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed,
+		Reclaim: a.n.cluster.State().WantsReclaim(),
 	})
 	if err != nil {
 		return nil, adminError(err)
 	}
 	resp := &pb.ReserveTimelineResponse{Timeline: tli, Histories: map[uint32][]byte{}}
-	for _, b := range a.n.cluster.State().Branches {
-		resp.Histories[b.Timeline] = b.History
+	s := a.n.cluster.State()
+	for _, b := range s.Branches {
+		if s.SameHistory(b.Number, req.Branch) {
+			resp.Histories[b.Timeline] = b.History
+		}
 	}
 	return resp, nil
 }
@@ -257,6 +261,8 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return status.Error(codes.NotFound, err.Error())
 		case errors.Is(err, follow.ErrNotHeard):
 			return status.Error(codes.OutOfRange, err.Error())
+		case errors.Is(err, follow.ErrNotHere):
+			return status.Error(codes.Unavailable, err.Error())
 		}
 		return status.Error(codes.FailedPrecondition, err.Error())
 	}

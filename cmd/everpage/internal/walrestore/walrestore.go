@@ -1,0 +1,202 @@
+// Package walrestore hands WAL files to a PostgreSQL server as its restore_command.
+//
+// PostgreSQL assumes that an archive holds finished segments only: it prefers the archive to pg_wal, and replaces its
+// own file by the restored one (KeepFileRestoredFromArchive). The nodes also have unfinished segments, and may be behind
+// the server, so each file is compared with the server's own first.
+package walrestore
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"everpage/pageapi"
+	"everpage/wal"
+	"everpage/wal/disk"
+	"everpage/wal/retry"
+)
+
+// ErrMissing marks an error after which a server may go on as if the archive did not have the file.
+var ErrMissing = errors.New("no such file")
+
+type missingError struct{ error }
+
+func (e missingError) Unwrap() []error { return []error{e.error, ErrMissing} }
+
+// Request is one call of the command.
+type Request struct {
+	Caller Caller
+	Name   string // %f
+	Path   string // %p
+	// Fetch returns the file as pageapi.Client.FetchWAL does.
+	Fetch func(context.Context) ([]byte, error)
+	Warn  func(error)
+}
+
+// Run writes the file to its path, or returns why it has not.
+func (r Request) Run(ctx context.Context) error {
+	err := r.Caller.checkFallback(r.Name)
+	if err == nil {
+		if err = r.restore(ctx); err == nil {
+			return nil
+		}
+		if noted := r.Caller.recordMiss(r.Name); noted != nil {
+			r.Warn(noted)
+		}
+	}
+	if r.Caller.Role == Standby {
+		return missingError{err}
+	}
+	return err
+}
+
+func (r Request) restore(ctx context.Context) error {
+	fetched, fetchErr := r.fetch(ctx)
+	own, err := os.ReadFile(r.ownPath())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	switch {
+	case fetchErr == nil:
+	case fetched != nil && r.Caller.Role == Standby:
+		r.Warn(fetchErr)
+	case pageapi.CodeOf(fetchErr) == pageapi.NotFound:
+		return missingError{fetchErr}
+	case r.Caller.Role == Recovery && wal.MeasureSegment(r.Name, own).Finished: // as from its base backup
+		return missingError{fmt.Errorf("%s is read from pg_wal: %w", r.Name, fetchErr)}
+	default:
+		return fmt.Errorf("could not fetch %s: %w", r.Name, fetchErr)
+	}
+	if _, err := wal.ParseHistoryName(r.Name); err == nil {
+		return r.history(fetched, own)
+	}
+	return r.segment(fetched, own)
+}
+
+// fetch retries while nodes are unreachable. A standby does not wait: it may be in the middle of a promotion.
+func (r Request) fetch(ctx context.Context) ([]byte, error) {
+	var last error
+	for {
+		content, err := r.Fetch(ctx)
+		if pageapi.CodeOf(err) != pageapi.Unavailable || r.Caller.Role == Standby {
+			return content, err
+		}
+		if last == nil || ctx.Err() == nil { // an attempt that the deadline cut short tells nothing
+			last = err
+		}
+		if retry.Sleep(ctx, time.Second) != nil {
+			return nil, last
+		}
+	}
+}
+
+// ownPath is the file that the fetched one will replace.
+func (r Request) ownPath() string {
+	if r.Caller.Role != Person {
+		return filepath.Join(r.Caller.wal, filepath.Base(r.Name))
+	}
+	if filepath.Base(r.Path) == segmentTarget {
+		return filepath.Join(filepath.Dir(r.Path), filepath.Base(r.Name))
+	}
+	if filepath.Base(r.Path) == r.Name {
+		return r.Path
+	}
+	return ""
+}
+
+func (r Request) conflict() error {
+	return fmt.Errorf("%s differs from the cluster's file of that name and is kept: it belongs to another line of history; "+
+		"check --server and --branch, or create this server anew", r.ownPath())
+}
+
+// history keeps a real history file from being replaced by a placeholder, or by that of another server's timeline.
+func (r Request) history(fetched, own []byte) error {
+	if r.Caller.Role == Person || len(own) == 0 || wal.IsUnusedHistory(own) {
+		return r.deliver(fetched)
+	}
+	if wal.IsUnusedHistory(fetched) {
+		return r.deliver(own)
+	}
+	tli, _ := wal.ParseHistoryName(r.Name)
+	ours, ourErr := wal.ParseHistory(tli, fetched)
+	theirs, theirErr := wal.ParseHistory(tli, own)
+	same := func(x, y wal.HistoryEntry) bool { return x.Timeline == y.Timeline && x.Switch == y.Switch }
+	if ourErr == nil && theirErr == nil && !slices.EqualFunc(ours.Parents, theirs.Parents, same) {
+		return r.conflict()
+	}
+	return r.deliver(fetched)
+}
+
+// segment hands over whichever of the two files holds more WAL.
+func (r Request) segment(fetched, own []byte) error {
+	used := len(bytes.TrimRight(fetched, "\x00"))
+	common := 0
+	for common < min(used, len(own)) && own[common] == fetched[common] {
+		common++
+	}
+	if common < used && wal.MeasureSegment(r.Name, own).End > common {
+		return r.conflict()
+	}
+	hasAll := common == used && len(own) == len(fetched)
+	switch {
+	case wal.MeasureSegment(r.Name, fetched).Finished:
+		return r.deliver(fetched)
+	case r.Caller.Role != Standby || filepath.Base(r.Path) != segmentTarget:
+		if hasAll {
+			return r.deliver(own)
+		}
+		return r.deliver(fetched)
+	case hasAll:
+		return missingError{fmt.Errorf("%s has no WAL yet beyond what is in pg_wal", r.Name)}
+	}
+	// A restored segment counts as finished: with archive_mode=always the standby would archive it under its full name.
+	// So the standby reads it from pg_wal, as it does with one that it has received by streaming.
+	if err := r.extend(fetched, own, common); err != nil {
+		return err
+	}
+	return missingError{fmt.Errorf("%s is not finished; the WAL received so far was written to pg_wal", r.Name)}
+}
+
+// extend appends to the server's own file from an offset on, in place: a cascading walsender may have it open.
+func (r Request) extend(fetched, own []byte, from int) error {
+	if len(own) != len(fetched) {
+		return replace(r.ownPath(), fetched)
+	}
+	f, err := os.OpenFile(r.ownPath(), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	// Without what both have at their end, which is mostly zeros.
+	end := len(fetched)
+	for end > from && own[end-1] == fetched[end-1] {
+		end--
+	}
+	_, err = f.WriteAt(fetched[from:end], int64(from))
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+func (r Request) deliver(content []byte) error { return replace(r.Path, content) }
+
+// replace writes a file atomically and durably.
+func replace(path string, content []byte) error {
+	partial := path + ".everpage"
+	defer os.Remove(partial)
+	f, err := os.Create(partial)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(partial, path); err != nil {
+		return err
+	}
+	return disk.Sync(filepath.Dir(path))
+}
