@@ -59,7 +59,7 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, "template1", ""
+	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, c.database(), ""
 	config.TLSConfig, config.Fallbacks = nil, nil
 	config.RuntimeParams = session.Params(c.Major)
 	return config, nil

@@ -14,6 +14,7 @@ import (
 
 	"everpage/cmd/bisect"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -50,7 +51,7 @@ history takes some twenty clones, one after another.
 If the answer changed several times, one of the commits is found. If it is the same at both ends, nothing is. With --all every commit is looked at that touched the query's
 tables, or the definition of anything: that takes a clone for each, and the WAL of that time, which must be kept still.
 
-A moment is a time, an LSN, the name of a restore point, or before-xid-4711.`,
+` + momentHelp,
 		Example: `  everpage bisect --database shop --query 'select count(*) from orders where total < 0' --from 'yesterday 09:00' --to 'today 09:00'
   everpage bisect --all --database shop --query 'select price from products where id = 7' --from '2 hours ago'`,
 		Args: cobra.NoArgs,
@@ -138,9 +139,10 @@ func ends(ctx context.Context, g *globals, client *pageapi.Client, from, to stri
 func ask(ctx context.Context, pool *clone.Pool, at pageapi.Position, database, query string) (answer string, err error) {
 	err = inside(ctx, pool, at, database, func(conn *pgconn.PgConn) error {
 		answer, err = answerOf(ctx, conn, query)
+		answer = session.Display(ctx, conn, answer)
 		return err
 	})
-	if missing, ok := notThere(err); ok {
+	if missing, ok := notThere(err); ok { // the database
 		return missing, nil
 	}
 	return answer, err
@@ -161,10 +163,7 @@ func notThere(err error) (answer string, ok bool) {
 // inside runs fn with a connection to a database as of a position.
 func inside(ctx context.Context, pool *clone.Pool, at pageapi.Position, database string, fn func(*pgconn.PgConn) error) error {
 	return pool.Once(ctx, at, func(config *pgconn.Config) error {
-		config.Database = database
-		delete(config.RuntimeParams, "search_path") // the query is the user's own
-		plainValues(config)
-		conn, err := pgconn.ConnectConfig(ctx, config)
+		conn, err := pgconn.ConnectConfig(ctx, session.ForQuery(config, database))
 		if err != nil {
 			return err
 		}
@@ -173,8 +172,30 @@ func inside(ctx context.Context, pool *clone.Pool, at pageapi.Position, database
 	})
 }
 
+// answerOf runs the query in a transaction that it leaves open, so that its locks tell what it has read. The answer is in
+// the session's encoding.
 func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, error) {
+	query, err := session.Encode(ctx, conn, query)
+	if err != nil {
+		return "", err
+	}
+	if err := session.Exec(ctx, conn, "BEGIN"); err != nil {
+		return "", err
+	}
 	rows := conn.ExecParams(ctx, query, nil, nil, nil, nil).Read()
+	if missing, ok := notThere(rows.Err); ok { // which depends on the catalogs only
+		return missing, session.Exec(ctx, conn, "ROLLBACK; BEGIN; SET LOCAL search_path = pg_catalog")
+	}
+	if rows.Err != nil {
+		return "", rows.Err
+	}
+	if err := session.Exec(ctx, conn, "SET LOCAL search_path = pg_catalog"); err != nil {
+		return "", err
+	}
+	// A foreign server is reached only if the user asked for that, with --allow-network.
+	if err := session.CheckRecoverable(ctx, conn, true); err != nil {
+		return "", fmt.Errorf("the query has no answer as of a past moment: %w", err)
+	}
 	var lines []string
 	for _, row := range rows.Rows {
 		values := make([]string, len(row))
@@ -185,7 +206,7 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 		}
 		lines = append(lines, strings.Join(values, " | "))
 	}
-	return strings.Join(lines, "\n"), rows.Err
+	return strings.Join(lines, "\n"), nil
 }
 
 // around finds the ends of transactions beside a position.

@@ -9,6 +9,7 @@ import (
 
 	"everpage/cmd/bisect"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -65,20 +66,7 @@ const readFiles = `SELECT CASE WHEN reltablespace = 0 THEN dattablespace ELSE re
 func lookAt(ctx context.Context, pool *clone.Pool, at pageapi.Position, database, query string) (*bisect.Look, error) {
 	look := &bisect.Look{On: map[pg.RelFileLocator]bool{}}
 	return look, inside(ctx, pool, at, database, func(conn *pgconn.PgConn) (err error) {
-		if _, err := conn.Exec(ctx, "BEGIN").ReadAll(); err != nil {
-			return err
-		}
 		if look.Answer, err = answerOf(ctx, conn, query); err != nil {
-			missing, ok := notThere(err)
-			if !ok {
-				return err
-			}
-			look.Answer = missing // which depends on the catalogs only
-			if _, err := conn.Exec(ctx, "ROLLBACK; BEGIN").ReadAll(); err != nil {
-				return err
-			}
-		}
-		if _, err := conn.Exec(ctx, "SET LOCAL search_path = pg_catalog").ReadAll(); err != nil {
 			return err
 		}
 		rows := conn.ExecParams(ctx, readFiles, nil, nil, nil, nil).Read()
@@ -89,6 +77,7 @@ func lookAt(ctx context.Context, pool *clone.Pool, at pageapi.Position, database
 			}
 			look.On[f] = true
 		}
+		look.Answer = session.Display(ctx, conn, look.Answer)
 		return rows.Err
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
@@ -47,10 +46,3 @@ func (c *cloneFlags) pool(g *globals, client *pageapi.Client) (*clone.Pool, erro
 
 // cloneLease is how long the page server keeps a clone's pages while the clone's machine is away.
 const cloneLease = 7 * 24 * time.Hour
-
-// plainValues has a server print values in a form that every server reads, whatever its own settings are (setup_connection of pg_dump).
-func plainValues(c *pgconn.Config) {
-	for name, value := range map[string]string{"client_encoding": "UTF8", "datestyle": "ISO", "intervalstyle": "postgres", "extra_float_digits": "3", "standard_conforming_strings": "on"} {
-		c.RuntimeParams[name] = value
-	}
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
 	"everpage/cmd/prove"
 	"everpage/cmd/values"
 	"everpage/pageapi"
@@ -55,8 +56,9 @@ func newProve(g *globals) *cobra.Command {
 query must not fail, and where its first column is a boolean, that must not be false. It must hold at any moment of that time: its tables must have been there already. The
 server is removed afterwards.
 
-The cluster keeps the result: "everpage info", "everpage doctor" and the metrics show it. The exit code is 6 if something is wrong. The same seed chooses the same sample
-again; name the moment with --lsn, too.`,
+The cluster keeps the result: "everpage info", "everpage doctor" and the metrics show it. The exit code is 6 if something is wrong. It is 1, and nothing is recorded,
+if a part of the sample could not be checked, for example because this machine lacks a locale or an extension. The same seed chooses the same sample again; name the moment
+with --lsn, too.`,
 		Example: `  everpage prove
   everpage prove --sample 10GB --database shop --query 'select count(*) > 0 from orders'
   everpage prove --time 'yesterday 14:00' -o json`,
@@ -123,10 +125,13 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		err = nil
 	}
 	v.Seconds = time.Since(began).Seconds()
+	err = errors.Join(err, p.print(w, v, func(w io.Writer) error { return printProved(w, v) }))
 	if n := len(v.Failures); n > 0 {
 		err = errors.Join(verifyError{fmt.Errorf("%d things are wrong as of %s", n, v.LSN)}, err)
+	} else if n := len(v.Skipped); n > 0 { // neither a proof nor a fault of the history, so the cluster records nothing
+		return errors.Join(fmt.Errorf("the proof is incomplete: %d parts of the sample could not be checked on this machine; nothing is wrong with the rest", n), err)
 	}
-	return errors.Join(err, p.print(w, v, func(w io.Writer) error { return printProved(w, v) }), p.report(ctx, client, began, v))
+	return errors.Join(err, p.report(ctx, client, began, v))
 }
 
 // moment is the target, or a random one of the branch. It fails where this machine can't start a server, which says nothing about the history.
@@ -173,7 +178,6 @@ func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.R
 		c := config.Copy()
 		c.Database = cmp.Or(database, c.Database)
 		c.RuntimeParams["session_replication_role"] = "replica" // no event triggers
-		c.RuntimeParams["lock_timeout"] = "5s"                  // prepared transactions keep their locks
 		return pgconn.ConnectConfig(ctx, c)
 	}
 	res, err := prove.Check(ctx, connect, prove.Options{Rand: random, Bytes: p.sample, Time: p.duration, Step: func(done, total int64) { progress.show("checking", done, total, "") }})
@@ -184,17 +188,18 @@ func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.R
 	if p.query == "" {
 		return nil
 	}
-	c := config.Copy()
-	c.Database = p.database
-	delete(c.RuntimeParams, "search_path") // the query is the user's own
-	conn, err := pgconn.ConnectConfig(ctx, c)
+	conn, err := pgconn.ConnectConfig(ctx, session.ForQuery(config, p.database))
+	if session.Unsupported(err) {
+		v.Skipped = append(v.Skipped, "the query in "+prove.SkippedDatabase(p.database, err))
+		return nil
+	}
 	if err != nil {
 		v.Failures = append(v.Failures, fmt.Sprintf("database %s: %v", p.database, err))
 		return ctx.Err()
 	}
 	defer conn.Close(ctx)
 	if failure := prove.Ask(ctx, conn, p.query); failure != "" {
-		v.Failures = append(v.Failures, failure)
+		v.Failures = append(v.Failures, session.Display(ctx, conn, failure))
 	}
 	return ctx.Err()
 }

@@ -1,13 +1,16 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
+	"strings"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
@@ -20,141 +23,192 @@ import (
 
 // rescued is what rescue prints.
 type rescued struct {
-	Table  string   `json:"table"`
-	As     string   `json:"as"`
-	LSN    pg.LSN   `json:"lsn"`
-	Rows   int64    `json:"rows"`
-	Needs  []string `json:"needs"`
-	Lacks  []string `json:"lacks"`
-	UsedBy []string `json:"used_by"`
+	*rescue.Result
+	LSN pg.LSN `json:"lsn"`
+}
+
+// rescueFlags are the flags of rescue.
+type rescueFlags struct {
+	rescue.Request
+	at                   targetFlags
+	on                   cloneFlags
+	database, file, into string
+	inserts              bool
 }
 
 func newRescue(g *globals) *cobra.Command {
-	var at targetFlags
-	var on cloneFlags
-	var table, database, file, into, as string
-	var inserts, existing bool
+	var r rescueFlags
 	c := &cobra.Command{
 		Use:   "rescue --table [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
 		Short: "Bring a table of the past back, beside the one of today",
-		Long: `Bring a table of the past back, as it was at a moment: as a script for psql, or into a new table of a database, in one transaction. The new table is called TABLE_rescued,
-and has the rows only. The command lists what it needs (types of your own) and what it lacks (keys, indexes, triggers, defaults, sequences). It also lists the views and
-foreign keys that used the original.`,
+		Long: `Copy a table as it was at a moment: into a script for psql, or into a database. Either is one transaction. The copy has
+exactly the rows of the table and its partitions, and the large objects that they refer to, or the command fails.
+Tables that inherit from it are separate tables, as for pg_dump.
+
+The new table is named TABLE_rescued. The command lists the types that it needs, what it lacks (keys, indexes, triggers,
+defaults, sequences, policies), and the views and foreign keys that used the original.
+
+--append adds the rows to an existing table; with --as TABLE that is the current one. Rows that it still has are left
+out, its triggers and rules do not fire, and its constraints are checked. If a different row has the key of a rescued
+row, nothing is written unless you add --skip-conflicts. A table that has rows and no unique key needs
+--allow-duplicates.`,
 		Example: `  everpage rescue --table orders --time '10 minutes ago' --into 'postgresql://postgres@db.example/shop'
+  everpage rescue --table orders --xid 4711 --before --into 'postgresql://postgres@db.example/shop' --as orders --append
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql
   everpage rescue --database shop --table orders --time 'yesterday 14:00' --inserts --file -`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if table == "" || (file == "") == (into == "") || existing && into == "" || inserts && file == "" {
-				return usageError{errors.New("name a --table, and where it goes: a --file (with --inserts), or a database with --into (with --append)")}
+			if err := r.check(); err != nil {
+				return usageError{err}
 			}
-			ctx := cmd.Context()
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			pool, err := on.pool(g, client)
-			if err != nil {
-				return err
-			}
-			pos, err := at.settled(ctx, g, client)
-			if err != nil {
-				return err
-			}
-			if database, table, err = tableAt(ctx, g, client, pos, database, table); err != nil {
-				return err
-			}
-			return pool.Once(ctx, pos, func(config *pgconn.Config) error {
-				config.Database = database
-				delete(config.RuntimeParams, "search_path") // the name of the table is looked up as its users do
-				plainValues(config)
-				from, err := pgconn.ConnectConfig(ctx, config)
-				if err != nil {
-					return err
-				}
-				defer from.Close(ctx)
-				t, err := rescue.Describe(ctx, from, table)
-				if err != nil {
-					return err
-				}
-				if as == "" {
-					as = t.Name + "_rescued"
-				}
-				v := rescued{Table: t.Schema + "." + t.Name, As: t.Schema + "." + as, LSN: pos.LSN, Needs: append([]string{}, t.Needs...), Lacks: append([]string{}, t.Lacks...)}
-				v.UsedBy = append([]string{}, t.UsedBy...)
-				if into != "" {
-					v.Rows, err = rescueInto(ctx, t, from, into, as, existing)
-				} else {
-					v.Rows, err = rescueScript(ctx, t, from, cmd.OutOrStdout(), file, as, inserts)
-				}
-				if err != nil {
-					return err
-				}
-				w := cmd.OutOrStdout()
-				if file == "-" {
-					w = cmd.ErrOrStderr()
-				}
-				return g.print(w, v, func(w io.Writer) error { return printRescued(w, v) })
-			})
+			return r.run(cmd.Context(), g, cmd.OutOrStdout(), cmd.ErrOrStderr())
 		},
 	}
-	at.allFlags(c.Flags())
 	f := c.Flags()
-	f.StringVar(&table, "table", "", "`name` of the table: shop.public.orders, or less if that is enough")
-	f.StringVar(&database, "database", "", "`name` of its database, if several have such a table")
-	f.StringVar(&file, "file", "", "write a script for psql to this `file`; - is the standard output")
-	f.BoolVar(&inserts, "inserts", false, "with --file: an INSERT for each row, instead of COPY")
-	f.StringVar(&into, "into", "", "`conninfo` of the database that gets the table")
-	f.StringVar(&as, "as", "", "`name` of the new table (default TABLE_rescued)")
-	f.BoolVar(&existing, "append", false, "with --into: the table that gets the rows is already there")
-	on.flags(f)
+	r.at.allFlags(f)
+	f.StringVar(&r.Table, "table", "", "`name` of the table: shop.public.orders, or less if that is enough")
+	f.StringVar(&r.database, "database", "", "`name` of its database, if several have such a table")
+	f.StringVar(&r.file, "file", "", "write a script for psql to this `file`; - is the standard output")
+	f.BoolVar(&r.inserts, "inserts", false, "with --file: an INSERT for each row, instead of COPY")
+	f.StringVar(&r.into, "into", "", "`conninfo` of the database that gets the table")
+	f.StringVar(&r.As, "as", "", "`name` of the table that gets the rows, in the original's schema (default TABLE_rescued)")
+	f.BoolVar(&r.Append, "append", false, "with --into: add the missing rows to a table that exists")
+	f.BoolVar(&r.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
+	f.BoolVar(&r.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, instead of failing")
+	r.on.flags(f)
 	return c
 }
 
-func rescueInto(ctx context.Context, t *rescue.Table, from *pgconn.PgConn, into, as string, existing bool) (int64, error) {
-	config, err := pgconn.ParseConfig(into)
-	if err != nil {
-		return 0, usageError{err}
+func (r *rescueFlags) check() error {
+	switch {
+	case r.Table == "":
+		return errors.New("--table is required")
+	case (r.file == "") == (r.into == ""):
+		return errors.New("name one destination: a script with --file, or a database with --into")
+	case r.Append && r.into == "":
+		return errors.New("--append requires --into")
+	case r.inserts && r.file == "":
+		return errors.New("--inserts requires --file")
+	case r.AllowDuplicates && !r.Append:
+		return errors.New("--allow-duplicates requires --append")
 	}
-	plainValues(config)
+	return nil
+}
+
+func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Writer) error {
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	pool, err := r.on.pool(g, client)
+	if err != nil {
+		return err
+	}
+	pos, err := r.at.settled(ctx, g, client)
+	if err != nil {
+		return err
+	}
+	if r.database, r.Table, err = tableAt(ctx, g, client, pos, r.database, r.Table); err != nil {
+		return err
+	}
+	return pool.Once(ctx, pos, func(config *pgconn.Config) (err error) {
+		if r.database == "" {
+			if r.database, err = rescue.FindDatabase(ctx, config, r.Table); err != nil {
+				return err
+			}
+		}
+		from, err := rescue.Connect(ctx, config, r.database)
+		if err != nil {
+			return err
+		}
+		defer from.Close(ctx)
+		v, report := rescued{LSN: pos.LSN}, stdout
+		script := func(w io.Writer) (err error) {
+			v.Result, err = rescue.Script(ctx, from, w, r.Request, r.inserts)
+			return err
+		}
+		switch {
+		case r.into != "":
+			v.Result, err = r.copyInto(ctx, from, stderr)
+		case r.file == "-":
+			report, err = stderr, script(stdout)
+		default:
+			err = writeNewFile(r.file, script)
+		}
+		if err != nil {
+			return err
+		}
+		return g.print(report, v, func(w io.Writer) error { return printRescued(w, v, r.Append) })
+	})
+}
+
+func (r *rescueFlags) copyInto(ctx context.Context, from *pgconn.PgConn, stderr io.Writer) (*rescue.Result, error) {
+	config, err := pgconn.ParseConfig(r.into)
+	if err != nil {
+		// The parser's message quotes the string, and does not always hide the password in it.
+		return nil, usageError{errors.New("--into is not a valid connection string, or names a service or certificate file that cannot be read")}
+	}
+	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
+		if n.SeverityUnlocalized == "WARNING" {
+			fmt.Fprintln(stderr, "warning:", strings.ToValidUTF8(n.Message, "\uFFFD"))
+		}
+	}
 	to, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer to.Close(ctx)
-	rows, err := t.Into(ctx, from, to, as, existing)
-	const duplicateTable = "42P07"
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == duplicateTable {
-		return 0, fmt.Errorf("%w: add the rows to it with --append, or choose another name with --as", err)
-	}
-	return rows, err
+	return rescue.Into(ctx, from, to, r.Request)
 }
 
-func rescueScript(ctx context.Context, t *rescue.Table, from *pgconn.PgConn, out io.Writer, file, as string, inserts bool) (rows int64, err error) {
-	if file != "-" {
-		f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-		if err != nil {
-			return 0, err
+// writeNewFile creates a file that only its owner can read. It gets its name only when it is complete and durable.
+func writeNewFile(name string, write func(io.Writer) error) error {
+	absent := func() error {
+		if _, err := os.Lstat(name); err == nil {
+			return &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
 		}
-		defer func() { err = errors.Join(err, f.Close()) }()
-		out = f
+		return nil
 	}
-	w := bufio.NewWriterSize(out, 1<<16)
-	rows, err = t.Script(ctx, from, w, as, inserts)
-	return rows, errors.Join(err, w.Flush())
+	if err := absent(); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(name), ".everpage-partial-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	defer f.Close()
+	if err := write(f); err != nil {
+		return err
+	}
+	if err := errors.Join(f.Sync(), absent()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), name)
 }
 
-func printRescued(w io.Writer, v rescued) error {
+func printRescued(w io.Writer, v rescued, appended bool) error {
 	fmt.Fprintf(w, "%d rows of %s as of %s are in %s\n", v.Rows, v.Table, v.LSN, v.As)
-	for _, n := range v.Needs {
-		fmt.Fprintln(w, "it needs", n)
+	if v.Present > 0 {
+		fmt.Fprintf(w, "%d more rows were there already\n", v.Present)
 	}
-	for _, l := range v.Lacks {
-		fmt.Fprintln(w, "it lacks", l)
+	if v.Skipped > 0 {
+		fmt.Fprintf(w, "%d rows were skipped: different rows have their keys now\n", v.Skipped)
 	}
-	for _, u := range v.UsedBy {
-		fmt.Fprintln(w, "the original was used by", u)
+	if v.LargeObjects > 0 {
+		fmt.Fprintf(w, "the rows refer to %d large objects, which are created where the target lacks them\n", v.LargeObjects)
+	}
+	list := func(prefix string, lines []string) {
+		for _, line := range lines {
+			fmt.Fprintln(w, prefix, line)
+		}
+	}
+	list("note:", v.Notes)
+	if !appended { // an existing table has a definition of its own
+		list("it needs", v.Needs)
+		list("it lacks", v.Lacks)
+		list("the original was used by", v.UsedBy)
 	}
 	return nil
 }
@@ -171,7 +225,9 @@ func (t *targetFlags) settled(ctx context.Context, g *globals, c *pageapi.Client
 	return pos, err
 }
 
-// tableAt splits a table's name into its database, and the name that it has there. Without a database in the name or beside it, the one is meant that has such a table.
+// tableAt splits a table's name into its database and the name that it has there. Without a database in the name or
+// beside it, the one is meant that has such a table. The database stays empty for a name that is not ASCII: its bytes
+// depend on each database's encoding, so only a server can look for it.
 func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position, database, table string) (db, name string, err error) {
 	which, err := (&relFlags{fork: "main", database: database}).parse(table)
 	if err != nil {
@@ -180,7 +236,7 @@ func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Posi
 	if which.name.Relation == "" {
 		return "", "", usageError{fmt.Errorf("--table %s is a file: want a name, as in psql", table)}
 	}
-	if which.name.Database == "" {
+	if which.name.Database == "" && !strings.ContainsFunc(table, func(c rune) bool { return c >= utf8.RuneSelf }) {
 		ctx, cancel := context.WithTimeout(ctx, g.timeout)
 		defer cancel()
 		found, _, err := which.lookup(ctx, c, at)

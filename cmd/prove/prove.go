@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
 )
 
 // Connect opens a superuser's session at a database of the server.
@@ -67,14 +69,13 @@ func (res *Result) check(ctx context.Context, connect Connect, opt Options) erro
 	}
 	var all []Relation
 	for _, database := range databases {
-		list, locked, err := relations(ctx, connect, database)
-		if err != nil {
+		list, err := relations(ctx, connect, database)
+		if session.Unsupported(err) {
+			res.Skipped = append(res.Skipped, SkippedDatabase(database, err))
+		} else if err != nil {
 			return fmt.Errorf("database %s: %w", database, err)
 		}
 		all = append(all, list...)
-		for _, name := range locked {
-			res.Skipped = append(res.Skipped, fmt.Sprintf("%s.%s: a prepared transaction has locked it", database, name))
-		}
 	}
 	sample := Sample(opt.Rand, all, opt.Bytes)
 	total := int64(0)
@@ -93,6 +94,14 @@ func (res *Result) check(ctx context.Context, connect Connect, opt Options) erro
 		sample = sample[n:]
 	}
 	return nil
+}
+
+// SkippedDatabase says why this machine cannot open a database; see session.Unsupported.
+func SkippedDatabase(name string, err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return strings.TrimSpace(fmt.Sprintf("database %s: %s. %s", name, e.Message, e.Detail))
+	}
+	return fmt.Sprintf("database %s: %v", name, err)
 }
 
 // database checks relations of one database.
@@ -115,6 +124,9 @@ func (res *Result) database(ctx context.Context, connect Connect, sample []Part,
 			found = []string{err.Error()}
 		case err != nil:
 			res.Skipped = append(res.Skipped, fmt.Sprintf("%s.%s: %v", p.Database, p.Name, err))
+			if conn.IsClosed() {
+				return err
+			}
 			continue
 		}
 		for _, f := range found {
@@ -133,10 +145,15 @@ func (res *Result) database(ctx context.Context, connect Connect, sample []Part,
 // check asks amcheck about one relation.
 func (p Part) check(ctx context.Context, conn *pgconn.PgConn, schema string) (found []string, err error) {
 	if p.Index {
-		_, err := query(ctx, conn, fmt.Sprintf("SELECT %s.bt_index_check(%s::regclass, %t)", schema, p.OID, !p.Alone))
+		sql := fmt.Sprintf("SELECT %s.bt_index_check(%s::regclass, %t)", schema, p.OID, !p.Alone)
+		if err = session.Exec(ctx, conn, sql); err != nil && !isDamage(err) {
+			if failed := setSearchPaths(ctx, conn, p.OID); failed == nil {
+				err = session.Exec(ctx, conn, sql)
+			}
+		}
 		return nil, err
 	}
-	rows, err := query(ctx, conn, fmt.Sprintf("SELECT blkno, offnum, msg FROM %s.verify_heapam(relation => %s::regclass, check_toast => true, startblock => %d, endblock => %d) LIMIT 3",
+	rows, err := session.Query(ctx, conn, fmt.Sprintf("SELECT blkno, offnum, msg FROM %s.verify_heapam(relation => %s::regclass, check_toast => true, startblock => %d, endblock => %d) LIMIT 3",
 		schema, p.OID, p.First, p.Last))
 	for _, row := range rows {
 		found = append(found, fmt.Sprintf("block %s, item %s: %s", row[0], row[1], row[2]))
@@ -144,10 +161,34 @@ func (p Part) check(ctx context.Context, conn *pgconn.PgConn, schema string) (fo
 	return found, err
 }
 
+// searchPathsQuery makes an ALTER FUNCTION for each user-defined function of an index that has no search path of its own.
+// The path is the one that the table's owner would have in this database, followed by the table's and the function's schemas.
+const searchPathsQuery = `SELECT format('SELECT pg_catalog.set_config(''search_path'', %L, true); ALTER FUNCTION %s SET search_path FROM CURRENT',
+		concat_ws(', ', coalesce(
+			(SELECT nullif(substr(item, length('search_path=') + 1), '') FROM pg_db_role_setting, unnest(setconfig) item
+				WHERE item LIKE 'search_path=%' AND setrole IN (0, relowner) AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+				ORDER BY setrole DESC, setdatabase DESC LIMIT 1),
+			(SELECT nullif(setting, '') FROM pg_file_settings WHERE name = 'search_path' ORDER BY seqno DESC LIMIT 1),
+			'"$user", public'), relnamespace::regnamespace, pronamespace::regnamespace), p.oid::regprocedure)
+	FROM pg_class c, pg_proc p
+	WHERE c.oid = $1::oid AND NOT EXISTS (SELECT FROM unnest(proconfig) item WHERE item LIKE 'search_path=%') AND p.oid IN (
+		SELECT coalesce(oprcode::oid, refobjid) FROM pg_depend LEFT JOIN pg_operator o ON refclassid = 'pg_operator'::regclass AND o.oid = refobjid
+		WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`
+
+// setSearchPaths lets the functions of an index find what they call by unqualified names. The session's own path would
+// not do: newer releases of amcheck restrict it. The server is a private clone, and amcheck runs them as the table's owner.
+func setSearchPaths(ctx context.Context, conn *pgconn.PgConn, index string) error {
+	rows, err := session.Query(ctx, conn, searchPathsQuery, index)
+	for i := 0; i < len(rows) && err == nil; i++ {
+		err = session.Exec(ctx, conn, rows[i][0])
+	}
+	return err
+}
+
 // amcheck makes the extension if the database has none, or an old one, and returns its schema.
 func amcheck(ctx context.Context, conn *pgconn.PgConn) (string, error) {
 	for _, sql := range []string{"CREATE EXTENSION IF NOT EXISTS amcheck SCHEMA pg_catalog", "ALTER EXTENSION amcheck UPDATE"} {
-		_, err := query(ctx, conn, sql)
+		_, err := session.Query(ctx, conn, sql)
 		const undefinedFile, notSupported = "58P01", "0A000"
 		if e, ok := errors.AsType[*pgconn.PgError](err); ok && (e.Code == undefinedFile || e.Code == notSupported) && strings.Contains(e.Message, "amcheck") {
 			return "", &NoAmcheckError{e}
@@ -156,7 +197,7 @@ func amcheck(ctx context.Context, conn *pgconn.PgConn) (string, error) {
 			return "", err
 		}
 	}
-	rows, err := query(ctx, conn, "SELECT quote_ident(nspname) FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace WHERE extname = 'amcheck'")
+	rows, err := session.Query(ctx, conn, "SELECT quote_ident(nspname) FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace WHERE extname = 'amcheck'")
 	if err != nil || len(rows) != 1 {
 		return "", errors.Join(err, errors.New("the extension amcheck was made, and is not there"))
 	}
@@ -180,50 +221,39 @@ func databases(ctx context.Context, connect Connect) (list []string, err error) 
 		return nil, err
 	}
 	defer conn.Close(ctx)
-	const invalid = -2 // DROP DATABASE was interrupted
-	rows, err := query(ctx, conn, fmt.Sprintf("SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> %d ORDER BY oid", invalid))
-	for _, row := range rows {
-		list = append(list, row[0])
-	}
-	return list, err
+	return session.Databases(ctx, conn)
 }
 
-// relations are the tables and B-trees of a database that have contents to check, and the names of those that are locked: even their size can't be asked for. Unlogged
-// ones are empty as of any moment.
-func relations(ctx context.Context, connect Connect, database string) (list []Relation, locked []string, err error) {
+// relations are the tables and B-trees of a database that have contents to check. Unlogged ones are empty as of any moment.
+func relations(ctx context.Context, connect Connect, database string) (list []Relation, err error) {
 	conn, err := connect(ctx, database)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	defer conn.Close(ctx)
-	rows, err := query(ctx, conn, `WITH locked AS MATERIALIZED (SELECT relation FROM pg_locks l JOIN pg_database d ON d.oid = l.database
-			WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock' AND granted AND datname = current_database()),
-		r AS MATERIALIZED (SELECT c.oid, relkind, coalesce(indrelid, nullif(reltoastrelid, 0)) AS beside,
-			c.oid IN (SELECT relation FROM locked) OR coalesce(indrelid, reltoastrelid) IN (SELECT relation FROM locked) AS locked
-			FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid = c.oid
-			WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready))
-		SELECT oid, oid::regclass, relkind = 'i', CASE WHEN locked THEN -1 ELSE pg_relation_size(oid) END, CASE WHEN locked THEN -1 ELSE coalesce(pg_relation_size(beside), 0) END
-		FROM r ORDER BY r.oid`)
+	rows, err := session.Query(ctx, conn, `SELECT c.oid, c.oid::regclass, relkind = 'i', pg_relation_size(c.oid), coalesce(pg_relation_size(coalesce(indrelid, nullif(reltoastrelid, 0))), 0)
+		FROM pg_class c JOIN pg_am a ON a.oid = relam LEFT JOIN pg_index ON indexrelid = c.oid
+		WHERE relpersistence = 'p' AND (amname = 'heap' AND relkind IN ('r', 'm', 't') OR amname = 'btree' AND relkind = 'i' AND indisvalid AND indisready) ORDER BY c.oid`)
 	for _, row := range rows {
-		if row[3] == "-1" {
-			locked = append(locked, row[1])
-			continue
-		}
-		r := Relation{Database: database, OID: row[0], Name: row[1], Index: row[2] == "t"}
+		r := Relation{Database: database, OID: row[0], Name: session.Display(ctx, conn, row[1]), Index: row[2] == "t"}
 		var errs [2]error
 		r.Bytes, errs[0] = strconv.ParseInt(row[3], 10, 64)
 		r.Beside, errs[1] = strconv.ParseInt(row[4], 10, 64)
 		if err := errors.Join(errs[:]...); err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		list = append(list, r)
 	}
-	return list, locked, err
+	return list, err
 }
 
 // Ask runs the user's query. What it returns is why the answer is a failure; empty: it is none.
 func Ask(ctx context.Context, conn *pgconn.PgConn, sql string) string {
 	const boolean = 16 // BOOLOID
+	sql, err := session.Encode(ctx, conn, sql)
+	if err != nil {
+		return "the query failed: " + err.Error()
+	}
 	res := conn.ExecParams(ctx, sql, nil, nil, nil, nil).Read()
 	if res.Err != nil {
 		return "the query failed: " + res.Err.Error()
@@ -240,22 +270,10 @@ func Ask(ctx context.Context, conn *pgconn.PgConn, sql string) string {
 	return ""
 }
 
-func query(ctx context.Context, conn *pgconn.PgConn, sql string) (rows [][]string, err error) {
-	res := conn.ExecParams(ctx, sql, nil, nil, nil, nil).Read()
-	for _, row := range res.Rows {
-		text := make([]string, len(row))
-		for i, v := range row {
-			text[i] = string(v)
-		}
-		rows = append(rows, text)
-	}
-	return rows, res.Err
-}
-
-// isDamage tells whether an error speaks of what is on the disk, or of a server that ended. Others come from the users' functions in indexes, or from locks of prepared
-// transactions.
+// isDamage tells whether an error speaks of what is on the disk, or of a server that ended. Others come from the users' functions in indexes, or from a
+// library or locale that this machine lacks.
 func isDamage(err error) bool {
-	if _, ok := errors.AsType[*NoAmcheckError](err); ok {
+	if _, ok := errors.AsType[*NoAmcheckError](err); ok || session.Unsupported(err) {
 		return false
 	}
 	e, ok := errors.AsType[*pgconn.PgError](err)

@@ -1,32 +1,43 @@
-// Package rescue brings a table of the past back, beside the one of today.
+// Package rescue copies a table from a server of the past into a script or into another database. The result has exactly
+// the rows that pg_dump would write for that table and its partitions, or the copy fails and changes nothing.
 package rescue
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
 )
 
-// Table is a table of the past, as far as another database can have it.
-type Table struct {
-	Schema, Name string
-	Columns      []Column
-	// Needs are types that another database must have, and Lacks what a copy does not bring along: keys, indexes, triggers, defaults, sequences.
-	Needs, Lacks []string
-	// UsedBy are the views and foreign keys that referred to the table. They don't refer to a copy.
-	UsedBy []string
+// Request names the table and says how its rows are written. Names are in UTF-8.
+type Request struct {
+	Table string // NAME or SCHEMA.NAME, quoted as in SQL where needed
+	As    string // the name of the target table, unquoted; empty means NAME_rescued
+
+	Append          bool // the target table exists
+	AllowDuplicates bool // append even if no unique key identifies the rows that the target already has
+	SkipConflicts   bool // keep the target's version of a row or large object that differs, instead of failing
 }
 
-// Column is a column and its type, as SQL.
-type Column struct {
-	Name, Type string
-	Generated  bool // a table that has it already makes its values by itself
+// Result reports what was copied. Its texts are in UTF-8.
+type Result struct {
+	Table        string `json:"table"`
+	As           string `json:"as"`
+	Rows         int64  `json:"rows"`    // written
+	Present      int64  `json:"present"` // not written, because the target had an identical row
+	Skipped      int64  `json:"skipped"` // not written, because a different row of the target has the same key
+	LargeObjects int64  `json:"large_objects"`
+
+	Needs  []string `json:"needs"`   // types that the target database must have
+	Lacks  []string `json:"lacks"`   // parts of the definition that are not copied
+	UsedBy []string `json:"used_by"` // views and foreign keys that referred to the original
+	Notes  []string `json:"notes"`
 }
 
 // NotFoundError says that there was no such table.
@@ -34,168 +45,152 @@ type NotFoundError struct{ Table string }
 
 func (e *NotFoundError) Error() string { return "there was no table " + e.Table + " at that moment" }
 
-// values runs a query whose parameters are text, and returns its rows.
-func values(ctx context.Context, conn *pgconn.PgConn, sql string, parameters ...string) ([][][]byte, error) {
-	args := make([][]byte, len(parameters))
-	for i, p := range parameters {
-		args[i] = []byte(p)
-	}
-	r := conn.ExecParams(ctx, sql, args, nil, nil, nil).Read()
-	return r.Rows, r.Err
+// sink receives the statements and rows of one transaction.
+type sink interface {
+	exec(ctx context.Context, sql string) error
+	// copy adds the rows that query returns on the source to the given columns of a table, and returns their number.
+	copy(ctx context.Context, table string, columns []string, query string) (int64, error)
 }
 
-// Describe looks a table up: NAME or SCHEMA.NAME, quoted as in SQL where needed.
-func Describe(ctx context.Context, conn *pgconn.PgConn, name string) (*Table, error) {
-	// A table that the search path does not lead to is meant if no other one has the name.
-	rows, err := values(ctx, conn, `SELECT n.nspname, c.relname, c.oid, c.relpersistence FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-		WHERE c.relkind IN ('r', 'p', 'v', 'm') AND c.oid = coalesce(to_regclass($1), (SELECT min(oid::bigint)::oid FROM pg_class
-			WHERE ARRAY[relname::text] = parse_ident($1) AND relkind IN ('r', 'p', 'v', 'm') HAVING count(*) = 1))`, name)
-	if err != nil {
-		return nil, err
-	}
-	if len(rows) == 0 {
-		return nil, &NotFoundError{name}
-	}
-	if string(rows[0][3]) == "u" {
-		return nil, fmt.Errorf("%s is unlogged: what it held is not in the WAL, and nothing of it can come back", name)
-	}
-	// From here on nothing of the source's users is run: they might have made operators for us.
-	if err := exec(ctx, conn, "SET search_path = pg_catalog"); err != nil {
-		return nil, err
-	}
-	t := &Table{Schema: string(rows[0][0]), Name: string(rows[0][1])}
-	oid := string(rows[0][2])
-	if rows, err = values(ctx, conn, `SELECT attname, format_type(atttypid, atttypmod), typnamespace <> 'pg_catalog'::regnamespace, attgenerated <> ''
-		FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum`, oid); err != nil {
-		return nil, err
-	}
-	for _, r := range rows {
-		t.Columns = append(t.Columns, Column{string(r[0]), string(r[1]), string(r[3]) == "t"})
-		if string(r[2]) == "t" {
-			t.Needs = append(t.Needs, "type "+string(r[1]))
-		}
-	}
-	if rows, err = values(ctx, conn, `SELECT 'constraint ' || conname || ': ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = $1::oid
-		UNION ALL SELECT 'index: ' || pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1::oid AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid AND contype <> 'f')
-		UNION ALL SELECT format('%s %I: %s', CASE attgenerated WHEN '' THEN 'default of' ELSE 'generated column' END, attname, pg_get_expr(adbin, adrelid))
-			FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE adrelid = $1::oid
-		UNION ALL SELECT format('sequence of %I: %s', attname, seqrelid::regclass)
-			FROM pg_depend JOIN pg_sequence ON seqrelid = objid JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
-			WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1::oid
-		UNION ALL SELECT 'trigger: ' || pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = $1::oid AND NOT tgisinternal ORDER BY 1`, oid); err != nil {
-		return nil, err
-	}
-	for _, r := range rows {
-		t.Lacks = append(t.Lacks, string(r[0]))
-	}
-	if rows, err = values(ctx, conn, `SELECT format('constraint %I of %s: %s', conname, conrelid::regclass, pg_get_constraintdef(oid))
-			FROM pg_constraint WHERE confrelid = $1::oid AND conrelid <> confrelid
-		UNION SELECT 'view ' || ev_class::regclass FROM pg_depend JOIN pg_rewrite r ON r.oid = objid
-			WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND ev_class <> refobjid AND rulename = '_RETURN'
-		ORDER BY 1`, oid); err != nil {
-		return nil, err
-	}
-	for _, r := range rows {
-		t.UsedBy = append(t.UsedBy, string(r[0]))
-	}
-	return t, nil
+// job is one rescue. Its texts are in the encoding of the source's session.
+type job struct {
+	Request
+	source *source
+	table  *table
+	sink   sink
+	result Result
 }
 
-// from is the table's name in SQL, with all of its rows.
-func (t *Table) from() string { return pgx.Identifier{t.Schema, t.Name}.Sanitize() }
-
-func (t *Table) columns() string {
-	names := make([]string, len(t.Columns))
-	for i, c := range t.Columns {
-		names[i] = pgx.Identifier{c.Name}.Sanitize()
+// run describes the table, and calls load inside a transaction of the sink.
+func run(ctx context.Context, from *pgconn.PgConn, encoding string, r Request, to sink, load func(*job, context.Context) error) (_ *Result, err error) {
+	j := &job{Request: r, source: &source{from}, sink: to}
+	defer func() { err = j.source.displayError(ctx, err) }()
+	if err := session.Exec(ctx, from, "SET client_encoding = "+session.Literal(encoding)); err != nil {
+		return nil, err
 	}
-	return strings.Join(names, ", ")
+	if j.table, err = j.source.describe(ctx, r.Table); err != nil {
+		return nil, err
+	}
+	if err := j.chooseName(ctx); err != nil {
+		return nil, err
+	}
+	if err := to.exec(ctx, begin(encoding)); err != nil {
+		return nil, err
+	}
+	if err := load(j, ctx); err != nil {
+		return nil, err
+	}
+	if err := j.copyLargeObjects(ctx); err != nil {
+		return nil, err
+	}
+	// A view's functions may have read tables that its plan did not name.
+	if err := j.source.checkRecoverable(ctx, j.table); err != nil {
+		return nil, err
+	}
+	if err := to.exec(ctx, "COMMIT"); err != nil {
+		return nil, err
+	}
+	return j.report(ctx), nil
 }
 
-// create makes the statement for a table of another name with the same columns.
-func (t *Table) create(as string) string {
-	list := make([]string, len(t.Columns))
-	for i, c := range t.Columns {
-		list[i] = "\n    " + pgx.Identifier{c.Name}.Sanitize() + " " + c.Type
+// begin starts the target's transaction, with settings that read the source's values back exactly. The role stays the one
+// that the user's connection has: it owns the new table.
+func begin(encoding string) string {
+	settings := session.Formats()
+	maps.Copy(settings, map[string]string{
+		"client_encoding": encoding, "search_path": "pg_catalog", "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0",
+	})
+	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n"
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		sql += fmt.Sprintf("SET LOCAL %s = %s;\n", name, session.Literal(settings[name]))
 	}
-	return fmt.Sprintf("CREATE TABLE %s (%s\n)", t.named(as), strings.Join(list, ","))
+	return sql + do(`BEGIN
+    PERFORM set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout';
+    PERFORM set_config(name, '10s', true) FROM pg_settings WHERE name = 'lock_timeout' AND setting = '0';
+END`)
 }
 
-func (t *Table) named(as string) string { return pgx.Identifier{t.Schema, as}.Sanitize() }
-
-func (t *Table) copyOut() string {
-	return fmt.Sprintf("COPY (SELECT %s FROM %s) TO STDOUT", t.columns(), t.from())
+// withUserPath runs fn under the session's own search path. Functions in the target's constraints and indexes may need it.
+func (j *job) withUserPath(ctx context.Context, fn func() error) error {
+	if err := j.sink.exec(ctx, "SET LOCAL search_path TO DEFAULT"); err != nil {
+		return err
+	}
+	if err := fn(); err != nil {
+		return err
+	}
+	return j.sink.exec(ctx, "SET LOCAL search_path = pg_catalog")
 }
 
-// Script writes the table as a script for psql, with COPY or with an INSERT for each row. It returns the number of rows.
-func (t *Table) Script(ctx context.Context, conn *pgconn.PgConn, w io.Writer, as string, inserts bool) (int64, error) {
-	if _, err := fmt.Fprintf(w, "BEGIN;\nSET LOCAL client_encoding = 'UTF8';\n%s;\n", t.create(as)); err != nil {
-		return 0, err
-	}
-	var rows int64
-	if inserts {
-		parts := make([]string, len(t.Columns))
-		for i, c := range t.Columns {
-			parts[i] = "quote_nullable(" + pgx.Identifier{c.Name}.Sanitize() + "::text)"
-		}
-		head := strings.ReplaceAll(fmt.Sprintf("INSERT INTO %s (%s) VALUES (", t.named(as), t.columns()), "'", "''")
-		// COPY would escape backslashes and line ends, so the rows come one by one.
-		r := conn.ExecParams(ctx, fmt.Sprintf("SELECT '%s' || %s || ');' FROM %s", head, strings.Join(parts, " || ', ' || "), t.from()), nil, nil, nil, nil)
-		for r.NextRow() {
-			rows++
-			if _, err := fmt.Fprintf(w, "%s\n", r.Values()[0]); err != nil {
-				return rows, errors.Join(err, conn.Close(ctx))
-			}
-		}
-		if _, err := r.Close(); err != nil {
-			return rows, err
-		}
-	} else {
-		if _, err := fmt.Fprintf(w, "COPY %s (%s) FROM stdin;\n", t.named(as), t.columns()); err != nil {
-			return 0, err
-		}
-		tag, err := conn.CopyTo(ctx, w, t.copyOut())
-		if err != nil {
-			return 0, err
-		}
-		rows = tag.RowsAffected()
-		if _, err := fmt.Fprintln(w, `\.`); err != nil {
-			return rows, err
-		}
-	}
-	_, err := fmt.Fprintln(w, "COMMIT;")
+// copyRows copies the given columns of all rows into a table.
+func (j *job) copyRows(ctx context.Context, into string, columns []column) (rows int64, err error) {
+	err = j.withUserPath(ctx, func() (err error) {
+		rows, err = j.sink.copy(ctx, into, names(columns), j.table.query(columns))
+		return err
+	})
 	return rows, err
 }
 
-// Into copies the table into another database, in one transaction: into a new table, or into one that exists. It returns the number of rows.
-func (t *Table) Into(ctx context.Context, from, to *pgconn.PgConn, as string, existing bool) (rows int64, err error) {
-	if err := exec(ctx, to, "BEGIN"); err != nil {
-		return 0, err
+// create makes the target table and fills it. No role can read it that could not read all rows of the original, whatever
+// the target's default privileges are.
+func (j *job) create(ctx context.Context) (err error) {
+	sql := fmt.Sprintf("CREATE TABLE %s (%s\n);\n", j.target(), definitions(j.table.columns))
+	sql += do(fmt.Sprintf(`DECLARE
+    rescued regclass := %s;
+    readers text[] := ARRAY[%s]::text[];
+    who text;
+BEGIN
+    FOR who IN SELECT DISTINCT %s FROM pg_class, aclexplode(relacl) WHERE oid = rescued AND grantee <> relowner LOOP
+        IF NOT readers && ARRAY[who, 'PUBLIC'] THEN
+            EXECUTE format('REVOKE ALL ON %%s FROM %%s', rescued, who);
+        END IF;
+    END LOOP;
+END`, session.Literal(j.target()), literals(j.table.readers), granteeName))
+	if err := j.sink.exec(ctx, sql); err != nil {
+		return err
 	}
-	if existing {
-		plain := *t
-		plain.Columns = slices.DeleteFunc(slices.Clone(t.Columns), func(c Column) bool { return c.Generated })
-		t = &plain
-	} else {
-		if err := exec(ctx, to, t.create(as)); err != nil {
-			return 0, err
-		}
+	if j.result.Rows, err = j.copyRows(ctx, j.target(), j.table.columns); err != nil || !j.table.rowSecurity {
+		return err
 	}
-	r, w := io.Pipe()
-	sent := make(chan error, 1)
-	go func() {
-		_, err := from.CopyTo(ctx, w, t.copyOut())
-		sent <- errors.Join(err, w.CloseWithError(err))
-	}()
-	tag, err := to.CopyFrom(ctx, r, fmt.Sprintf("COPY %s (%s) FROM STDIN", t.named(as), t.columns()))
-	r.CloseWithError(err)
-	if err := errors.Join(err, <-sent); err != nil {
-		return 0, err
-	}
-	return tag.RowsAffected(), exec(ctx, to, "COMMIT")
+	j.note("row security is enabled on the new table, as on the original; it has no policy, so only its owner sees rows")
+	return j.sink.exec(ctx, "ALTER TABLE "+j.target()+" ENABLE ROW LEVEL SECURITY")
 }
 
-func exec(ctx context.Context, conn *pgconn.PgConn, sql string) error {
-	_, err := conn.Exec(ctx, sql).ReadAll()
+const (
+	suffix  = "_rescued" // of the default name of the target table
+	maxName = 63         // bytes, at which PostgreSQL truncates an identifier
+)
+
+// chooseName sets j.As. The default shortens the table's name where needed, never the suffix.
+func (j *job) chooseName(ctx context.Context) (err error) {
+	if given := j.As; given != "" {
+		if j.As, err = session.Encode(ctx, j.source.conn, given); err == nil && len(j.As) > maxName {
+			return fmt.Errorf("the name %q is longer than %d bytes: choose a shorter one for --as", given, maxName)
+		}
+		return err
+	}
+	stem, err := j.source.shorten(ctx, j.table.name, maxName-len(suffix))
+	j.As = stem + suffix
 	return err
+}
+
+func (j *job) target() string { return pgx.Identifier{j.table.schema, j.As}.Sanitize() }
+
+func (j *job) note(text string) { j.result.Notes = append(j.result.Notes, text) }
+
+// report completes the result.
+func (j *job) report(ctx context.Context) *Result {
+	t, r := j.table, j.result
+	all := func(texts []string) []string {
+		out := make([]string, len(texts))
+		for i, text := range texts {
+			out[i] = session.Display(ctx, j.source.conn, text)
+		}
+		return out
+	}
+	if len(t.children) > 0 {
+		r.Notes = append(r.Notes, "rows of the tables that inherit from it are not included; rescue each of them by name: "+strings.Join(t.children, ", "))
+	}
+	r.Table, r.As = session.Display(ctx, j.source.conn, t.schema+"."+t.name), session.Display(ctx, j.source.conn, t.schema+"."+j.As)
+	r.Needs, r.Lacks, r.UsedBy, r.Notes = all(t.needs), all(t.lacks), all(t.usedBy), all(r.Notes)
+	return &r
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -30,6 +31,28 @@ func Query(ctx context.Context, conn *pgconn.PgConn, sql string, parameters ...s
 		}
 	}
 	return rows, res.Err
+}
+
+// Databases lists the databases that accept connections.
+func Databases(ctx context.Context, conn *pgconn.PgConn) (names []string, err error) {
+	// A connection limit of -2 marks a database whose DROP DATABASE was interrupted.
+	rows, err := Query(ctx, conn, "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid")
+	for _, row := range rows {
+		names = append(names, row[0])
+	}
+	return names, err
+}
+
+// CheckRecoverable fails if the current transaction has touched an unlogged or a foreign table. Its locks tell,
+// whether it got there through a partition, a view or a function. The search path must be pg_catalog.
+func CheckRecoverable(ctx context.Context, conn *pgconn.PgConn, allowForeign bool) error {
+	rows, err := Query(ctx, conn, `SELECT string_agg(format('%s table %s', CASE relkind WHEN 'f' THEN 'foreign' ELSE 'unlogged' END, oid::regclass), ', ' ORDER BY relname)
+		FROM pg_class WHERE (relkind = 'f' AND NOT $1::bool OR relkind = 'r' AND relpersistence = 'u') AND oid IN (SELECT relation FROM pg_locks WHERE pid = pg_backend_pid())`,
+		strconv.FormatBool(allowForeign))
+	if err == nil && rows[0][0] != "" {
+		return fmt.Errorf("the rows of %s are not in the WAL", rows[0][0])
+	}
+	return err
 }
 
 var escapes = strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`, "\r", `\r`)

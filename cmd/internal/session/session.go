@@ -27,7 +27,8 @@ func Formats() map[string]string {
 // is pg_catalog alone, so that no function or operator of the source's users runs in place of a built-in one.
 func Params(major pg.Major) map[string]string {
 	p := map[string]string{
-		"role": "none", "row_security": "off", "search_path": "pg_catalog",
+		"client_encoding": "SQL_ASCII", // names and values as they are stored, without a conversion that could fail
+		"role":            "none", "row_security": "off", "search_path": "pg_catalog",
 		"default_transaction_read_only": "off", "default_transaction_isolation": "read committed", "default_transaction_deferrable": "off",
 		"statement_timeout": "0", "lock_timeout": "0", "idle_in_transaction_session_timeout": "0", "idle_session_timeout": "0",
 		"exit_on_error": "off", "temp_file_limit": "-1", "session_preload_libraries": "", "local_preload_libraries": "",

@@ -1,0 +1,192 @@
+package rescue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+)
+
+// source is a superuser's session on the server of the past. It starts with the database's own search path.
+type source struct{ conn *pgconn.PgConn }
+
+// Connect opens the session that Script and Into read from. config is that of a superuser, with session.Params.
+func Connect(ctx context.Context, config *pgconn.Config, database string) (*pgconn.PgConn, error) {
+	c := config.Copy()
+	c.Database = database
+	delete(c.RuntimeParams, "search_path")
+	return pgconn.ConnectConfig(ctx, c)
+}
+
+// FindDatabase returns the one database that has a table of the given name.
+func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (string, error) {
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close(ctx)
+	databases, err := session.Databases(ctx, conn)
+	if err != nil {
+		return "", err
+	}
+	var found []string
+	for _, database := range databases {
+		conn, err := Connect(ctx, config, database)
+		if err != nil {
+			return "", fmt.Errorf("could not search database %q; name the table's database with --database: %w", database, err)
+		}
+		_, err = (&source{conn}).find(ctx, name)
+		conn.Close(ctx)
+		if err == nil {
+			found = append(found, database)
+		} else if _, absent := errors.AsType[*NotFoundError](err); !absent {
+			return "", err
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", &NotFoundError{name}
+	case 1:
+		return found[0], nil
+	}
+	return "", fmt.Errorf("several databases have a table %s (%s): name one with --database", name, strings.Join(found, ", "))
+}
+
+// table is a table, view or materialized view of the source.
+type table struct {
+	oid, schema, name string
+	partitioned       bool
+	rowSecurity       bool
+	columns           []column
+	readers           []string // roles that were granted SELECT
+	children          []string // by inheritance, not partitions
+
+	needs, lacks, usedBy []string // see Result
+}
+
+type column struct {
+	name, typ string
+	builtin   bool // every database has its type
+	generated bool
+}
+
+// rowsOf is the FROM item for the rows of a table and its partitions, without those of inheritance children.
+func rowsOf(name string, partitioned bool) string {
+	if partitioned {
+		return name
+	}
+	return "ONLY " + name
+}
+
+func (t *table) quoted() string { return pgx.Identifier{t.schema, t.name}.Sanitize() }
+
+func (t *table) query(columns []column) string {
+	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(names(columns), ", "), rowsOf(t.quoted(), t.partitioned))
+}
+
+// describe looks a table up, and begins the transaction that reads it.
+func (s *source) describe(ctx context.Context, typed string) (*table, error) {
+	t, err := s.find(ctx, typed)
+	if err != nil {
+		return nil, err
+	}
+	if t.columns, err = columnsOf(ctx, s.conn, t.oid); err != nil {
+		return nil, err
+	}
+	for _, c := range t.columns {
+		if !c.builtin {
+			t.needs = append(t.needs, "type "+c.typ)
+		}
+	}
+	for list, sql := range map[*[]string]string{&t.lacks: lacksQuery, &t.usedBy: usedByQuery, &t.readers: readersQuery, &t.children: childrenQuery} {
+		if *list, err = firsts(session.Query(ctx, s.conn, sql, t.oid)); err != nil {
+			return nil, err
+		}
+	}
+	if err := session.Exec(ctx, s.conn, "BEGIN; EXPLAIN "+t.query(t.columns)); err != nil {
+		return nil, err
+	}
+	return t, s.checkRecoverable(ctx, t)
+}
+
+// find resolves a name by the search path. A table outside the search path is meant if no other table has its name.
+func (s *source) find(ctx context.Context, typed string) (*table, error) {
+	name, err := session.Encode(ctx, s.conn, typed)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", &NotFoundError{typed}, err)
+	}
+	onPath, err := session.Query(ctx, s.conn, "SELECT pg_catalog.to_regclass($1)::pg_catalog.oid", name)
+	if err != nil {
+		return nil, err
+	}
+	// From here on no operator or function of the source's users can take the place of a built-in one.
+	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
+		return nil, err
+	}
+	rows, err := session.Query(ctx, s.conn, `SELECT c.oid, nspname, relname, relkind = 'p', relrowsecurity, c.oid::regclass
+		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+		WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
+			AND CASE $1 WHEN '' THEN ARRAY[relname::text] = parse_ident($2) ELSE c.oid::text = $1 END ORDER BY nspname`, onPath[0][0], name)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(rows) == 0:
+		return nil, &NotFoundError{typed}
+	case len(rows) > 1:
+		return nil, fmt.Errorf("the name %s is ambiguous: write it with its schema, such as %s or %s", name, rows[0][5], rows[1][5])
+	}
+	r := rows[0]
+	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t"}, nil
+}
+
+func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, error) {
+	rows, err := session.Query(ctx, conn, `SELECT attname, format_type(atttypid, atttypmod), typnamespace = 'pg_catalog'::regnamespace, attgenerated <> ''
+		FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum`, oid)
+	columns := make([]column, len(rows))
+	for i, r := range rows {
+		columns[i] = column{name: r[0], typ: r[1], builtin: r[2] == "t", generated: r[3] == "t"}
+	}
+	return columns, err
+}
+
+// checkRecoverable fails if reading t has touched a table whose rows the history does not have.
+func (s *source) checkRecoverable(ctx context.Context, t *table) error {
+	switch err := session.CheckRecoverable(ctx, s.conn, false); {
+	case err == nil:
+		return nil
+	case t.partitioned:
+		return fmt.Errorf("cannot rescue %s.%s: %w; the other partitions can be rescued by their own names", t.schema, t.name, err)
+	default:
+		return fmt.Errorf("cannot rescue %s.%s: %w", t.schema, t.name, err)
+	}
+}
+
+const (
+	lacksQuery = `SELECT 'constraint ' || conname || ': ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = $1::oid
+		UNION ALL SELECT 'index: ' || pg_get_indexdef(indexrelid) FROM pg_index
+			WHERE indrelid = $1::oid AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = indexrelid AND contype <> 'f')
+		UNION ALL SELECT format('%s %I: %s', CASE attgenerated WHEN '' THEN 'default of' ELSE 'generated column' END, attname, pg_get_expr(adbin, adrelid))
+			FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE adrelid = $1::oid
+		UNION ALL SELECT format('sequence of %I: %s', attname, seqrelid::regclass)
+			FROM pg_depend JOIN pg_sequence ON seqrelid = objid JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
+			WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1::oid
+		UNION ALL SELECT format('row security policy %I', polname) FROM pg_policy WHERE polrelid = $1::oid
+		UNION ALL SELECT 'trigger: ' || pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = $1::oid AND NOT tgisinternal ORDER BY 1`
+
+	usedByQuery = `SELECT format('constraint %I of %s: %s', conname, conrelid::regclass, pg_get_constraintdef(oid))
+			FROM pg_constraint WHERE confrelid = $1::oid AND conrelid <> confrelid
+		UNION SELECT 'view ' || ev_class::regclass FROM pg_depend JOIN pg_rewrite r ON r.oid = objid
+			WHERE classid = 'pg_rewrite'::regclass AND refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND ev_class <> refobjid AND rulename = '_RETURN'
+		ORDER BY 1`
+
+	readersQuery = `SELECT DISTINCT ` + granteeName + ` FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+		WHERE oid = $1::oid AND privilege_type = 'SELECT' ORDER BY 1`
+
+	childrenQuery = `WITH RECURSIVE family(oid) AS (SELECT $1::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = family.oid)
+		SELECT oid::regclass::text FROM family JOIN pg_class USING (oid) WHERE oid <> $1::oid AND NOT relispartition ORDER BY 1`
+)
