@@ -132,6 +132,7 @@ func newRescueScene(t *testing.T, major pg.Major) *rescueScene {
 		s.MustSQL(t, encoding, `create table bytes as select E'\x81\xe9' as t`)
 	}
 	s.MustSQL(t, "latin1", "set client_encoding = 'UTF8'", "create table größen as select 'ä' as maß")
+	s.MustSQL(t, "postgres", "alter database template1 allow_connections false")
 	attach(t, r.node, s)
 	s.MustSQL(t, "shop", "begin isolation level serializable", "alter table migrated drop b", "insert into migrated values (3)", "prepare transaction 'it''s open'")
 	settings := slices.Clone(hostileSettings)
