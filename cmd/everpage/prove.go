@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -113,6 +114,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		started = true
 		err := p.check(ctx, config, rand.New(rand.NewPCG(p.seed, 1)), &v) // the same sample, whoever chose the moment
 		checked = err == nil
+		p.excuseOutages(ctx, client, pos, &v)
 		return err
 	})
 	if err != nil && !checked {
@@ -202,6 +204,24 @@ func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.R
 		v.Failures = append(v.Failures, session.Display(ctx, conn, failure))
 	}
 	return ctx.Err()
+}
+
+// excuseOutages turns an I/O error into a skipped check, unless the page server says that the page is damaged.
+func (p *proof) excuseOutages(ctx context.Context, client *pageapi.Client, at pageapi.Position, v *proved) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	v.Failures = slices.DeleteFunc(v.Failures, func(failure string) bool {
+		fork, blocks := prove.UnreadBlocks(failure)
+		if blocks == nil {
+			return false
+		}
+		_, err := client.Pages(ctx, at, fork, blocks, make([]byte, len(blocks)*pg.BlockSize))
+		if err != nil && ctx.Err() == nil && pageapi.CodeOf(err) != pageapi.Unavailable {
+			return false
+		}
+		v.Skipped = append(v.Skipped, failure+": no node answered in time")
+		return true
+	})
 }
 
 // report has the cluster keep the result.

@@ -1,6 +1,7 @@
 package prove
 
 import (
+	"slices"
 	"testing"
 
 	"everpage/deploy/randtest"
@@ -63,5 +64,19 @@ func TestSample(t *testing.T) {
 	}
 	if len(first) != 2 {
 		t.Error("always the same half of the table is checked")
+	}
+}
+
+func TestUnreadBlocks(t *testing.T) {
+	want := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
+	for failure, blocks := range map[string][]pg.BlockNumber{
+		`shop.public.t: ERROR: could not read block 131073 in file "base/5/16384.1": Input/output error (SQLSTATE 58030)`: {131073},
+		`shop.public.t: ERROR: could not read blocks 7..9 in file "base/5/16384": Input/output error (SQLSTATE 58030)`:    {7, 8, 9},
+		`shop.public.t: ERROR: could not read block 7 in file "base/5/16384": read only 0 of 8192 bytes (SQLSTATE XX001)`: nil,
+		`shop.public.t: ERROR: invalid page in block 7 of relation base/5/16384 (SQLSTATE XX001)`:                         nil,
+	} {
+		if fork, got := UnreadBlocks(failure); !slices.Equal(got, blocks) || got != nil && fork != want {
+			t.Errorf("%s: blocks %v of %s, want %v", failure, got, fork, blocks)
+		}
 	}
 }

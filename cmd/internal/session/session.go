@@ -31,7 +31,7 @@ func Params(major pg.Major) map[string]string {
 		"role":            "none", "row_security": "off", "search_path": "pg_catalog",
 		"default_transaction_read_only": "off", "default_transaction_isolation": "read committed", "default_transaction_deferrable": "off",
 		"statement_timeout": "0", "lock_timeout": "0", "idle_in_transaction_session_timeout": "0", "idle_session_timeout": "0",
-		"exit_on_error": "off", "temp_file_limit": "-1", "session_preload_libraries": "", "local_preload_libraries": "",
+		"lc_messages": "C", "exit_on_error": "off", "temp_file_limit": "-1", "session_preload_libraries": "", "local_preload_libraries": "",
 		"default_tablespace": "", "temp_tablespaces": "", "default_table_access_method": "heap", "transform_null_equals": "off",
 		// Each of these can hide or reorder rows without an error.
 		"zero_damaged_pages": "off", "ignore_checksum_failure": "off", "gin_fuzzy_search_limit": "0", "synchronize_seqscans": "off",
