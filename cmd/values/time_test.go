@@ -148,6 +148,7 @@ func TestLocalTimes(t *testing.T) {
 		{"Europe/Berlin", plain, "25.12.26 12:00", "four-digit year"},
 		{"Europe/Berlin", plain, "2026-02-30 12:00", "February 2026 has no day 30"},
 		{"Europe/Berlin", plain, "Thu Dec 16 20:36:02 UTC 2026", "is a Wednesday, not a Thursday"},
+		{"Europe/Berlin", plain, "mar 03 nov 2026 20:36:02 CET", "must be in English"}, // a Tuesday in Spain
 		{"Europe/Berlin", plain, "Friday 14:00", "incomplete"},
 		{"Europe/Berlin", plain, "18.35", "unexpected"},
 		{"Europe/Berlin", plain, "12:00 13:00", "unexpected"},

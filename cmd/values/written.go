@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 )
 
 type timeKind int
@@ -133,6 +135,9 @@ func (w *WrittenTime) readField(text string) (int, error) {
 			return n, err
 		}
 		break
+	}
+	if first, _ := utf8.DecodeRuneInString(text); unicode.IsLetter(first) {
+		return 0, fmt.Errorf("unexpected %q: %s; names of months and days must be in English", text, timeForms)
 	}
 	return 0, fmt.Errorf("unexpected %q: %s", text, timeForms)
 }
