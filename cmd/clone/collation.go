@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
+	"everpage/cmd/internal/session"
 	"everpage/wal/pg"
 )
 
@@ -38,16 +39,17 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 	if err != nil {
 		return nil, err
 	}
-	if first != nil {
-		defer func() { first.Close(context.WithoutCancel(ctx)) }()
+	for _, database := range append([]string{"template1"}, c.Databases...) {
+		if first != nil {
+			break
+		}
+		config.Database = database
+		first, err = pgconn.ConnectConfig(ctx, config)
 	}
 	if first == nil {
-		config.Database = "template1"
-		if first, err = pgconn.ConnectConfig(ctx, config); err != nil {
-			return nil, err
-		}
-		defer first.Close(context.WithoutCancel(ctx))
+		return nil, fmt.Errorf("no database of the clone accepts connections: %w", err)
 	}
+	defer first.Close(context.WithoutCancel(ctx))
 	databases, err := connectable(ctx, first, c.Templates || c.Standby)
 	if err != nil {
 		return nil, err
@@ -61,7 +63,9 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 			if database != config.Database {
 				to := config.Copy()
 				to.Database = database
-				if conn, err = pgconn.ConnectConfig(ctx, to); err != nil {
+				if conn, err = pgconn.ConnectConfig(ctx, to); session.Unsupported(err) {
+					return nil // this machine lacks its locale, so nobody can connect; the clone's notes say so
+				} else if err != nil {
 					return err
 				}
 				defer conn.Close(ctx)

@@ -4,150 +4,248 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/wal/pg"
 )
 
-// answering are the settings that change what a query answers. A clone has its source's.
-var answering = []string{
-	"array_nulls", "backslash_quote", "bytea_output", "client_encoding", "datestyle", "default_text_search_config", "default_transaction_isolation", "escape_string_warning",
-	"extra_float_digits", "intervalstyle", "lc_messages", "lc_monetary", "lc_numeric", "lc_time", "row_security", "search_path",
-	"standard_conforming_strings", "timezone", "timezone_abbreviations", "transform_null_equals", "xmlbinary", "xmloption",
-}
-
-// preloading are the settings that name libraries.
-var preloading = []string{"shared_preload_libraries", "session_preload_libraries", "local_preload_libraries"}
-
-// settings are a clone's own.
-type settings struct {
-	clone   *Clone
-	standby *datadir.Standby
-	sockets string
-	workers int                                             // background workers that extensions and parallel queries may have
-	without []string                                        // libraries that the user does without
-	having  func(context.Context, string) ([]string, error) // databases with an extension
-	known   func() func(locale string) bool                 // locales that the machine has
-}
-
-// options describes the clone's directory.
+// options describes the clone's directory. Planning it fills in the clone's Notes and Differences.
 func (c *Clone) options(ctx context.Context, src *pageapi.Snapshot, home Home, r Request) datadir.Options {
-	s := settings{clone: c, standby: r.Standby, sockets: home.sockets(c.Name), workers: r.Workers, without: r.Without, known: sync.OnceValue(locales),
-		having: func(ctx context.Context, extension string) ([]string, error) {
-			return datadir.WithExtension(ctx, src, c.LSN, extension)
-		}}
 	return datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
-		return s.files(ctx, cluster, source)
+		s := settings{clone: c, request: r, src: src, cluster: cluster, source: source, locale: Locales(), values: map[string]string{}}
+		return s.files(ctx, home.sockets(c.Name))
 	}}
 }
 
-// Locales returns a function that tells whether this machine has a locale.
-func Locales() func(string) bool { return locales() }
+// settings builds a clone's configuration, and records how it differs from the source's.
+type settings struct {
+	clone   *Clone
+	request Request
+	src     datadir.Catalogs
+	cluster *datadir.Cluster
+	source  map[string]string
+	locale  func(string) bool // whether the machine has it
 
-// files makes the clone's configuration. Nothing of the source's comes along but what changes answers: its memory, its archive, its clients and its workers are not
-// this machine's.
-func (s *settings) files(ctx context.Context, c *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
-	var b strings.Builder
-	set := func(name, value string) {
-		fmt.Fprintf(&b, "%s = '%s'\n", name, strings.NewReplacer(`\`, `\\`, "'", "''").Replace(value))
-	}
-	k := &c.Control
-	fmt.Fprintf(&b, "# A clone as of %s, made by everpage.\n", s.clone.LSN)
-	set("listen_addresses", "")
-	if s.clone.Port != 0 {
-		set("listen_addresses", "localhost")
-		set("port", fmt.Sprint(s.clone.Port))
-	}
-	set("unix_socket_directories", `"`+s.sockets+`"`)
-	set("unix_socket_permissions", "0700")
-	set("shared_buffers", "128MB")
-	set("max_connections", "100")
-	set("max_prepared_transactions", fmt.Sprint(max(10, len(c.TwoPhase))))
-	set("max_locks_per_transaction", fmt.Sprint(max(64, k.MaxLocksPerXact)))
-	set("max_replication_slots", fmt.Sprint(max(10, len(c.Origins))))
-	if k.Major >= 18 {
-		set("max_active_replication_origins", fmt.Sprint(max(10, len(c.Origins))))
-	}
-	set("track_commit_timestamp", fmt.Sprint(k.TrackCommitTimestamp)) // off would remove what there is
-	set("wal_level", "replica")
-	set("fsync", "on")
-	set("full_page_writes", "on")
-	set("recovery_init_sync_method", "fsync") // syncfs would not reach what lies beside the mount
-	if len(c.Tablespaces) > 0 {               // which 14.0 does not know
-		set("allow_in_place_tablespaces", "on")
-	}
-	set("logging_collector", "off")
-	if s.standby == nil { // which may be promoted, and go on for years
-		// Else a clone of a source that allows more would read and write all of its old tables.
-		set("autovacuum_freeze_max_age", "2000000000")
-		set("autovacuum_multixact_freeze_max_age", "2000000000")
-	}
-
-	b.WriteString("# Jobs, subscriptions and workers of extensions are the source's business.\n")
-	set("max_worker_processes", fmt.Sprint(s.workers))
-	set("max_logical_replication_workers", "0")
-
-	if s.standby != nil {
-		b.WriteString("# A standby has at least its primary's (CheckRequiredParameterValues).\n")
-		set("max_connections", fmt.Sprint(max(100, k.MaxConnections)))
-		set("max_worker_processes", fmt.Sprint(max(int32(s.workers), k.MaxWorkerProcesses)))
-		set("max_wal_senders", fmt.Sprint(max(10, k.MaxWALSenders)))
-		set("max_prepared_transactions", fmt.Sprint(max(10, int(k.MaxPreparedXacts), len(c.TwoPhase))))
-		for _, from := range s.standby.Settings {
-			set(from[0], from[1])
-		}
-	}
-
-	b.WriteString("# What the source has set and answers depend on.\n")
-	for _, name := range slices.Sorted(maps.Keys(source)) {
-		value := source[name]
-		custom := strings.Contains(name, ".")
-		if !custom && !slices.Contains(answering, name) || strings.HasPrefix(name, "lc_") && !slices.Contains([]string{"", "C", "POSIX"}, value) && !s.known()(value) {
-			continue
-		}
-		set(name, value)
-	}
-	for _, name := range preloading {
-		have, err := preload(source[name], s.clone.Bin, s.without, func(library string) ([]string, error) { return s.having(ctx, library) }, k.Major)
-		if err != nil {
-			return nil, err
-		}
-		if len(have) > 0 {
-			set(name, strings.Join(have, ","))
-		}
-	}
-	set("everpage.lsn", s.clone.LSN.String())
-	if !s.clone.Time.IsZero() {
-		set("everpage.time", s.clone.Time.Format("2006-01-02 15:04:05.999999Z07:00"))
-	}
-	files := []datadir.ConfigFile{
-		{Path: "postgresql.conf", Content: []byte(b.String())},
-		{Path: "postgresql.auto.conf"},
-		{Path: "pg_hba.conf", Content: []byte(access)},
-		{Path: "pg_ident.conf"},
-	}
-	return files, nil
+	values  map[string]string // the clone's
+	changed []string          // "name = 'value' (source: …)", in the order of setting
 }
 
-// access lets those in by the socket who may open its directory, and others on this machine by a role's password.
-const access = `# TYPE  DATABASE  USER  ADDRESS       METHOD
+// files makes the clone's configuration files.
+func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigFile, error) {
+	c := s.clone
+	s.inherit()
+	if err := s.preload(ctx); err != nil {
+		return nil, err
+	}
+	s.local(sockets)
+	s.limits()
+	files := []datadir.ConfigFile{{Path: "postgresql.auto.conf"}, {Path: "pg_ident.conf"}, {Path: "pg_hba.conf", Content: []byte(s.access())}}
+	if c.Network && !c.Standby && datadir.MayHaveSubscriptions(ctx, s.src, c.LSN) {
+		guard, libraryPath := datadir.SubscriptionGuard(s.source)
+		files, s.values["dynamic_library_path"] = append(files, guard), libraryPath
+		c.Differences = append(c.Differences, fmt.Sprintf("dynamic_library_path is '%s': %s", libraryPath, datadir.SubscriptionGuardReason))
+	}
+	if c.Standby {
+		for _, from := range s.request.Standby.Settings {
+			s.set(from[0], from[1], map[string]string{"hot_standby": "on"}[from[0]])
+		}
+		c.Differences = append(c.Differences, "once promoted, the standby runs the jobs of the source's extensions, and DROP SUBSCRIPTION there drops the slot on the publisher")
+	}
+	c.Notes = append(c.Notes, datadir.MissingLocales(ctx, s.src, c.LSN, s.locale)...)
+	c.Differences = slices.Concat(s.differences(), c.Differences, []string{datadir.NotCopied}, s.cluster.ConfigurationGaps())
+
+	s.values["everpage.lsn"] = c.LSN.String()
+	delete(s.values, "everpage.time") // the source may be a promoted clone
+	if !c.Time.IsZero() {
+		s.values["everpage.time"] = c.Time.Format("2006-01-02 15:04:05.999999Z07:00")
+	}
+	conf := fmt.Appendf(nil, "# A clone as of %s, made by everpage.\n", c.LSN)
+	for _, name := range slices.Sorted(maps.Keys(s.values)) {
+		conf = append(conf, pg.SettingLine(name, s.values[name])...)
+	}
+	return append(files, datadir.ConfigFile{Path: "postgresql.conf", Content: conf}), nil
+}
+
+// set gives a setting a value of the clone's own. standard is the source's value if its files name none.
+func (s *settings) set(name, value, standard string) {
+	was, ok := s.source[name]
+	if !ok {
+		was = standard
+	}
+	s.setFrom(name, value, was)
+}
+
+// setFrom is set where the source's value is known.
+func (s *settings) setFrom(name, value, was string) {
+	s.values[name] = value
+	switch {
+	case datadir.SameSetting(value, was):
+	case name == "primary_conninfo" || name == "restore_command": // they may hold passwords
+		s.changed = append(s.changed, name)
+	case was == "":
+		s.changed = append(s.changed, fmt.Sprintf("%s = '%s'", name, pg.Text(value)))
+	default:
+		s.changed = append(s.changed, fmt.Sprintf("%s = '%s' (source: '%s')", name, pg.Text(value), pg.Text(was)))
+	}
+}
+
+// differences describes the settings whose values are not the source's.
+func (s *settings) differences() []string {
+	notes := []string{"settings of the clone's own: " + strings.Join(s.changed, ", ")}
+	dropped := slices.DeleteFunc(slices.Sorted(maps.Keys(s.source)), func(name string) bool {
+		_, set := s.values[name]
+		return set
+	})
+	if len(dropped) > 0 {
+		notes = append(notes, "settings that the source has and the clone leaves at their defaults: "+pg.Text(strings.Join(dropped, ", ")))
+	}
+	return notes
+}
+
+// inherit takes over the source's settings that concern answers.
+func (s *settings) inherit() {
+	for _, name := range slices.Sorted(maps.Keys(s.source)) {
+		value := s.source[name]
+		if !inherits(name, s.clone.Standby) {
+			continue
+		}
+		if strings.HasPrefix(name, "lc_") && !strings.Contains(name, ".") && !s.locale(value) { // the server would not start
+			s.clone.Notes = append(s.clone.Notes, fmt.Sprintf("%s is 'C', because this machine lacks the source's locale %q", name, value))
+			value = "C"
+		}
+		if strings.Contains(value, pg.LeftOut) {
+			s.clone.Differences = append(s.clone.Differences, fmt.Sprintf("%s has %s in place of a password, since passwords are never taken from the source", name, pg.LeftOut))
+		}
+		s.values[name] = value
+	}
+}
+
+// preload takes over the libraries that the source preloads and this machine has.
+func (s *settings) preload(ctx context.Context) error {
+	installed := func(library string) ([]string, error) { return datadir.WithExtension(ctx, s.src, s.clone.LSN, library) }
+	for _, name := range preloading {
+		if s.source[name] == "" {
+			continue
+		}
+		have, err := preload(s.source[name], s.clone.Bin, s.request.Without, installed, s.cluster.Control.Major)
+		if err != nil {
+			return err
+		}
+		if name == "local_preload_libraries" { // these are loaded from $libdir/plugins alone, or no session starts
+			have = slices.DeleteFunc(have, func(library string) bool {
+				dir, _ := libraryDir(s.clone.Bin) // preload has found it
+				_, err := os.Stat(filepath.Join(dir, "plugins", library+".so"))
+				return err != nil
+			})
+		}
+		s.set(name, strings.Join(have, ","), "")
+	}
+	return nil
+}
+
+// local sets what depends on this machine, and what keeps the clone from acting on its own.
+func (s *settings) local(sockets string) {
+	if s.clone.Port == 0 {
+		s.set("listen_addresses", "", "localhost")
+	} else {
+		s.set("listen_addresses", "localhost", "localhost")
+		s.set("port", fmt.Sprint(s.clone.Port), fmt.Sprint(defaultPort))
+	}
+	s.set("unix_socket_directories", `"`+sockets+`"`, "")
+	s.set("unix_socket_permissions", "0700", "0777")
+	s.set("shared_buffers", "128MB", "128MB")
+	s.set("fsync", "on", "on")
+	s.set("full_page_writes", "on", "on")
+	s.set("recovery_init_sync_method", "fsync", "fsync") // syncfs would not reach what lies beside the mount
+	s.set("logging_collector", "off", "off")
+	s.set("max_logical_replication_workers", "0", "4")
+	if len(s.cluster.Tablespaces) > 0 { // 14.0 does not know the setting
+		s.set("allow_in_place_tablespaces", "on", "off")
+		s.clone.Differences = append(s.clone.Differences, "tablespaces are in the clone's own directory")
+	}
+	if !s.clone.Standby { // a standby may be promoted, and go on for years
+		// Else a clone of a source that allows more would read and write all of its old tables.
+		s.set("autovacuum_freeze_max_age", "2000000000", "200000000")
+		s.set("autovacuum_multixact_freeze_max_age", "2000000000", "400000000")
+	}
+}
+
+// limits sets the parameters that the WAL records. A standby needs at least its primary's (CheckRequiredParameterValues).
+func (s *settings) limits() {
+	source := &s.cluster.Control
+	k := *source
+	k.MaxConnections, k.MaxWALSenders = max(100, k.MaxConnections), max(10, k.MaxWALSenders)
+	k.MaxPreparedXacts = max(10, k.MaxPreparedXacts, int32(len(s.cluster.TwoPhase)))
+	k.MaxWorkerProcesses, k.WALLogHints = int32(s.request.Workers), false // with hints in the WAL, reading would write
+	if s.clone.Standby {
+		k.MaxWorkerProcesses, k.WALLogHints = max(k.MaxWorkerProcesses, source.MaxWorkerProcesses), source.WALLogHints
+	}
+	number := func(name string, value, was int32) { s.setFrom(name, fmt.Sprint(value), fmt.Sprint(was)) }
+	number("max_connections", k.MaxConnections, source.MaxConnections)
+	number("max_wal_senders", k.MaxWALSenders, source.MaxWALSenders)
+	number("max_prepared_transactions", k.MaxPreparedXacts, source.MaxPreparedXacts)
+	number("max_worker_processes", k.MaxWorkerProcesses, source.MaxWorkerProcesses)
+	number("max_locks_per_transaction", max(64, datadir.LocksPerTransaction(source, &k)), source.MaxLocksPerXact)
+	s.setFrom("wal_log_hints", fmt.Sprint(k.WALLogHints), fmt.Sprint(source.WALLogHints))
+	s.values["track_commit_timestamp"] = fmt.Sprint(k.TrackCommitTimestamp) // off would remove what there is
+	s.values["wal_level"] = "replica"
+	if k.WALLevel == pg.WALLevelLogical {
+		s.values["wal_level"] = "logical"
+	}
+	slots := []string{"max_replication_slots"}
+	if k.Major >= 18 {
+		slots = append(slots, "max_active_replication_origins")
+	}
+	for _, name := range slots { // the server does not start with fewer than it has origins
+		n, _ := strconv.Atoi(s.source[name]) // 0 if it is not set
+		s.set(name, fmt.Sprint(max(10, n, len(s.cluster.Origins))), "10")
+	}
+}
+
+// localAccess lets those in by the socket who may open its directory, and others on this machine by a role's password.
+const localAccess = `# TYPE  DATABASE  USER  ADDRESS       METHOD
 local   all       all                 trust
 host    all       all   127.0.0.1/32  md5
 host    all       all   ::1/128       md5
 `
 
-// locales tells which locales the machine has. One that it has not keeps a server from starting.
-func locales() func(string) bool {
-	plain := func(name string) string { return strings.ToLower(strings.ReplaceAll(name, "-", "")) }
-	have := map[string]bool{"": true, "c": true, "posix": true}
-	if out, err := exec.Command("locale", "-a").Output(); err == nil {
-		for name := range strings.FieldsSeq(string(out)) {
-			have[plain(name)] = true
-		}
+// access returns the clone's pg_hba.conf. A standby also serves standbys of its own, before and after a promotion.
+func (s *settings) access() string {
+	const note = "pg_hba.conf and pg_ident.conf are the clone's own: no password is needed on its socket, and a role's password on localhost"
+	if !s.clone.Standby {
+		s.clone.Differences = append(s.clone.Differences, note)
+		return localAccess
 	}
-	return func(name string) bool { return have[plain(name)] }
+	rules, known := datadir.ReplicationRules(s.cluster.Files)
+	if !known {
+		rules = []string{"host replication all 127.0.0.1/32 md5", "host replication all ::1/128 md5"}
+	}
+	rules = append([]string{"local replication all trust"}, rules...)
+	s.clone.Differences = append(s.clone.Differences, note+"; its lines for replication are: "+pg.Text(strings.Join(rules, "; ")))
+	return localAccess + strings.Join(rules, "\n") + "\n"
+}
+
+// Locales returns a function that tells whether this machine has a locale. If the machine cannot list its locales, all
+// are taken to exist, and the server decides.
+func Locales() func(string) bool {
+	plain := func(name string) string { return strings.ToLower(strings.ReplaceAll(name, "-", "")) }
+	list := sync.OnceValues(func() ([]string, error) {
+		out, err := exec.Command("locale", "-a").Output()
+		return strings.Fields(plain(string(out))), err
+	})
+	return func(name string) bool {
+		if name == "" || name == "C" || name == "POSIX" {
+			return true
+		}
+		have, err := list()
+		return err != nil || slices.Contains(have, plain(name))
+	}
 }

@@ -33,7 +33,9 @@ Without a target the newest readable LSN is restored. DIR must be absent or empt
 Tablespaces go to DIR.tablespaces/OID unless --tablespace-mapping names another place. With /mnt/fast=/mnt/fast one goes back to where the primary had it, if that is empty
 now.
 
-The copy listens on localhost only. Its archiving, standbys and subscriptions are switched off in postgresql.auto.conf.
+The copy has the source's settings of that moment, but does not act on other servers by itself. It listens on localhost only.
+Its archiving, standbys, subscriptions and the background jobs of extensions such as pg_cron are switched off in
+postgresql.auto.conf, and DROP SUBSCRIPTION cannot reach a publisher. Each difference is printed, with the command that undoes it.
 
 With --in-place the copy keeps all settings, since it is to replace the primary. Stop the primary and start the copy at its address. The cluster then follows
 the copy at once, without a new base backup. What the primary did after the target stays readable on its old branch (see everpage info). The target is kept for 7 days,
@@ -150,6 +152,14 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	}
 	if err != nil {
 		return err
+	}
+	if r.standby { // a long restore can outlive the WAL that the standby needs
+		short, cancel := context.WithTimeout(ctx, r.g.timeout)
+		defer cancel()
+		if err := r.client.CheckStandbyWAL(short, pageapi.Position{LSN: tree.At}); pageapi.CodeOf(err) == pageapi.OutOfWindow {
+			// Without pg_control no server starts on it.
+			return errors.Join(fmt.Errorf("%s is incomplete, remove it: %w", dir, err), os.Remove(filepath.Join(dir, datadir.ControlPath)))
+		}
 	}
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"everpage/cmd/clone"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )
@@ -64,6 +65,7 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 	o := datadir.Options{
 		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing,
 		TablespaceTarget: datadir.TablespacesBeside(dir, targets),
+		LocaleExists:     clone.Locales(),
 		PathExists: func(path string) bool {
 			_, err := os.Stat(path)
 			return err == nil

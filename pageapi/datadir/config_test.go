@@ -8,33 +8,6 @@ import (
 	"everpage/wal/pg"
 )
 
-func TestParseSetting(t *testing.T) {
-	for line, want := range map[string]string{
-		"a = 'b'\n":                  "a=b",
-		"  A.b  'c d' # e":           "a.b=c d",
-		"port=5433":                  "port=5433",
-		"port 5433#x":                "port=5433",
-		`x = 'it''s \'so\' \\ '`:     `x=it's 'so' \ `,
-		"include_if_exists 'x.conf'": "include_if_exists=x.conf",
-		"x = ''":                     "x=",
-		"# a = b":                    "",
-		"":                           "",
-		"a":                          "",
-		"a = # b":                    "",
-		"a = 'open":                  "",
-		"1a = 2":                     "",
-	} {
-		name, value, ok := parseSetting(line)
-		got := ""
-		if ok {
-			got = name + "=" + value
-		}
-		if got != want {
-			t.Errorf("%q is read as %q, want %q", line, got, want)
-		}
-	}
-}
-
 func configOf(t *testing.T, exists func(string) bool, files ...string) (map[string]string, []string) {
 	t.Helper()
 	s := newFake(15)
@@ -60,7 +33,7 @@ func configOf(t *testing.T, exists func(string) bool, files ...string) (map[stri
 func last(file, name string) string {
 	v := "absent"
 	for line := range strings.Lines(file) {
-		if n, value, ok := parseSetting(line); ok && n == name {
+		if n, value, ok := pg.ParseSetting(line); ok && n == name {
 			v = value
 		}
 	}
@@ -69,22 +42,22 @@ func last(file, name string) string {
 
 func TestConfigWithoutAny(t *testing.T) {
 	files, notes := configOf(t, nil)
-	if len(files) != 4 || len(notes) != 3 {
+	if len(files) != 4 || !containsAll(notes, "postgresql.conf is not", "pg_hba.conf is not", "pg_ident.conf is not", "max_logical_replication_workers is '0'", "max_prepared_transactions is '3'") {
 		t.Errorf("files %v, notes %v", files, notes)
 	}
 	if strings.Contains(files[hbaConf], "trust") || !strings.Contains(files[hbaConf], "local   all             all                                     peer") {
 		t.Error(files[hbaConf])
 	}
 	for name, want := range map[string]string{"archive_mode": "off", "synchronous_standby_names": "", "primary_conninfo": "", "listen_addresses": "localhost",
-		"max_connections": "100", "max_prepared_transactions": "3", "max_worker_processes": "8", "max_wal_senders": "10", "max_locks_per_transaction": "64",
-		"wal_level": "replica", "ssl": "absent", "max_logical_replication_workers": "0"} {
+		"max_connections": "absent", "max_prepared_transactions": "3", "max_worker_processes": "absent", "max_wal_senders": "absent", "max_locks_per_transaction": "absent",
+		"wal_level": "absent", "ssl": "absent", "max_logical_replication_workers": "0"} {
 		if got := last(files[autoConf], name); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)
 		}
 	}
 }
 
-// TestConfigWithoutPasswords: whoever has the copy take the primary's place is told which passwords to write again.
+// TestConfigWithoutPasswords: whoever makes a copy is told which passwords to write again.
 func TestConfigWithoutPasswords(t *testing.T) {
 	for _, inPlace := range []bool{true, false} {
 		s := newFake(15)
@@ -96,7 +69,7 @@ func TestConfigWithoutPasswords(t *testing.T) {
 		o.InPlace = inPlace
 		notes := strings.Join(plan(t, s, o).Notes, "\n")
 		for _, want := range []string{"postgresql.conf: passwords are never taken", "PGPASSWORD=left_out a %p", "pg_hba.conf: passwords are never taken"} {
-			if strings.Contains(notes, want) != inPlace {
+			if !strings.Contains(notes, want) {
 				t.Errorf("in place %v, the notes are\n%s", inPlace, notes)
 			}
 		}
@@ -131,7 +104,7 @@ func TestConfigOfTheSource(t *testing.T) {
 	if auto := files[autoConf]; last(auto, "listen_addresses") != "localhost" || last(auto, "ssl") != "off" || last(auto, "external_pid_file") != "absent" {
 		t.Error(auto)
 	}
-	if len(notes) != 12 || !slices.ContainsFunc(notes, func(n string) bool { return strings.Contains(n, "/var/lib/postgresql/15/main") }) {
+	if len(notes) != 16 || !slices.ContainsFunc(notes, func(n string) bool { return strings.Contains(n, "/var/lib/postgresql/15/main") }) {
 		t.Errorf("%d notes: %s", len(notes), strings.Join(notes, "\n"))
 	}
 }
@@ -219,7 +192,7 @@ func TestAccessOfTheSource(t *testing.T) {
 		"include_if_exists none.conf|include /there/x.conf|local include all trust"; got != want {
 		t.Errorf("15: %q, want %q", got, want)
 	}
-	if len(notes) != 3 || len(kept(identConf)) != 0 {
+	if strings.Count(strings.Join(notes, "\n"), "is left out") != 3 || len(kept(identConf)) != 0 {
 		t.Errorf("15: %q, %q", notes, kept(identConf))
 	}
 	r := confReader{files: map[string]*ConfigFile{hbaConf: {Content: []byte(hba)}, "sub/more.conf": {Content: []byte("local @users all peer\nlocal all all peer\n")}},
@@ -254,7 +227,7 @@ func TestSettingsFitTogether(t *testing.T) {
 		{19, 100, pg.WALLevelMinimal, "summarize_wal = on\narchive_mode = always", false, "summarize_wal=off"},
 		{16, 100, pg.WALLevelMinimal, "summarize_wal = on\narchive_mode = always", true, "archive_mode=off"},
 	} {
-		r := confReader{files: map[string]*ConfigFile{mainConf: {Content: []byte(c.conf)}}, settings: map[string]string{}, read: map[string]bool{}}
+		r := newConfReader([]ConfigFile{{Path: mainConf, Content: []byte(c.conf)}})
 		r.rewrite(mainConf)
 		var got []string
 		for _, f := range r.fit(&pg.ControlFile{Major: c.major, MaxConnections: c.connections, WALLevel: c.level}, c.inPlace) {
@@ -263,5 +236,71 @@ func TestSettingsFitTogether(t *testing.T) {
 		if strings.Join(got, " ") != c.want {
 			t.Errorf("%d with %d connections and %q: %v, want %s", c.major, c.connections, c.conf, got, c.want)
 		}
+	}
+}
+
+func containsAll(notes []string, texts ...string) bool {
+	return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(strings.Join(notes, "\n"), text) })
+}
+
+// Absolute paths into the source's data directory lead to the copy's own files, also where that directory is not known.
+func TestAbsolutePathsIntoTheDataDirectory(t *testing.T) {
+	for _, report := range []pg.Report{{}, {DataDirectory: "/pg/data"}} {
+		files, _ := configOf(t, nil, pg.ReportFile, string(report.Format()),
+			mainConf, "include_dir '/pg/data/conf.d'\nhba_file = '/pg/data/access/hba.conf'\nlog_directory = '../log'\n",
+			"conf.d/a.conf", "include '/pg/data/more.conf'\n", "more.conf", "work_mem = 33MB\n", "access/hba.conf", "local all all reject\n", hbaConf, "local all all trust\n")
+		got := []string{last(files[mainConf], "include_dir"), last(files["conf.d/a.conf"], "include"), last(files[mainConf], "log_directory"), files[hbaConf], files[pg.ReportFile]}
+		if want := []string{"conf.d", "../more.conf", "absent", "local all all reject\n", ""}; !slices.Equal(got, want) {
+			t.Errorf("data directory %q: %q, want %q", report.DataDirectory, got, want)
+		}
+	}
+}
+
+func TestSettingsInTheServersOrder(t *testing.T) {
+	report := pg.Report{DataDirectory: "/data", Settings: []pg.ReportedSetting{
+		{Name: "b", Value: "outside", Origin: "/etc/b.conf"}, {Name: "c", Value: "argument", Origin: pg.FromCommandLine}}}
+	got := Settings([]ConfigFile{{Path: pg.ReportFile, Content: report.Format()}, {Path: "twice.conf", Content: []byte("a = twice")},
+		{Path: mainConf, Content: []byte("include 'twice.conf'\na = main\nb = main\ninclude 'twice.conf'")}, {Path: autoConf, Content: []byte("c = auto")}})
+	if got["a"] != "twice" || got["b"] != "outside" || got["c"] != "argument" {
+		t.Error(got)
+	}
+}
+
+// A locale that the machine lacks would keep the server from starting. Only an independent copy does without it.
+func TestSettingWithoutItsLocale(t *testing.T) {
+	for inPlace, want := range map[bool]string{false: "C", true: "it_IT"} {
+		s := newFake(15)
+		s.cluster.Files = []ConfigFile{{Path: mainConf, Content: []byte("lc_monetary = it_IT\n")}}
+		o := s.options()
+		o.InPlace, o.LocaleExists = inPlace, func(string) bool { return false }
+		tree := plan(t, s, o)
+		var files []ConfigFile
+		for _, e := range tree.Entries() {
+			if e.Path == mainConf || e.Path == autoConf {
+				files = append(files, ConfigFile{Path: e.Path, Content: contentOf(t, e)})
+			}
+		}
+		if got := Settings(files)["lc_monetary"]; got != want || !containsAll(tree.Notes, "lc_monetary is '"+want, "it_IT") {
+			t.Errorf("in place %v: %q, want %q; notes: %q", inPlace, got, want, tree.Notes)
+		}
+	}
+}
+
+func TestReplicationRules(t *testing.T) {
+	const hba = `local replication all peer
+host all all 0.0.0.0/0 trust
+host "replication" all 0.0.0.0/0 trust
+host replication bad 0.0.0.0/0 reject
+host all,replication a,"b c" 10.0.0.0 255.0.0.0 trust
+hostssl replication +d .example.org scram-sha-256
+hostssl replication all ::/0 scram-sha-256 clientcert=verify-full
+host replication all samenet ldap ldapserver=x
+host replication @banned all reject
+host replication all all md5
+`
+	want := []string{"host replication bad 0.0.0.0/0 reject", `host replication a,"b c" 10.0.0.0 255.0.0.0 md5`, "hostssl replication +d .example.org scram-sha-256",
+		"hostssl replication all ::/0 reject", "host replication all samenet reject"}
+	if got, known := ReplicationRules([]ConfigFile{{Path: hbaConf, Content: []byte(hba)}}); !known || !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
 	}
 }

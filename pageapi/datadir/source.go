@@ -72,17 +72,6 @@ const (
 	AllFilesKnown                   // they are those of the LSN
 )
 
-// note is what whoever starts the copy must know of its configuration.
-func (k FilesKnown) note() []string {
-	switch k {
-	case FilesOfBackup:
-		return []string{"the configuration files are those of the base backup: what ALTER SYSTEM or an editor changed later is not in the copy"}
-	case SettingsKnown:
-		return []string{"settings are as they were at that moment, but pg_hba.conf and pg_ident.conf may be older: the role that follows the primary may not read them. GRANT pg_read_all_settings to it, and EXECUTE ON FUNCTION pg_read_binary_file(text, bigint, bigint, boolean)"}
-	}
-	return nil
-}
-
 // Database is a database's directory in its default tablespace.
 type Database struct {
 	Spc, DB pg.Oid

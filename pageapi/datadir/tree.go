@@ -184,6 +184,7 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	if err != nil {
 		return nil, err
 	}
+	c = asConfigured(c, o.Current)
 	b := &builder{src: src, o: o, c: c, major: c.Control.Major, seen: map[string]bool{}, missing: map[pg.RelFileLocator]bool{},
 		patches: map[pg.RelFork][]patch{}}
 	b.tree = &Tree{At: o.At, Major: b.major, Timeline: o.Timeline, Checksums: c.Control.DataChecksumVersion != 0, src: src}

@@ -84,6 +84,9 @@ func SettingLine(name, value string) string {
 // ReportFile is the name under which a Report is kept among a server's configuration files. The server has no such file.
 const ReportFile = "everpage.report.conf"
 
+// ReportedSection begins the part of postgresql.auto.conf that is made from pg_settings, where the files cannot be read.
+const ReportedSection = "# What the server ran with. The role that follows it may not read its files.\n"
+
 // Origins of a ReportedSetting other than a file.
 const (
 	FromCommandLine = "the command line"
@@ -98,7 +101,9 @@ type Report struct {
 	// CustomUnknown is set if the role may not read pg_file_settings. Custom settings are not in pg_settings, so only
 	// those are known whose names appear in a known file.
 	CustomUnknown bool
-	Settings      []ReportedSetting
+	// PendingRestart names the settings whose value in the files takes effect only when the server restarts.
+	PendingRestart []string
+	Settings       []ReportedSetting
 }
 
 // ReportedSetting is a server-wide setting that is in force.
@@ -111,6 +116,7 @@ type ReportedSetting struct {
 const (
 	reportOrigin        = "everpage.origin" // of the lines that follow
 	reportCustomUnknown = "everpage.custom_unknown"
+	reportPending       = "everpage.pending_restart"
 )
 
 // Format returns the report in the syntax of a configuration file.
@@ -121,6 +127,7 @@ func (r Report) Format() []byte {
 	b.WriteString(SettingLine("config_file", r.ConfigFile))
 	b.WriteString(SettingLine("data_checksums", r.DataChecksums))
 	b.WriteString(SettingLine(reportCustomUnknown, strconv.FormatBool(r.CustomUnknown)))
+	b.WriteString(SettingLine(reportPending, strings.Join(r.PendingRestart, " ")))
 	origin := ""
 	for _, s := range r.Settings {
 		if s.Origin != origin {
@@ -150,6 +157,8 @@ func ParseReport(content []byte) (r Report) {
 			r.DataChecksums = value
 		case name == reportCustomUnknown:
 			r.CustomUnknown = value == "true"
+		case name == reportPending && value != "":
+			r.PendingRestart = strings.Fields(value)
 		}
 	}
 	return r

@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"context"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -40,8 +38,9 @@ const maxConfFile = 1 << 20
 // Passwords are left out.
 func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFiles, error) {
 	r := fileReader{c: c, known: known, out: ServerFiles{Files: map[string][]byte{}}}
-	// Paths and values are bytes: in this encoding the server sends them as they are.
-	if _, err := c.rows(ctx, "SET client_encoding = 'SQL_ASCII'; SET standard_conforming_strings = on"); err != nil {
+	// Paths and values are bytes: in this encoding the server sends them as they are. ALTER DATABASE SET role must not
+	// take away the privileges of the role that logged in.
+	if _, err := c.rows(ctx, "SET client_encoding = 'SQL_ASCII'; SET role = none"); err != nil {
 		return r.out, err
 	}
 	err := r.all(ctx)
@@ -63,6 +62,11 @@ type fileReader struct {
 }
 
 func (r *fileReader) all(ctx context.Context) error {
+	settings, err := r.settingsInForce(ctx)
+	if err != nil {
+		return err
+	}
+	r.out.Files[pg.ReportFile] = settings.report().Format()
 	row, err := r.c.row(ctx, `SELECT pg_has_role('pg_read_all_settings', 'usage') AND has_function_privilege('pg_read_binary_file(text,bigint,bigint,boolean)', 'execute'),
 		has_function_privilege('pg_stat_file(text,boolean)', 'execute')`, 2)
 	if err != nil {
@@ -70,9 +74,9 @@ func (r *fileReader) all(ctx context.Context) error {
 	}
 	r.timed = string(row[1]) == "t"
 	if string(row[0]) == "t" {
-		err = r.files(ctx)
+		err = r.files(ctx, settings)
 	} else {
-		err = r.settings(ctx)
+		r.settingsOnly(settings)
 	}
 	if err != nil {
 		return err
@@ -92,7 +96,7 @@ func FilesLoaded(ctx context.Context, c *Conn) (pg.Timestamp, error) {
 }
 
 // files reads the files themselves.
-func (r *fileReader) files(ctx context.Context) error {
+func (r *fileReader) files(ctx context.Context, settings *serverSettings) error {
 	row, err := r.c.row(ctx, "SELECT current_setting('data_directory'), current_setting('config_file'), current_setting('hba_file'), current_setting('ident_file')", 4)
 	if err != nil {
 		return err
@@ -104,7 +108,12 @@ func (r *fileReader) files(ctx context.Context) error {
 			list = append(list, p)
 		}
 	}
-	queries := []string{"SELECT DISTINCT sourcefile FROM pg_settings WHERE sourcefile IS NOT NULL"}
+	for _, s := range settings.inForce {
+		if p, inside := r.below(s.Origin); inside {
+			list = append(list, p)
+		}
+	}
+	var queries []string
 	if r.c.major >= 16 { // files that others include
 		for _, f := range []string{"pg_hba_file_rules", "pg_ident_file_mappings"} {
 			queries = append(queries, fmt.Sprintf("SELECT DISTINCT file_name FROM %s", f))
@@ -124,26 +133,30 @@ func (r *fileReader) files(ctx context.Context) error {
 			}
 		}
 	}
-	if p, inside := r.below(string(row[1])); inside {
+	if p, _ := r.below(string(row[1])); p == mainConf {
 		list = append(list, p)
 	} else { // as Debian has it
-		lines, err := r.lines(ctx, "source = 'configuration file' AND sourcefile IS DISTINCT FROM current_setting('data_directory') || '/"+autoConf+"'")
-		if err != nil {
-			return err
-		}
-		r.out.Files[mainConf] = append([]byte("# What "+string(row[1])+" and the files that it includes set.\n"), lines...)
+		lines := settings.lines(func(s pg.ReportedSetting) bool {
+			p, _ := r.below(s.Origin)
+			return p != autoConf
+		})
+		r.out.Files[mainConf] = fmt.Appendf(nil, "# What %q and the files that it includes set.\n%s", row[1], lines)
 	}
-	slices.Sort(list)
-	for _, p := range slices.Compact(list) {
-		if _, done := r.out.Files[p]; !done {
-			if err := r.read(ctx, p, p); err != nil {
+	for i, name := range []string{hbaConf, identConf} {
+		if p, _ := r.below(string(row[2+i])); p != name {
+			list = slices.DeleteFunc(list, func(p string) bool { return p == name }) // the server does not use that one
+			if err := r.read(ctx, string(row[2+i]), name); err != nil {
 				return err
 			}
 		}
 	}
-	for i, name := range []string{hbaConf, identConf} {
-		if _, inside := r.below(string(row[2+i])); !inside {
-			if err := r.read(ctx, string(row[2+i]), name); err != nil {
+	slices.Sort(list)
+	for _, p := range slices.Compact(list) {
+		if k, err := pg.Classify(p); err != nil || k.Kind != pg.FileConfig {
+			continue // no copy gets it; the report has its settings
+		}
+		if _, done := r.out.Files[p]; !done {
+			if err := r.read(ctx, p, p); err != nil {
 				return err
 			}
 		}
@@ -164,7 +177,7 @@ func (r *fileReader) read(ctx context.Context, from, name string) error {
 	if r.timed {
 		changed = fmt.Sprintf("coalesce((pg_stat_file(%s, true)).modification > pg_conf_load_time(), false)", quoteLiteral(from))
 	}
-	rows, err := r.c.rows(ctx, fmt.Sprintf("SELECT pg_read_binary_file(%s, 0, %d, true), %s", quoteLiteral(from), maxConfFile+1, changed))
+	rows, err := r.c.rows(ctx, fmt.Sprintf("SELECT encode(pg_read_binary_file(%s, 0, %d, true), 'hex'), %s", quoteLiteral(from), maxConfFile+1, changed))
 	if err != nil && sqlState(err) == "" {
 		return err
 	}
@@ -184,7 +197,7 @@ func (r *fileReader) read(ctx context.Context, from, name string) error {
 		}
 		return nil
 	}
-	b, err := hex.DecodeString(strings.TrimPrefix(string(rows[0][0]), `\x`))
+	b, err := hex.DecodeString(string(rows[0][0]))
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
@@ -196,50 +209,19 @@ func (r *fileReader) read(ctx context.Context, from, name string) error {
 	return nil
 }
 
-// told begins the part of postgresql.auto.conf that is made of what a server says of its settings.
-const told = "# What the server ran with. The role that follows it may not read its files.\n"
-
-var settingName = regexp.MustCompile(`(?m)^[ \t]*([A-Za-z_][A-Za-z0-9_.]*)[ \t]*[= \t][ \t]*[^ \t\n]`)
-
-// settings makes the end of postgresql.auto.conf out of what any role may know: settings that come from files, and those that came from there once.
-func (r *fileReader) settings(ctx context.Context) error {
+// settingsOnly ends postgresql.auto.conf with what any role may know: the settings that come from files, and the defaults
+// of those that came from there once.
+func (r *fileReader) settingsOnly(settings *serverSettings) {
 	r.out.Partly = true
-	names := []string{"''"}
-	for p, b := range r.known {
-		if path.Ext(p) == ".conf" && p != hbaConf && p != identConf {
-			for _, m := range settingName.FindAllSubmatch(b, -1) {
-				names = append(names, quoteLiteral(strings.ToLower(string(m[1]))))
-			}
+	lines := settings.lines(func(pg.ReportedSetting) bool { return true })
+	for _, name := range r.knownNames() {
+		if s, ok := settings.rows[name]; ok && s.source == "default" && !slices.Contains(ownPlace, name) {
+			lines += pg.SettingLine(name, s.value)
 		}
 	}
-	slices.Sort(names)
-	lines, err := r.lines(ctx, "source = 'configuration file' OR source = 'default' AND lower(name) IN ("+strings.Join(slices.Compact(names), ", ")+")")
-	if err != nil {
-		return err
-	}
-	before, _, _ := bytes.Cut(r.known[autoConf], []byte(told))
+	before, _, _ := bytes.Cut(r.known[autoConf], []byte(pg.ReportedSection))
 	if len(before) > 0 && before[len(before)-1] != '\n' {
 		before = append(slices.Clip(before), '\n')
 	}
-	r.out.Files[autoConf] = slices.Concat(before, []byte(told), lines)
-	return nil
-}
-
-// lines are settings as a configuration file has them. Numbers without a unit are in the setting's own.
-func (r *fileReader) lines(ctx context.Context, where string) ([]byte, error) {
-	rows, err := r.c.rows(ctx, `SELECT name, reset_val FROM pg_settings WHERE context <> 'internal' AND (`+where+`) ORDER BY name COLLATE "C"`)
-	if err != nil {
-		return nil, err
-	}
-	var b []byte
-	for _, row := range rows {
-		if len(row) != 2 {
-			return nil, errors.New("a setting without a value")
-		}
-		if name := string(row[0]); !slices.Contains(ownPlace, name) {
-			value := strings.NewReplacer(`\`, `\\`, `'`, `''`, "\n", `\n`).Replace(string(row[1]))
-			b = fmt.Appendf(b, "%s = '%s'\n", name, value)
-		}
-	}
-	return b, nil
+	r.out.Files[autoConf] = slices.Concat(before, []byte(pg.ReportedSection+lines))
 }

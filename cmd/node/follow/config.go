@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
@@ -169,14 +170,8 @@ func (c *Config) ask(ctx context.Context, all bool) (err error) {
 		c.seen = seen
 		return nil
 	}
-	// They are in force since the server read them: what committed later has seen them.
-	v.LSN = p.Readable
-	next, ok, err := f.store.FirstCommitAfter(st.Branch, now.Loaded, false)
-	if err != nil {
+	if v.LSN, err = c.inForceSince(st.Branch, p, now.Loaded, !known); err != nil {
 		return err
-	}
-	if ok {
-		v.LSN = next.Start
 	}
 	if !known {
 		f.log.Info("the cluster keeps the primary's configuration files", "since", v.LSN, "only_settings", v.Partly)
@@ -185,6 +180,36 @@ func (c *Config) ask(ctx context.Context, all bool) (err error) {
 		c.seen = seen
 	}
 	return err
+}
+
+// inForceSince returns the LSN from which the files that a server loaded at some time count: that of the first commit or
+// restore point after that time. The first files that are known count from the beginning unless a commit preceded them.
+func (c *Config) inForceSince(branch uint32, p chunk.Progress, loaded pg.Timestamp, first bool) (pg.LSN, error) {
+	store, since := c.f.store, p.Readable
+	next, ok, err := store.FirstCommitAfter(branch, loaded, false)
+	if err != nil {
+		return 0, err
+	}
+	if ok {
+		since = next.Start
+	}
+	points, err := store.AllRestorePoints(branch)
+	if err != nil {
+		return 0, err
+	}
+	for _, point := range points {
+		if point.Time > loaded {
+			since = min(since, point.Start)
+		}
+	}
+	if !first {
+		return since, nil
+	}
+	oldest, ok, err := store.FirstCommitAfter(branch, 0, true)
+	if !ok || oldest.Time > loaded {
+		since = min(since, p.Consistent)
+	}
+	return since, err
 }
 
 // want has watch ask soon.

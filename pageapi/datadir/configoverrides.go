@@ -1,0 +1,306 @@
+package datadir
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/wal/pg"
+)
+
+// override is a setting that a copy gets in place of its source's, and the reason.
+type override struct{ name, value, why string }
+
+// overrides returns the settings that postgresql.auto.conf ends with. Of two with one name the later counts.
+func (b *builder) overrides(ctx context.Context, r *confReader) []override {
+	k := b.parameters()
+	serving := b.o.InPlace || b.o.Standby != nil
+	out := slices.Concat(b.pins(r, &k), r.fit(&k, serving), r.tls(), b.locales(r))
+	switch {
+	case b.o.Standby != nil:
+		out = append(out, r.standbyIsolation(b.major)...)
+	case !b.o.InPlace:
+		out = append(out, b.isolation(ctx, r, &k)...)
+	case number(r.settings, "wal_keep_size", 0) == 0:
+		out = append(out, override{"wal_keep_size", "1GB", "there are no replication slots yet, so this keeps WAL until all standbys follow"})
+	}
+	return append(out, b.recoverySettings(r.settings)...)
+}
+
+// apply appends the overrides to postgresql.auto.conf, which the server reads last, and notes those that change a value.
+func (r *confReader) apply(overrides []override) {
+	auto := r.files[autoConf]
+	for i, o := range overrides {
+		if slices.ContainsFunc(overrides[i+1:], func(later override) bool { return later.name == o.name }) {
+			continue
+		}
+		auto.Content = fmt.Appendf(endLine(auto.Content), "# Set by Everpage: %s.\n%s", strings.Join(strings.Fields(o.why), " "), pg.SettingLine(o.name, o.value))
+		was, set := r.source[o.name]
+		undo := fmt.Sprintf("ALTER SYSTEM SET %s = '%s'", o.name, strings.ReplaceAll(was, "'", "''"))
+		if !set {
+			was, undo = defaults[o.name], "ALTER SYSTEM RESET "+o.name
+		}
+		switch {
+		case SameSetting(was, o.value):
+		case o.name == "primary_conninfo" || o.name == "restore_command": // they may hold passwords
+			r.notes = append(r.notes, fmt.Sprintf("%s is not the source's: %s", o.name, o.why))
+		default:
+			r.notes = append(r.notes, fmt.Sprintf("%s is '%s' in postgresql.auto.conf: %s; to undo: %s", o.name, pg.Text(o.value), o.why, pg.Text(undo)))
+		}
+	}
+}
+
+// defaults are PostgreSQL's values for settings that a copy may override, where they are not empty and the same in all
+// major versions.
+var defaults = map[string]string{
+	"archive_mode": "off", "hot_standby": "on", "listen_addresses": "localhost", "recovery_target_timeline": "latest",
+	"wal_level": "replica", "wal_log_hints": "off", "track_commit_timestamp": "off",
+}
+
+// SameSetting reports whether two values of a setting are the same but for their spelling.
+func SameSetting(a, b string) bool {
+	plain := func(v string) string {
+		switch strings.ToLower(v) {
+		case "on", "true", "yes":
+			return "on"
+		case "off", "false", "no":
+			return "off"
+		}
+		return v
+	}
+	return plain(a) == plain(b)
+}
+
+// parameters returns pg_control with the parameters that the copy must run with. A standby replays all WAL from its
+// checkpoint to the present, so it needs the larger limits of the two.
+func (b *builder) parameters() pg.ControlFile {
+	k := b.c.Control
+	if b.o.Current != nil {
+		now := &b.o.Current.Control
+		k.WALLevel, k.WALLogHints, k.TrackCommitTimestamp = now.WALLevel, now.WALLogHints, now.TrackCommitTimestamp
+		k.MaxConnections, k.MaxWorkerProcesses = max(k.MaxConnections, now.MaxConnections), max(k.MaxWorkerProcesses, now.MaxWorkerProcesses)
+		k.MaxWALSenders, k.MaxLocksPerXact = max(k.MaxWALSenders, now.MaxWALSenders), max(k.MaxLocksPerXact, now.MaxLocksPerXact)
+		k.MaxPreparedXacts = max(k.MaxPreparedXacts, now.MaxPreparedXacts)
+	}
+	return k
+}
+
+// pins returns the parameters that the WAL records and the files disagree with. The others are not pinned, since
+// postgresql.auto.conf would hide later edits of postgresql.conf.
+func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
+	const ranWith = "the WAL shows that the source ran with this, although its files say otherwise"
+	level := strings.ToLower(r.settings["wal_level"])
+	if level != "minimal" && level != "logical" {
+		level = "replica"
+	}
+	levels := [...]string{pg.WALLevelMinimal: "minimal", pg.WALLevelReplica: "replica", pg.WALLevelLogical: "logical"}
+	if k.WALLevel >= 0 && int(k.WALLevel) < len(levels) && levels[k.WALLevel] != level {
+		out = append(out, override{"wal_level", levels[k.WALLevel], ranWith})
+	}
+	onOff := func(name string, on bool) {
+		if on == isOff(r.settings[name]) {
+			out = append(out, override{name, map[bool]string{true: "on", false: "off"}[on], ranWith})
+		}
+	}
+	onOff("wal_log_hints", k.WALLogHints)
+	onOff("track_commit_timestamp", k.TrackCommitTimestamp)
+	limit := func(name string, needed int32, standard int64) {
+		if n := number(r.settings, name, standard); n < int64(needed) || n > int64(needed) && b.o.Standby == nil {
+			out = append(out, override{name, fmt.Sprint(needed), ranWith})
+		}
+	}
+	limit("max_connections", k.MaxConnections, 100)
+	limit("max_worker_processes", k.MaxWorkerProcesses, 8)
+	limit("max_wal_senders", k.MaxWALSenders, 10)
+	limit("max_prepared_transactions", max(k.MaxPreparedXacts, int32(len(b.c.TwoPhase))), 0)
+	locks := int64(64)
+	if k.Major >= 19 {
+		locks = 128
+	}
+	limit("max_locks_per_transaction", k.MaxLocksPerXact, locks)
+	origins := "max_replication_slots"
+	if k.Major >= 18 {
+		origins = "max_active_replication_origins"
+	}
+	if n := int64(len(b.c.Origins)); n > number(r.settings, origins, 10) {
+		out = append(out, override{origins, fmt.Sprint(n), "the server does not start with fewer than it has replication origins"})
+	}
+	return out
+}
+
+// isolation returns the settings that keep an independent copy from acting on its source's surroundings.
+func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFile) []override {
+	out := []override{
+		{"archive_mode", "off", "the copy must not write to its source's archive, so archive_command and archive_library are not used"},
+		{"synchronous_standby_names", "", "no commit would end, as the source's standbys don't follow the copy"},
+		{"primary_conninfo", "", "the copy is no standby"},
+		{"primary_slot_name", "", "the copy is no standby"},
+		{"listen_addresses", "localhost", "the source's clients must not come to the copy"},
+		{"max_logical_replication_workers", "0", "subscriptions would take changes from the source's publishers"},
+	}
+	if !isOff(r.settings["bonjour"]) {
+		out = append(out, override{"bonjour", "off", "the source's clients must not come to the copy"})
+	}
+	if libraries := withWorkers(r.settings["shared_preload_libraries"]); len(libraries) > 0 && k.MaxWorkerProcesses > 0 {
+		out = append(out, override{"max_worker_processes", "0",
+			fmt.Sprintf("background workers of %s could run jobs against the source or other servers (queries are not parallel either)", pg.Text(strings.Join(libraries, ", ")))})
+		without := *k
+		without.MaxWorkerProcesses = 0
+		out = append(out, override{"max_locks_per_transaction", fmt.Sprint(LocksPerTransaction(k, &without)), "the lock table keeps the source's size without background workers"})
+	}
+	if b.hasSubscriptions(ctx) {
+		file, libraryPath := SubscriptionGuard(r.settings)
+		r.files[file.Path] = &file
+		out = append(out, override{"dynamic_library_path", libraryPath, SubscriptionGuardReason})
+	}
+	return out
+}
+
+// passive are libraries that start no background worker, or one that stays within its own server.
+var passive = []string{"auth_delay", "auto_explain", "passwordcheck", "pg_hint_plan", "pg_prewarm", "pg_stat_statements", "pgaudit", "plpgsql"}
+
+// withWorkers returns the libraries of a list that are not known to be passive.
+func withWorkers(list string) (names []string) {
+	for name := range strings.SplitSeq(list, ",") {
+		if name = strings.Trim(strings.TrimSpace(name), `"`); name == "" {
+			continue
+		}
+		if name = strings.TrimSuffix(path.Base(name), ".so"); !slices.Contains(passive, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// LocksPerTransaction returns the max_locks_per_transaction with which a server that has the limits of copied gets a
+// lock table at least as large as the source's. The table has that many entries for each process and each prepared
+// transaction (NLOCKENTS).
+func LocksPerTransaction(source, copied *pg.ControlFile) int32 {
+	holders := func(k *pg.ControlFile) int64 {
+		return max(1, int64(k.MaxConnections)+int64(k.MaxWorkerProcesses)+int64(k.MaxWALSenders)+int64(k.MaxPreparedXacts))
+	}
+	entries := int64(source.MaxLocksPerXact) * holders(source)
+	return max(source.MaxLocksPerXact, int32((entries+holders(copied)-1)/holders(copied)))
+}
+
+// standbyIsolation returns overrides for settings that a primary ignores, but with which its new standby would act on
+// the archive or on other standbys. They are mostly left from when the source was a standby itself.
+func (r *confReader) standbyIsolation(major pg.Major) (out []override) {
+	if strings.EqualFold(r.settings["archive_mode"], "always") {
+		out = append(out, override{"archive_mode", "on", "the standby must not write to its source's archive until it is promoted"})
+	}
+	leftovers := []override{
+		{"archive_cleanup_command", "", "it would remove WAL that other servers may need"},
+		{"recovery_end_command", "", "it was written for another server's recovery"},
+		{"primary_conninfo", "", "it names the source's former primary"},
+		{"primary_slot_name", "", "that slot belongs to another standby"},
+	}
+	if major < 16 {
+		leftovers = append(leftovers, override{"promote_trigger_file", "", "a file meant for another server would promote this standby"})
+	}
+	for _, o := range leftovers {
+		if r.settings[o.name] != "" {
+			out = append(out, o)
+		}
+	}
+	return out
+}
+
+// tls switches TLS off if the server would not start with it, and notes files that stay in the source's data directory.
+func (r *confReader) tls() []override {
+	if r.tlsIncomplete() {
+		return []override{{"ssl", "off", "a file that it needs is not here: private keys are never taken from the source, and neither is what lies outside of its data directory"}}
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
+		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !isOff(r.settings["ssl"]) {
+			r.notes = append(r.notes, fmt.Sprintf("%s is '%s', in the source's data directory: the copy does not start without that file", name, r.settings[name]))
+		}
+	}
+	return nil
+}
+
+// locales replaces locales that this machine lacks, since no server starts with them. A copy that is to serve the
+// source's clients only gets a note: another lc_monetary would change what stored amounts mean.
+func (b *builder) locales(r *confReader) (out []override) {
+	for _, name := range []string{"lc_messages", "lc_monetary", "lc_numeric", "lc_time"} {
+		locale := r.settings[name]
+		switch {
+		case locale == "" || b.o.LocaleExists == nil || b.o.LocaleExists(locale):
+		case b.o.InPlace || b.o.Standby != nil:
+			r.notes = append(r.notes, fmt.Sprintf("%s is '%s', a locale that this machine lacks: install it, or the server does not start here", name, locale))
+		default:
+			out = append(out, override{name, "C", fmt.Sprintf("this machine lacks the locale %q", locale)})
+		}
+	}
+	return out
+}
+
+// noteReportedSection names the settings that postgresql.auto.conf has only because the source's files could not be read.
+func (r *confReader) noteReportedSection() {
+	_, section, _ := bytes.Cut(r.files[autoConf].Content, []byte(pg.ReportedSection))
+	var names []string
+	for line := range strings.Lines(string(section)) {
+		if name, _, ok := pg.ParseSetting(line); ok {
+			names = append(names, name)
+		}
+	}
+	if len(names) > 0 {
+		r.notes = append(r.notes, "postgresql.auto.conf has the source's values of these settings, and hides later edits of postgresql.conf until ALTER SYSTEM RESET: "+strings.Join(names, ", "))
+	}
+}
+
+// number returns the value of an integer setting without its unit, or standard if it is not set.
+func number(settings map[string]string, name string, standard int64) int64 {
+	v := settings[name]
+	if n, err := strconv.ParseInt(v, 0, 64); err == nil {
+		return n
+	}
+	if n, err := strconv.ParseFloat(strings.TrimRight(v, " kMGTB"), 64); err == nil {
+		return int64(n)
+	}
+	return standard
+}
+
+// fit finds settings that no server starts with beside those that the WAL tells, which may be younger than the files (PostmasterMain of 14 to 19).
+func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
+	superuser, reserved, connections := number(r.settings, "superuser_reserved_connections", 3), int64(0), int64(k.MaxConnections)
+	if k.Major >= 16 {
+		reserved = number(r.settings, "reserved_connections", 0)
+	}
+	if superuser+reserved >= connections {
+		why := fmt.Sprintf("reserved connections must be less than max_connections, which is %d", connections)
+		if reserved > 0 {
+			out = append(out, override{"reserved_connections", "0", why})
+		}
+		if superuser >= connections || reserved == 0 {
+			out = append(out, override{"superuser_reserved_connections", fmt.Sprint(min(3, connections-1)), why})
+		}
+	}
+	if k.WALLevel != pg.WALLevelMinimal {
+		return out
+	}
+	needing := []string{"archive_mode"}
+	if !inPlace {
+		needing = nil // it is off already
+	}
+	if k.Major >= 17 {
+		needing = append(needing, "summarize_wal", "sync_replication_slots")
+	}
+	for _, name := range needing {
+		if !isOff(r.settings[name]) {
+			out = append(out, override{name, "off", "it needs more than wal_level = minimal"})
+		}
+	}
+	return out
+}
+
+// isOff tells whether a boolean setting is off, or not set (parse_bool).
+func isOff(v string) bool {
+	v = strings.ToLower(v)
+	return v == "" || v == "0" || strings.HasPrefix("off", v) && len(v) > 1 || strings.HasPrefix("no", v) || strings.HasPrefix("false", v)
+}
