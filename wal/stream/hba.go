@@ -1,0 +1,106 @@
+package stream
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"strings"
+
+	"everpage/wal/pg"
+)
+
+// expandedHBA records the server's pg_hba.conf with its includes and @files expanded, wherever they are. If one of the
+// files has changed since the server loaded them, the previous version stays.
+func (r *fileReader) expandedHBA(ctx context.Context, hbaFile string) error {
+	files := &serverHBA{ctx: ctx, r: r}
+	lines, err := pg.ReadHBA(files, hbaFile, r.c.major)
+	if files.failed != nil {
+		return files.failed
+	}
+	name, inside := r.below(hbaFile)
+	previous, known := r.known[pg.ExpandedHBA]
+	switch {
+	case err != nil || files.changed && known:
+		r.out.Partly = r.out.Partly || err != nil
+		if known {
+			r.out.Files[pg.ExpandedHBA] = previous
+		}
+	case files.asked > 1 || inside && name != hbaConf:
+		var text []byte
+		for _, line := range lines {
+			text = fmt.Appendln(text, withoutAuthOptions(line))
+		}
+		r.out.Files[pg.ExpandedHBA] = append([]byte("# The rules of "+hbaConf+" with all references expanded, for everpage sql.\n"), text...)
+	case known:
+		r.out.Files[pg.ExpandedHBA] = nil
+	}
+	return nil
+}
+
+// withoutAuthOptions drops the options of authentication methods, which may contain secrets. Only clientcert matters to
+// whoever cannot run the method.
+func withoutAuthOptions(line pg.HBALine) pg.HBALine {
+	const firstOption = 4 // local DATABASE USER METHOD
+	for i := firstOption; i < len(line.Fields); i++ {
+		if strings.Contains(line.Fields[i][0].Text, "=") {
+			options := slices.Concat(line.Fields[i:]...)
+			line.Fields = line.Fields[:i:i]
+			for _, option := range options {
+				if strings.HasPrefix(option.Text, "clientcert=") {
+					line.Fields = append(line.Fields, []pg.HBAToken{option})
+				}
+			}
+			break
+		}
+	}
+	return line
+}
+
+// serverHBA implements pg.HBAFiles over an SQL connection.
+type serverHBA struct {
+	ctx     context.Context
+	r       *fileReader
+	asked   int   // files and directories
+	changed bool  // one was modified after the server loaded its configuration
+	failed  error // of the connection
+}
+
+func (s *serverHBA) query(sql string) ([][][]byte, error) {
+	rows, err := s.r.c.rows(s.ctx, sql)
+	if err != nil && sqlState(err) == "" {
+		s.failed = err
+	}
+	return rows, err
+}
+
+func (s *serverHBA) ReadFile(name string) ([]byte, error) {
+	s.asked++
+	changed := "false"
+	if s.r.timed {
+		changed = fmt.Sprintf("(pg_stat_file(%s, true)).modification > pg_conf_load_time()", quoteLiteral(name))
+	}
+	rows, err := s.query(fmt.Sprintf("SELECT encode(pg_read_binary_file(%s, 0, %d, true), 'hex'), %s", quoteLiteral(name), maxConfFile+1, changed))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(rows) != 1 || len(rows[0]) != 2 || len(rows[0][0]) > 2*maxConfFile:
+		return nil, errors.New("the file is too large")
+	case rows[0][0] == nil:
+		return nil, fs.ErrNotExist
+	}
+	s.changed = s.changed || string(rows[0][1]) == "t"
+	return hex.DecodeString(string(rows[0][0]))
+}
+
+func (s *serverHBA) List(dir string) (names []string, err error) {
+	s.asked++
+	rows, err := s.query(fmt.Sprintf("SELECT pg_ls_dir(%s)", quoteLiteral(dir)))
+	for _, row := range rows {
+		names = append(names, path.Base(string(row[0])))
+	}
+	return names, err
+}
