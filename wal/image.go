@@ -50,6 +50,9 @@ func (img *Image) Restore(dst []byte, s *Scratch) error {
 	return nil
 }
 
+// Decompress decompresses src, which must fill dst exactly. TOAST uses the same formats as page images.
+func Decompress(c Compression, dst, src []byte) error { return new(Scratch).unpack(c, dst, src) }
+
 // unpack decompresses src, which must fill dst exactly.
 func (s *Scratch) unpack(c Compression, dst, src []byte) error {
 	switch c {
