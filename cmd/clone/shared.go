@@ -2,16 +2,25 @@ package clone
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/session"
 	"everpage/pageapi"
+	"everpage/wal/disk"
 )
 
 // How long a shared clone stays that nobody is connected to.
@@ -19,20 +28,86 @@ const (
 	unusedFor  = 5 * time.Minute
 	writtenFor = 24 * time.Hour // somebody may come back for what was written
 	lookEvery  = 30 * time.Second
-	mostShared = 50
 )
 
-// Pool hands out clones for sessions that name a moment. Sessions at the same LSN share one, until somebody writes to it: whoever comes later gets a fresh one.
+// Pool hands out clones for sessions that name a moment. Sessions at the same LSN and with the same restriction share
+// one, until somebody writes to it: whoever comes later gets a fresh one.
 type Pool struct {
 	Home       Home
 	Supervisor *Client
 	Pages      *pageapi.Client
 	Like       Request // what all clones of the pool have in common
+	MaxServers int     // shared clones of the home that may run at once; zero: DefaultMaxServers
+
+	adding sync.Mutex // held while a place is found and taken
 
 	mu      sync.Mutex
-	making  map[pageapi.Position]*making
-	written map[string]bool // clones by name that are not shared any more
-	handed  map[pageapi.Position]handed
+	opening map[variant]chan struct{} // closed when the session that looks for such a clone has one
+	handed  map[variant]handed
+	retired map[string]bool           // clones by name that are not shared any more
+	users   map[string]map[string]int // sessions by clone and role
+}
+
+// Demand describes the clone that a session needs.
+type Demand struct {
+	At             pageapi.Position
+	Last           time.Time // of the last commit before it
+	Role, Database string
+	Restrict       string // SQL that a superuser runs in the database before any session begins; may be empty
+}
+
+// variant is what the sessions that share a clone have in common.
+type variant struct {
+	at          pageapi.Position
+	restriction string // a digest; empty for a clone that is as its source was
+}
+
+func (d Demand) variant() variant {
+	if d.Restrict == "" {
+		return variant{at: d.At}
+	}
+	return variant{d.At, fmt.Sprintf("%x", sha256.Sum256([]byte(d.Database+"\x00"+d.Restrict)))}
+}
+
+// prefix is the name of such a clone without its number.
+func (v variant) prefix() string {
+	prefix := fmt.Sprintf("sql-%d-%X-", v.at.Branch, uint64(v.at.LSN))
+	if v.restriction != "" {
+		prefix += "r"
+	}
+	return prefix
+}
+
+// sharing is what the pool knows of a clone beyond its description. Clones of older releases have none.
+type sharing struct {
+	Role        string `json:"role"`                  // whose session had it made
+	Restriction string `json:"restriction,omitempty"` // set once it is committed
+	NextXID     uint64 `json:"next_xid,omitempty"`    // after the restriction
+}
+
+func (h Home) sharingFile(name string) string { return filepath.Join(h.dir(name), "shared.json") }
+
+// sharing returns the zero value if the file is absent or unreadable. A restricted clone then matches no demand.
+func (h Home) sharing(name string) (s sharing) {
+	if b, err := os.ReadFile(h.sharingFile(name)); err != nil || json.Unmarshal(b, &s) != nil {
+		return sharing{}
+	}
+	return s
+}
+
+func (h Home) putSharing(name string, s sharing) error {
+	b, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	return disk.Swap(h.sharingFile(name), b)
+}
+
+// untouched returns the clone with the next transaction ID that it has as long as no session has written to it.
+func (h Home) untouched(c *Clone) *Clone {
+	copied := *c
+	copied.NextXID = max(c.NextXID, h.sharing(c.Name).NextXID)
+	return &copied
 }
 
 // handed is a clone that was handed out, and when the supervisor was asked for it.
@@ -44,140 +119,177 @@ type handed struct {
 // askAgain is how long a clone is handed out without asking the supervisor, for which it was used just now. It is much shorter than unusedFor.
 const askAgain = 20 * time.Second
 
-// making is a clone that several sessions may wait for.
-type making struct {
-	done  chan struct{}
-	clone *Clone
-	err   error
+// Open returns a running clone that nobody was seen to write to. The session counts as its user until release is called.
+func (p *Pool) Open(ctx context.Context, d Demand) (c *Clone, release func(), err error) {
+	v := d.variant()
+	unlock, err := p.lock(ctx, v)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer unlock()
+	if c = p.again(v); c != nil {
+		if release, err = p.use(c.Name, d.Role); !errors.Is(err, errRetired) {
+			return c, release, err
+		}
+	}
+	ctx = context.WithoutCancel(ctx) // others wait for it, too
+	if c, release, err = p.find(ctx, v, d.Role); errors.Is(err, fs.ErrNotExist) {
+		c, release, err = p.make(ctx, v, d)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	c = p.Home.untouched(c)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.handed, func(_ variant, h handed) bool { return time.Since(h.asked) > askAgain })
+	if !c.Alone {
+		p.handed[v] = handed{c, time.Now()}
+	}
+	return c, release, nil
 }
 
-// Open returns a running clone as of a position that nobody was seen to write to. last is the time of the last commit before it.
-func (p *Pool) Open(ctx context.Context, at pageapi.Position, last time.Time) (*Clone, error) {
-	if c := p.again(at); c != nil {
-		return c, nil
-	}
-	p.mu.Lock()
-	m := p.making[at]
-	first := m == nil
-	if first {
-		m = &making{done: make(chan struct{})}
-		if p.making == nil {
-			p.making = map[pageapi.Position]*making{}
-		}
-		p.making[at] = m
-		p.mu.Unlock()
-		// Others wait for it, too: it is made to the end if the first one leaves.
-		m.clone, m.err = p.open(context.WithoutCancel(ctx), at, last)
+// lock lets one session at a time look for a clone of a variant, so that those who wait find the one that it made.
+func (p *Pool) lock(ctx context.Context, v variant) (unlock func(), err error) {
+	for {
 		p.mu.Lock()
-		delete(p.making, at)
-		if m.err == nil && !m.clone.Alone {
-			maps.DeleteFunc(p.handed, func(_ pageapi.Position, h handed) bool { return time.Since(h.asked) > askAgain })
-			if p.handed == nil {
-				p.handed = map[pageapi.Position]handed{}
-			}
-			p.handed[at] = handed{m.clone, time.Now()}
+		if p.opening == nil {
+			p.opening, p.handed, p.retired, p.users = map[variant]chan struct{}{}, map[variant]handed{}, map[string]bool{}, map[string]map[string]int{}
 		}
-		close(m.done)
-	}
-	p.mu.Unlock()
-	select {
-	case <-m.done:
-		if !first && m.err == nil && m.clone.Alone {
-			return p.Open(ctx, at, last)
+		done, busy := p.opening[v]
+		if !busy {
+			done = make(chan struct{})
+			p.opening[v] = done
+			p.mu.Unlock()
+			return func() {
+				p.mu.Lock()
+				defer p.mu.Unlock()
+				delete(p.opening, v)
+				close(done)
+			}, nil
 		}
-		return m.clone, m.err
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+		p.mu.Unlock()
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
 	}
 }
 
 // again is the clone that was handed out last, if sessions still share it.
-func (p *Pool) again(at pageapi.Position) *Clone {
+func (p *Pool) again(v variant) *Clone {
 	p.mu.Lock()
-	h, ok := p.handed[at]
+	h, ok := p.handed[v]
 	p.mu.Unlock()
-	if !ok || time.Since(h.asked) > askAgain || p.wasWritten(h.clone.Name) {
+	if !ok || time.Since(h.asked) > askAgain {
 		return nil
 	}
-	if now, err := p.Home.Get(h.clone.Name); err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) {
+	now, err := p.Home.Get(h.clone.Name)
+	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || p.Home.sharing(now.Name).Restriction != v.restriction {
 		return nil
 	}
 	return h.clone
+}
+
+// shared lists the shared clones of the home, those of other processes included.
+func (p *Pool) shared() (list []*Clone, err error) {
+	names, err := p.Home.names()
+	for _, name := range names {
+		if c, err := p.Home.Get(name); err == nil && c.Shared {
+			list = append(list, c)
+		}
+	}
+	return list, err
+}
+
+// find returns an existing clone, or fs.ErrNotExist.
+func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func(), error) {
+	all, err := p.shared()
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, c := range all {
+		_, err := strconv.Atoi(strings.TrimPrefix(c.Name, v.prefix()))
+		if err != nil || c.Alone || c.Stopped || c.LSN != v.at.LSN || c.Branch != v.at.Branch || p.Home.sharing(c.Name).Restriction != v.restriction {
+			continue
+		}
+		release, err := p.use(c.Name, role)
+		if errors.Is(err, errRetired) {
+			continue
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		// The supervisor counts from now that it is used.
+		if s, err := p.Supervisor.Start(ctx, c.Name); err == nil {
+			return s.Clone, release, nil
+		}
+		release()
+	}
+	return nil, nil, fs.ErrNotExist
+}
+
+// make creates and starts a clone, and restricts it.
+func (p *Pool) make(ctx context.Context, v variant, d Demand) (*Clone, func(), error) {
+	c, release, err := p.add(ctx, v, d)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := p.Supervisor.StartNew(ctx, c)
+	if err == nil && d.Restrict != "" {
+		if err = p.restrict(ctx, s.Clone, v, d); err != nil {
+			err = errors.Join(fmt.Errorf("could not apply today's privileges to the clone: %w", err), p.Supervisor.Remove(ctx, c.Name))
+		}
+	}
+	if err != nil {
+		release()
+		return nil, nil, err
+	}
+	return s.Clone, release, nil // which knows what the supervisor has written to it
+}
+
+func (p *Pool) restrict(ctx context.Context, c *Clone, v variant, d Demand) error {
+	config, err := p.Home.config(c)
+	if err != nil {
+		return err
+	}
+	config.Database = d.Database
+	// Only a prepared transaction can hold a lock here, and it never ends.
+	maps.Copy(config.RuntimeParams, map[string]string{"lock_timeout": "5s", "jit": "off", "synchronous_commit": "on"})
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	if err := session.Exec(ctx, conn, d.Restrict); err != nil {
+		return err
+	}
+	next, err := nextXID(ctx, conn)
+	if err != nil {
+		return err
+	}
+	return p.Home.putSharing(c.Name, sharing{d.Role, v.restriction, next})
 }
 
 // Lost has the supervisor look after a clone whose server does not answer, when it is wanted next.
 func (p *Pool) Lost(c *Clone) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.handed, pageapi.Position{Branch: c.Branch, LSN: c.LSN})
+	maps.DeleteFunc(p.handed, func(_ variant, h handed) bool { return h.clone.Name == c.Name })
 }
 
-func (p *Pool) open(ctx context.Context, at pageapi.Position, last time.Time) (*Clone, error) {
-	names, err := p.Home.names()
-	if err != nil {
-		return nil, err
-	}
-	running := 0
-	for _, name := range names {
-		c, err := p.Home.Get(name)
-		if err == nil && c.Shared && !c.Stopped {
-			running++
-		}
-		if err != nil || !c.Shared || c.Alone || c.Stopped || c.LSN != at.LSN || c.Branch != at.Branch || p.wasWritten(name) {
-			continue
-		}
-		// The supervisor counts from now that it is used.
-		if s, err := p.Supervisor.Start(ctx, name); err == nil {
-			return s.Clone, nil
-		}
-	}
-	if running >= mostShared {
-		return nil, fmt.Errorf("%d servers of the past are running already: try again in %s, or remove some with everpage clone rm", running, unusedFor)
-	}
-	r := p.Like
-	r.At, r.Time, r.Shared, r.Supervisor = at, last, true, p.Supervisor
-	for n := 1; ; n++ {
-		r.Name = fmt.Sprintf("sql-%d-%X-%d", at.Branch, uint64(at.LSN), n)
-		c, err := Create(ctx, p.Pages, p.Home, r)
-		if errors.Is(err, errTaken) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		p.mu.Lock()
-		delete(p.written, c.Name) // an earlier one had the name
-		p.mu.Unlock()
-		s, err := p.Supervisor.StartNew(ctx, c)
-		return s.Clone, err // which knows what the supervisor has written to it
-	}
-}
-
-// Written has a clone not shared any more, since somebody wrote to it.
-func (p *Pool) Written(c *Clone) {
+// Retire stops handing out a clone, because somebody wrote to it or it takes no more sessions.
+func (p *Pool) Retire(c *Clone) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.written == nil {
-		p.written = map[string]bool{}
-	}
-	p.written[c.Name] = true
-}
-
-func (p *Pool) wasWritten(name string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.written[name]
+	p.retired[c.Name] = true
 }
 
 // Has tells whether there is a clone as of a position that sessions share.
 func (p *Pool) Has(at pageapi.Position) bool {
-	names, _ := p.Home.names()
-	for _, name := range names {
-		if c, err := p.Home.Get(name); err == nil && c.Shared && c.LSN == at.LSN && c.Branch == at.Branch {
-			return true
-		}
-	}
-	return false
+	all, _ := p.shared()
+	return slices.ContainsFunc(all, func(c *Clone) bool { return c.LSN == at.LSN && c.Branch == at.Branch })
 }
 
 // Socket is the path of a clone's Unix socket.
@@ -196,38 +308,40 @@ func (c *Clone) WasWritten() string {
 	return query
 }
 
-// written asks it.
-func (h Home) written(ctx context.Context, c *Clone) (bool, error) {
+// connect opens a superuser's session.
+func (h Home) connect(ctx context.Context, c *Clone) (*pgconn.PgConn, error) {
 	config, err := h.config(c)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	return pgconn.ConnectConfig(ctx, config)
+}
+
+// written reports whether a session has written to a clone.
+func (h Home) written(ctx context.Context, c *Clone) (bool, error) {
+	conn, err := h.connect(ctx, c)
 	if err != nil {
 		return false, err
 	}
 	defer conn.Close(ctx)
-	r := conn.ExecParams(ctx, c.WasWritten(), nil, nil, nil, nil).Read()
-	if r.Err != nil {
-		return false, r.Err
-	}
-	return string(r.Rows[0][0]) == "t", nil
+	rows, err := session.Query(ctx, conn, h.untouched(c).WasWritten())
+	return err == nil && rows[0][0] == "t", err
 }
 
 // nextXID is the next transaction number that a clone gives out, with its epoch.
 func (h Home) nextXID(ctx context.Context, c *Clone) (uint64, error) {
-	config, err := h.config(c)
-	if err != nil {
-		return 0, err
-	}
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := h.connect(ctx, c)
 	if err != nil {
 		return 0, err
 	}
 	defer conn.Close(ctx)
-	r := conn.ExecParams(ctx, "SELECT pg_snapshot_xmax(pg_current_snapshot())", nil, nil, nil, nil).Read()
-	if r.Err != nil {
-		return 0, r.Err
+	return nextXID(ctx, conn)
+}
+
+func nextXID(ctx context.Context, conn *pgconn.PgConn) (uint64, error) {
+	rows, err := session.Query(ctx, conn, "SELECT pg_snapshot_xmax(pg_current_snapshot())")
+	if err != nil {
+		return 0, err
 	}
-	return strconv.ParseUint(string(r.Rows[0][0]), 10, 64)
+	return strconv.ParseUint(rows[0][0], 10, 64)
 }

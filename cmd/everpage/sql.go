@@ -10,6 +10,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math/big"
 	"net"
@@ -21,22 +22,35 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/link"
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/rights"
 	"everpage/cmd/node"
 	"everpage/cmd/sqlproxy"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
 )
 
 // sqlFlags say how clients ask the past.
 type sqlFlags struct {
 	cloneFlags
-	cert, key string
-	nodeCert  string
-	node      *node.Running // in this process; nil: there is none
+	cert, key  string
+	nodeCert   string
+	hba        string
+	maxServers int
+	node       *node.Running // in this process; nil: there is none
+}
+
+// commonFlags are those that everpage sql and serve --sql spell alike.
+func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
+	s.cloneFlags.flags(f)
+	f.StringVar(&s.hba, "hba", "", "`file` in the format of pg_hba.conf that decides who may connect, read at each login (default: the primary's pg_hba.conf)")
+	f.IntVar(&s.maxServers, "max-servers", clone.DefaultMaxServers, "how many clones may run for sessions at once; one role can keep half of them busy")
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
-	s.cloneFlags.flags(f)
+	s.commonFlags(f)
 	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the certificate for clients (default: one that is made at each start)")
 	f.StringVar(&s.key, "tls-key", "", "PEM `file` with its key (default that of --tls-cert)")
 	f.StringVar(&s.nodeCert, "node-cert", "", "`file` with the certificate to show to nodes (default that of --tls-cert, if it has its key). A node on this machine wants none")
@@ -45,7 +59,7 @@ func (s *sqlFlags) flags(f *pflag.FlagSet) {
 // serveFlags are the same flags for serve, where --tls-cert is the node's.
 func (s *sqlFlags) serveFlags(serve *pflag.FlagSet) {
 	f := pflag.NewFlagSet("sql", pflag.ContinueOnError)
-	s.cloneFlags.flags(f)
+	s.commonFlags(f)
 	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the certificate for clients (default: the node's own)")
 	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with its key (default that of --sql-tls-cert)")
 	f.VisitAll(func(flag *pflag.Flag) { flag.Usage = "with --sql: " + flag.Usage })
@@ -85,10 +99,16 @@ pg_basebackup takes a data directory as of a moment, if the role may replicate:
 
   pg_basebackup -D /srv/copy -d "host=127.0.0.1 port=5433 user=replicator options='-c everpage.at=before-deploy'"
 
-Clients log in with the password that their role has now, whatever the moment. The first one at a moment has a clone made, which takes about a second. Others share it until
-somebody writes to it. It goes five minutes after the last client has left, or a day after if something was written.`,
+A role gets only what it had at the moment and still has today: by pg_hba.conf, attributes, memberships, connection limits, and
+by ownership, privileges and row security on what still exists. A session ends when its role loses a right. Clients log in with the
+password that their role has now, even where pg_hba.conf says trust. Lines with other methods (cert, ldap, gss) refuse.
+--hba names rules to use instead of the primary's.
+
+The first client at a moment has a clone made, which takes about a second. Others share it until somebody writes to it.
+It is deleted five minutes after the last client has left, or a day after if something was written.`,
 		Example: `  everpage sql
   everpage sql --listen 10.0.0.5:5433 --tls-cert server.crt --tls-key server.key
+  everpage sql --hba /etc/everpage/sql_hba.conf
   everpage sql --server 10.0.0.5:5430 --node-cert reader.pem`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -104,6 +124,14 @@ somebody writes to it. It goes five minutes after the last client has left, or a
 }
 
 func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error {
+	if s.maxServers < 1 {
+		return usageError{errors.New("--max-servers must be at least 1")}
+	}
+	if s.hba != "" {
+		if _, err := hba.FromFile(s.hba); err != nil {
+			return usageError{fmt.Errorf("--hba: %w", err)}
+		}
+	}
 	client, err := g.client()
 	if err != nil {
 		return err
@@ -113,6 +141,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if err != nil {
 		return err
 	}
+	pool.MaxServers = s.maxServers
 	certificate, err := s.certificate()
 	if err != nil {
 		return usageError{err}
@@ -122,21 +151,37 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	access := &hbaSource{file: s.hba, client: client, timeout: g.timeout, log: log}
+	access.announce(ctx)
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
-		Log:   log,
-		TLS:   &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
-		Roles: func(ctx context.Context) ([]datadir.Role, error) { return rolesAt(ctx, g, client, pageapi.Position{}) },
-		RolesAt: func(ctx context.Context, m sqlproxy.Moment) ([]datadir.Role, error) {
-			return rolesAt(ctx, g, client, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
+		Log: log,
+		TLS: &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
+		HBA: access.rules,
+		Now: func(ctx context.Context) (sqlproxy.Moment, error) {
+			ctx, cancel := context.WithTimeout(ctx, g.timeout)
+			defer cancel()
+			_, at, err := client.Catalogs(ctx, pageapi.Position{})
+			return sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN}, err
+		},
+		Rights: func(ctx context.Context, m sqlproxy.Moment, database pg.Oid) (*rights.State, error) {
+			ctx, cancel := context.WithTimeout(ctx, g.timeout)
+			defer cancel()
+			src, at, err := client.Catalogs(ctx, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
+			if err != nil {
+				return nil, err
+			}
+			return rights.Read(ctx, src, at.LSN, database)
 		},
 		Resolve: func(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
 			ctx, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
 			return momentOf(ctx, client, text, zone)
 		},
-		Open: func(ctx context.Context, m sqlproxy.Moment) (*sqlproxy.Server, error) {
-			c, err := pool.Open(ctx, pageapi.Position{Branch: m.Branch, LSN: m.LSN}, m.Last)
+		Open: func(ctx context.Context, d sqlproxy.Demand) (*sqlproxy.Server, error) {
+			c, release, err := pool.Open(ctx, clone.Demand{
+				At: pageapi.Position{Branch: d.Branch, LSN: d.LSN}, Last: d.Last, Role: d.Role, Database: d.Database, Restrict: d.Restrict,
+			})
 			if err != nil {
 				return nil, err
 			}
@@ -144,7 +189,10 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 			if home := string(pool.Home); home != defaultClones() {
 				keep += " --clones " + shellQuote(home)
 			}
-			return &sqlproxy.Server{Socket: pool.Socket(c), WasWritten: c.WasWritten(), Retire: func() { pool.Written(c) }, Lost: func() { pool.Lost(c) }, Keep: keep, Notes: c.Notes}, nil
+			return &sqlproxy.Server{
+				Socket: pool.Socket(c), WasWritten: c.WasWritten(), Keep: keep, Notes: c.Notes,
+				Retire: func() { pool.Retire(c) }, Lost: func() { pool.Lost(c) }, Release: release,
+			}, nil
 		},
 		Backup: func(ctx context.Context, m sqlproxy.Moment) (*sqlproxy.Backup, error) {
 			return backupOf(ctx, client, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
@@ -154,18 +202,6 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 			return pool.Has(pageapi.Position{Branch: m.Branch, LSN: m.LSN})
 		},
 	})
-}
-
-// rolesAt reads the roles as of a position; zero: now.
-func rolesAt(ctx context.Context, g *globals, client *pageapi.Client, at pageapi.Position) ([]datadir.Role, error) {
-	ctx, cancel := context.WithTimeout(ctx, g.timeout)
-	defer cancel()
-	// Without configuration files, for which a node asks the primary first.
-	src, at, err := client.Catalogs(ctx, at)
-	if err != nil {
-		return nil, err
-	}
-	return datadir.Roles(ctx, src, at.LSN)
 }
 
 // showing chooses the certificate for each client. Unless the flags name one, that of the node comes first: the node renews it.
@@ -185,7 +221,15 @@ func (s *sqlFlags) certificate() (tls.Certificate, error) {
 		if s.cert == "" {
 			return tls.Certificate{}, errors.New("--tls-key needs --tls-cert")
 		}
-		return tls.LoadX509KeyPair(s.cert, cmp.Or(s.key, s.cert))
+		cert, err := os.ReadFile(s.cert)
+		if err != nil {
+			return tls.Certificate{}, err
+		}
+		key, err := os.ReadFile(cmp.Or(s.key, s.cert))
+		if err != nil {
+			return tls.Certificate{}, err
+		}
+		return tls.X509KeyPair(disk.Text(cert), disk.Text(key))
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

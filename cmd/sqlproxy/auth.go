@@ -10,6 +10,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -17,28 +18,23 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"github.com/xdg-go/scram"
 
-	"everpage/pageapi/datadir"
+	"everpage/cmd/internal/rights"
 )
 
 var (
 	errPassword   = errors.New("password authentication failed")
-	errNoPassword = errors.New("a role without a password can't ask the past here: give it one, or use everpage clone create")
+	errNoPassword = errors.New("the role has no password, and everpage sql requires one: set a password, or use everpage clone create")
 )
 
 // authenticate lets a client in by the password that its role has now. A role that does not exist, or may not log in, is told from a wrong password by nothing.
-func (p *Proxy) authenticate(s *session, user string, roles []datadir.Role) error {
-	var role datadir.Role
-	for _, r := range roles {
-		if r.Name == user {
-			role = r
-		}
-	}
+// With scramOnly, an MD5 hash counts as no match.
+func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnly bool) error {
 	usable := role.CanLogin && (role.ValidUntil.IsZero() || time.Now().Before(role.ValidUntil))
 	var err error
 	switch {
 	case role.CanLogin && role.Secret == "":
 		return errNoPassword
-	case strings.HasPrefix(role.Secret, "md5"):
+	case strings.HasPrefix(role.Secret, "md5") && !scramOnly:
 		err = s.md5(user, role.Secret)
 	default:
 		stored, known := parseSecret(role.Secret)
@@ -92,14 +88,21 @@ func (s *session) scram(stored scram.StoredCredentials) error {
 	if err != nil {
 		return err
 	}
-	talk := server.NewConversation()
-	s.to.Send(&pgproto3.AuthenticationSASL{AuthMechanisms: []string{"SCRAM-SHA-256"}})
+	const plain, bound = "SCRAM-SHA-256", "SCRAM-SHA-256-PLUS"
+	talk, mechanisms := server.NewConversation(), []string{plain}
+	if s.binding.IsSupported() {
+		talk, mechanisms = server.NewConversationWithChannelBinding(s.binding), []string{bound, plain}
+	}
+	s.to.Send(&pgproto3.AuthenticationSASL{AuthMechanisms: mechanisms})
 	first, err := receive[*pgproto3.SASLInitialResponse](s, pgproto3.AuthTypeSASL)
 	if err != nil {
 		return err
 	}
-	if first.AuthMechanism != "SCRAM-SHA-256" {
-		return fmt.Errorf("the client selected an invalid SASL authentication mechanism %q", first.AuthMechanism)
+	if !slices.Contains(mechanisms, first.AuthMechanism) {
+		return &refusal{code: codeProtocol, message: fmt.Sprintf("the client selected an invalid SASL authentication mechanism %q", first.AuthMechanism)}
+	}
+	if (first.AuthMechanism == bound) != strings.HasPrefix(string(first.Data), "p=") {
+		return &refusal{code: codeProtocol, message: "malformed SCRAM message: the channel binding flag does not match mechanism " + first.AuthMechanism}
 	}
 	answer, err := talk.Step(string(first.Data))
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
-	"crypto/md5"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
@@ -23,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"everpage/cmd/internal/rights"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
@@ -78,13 +78,13 @@ func serve(t *testing.T, major pg.Major) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	roles := []datadir.Role{{Oid: 10, Name: "r", CanLogin: true, Replication: true, Secret: fmt.Sprintf("md5%x", md5.Sum([]byte("secretr")))}}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
 		done <- Serve(ctx, l, Config{
-			Roles:   func(context.Context) ([]datadir.Role, error) { return roles, nil },
-			RolesAt: func(context.Context, Moment) ([]datadir.Role, error) { return nil, nil }, // a backup needs no role of the moment
+			Now:     func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+			Rights:  func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
+			HBA:     noRules,
 			Resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
 			Kept:    func(Moment) bool { return false },
 			Backup: func(ctx context.Context, _ Moment) (*Backup, error) {

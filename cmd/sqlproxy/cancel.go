@@ -2,58 +2,56 @@ package sqlproxy
 
 import (
 	"context"
-	"encoding/hex"
-	"fmt"
+	"crypto/rand"
+	"encoding/binary"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// cancels knows which server a key to cancel statements is of.
+// cancels maps the cancel keys that the proxy gave to clients to their sessions.
 type cancels struct {
-	mu      sync.Mutex
-	sockets map[string]string
+	sessions sync.Map // the body of a CancelRequest, as a string, to *relay
 }
 
-func cancelKey(pid uint32, secret []byte) string {
-	return fmt.Sprintf("%d %s", pid, hex.EncodeToString(secret))
-}
-
-// add remembers a session's key until forget is called.
-func (c *cancels) add(k *pgproto3.BackendKeyData, socket string) (forget func()) {
-	key := cancelKey(k.ProcessID, k.SecretKey)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.sockets == nil {
-		c.sockets = map[string]string{}
+// add makes a key for a session, which is valid until forget is called.
+func (c *cancels) add(r *relay) (key *pgproto3.BackendKeyData, forget func()) {
+	key = &pgproto3.BackendKeyData{ProcessID: r.link.Load().key.ProcessID, SecretKey: make([]byte, 4)}
+	if r.protocol >= pgproto3.ProtocolVersion32 {
+		key.SecretKey = make([]byte, 32)
 	}
-	c.sockets[key] = socket
-	return func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.sockets, key)
+	for {
+		_, _ = rand.Read(key.SecretKey) // it never fails
+		body := string(binary.BigEndian.AppendUint32(nil, key.ProcessID)) + string(key.SecretKey)
+		if _, taken := c.sessions.LoadOrStore(body, r); !taken {
+			return key, func() { c.sessions.Delete(body) }
+		}
 	}
 }
 
-// forward hands a request to cancel to the server that the key is of. Nobody is told whether there is one.
-func (c *cancels) forward(ctx context.Context, m *pgproto3.CancelRequest) error {
-	c.mu.Lock()
-	socket := c.sockets[cancelKey(m.ProcessID, m.SecretKey)]
-	c.mu.Unlock()
-	if socket == "" {
+// forward cancels the statement of the session that a key belongs to. Nobody is told whether there is one.
+func (c *cancels) forward(ctx context.Context, body []byte) error {
+	r, ok := c.sessions.Load(string(body))
+	if !ok {
 		return nil
 	}
+	return r.(*relay).link.Load().cancel(ctx)
+}
+
+func (l *link) cancel(ctx context.Context) error {
 	var d net.Dialer
-	server, err := d.DialContext(ctx, "unix", socket)
+	server, err := d.DialContext(ctx, "unix", l.socket)
 	if err != nil {
 		return err
 	}
 	defer server.Close()
-	b, err := m.Encode(nil)
+	b, err := (&pgproto3.CancelRequest{ProcessID: l.key.ProcessID, SecretKey: l.key.SecretKey}).Encode(nil)
 	if err != nil {
 		return err
 	}
+	_ = server.SetDeadline(time.Now().Add(farewellWait))
 	if _, err := server.Write(b); err != nil {
 		return err
 	}

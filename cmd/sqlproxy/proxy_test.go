@@ -15,7 +15,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"everpage/pageapi/datadir"
+	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/rights"
+	"everpage/wal/pg"
 )
 
 // greet is a server that lets everybody in and answers each query with one value. It ends with the test.
@@ -58,6 +60,14 @@ func greet(t *testing.T, socket, value string) {
 	}()
 }
 
+// oneRole is a cluster with the superuser r and the database d.
+func oneRole(password string) *rights.State {
+	role := rights.Role{Oid: 10, Name: "r", Attributes: rights.Attributes{Superuser: true}, CanLogin: true, Secret: fmt.Sprintf("md5%x", md5.Sum([]byte(password+"r")))}
+	return &rights.State{Roles: map[pg.Oid]rights.Role{10: role}, Databases: []rights.Database{{Oid: 5, Name: "d", AllowConnections: true}}}
+}
+
+func noRules(context.Context, Moment) (*hba.Rules, error) { return nil, nil }
+
 // A session gets a server that runs and that nobody has written to. Its password is that of today, though the roles of the moment are read once.
 func TestServerOfASession(t *testing.T) {
 	dir := t.TempDir()
@@ -69,9 +79,7 @@ func TestServerOfASession(t *testing.T) {
 	}
 	var password atomic.Value
 	password.Store("secret")
-	roles := func() []datadir.Role {
-		return []datadir.Role{{Oid: 10, Name: "r", CanLogin: true, Secret: fmt.Sprintf("md5%x", md5.Sum([]byte(password.Load().(string)+"r")))}}
-	}
+	var written atomic.Uint64
 	next := []string{"away", "written", "fresh"}
 	var said []string // by one session after the other
 	past := 0
@@ -79,16 +87,23 @@ func TestServerOfASession(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		done <- Serve(ctx, l, Config{
-			Roles:   func(context.Context) ([]datadir.Role, error) { return roles(), nil },
-			RolesAt: func(context.Context, Moment) ([]datadir.Role, error) { past++; return roles(), nil },
+			Now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
+			Rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
+				if m.LSN == at {
+					past++
+					return oneRole("secret"), nil
+				}
+				return oneRole(password.Load().(string)), nil
+			},
+			HBA:     noRules,
 			Resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
 			Kept:    func(Moment) bool { return false },
-			Open: func(context.Context, Moment) (*Server, error) {
+			Open: func(context.Context, Demand) (*Server, error) {
 				name := next[0]
 				turn := func(why string) func() {
 					return func() { said, next = append(said, name+" "+why), next[1:] }
 				}
-				return &Server{Socket: filepath.Join(dir, name), WasWritten: "was it?", Retire: turn("retired"), Lost: turn("lost")}, nil
+				return &Server{Socket: filepath.Join(dir, name), WasWritten: "was it?", Retire: turn("retired"), Lost: turn("lost"), Release: func() {}}, nil
 			},
 			Log: slog.New(slog.DiscardHandler),
 		})

@@ -1,7 +1,6 @@
 package sqlproxy
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -16,16 +15,22 @@ type wanted struct {
 	zone           string
 	options        string // without the target
 	replication    bool   // a data directory, not queries
+	logical        bool   // replication=database, which also names a database
 }
 
 // atSetting names the moment in a client's options, for databases with an @ in their name.
 const atSetting = "everpage.at"
 
-var errReplication = errors.New("must be superuser or replication role to take a base backup")
+// truncated cuts a name as PostgreSQL does before it looks it up.
+func truncated(name string) string {
+	const maxName = 63 // NAMEDATALEN - 1
+	return name[:min(len(name), maxName)]
+}
 
 // parseWanted splits the name of a database from its moment, which stands behind the last @ or in the options.
 func parseWanted(parameters map[string]string) (w wanted, err error) {
-	w.user, w.zone = parameters["user"], parameters["TimeZone"]
+	defer func() { w.database = truncated(w.database) }()
+	w.user, w.zone = truncated(parameters["user"]), parameters["TimeZone"]
 	for name, value := range parameters {
 		switch strings.ToLower(name) {
 		case "timezone":
@@ -35,9 +40,13 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 		}
 	}
 	if w.user == "" {
-		return w, errors.New("no PostgreSQL user name specified in startup packet")
+		return w, &refusal{code: codeAuthorization, message: "no PostgreSQL user name specified in startup packet"}
 	}
-	w.replication = isOn(parameters, "replication")
+	if value, given := parameters["replication"]; given {
+		value = strings.ToLower(value)
+		w.logical = value == "database"
+		w.replication = !strings.HasPrefix("false", value) && !strings.HasPrefix("no", value) && value != "0" && value != "of" && value != "off"
+	}
 	w.database = parameters["database"]
 	if w.database == "" {
 		w.database = w.user
@@ -135,7 +144,8 @@ func joinOptions(words []string) string {
 // forwarded are the parameters for the server of that moment.
 func (w wanted) forwarded(parameters map[string]string) map[string]string {
 	out := maps.Clone(parameters)
-	out["database"] = w.database
+	out["user"], out["database"] = w.user, w.database
+	delete(out, "replication")
 	delete(out, "options")
 	if w.options != "" {
 		out["options"] = w.options

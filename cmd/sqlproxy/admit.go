@@ -1,0 +1,155 @@
+package sqlproxy
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/rights"
+	"everpage/wal/pg"
+)
+
+const hbaHint = "The option --hba FILE gives everpage sql rules of its own."
+
+// visit is a session whose role has logged in.
+type visit struct {
+	*session
+	want  wanted
+	rules *hba.Rules // of today
+	role  rights.Role
+	today *present
+
+	// These are set by admitAt.
+	moment   Moment
+	then     *rights.State
+	database rights.Database // as it was then
+	watched  pg.Oid          // the database whose privileges then and today include; zero for a superuser
+}
+
+// logIn applies today's pg_hba.conf, password and attributes.
+func (p *Proxy) logIn(ctx context.Context, s *session, want wanted) (v *visit, err error) {
+	v = &visit{session: s, want: want}
+	now := time.Now()
+	if v.today, err = p.today(ctx, 0, now); err != nil {
+		return nil, err
+	}
+	if v.rules, err = p.caches.todayRules.get(now, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) }); err != nil {
+		return nil, err
+	}
+	v.role, _ = v.today.Role(want.user)
+	scramOnly, err := v.passwordRule(ctx, want.database)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.authenticate(s, want.user, v.role, scramOnly); err != nil {
+		return nil, err
+	}
+	if want.replication && !v.role.Replication && !v.role.Superuser {
+		return nil, &refusal{code: codePrivilege, message: "must be superuser or replication role to take a base backup"}
+	}
+	return v, nil
+}
+
+// matches returns the lines that admit the session. One with replication=database needs a line for the database and one
+// for physical replication, which is what it gets here.
+func (v *visit) matches(ctx context.Context, rules *hba.Rules, roles *rights.State, database string) (lines []hba.Match, err error) {
+	if rules == nil {
+		return nil, nil
+	}
+	clients := []hba.Client{{
+		Address: addressOf(v.conn), TLS: v.encrypted, Replication: v.want.replication, Database: database, Role: v.want.user,
+		MemberOf: func(group string) bool { return roles.MemberOf(v.role.Oid, group) },
+	}}
+	if v.want.logical {
+		clients = append(clients, clients[0])
+		clients[1].Replication = false
+	}
+	for _, c := range clients {
+		line, err := rules.Match(ctx, c)
+		if err != nil {
+			return nil, err
+		}
+		lines = append(lines, line)
+	}
+	return lines, nil
+}
+
+// passwordRule checks that today's rules admit the session to a database by a password.
+func (v *visit) passwordRule(ctx context.Context, database string) (scramOnly bool, err error) {
+	lines, err := v.matches(ctx, v.rules, v.today.State, database)
+	for _, line := range lines {
+		if err := line.ByPassword(); err != nil {
+			return false, err
+		}
+		scramOnly = scramOnly || line.NeedsSCRAM()
+	}
+	return scramOnly, err
+}
+
+// admitAt checks that the role could make this connection at a moment, and reads the privileges that the session needs.
+func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
+	v.moment = m
+	if v.then, err = p.rightsAt(ctx, m, 0); err != nil {
+		return err
+	}
+	past, existed := v.then.Role(v.role.Name)
+	switch {
+	case !existed:
+		return &TargetError{fmt.Errorf("role %q did not exist at that moment", v.role.Name), "Connect as a role that did."}
+	case past.Oid != v.role.Oid:
+		return &TargetError{fmt.Errorf("role %q was another one at that moment", v.role.Name), "It was dropped and made again since. Connect as a role that was not."}
+	case !past.CanLogin:
+		return &refusal{code: codeAuthorization, message: fmt.Sprintf("role %q was not permitted to log in at that moment", v.role.Name)}
+	case v.want.replication && !past.Replication && !past.Superuser:
+		return &refusal{code: codePrivilege, message: fmt.Sprintf("role %q was neither superuser nor replication role at that moment", v.role.Name)}
+	}
+	// The rules of the moment decide about admission only. The method is today's, like the password.
+	rules, err := p.caches.pastRules.get(place{m.Branch, m.LSN}, func() (*hba.Rules, error) { return p.HBA(ctx, m) })
+	if err != nil {
+		return err
+	}
+	if _, err := v.matches(ctx, rules, v.then, v.want.database); err != nil {
+		return &refusal{codeAuthorization, "at that moment: " + err.Error(), hbaHint}
+	}
+	if v.want.replication {
+		return nil
+	}
+	if err := v.findDatabase(ctx); err != nil || past.Superuser && v.role.Superuser {
+		return err
+	}
+	v.watched = v.database.Oid
+	if v.then, err = p.rightsAt(ctx, m, v.watched); err != nil {
+		return err
+	}
+	v.today, err = p.today(ctx, v.watched, time.Now())
+	return err
+}
+
+// findDatabase finds the database by the name that it had then. It may have been renamed or dropped since.
+func (v *visit) findDatabase(ctx context.Context) (err error) {
+	var existed bool
+	if v.database, existed = v.then.Database(v.want.database); !existed {
+		return &refusal{code: codeNoDatabase, message: fmt.Sprintf("database %q does not exist", v.want.database)}
+	}
+	now, exists := v.today.DatabaseByOid(v.database.Oid)
+	if !v.database.AllowConnections || exists && !now.AllowConnections {
+		return &refusal{code: codeClosed, message: fmt.Sprintf("database %q is not currently accepting connections", v.want.database)}
+	}
+	if exists && now.Name != v.database.Name {
+		_, err = v.passwordRule(ctx, now.Name)
+	}
+	return err
+}
+
+// demand describes the server for the session. A role that has lost nothing gets the moment as it was.
+func (v *visit) demand() (d Demand, notes []string) {
+	d = Demand{Moment: v.moment, Role: v.role.Name, Database: v.database.Name}
+	if v.today.lost(v.role.Oid, v.then, v.then) {
+		r := v.today.restriction(v.then)
+		if d.Restrict = r.SQL; r.SQL != "" {
+			notes = append([]string{"rights have been revoked since then: owners, privileges and policies are reduced to those that still hold"}, r.Notes...)
+		}
+	}
+	return d, notes
+}
