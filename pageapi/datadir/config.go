@@ -93,8 +93,8 @@ func (b *builder) config(ctx context.Context) error {
 // otherDifferences describes how the copy differs from its source, or may act on it, apart from its settings.
 func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []string) {
 	if file := r.report.ConfigFile; file != "" && file != path.Join(r.report.DataDirectory, mainConf) {
-		notes = append(notes, fmt.Sprintf("the source reads %s; the copy's postgresql.conf has the settings of that moment, "+
-			"but a server that is started with the source's file (as by pg_ctlcluster) gets today's", file))
+		notes = append(notes, fmt.Sprintf("the source's config_file is %s; the copy has its settings, hba_file and ident_file in its own data_directory, "+
+			"but a server that is started with the source's file (as by pg_ctlcluster) gets what that file says then", file))
 	}
 	for _, t := range b.c.Tablespaces {
 		link := fmt.Sprintf("pg_tblspc/%d", t.Oid)

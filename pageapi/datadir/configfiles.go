@@ -27,7 +27,7 @@ type confReader struct {
 func newConfReader(files []ConfigFile) *confReader {
 	r := &confReader{files: map[string]*ConfigFile{}, report: reportOf(files), source: map[string]string{}, settings: map[string]string{}, read: map[string]bool{}}
 	for _, f := range files {
-		if f.Path != pg.ReportFile {
+		if f.Path != pg.ReportFile && f.Path != pg.ExpandedHBA { // the source has no such files
 			r.files[f.Path] = &f
 		}
 	}
@@ -161,8 +161,10 @@ var standardFiles = map[string]string{"hba_file": hbaConf, "ident_file": identCo
 func (r *confReader) unfit(file, name, value string) string {
 	relative := !path.IsAbs(value)
 	switch name {
-	case "data_directory", "config_file", "external_pid_file":
+	case "data_directory", "config_file":
 		return "the copy has its own"
+	case "external_pid_file":
+		return "the copy must not overwrite the source's"
 	case "hba_file", "ident_file", "hosts_file":
 		standard := standardFiles[name]
 		if relative && r.files[path.Clean(value)] != nil {
@@ -180,7 +182,7 @@ func (r *confReader) unfit(file, name, value string) string {
 	case "unix_socket_directories":
 		for d := range strings.SplitSeq(value, ",") {
 			if d = strings.Trim(strings.TrimSpace(d), `"`); path.IsAbs(d) && !r.pathExists(d) {
-				return "a directory does not exist"
+				return "a directory is not known to exist where the copy runs"
 			}
 		}
 	case "include", "include_if_exists":

@@ -29,7 +29,7 @@ const (
 )
 
 // ownPlace are settings that say where a server's files are. A copy has them elsewhere.
-var ownPlace = []string{"data_directory", "config_file", "hba_file", "ident_file", "hosts_file", "external_pid_file"}
+var ownPlace = []string{"data_directory", "config_file", "hba_file", "ident_file", "hosts_file"}
 
 // maxConfFile is how much is read of a file.
 const maxConfFile = 1 << 20
@@ -102,6 +102,9 @@ func (r *fileReader) files(ctx context.Context, settings *serverSettings) error 
 		return err
 	}
 	r.data = string(row[0])
+	if err := r.expandedHBA(ctx, string(row[2])); err != nil {
+		return err
+	}
 	list := []string{autoConf}
 	for p := range r.known {
 		if path.Ext(p) == ".conf" { // keys and certificates stay those of the base backup

@@ -196,7 +196,7 @@ func (r *fileReader) knownNames() (names []string) {
 			}
 			continue
 		}
-		if path.Ext(p) != ".conf" || p == hbaConf || p == identConf {
+		if path.Ext(p) != ".conf" || p == hbaConf || p == identConf || p == pg.ExpandedHBA {
 			continue
 		}
 		for line := range strings.Lines(string(content)) {
