@@ -81,7 +81,7 @@ func (p *Pool) use(name, role string) (release func(), err error) {
 func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release func(), err error) {
 	p.adding.Lock()
 	defer p.adding.Unlock()
-	lock, err := p.Home.lockShared()
+	lock, err := lockShared(p.Home)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -104,7 +104,7 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 	p.mu.Lock()
 	delete(p.retired, c.Name) // an earlier one had the name
 	p.mu.Unlock()
-	if err = p.Home.putSharing(c.Name, sharing{Role: d.Role}); err == nil {
+	if err = putSharing(p.Home, c.Name, sharing{Role: d.Role}); err == nil {
 		release, err = p.use(c.Name, d.Role)
 	}
 	if err != nil {
@@ -114,7 +114,7 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 }
 
 // lockShared takes a lock that is held until the file is closed.
-func (h Home) lockShared() (*os.File, error) {
+func lockShared(h Home) (*os.File, error) {
 	if err := h.make(); err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (p *Pool) makeRoom(ctx context.Context, role string) error {
 	}
 	maker, made := map[string]string{}, map[string]int{}
 	for _, c := range all {
-		maker[c.Name] = p.Home.sharing(c.Name).Role
+		maker[c.Name] = readSharing(p.Home, c.Name).Role
 		made[maker[c.Name]]++
 	}
 	p.mu.Lock()
@@ -178,7 +178,7 @@ func (p *Pool) evict(ctx context.Context, c *Clone) (ended bool) {
 	if busy {
 		return false
 	}
-	sessions, written, err := p.Home.probe(ctx, c)
+	sessions, written, err := probe(ctx, p.Home, c)
 	switch {
 	case sessions || err != nil && time.Since(c.Created) < startWait: // those of another process
 		p.mu.Lock()
@@ -195,15 +195,15 @@ func (p *Pool) evict(ctx context.Context, c *Clone) (ended bool) {
 }
 
 // probe asks a server whether it has other sessions, and whether any has written.
-func (h Home) probe(ctx context.Context, c *Clone) (sessions, written bool, err error) {
+func probe(ctx context.Context, h Home, c *Clone) (sessions, written bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
-	conn, err := h.connect(ctx, c)
+	conn, err := connectSuperuser(ctx, h, c)
 	if err != nil {
 		return false, false, err
 	}
 	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, h.untouched(c).WasWritten()+
+	rows, err := session.Query(ctx, conn, untouched(h, c).WasWritten()+
 		", EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid())")
 	if err != nil {
 		return false, false, err

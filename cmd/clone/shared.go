@@ -85,28 +85,28 @@ type sharing struct {
 	NextXID     uint64 `json:"next_xid,omitempty"`    // after the restriction
 }
 
-func (h Home) sharingFile(name string) string { return filepath.Join(h.dir(name), "shared.json") }
+func sharingFile(h Home, name string) string { return filepath.Join(h.dir(name), "shared.json") }
 
-// sharing returns the zero value if the file is absent or unreadable. A restricted clone then matches no demand.
-func (h Home) sharing(name string) (s sharing) {
-	if b, err := os.ReadFile(h.sharingFile(name)); err != nil || json.Unmarshal(b, &s) != nil {
+// readSharing returns the zero value if the file is absent or unreadable. A restricted clone then matches no demand.
+func readSharing(h Home, name string) (s sharing) {
+	if b, err := os.ReadFile(sharingFile(h, name)); err != nil || json.Unmarshal(b, &s) != nil {
 		return sharing{}
 	}
 	return s
 }
 
-func (h Home) putSharing(name string, s sharing) error {
+func putSharing(h Home, name string, s sharing) error {
 	b, err := json.Marshal(s)
 	if err != nil {
 		return err
 	}
-	return disk.Swap(h.sharingFile(name), b)
+	return disk.Swap(sharingFile(h, name), b)
 }
 
 // untouched returns the clone with the next transaction ID that it has as long as no session has written to it.
-func (h Home) untouched(c *Clone) *Clone {
+func untouched(h Home, c *Clone) *Clone {
 	copied := *c
-	copied.NextXID = max(c.NextXID, h.sharing(c.Name).NextXID)
+	copied.NextXID = max(c.NextXID, readSharing(h, c.Name).NextXID)
 	return &copied
 }
 
@@ -139,7 +139,7 @@ func (p *Pool) Open(ctx context.Context, d Demand) (c *Clone, release func(), er
 	if err != nil {
 		return nil, nil, err
 	}
-	c = p.Home.untouched(c)
+	c = untouched(p.Home, c)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	maps.DeleteFunc(p.handed, func(_ variant, h handed) bool { return time.Since(h.asked) > askAgain })
@@ -186,7 +186,7 @@ func (p *Pool) again(v variant) *Clone {
 		return nil
 	}
 	now, err := p.Home.Get(h.clone.Name)
-	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || p.Home.sharing(now.Name).Restriction != v.restriction {
+	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || readSharing(p.Home, now.Name).Restriction != v.restriction {
 		return nil
 	}
 	return h.clone
@@ -211,7 +211,7 @@ func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func()
 	}
 	for _, c := range all {
 		_, err := strconv.Atoi(strings.TrimPrefix(c.Name, v.prefix()))
-		if err != nil || c.Alone || c.Stopped || c.LSN != v.at.LSN || c.Branch != v.at.Branch || p.Home.sharing(c.Name).Restriction != v.restriction {
+		if err != nil || c.Alone || c.Stopped || c.LSN != v.at.LSN || c.Branch != v.at.Branch || readSharing(p.Home, c.Name).Restriction != v.restriction {
 			continue
 		}
 		release, err := p.use(c.Name, role)
@@ -269,7 +269,7 @@ func (p *Pool) restrict(ctx context.Context, c *Clone, v variant, d Demand) erro
 	if err != nil {
 		return err
 	}
-	return p.Home.putSharing(c.Name, sharing{d.Role, v.restriction, next})
+	return putSharing(p.Home, c.Name, sharing{d.Role, v.restriction, next})
 }
 
 // Lost has the supervisor look after a clone whose server does not answer, when it is wanted next.
@@ -308,8 +308,8 @@ func (c *Clone) WasWritten() string {
 	return query
 }
 
-// connect opens a superuser's session.
-func (h Home) connect(ctx context.Context, c *Clone) (*pgconn.PgConn, error) {
+// connectSuperuser opens a superuser's session.
+func connectSuperuser(ctx context.Context, h Home, c *Clone) (*pgconn.PgConn, error) {
 	config, err := h.config(c)
 	if err != nil {
 		return nil, err
@@ -319,18 +319,18 @@ func (h Home) connect(ctx context.Context, c *Clone) (*pgconn.PgConn, error) {
 
 // written reports whether a session has written to a clone.
 func (h Home) written(ctx context.Context, c *Clone) (bool, error) {
-	conn, err := h.connect(ctx, c)
+	conn, err := connectSuperuser(ctx, h, c)
 	if err != nil {
 		return false, err
 	}
 	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, h.untouched(c).WasWritten())
+	rows, err := session.Query(ctx, conn, untouched(h, c).WasWritten())
 	return err == nil && rows[0][0] == "t", err
 }
 
 // nextXID is the next transaction number that a clone gives out, with its epoch.
 func (h Home) nextXID(ctx context.Context, c *Clone) (uint64, error) {
-	conn, err := h.connect(ctx, c)
+	conn, err := connectSuperuser(ctx, h, c)
 	if err != nil {
 		return 0, err
 	}

@@ -1,6 +1,7 @@
 package hba
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,7 +10,6 @@ import (
 	"strings"
 
 	"everpage/pageapi/datadir"
-	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
@@ -30,7 +30,7 @@ type localFiles struct{}
 
 func (localFiles) ReadFile(name string) ([]byte, error) {
 	b, err := os.ReadFile(name)
-	return disk.Text(b), err
+	return bytes.TrimPrefix(b, []byte("\uFEFF")), err // a byte order mark
 }
 
 func (localFiles) List(dir string) (names []string, err error) {
