@@ -66,6 +66,9 @@ func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string
 		return conn, ""
 	}
 	_ = conn.Close() // nothing was sent
+	if c := dialRelay(RelaySocket, address); c != nil {
+		return c, ""
+	}
 	return nil, accountName(uid)
 }
 

@@ -3,10 +3,12 @@ package clone
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -18,6 +20,10 @@ import (
 
 // Client talks to the supervisor of a home, and starts it if there is none.
 type Client struct {
+	// Warnings is told of the first clone that starts without full isolation. It is standard error at first.
+	Warnings io.Writer
+
+	warned  sync.Once
 	home    Home
 	program string
 	http    http.Client
@@ -25,7 +31,7 @@ type Client struct {
 
 // NewClient makes a client. program is this binary, which is the supervisor, too.
 func NewClient(home Home, program string) *Client {
-	c := &Client{home: home, program: program}
+	c := &Client{Warnings: os.Stderr, home: home, program: program}
 	c.http.Transport = &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -120,7 +126,28 @@ func (c *Client) List(ctx context.Context) ([]State, error) {
 
 // Start starts a clone, and returns when it accepts connections.
 func (c *Client) Start(ctx context.Context, name string) (State, error) {
-	return c.one(ctx, name, start)
+	s, err := c.one(ctx, name, start)
+	if err == nil && len(s.NotIsolated) > 0 {
+		c.warned.Do(func() { fmt.Fprintln(c.Warnings, "warning:", s.IsolationWarning()) })
+	}
+	return s, err
+}
+
+// Allow lets the server of a clone that is not running use more paths. It first replaces an outdated supervisor, also
+// if there are none.
+func (c *Client) Allow(ctx context.Context, name string, paths Allowed) error {
+	paths, err := paths.checked(c.home)
+	if err := cmp.Or(err, CheckName(name)); err != nil {
+		return err
+	}
+	if err := c.replaceOutdated(ctx); err != nil || len(paths.Read)+len(paths.Write) == 0 {
+		return err
+	}
+	body, err := json.Marshal(paths)
+	if err == nil {
+		_, err = c.call(ctx, http.MethodPost, "/clones/"+name+"/"+string(allow), body)
+	}
+	return err
 }
 
 // StartNew is Start for a clone that Create has just returned, and brings made up to date. One that does not start is removed: whoever asks again wants the name.

@@ -179,14 +179,14 @@ func TestUnsorted(t *testing.T) {
 	}
 }
 
-func TestSocketDirs(t *testing.T) {
+func TestSocketPaths(t *testing.T) {
 	const open = `Num       RefCount Protocol Flags    Type St Inode Path
 00000000f6854aee: 00000002 00000000 00010000 0001 01 3601073 /srv/my sockets/.s.PGSQL.5432
 00000000f6854aef: 00000003 00000000 00000000 0001 03 3601074 /srv/my sockets/.s.PGSQL.5432
 00000000e61e4bd5: 00000002 00000000 00010000 0001 01 3574367 @everpage/127.0.0.1:5430
 00000000e61e4bd6: 00000002 00000000 00010000 0001 01 3574368 /run/other.sock
 `
-	if got := socketDirs(open); !slices.Equal(got, []string{"/srv/my sockets"}) {
+	if got := socketPaths(open); !slices.Equal(got, []string{"/run/other.sock", "/srv/my sockets/.s.PGSQL.5432"}) {
 		t.Errorf("%q", got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"os/user"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
@@ -35,6 +36,7 @@ type Request struct {
 	Workers  int         // background workers that extensions and parallel queries may have
 	Without  []string    // libraries to do without
 	Network  bool        // the clone may reach other servers
+	Allowed  Allowed     // paths that its server may use
 	NoHints  bool        // the mount sets no hint bits
 	Lease    time.Duration
 	Shared   bool             // sessions that name its moment share it
@@ -107,7 +109,11 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	if err != nil {
 		return nil, err
 	}
-	c.Phase = c.firstPhase()
+	needed, err := c.needs(home)
+	if err != nil {
+		return nil, err
+	}
+	c.Phase, c.Allowed = c.firstPhase(), needed.with(r.Allowed)
 	return c, home.put(c)
 }
 
@@ -115,6 +121,14 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 func (r *Request) check(ctx context.Context, home Home) (account Account, err error) {
 	if err := errors.Join(CheckName(r.Name), home.checkPath(r.Name)); err != nil {
 		return account, err
+	}
+	if r.Allowed, err = r.Allowed.checked(home); err != nil {
+		return account, err
+	}
+	if r.Bin != "" {
+		if r.Bin, err = filepath.Abs(r.Bin); err != nil {
+			return account, err
+		}
 	}
 	if account, err = accountOf(r.User); err != nil {
 		return account, err

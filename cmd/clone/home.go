@@ -65,7 +65,14 @@ type Clone struct {
 	Differences []string `json:"differences,omitempty"`
 	Stopped     bool     `json:"stopped"`
 	Lease       Lease    `json:"lease"`
-	Phase       Phase    `json:"phase,omitempty"`
+	// Reachable is a database that accepts connections, if template1 does not: this machine lacks its locale.
+	Reachable string `json:"reachable,omitempty"`
+	// Allowed is nil until a clone of an earlier release has started in a sandbox.
+	Allowed *Allowed `json:"allowed,omitempty"`
+	// NotIsolated is what the server that was started last can reach, although it should not.
+	NotIsolated []string `json:"not_isolated,omitempty"`
+
+	Phase Phase `json:"phase,omitempty"`
 	// Boot is the kernel's boot ID at the time when an Unsynced clone was made.
 	Boot string `json:"boot,omitempty"`
 
@@ -199,6 +206,9 @@ func (h Home) getProcesses(name string) (p processes, err error) {
 	}
 	if err == nil {
 		err = json.Unmarshal(b, &p)
+	}
+	if p.Starting.alive() {
+		p.Server = p.Starting
 	}
 	return p, err
 }

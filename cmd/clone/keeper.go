@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -29,7 +31,8 @@ type keeper struct {
 
 	processes
 	saved  processes // as processes.json has them
-	gate   *gate
+	gate   *gate     // for --port
+	relays []*gate   // for a standby
 	failed int       // starts in a row
 	again  time.Time // when the next start is tried; zero: at once
 	renew  time.Time // when the lease is renewed
@@ -54,10 +57,14 @@ const (
 	remove  verb = "remove"
 	hydrate verb = "hydrate"
 	keep    verb = "keep"
+	allow   verb = "allow" // more paths
+	halt    verb = "halt"  // at once, since the disk is filling
 )
 
 type request struct {
 	verb
+	paths  Allowed // of allow
+	why    error   // of halt
 	answer chan<- error
 }
 
@@ -91,16 +98,16 @@ func (k *keeper) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer k.watched.Wait()
 	defer cancel()
-	defer func() { k.gate.close() }()
+	defer k.closeGates()
 	k.adopt(ctx)
 	if k.clone.tornByPowerLoss() {
 		k.log.Warn("the machine ended while the clone was made: it is removed")
-		if err := k.do(ctx, remove); err == nil {
+		if err := k.do(ctx, request{verb: remove}); err == nil {
 			return
 		}
 	}
 	serve := func(r request) {
-		err := k.do(ctx, r.verb)
+		err := k.do(ctx, r)
 		r.answer <- err
 		if r.verb == remove && err == nil {
 			cancel()
@@ -123,7 +130,7 @@ func (k *keeper) run(ctx context.Context) {
 		}
 		if k.clone.Shared || k.clone.Once {
 			if k.unused(ctx) {
-				if err := k.do(ctx, remove); err == nil {
+				if err := k.do(ctx, request{verb: remove}); err == nil {
 					return
 				}
 			}
@@ -147,9 +154,9 @@ func (k *keeper) run(ctx context.Context) {
 	}
 }
 
-// ask has the keeper do something, and returns when that is done.
-func (k *keeper) ask(ctx context.Context, v verb) error {
-	if v == stop || v == remove {
+// submit has the keeper do something, and returns when that is done.
+func (k *keeper) submit(ctx context.Context, r request) error {
+	if r.verb == stop || r.verb == remove || r.verb == halt {
 		k.mu.Lock()
 		k.hurry = true
 		if k.interrupt != nil {
@@ -158,8 +165,9 @@ func (k *keeper) ask(ctx context.Context, v verb) error {
 		k.mu.Unlock()
 	}
 	answer := make(chan error, 1)
+	r.answer = answer
 	select {
-	case k.asked <- request{v, answer}:
+	case k.asked <- r:
 	case <-k.ended:
 		return &NotFoundError{k.clone.Name}
 	case <-ctx.Done():
@@ -173,11 +181,11 @@ func (k *keeper) ask(ctx context.Context, v verb) error {
 	}
 }
 
-func (k *keeper) do(ctx context.Context, v verb) error {
+func (k *keeper) do(ctx context.Context, r request) error {
 	k.mu.Lock()
 	k.hurry = false
 	k.mu.Unlock()
-	switch v {
+	switch r.verb {
 	case start:
 		k.used = time.Now()
 		if k.clone.Stopped {
@@ -194,6 +202,16 @@ func (k *keeper) do(ctx context.Context, v verb) error {
 			return err
 		}
 		return k.stop(ctx, syscall.SIGINT)
+	case halt:
+		k.log.Error("the clone is stopped", "reason", r.why)
+		err := errors.Join(k.change(func(c *Clone) { c.Stopped = true }), k.stop(ctx, syscall.SIGQUIT))
+		k.now(Stopped, errors.Join(r.why, err))
+		return err
+	case allow:
+		if k.state == Running {
+			return fmt.Errorf("clone %s is running, and its paths change only at a start: stop it first", k.clone.Name)
+		}
+		return k.allow(r.paths)
 	case hydrate:
 		if !k.clone.Mounted {
 			return nil
@@ -215,7 +233,7 @@ func (k *keeper) do(ctx context.Context, v verb) error {
 		k.endLease(ctx)
 		return k.home.removeFiles(k.clone.Name)
 	}
-	return fmt.Errorf("a clone can't %s", v)
+	return fmt.Errorf("a clone can't %s", r.verb)
 }
 
 // unused tells whether nobody needs a shared clone any more. One that does not run can't be asked whether somebody wrote to it: it stays as if that were so.
@@ -271,6 +289,12 @@ func (k *keeper) adopt(ctx context.Context) {
 	}
 	k.saved = p
 	k.own(living(p.Mount), living(p.Server))
+	k.guardDisk(ctx, k.Server)
+	if k.Server != nil && k.clone.Allowed == nil {
+		if err := k.change(func(c *Clone) { c.NotIsolated = []string{startedUnconfined} }); err != nil {
+			k.log.Error("the clone's description can't be written", "error", err)
+		}
+	}
 }
 
 // watch tells the keeper when a process ends.
@@ -293,7 +317,7 @@ func (k *keeper) watch(ctx context.Context, p *process) {
 func (k *keeper) own(mount, server *process) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.processes = processes{mount, server}
+	k.processes = processes{Mount: mount, Server: server}
 }
 
 // save writes processes.json, unless it is up to date.
@@ -345,7 +369,7 @@ func (k *keeper) mount(ctx, short context.Context) error {
 		}
 		k.own(p, k.Server)
 		k.watch(ctx, p)
-		if err := k.home.putProcesses(c.Name, processes{p, k.saved.Server}); err != nil { // in case this supervisor dies
+		if err := k.home.putProcesses(c.Name, processes{Mount: p, Server: k.saved.Server}); err != nil { // in case this supervisor dies
 			return err
 		}
 	}
@@ -389,7 +413,7 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 	if err := k.advance(ctx, short); err != nil {
 		return err
 	}
-	if err := k.runServer(ctx, short); err != nil {
+	if _, err := k.runServer(ctx, short); err != nil {
 		return err
 	}
 	c := k.clone
@@ -397,24 +421,70 @@ func (k *keeper) up(ctx, short context.Context) (err error) {
 		return err
 	}
 	if c.Port != 0 && !c.Network && k.gate == nil {
-		k.gate, err = openGate(c.Port, k.Server.PID)
+		l, err := listen(c.Port)
+		if err != nil {
+			return err
+		}
+		pid := k.Server.PID
+		k.gate = openGate(l, func(net.Conn) (net.Conn, error) { return dialIn(pid, c.Port) })
 	}
-	return err
+	return nil
 }
 
-// runServer starts the server, unless it is running. It may not accept connections yet.
-func (k *keeper) runServer(ctx, _ context.Context) error {
-	if err := k.home.placeSockets(k.clone); err != nil || k.Server.alive() {
+// allow adds to the paths that the server may use from its next start on.
+func (k *keeper) allow(more Allowed) (err error) {
+	var before Allowed
+	if k.clone.Allowed != nil {
+		before = *k.clone.Allowed
+	} else if before, err = k.clone.needs(k.home); err != nil {
 		return err
 	}
-	k.closeGate()
-	server, err := k.home.startServer(k.clone)
+	return k.change(func(c *Clone) { c.Allowed = before.with(more) })
+}
+
+// runServer starts the server, unless it is running. It may not accept connections yet. private is that of launch.
+func (k *keeper) runServer(ctx, short context.Context) (private bool, err error) {
+	if err := k.clone.placeSockets(k.home); err != nil {
+		return false, err
+	}
+	running := k.Server.alive()
+	if !running {
+		k.closeGates()
+		if k.clone.Allowed == nil {
+			if err := k.allow(Allowed{}); err != nil {
+				return false, err
+			}
+		}
+	}
+	if k.clone.Standby && k.clone.Allowed != nil && k.relays == nil {
+		if k.relays, err = k.clone.openRelays(k.home); err != nil {
+			k.closeGates()
+			return false, err
+		}
+	}
+	if running {
+		return false, k.save()
+	}
+	l, err := k.clone.prepareServer(short, k.home)
 	if err != nil {
-		return err
+		return false, err
 	}
-	k.own(k.Mount, server)
-	k.watch(ctx, server)
-	return k.save()
+	// The server starts only after it is recorded, so none is left behind if this supervisor dies.
+	err = k.home.putProcesses(k.clone.Name, processes{Mount: k.Mount, Server: k.saved.Server, Starting: l.server})
+	if err == nil && !slices.Equal(l.NotIsolated, k.clone.NotIsolated) {
+		err = k.change(func(c *Clone) { c.NotIsolated = l.NotIsolated })
+	}
+	if err != nil {
+		l.Cancel()
+		return false, err
+	}
+	if warning := k.clone.IsolationWarning(); warning != "" {
+		k.log.Warn(warning)
+	}
+	k.own(k.Mount, l.server)
+	k.watch(ctx, l.server)
+	k.guardDisk(ctx, l.server)
+	return l.private, errors.Join(l.Release(), k.save())
 }
 
 // settle turns a mounted clone that has all pages into one that needs neither mount nor page server.
@@ -426,9 +496,11 @@ func (k *keeper) settle(ctx context.Context) error {
 	return k.change(func(c *Clone) { c.Mounted, c.Hydrate, c.Lease = false, false, Lease{} })
 }
 
-func (k *keeper) closeGate() {
-	k.gate.close()
-	k.gate = nil
+func (k *keeper) closeGates() {
+	for _, g := range append(k.relays, k.gate) {
+		g.close()
+	}
+	k.gate, k.relays = nil, nil
 }
 
 // gone notes that a process ended. Whoever stopped the server by hand wants it to stay so.
@@ -448,7 +520,7 @@ func (k *keeper) gone(e exit) {
 
 // stopServer ends the server by a signal, or by force if that takes too long.
 func (k *keeper) stopServer(ctx context.Context, how syscall.Signal) error {
-	k.closeGate()
+	k.closeGates()
 	if k.Server.alive() {
 		if err := k.Server.end(ctx, stopPatience, how); err != nil {
 			return err

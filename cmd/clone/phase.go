@@ -56,7 +56,7 @@ func (h Home) listening(c *Clone) string {
 }
 
 // placeSockets renames the socket directory to what the clone's phase calls for.
-func (h Home) placeSockets(c *Clone) error {
+func (c *Clone) placeSockets(h Home) error {
 	other := Clone{Name: c.Name, Phase: Unchecked}
 	if c.Phase == Unchecked {
 		other.Phase = Ready
@@ -88,7 +88,8 @@ func (k *keeper) advance(ctx, short context.Context) error {
 	if err := k.stopServer(short, syscall.SIGINT); err != nil { // one of an earlier attempt or release
 		return err
 	}
-	if err := k.runServer(ctx, short); err != nil {
+	private, err := k.runServer(ctx, short)
+	if err != nil {
 		return err
 	}
 	marked, err := k.home.sorted(short, k.clone, k.Server)
@@ -101,8 +102,10 @@ func (k *keeper) advance(ctx, short context.Context) error {
 			return err
 		}
 	}
-	if err := k.stopServer(short, syscall.SIGINT); err != nil {
-		return err
+	if private {
+		if err := k.stopServer(short, syscall.SIGINT); err != nil {
+			return err
+		}
 	}
 	return k.change(func(c *Clone) { c.Phase, c.Unsorted, c.NextXID = Ready, append([]string{}, marked...), next })
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -30,6 +31,8 @@ type process struct {
 type processes struct {
 	Mount  *process `json:"mount,omitempty"`
 	Server *process `json:"server,omitempty"`
+	// Starting is only in the file. It is a sandbox that either becomes the server or ends with the supervisor.
+	Starting *process `json:"starting,omitempty"`
 }
 
 // started is the process that a command started.
@@ -63,7 +66,8 @@ func startOf(pid int) (uint64, error) {
 	}
 	rest := b[bytes.LastIndexByte(b, ')')+1:] // the name before it may hold anything
 	fields := strings.Fields(string(rest))
-	if len(fields) < 20 || fields[0] == "Z" {
+	// The first thread of a sandbox's init is a zombie while the last one still waits for the namespace to empty.
+	if len(fields) < 20 || fields[0] == "Z" && fields[17] == "1" {
 		return 0, os.ErrProcessDone
 	}
 	return strconv.ParseUint(fields[19], 10, 64)
@@ -108,12 +112,15 @@ func (p *process) wait(ctx context.Context) error {
 // reap takes the exit status of an ended process, once, and tells whether all went well. That of another supervisor's child is not known.
 func (p *process) reap() (clean bool) { return p != nil && p.cmd != nil && p.cmd.Wait() == nil }
 
-// children are the processes that a process started and that still run.
-func children(pid int) (pids []int) {
-	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
-	for f := range strings.FieldsSeq(string(b)) {
-		if n, err := strconv.Atoi(f); err == nil {
-			pids = append(pids, n)
+// descendants are the processes that a process started and that still run, and theirs.
+func descendants(pid int) (pids []int) {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
+	for _, thread := range threads {
+		b, _ := os.ReadFile(thread)
+		for f := range strings.FieldsSeq(string(b)) {
+			if n, err := strconv.Atoi(f); err == nil {
+				pids = append(append(pids, n), descendants(n)...)
+			}
 		}
 	}
 	return pids
@@ -146,7 +153,7 @@ func (p *process) kill() {
 		return
 	}
 	_ = syscall.Kill(p.PID, syscall.SIGSTOP) // no new children
-	list := children(p.PID)
+	list := descendants(p.PID)
 	p.signal(syscall.SIGKILL)
 	for _, c := range list {
 		_ = syscall.Kill(c, syscall.SIGKILL)

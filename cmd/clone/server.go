@@ -8,13 +8,12 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/sys/unix"
 
 	"everpage/wal/retry"
 )
@@ -32,71 +31,47 @@ func openLog(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 }
 
-// startServer starts a clone's server. It may not accept connections yet.
-func (h Home) startServer(c *Clone) (*process, error) {
-	log, err := openLog(h.log(c.Name))
-	if err != nil {
-		return nil, err
-	}
-	defer log.Close()
-	logFrom, err := log.Seek(0, io.SeekEnd)
-	if err != nil {
-		return nil, err
-	}
-	cmd := command(log, filepath.Join(c.Bin, "postgres"), "-D", h.pgdata(c))
-	if c.Phase == Unchecked {
-		cmd.Args = append(cmd.Args, "-k", `"`+h.listening(c)+`"`, "-h", "")
-	}
-	// Whoever can run programs in the clone sees its environment, and the node's may have passwords.
-	for _, e := range os.Environ() {
-		if name, _, _ := strings.Cut(e, "="); slices.Contains([]string{"PATH", "HOME", "LANG", "TZ", "LD_LIBRARY_PATH"}, name) || strings.HasPrefix(name, "LC_") {
-			cmd.Env = append(cmd.Env, e)
-		}
-	}
-	root := os.Geteuid() == 0
-	if root {
-		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(c.Account.UID), Gid: uint32(c.Account.GID)}
-	}
-	switch {
-	case c.Network:
-		err = cmd.Start()
-	case root:
-		err = apart(cmd.Start, h.mount(c.Name), h.dir(c.Name), filepath.Dir(c.Bin))
-	default: // an ordinary user may have a network of its own in a user namespace, where the machine allows that
-		cmd.SysProcAttr.Cloneflags = syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET
-		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: c.Account.UID, HostID: c.Account.UID, Size: 1}}
-		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: c.Account.GID, HostID: c.Account.GID, Size: 1}}
-		if err = cmd.Start(); err != nil {
-			err = fmt.Errorf("an ordinary user's server can't have a network of its own on this machine: allow it to reach other servers with --allow-network (%w)", err)
-		}
-	}
-	if err != nil {
-		return nil, fmt.Errorf("start the server: %w", err)
-	}
-	p, err := started(cmd)
-	if err == nil {
-		p.logFrom = logFrom
-	}
-	return p, err
-}
-
 // pidFile is the path of a clone's postmaster.pid in the overlay. The server's account may have put anything in its place.
 type pidFile string
 
-func (p pidFile) lines() (int, error) {
+// lines are the file's complete lines.
+func (p pidFile) lines() ([]string, error) {
 	fd, err := syscall.Open(string(p), syscall.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer syscall.Close(fd)
 	var b [1 << 10]byte
 	n, err := syscall.Read(fd, b[:])
-	return bytes.Count(b[:max(n, 0)], []byte("\n")), err
+	lines := strings.Split(string(b[:max(n, 0)]), "\n")
+	return lines[:len(lines)-1], err
+}
+
+const shmemLine = 7 // LOCK_FILE_LINE_SHMEM_KEY
+
+// checkUnused fails while processes of a server that ran outside of a sandbox are attached to its shared memory. A
+// postmaster checks that itself (PGSharedMemoryIsInUse), but in a sandbox it sees neither them nor the memory.
+func (p pidFile) checkUnused() error {
+	lines, _ := p.lines()
+	if len(lines) < shmemLine {
+		return nil
+	}
+	var pid int32
+	var key uint64
+	var id int
+	if _, err := fmt.Sscan(lines[0]+" "+lines[shmemLine-1], &pid, &key, &id); err != nil {
+		return nil
+	}
+	var segment unix.SysvShmDesc
+	if _, err := unix.SysvShmCtl(id, unix.IPC_STAT, &segment); err != nil || segment.Cpid != pid || segment.Nattch == 0 {
+		return nil
+	}
+	return fmt.Errorf("processes of another server (postmaster %d) still use the data directory: stop them", pid)
 }
 
 // removeTorn removes a postmaster.pid that a power loss has left without a process number: no server would start (CreateLockFile). The clone is not mounted.
 func (p pidFile) removeTorn() error {
-	if lines, err := p.lines(); err != nil || lines > 0 {
+	if lines, err := p.lines(); err != nil || len(lines) > 0 {
 		return nil
 	}
 	return os.Remove(string(p))
@@ -104,9 +79,8 @@ func (p pidFile) removeTorn() error {
 
 // allocating returns when a new clone's server has begun to set up its shared memory. It then needs no file for a third of its start, so other work delays it least.
 func (p pidFile) allocating(ctx context.Context) error {
-	const shmemLine = 7 // LOCK_FILE_LINE_SHMEM_KEY
 	for {
-		if lines, _ := p.lines(); lines >= shmemLine {
+		if lines, _ := p.lines(); len(lines) >= shmemLine {
 			return nil
 		}
 		if err := retry.Sleep(ctx, readyPoll/2); err != nil {
@@ -323,7 +297,7 @@ func (h Home) fetched(name string) (done, total int64) {
 
 // connections counts the clients of a server: its processes tell in their titles whom they serve (set_ps_display).
 func connections(server *process) (n int) {
-	for _, pid := range children(server.PID) {
+	for _, pid := range descendants(server.PID) {
 		title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if bytes.Contains(title, []byte(" [local] ")) || bytes.Contains(title, []byte(" 127.0.0.1(")) || bytes.Contains(title, []byte(" ::1(")) {
 			n++

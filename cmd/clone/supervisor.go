@@ -170,13 +170,19 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 	}
 	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
-	for _, v := range []verb{start, stop, hydrate, keep, remove} {
+	for _, v := range []verb{start, stop, hydrate, keep, allow, remove} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {
 			k, err := s.keeper(life, r.PathValue("name"))
 			if err != nil {
 				return nil, err
 			}
-			if err := k.ask(ctx, v); err != nil {
+			asked := request{verb: v}
+			if v == allow {
+				if err := json.NewDecoder(r.Body).Decode(&asked.paths); err != nil {
+					return nil, err
+				}
+			}
+			if err := k.submit(ctx, asked); err != nil {
 				return nil, err
 			}
 			return []State{k.tell(v != start)}, nil

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
 	"everpage/cmd/values"
@@ -87,8 +88,13 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 The server is a stock PostgreSQL of the source's major. It must be installed on this machine. Root's clones run as postgres, or as --user.
 The account of the page server is refused.
 
-A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its network has no way out. Foreign tables and extensions like dblink reach
-nothing unless --allow-network is given. It has the source's settings for sessions, queries and locks; every setting that differs is printed.
+A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its server runs in a sandbox.
+That shows it the clone's own files and processes, PostgreSQL's installation and the system's programs and libraries.
+--allow-read and --allow-write add paths. Foreign tables and extensions like dblink reach nothing unless --allow-network
+is given. A machine that cannot create the sandbox runs only clones with --allow-network or --standby, and the command
+says what is not isolated.
+
+It has the source's settings for sessions, queries and locks; every setting that differs is printed.
 
 Whoever can open the clone's socket directory connects without a password. With --port, clients on this machine also connect to localhost, with the password that
 their role had at that moment.`,
@@ -179,9 +185,16 @@ their role had at that moment.`,
 	f.IntVar(&r.Workers, "workers", 0, "background `workers` that parallel queries and extensions may have; jobs of extensions like pg_cron run then, too")
 	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the source that the clone does without")
 	f.BoolVar(&r.Network, "allow-network", false, "let the clone reach other servers, by foreign tables for example")
+	allowFlags(f, &r.Allowed)
 	f.BoolVar(&r.NoHints, "no-hint-bits", false, "show pages exactly as redo made them; the server then sets hint bits itself, and writes pages that it has only read")
 	values.SpanVar(f, &r.Lease, "lease", "how `long` the page server keeps the clone's pages while the clone's machine is away")
 	return c
+}
+
+// allowFlags name the paths that a clone's server may use.
+func allowFlags(f *pflag.FlagSet, a *clone.Allowed) {
+	f.StringArrayVar(&a.Read, "allow-read", nil, "`path` that the clone may read, for file_fdw for example; it can also connect to sockets there (repeatable)")
+	f.StringArrayVar(&a.Write, "allow-write", nil, "`path` that the clone may read and write, for a new tablespace for example (repeatable)")
 }
 
 func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
@@ -207,13 +220,19 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 }
 
 func newCloneStart(g *globals, home homeFunc) *cobra.Command {
-	return &cobra.Command{
-		Use:     "start NAME",
-		Short:   "Start a stopped clone",
-		Example: `  everpage clone start audit`,
-		Args:    cobra.ExactArgs(1),
+	var paths clone.Allowed
+	c := &cobra.Command{
+		Use:   "start NAME",
+		Short: "Start a stopped clone",
+		Long:  "Start a stopped clone. Paths that are allowed here stay allowed for later starts.",
+		Example: `  everpage clone start audit
+  everpage clone start reports --allow-write /srv/reports-tablespace`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return supervised(home, func(s *clone.Client) error {
+				if err := s.Allow(cmd.Context(), args[0], paths); err != nil {
+					return err
+				}
 				state, err := s.Start(cmd.Context(), args[0])
 				if err != nil {
 					return err
@@ -225,6 +244,8 @@ func newCloneStart(g *globals, home homeFunc) *cobra.Command {
 			})
 		},
 	}
+	allowFlags(c.Flags(), &paths)
+	return c
 }
 
 func newCloneStop(g *globals, home homeFunc) *cobra.Command {

@@ -36,6 +36,9 @@ type usageError struct{ error }
 type verifyError struct{ error }
 
 func main() {
+	if status, ran := clone.RunSandbox(os.Args, signal.Notify); ran {
+		os.Exit(status)
+	}
 	startFast()
 	os.Exit(run(os.Args[1:]))
 }

@@ -1,6 +1,8 @@
 package fusefs
 
 import (
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -59,9 +61,16 @@ func (t *tree) warn() {
 	}
 }
 
+// bulky tells whether a file may be large. The others may use the reserve: a server panics if it cannot write
+// pg_control or the commit log, also when it is another that has filled the disk.
+func bulky(path string) bool {
+	dir, _, below := strings.Cut(path, "/")
+	return below && !slices.Contains([]string{"global", "pg_xact", "pg_subtrans", "pg_multixact", "pg_commit_ts", "pg_twophase", "pg_replslot", "pg_logical"}, dir)
+}
+
 // refuses tells whether a write is refused that the kernel asks for. It asks so with an open file's handle, and for nothing else.
 func (t *tree) refuses(in *fuse.GetAttrIn) bool {
-	if in.Flags()&fuse.FUSE_GETATTR_FH == 0 || !t.space.full.Load() {
+	if in.Flags()&fuse.FUSE_GETATTR_FH == 0 || !t.space.full.Load() || !bulky(t.path(in.NodeId)) {
 		return false
 	}
 	t.space.full.Store(!t.look(0))
