@@ -155,7 +155,7 @@ func (c *Client) StartNew(ctx context.Context, made *Clone) (State, error) {
 	var warming sync.WaitGroup
 	starting, done := context.WithCancel(ctx)
 	if made.Mounted {
-		warming.Go(func() { c.home.warm(starting, made) })
+		warming.Go(func() { made.warm(starting, c.home) })
 	}
 	s, err := c.Start(ctx, made.Name)
 	done()

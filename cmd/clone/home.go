@@ -122,7 +122,7 @@ func (h Home) mountSays(name string) string { return filepath.Join(h.dir(name), 
 func (h Home) control() string              { return filepath.Join(string(h), "supervisor.sock") }
 
 // pgdata is the directory that the server starts on.
-func (h Home) pgdata(c *Clone) string {
+func (c *Clone) pgdata(h Home) string {
 	if c.Mounted {
 		return h.mount(c.Name)
 	}
@@ -222,7 +222,7 @@ func (h Home) putProcesses(name string, p processes) error {
 }
 
 // endProcesses ends the processes of a clone that has no keeper. Earlier releases started them before it was finished.
-func (h Home) endProcesses(ctx context.Context, name string) error {
+func endProcesses(ctx context.Context, h Home, name string) error {
 	p, _ := h.getProcesses(name) // only a power loss damages the file, and no process outlives that
 	p.Mount.kill()               // first, so that nothing waits for it
 	if err := fusefs.Abort(h.mount(name)); err != nil || !p.Server.alive() {
@@ -233,7 +233,7 @@ func (h Home) endProcesses(ctx context.Context, name string) error {
 
 // removeUnfinished removes a clone that has no keeper.
 func (h Home) removeUnfinished(ctx context.Context, name string) error {
-	if err := h.endProcesses(ctx, name); err != nil {
+	if err := endProcesses(ctx, h, name); err != nil {
 		return err
 	}
 	return h.removeFiles(name)
@@ -304,7 +304,7 @@ func (c *Clone) SocketPort() int { return cmp.Or(c.Port, defaultPort) }
 
 // socket is the path of a clone's Unix socket.
 func (h Home) socket(c *Clone) string {
-	return filepath.Join(h.listening(c), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
+	return filepath.Join(c.listening(h), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
 }
 
 // URI is how a client on this machine reaches a database of the clone.

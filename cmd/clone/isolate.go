@@ -102,12 +102,12 @@ func environment(a Account) []string {
 // sandboxOf describes a clone's server for a machine with or without namespaces.
 func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.Spec {
 	s := sandbox.Spec{
-		Args: []string{filepath.Join(c.Bin, "postgres"), "-D", h.pgdata(c)}, Env: environment(c.Account), UID: c.Account.UID, GID: c.Account.GID,
+		Args: []string{filepath.Join(c.Bin, "postgres"), "-D", c.pgdata(h)}, Env: environment(c.Account), UID: c.Account.UID, GID: c.Account.GID,
 		Network: c.Network, Abstract: c.Standby, // its restore_command asks a node on this machine that way
 	}
 	software := softwarePaths(ctx, c, s.Env)
 	s.Read = slices.Concat(software, c.Allowed.Read)
-	s.Write = slices.Concat([]string{h.pgdata(c), h.listening(c)}, c.Allowed.Write)
+	s.Write = slices.Concat([]string{c.pgdata(h), c.listening(h)}, c.Allowed.Write)
 	if c.Mounted { // the mount has a link to it
 		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
 	}
@@ -117,7 +117,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if !namespaces {
 		s.Read = append(s.Read, c.Allowed.Sockets...)
 		if c.Phase == Unchecked {
-			s.Args = append(s.Args, "-k", `"`+h.listening(c)+`"`)
+			s.Args = append(s.Args, "-k", `"`+c.listening(h)+`"`)
 		}
 		return s
 	}
@@ -126,7 +126,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if dir, err := filepath.EvalSymlinks(h.dir(c.Name)); err == nil {
 		sockets = filepath.Join(dir, filepath.Base(sockets))
 	}
-	s.Rename = map[string]string{h.listening(c): sockets}
+	s.Rename = map[string]string{c.listening(h): sockets}
 	if c.Standby {
 		c.addRelays(h, &s)
 	}

@@ -363,7 +363,7 @@ func (k *keeper) interruptible(by context.CancelFunc) {
 func (k *keeper) mount(ctx, short context.Context) error {
 	c := k.clone
 	if k.Mount == nil {
-		p, err := k.home.startMount(c, k.program)
+		p, err := c.startMount(k.home, k.program)
 		if err != nil {
 			return err
 		}
@@ -373,7 +373,7 @@ func (k *keeper) mount(ctx, short context.Context) error {
 			return err
 		}
 	}
-	if err := k.home.mounted(short, c.Name, k.Mount); err != nil {
+	if err := awaitMount(short, k.home, c.Name, k.Mount); err != nil {
 		return err
 	}
 	if c.Hydrate { // it goes on where it was

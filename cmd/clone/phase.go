@@ -48,7 +48,7 @@ func (c *Clone) tornByPowerLoss() bool {
 }
 
 // listening is the directory that has the socket of the clone's server.
-func (h Home) listening(c *Clone) string {
+func (c *Clone) listening(h Home) string {
 	if c.Phase == Unchecked {
 		return filepath.Join(h.dir(c.Name), "check")
 	}
@@ -61,7 +61,7 @@ func (c *Clone) placeSockets(h Home) error {
 	if c.Phase == Unchecked {
 		other.Phase = Ready
 	}
-	if err := os.Rename(h.listening(&other), h.listening(c)); !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Rename(other.listening(h), c.listening(h)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

@@ -240,7 +240,7 @@ func lastLines(path string) string {
 }
 
 // startMount starts the process that mounts a clone's data directory.
-func (h Home) startMount(c *Clone, program string) (*process, error) {
+func (c *Clone) startMount(h Home, program string) (*process, error) {
 	name := c.Name
 	log, err := openLog(h.mountLog(name))
 	if err != nil {
@@ -265,8 +265,8 @@ func (h Home) startMount(c *Clone, program string) (*process, error) {
 	return p, nil
 }
 
-// mounted returns when a clone's data directory can be used, which a process mounts.
-func (h Home) mounted(ctx context.Context, name string, p *process) error {
+// awaitMount returns when a clone's data directory can be used, which a process mounts.
+func awaitMount(ctx context.Context, h Home, name string, p *process) error {
 	tick := time.NewTicker(readyPoll)
 	defer tick.Stop()
 	for {

@@ -73,7 +73,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	for _, name := range names {
 		if _, err := s.keeper(ctx, name); err != nil {
 			if errors.Is(err, errUnfinished) {
-				err = errors.Join(err, home.endProcesses(ctx, name))
+				err = errors.Join(err, endProcesses(ctx, home, name))
 			}
 			log.Warn("a clone can't be kept", "clone", name, "error", err)
 		}

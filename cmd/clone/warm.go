@@ -43,7 +43,7 @@ func firstPages(catalog pg.Oid) int64 {
 
 // warm fills the kernel's caches with what a new clone's server will read, while that sets up its shared memory. The server would ask for one thing after another, and
 // wait for each. warm waits for no page, so a node may call it. It ignores errors: whoever needs the file finds out.
-func (h Home) warm(ctx context.Context, c *Clone) {
+func (c *Clone) warm(ctx context.Context, h Home) {
 	if h.pidFile(c.Name).allocating(ctx) != nil {
 		return
 	}
