@@ -3,9 +3,7 @@ package store
 import (
 	"context"
 	"crypto/rand"
-	"encoding/hex"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -21,16 +19,27 @@ type File struct{ root string }
 // temporary is the directory for what is being written.
 const temporary = ".new"
 
-// OpenFile opens a directory, making it if it is absent.
+// OpenFile opens a directory. The first Put creates it, so that opening an unmounted store leaves no trace.
 func OpenFile(dir string) (*File, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(filepath.Join(dir, temporary), 0o700); err != nil {
-		return nil, fmt.Errorf("store: %w", err)
+	return &File{root: dir}, nil
+}
+
+// createTemporary creates a file in the directory for what is being written, and that directory if it is absent.
+func (f *File) createTemporary() (*os.File, error) {
+	dir := filepath.Join(f.root, temporary)
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return nil, err
+		}
+		if err := syncTo(f.root, filepath.Dir(f.root)); err != nil {
+			return nil, err
+		}
 	}
-	return &File{root: dir}, syncTo(dir, filepath.Dir(dir))
+	return os.OpenFile(filepath.Join(dir, rand.Text()), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 }
 
 func (f *File) String() string { return "file://" + f.root }
@@ -69,13 +78,11 @@ func (f *File) put(ctx context.Context, name string, body Body) (err error) {
 	if _, err := os.Lstat(f.path(name)); err == nil {
 		return fs.ErrExist
 	}
-	var id [12]byte
-	rand.Read(id[:])
-	tmp := filepath.Join(f.root, temporary, hex.EncodeToString(id[:]))
-	w, err := os.OpenFile(tmp, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	w, err := f.createTemporary()
 	if err != nil {
 		return err
 	}
+	tmp := w.Name()
 	defer os.Remove(tmp)
 	_, err = io.Copy(w, &contextReader{ctx: ctx, r: io.NewSectionReader(body, 0, body.Size())})
 	if err == nil {

@@ -2,38 +2,41 @@ package store
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 )
 
-// Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the options endpoint, region, path-style, profile, ca, storage-class,
-// sse and sse-key behind a question mark.
+// Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the options endpoint, provider, region, path-style, profile, ca,
+// storage-class, sse and sse-key behind a question mark. Errors do not quote the URL, which may contain keys by mistake.
 func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
-	if err != nil {
-		return nil, fmt.Errorf("object store %q: %w", text, err)
-	}
-	switch u.Scheme {
-	case "file":
+	switch {
+	case err != nil && strings.Contains(text, "@"), err == nil && u.User != nil:
+		return nil, fmt.Errorf("object store URL: %w", errKeysInURL)
+	case err == nil && u.Scheme == "file":
 		if u.Host != "" || u.Path == "" || u.RawQuery != "" {
-			return nil, fmt.Errorf("object store %q: want file:///DIRECTORY", text)
+			return nil, errors.New("object store URL: want file:///DIRECTORY")
 		}
 		return OpenFile(u.Path)
-	case "s3":
+	case err == nil && u.Scheme == "s3":
 		opt, err := s3Options(u)
 		if err != nil {
-			return nil, fmt.Errorf("object store %q: %w", text, err)
+			return nil, fmt.Errorf("object store URL: %w", err)
 		}
 		return OpenS3(ctx, opt)
 	}
-	return nil, fmt.Errorf("object store %q: want s3://BUCKET/PREFIX or file:///DIRECTORY", text)
+	return nil, errors.New("object store URL: want s3://BUCKET/PREFIX or file:///DIRECTORY")
 }
+
+var errKeysInURL = errors.New("keys don't belong in the URL: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile")
 
 func s3Options(u *url.URL) (S3Options, error) {
 	opt := S3Options{Bucket: u.Host, Prefix: strings.Trim(u.Path, "/")}
-	if u.User != nil {
-		return opt, fmt.Errorf("keys don't belong into the URL: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile")
+	if strings.Contains(u.Path, "@") { // a secret key with a slash in it
+		return opt, errKeysInURL
 	}
 	if opt.Prefix != "" {
 		if err := CheckName(opt.Prefix); err != nil {
@@ -53,11 +56,19 @@ func s3Options(u *url.URL) (S3Options, error) {
 		switch field := fields[key]; {
 		case field != nil:
 			*field = value
+		case key == "provider" && slices.Contains(providers, Provider(value)):
+			opt.Provider = Provider(value)
 		case key == "path-style" && (value == "true" || value == "false"):
 			opt.PathStyle = value == "true"
 		default:
-			return opt, fmt.Errorf("unknown option %s=%s: known are endpoint, region, path-style=true|false, profile, ca, storage-class, sse, sse-key", key, value)
+			return opt, fmt.Errorf("option %q is unknown or has an invalid value: known are endpoint, provider=s3|gcs|r2|b2, region, path-style=true|false, profile, ca, storage-class, sse, sse-key", key)
 		}
+	}
+	if strings.Contains(opt.Endpoint, "@") {
+		return opt, errKeysInURL
+	}
+	if e, err := url.Parse(opt.Endpoint); opt.Endpoint != "" && (err != nil || e.Host == "" || e.Scheme != "http" && e.Scheme != "https") {
+		return opt, errors.New("endpoint must be a URL such as https://s3.example")
 	}
 	if _, given := query["path-style"]; !given && opt.Endpoint != "" {
 		opt.PathStyle = true // what nearly all services that aren't AWS want

@@ -58,6 +58,8 @@ var (
 	ErrCorrupt     = errors.New("object is corrupt")
 	ErrTruncated   = errors.New("object ends early")
 	ErrUnavailable = errors.New("the object store can't be reached")
+	ErrUnsupported = errors.New("the object store does not support the request")
+	ErrArchived    = errors.New("the object is in an archive storage class and cannot be read")
 	ErrName        = errors.New("invalid object name")
 )
 

@@ -1,0 +1,173 @@
+package store
+
+import (
+	"context"
+	"crypto/md5"
+	"encoding/base64"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+)
+
+// writeMode says how a write finds out that its name is taken.
+type writeMode int
+
+const (
+	conditional writeMode = iota // by If-None-Match
+	checkFirst                   // by a request beforehand, which is not atomic: for a store in use that lacks conditional writes
+)
+
+// Put implements Store. The service verifies a checksum of what it received.
+func (s *S3) Put(ctx context.Context, name string, body Body) error {
+	if s.unconditional.Load() {
+		return s.put(ctx, name, body, checkFirst)
+	}
+	err := s.put(ctx, name, body, conditional)
+	if errors.Is(err, ErrUnsupported) {
+		return s.put(ctx, name, body, checkFirst)
+	}
+	return err
+}
+
+func (s *S3) put(ctx context.Context, name string, body Body, mode writeMode) error {
+	if err := CheckName(name); err != nil {
+		return s3Error("put", name, err)
+	}
+	write := s.putWhole
+	// For a multipart upload, sending everything only to learn that the name is taken would be a waste.
+	if multipart := body.Size() > s.opt.PartSize; multipart || mode == checkFirst {
+		if _, err := s.Stat(ctx, name); err == nil {
+			return &Error{Op: "put", Name: name, Kind: ErrExists}
+		} else if !errors.Is(err, ErrNotExist) {
+			return err
+		}
+		if multipart {
+			write = s.putParts
+		}
+	}
+	var ifNoneMatch *string
+	if mode == conditional {
+		ifNoneMatch = aws.String("*")
+	}
+	useMD5 := s.useMD5.Load()
+	err := write(ctx, name, body, ifNoneMatch, useMD5)
+	if !useMD5 && rejectsChecksumHeader(err) {
+		s.useMD5.Store(true)
+		err = write(ctx, name, body, ifNoneMatch, true)
+	}
+	return s3Error("put", name, err)
+}
+
+func rejectsChecksumHeader(err error) bool {
+	code, status := responseOf(err)
+	return (status == http.StatusBadRequest || status == http.StatusNotImplemented) && !isBadDigest(code) && strings.Contains(strings.ToLower(err.Error()), "x-amz-checksum")
+}
+
+// digest is the checksum of a request's body. One of its fields is set.
+type digest struct{ crc32c, md5 *string }
+
+func digestOf(body Body, offset, length int64, useMD5 bool) (digest, error) {
+	if useMD5 {
+		h := md5.New()
+		_, err := io.CopyN(h, io.NewSectionReader(body, offset, length), length)
+		return digest{md5: aws.String(base64.StdEncoding.EncodeToString(h.Sum(nil)))}, err
+	}
+	crc, err := sum(body, offset, length)
+	return digest{crc32c: aws.String(base64.StdEncoding.EncodeToString(binary.BigEndian.AppendUint32(nil, crc)))}, err
+}
+
+func optional(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return &s
+}
+
+// storageClass is the class of new objects. An archive class is never used: Examine reports it.
+func (s *S3) storageClass() types.StorageClass {
+	if isArchiveClass(s.opt.StorageClass) {
+		return ""
+	}
+	return types.StorageClass(s.opt.StorageClass)
+}
+
+func (s *S3) putWhole(ctx context.Context, name string, body Body, ifNoneMatch *string, useMD5 bool) error {
+	d, err := digestOf(body, 0, body.Size(), useMD5)
+	if err != nil {
+		return &Error{Op: "put", Name: name, Err: err}
+	}
+	out, err := call(ctx, s.conn, func(c *s3.Client) (*s3.PutObjectOutput, error) {
+		return c.PutObject(ctx, &s3.PutObjectInput{
+			Bucket: &s.opt.Bucket, Key: s.key(name), Body: io.NewSectionReader(body, 0, body.Size()), ContentLength: aws.Int64(body.Size()),
+			ChecksumCRC32C: d.crc32c, ContentMD5: d.md5, IfNoneMatch: ifNoneMatch,
+			StorageClass: s.storageClass(), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
+		})
+	})
+	if err == nil {
+		version := aws.ToString(out.VersionId)
+		s.versionIDs.Store(version != "" && version != "null")
+	}
+	return err
+}
+
+// putParts uploads a large body. Parts of an upload that fails are removed, so far as the service can be reached.
+func (s *S3) putParts(ctx context.Context, name string, body Body, ifNoneMatch *string, useMD5 bool) (err error) {
+	s.uploading.Store(name, true)
+	defer s.uploading.Delete(name)
+	create := &s3.CreateMultipartUploadInput{
+		Bucket: &s.opt.Bucket, Key: s.key(name),
+		StorageClass: s.storageClass(), ServerSideEncryption: types.ServerSideEncryption(s.opt.SSE), SSEKMSKeyId: optional(s.opt.SSEKey),
+	}
+	if !useMD5 {
+		create.ChecksumAlgorithm = types.ChecksumAlgorithmCrc32c
+	}
+	up, err := call(ctx, s.conn, func(c *s3.Client) (*s3.CreateMultipartUploadOutput, error) {
+		return c.CreateMultipartUpload(ctx, create)
+	})
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			abort, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+			defer cancel()
+			_ = s.abort(abort, s.key(name), up.UploadId) // else SweepUploads does
+		}
+	}()
+	// S3 takes 10,000 parts. R2 requires all but the last to be of one size.
+	part := max(s.opt.PartSize, (body.Size()+9999)/10000)
+	var done []types.CompletedPart
+	for at, n := int64(0), int32(1); at < body.Size(); at, n = at+part, n+1 {
+		length := min(part, body.Size()-at)
+		d, err := digestOf(body, at, length, useMD5)
+		if err != nil {
+			return err
+		}
+		out, err := call(ctx, s.conn, func(c *s3.Client) (*s3.UploadPartOutput, error) {
+			return c.UploadPart(ctx, &s3.UploadPartInput{
+				Bucket: &s.opt.Bucket, Key: s.key(name), UploadId: up.UploadId, PartNumber: aws.Int32(n), Body: io.NewSectionReader(body, at, length),
+				ContentLength: aws.Int64(length), ChecksumCRC32C: d.crc32c, ContentMD5: d.md5,
+			})
+		})
+		if err != nil {
+			return err
+		}
+		done = append(done, types.CompletedPart{PartNumber: aws.Int32(n), ETag: out.ETag, ChecksumCRC32C: d.crc32c})
+	}
+	if s.conn.provider == ProviderGCS {
+		ifNoneMatch = nil // it has no preconditions for multipart uploads; claims and roots are never this large
+	}
+	_, err = call(ctx, s.conn, func(c *s3.Client) (*s3.CompleteMultipartUploadOutput, error) {
+		return c.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
+			Bucket: &s.opt.Bucket, Key: s.key(name), UploadId: up.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: done}, IfNoneMatch: ifNoneMatch,
+		})
+	})
+	return err
+}
