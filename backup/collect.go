@@ -182,6 +182,12 @@ type Collector struct {
 	Owns     func(ctx context.Context) error // makes sure that the store is this cluster's; nil: it is
 	// HoldRoots keeps roots from being written while what is needed is found out: Uploader.HoldRoots. nil: nobody writes any.
 	HoldRoots func(ctx context.Context) (release func(), err error)
+
+	// An object may bear the time at which its upload began. Grace is therefore counted back from the start of the
+	// oldest upload in progress; otherwise one that takes longer would be refused every time.
+	Uploading func() time.Duration // for how long this node has been uploading: Uploader.Uploading. nil: it is not
+	Sweeper   store.Sweeper        // knows the uploads of all nodes; nil: they are not known
+	Abandoned time.Duration        // without progress, after which an upload is aborted
 }
 
 // WAL is that of one history.
@@ -213,7 +219,7 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 			return nil, err
 		}
 	}
-	before := now.Add(-c.Grace).Truncate(time.Microsecond)
+	before := c.uploadsBegan(ctx, now, dryRun).Add(-c.Grace).Truncate(time.Microsecond)
 	if !dryRun {
 		if err := c.Registry.Collecting(ctx, before); err != nil {
 			return nil, err
@@ -234,6 +240,23 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 		removed = append(removed, i)
 	}
 	return removed, nil
+}
+
+// uploadsBegan aborts abandoned uploads and returns when the oldest other one began, or now.
+func (c *Collector) uploadsBegan(ctx context.Context, now time.Time, dryRun bool) time.Time {
+	began := now
+	if c.Uploading != nil {
+		began = now.Add(-c.Uploading())
+	}
+	if c.Sweeper == nil || dryRun {
+		return began
+	}
+	// Collection is safe without the sweep, and Guard.Review reports missing rights.
+	_, _ = c.Sweeper.SweepUploads(ctx, walDir, now.Add(-c.Abandoned))
+	if oldest, _ := c.Sweeper.SweepUploads(ctx, layersDir, now.Add(-c.Abandoned)); !oldest.IsZero() && oldest.Before(began) {
+		return oldest
+	}
+	return began
 }
 
 // garbage lists what was written before then and is not needed.

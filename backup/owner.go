@@ -21,10 +21,11 @@ var ErrTaken = errors.New("the object store belongs to another cluster")
 // number, made once and never changed; the newest says whose the store is. A cluster claims it once: whoever finds a newer claim than its own was followed
 // by another cluster, however long it was paused meanwhile.
 type Owner struct {
-	Store  store.Store
-	ID     string          // of the cluster
-	Name   string          // of cluster and node, for people
-	Former func() []string // ids that the cluster had before
+	Store   store.Store
+	ID      string          // of the cluster
+	Name    string          // of cluster and node, for people
+	Former  func() []string // ids that the cluster had before
+	Claimed func()          // optional: called when the store is first known to be this cluster's
 
 	mu     sync.Mutex
 	number uint64 // of our claim; 0: not known yet
@@ -75,12 +76,12 @@ func (o *Owner) settle(ctx context.Context, take bool) error {
 		if len(numbers) > 0 {
 			newest = numbers[len(numbers)-1]
 			c, err := readClaim(ctx, o.Store, newest)
-			if err != nil {
+			if err != nil && !(take && errors.Is(err, store.ErrArchived)) { // a recovery need not know whose it was
 				return err
 			}
 			switch {
 			case c.ID == o.ID:
-				o.number = newest
+				o.own(newest)
 				return nil
 			case take, o.number == 0 && slices.Contains(o.Former(), c.ID):
 			default:
@@ -94,12 +95,19 @@ func (o *Owner) settle(ctx context.Context, take bool) error {
 		}
 		err = o.Store.Put(ctx, claimName(newest+1), store.Bytes(b))
 		if err == nil {
-			o.number = newest + 1
+			o.own(newest + 1)
 			return nil
 		}
 		if !errors.Is(err, store.ErrExists) { // else: another node of this cluster, or of another one, was faster; or an answer was lost
 			return err
 		}
+	}
+}
+
+func (o *Owner) own(number uint64) {
+	o.number = number
+	if o.Claimed != nil {
+		o.Claimed()
 	}
 }
 

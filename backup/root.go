@@ -142,6 +142,7 @@ func roots(ctx context.Context, s store.Store) (names []string, err error) {
 		}
 		return nil
 	})
+	slices.Sort(names)
 	return names, err
 }
 

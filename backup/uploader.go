@@ -65,9 +65,10 @@ type Uploader struct {
 	roots   *rootWriter   // nil: not open
 	root    string        // what its last root says; "": it wrote none
 
-	mu   sync.Mutex
-	st   Status
-	want map[shardKey]bool // shards whose layers wait to be made fewer until all of them is here
+	mu    sync.Mutex
+	st    Status
+	began time.Time         // of the oldest object that is being uploaded or awaits its manifest; zero: there is none
+	want  map[shardKey]bool // shards whose layers wait to be made fewer until all of them is here
 }
 
 type shardKey struct {
@@ -101,6 +102,22 @@ func (u *Uploader) Status() Status {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.st
+}
+
+// Uploading is the age of the oldest object that is being uploaded or that no manifest names yet; 0 if there is none.
+func (u *Uploader) Uploading() time.Duration {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.began.IsZero() {
+		return 0
+	}
+	return time.Since(u.began)
+}
+
+func (u *Uploader) setBegan(at time.Time) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.began = at
 }
 
 // Gathered is what the objects take on disk that are being gathered. Their files have no names.
@@ -149,7 +166,9 @@ func (u *Uploader) Run(ctx context.Context) error {
 			}
 		case <-tick.C:
 			u.look()
-			if time.Now().Before(notBefore) || time.Since(last) < u.opt.Every && u.behind() < u.opt.Bytes || u.behind() == 0 {
+			behind := u.behind()
+			// After a failure the root may be missing although all layers are there.
+			if time.Now().Before(notBefore) || failures == 0 && (behind == 0 || time.Since(last) < u.opt.Every && behind < u.opt.Bytes) {
 				continue
 			}
 		}
@@ -268,6 +287,7 @@ func (u *Uploader) behind() (most uint64) {
 
 // upload brings every branch up to date, then says so in a root. Image layers come after that.
 func (u *Uploader) upload(ctx context.Context) error {
+	defer u.setBegan(time.Time{})
 	if u.opt.Owns != nil {
 		if err := u.opt.Owns(ctx); err != nil {
 			return err
@@ -373,12 +393,15 @@ type gathering struct {
 	changes []*change // whose manifests aren't published yet
 	packs   map[packKind]*gathered
 	oldest  time.Time // when the first object was written that those manifests need, by the store's clock
-	since   time.Time // then, by ours
+	since   time.Time // when its upload began, by ours
 	refused []error   // manifests that were not made the current ones: the others go on
 }
 
 // publishEvery is how long objects wait for their manifests while more are uploaded: what is not named is lost work should the node stop, and garbage some day.
 const publishEvery = time.Minute
+
+// slowUpload is the size from which an object may take long to upload.
+const slowUpload = 32 << 20
 
 // gathered is an object that is being gathered.
 type gathered struct {
@@ -460,6 +483,7 @@ func (g *gathering) publish(ctx context.Context) error {
 	}
 	err := g.u.publish(ctx, g.branch, g.epoch, whole, g.oldest)
 	g.changes, g.oldest, g.since = rest, time.Time{}, time.Time{}
+	g.u.setBegan(time.Time{})
 	if errors.Is(err, ErrConflict) {
 		g.refused = append(g.refused, err)
 		return nil
@@ -480,6 +504,15 @@ func (g *gathering) seal(ctx context.Context) error {
 
 // put uploads an object.
 func (g *gathering) put(ctx context.Context, p *gathered) error {
+	if p.size >= slowUpload && !g.since.IsZero() { // what is there already must not grow old meanwhile
+		if err := g.publish(ctx); err != nil {
+			return err
+		}
+	}
+	if g.since.IsZero() {
+		g.since = time.Now()
+		g.u.setBegan(g.since)
+	}
 	object, err := p.upload(ctx, g.u.opt.Store, "layers", g.branch, g.epoch)
 	if err != nil {
 		return err
@@ -490,10 +523,7 @@ func (g *gathering) put(ctx context.Context, p *gathered) error {
 	g.u.mu.Lock()
 	g.u.st.Uploaded += uint64(p.size)
 	g.u.mu.Unlock()
-	if g.since.IsZero() {
-		g.oldest, g.since = object.Modified, time.Now()
-	}
-	if object.Modified.Before(g.oldest) {
+	if g.oldest.IsZero() || object.Modified.Before(g.oldest) {
 		g.oldest = object.Modified
 	}
 	if time.Since(g.since) < publishEvery {

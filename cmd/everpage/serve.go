@@ -36,7 +36,10 @@ shards. A node that restarts finds its cluster by itself, also if its address ha
 Connections are encrypted, and both sides show certificates. The first node makes them. A node on another machine gets its own by a token. Commands on a node's machine
 need none. "everpage cert issue" makes those for other machines.
 
-With an object store (--store) and --disk-budget a node can have less disk than history. Before --data takes more than the budget, the node evicts the chunks that
+The node tests the object store (--store) when it starts. It refuses one that lacks something it relies on, such as conditional writes, unless the cluster
+has already written there. That case, a store that is unavailable, and --recover get a warning.
+
+With an object store and --disk-budget a node can have less disk than history. Before --data takes more than the budget, the node evicts the chunks that
 were not read for the longest time. Their pages are then read from the object store. Chunks that are read again are fetched back if there is room.
 The node never evicts what the object store does not have yet. So it may exceed the budget during the first base backup or while the object store is down.
 It then says so in its log and in "everpage status".

@@ -46,7 +46,8 @@ const (
 // node is what Run puts together.
 type node struct {
 	cfg      Config
-	objects  *store.Counter // the object store; nil: there is none
+	backend  *objectstore.Backend // nil: there is no object store
+	objects  *store.Counter       // its objects
 	keys     *keys.Keys
 	door     *link.Door
 	peers    *peer.Peers
@@ -83,7 +84,7 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	n.door = &link.Door{Own: n.keys.Own, Plain: n.plain, Local: cfg.LocalRoles}
 	dialer := &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}
 	n.peers = peer.New(dialer)
-	if n.objects, err = openObjects(ctx, cfg.Store, cfg.StoreKeys); err != nil {
+	if err := n.openObjects(ctx); err != nil {
 		return err
 	}
 	recovering, root, err := n.recovery(ctx)
@@ -91,6 +92,14 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 		return err
 	}
 	defer func() { err = errors.Join(err, n.peers.Close()) }()
+	// A new node is refused before it creates or joins a cluster. A member's state says whether the store is in use.
+	_, err = os.Stat(n.path(clusterDir))
+	member := err == nil && root == nil
+	if !member {
+		if err := n.admitObjects(ctx, root != nil, len(cfg.Join) > 0); err != nil {
+			return err
+		}
+	}
 	listener, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("page service: %w", err)
@@ -107,6 +116,11 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	}
 	n.joined.Store(n.cluster)
 	defer func() { err = errors.Join(err, n.cluster.Close()) }()
+	if member {
+		if err := n.admitObjects(ctx, false, true); err != nil {
+			return err
+		}
+	}
 	if err := n.agreeKeys(ctx); err != nil {
 		return fmt.Errorf("give this cluster certificates: %w", err)
 	}
@@ -127,26 +141,33 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	return n.run(ctx, listeners, started, beside)
 }
 
-// keyPatience is how long a start waits for the object store to say which keys are in use.
-const keyPatience = 3 * time.Second
+// openObjects opens the object store, if the node has one.
+func (n *node) openObjects(ctx context.Context) (err error) {
+	if n.cfg.Store == "" {
+		return nil
+	}
+	backedUp := func() bool {
+		c := n.joined.Load()
+		return c != nil && len(c.State().Manifests) > 0
+	}
+	n.backend, err = objectstore.OpenBackend(ctx, objectstore.BackendOptions{URL: n.cfg.Store, Keys: n.cfg.StoreKeys, Data: n.cfg.Data, BackedUp: backedUp, Log: n.cfg.Logger})
+	if err == nil {
+		n.objects = n.backend.Objects
+	}
+	return err
+}
 
-// openObjects opens the object store that the node is told of; nil if it is told of none. Where that says soon that a key is missing, the node does not start. Else
-// each call asks it first.
-func openObjects(ctx context.Context, url string, keys store.Keys) (*store.Counter, error) {
-	if url == "" {
-		return nil, nil
+// admitObjects tests the object store before it is trusted.
+func (n *node) admitObjects(ctx context.Context, recovering, clusterExists bool) error {
+	switch {
+	case n.backend == nil:
+		return nil
+	case recovering:
+		return n.backend.Admit(ctx, objectstore.Recovering)
+	case clusterExists:
+		return n.backend.Admit(ctx, objectstore.Member)
 	}
-	inner, err := store.Open(ctx, url)
-	if err != nil {
-		return nil, err
-	}
-	s := store.Encrypt(inner, keys)
-	soon, cancel := context.WithTimeout(ctx, keyPatience)
-	defer cancel()
-	if err := s.Check(soon); errors.Is(err, store.ErrKey) {
-		return nil, err
-	}
-	return store.Count(s), nil
+	return n.backend.Admit(ctx, objectstore.NewCluster)
 }
 
 // recovery reads what the data directory is to be made of, before anything of it is opened; root is nil where it is whole.
@@ -268,15 +289,15 @@ func (n *node) follower() (*follow.Follower, error) {
 }
 
 // objectStore makes the node's part in the object store, and what keeps its disk within a budget; nil where there is no such.
-func (n *node) objectStore(archive objectstore.Archive) *objectstore.Objects {
+func (n *node) objectStore(follower *follow.Follower) *objectstore.Objects {
 	cfg := &n.cfg
 	if n.objects == nil {
 		return nil
 	}
 	opt := objectstore.Options{
-		ClusterName: cfg.Cluster, Cluster: n.cluster, Store: n.store, Log: cfg.Logger, Objects: n.objects, Registry: n.registry,
-		Owner: objectstore.Claim(n.objects, n.cluster, cfg.Cluster, cfg.Node), Archive: archive, Pack: n.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
-		Every: cfg.BackupEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
+		ClusterName: cfg.Cluster, Cluster: n.cluster, Store: n.store, Log: cfg.Logger, Backend: n.backend, Registry: n.registry,
+		Owner: objectstore.Claim(n.objects, n.cluster, cfg.Cluster, cfg.Node), Archive: follower, HoldError: follower.Slots.HoldError, Pack: n.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
+		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
 	}
 	if cfg.DiskBudget == 0 {
 		return objectstore.New(opt)

@@ -45,6 +45,32 @@ groups:
         annotations:
           summary: The object store lacks the commits of the last {{ $value | humanizeDuration }}
           description: They would be lost together with the nodes and the primary.
+      - alert: EverpageArchiveStalled
+        expr: max by (job) (everpage_backup_stalled_seconds{stage=~"wal|slot"}) > 60
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The WAL archive has not advanced for {{ $value | humanizeDuration }}
+          description: The primary keeps all WAL meanwhile, and its disk fills. `everpage status` names the cause.
+      - alert: EverpageUploadStalled
+        expr: max by (job, instance) (everpage_backup_stalled_seconds{stage="pages"}) > 600
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has failed to upload pages for {{ $value | humanizeDuration }}"
+          description: "`everpage status` names the cause."
+      - alert: EverpageObjectStoreUnfit
+        expr: max by (job) (everpage_object_store_problems) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The object store lacks a capability, or a lifecycle rule endangers the backup
+          description: "`everpage doctor` names the problem."
+      - alert: EverpagePasswordExposed
+        expr: max by (job) (everpage_password_exposed) == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: An earlier release stored a password in the object store
+          description: Change it. `everpage doctor` says which one.
       - alert: EverpageNotArchiving
         expr: max by (job) (everpage_following) == 1 and max by (job) (everpage_backup_lag_bytes) >= 0 unless max by (job) (everpage_archive_lag_bytes) >= 0
         for: 10m

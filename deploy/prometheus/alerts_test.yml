@@ -280,3 +280,30 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="EverpageNeedsUpgrade"}', value: 1}
+  - name: the object store takes nothing, on a primary without commits
+    interval: 1m
+    input_series:
+      - {series: 'everpage_backup_stalled_seconds{job="everpage", instance="node1", stage="wal"}', values: '0+60x30'}
+      - {series: 'everpage_backup_stalled_seconds{job="everpage", instance="node1", stage="pages"}', values: '0+60x30'}
+      - {series: 'everpage_object_store_problems{job="everpage", instance="node1"}', values: '1x30'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="EverpageArchiveStalled"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="EverpageArchiveStalled"}', value: 1}
+          - {labels: '{alertname="EverpageUploadStalled"}', value: 1}
+          - {labels: '{alertname="EverpageObjectStoreUnfit"}', value: 1}
+  - name: a password was found in the object store, and an upload fails briefly
+    interval: 1m
+    input_series:
+      - {series: 'everpage_password_exposed{job="everpage", instance="node1"}', values: '1x10'}
+      - {series: 'everpage_backup_stalled_seconds{job="everpage", instance="node1", stage="wal"}', values: '0 0 20 70 0x6'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="EverpagePasswordExposed"}', value: 1}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/backup/archive"
@@ -18,6 +19,8 @@ import (
 type archivers struct {
 	mu sync.Mutex
 	by map[uint32]*archive.Archiver
+
+	hold atomic.Pointer[holdKeeper] // of the archiver that began last
 }
 
 // add makes one known until the returned function is called.
@@ -53,7 +56,13 @@ func (f *Follower) inUse() uint32 {
 }
 
 // Archive is how archiving goes; ok is false while nothing is archived.
-func (f *Follower) Archive() (st archive.Status, ok bool) { return f.archivers.status(f.inUse()) }
+func (f *Follower) Archive() (st archive.Status, ok bool) {
+	st, ok = f.archivers.status(f.inUse())
+	if ok && !f.cluster.IsLeader() && !errors.Is(st.Err, archive.ErrDiverged) { // left over from when this node led
+		st.Durable, st.Gaps, st.Err = st.End, nil, nil
+	}
+	return st, ok
+}
 
 // Archived is where the WAL of a branch in the object store ends, as far as recovery may go on with it; 0 where that is not known. A history that ended needs none.
 func (f *Follower) Archived(branch uint32) pg.LSN {
@@ -109,15 +118,25 @@ func (f *feed) archive(ctx context.Context) error {
 	}
 	h := &holder{conninfo: f.st.Conninfo, slot: slot, line: f.st.identity()}
 	defer h.close()
+	hold := &holdKeeper{holder: h}
+	f.archivers.hold.Store(hold)
+	defer f.archivers.hold.CompareAndSwap(hold, nil)
 	a := archive.New(archive.Options{
 		Store: f.opt.Objects, ID: f.st.archiveID(), History: f.st.History,
-		Every: f.opt.ArchiveEvery, Log: f.log, Advance: h.advance, Dir: f.opt.Pack,
+		Every: f.opt.ArchiveEvery, Log: f.log, Advance: hold.advance, Dir: f.opt.Pack,
 		FromPeers: func(ctx context.Context, from, to pg.LSN) (wal.Source, func(), error) {
 			return f.walFromPeers(ctx, from, to)
 		},
 	})
 	defer f.archivers.add(f.st.Branch, a)()
-	err = whileLeading(ctx, f.cluster, func(ctx context.Context) error { return a.Run(ctx, f.spool) })
+	err = whileLeading(ctx, f.cluster, func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		var retrying sync.WaitGroup
+		retrying.Go(func() { hold.retry(ctx) })
+		defer retrying.Wait()
+		defer cancel()
+		return a.Run(ctx, f.spool)
+	})
 	if errors.Is(err, archive.ErrDiverged) {
 		f.Warn("nothing is backed up: " + err.Error())
 		<-ctx.Done()

@@ -68,6 +68,10 @@ var help = map[string]string{
 	"everpage_backup_lag_bytes":    "WAL whose pages are not in the object store.",
 	"everpage_backup_lag_seconds":  "Age of the oldest commit that the object store's pages lack.",
 
+	"everpage_backup_stalled_seconds": "Time for which a stage of the backup has had work and made no progress: wal, slot or pages.",
+	"everpage_object_store_problems":  "Missing capabilities and dangerous settings of the object store; everpage doctor names them.",
+	"everpage_password_exposed":       "1 while a password that was found in the object store is not known to be changed.",
+
 	"everpage_nodes":                "Nodes of the cluster.",
 	"everpage_nodes_away":           "Nodes that this one can't reach.",
 	"everpage_missing_replicas":     "Replicas of shards that should be there and are not, over all shards.",
@@ -94,8 +98,11 @@ func newCollector(opt Options) *collector {
 	c := &collector{Options: opt, descs: map[string]*prometheus.Desc{}}
 	for name, text := range help {
 		var labels []string
-		if name == "everpage_slot_retained_bytes" || name == "everpage_slot_safe_bytes" {
+		switch name {
+		case "everpage_slot_retained_bytes", "everpage_slot_safe_bytes":
 			labels = []string{"slot"}
+		case "everpage_backup_stalled_seconds":
+			labels = []string{"stage"}
 		}
 		c.descs[name] = prometheus.NewDesc(name, text, labels, nil)
 	}
@@ -137,6 +144,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	s.following()
 	s.store()
 	s.cluster()
+	s.objectStore()
 	clients := c.Services.Clients()
 	s.gauge("everpage_client_connections", float64(clients.Conns))
 	s.gauge("everpage_client_streams", float64(clients.Streams))
@@ -234,4 +242,26 @@ func (s scrape) cluster() {
 		s.gauge("everpage_backup_lag_bytes", float64(lag.BackupBytes))
 		s.gauge("everpage_backup_lag_seconds", lag.BackupSeconds)
 	}
+}
+
+func (s scrape) objectStore() {
+	h := s.Services.StoreHealth()
+	if h == nil {
+		return
+	}
+	stalled := map[string]float64{"wal": 0, "slot": 0, "pages": 0}
+	for _, stall := range h.Stalls {
+		stalled[stall.Stage] = stall.Seconds
+	}
+	for stage, seconds := range stalled {
+		s.gauge("everpage_backup_stalled_seconds", seconds, stage)
+	}
+	problems := 0
+	for _, p := range h.Problems {
+		if !p.Warning {
+			problems++
+		}
+	}
+	s.gauge("everpage_object_store_problems", float64(problems))
+	s.flag("everpage_password_exposed", h.ExposedSecret != nil)
 }

@@ -4,7 +4,6 @@ package objectstore
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"slices"
@@ -32,19 +31,21 @@ type Options struct {
 	Store       *chunk.Store
 	Log         *slog.Logger
 
-	Objects  *store.Counter
-	Registry *Registry
-	Owner    *backup.Owner
-	Archive  Archive
+	Backend   *Backend
+	Registry  *Registry
+	Owner     *backup.Owner
+	Archive   Archive
+	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
-	Pack        string                 // directory in which objects are gathered
-	PackBytes   int64                  // that they may take there; 0: what they need
-	Every       time.Duration          // at most between two uploads of layers
-	Bytes       uint64                 // of WAL make an upload worth it before its time
-	Grace       time.Duration          // how old an object must be that is deleted
-	UploadRate  int64                  // bytes a second; 0: no limit
-	RestoreRate int64                  // of shards that are filled, bytes a second; 0: no limit
-	Room        func(bytes int64) bool // tells whether so much may come here; nil: it may
+	Pack         string                 // directory in which objects are gathered
+	PackBytes    int64                  // that they may take there; 0: what they need
+	Every        time.Duration          // at most between two uploads of layers
+	ArchiveEvery time.Duration          // at most until new WAL is archived
+	Bytes        uint64                 // of WAL make an upload worth it before its time
+	Grace        time.Duration          // how old an object must be that is deleted
+	UploadRate   int64                  // bytes a second; 0: no limit
+	RestoreRate  int64                  // of shards that are filled, bytes a second; 0: no limit
+	Room         func(bytes int64) bool // tells whether so much may come here; nil: it may
 }
 
 // Archive is who archives WAL.
@@ -63,6 +64,11 @@ type Objects struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 
+	stalls     stalls
+	files      storedFiles
+	purgedTerm uint64 // in which purgeSecrets last finished
+
+	Backend  *Backend
 	Store    *store.Counter
 	Registry *Registry
 	Owner    *backup.Owner
@@ -78,7 +84,8 @@ func Claim(s store.Store, c *cluster.Cluster, clusterName, node string) *backup.
 
 // New uploads and takes nothing until it runs.
 func New(opt Options) *Objects {
-	o := &Objects{opt: opt, cluster: opt.Cluster, store: opt.Store, Store: opt.Objects, Registry: opt.Registry, Owner: opt.Owner}
+	o := &Objects{opt: opt, cluster: opt.Cluster, store: opt.Store, Backend: opt.Backend, Store: opt.Backend.Objects, Registry: opt.Registry, Owner: opt.Owner}
+	o.Owner.Claimed = o.Backend.markClaimed
 	o.Source = backup.NewSource(o.Store, o.Registry)
 	o.Source.Kept = o.store.Kept
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: store.Limit(o.Store, opt.RestoreRate), Target: o.store, Room: opt.Room, Log: opt.Log}
@@ -95,8 +102,15 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
+	g.Go(func() error { return o.watchStages(ctx) })
+	g.Go(func() error { return repeat(ctx, o.examine) })
+	g.Go(func() error { return repeat(ctx, o.claim) })
+	g.Go(func() error { return repeat(ctx, o.purgeSecrets) })
 	return g.Wait()
 }
+
+// Intervals are the longest times that new WAL and new pages normally wait for their upload.
+func (o *Objects) Intervals() (archive, pages time.Duration) { return o.opt.ArchiveEvery, o.opt.Every }
 
 // WAL lists the histories with what is needed of their WAL in the object store.
 func (o *Objects) WAL() (list []backup.WAL) {
@@ -186,7 +200,7 @@ func (o *Objects) root() (backup.Root, bool) {
 		r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment})
 	}
 	if len(s.Files) > 0 {
-		if r.Files, err = json.Marshal(s.Files); err != nil {
+		if r.Files, err = o.files.encode(s.Files); err != nil {
 			return r, false
 		}
 	}
@@ -209,9 +223,14 @@ func (o *Objects) Lag() (lag uint64, at pg.LSN) {
 
 // Collector deletes in the object store what no recovery needs.
 func (o *Objects) Collector() *backup.Collector {
+	abandoned := o.opt.Grace
+	if len(o.cluster.State().Nodes) > 1 { // else every upload but this process's own is a dead one's
+		abandoned = max(abandoned, time.Hour)
+	}
+	sweeper, _ := o.Backend.guard.Store.(store.Sweeper)
 	return &backup.Collector{
 		Store: o.Store, Registry: o.Registry, Branches: o.Branches, Shards: o.store.Shards(), WAL: o.WAL, Several: o.cluster.State().Follow.Several, Grace: o.opt.Grace, Owns: o.Owner.Check,
-		HoldRoots: o.Uploader.HoldRoots,
+		HoldRoots: o.Uploader.HoldRoots, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
 	}
 }
 

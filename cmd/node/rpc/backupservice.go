@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -40,7 +41,7 @@ func storeStatus(err error) error {
 		code = codes.Unavailable
 	case errors.Is(err, store.ErrAuth):
 		code = codes.PermissionDenied
-	case errors.Is(err, backup.ErrNotLeader), errors.Is(err, backup.ErrTaken), errors.Is(err, store.ErrKey):
+	case errors.Is(err, backup.ErrNotLeader), errors.Is(err, backup.ErrTaken), errors.Is(err, store.ErrKey), errors.Is(err, store.ErrUnsupported), errors.Is(err, store.ErrArchived):
 		code = codes.FailedPrecondition
 	}
 	return status.Error(code, err.Error())
@@ -196,10 +197,22 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 }
 
 // ProbeStore tells whether this node reaches the store, and may write there.
-func (s *backupService) ProbeStore(ctx context.Context, _ *pb.ProbeStoreRequest) (*pb.ProbeStoreResponse, error) {
+func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreRequest) (*pb.ProbeStoreResponse, error) {
 	b, err := s.objects()
 	if err != nil {
 		return nil, err
+	}
+	p, _ := s.n.store.Progress(s.n.cluster.State().MainBranch())
+	resp := &pb.ProbeStoreResponse{ReadableLsn: uint64(p.Readable), Examined: req.Examine}
+	if req.Examine {
+		problems, err := b.Backend.Examine(ctx)
+		if err != nil {
+			return nil, storeStatus(err)
+		}
+		resp.Problems = problemsToWire(problems)
+		if slices.ContainsFunc(problems, func(p store.Problem) bool { return !p.Warning }) {
+			return resp, nil // an error below would hide them
+		}
 	}
 	if err := b.Owner.Check(ctx); err != nil {
 		return nil, storeStatus(err)
@@ -207,6 +220,5 @@ func (s *backupService) ProbeStore(ctx context.Context, _ *pb.ProbeStoreRequest)
 	if _, err := backup.Probe(ctx, b.Store, s.n.cluster.ID()); err != nil {
 		return nil, storeStatus(err)
 	}
-	p, _ := s.n.store.Progress(s.n.cluster.State().MainBranch())
-	return &pb.ProbeStoreResponse{ReadableLsn: uint64(p.Readable)}, nil
+	return resp, nil
 }

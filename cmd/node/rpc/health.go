@@ -5,6 +5,7 @@ import (
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
+	"everpage/wal/pg"
 )
 
 // health is what everpage doctor looks at. writeErr is why the page store can't write.
@@ -22,7 +23,11 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 	if writeErr != nil {
 		h.WriteError = writeErr.Error()
 	}
+	h.Store = n.StoreHealth()
 	seen := n.follow.Slots.Last()
+	if seen.Err != nil {
+		h.SlotsError = pg.Text(seen.Err.Error())
+	}
 	for _, s := range seen.Slots {
 		slot := &pb.SlotHealth{Name: s.Name, Lost: s.Lost(), RetainedBytes: uint64(max(s.Retained, 0))}
 		if s.SafeWALSize >= 0 {

@@ -1365,6 +1365,7 @@ func (x *BranchHorizon) GetOldestLeaseLsn() uint64 {
 
 type ProbeStoreRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Examine       bool                   `protobuf:"varint,1,opt,name=examine,proto3" json:"examine,omitempty"` // also test what the object store supports, and review its settings
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1399,9 +1400,18 @@ func (*ProbeStoreRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
+func (x *ProbeStoreRequest) GetExamine() bool {
+	if x != nil {
+		return x.Examine
+	}
+	return false
+}
+
 type ProbeStoreResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ReadableLsn   uint64                 `protobuf:"varint,1,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"` // of the node
+	Examined      bool                   `protobuf:"varint,2,opt,name=examined,proto3" json:"examined,omitempty"`                          // older releases don't
+	Problems      []*StoreProblem        `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1441,6 +1451,20 @@ func (x *ProbeStoreResponse) GetReadableLsn() uint64 {
 		return x.ReadableLsn
 	}
 	return 0
+}
+
+func (x *ProbeStoreResponse) GetExamined() bool {
+	if x != nil {
+		return x.Examined
+	}
+	return false
+}
+
+func (x *ProbeStoreResponse) GetProblems() []*StoreProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
 }
 
 type ConfirmKeyCopyRequest struct {
@@ -1527,7 +1551,7 @@ var File_everpage_v1_backup_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18everpage/v1/backup.proto\x12\veverpage.v1\"\x10\n" +
+	"\x18everpage/v1/backup.proto\x12\veverpage.v1\x1a\x17everpage/v1/types.proto\"\x10\n" +
 	"\x0eBackupsRequest\"\xed\x03\n" +
 	"\x0fBackupsResponse\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x121\n" +
@@ -1648,10 +1672,13 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"target_lsn\x18\x05 \x01(\x04R\ttargetLsn\x12\x17\n" +
 	"\aheld_by\x18\x06 \x01(\tR\x06heldBy\x12\x16\n" +
 	"\x06leases\x18\a \x01(\rR\x06leases\x12(\n" +
-	"\x10oldest_lease_lsn\x18\b \x01(\x04R\x0eoldestLeaseLsn\"\x13\n" +
-	"\x11ProbeStoreRequest\"7\n" +
+	"\x10oldest_lease_lsn\x18\b \x01(\x04R\x0eoldestLeaseLsn\"-\n" +
+	"\x11ProbeStoreRequest\x12\x18\n" +
+	"\aexamine\x18\x01 \x01(\bR\aexamine\"\x8a\x01\n" +
 	"\x12ProbeStoreResponse\x12!\n" +
-	"\freadable_lsn\x18\x01 \x01(\x04R\vreadableLsn\"9\n" +
+	"\freadable_lsn\x18\x01 \x01(\x04R\vreadableLsn\x12\x1a\n" +
+	"\bexamined\x18\x02 \x01(\bR\bexamined\x125\n" +
+	"\bproblems\x18\x03 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\"9\n" +
 	"\x15ConfirmKeyCopyRequest\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\tR\vfingerprint\"\x18\n" +
 	"\x16ConfirmKeyCopyResponse2\xe8\x05\n" +
@@ -1704,6 +1731,7 @@ var file_everpage_v1_backup_proto_goTypes = []any{
 	(*ProbeStoreResponse)(nil),     // 20: everpage.v1.ProbeStoreResponse
 	(*ConfirmKeyCopyRequest)(nil),  // 21: everpage.v1.ConfirmKeyCopyRequest
 	(*ConfirmKeyCopyResponse)(nil), // 22: everpage.v1.ConfirmKeyCopyResponse
+	(*StoreProblem)(nil),           // 23: everpage.v1.StoreProblem
 }
 var file_everpage_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.BackupsResponse.archive:type_name -> everpage.v1.WalArchive
@@ -1712,29 +1740,30 @@ var file_everpage_v1_backup_proto_depIdxs = []int32{
 	10, // 3: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
 	15, // 4: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
 	18, // 5: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
-	0,  // 6: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
-	5,  // 7: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
-	6,  // 8: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
-	8,  // 9: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
-	11, // 10: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
-	13, // 11: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
-	16, // 12: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
-	19, // 13: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
-	21, // 14: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
-	1,  // 15: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
-	1,  // 16: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
-	7,  // 17: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
-	9,  // 18: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
-	12, // 19: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
-	14, // 20: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
-	17, // 21: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
-	20, // 22: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
-	22, // 23: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
-	15, // [15:24] is the sub-list for method output_type
-	6,  // [6:15] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	23, // 6: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
+	0,  // 7: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
+	5,  // 8: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
+	6,  // 9: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
+	8,  // 10: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
+	11, // 11: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
+	13, // 12: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
+	16, // 13: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
+	19, // 14: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
+	21, // 15: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
+	1,  // 16: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
+	1,  // 17: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
+	7,  // 18: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
+	9,  // 19: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
+	12, // 20: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
+	14, // 21: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
+	17, // 22: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
+	20, // 23: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
+	22, // 24: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
+	16, // [16:25] is the sub-list for method output_type
+	7,  // [7:16] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_backup_proto_init() }
@@ -1742,6 +1771,7 @@ func file_everpage_v1_backup_proto_init() {
 	if File_everpage_v1_backup_proto != nil {
 		return
 	}
+	file_everpage_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -483,6 +483,8 @@ type NodeHealth struct {
 	CorruptShards  uint32                 `protobuf:"varint,6,opt,name=corrupt_shards,json=corruptShards,proto3" json:"corrupt_shards,omitempty"`
 	StoreKey       string                 `protobuf:"bytes,7,opt,name=store_key,json=storeKey,proto3" json:"store_key,omitempty"`                      // fingerprint of the keys that encrypt the object store; empty: there are none
 	StoreKeyCopied bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"` // somebody has shown the node a copy of them
+	SlotsError     string                 `protobuf:"bytes,9,opt,name=slots_error,json=slotsError,proto3" json:"slots_error,omitempty"`                // why the primary could not be asked for the slots
+	Store          *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                           // absent without an object store, and in older releases
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -573,6 +575,235 @@ func (x *NodeHealth) GetStoreKeyCopied() bool {
 	return false
 }
 
+func (x *NodeHealth) GetSlotsError() string {
+	if x != nil {
+		return x.SlotsError
+	}
+	return ""
+}
+
+func (x *NodeHealth) GetStore() *StoreHealth {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+// StoreHealth is what a node knows of the backup without asking the object store.
+type StoreHealth struct {
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Stalls              []*BackupStall         `protobuf:"bytes,1,rep,name=stalls,proto3" json:"stalls,omitempty"`
+	Problems            []*StoreProblem        `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`                                // found by the last examination
+	ExposedSecret       *StoreProblem          `protobuf:"bytes,3,opt,name=exposed_secret,json=exposedSecret,proto3" json:"exposed_secret,omitempty"` // a password that was found in the object store and is not known to be changed
+	ArchiveEverySeconds float64                `protobuf:"fixed64,4,opt,name=archive_every_seconds,json=archiveEverySeconds,proto3" json:"archive_every_seconds,omitempty"`
+	BackupEverySeconds  float64                `protobuf:"fixed64,5,opt,name=backup_every_seconds,json=backupEverySeconds,proto3" json:"backup_every_seconds,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *StoreHealth) Reset() {
+	*x = StoreHealth{}
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreHealth) ProtoMessage() {}
+
+func (x *StoreHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
+func (*StoreHealth) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *StoreHealth) GetStalls() []*BackupStall {
+	if x != nil {
+		return x.Stalls
+	}
+	return nil
+}
+
+func (x *StoreHealth) GetProblems() []*StoreProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *StoreHealth) GetExposedSecret() *StoreProblem {
+	if x != nil {
+		return x.ExposedSecret
+	}
+	return nil
+}
+
+func (x *StoreHealth) GetArchiveEverySeconds() float64 {
+	if x != nil {
+		return x.ArchiveEverySeconds
+	}
+	return 0
+}
+
+func (x *StoreHealth) GetBackupEverySeconds() float64 {
+	if x != nil {
+		return x.BackupEverySeconds
+	}
+	return 0
+}
+
+// BackupStall is a stage of the backup that has work and makes no progress.
+type BackupStall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Stage         string                 `protobuf:"bytes,1,opt,name=stage,proto3" json:"stage,omitempty"` // wal, pages or slot
+	What          string                 `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
+	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"` // without progress
+	Overdue       bool                   `protobuf:"varint,5,opt,name=overdue,proto3" json:"overdue,omitempty"`  // for longer than a passing error explains
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupStall) Reset() {
+	*x = BackupStall{}
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupStall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupStall) ProtoMessage() {}
+
+func (x *BackupStall) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
+func (*BackupStall) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *BackupStall) GetStage() string {
+	if x != nil {
+		return x.Stage
+	}
+	return ""
+}
+
+func (x *BackupStall) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
+func (x *BackupStall) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *BackupStall) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *BackupStall) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
+}
+
+// StoreProblem is something that the object store lacks, or a setting of it that endangers the backup.
+type StoreProblem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	What          string                 `protobuf:"bytes,1,opt,name=what,proto3" json:"what,omitempty"`
+	Remedy        string                 `protobuf:"bytes,2,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Warning       bool                   `protobuf:"varint,3,opt,name=warning,proto3" json:"warning,omitempty"` // it costs money, but no data
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreProblem) Reset() {
+	*x = StoreProblem{}
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreProblem) ProtoMessage() {}
+
+func (x *StoreProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
+func (*StoreProblem) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StoreProblem) GetWhat() string {
+	if x != nil {
+		return x.What
+	}
+	return ""
+}
+
+func (x *StoreProblem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *StoreProblem) GetWarning() bool {
+	if x != nil {
+		return x.Warning
+	}
+	return false
+}
+
 // SlotHealth is a replication slot with which the primary keeps WAL for a node.
 type SlotHealth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -587,7 +818,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -599,7 +830,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -612,7 +843,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -665,7 +896,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -677,7 +908,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -690,7 +921,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -775,7 +1006,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"gone_bytes\x18\x05 \x01(\x04R\tgoneBytes\x12\x16\n" +
 	"\x06passes\x18\x06 \x01(\x04R\x06passes\x12(\n" +
 	"\x10total_gone_bytes\x18\a \x01(\x04R\x0etotalGoneBytes\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"\xa5\x02\n" +
+	"\x05error\x18\b \x01(\tR\x05error\"\xf6\x02\n" +
 	"\n" +
 	"NodeHealth\x12\x19\n" +
 	"\bclock_us\x18\x01 \x01(\x03R\aclockUs\x12\x1d\n" +
@@ -788,7 +1019,27 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"writeError\x12%\n" +
 	"\x0ecorrupt_shards\x18\x06 \x01(\rR\rcorruptShards\x12\x1b\n" +
 	"\tstore_key\x18\a \x01(\tR\bstoreKey\x12(\n" +
-	"\x10store_key_copied\x18\b \x01(\bR\x0estoreKeyCopied\"\xa8\x01\n" +
+	"\x10store_key_copied\x18\b \x01(\bR\x0estoreKeyCopied\x12\x1f\n" +
+	"\vslots_error\x18\t \x01(\tR\n" +
+	"slotsError\x12.\n" +
+	"\x05store\x18\n" +
+	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\"\x9e\x02\n" +
+	"\vStoreHealth\x120\n" +
+	"\x06stalls\x18\x01 \x03(\v2\x18.everpage.v1.BackupStallR\x06stalls\x125\n" +
+	"\bproblems\x18\x02 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\x12@\n" +
+	"\x0eexposed_secret\x18\x03 \x01(\v2\x19.everpage.v1.StoreProblemR\rexposedSecret\x122\n" +
+	"\x15archive_every_seconds\x18\x04 \x01(\x01R\x13archiveEverySeconds\x120\n" +
+	"\x14backup_every_seconds\x18\x05 \x01(\x01R\x12backupEverySeconds\"\x81\x01\n" +
+	"\vBackupStall\x12\x14\n" +
+	"\x05stage\x18\x01 \x01(\tR\x05stage\x12\x12\n" +
+	"\x04what\x18\x02 \x01(\tR\x04what\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x18\n" +
+	"\aseconds\x18\x04 \x01(\x01R\aseconds\x12\x18\n" +
+	"\aoverdue\x18\x05 \x01(\bR\aoverdue\"T\n" +
+	"\fStoreProblem\x12\x12\n" +
+	"\x04what\x18\x01 \x01(\tR\x04what\x12\x16\n" +
+	"\x06remedy\x18\x02 \x01(\tR\x06remedy\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\bR\awarning\"\xa8\x01\n" +
 	"\n" +
 	"SlotHealth\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -834,26 +1085,33 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_everpage_v1_types_proto_goTypes = []any{
-	(Code)(0),          // 0: everpage.v1.Code
-	(*RelFork)(nil),    // 1: everpage.v1.RelFork
-	(*Status)(nil),     // 2: everpage.v1.Status
-	(*Position)(nil),   // 3: everpage.v1.Position
-	(*Target)(nil),     // 4: everpage.v1.Target
-	(*Collecting)(nil), // 5: everpage.v1.Collecting
-	(*NodeHealth)(nil), // 6: everpage.v1.NodeHealth
-	(*SlotHealth)(nil), // 7: everpage.v1.SlotHealth
-	(*DiskBudget)(nil), // 8: everpage.v1.DiskBudget
+	(Code)(0),            // 0: everpage.v1.Code
+	(*RelFork)(nil),      // 1: everpage.v1.RelFork
+	(*Status)(nil),       // 2: everpage.v1.Status
+	(*Position)(nil),     // 3: everpage.v1.Position
+	(*Target)(nil),       // 4: everpage.v1.Target
+	(*Collecting)(nil),   // 5: everpage.v1.Collecting
+	(*NodeHealth)(nil),   // 6: everpage.v1.NodeHealth
+	(*StoreHealth)(nil),  // 7: everpage.v1.StoreHealth
+	(*BackupStall)(nil),  // 8: everpage.v1.BackupStall
+	(*StoreProblem)(nil), // 9: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),   // 10: everpage.v1.SlotHealth
+	(*DiskBudget)(nil),   // 11: everpage.v1.DiskBudget
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
-	0, // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	7, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
+	10, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	7,  // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	8,  // 3: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	9,  // 4: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	9,  // 5: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	6,  // [6:6] is the sub-list for method output_type
+	6,  // [6:6] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -862,14 +1120,14 @@ func file_everpage_v1_types_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[6].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

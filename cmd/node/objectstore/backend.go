@@ -1,0 +1,156 @@
+package objectstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/wal/disk"
+)
+
+// claimedFile, in the data directory, names the object store that this node has seen claimed by its cluster.
+const claimedFile = "store-claimed"
+
+// How long a start waits for the object store's first answer, and for its examination.
+const (
+	openPatience    = 3 * time.Second
+	examinePatience = 10 * time.Second
+)
+
+// BackendOptions say which object store a node opens.
+type BackendOptions struct {
+	URL      string
+	Keys     store.Keys
+	Data     string      // the node's data directory
+	BackedUp func() bool // whether the cluster's state refers to objects; false while that is not known
+	Log      *slog.Logger
+}
+
+// Backend is an opened object store, and what the node has found out about it.
+type Backend struct {
+	Objects *store.Counter // guarded and encrypted
+
+	opt     BackendOptions
+	guard   *backup.Guard
+	claimed atomic.Bool
+	away    error // why it did not answer when it was opened
+
+	mu       sync.Mutex
+	problems []store.Problem
+}
+
+// OpenBackend opens an object store. It fails if the store says soon that a key is missing; otherwise each call asks first.
+func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
+	raw, err := store.Open(ctx, opt.URL)
+	if err != nil {
+		return nil, err
+	}
+	claimed, err := os.ReadFile(filepath.Join(opt.Data, claimedFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	b := &Backend{opt: opt}
+	b.claimed.Store(string(claimed) == raw.String()+"\n")
+	b.guard = &backup.Guard{Store: raw, Used: func() bool { return b.claimed.Load() || opt.BackedUp() }}
+	encrypted := store.Encrypt(b.guard, opt.Keys)
+	soon, cancel := context.WithTimeout(ctx, openPatience)
+	defer cancel()
+	if b.away = encrypted.Check(soon); errors.Is(b.away, store.ErrKey) {
+		return nil, b.away
+	}
+	b.Objects = store.Count(encrypted)
+	return b, nil
+}
+
+func (b *Backend) markClaimed() {
+	if b.claimed.Swap(true) {
+		return
+	}
+	if err := disk.Replace(filepath.Join(b.opt.Data, claimedFile), []byte(b.guard.String()+"\n")); err != nil {
+		// A full disk must not stop the backup, which may be what frees it.
+		b.opt.Log.Warn("could not record that the object store is in use", "error", err)
+	}
+}
+
+// Start says how a node comes to its object store.
+type Start int
+
+// The kinds of start.
+const (
+	NewCluster Start = iota // it cannot have written there
+	Member                  // its cluster may have
+	Recovering              // it has just read a root there
+)
+
+// Admit examines the store when the node starts. It refuses one that lacks something and that the cluster has never
+// written to; in every other case it only warns.
+func (b *Backend) Admit(ctx context.Context, start Start) error {
+	ctx, cancel := context.WithTimeout(ctx, examinePatience)
+	defer cancel()
+	err := b.away
+	if start == Recovering {
+		b.markClaimed()
+	}
+	if start != Member { // a member must come back quickly; the others can wait for a slow first answer
+		err = nil
+	}
+	var lacks []store.Problem
+	if err == nil {
+		lacks, err = b.guard.Examine(ctx)
+	}
+	inUse := b.guard.Used()
+	if len(lacks) > 0 && !inUse && start == Member {
+		inUse, err = b.guard.HasBackup(ctx)
+	}
+	switch {
+	case err != nil:
+		b.opt.Log.Warn("the object store is unavailable and could not be tested; nothing is backed up until it answers", "store", b.guard.String(), "error", err)
+	case len(lacks) > 0 && !inUse:
+		return fmt.Errorf("--store is refused: %w", backup.Unfit(b.guard, lacks))
+	}
+	b.record(lacks)
+	return nil
+}
+
+// Examine tests the store and reviews its settings. An error means that it is unavailable.
+func (b *Backend) Examine(ctx context.Context) ([]store.Problem, error) {
+	problems, err := b.guard.Examine(ctx)
+	if err != nil {
+		return nil, err
+	}
+	problems = append(problems, b.guard.Review(ctx)...)
+	if err := ctx.Err(); err != nil { // the review is incomplete
+		return nil, err
+	}
+	b.record(problems)
+	return problems, nil
+}
+
+// record keeps the result of an examination, and logs what is new in it.
+func (b *Backend) record(problems []store.Problem) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, p := range problems {
+		if !slices.Contains(b.problems, p) {
+			b.opt.Log.Warn("the object store has a problem", "store", b.guard.String(), "problem", p.What, "remedy", p.Remedy)
+		}
+	}
+	b.problems = problems
+}
+
+// Problems are those of the last examination.
+func (b *Backend) Problems() []store.Problem {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.problems
+}

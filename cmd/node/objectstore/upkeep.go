@@ -1,0 +1,57 @@
+package objectstore
+
+import (
+	"context"
+	"time"
+
+	"everpage/wal/retry"
+)
+
+const (
+	examineEvery = time.Hour
+	upkeepEvery  = 250 * time.Millisecond
+	// upkeepTimeout bounds one attempt at an examination, a claim or a search for passwords.
+	upkeepTimeout = 5 * time.Minute
+)
+
+var upkeepBackoff = retry.Backoff{Min: time.Second, Max: time.Minute}
+
+// repeat runs step until ctx ends: after the pause that it returns, or with a backoff if it fails. Its errors are not
+// logged: the archiver and the uploader report a store that is unavailable.
+func repeat(ctx context.Context, step func(context.Context) (time.Duration, error)) error {
+	for failures := 0; ; {
+		attempt, cancel := context.WithTimeout(ctx, upkeepTimeout)
+		pause, err := step(attempt)
+		cancel()
+		if failures++; err != nil {
+			pause = upkeepBackoff.After(failures)
+		} else {
+			failures = 0
+		}
+		if retry.Sleep(ctx, pause) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// examine keeps the problems that status shows current.
+func (o *Objects) examine(ctx context.Context) (time.Duration, error) {
+	problems, err := o.Backend.Examine(ctx)
+	for _, p := range problems {
+		if !p.Warning {
+			return time.Minute, err // until it is corrected
+		}
+	}
+	return examineEvery, err
+}
+
+// claim claims the store as soon as a primary is attached, so that the WAL of the first base backup is guarded too.
+func (o *Objects) claim(ctx context.Context) (time.Duration, error) {
+	switch {
+	case o.Backend.claimed.Load():
+		return examineEvery, nil
+	case o.cluster.State().Follow.Conninfo == "":
+		return upkeepEvery, nil
+	}
+	return upkeepEvery, o.Owner.Check(ctx)
+}

@@ -1,0 +1,57 @@
+package rpc
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"everpage/backup/store"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// StoreHealth is what the node knows of the backup without asking the object store; nil if it has none.
+func (n *Services) StoreHealth() *pb.StoreHealth {
+	if n.objects == nil {
+		return nil
+	}
+	archiveEvery, backupEvery := n.objects.Intervals()
+	h := &pb.StoreHealth{Problems: problemsToWire(n.objects.Backend.Problems()), ArchiveEverySeconds: archiveEvery.Seconds(), BackupEverySeconds: backupEvery.Seconds()}
+	for _, s := range n.objects.Stalls() {
+		h.Stalls = append(h.Stalls, &pb.BackupStall{Stage: string(s.Stage), What: s.Stage.What(), Cause: pg.Text(s.Cause.Error()), Seconds: s.For.Seconds(), Overdue: s.Overdue})
+	}
+	if p, exposed := n.objects.ExposedSecret(); exposed {
+		h.ExposedSecret = problemToWire(p)
+	}
+	return h
+}
+
+func problemToWire(p store.Problem) *pb.StoreProblem {
+	return &pb.StoreProblem{What: pg.Text(p.What), Remedy: pg.Text(p.Remedy), Warning: p.Warning}
+}
+
+func problemsToWire(problems []store.Problem) (out []*pb.StoreProblem) {
+	for _, p := range problems {
+		out = append(out, problemToWire(p))
+	}
+	return out
+}
+
+// storeWarnings describes what endangers the backup on any node.
+func storeWarnings(nodes []*pb.NodeStatus) (warnings []string) {
+	for _, n := range nodes {
+		h := n.GetHealth().GetStore()
+		for _, s := range h.GetStalls() {
+			warnings = append(warnings, fmt.Sprintf("the backup is not advancing on node %s, for %s: %s: %s", n.Name, time.Duration(s.Seconds)*time.Second, s.What, s.Cause))
+		}
+		for _, p := range h.GetProblems() {
+			if text := fmt.Sprintf("object store: %s; %s", p.What, p.Remedy); !p.Warning && !slices.Contains(warnings, text) {
+				warnings = append(warnings, text)
+			}
+		}
+		if p := h.GetExposedSecret(); p != nil {
+			warnings = append(warnings, fmt.Sprintf("node %s: %s; %s", n.Name, p.What, p.Remedy))
+		}
+	}
+	return warnings
+}
