@@ -19,6 +19,7 @@ const (
 	maxArchiveLag = 5 * time.Minute
 	maxBackupLag  = time.Hour
 	fullPercent   = 10                  // of a disk that are still free
+	ampleFree     = 100 << 30           // bytes; a disk with so much free, and more than the node takes, is not nearly full
 	leastSafe     = 25                  // percent of what a slot may keep
 	proofAge      = 35 * 24 * time.Hour // of everpage verify, once a month
 	cloneAge      = 8 * 24 * time.Hour  // of everpage prove, once a day or a week
@@ -51,8 +52,10 @@ func primary(r *Report) (list []Fault) {
 		return []Fault{{Fault: "no primary is followed", Cause: "none was attached, or it was detached", Cure: "everpage attach CONNINFO --wait"}}
 	}
 	for _, c := range r.Primary {
-		// That few walsenders and slots are free says something before attach only.
-		if c.Level == "error" && c.Name != "max_wal_senders" && c.Name != "max_replication_slots" {
+		// That few walsenders and slots are free says something before attach only: the nodes use them now.
+		occupied := c.Name == "max_wal_senders" || c.Name == "max_replication_slots" ||
+			f.GetState() == "streaming" && strings.Contains(c.Message, stream.ErrTooMany.Error())
+		if c.Level == "error" && !occupied {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
 			if c.Name == "wal_level" {
 				cure += " Then restart the server"
@@ -61,15 +64,19 @@ func primary(r *Report) (list []Fault) {
 		}
 	}
 	if r.PrimaryError != "" {
-		list = append(list, Fault{Fault: "the primary does not answer", Cause: r.PrimaryError, Cure: "start it; if it has moved: everpage attach CONNINFO"})
+		list = append(list, Fault{Fault: "the node cannot connect to the primary", Cause: r.PrimaryError, Cure: "start it if it is down; if its address or the password has changed: everpage attach CONNINFO"})
 	}
-	if len(list) == 0 && (f.GetState() == "stopped" || f.GetState() == "waiting") {
+	// The others wait while one node takes the base backup.
+	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" || n.FollowState == "catching up" })
+	if len(list) == 0 && (f.GetState() == "stopped" || f.GetState() == "waiting" && !(importing && f.GetConsistentLsn() == 0)) {
 		list = append(list, Fault{Fault: "no WAL comes from the primary", Cause: f.Message, Cure: "mend that, then run: everpage attach CONNINFO"})
 	}
 	return list
 }
 
-func slots(r *Report) (list []Fault) {
+func slots(r *Report) []Fault {
+	list, unbounded := stalled(r, "slot"), false
+	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" })
 	for _, n := range r.Status.GetNodes() {
 		for _, s := range n.GetHealth().GetSlots() {
 			total := s.GetSafeBytes() + s.RetainedBytes
@@ -90,11 +97,28 @@ func slots(r *Report) (list []Fault) {
 					Cause: fmt.Sprintf("the primary keeps %s of WAL for it, and will keep only %s more", size(s.RetainedBytes), size(s.GetSafeBytes())),
 					Cure:  "on the primary: ALTER SYSTEM SET max_slot_wal_keep_size = '" + size(2*total) + "'; SELECT pg_reload_conf();",
 				})
+			case s.SafeBytes == nil && s.RetainedBytes > maxLag:
+				list = append(list, Fault{
+					Node: n.Name, Fault: fmt.Sprintf("the primary keeps %s of WAL for slot %s, without a limit", size(s.RetainedBytes), s.Name), warning: importing,
+					Cause: "the node or the object store takes WAL more slowly than it is written; the primary's disk may fill",
+					Cure:  "see what is behind: everpage status; and on the primary: " + limitSlots,
+				})
+			case s.SafeBytes == nil:
+				unbounded = true
 			}
 		}
 	}
+	if unbounded && len(list) == 0 {
+		list = append(list, Fault{
+			Fault: "nothing limits the WAL that the primary keeps for Everpage", warning: true,
+			Cause: "max_slot_wal_keep_size is -1: while a node or the object store is away, WAL accumulates until the primary's disk is full",
+			Cure:  "on the primary: " + limitSlots,
+		})
+	}
 	return list
 }
+
+const limitSlots = "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); with the size that pg_wal may take"
 
 func disks(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
@@ -102,7 +126,7 @@ func disks(r *Report) (list []Fault) {
 		switch {
 		case h.GetWriteError() != "":
 			list = append(list, Fault{Node: n.Name, Fault: "the page store can't write", Cause: h.WriteError, Cure: "make room, or replace the disk, and restart the node"})
-		case h.GetDiskBytes() > 0 && n.DiskFreeBytes*100 < h.DiskBytes*fullPercent:
+		case h.GetDiskBytes() > 0 && n.DiskFreeBytes*100 < h.DiskBytes*fullPercent && n.DiskFreeBytes < max(ampleFree, n.StoreBytes+n.SpoolBytes):
 			list = append(list, Fault{
 				Node: n.Name, Fault: "the disk is nearly full", Cause: fmt.Sprintf("%s of %s are free; the page store takes %s, its WAL %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
 				Cure: "keep less history: everpage retention set 7d; or evict what the object store has: everpage serve --disk-budget SIZE",
@@ -113,23 +137,6 @@ func disks(r *Report) (list []Fault) {
 				Node: n.Name, Fault: fmt.Sprintf("%d shards are corrupt on the disk", h.CorruptShards), Cause: "the disk or the memory gave back other bytes than were written. The shards are fetched again",
 				Cure: "check the hardware, then the page store: everpage check --server " + n.Address,
 			})
-		}
-	}
-	return list
-}
-
-func objectStore(r *Report) (list []Fault) {
-	for _, s := range r.Stores {
-		switch {
-		case s.Absent:
-			list = append(list, Fault{Node: s.Node, Fault: "the node has no object store, others have one", Cause: "it was started without --store", Cure: "everpage serve --store URL, the same URL on all nodes"})
-		case s.Denied:
-			list = append(list, Fault{
-				Node: s.Node, Fault: "the object store denies access", Cause: s.Error,
-				Cure: "give the node keys that may list, read, write and delete there (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or a role), restart it, then run: everpage backup now",
-			})
-		case s.Error != "":
-			list = append(list, Fault{Node: s.Node, Fault: "the node can't use the object store", Cause: s.Error, Cure: "mend that, then run: everpage backup now"})
 		}
 	}
 	return list
@@ -189,21 +196,7 @@ func lag(r *Report) (list []Fault) {
 			})
 		}
 	}
-	for _, s := range r.Stores {
-		if a := s.Backups.GetArchive(); a != nil && a.LagSeconds > maxArchiveLag.Seconds() {
-			list = append(list, Fault{
-				Node: s.Node, Fault: "the object store lacks the commits of the last " + seconds(a.LagSeconds), Cause: cmp.Or(a.Error, "uploads are slower than the WAL grows"),
-				Cure: "mend that, then run: everpage backup now",
-			})
-		}
-		if b := s.Backups; b != nil && b.LagSeconds > maxBackupLag.Seconds() {
-			list = append(list, Fault{
-				Node: s.Node, Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old", Cause: cmp.Or(b.Error, "uploads are slower than pages change, or --backup-rate is too low"),
-				Cure: "everpage backup now",
-			})
-		}
-	}
-	return list
+	return append(list, backupLag(r)...)
 }
 
 func replicas(r *Report) []Fault {
@@ -259,7 +252,7 @@ func leases(r *Report) (list []Fault) {
 
 // proof tells whether the backup, and a server of the past, were found right lately.
 func proof(r *Report) (list []Fault) {
-	if hasStore(r) {
+	if hasBackup(r) {
 		list = verified(r)
 	}
 	p := r.Info.GetProof()
@@ -281,8 +274,6 @@ func proof(r *Report) (list []Fault) {
 	}
 	return list
 }
-
-func hasProof(r *Report) bool { return hasStore(r) || r.Info.GetProof() != nil }
 
 // verified tells whether the backup was found right lately. What nobody ever verified is no proof at all.
 func verified(r *Report) []Fault {

@@ -2,7 +2,6 @@
 package doctor
 
 import (
-	"slices"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -25,11 +24,15 @@ type Report struct {
 
 // Store is the object store as one node sees it.
 type Store struct {
-	Node    string
-	Absent  bool // the node has none
-	Denied  bool // it reaches the object store, and may not write there
-	Error   string
-	Backups *pb.BackupsResponse
+	Node      string
+	NodeError string // why the node could not be asked
+	Absent    bool   // the node has none
+	Denied    bool   // it reaches the object store, and may not write there
+	Error     string
+	Backups   *pb.BackupsResponse
+
+	Examined bool // the node has tested its capabilities
+	Problems []*pb.StoreProblem
 }
 
 // Clone is a clone and as of when it is.
@@ -53,50 +56,73 @@ type Fault struct {
 	Fault string `json:"fault"`
 	Cause string `json:"cause"`
 	Cure  string `json:"cure"` // a command to type, where there is one
+
+	warning bool // it is a risk, or may pass
 }
 
-// Check looks for one kind of fault.
-type Check struct {
-	Name string
-	What string // that is all right if nothing is found
-	find func(*Report) []Fault
-	// looks tells whether there is anything to look at; nil: there always is.
-	looks func(*Report) bool
+// Result is what one check found. It is "ok" only if all three lists are empty.
+type Result struct {
+	Name      string
+	What      string // is true if it is "ok"
+	Faults    []Fault
+	Warnings  []Fault
+	Unchecked []string // why it could not see everything
 }
 
-// Applies tells whether a check has anything to look at: without an object store nothing is said of it.
-func (c Check) Applies(r *Report) bool { return c.looks == nil || c.looks(r) }
-
-func hasStore(r *Report) bool {
-	return slices.ContainsFunc(r.Stores, func(s Store) bool { return !s.Absent })
+// check looks for one kind of fault.
+type check struct {
+	name, what string
+	find       func(*Report) []Fault
+	unchecked  func(*Report) []string // nil: it always sees everything
+	applies    func(*Report) bool     // whether the deployment has such a thing at all; nil: it does
 }
 
 func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
 
-// Checks are all that there are, in the order in which their faults are to be mended.
-var Checks = []Check{
-	{"nodes", "all nodes answer", nodes, nil},
-	{"primary", "the primary is followed, and is set up for it", primary, nil},
-	{"slots", "the primary keeps WAL for the nodes", slots, nil},
-	{"disk", "there is room on the disks", disks, nil},
-	{"object store", "all nodes reach the object store", objectStore, hasStore},
-	{"store key", "a copy of the object store's keys exists", storeKey, hasStoreKey},
-	{"archive", "no WAL was lost", archive, nil},
-	{"lag", "reads and backups are not behind", lag, nil},
-	{"replicas", "every shard has its replicas", replicas, nil},
-	{"damage", "all pages can be read", damage, nil},
-	{"leases", "the pages of all clones are kept", leases, nil},
-	{"proof", "history was found right lately", proof, hasProof},
-	{"versions", "all nodes run one release", versions, nil},
-	{"certificates", "no certificate is about to expire", certificates, hasCertificates},
-	{"clocks", "all clocks agree", clocks, nil},
+// checks lists them in the order in which their faults should be corrected.
+func checks(r *Report) []check {
+	lagWhat, proofWhat := "reads are not behind", "everpage prove passed recently"
+	if hasStore(r) {
+		lagWhat, proofWhat = "reads and backups are not behind", "everpage verify and everpage prove passed recently"
+	}
+	return []check{
+		{"nodes", "all nodes answer", nodes, silentNodes, nil},
+		{"primary", "the primary is followed, and is set up for it", primary, primaryUnchecked, nil},
+		{"slots", "the primary keeps WAL for the nodes, within a limit", slots, slotsUnchecked, nil},
+		{"disk", "there is room on the nodes' disks", disks, disksUnchecked, nil},
+		{"object store", "all nodes reach the object store, and it supports what they need", objectStore, storeUnchecked, nil},
+		{"secrets", "no password is known to be exposed", exposedSecrets, nil, hasExposedSecret},
+		{"store key", "a copy of the object store's keys was shown", storeKey, silentNodes, hasStoreKey},
+		{"archive", "no WAL is known to be lost", archive, archiveUnchecked, nil},
+		{"lag", lagWhat, lag, lagUnchecked, nil},
+		{"replicas", "every shard has its replicas", replicas, nil, nil},
+		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil},
+		{"leases", "the pages of all leases, and of this account's clones, are kept", leases, historyUnchecked, nil},
+		{"proof", proofWhat, proof, proofUnchecked, nil},
+		{"versions", "all nodes run one release", versions, silentNodes, nil},
+		{"certificates", "no client's certificate is about to expire", certificates, nil, hasCertificates},
+		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil},
+	}
 }
 
-// Run looks for the faults of one check.
-func (c Check) Run(r *Report) []Fault {
-	list := c.find(r)
-	for i := range list {
-		list[i].Check = c.Name
+// Run runs the checks that apply to a deployment.
+func Run(r *Report) (results []Result) {
+	for _, c := range checks(r) {
+		if c.applies != nil && !c.applies(r) {
+			continue
+		}
+		result := Result{Name: c.name, What: c.what}
+		for _, f := range c.find(r) {
+			if f.Check = c.name; f.warning {
+				result.Warnings = append(result.Warnings, f)
+			} else {
+				result.Faults = append(result.Faults, f)
+			}
+		}
+		if c.unchecked != nil && len(result.Faults) == 0 {
+			result.Unchecked = c.unchecked(r)
+		}
+		results = append(results, result)
 	}
-	return list
+	return results
 }

@@ -24,7 +24,7 @@ func healthy() *Report {
 		}
 	}
 	backups := func() *pb.BackupsResponse {
-		return &pb.BackupsResponse{Archive: &pb.WalArchive{LagSeconds: 3}, LagSeconds: 60}
+		return &pb.BackupsResponse{Archive: &pb.WalArchive{EndLsn: 10 << 30, LagSeconds: 3}, LagSeconds: 60, Branches: []*pb.BranchBackup{{Branch: 1, NewestLsn: 9 << 30}}}
 	}
 	return &Report{
 		Began: now, Ended: now.Add(100 * time.Millisecond), Version: "1.0",
@@ -34,7 +34,7 @@ func healthy() *Report {
 		Info:         &pb.InfoResponse{Branches: []*pb.BranchInfo{{Number: 1, Alias: "main"}}, Proof: &pb.Proof{BeganUs: now.Add(-24 * time.Hour).UnixMicro(), Branch: 1, Lsn: 5 << 30}},
 		Retention:    &pb.RetentionResponse{Branches: []*pb.BranchHorizon{{Branch: 1, PlannedLsn: 5 << 30, AppliedLsn: 5 << 30, OldestLeaseLsn: 6 << 30, Leases: 1}}},
 		Primary:      []*pb.Preflight{{Name: "wal_level", Level: "ok"}, {Name: "max_wal_senders", Level: "error", Message: "too few are free"}, {Name: "synchronous_standby_names", Level: "warning"}},
-		Stores:       []Store{{Node: "node1", Backups: backups()}, {Node: "node2", Backups: backups()}},
+		Stores:       []Store{{Node: "node1", Backups: backups(), Examined: true}, {Node: "node2", Backups: backups(), Examined: true}},
 		Clones:       []Clone{{Name: "before", Branch: 1, LSN: 6 << 30}},
 		Certificates: []Certificate{{Name: "ann", Ends: now.Add(100 * 24 * time.Hour), Renew: "everpage cert issue ann --role reader"}},
 	}
@@ -43,11 +43,8 @@ func healthy() *Report {
 // faults are all that a report tells, as "check: fault".
 func faults(t *testing.T, r *Report) (list []string) {
 	t.Helper()
-	for _, c := range Checks {
-		if !c.Applies(r) {
-			continue
-		}
-		for _, f := range c.Run(r) {
+	for _, c := range Run(r) {
+		for _, f := range c.Faults {
 			if f.Check != c.Name || f.Fault == "" || f.Cause == "" || f.Cure == "" {
 				t.Errorf("%s: something is not said: %+v", c.Name, f)
 			}
@@ -98,6 +95,17 @@ func TestEachFault(t *testing.T) {
 		{"corrupt shards", func(r *Report) { second(r).Health.CorruptShards = 2 }, "disk: node2:", "everpage check --server node2:5430"},
 		{"object store denied", func(r *Report) { r.Stores[1].Denied, r.Stores[1].Error = true, "AccessDenied" }, "object store: node2:", "AWS_SECRET_ACCESS_KEY"},
 		{"object store away", func(r *Report) { r.Stores[1].Error = "connection refused" }, "object store: node2:", "everpage backup now"},
+		{"no conditional writes", func(r *Report) {
+			r.Stores[0].Problems = []*pb.StoreProblem{{What: "it ignores If-None-Match", Remedy: "use another"}}
+			r.Stores[1].Problems = r.Stores[0].Problems
+		}, "object store: node1:", "If-None-Match"},
+		{"shards archived", func(r *Report) { r.Stores[1].Backups.RestoreError = "archive storage class" }, "object store: node2:", "archive storage class"},
+		{"password exposed", func(r *Report) {
+			second(r).Health.Store = &pb.StoreHealth{ExposedSecret: &pb.StoreProblem{What: "stored", Remedy: "change the password"}}
+		}, "secrets: node2:", "change the password"},
+		{"archive stalled", func(r *Report) { stall(r, "wal", true) }, "lag: node1:", "everpage backup now"},
+		{"hold slot stalled", func(r *Report) { stall(r, "slot", true) }, "slots: node1:", "SQL connection"},
+		{"slot grows without limit", func(r *Report) { second(r).Health.Slots[0] = &pb.SlotHealth{Name: "s", RetainedBytes: 3 << 30} }, "slots: node2:", "max_slot_wal_keep_size"},
 		{"no copy of the key", func(r *Report) { r.Status.Nodes[0].Health.StoreKey, second(r).Health.StoreKey = "a", "a" }, "store key: node1:", "everpage store confirm-copy FILE"},
 		{"another key on one node", func(r *Report) {
 			r.Status.Nodes[0].Health.StoreKey, r.Status.Nodes[0].Health.StoreKeyCopied = "a", true
@@ -139,6 +147,65 @@ func TestEachFault(t *testing.T) {
 		c.spoil(r)
 		if list := faults(t, r); len(list) != 1 || !strings.HasPrefix(list[0], c.want) || !strings.Contains(list[0], c.cure) {
 			t.Errorf("%s: %q", c.what, list)
+		}
+	}
+}
+
+func stall(r *Report, stage string, overdue bool) {
+	r.Status.Nodes[0].Health.Store = &pb.StoreHealth{Stalls: []*pb.BackupStall{{Stage: stage, What: "it stalls", Cause: "an error", Seconds: 20, Overdue: overdue}}}
+}
+
+// TestNeitherFaultNorOK lists, for situations in which nothing is known to be wrong, the checks that must not say "ok".
+func TestNeitherFaultNorOK(t *testing.T) {
+	for _, c := range []struct {
+		what   string
+		change func(*Report)
+		want   string // "?" marks a check that is incomplete, "!" one that warns
+	}{
+		{"healthy", func(*Report) {}, ""},
+		{"no object store", func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}, {Node: "node2", Absent: true}} }, "object store?"},
+		{"unbounded slot", func(r *Report) { r.Status.Nodes[0].Health.Slots[0].SafeBytes = nil }, "slots!"},
+		{"slots not seen", func(r *Report) {
+			r.Status.Nodes[0].Health.Slots, r.Status.Nodes[0].Health.SlotsError = nil, "no pg_hba.conf entry"
+		}, "slots?"},
+		{"silent node", func(r *Report) { r.Status.Nodes[1].Health = nil }, "nodes? slots? disk? lag? versions? clocks?"},
+		{"node not reached from here", func(r *Report) { r.Stores[1] = Store{Node: "node2", NodeError: "no route"} }, "object store?"},
+		{"older node", func(r *Report) { r.Stores[1].Examined = false }, "object store?"},
+		{"versioned bucket", func(r *Report) { r.Stores[0].Problems = []*pb.StoreProblem{{What: "versions", Warning: true}} }, "object store!"},
+		{"one failed upload", func(r *Report) { stall(r, "wal", false) }, "lag!"},
+		{"archive not listed yet", func(r *Report) { r.Stores[0].Backups.Archive = &pb.WalArchive{LagSeconds: 1e6} }, "archive? lag?"},
+		{"a former leader's lag", func(r *Report) { r.Stores[1].Backups.Archive.LagSeconds = 1e6 }, ""},
+		{"never proved", func(r *Report) { r.Info.Proof = nil }, "proof?"},
+		{"first backup under way", func(r *Report) {
+			for i, n := range r.Status.Nodes {
+				n.Health.VerifiedUs, r.Stores[i].Backups.Branches = 0, nil
+			}
+		}, "lag? proof?"},
+		{"another node imports", func(r *Report) { r.Status.Follow.State, r.Status.Nodes[1].FollowState = "waiting", "importing" }, "lag?"},
+		{"rare backups", func(r *Report) {
+			r.Status.Nodes[0].Health.Store, r.Stores[0].Backups.LagSeconds = &pb.StoreHealth{BackupEverySeconds: 86400}, 50000
+		}, ""},
+		{"large disk", func(r *Report) { r.Status.Nodes[0].Health.DiskBytes, r.Status.Nodes[0].DiskFreeBytes = 20<<40, 1<<40 }, ""},
+		{"all walsenders are ours", func(r *Report) {
+			r.Primary = append(r.Primary, &pb.Preflight{Name: "replication connection", Level: "error", Message: "connect to db: no free connection"})
+		}, ""},
+	} {
+		r := healthy()
+		c.change(r)
+		var got []string
+		for _, result := range Run(r) {
+			if len(result.Unchecked) > 0 {
+				got = append(got, result.Name+"?")
+			}
+			if len(result.Warnings) > 0 {
+				got = append(got, result.Name+"!")
+			}
+			if !hasStore(r) && strings.Contains(result.What, "backup") {
+				t.Errorf("%s: %s", c.what, result.What)
+			}
+		}
+		if list := faults(t, r); strings.Join(got, " ") != c.want || len(list) > 0 {
+			t.Errorf("%s: %q, want %q; faults %q", c.what, got, c.want, list)
 		}
 	}
 }

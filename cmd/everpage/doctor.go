@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -28,7 +29,10 @@ func newDoctor(g *globals) *cobra.Command {
 		Short: "Find out what is wrong, why, and what to do about it",
 		Long: `Check the whole deployment: the primary, the nodes, the object store, and this machine's clones. For each fault the command names the cause and the cure.
 
-It changes nothing, but for an object that each node writes to the object store and removes again. The exit code is 1 if something is wrong.`,
+A check says "ok" only for what it could see; otherwise it is listed as "not checked", with the reason. A warning is a risk, or an error that may pass.
+The exit code is 1 if there is a fault.
+
+Each node tests the object store with an object that it writes and removes again. Nothing else is changed.`,
 		Example: `  everpage doctor
   everpage doctor -o json --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,
@@ -41,18 +45,9 @@ It changes nothing, but for an object that each node writes to the object store 
 			if err != nil {
 				return err
 			}
-			v := doctorView{Checks: []checkView{}}
-			faults := 0
-			for _, c := range doctor.Checks {
-				if !c.Applies(r) {
-					continue
-				}
-				found := append([]doctor.Fault{}, c.Run(r)...)
-				faults += len(found)
-				v.Checks = append(v.Checks, checkView{c.Name, c.What, found})
-			}
-			v.Healthy = faults == 0
-			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, v) }); err != nil || v.Healthy {
+			results := doctor.Run(r)
+			v, faults := doctorJSON(results)
+			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
 			}
 			return fmt.Errorf("%d things are wrong", faults)
@@ -63,8 +58,15 @@ It changes nothing, but for an object that each node writes to the object store 
 }
 
 type doctorView struct {
-	Healthy bool        `json:"healthy"`
-	Checks  []checkView `json:"checks"`
+	Healthy   bool            `json:"healthy"`
+	Checks    []checkView     `json:"checks"` // those that are ok or found a fault
+	Warnings  []doctor.Fault  `json:"warnings"`
+	Unchecked []uncheckedView `json:"unchecked"`
+}
+
+type uncheckedView struct {
+	Name    string   `json:"name"`
+	Reasons []string `json:"reasons"`
 }
 
 type checkView struct {
@@ -73,24 +75,48 @@ type checkView struct {
 	Faults []doctor.Fault `json:"faults"`
 }
 
-func printDoctor(w io.Writer, v doctorView) error {
-	for _, c := range v.Checks {
-		if len(c.Faults) == 0 {
-			fmt.Fprintf(w, "ok     %s: %s\n", c.Name, c.What)
+func doctorJSON(results []doctor.Result) (v doctorView, faults int) {
+	v = doctorView{Checks: []checkView{}, Warnings: []doctor.Fault{}, Unchecked: []uncheckedView{}}
+	for _, c := range results {
+		faults += len(c.Faults)
+		v.Warnings = append(v.Warnings, c.Warnings...)
+		switch {
+		case len(c.Unchecked) > 0:
+			v.Unchecked = append(v.Unchecked, uncheckedView{c.Name, c.Unchecked})
+		case len(c.Faults) > 0 || len(c.Warnings) == 0:
+			v.Checks = append(v.Checks, checkView{c.Name, c.What, append([]doctor.Fault{}, c.Faults...)})
 		}
 	}
-	for _, c := range v.Checks {
-		for _, f := range c.Faults {
-			where := c.Name
+	v.Healthy = faults == 0
+	return v, faults
+}
+
+func printDoctor(w io.Writer, results []doctor.Result) error {
+	var passed, unchecked, warnings, faults strings.Builder
+	describe := func(b *strings.Builder, label string, list []doctor.Fault) {
+		for _, f := range list {
+			where := f.Check
 			if f.Node != "" {
 				where += ", " + f.Node
 			}
-			if _, err := fmt.Fprintf(w, "\nFAULT  %s: %s\ncause  %s\ncure   %s\n", where, f.Fault, f.Cause, f.Cure); err != nil {
-				return err
-			}
+			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\ncure   %s\n", label, where, f.Fault, f.Cause, f.Cure)
 		}
 	}
-	return nil
+	for _, c := range results {
+		if len(c.Faults)+len(c.Warnings)+len(c.Unchecked) == 0 {
+			fmt.Fprintf(&passed, "ok     %s: %s\n", c.Name, c.What)
+		}
+		if len(c.Unchecked) > 0 {
+			fmt.Fprintf(&unchecked, "not checked  %s: %s\n", c.Name, strings.Join(c.Unchecked, "; "))
+		}
+		describe(&warnings, "WARNING", c.Warnings)
+		describe(&faults, "FAULT", c.Faults)
+	}
+	if unchecked.Len() > 0 {
+		passed.WriteString("\n")
+	}
+	_, err := io.WriteString(w, passed.String()+unchecked.String()+warnings.String()+faults.String())
+	return err
 }
 
 // examine gathers what the checks look at. Only that no node answers is an error: all else is for the checks.
@@ -114,11 +140,19 @@ func examine(ctx context.Context, c *pageapi.Client, access link.Access, home cl
 	if r.Retention, err = service.Retention(ctx, &pb.RetentionRequest{}); err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
+	if err := addClients(ctx, r, admin, address, home); err != nil {
+		return nil, err
+	}
+	// The primary and the object store may each use up the time, so they come last and side by side.
+	var all errgroup.Group
 	if r.Status.Follow.State != "detached" {
-		resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true})
-		if r.Primary = resp.GetChecks(); err != nil {
-			r.PrimaryError = pageapi.CallError(address, err).Error()
-		}
+		all.Go(func() error {
+			resp, err := admin.Attach(ctx, &pb.AttachRequest{DryRun: true, Followed: true})
+			if r.Primary = resp.GetChecks(); err != nil {
+				r.PrimaryError = pageapi.CallError(address, err).Error()
+			}
+			return nil
+		})
 	}
 	var alive []*pb.NodeStatus
 	for _, n := range r.Status.Nodes {
@@ -127,19 +161,20 @@ func examine(ctx context.Context, c *pageapi.Client, access link.Access, home cl
 		}
 	}
 	r.Stores = make([]doctor.Store, len(alive))
-	var all errgroup.Group
 	for i, n := range alive {
 		all.Go(func() error {
 			r.Stores[i] = storeOf(ctx, n, access)
 			return nil
 		})
 	}
-	if err := all.Wait(); err != nil {
-		return nil, err
-	}
+	return r, all.Wait()
+}
+
+// addClients adds the certificates of clients, and this account's clones.
+func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClient, address string, home clone.Home) error {
 	certificates, err := admin.ListCertificates(ctx, &pb.ListCertificatesRequest{})
 	if err != nil {
-		return nil, pageapi.CallError(address, err)
+		return pageapi.CallError(address, err)
 	}
 	for _, x := range certificates.Certificates {
 		if !x.Revoked {
@@ -148,12 +183,12 @@ func examine(ctx context.Context, c *pageapi.Client, access link.Access, home cl
 	}
 	clones, err := home.Reading()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for _, x := range clones {
 		r.Clones = append(r.Clones, doctor.Clone{Name: x.Name, Branch: x.Branch, LSN: x.LSN})
 	}
-	return r, nil
+	return nil
 }
 
 // storeOf asks a node what it sees of the object store, and has it write there.
@@ -175,7 +210,8 @@ func storeOf(ctx context.Context, n *pb.NodeStatus, access link.Access) doctor.S
 		} else if err != nil {
 			return err
 		}
-		_, err = service.ProbeStore(ctx, &pb.ProbeStoreRequest{})
+		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true})
+		s.Examined, s.Problems = probed.GetExamined(), probed.GetProblems()
 		s.Denied = status.Code(err) == codes.PermissionDenied
 		return err
 	}()
@@ -185,8 +221,10 @@ func storeOf(ctx context.Context, n *pb.NodeStatus, access link.Access) doctor.S
 		if s.Backups.Error != "" {
 			s.Error += ": " + s.Backups.Error
 		}
+	case err != nil && s.Backups == nil:
+		s.NodeError = pg.Text(pageapi.CallError(n.Address, err).Error())
 	case err != nil:
-		s.Error = pg.Text(pageapi.CallError(n.Address, err).Error())
+		s.Error = pg.Text(status.Convert(err).Message())
 	}
 	return s
 }

@@ -1,0 +1,106 @@
+package doctor
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func hasStore(r *Report) bool {
+	return slices.ContainsFunc(r.Stores, func(s Store) bool { return !s.Absent && s.NodeError == "" }) ||
+		slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore() != nil })
+}
+
+// hasBackup reports whether the pages of some branch are completely in the object store.
+func hasBackup(r *Report) bool {
+	return slices.ContainsFunc(r.Stores, func(s Store) bool {
+		return slices.ContainsFunc(s.Backups.GetBranches(), func(b *pb.BranchBackup) bool { return b.NewestLsn != 0 })
+	})
+}
+
+func objectStore(r *Report) (list []Fault) {
+	for _, s := range r.Stores {
+		switch {
+		case s.Absent && hasStore(r):
+			list = append(list, Fault{Node: s.Node, Fault: "the node has no object store, others have one", Cause: "it was started without --store", Cure: "everpage serve --store URL, the same URL on all nodes"})
+		case s.Denied:
+			list = append(list, Fault{
+				Node: s.Node, Fault: "the object store denies access", Cause: s.Error,
+				Cure: "give the node keys that may list, read, write and delete there: a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, which need a restart. Then run: everpage backup now",
+			})
+		case s.Error != "":
+			list = append(list, Fault{Node: s.Node, Fault: "the node can't use the object store", Cause: s.Error, Cure: "correct that, then run: everpage backup now"})
+		case s.Backups.GetRestoreError() != "":
+			list = append(list, Fault{Node: s.Node, Fault: "the node cannot fetch its shards from the object store", Cause: s.Backups.RestoreError, Cure: "correct that; the node retries"})
+		}
+		for _, p := range s.Problems {
+			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning}
+			if p.Warning {
+				f.Fault = "the object store may grow without limit"
+			}
+			if !slices.ContainsFunc(list, func(other Fault) bool { return other.Cause == f.Cause }) { // all nodes see the same
+				list = append(list, f)
+			}
+		}
+	}
+	return list
+}
+
+func hasExposedSecret(r *Report) bool { return len(exposedSecrets(r)) > 0 }
+
+func exposedSecrets(r *Report) (list []Fault) {
+	for _, n := range r.Status.GetNodes() {
+		if p := n.GetHealth().GetStore().GetExposedSecret(); p != nil {
+			list = append(list, Fault{Node: n.Name, Fault: "a password was exposed in the object store", Cause: p.What, Cure: p.Remedy})
+		}
+	}
+	return list
+}
+
+// stalled reports the given stages of the backup that are not advancing. A brief failure is only a warning.
+func stalled(r *Report, stages ...string) (list []Fault) {
+	for _, n := range r.Status.GetNodes() {
+		for _, s := range n.GetHealth().GetStore().GetStalls() {
+			if !slices.Contains(stages, s.Stage) {
+				continue
+			}
+			f := Fault{Node: n.Name, Fault: s.What + " (for " + seconds(s.Seconds) + ")", Cause: s.Cause, Cure: "correct that, then run: everpage backup now", warning: !s.Overdue}
+			if s.Stage == "slot" {
+				f.Cure = "let the role of everpage attach open an SQL connection to the primary: check pg_hba.conf, dbname and the CONNECT privilege"
+			}
+			list = append(list, f)
+		}
+	}
+	return list
+}
+
+// backupLag compares the age of what the object store lacks with the intervals that the nodes were given.
+func backupLag(r *Report) []Fault {
+	list := stalled(r, "wal", "pages")
+	if len(list) > 0 {
+		return list
+	}
+	var archiveEvery, backupEvery float64
+	for _, n := range r.Status.GetNodes() {
+		h := n.GetHealth().GetStore()
+		archiveEvery, backupEvery = max(archiveEvery, h.GetArchiveEverySeconds()), max(backupEvery, h.GetBackupEverySeconds())
+	}
+	exceeds := func(lag, every float64, limit time.Duration) bool { return lag > every+limit.Seconds() }
+	if a := leaderArchive(r); exceeds(a.GetLagSeconds(), archiveEvery, maxArchiveLag) {
+		list = append(list, Fault{
+			Node: r.Status.GetLeader(), Fault: "the object store lacks the commits of the last " + seconds(a.LagSeconds), Cause: cmp.Or(a.Error, "uploads are slower than the WAL grows"),
+			Cure: "correct that, then run: everpage backup now",
+		})
+	}
+	for _, s := range r.Stores {
+		if b := s.Backups; exceeds(b.GetLagSeconds(), backupEvery, maxBackupLag) {
+			list = append(list, Fault{
+				Node: s.Node, Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old", Cause: cmp.Or(b.Error, "uploads are slower than pages change, or --backup-rate is too low"),
+				Cure: "everpage backup now",
+			})
+		}
+	}
+	return list
+}

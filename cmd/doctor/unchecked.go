@@ -1,0 +1,135 @@
+package doctor
+
+import (
+	"slices"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// Each function here returns the reasons why a check could not see all that it needs. Such a check is not "ok".
+
+const (
+	noPrimary = "no primary is attached"
+	noHistory = "there is no history yet"
+)
+
+func detached(r *Report) bool { return r.Status.GetFollow().GetState() == "detached" }
+
+func silentNodes(r *Report) (reasons []string) {
+	for _, n := range r.Status.GetNodes() {
+		if n.GetHealth() == nil {
+			reasons = append(reasons, "node "+n.Name+" did not report")
+		}
+	}
+	return reasons
+}
+
+func primaryUnchecked(r *Report) []string {
+	if r.Status.GetFollow().GetState() == "connecting" {
+		return []string{"the node is still connecting to the primary"}
+	}
+	return nil
+}
+
+func slotsUnchecked(r *Report) []string {
+	if detached(r) {
+		return []string{noPrimary}
+	}
+	reasons, seen := silentNodes(r), false
+	for _, n := range r.Status.GetNodes() {
+		if err := n.GetHealth().GetSlotsError(); err != "" {
+			reasons = append(reasons, "node "+n.Name+" could not query the primary: "+err)
+		}
+		seen = seen || len(n.GetHealth().GetSlots()) > 0
+	}
+	if !seen && len(reasons) == 0 {
+		return []string{"no node has looked at its slot yet"}
+	}
+	return reasons
+}
+
+func disksUnchecked(r *Report) []string {
+	reasons := silentNodes(r)
+	for _, n := range r.Status.GetNodes() {
+		if h := n.GetHealth(); h != nil && h.DiskBytes == 0 {
+			reasons = append(reasons, "node "+n.Name+" could not measure its disk")
+		}
+	}
+	return reasons
+}
+
+func storeUnchecked(r *Report) (reasons []string) {
+	for _, n := range r.Status.GetNodes() {
+		switch i := slices.IndexFunc(r.Stores, func(s Store) bool { return s.Node == n.Name }); {
+		case i < 0:
+			reasons = append(reasons, "node "+n.Name+" did not report")
+		case r.Stores[i].NodeError != "":
+			reasons = append(reasons, "node "+n.Name+" could not be asked from this machine: "+r.Stores[i].NodeError)
+		case !r.Stores[i].Absent && !r.Stores[i].Examined:
+			reasons = append(reasons, "node "+n.Name+" runs a release that does not test the object store's capabilities")
+		}
+	}
+	if !hasStore(r) && len(reasons) == 0 {
+		return []string{"no node has one (--store), so there is no backup: the history exists only on the nodes' disks"}
+	}
+	return reasons
+}
+
+// leaderArchive is the state of the WAL archive, or nil if the leader has not read it yet.
+func leaderArchive(r *Report) *pb.WalArchive {
+	for _, s := range r.Stores {
+		if a := s.Backups.GetArchive(); s.Node == r.Status.GetLeader() && a.GetEndLsn() != 0 {
+			return a
+		}
+	}
+	return nil
+}
+
+func historyUnchecked(r *Report) []string {
+	if len(r.Info.GetBranches()) == 0 {
+		return []string{noHistory}
+	}
+	return nil
+}
+
+func archiveUnchecked(r *Report) []string {
+	reasons := historyUnchecked(r)
+	if len(reasons) == 0 && hasStore(r) && leaderArchive(r) == nil {
+		return []string{"the leader has not listed the WAL in the object store"}
+	}
+	return reasons
+}
+
+func lagUnchecked(r *Report) []string {
+	switch f := r.Status.GetFollow(); {
+	case detached(r):
+		return []string{noPrimary}
+	case f.GetState() == "importing":
+		return []string{"the base backup is not finished"}
+	case f.GetPrimaryLsn() == 0 || f.GetState() != "streaming" && f.GetState() != "catching up":
+		return []string{"the primary's position is not known"}
+	}
+	reasons := silentNodes(r)
+	for _, n := range r.Status.GetNodes() {
+		if n.GetHealth() != nil && n.ReadableLsn == 0 {
+			reasons = append(reasons, "node "+n.Name+" has no pages yet")
+		}
+	}
+	if hasStore(r) && leaderArchive(r) == nil {
+		reasons = append(reasons, "the leader has not reported where the archived WAL ends")
+	}
+	if hasStore(r) && !hasBackup(r) {
+		reasons = append(reasons, "the first backup of the pages is not finished")
+	}
+	return reasons
+}
+
+func proofUnchecked(r *Report) (reasons []string) {
+	if hasStore(r) && !hasBackup(r) {
+		reasons = append(reasons, "there is no backup to verify yet")
+	}
+	if r.Info.GetProof() == nil {
+		reasons = append(reasons, "everpage prove has never run, so no server of the past was checked")
+	}
+	return reasons
+}
