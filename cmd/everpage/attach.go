@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -24,13 +25,13 @@ func newAttach(g *globals) *cobra.Command {
 		Long: `Follow a primary: create a physical replication slot, take one base backup, then stream its WAL.
 
 CONNINFO is a libpq URI or keyword string. The node connects, not this command. So PGHOST, PGPORT, PGUSER, PGPASSWORD, PGSSLMODE, PGPASSFILE and
-PGSERVICE are read from the node's environment.
+PGSERVICE are read from the node's environment, and files such as sslcert and sslkey from the node's disk. Every node needs them.
 
 If this is another server than before, or the server was upgraded by pg_upgrade, a new history begins. The old history stays.
 If you go back to the old server, its history goes on, as long as the server still has the WAL in between.
 
 The command returns as soon as the cluster knows the primary. With --wait it returns when pages can be read.
---dry-run changes nothing. It checks grants, pg_hba.conf, settings and disk space, and prints what is missing.`,
+--dry-run changes nothing. It checks grants, pg_hba.conf, settings, disk space and whether the history can go on, and fails if attach would.`,
 		Example: `  everpage attach 'postgresql://replicator@db.example/postgres' --dry-run
   everpage attach 'host=db.example user=replicator' --wait
   everpage attach 'host=db.example user=replicator' --new-history`,
@@ -47,6 +48,9 @@ The command returns as soon as the cluster knows the primary. With --wait it ret
 			}
 			resp, err := admin.Attach(cmd.Context(), &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
 			if err != nil {
+				if os.Getenv("PGPASSWORD") != "" && strings.Contains(err.Error(), stream.ErrPassword.Error()) {
+					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects, and reads its own environment")
+				}
 				return pageapi.CallError(address, err)
 			}
 			if dryRun || g.output == "json" {

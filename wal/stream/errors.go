@@ -142,7 +142,7 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	switch pe.Code {
 	case codeInvalidPassword:
 		e.Kind, e.Hint = ErrPassword, "give the role's password in the conninfo, or in PGPASSWORD or .pgpass of every node (everpage serve); "+
-			"the environment of everpage attach is not used"
+			"the environment of everpage attach is not used, nor the node's if attach ran on another machine"
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":

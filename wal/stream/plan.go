@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 
 	"everpage/wal/pg"
 )
@@ -15,6 +16,9 @@ type PlanOptions struct {
 	Conninfo string
 	Cluster  string
 	Node     string
+
+	OtherSlots []string // that the cluster needs beside this node's
+	Archives   bool     // the cluster has an object store, whose slot is advanced by SQL
 }
 
 // NeedState tells how a need is met.
@@ -97,7 +101,10 @@ func Preflight(ctx context.Context, o PlanOptions) (Plan, error) {
 	p.Where, p.Role = seen.where, seen.user
 	p.access(seen, replErr)
 	p.source()
-	if err := p.room(ctx, sql, sqlErr); err != nil {
+	if sqlErr != nil && o.Archives {
+		p.add(Need{What: "SQL connection", State: Advised, Why: "without it the slot that keeps WAL for the object store never advances, and the primary's disk fills: " + sqlErr.Error()})
+	}
+	if err := p.room(ctx, sql, sqlErr, o.OtherSlots); err != nil {
 		return Plan{}, err
 	}
 	p.retention()
@@ -160,14 +167,20 @@ func (p *Plan) source() {
 }
 
 // room: free walsenders and slots. While it attaches, a node uses two walsenders.
-func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error) error {
+func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error, otherSlots []string) error {
+	wanted := []string{quoteLiteral(p.Slot)}
+	for _, name := range otherSlots {
+		if name != p.Slot {
+			wanted = append(wanted, quoteLiteral(name))
+		}
+	}
 	senders := Need{What: "max_wal_senders", State: Unknown, Have: strconv.Itoa(p.Server.MaxWALSenders)}
 	slots := Need{What: "max_replication_slots", State: Unknown, Have: strconv.Itoa(p.Server.MaxReplicationSlots)}
 	if sqlErr != nil {
 		senders.Why, slots.Why = "no SQL connection: "+sqlErr.Error(), "no SQL connection"
 	} else {
 		row, err := sql.row(ctx, `SELECT (SELECT count(*) FROM pg_stat_replication WHERE application_name IS DISTINCT FROM current_setting('application_name')),
-			count(*), count(*) FILTER (WHERE slot_name = `+quoteLiteral(p.Slot)+`) FROM pg_replication_slots`, 3)
+			count(*), count(*) FILTER (WHERE slot_name IN (`+strings.Join(wanted, ", ")+`)) FROM pg_replication_slots`, 3)
 		if err != nil {
 			return fmt.Errorf("%s: %w", sql.where, serverError(err))
 		}
@@ -178,7 +191,7 @@ func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error) error {
 			}
 		}
 		enough(&senders, p.Server.MaxWALSenders, used[0]+2, "ALTER SYSTEM SET max_wal_senders = ")
-		enough(&slots, p.Server.MaxReplicationSlots, used[1]+1-used[2], "ALTER SYSTEM SET max_replication_slots = ")
+		enough(&slots, p.Server.MaxReplicationSlots, used[1]+len(wanted)-used[2], "ALTER SYSTEM SET max_replication_slots = ")
 	}
 	p.add(senders)
 	p.add(slots)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/wal/disk"
@@ -36,13 +37,14 @@ func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error
 		Conninfo: conninfo, Primary: where, SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize), Importer: importer, Slots: slots,
 	}
 	st := f.view()
-	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
-	switch {
-	case !same && st.Conninfo != "" && st.Conninfo != conninfo:
-		return fmt.Errorf("%w: %s is followed, and %s is another server: everpage detach stops following the one and keeps its history; then attach the other", ErrState, st.Primary, where)
-	case anew && st.SystemIdentifier != 0:
+	step, err := planAttach(f.cluster.State(), st, server, conninfo, where, anew)
+	if err != nil {
+		return err
+	}
+	switch step {
+	case attachAnew:
 		return f.begin(ctx, to, server, "a new history was asked for")
-	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(f.cluster.State().Branches) > 0:
+	case attachOther:
 		if !anew {
 			goesOn, err := returns(ctx, f, conninfo, server, slots)
 			if err != nil {
@@ -53,13 +55,10 @@ func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error
 			}
 		}
 		return f.begin(ctx, to, server, fmt.Sprintf("PostgreSQL %d of system %d was attached", server.Major, server.SystemID))
-	case st.Conninfo == conninfo:
-		return tryAgain(ctx, f) // attached already: the same words may be said twice
+	case attachAgain:
+		return tryAgain(ctx, f)
 	}
 	if st.Imported {
-		if server.Timeline < st.Timeline {
-			return nextStep(fmt.Errorf("%w: it is on timeline %d, we follow %d: it is a copy from before the last promotion, or the old primary", stream.ErrTimeline, server.Timeline, st.Timeline))
-		}
 		// A history that was kept goes on, or a standby that was promoted is followed. Detaching has dropped the slots, and a standby never had them; whether
 		// the primary still has the WAL in between, the receivers see.
 		there := st
@@ -72,6 +71,68 @@ func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error
 	}
 	_, err = f.cluster.Propose(ctx, &to)
 	return err
+}
+
+// attachStep is what attaching a server does.
+type attachStep int
+
+const (
+	attachContinue attachStep = iota // the present history goes on, or the first one begins
+	attachAgain                      // it is attached already
+	attachAnew                       // a new history was asked for
+	attachOther                      // it is another server: it gets a new history, or one that it had before
+)
+
+// planAttach decides what attaching a server does, or refuses it. A dry run and the real one share it.
+func planAttach(s *cluster.State, st target, server stream.Server, conninfo, where string, anew bool) (step attachStep, err error) {
+	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
+	switch {
+	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
+		return step, fmt.Errorf("%w: %s is followed, and %s is another server: everpage detach stops following the one and keeps its history; then attach the other", ErrState, st.Primary, where)
+	case anew && st.SystemIdentifier != 0:
+		step = attachAnew
+	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:
+		step = attachOther
+	case st.Conninfo == conninfo:
+		return attachAgain, nil
+	case st.Imported && server.Timeline < st.Timeline:
+		return step, nextStep(fmt.Errorf("%w: it is on timeline %d, we follow %d: it is a copy from before the last promotion, or the old primary", stream.ErrTimeline, server.Timeline, st.Timeline))
+	default:
+		return attachContinue, nil
+	}
+	if !s.AllKnow(fsm.SeveralFormat) {
+		return step, fmt.Errorf("%w: a new history can begin beside the present one once all nodes run a release that knows several", ErrState)
+	}
+	return step, nil
+}
+
+// DryAttach reports what Attach would do to the cluster's history, or why it would refuse. It reports nothing for a
+// server that cannot be identified: Preflight does.
+func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []Check {
+	st := f.view()
+	applied := f.applied(st.Branch) // before the server's position is read
+	server, where, err := identify(ctx, conninfo, f.opt.Node)
+	if err != nil {
+		return nil
+	}
+	c := Check{Name: "history", Level: levelOK}
+	step, err := planAttach(f.cluster.State(), st, server, conninfo, where, anew)
+	switch {
+	case err != nil:
+		c.Level, c.Message = LevelError, err.Error()
+	case step == attachAnew:
+		c.Message = "a new history begins with a base backup; the present one stays"
+	case step == attachOther:
+		c.Message = "this server gets a history of its own; the present one stays"
+	case !st.Imported:
+		c.Message = "it begins with a base backup"
+	case server.Timeline == st.Timeline && server.Position < applied:
+		c.Level, c.Remedy = LevelError, "attach the right server, or begin anew with --new-history"
+		c.Message = fmt.Sprintf("the server is at %s, but the history goes up to %s on the same timeline: it is a restored copy or was rolled back", server.Position, applied)
+	default:
+		c.Message = "the present history goes on, if the server still has the WAL in between"
+	}
+	return []Check{c}
 }
 
 func identify(ctx context.Context, conninfo, node string) (server stream.Server, where string, err error) {
@@ -179,7 +240,23 @@ type Check struct{ Name, Level, Message, Remedy string }
 
 // Preflight tells what following that primary needs, and what of it is missing.
 func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, error) {
-	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node})
+	if conninfo != f.view().Conninfo { // one that an earlier release accepted stays usable
+		if err := stream.CheckConninfo(conninfo); err != nil {
+			return nil, err
+		}
+	}
+	hold, err := f.slots.hold()
+	if err != nil {
+		return nil, err
+	}
+	slots, err := f.slots.all()
+	if err != nil {
+		return nil, err
+	}
+	if !f.view().Imported && len(slots) > f.opt.Direct { // only some nodes stream from the primary
+		slots = nil
+	}
+	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node, OtherSlots: append(slots, hold...), Archives: len(hold) > 0})
 	if err != nil {
 		return nil, err
 	}

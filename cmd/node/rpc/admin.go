@@ -50,6 +50,9 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		return nil, adminError(err)
 	}
 	if req.DryRun {
+		if !req.Followed {
+			resp.Checks = append(resp.Checks, checksToWire(follow.DryAttach(ctx, a.n.follow, req.Conninfo, req.NewHistory))...)
+		}
 		return resp, nil
 	}
 	if err := a.n.follow.Attach(ctx, req.Conninfo, req.NewHistory); err != nil {
