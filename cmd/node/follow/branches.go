@@ -113,6 +113,9 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 		return fmt.Errorf("%w; that is before the oldest LSN that can be read here, %s: everpage attach CONNINFO --new-history begins a new history with it, and keeps this one",
 			end, max(p.Consistent, p.Horizon))
 	}
+	if err := checkTimelineFree(f.cluster.State(), st.Branch, history); err != nil {
+		return err
+	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
 		Parent: f.cluster.State().Keeper(st.Branch, end.Switch), Fork: end.Switch, Timeline: end.Next, History: history.Format(),
 	})
@@ -142,6 +145,9 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 			continue
 		}
 		history := wal.History{Timeline: next, Parents: h.Parents[:i+1]}
+		if err := checkTimelineFree(s, parent, history); err != nil {
+			return err
+		}
 		number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
 			Parent: parent, Fork: h.Parents[i].Switch, Timeline: next, History: history.Format(),
 		})
@@ -149,10 +155,32 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 			return errors.Join(elsewhere, err)
 		}
 		f.Warn(fmt.Sprintf("the primary was restored to %s of branch %d: it goes on as branch %d, main from now on", h.Parents[i].Switch, parent, number))
+		if next < f.st.Timeline {
+			f.Warn(fmt.Sprintf("the new primary's timeline %d is lower than that of the old one, %d: a recovery from your own archive needs recovery_target_timeline = %[1]d, "+
+				"and the next failover may reuse a number; restore in place once more to get a new one", next, f.st.Timeline))
+		}
 		return f.Refresh(f.cluster.State())
 	}
 	return elsewhere
 }
+
+// checkTimelineFree refuses a timeline whose number another line of the same history has had. Spools and the object
+// store name WAL by that number, so the other line's records would be taken for the new one's.
+func checkTimelineFree(s *cluster.State, parent uint32, h wal.History) error {
+	for i := range s.Branches {
+		b := &s.Branches[i]
+		if b.Timeline != h.Timeline || !s.SameHistory(b.Number, parent) {
+			continue
+		}
+		if have, err := HistoryOf(b); err == nil && !slices.EqualFunc(have.Parents, h.Parents, sameSwitch) {
+			return fmt.Errorf("the server is on timeline %d, which branch %d has already used for other WAL: if the server is a restored copy, restore it again to get a new timeline; "+
+				"otherwise run everpage attach CONNINFO --new-history, which keeps the present history", h.Timeline, b.Number)
+		}
+	}
+	return nil
+}
+
+func sameSwitch(x, y wal.HistoryEntry) bool { return x.Timeline == y.Timeline && x.Switch == y.Switch }
 
 // copied is the branch with this history that a copy was made of which leaves it at an LSN for timeline next; 0 if there is none. Numbers of timelines alone say
 // nothing: two servers may have taken the same one.
@@ -160,8 +188,7 @@ func copied(s *cluster.State, h wal.History, next pg.TimelineID, at pg.LSN) uint
 	for i := range s.Branches {
 		b := &s.Branches[i]
 		have, err := HistoryOf(b)
-		same := func(x, y wal.HistoryEntry) bool { return x.Timeline == y.Timeline && x.Switch == y.Switch }
-		if err != nil || have.Timeline != h.Timeline || !slices.EqualFunc(have.Parents, h.Parents, same) {
+		if err != nil || have.Timeline != h.Timeline || !slices.EqualFunc(have.Parents, h.Parents, sameSwitch) {
 			continue
 		}
 		if _, isCopy := s.Copy(next, b.Number, at); isCopy {

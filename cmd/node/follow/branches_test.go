@@ -1,0 +1,67 @@
+package follow
+
+import (
+	"errors"
+	"testing"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+func (w *world) reserve(t *testing.T) pg.TimelineID {
+	t.Helper()
+	tli, err := cluster.ProposeFor[pg.TimelineID](t.Context(), w.cluster, &command.ReserveTimeline{Branch: branch, Fork: w.wal.End()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tli
+}
+
+// A failover takes the number of a copy that has not started yet. The copy is refused: the spool's files of that
+// timeline hold the other line's WAL.
+func TestTimelineNumberUsedTwice(t *testing.T) {
+	t.Parallel()
+	w := follow(t)
+	w.reads(branch, w.grow(w.wal, 50_000))
+	early, first, tli := w.wal.Clone(), w.primary.history, w.reserve(t)
+	w.reads(branch, w.grow(w.wal, 50_000))
+	next := w.primary.promote()
+	w.primary.disconnect()
+	w.reads(branch+1, w.grow(next, 50_000))
+
+	w.primary.do(func() { w.primary.leave(first, tli, early) })
+	w.grow(early, 200_000)
+	w.eventually("the copy is refused", says(StateStopped, "already used"))
+	if s := w.cluster.State(); s.Main != branch+1 {
+		t.Errorf("main is branch %d, want %d", s.Main, branch+1)
+	}
+}
+
+// A server that counts history files arrives at main's timeline, whatever other numbers were given out.
+func TestHistoryFilesLeadToMain(t *testing.T) {
+	t.Parallel()
+	w := follow(t)
+	w.reads(branch, w.grow(w.wal, 50_000))
+	first := w.primary.history
+	unused, lower, higher := w.reserve(t), w.reserve(t), w.reserve(t)
+	for i, tli := range []pg.TimelineID{higher, lower} {
+		copied := w.wal.Clone()
+		w.primary.do(func() { w.primary.leave(first, tli, copied) })
+		w.reads(branch+1+uint32(i), w.grow(copied, 30_000))
+	}
+	files := Files{w.f}
+	if got, err := files.History(0, unused); err != nil || !wal.IsUnusedHistory(got) {
+		t.Errorf("the unused timeline has history %q, error %v; want a placeholder", got, err)
+	}
+	if got, err := files.History(0, lower); err != nil || wal.IsUnusedHistory(got) {
+		t.Errorf("main's timeline has history %q, error %v", got, err)
+	}
+	if got, err := files.History(0, higher); !errors.Is(err, ErrNoWAL) && !errors.Is(err, ErrNotHeard) {
+		t.Errorf("the abandoned timeline has history %q, error %v; want none", got, err)
+	}
+	if _, err := files.History(branch+1, higher); err != nil {
+		t.Errorf("the abandoned timeline, by its branch: %v", err)
+	}
+}
