@@ -259,6 +259,9 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 			return
 		}
 		i, ok, err := c.r.commitAt(p.Branch(), lsn)
+		if err == nil && (!ok || i.End != lsn) && lsn <= c.horizon[p.Branch()] {
+			return // the two indexes are collected separately, each when that is worthwhile
+		}
 		if err != nil || !ok || i.End != lsn || i.XID/format.XIDsTogether != p.Num(0) || i != e {
 			c.violation(lsn, "differs from the commit index: %v", err)
 		}

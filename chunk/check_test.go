@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/deploy/randtest"
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -215,5 +216,55 @@ func TestCheckFinds(t *testing.T) {
 				t.Errorf("%d violations, none of which says %q: %.300q", len(found), c.says, found)
 			}
 		})
+	}
+}
+
+// Collection rewrites only the ranges where that is worthwhile, and may be interrupted. Check accepts every such state,
+// and still finds an index entry below the horizon that differs from its commit.
+func TestCheckAfterPartialCollection(t *testing.T) {
+	rng := rand.New(rand.NewPCG(randtest.Seed(t), 31))
+	for _, order := range [][]int{{format.ClassCommit - 1}, rng.Perm(format.ClassDamage), rng.Perm(format.ClassDamage)} {
+		x := newWorld(t, rng)
+		var pin, horizon pg.LSN
+		for _, at := range []*pg.LSN{&pin, &horizon, new(pg.LSN)} {
+			for range 100 {
+				x.step()
+			}
+			x.commit()
+			*at = x.high
+		}
+		if err := errors.Join(x.s.Flush(), x.s.SetHorizon(testBranch, horizon, []pg.LSN{pin}), x.s.Flush()); err != nil {
+			t.Fatal(err)
+		}
+		c := &collector{s: x.s, ctx: t.Context(), b: x.s.branch(testBranch), horizon: horizon, pins: []pg.LSN{pin}, write: true,
+			opt: CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}, buf: make(pg.Page, pg.BlockSize)}
+		for _, i := range order {
+			if err := c.ranges(branchRange(uint8(i+1), testBranch)); err != nil {
+				t.Fatal(err)
+			}
+			x.check()
+		}
+		x.close()
+	}
+
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	err := errors.Join(w.Transaction(redo.TransactionEnd{Commit: true, XID: 700, Time: 1}, 16, 24), w.Commit(Progress{Start: 8, Consistent: 8, Readable: 32, Resume: 32}),
+		s.Flush(), s.SetHorizon(testBranch, 32, nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	rewrite(t, s, func(e stored) []stored {
+		if e.p.Class() == format.ClassXID {
+			format.Body(e.v)[5]++
+		}
+		return []stored{e}
+	})
+	found := false
+	check(t, s, func(v Violation) bool {
+		found = strings.HasPrefix(v.Text, "differs from the commit index")
+		return found
+	})
+	if !found {
+		t.Error("a wrong entry below the horizon was not found")
 	}
 }
