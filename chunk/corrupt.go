@@ -90,9 +90,26 @@ func (s *Store) around(branch uint32, shard placement.Shard) (ShardSpan, error) 
 	}
 }
 
+// Locate finds the corrupt shards if Pebble has reported corruption since the last call. That may have been in a compaction
+// or an export, among versions that no read asks for. CorruptShards lists the shards afterwards.
+func (s *Store) Locate(ctx context.Context) error {
+	if !s.suspect.Swap(false) {
+		return nil
+	}
+	var errs []error
+	for _, branch := range s.Branches() {
+		errs = append(errs, s.Scrub(ctx, branch, func(placement.Shard, error) {}))
+	}
+	err := errors.Join(errs...)
+	if err != nil {
+		s.suspect.Store(true)
+	}
+	return err
+}
+
 // Scrub reads all that is stored of the pages of a branch's owned shards, and reports what is corrupt, once for each shard. CorruptShards lists these then.
 func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard placement.Shard, err error)) error {
-	if err := s.flush(true); err != nil {
+	if err := s.flush(true); err != nil && !errors.Is(err, ErrFull) { // the tables can be read all the same
 		return err
 	}
 	b := s.branch(branch)

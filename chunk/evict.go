@@ -98,7 +98,10 @@ func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.
 		return fail(err)
 	}
 	for i := range upTo {
-		s.decayed.Delete(shardOf{branch, first + placement.Shard(i)})
+		if _, corrupt := s.decayed.LoadAndDelete(shardOf{branch, first + placement.Shard(i)}); corrupt {
+			s.unprobed.Store(false)
+			s.compactions.resume()
+		}
 	}
 	return nil
 }
@@ -264,13 +267,11 @@ func (e *evictor) write(lo, hi format.Prefix) (next format.Prefix, err error) {
 		return hi, err
 	}
 	defer done()
-	for ok := it.SeekGE(lo[:]); ok; ok = it.NextPrefix() {
+	it.SetBounds(lo[:], hi[:]) // a corrupt block of another shard must not be read
+	for ok := it.First(); ok; ok = it.NextPrefix() {
 		p, _, known := format.SplitKey(it.Key())
 		if !known {
 			return hi, r.corrupt(&lo, 0, format.ErrShape)
-		}
-		if p.Compare(&hi) >= 0 {
-			return hi, nil
 		}
 		if e.bytes >= pieceBytes {
 			return p, nil

@@ -8,6 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
+
+	"everpage/chunk/internal/badblocks"
 	"everpage/wal/pg"
 )
 
@@ -185,6 +188,13 @@ func (s *Store) ingestMemtable(r *flushable, u *unsynced) error {
 	err := s.ingest(u.paths...)
 	s.tables.Unlock()
 	if err != nil {
+		if pebble.IsCorruptionError(err) || errors.Is(err, badblocks.ErrCorrupt) {
+			s.unprobed.Store(true)
+			select {
+			case s.retry <- struct{}{}:
+			default:
+			}
+		}
 		return fmt.Errorf("ingest table: %w", err)
 	}
 	s.mu.Lock()

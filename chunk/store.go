@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/badblocks"
 	"everpage/chunk/memtable"
 	"everpage/chunk/pagecache"
 
@@ -57,6 +58,10 @@ type Store struct {
 	order        memtable.Sorted // the flusher's
 	memory       *memtable.Pool
 
+	compactions compactions
+	// unprobed is set while memtables have to be ingested without reading older tables: see writeTables.
+	unprobed atomic.Bool
+
 	upgrading sync.Mutex
 	upgraded  atomic.Bool // the directory has FormatVersion
 
@@ -96,7 +101,8 @@ type Store struct {
 	images    atomic.Uint64
 	fetched   atomic.Uint64
 	repaired  atomic.Uint64
-	decayed   sync.Map // shardOf → struct{}: those of which something corrupt was read
+	decayed   sync.Map    // shardOf → struct{}: those of which something corrupt was read
+	suspect   atomic.Bool // Pebble has found corruption since the last scrub of all branches began
 	lineage   atomic.Pointer[lineage]
 	source    atomic.Pointer[sourceBox]
 }
@@ -272,11 +278,12 @@ func (s *Store) publish() {
 }
 
 func pebbleOptions(s *Store) *pebble.Options {
+	tables := &badblocks.FS{FS: s.fs}
 	o := &pebble.Options{
 		Cache:                       pebble.NewCache(s.opt.CacheBytes),
 		Comparer:                    format.Comparer,
 		DisableWAL:                  true,
-		FS:                          s.fs,
+		FS:                          tables,
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		Logger:                      pebbleLog{s},
 		MaxOpenFiles:                500,
@@ -290,9 +297,14 @@ func pebbleOptions(s *Store) *pebble.Options {
 		EventListener: &pebble.EventListener{
 			// By default this ends the process. Whoever reads the table gets the error, and all other tables are still good.
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
+				tables.Report(i.Path, i.Details)
+				s.suspect.Store(true)
 				s.log.Error("a table of the page store is corrupt", "err", i.Details, "path", i.Path)
 			},
-			CompactionEnd: func(pebble.CompactionInfo) {
+			CompactionEnd: func(i pebble.CompactionInfo) {
+				if !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
+					s.compactions.ended(i.Err)
+				}
 				for _, c := range []chan struct{}{s.compacted, s.replaced} {
 					select {
 					case c <- struct{}{}:
@@ -302,6 +314,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 			},
 		},
 	}
+	o.Experimental.CompactionScheduler = &s.compactions
 	// A read walks down an object's versions, so that older ones belong beside the newest, not in blocks of their own.
 	o.Experimental.SpanPolicyFunc = func([]byte) (pebble.SpanPolicy, []byte, error) {
 		return pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency, DisableValueSeparationBySuffix: true}, nil, nil

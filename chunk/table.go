@@ -46,6 +46,10 @@ func (u *unsynced) close() error {
 }
 
 // writeTables writes a memtable. One goroutine at a time may do so.
+//
+// To choose a level, Pebble reads a block of each older table whose bounds enclose those of a new one. If that block is
+// corrupt, no attempt succeeds, and the repair, which needs a flush, never begins. So after such a failure a memtable
+// becomes a single table that begins with a tombstone for the lowest key: no table encloses that.
 func (s *Store) writeTables(r *flushable) *unsynced {
 	u := &unsynced{err: s.ballast.room(2 * r.Size)}
 	if u.err != nil {
@@ -55,7 +59,8 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	o.Sort(&r.Table)
 	defer func() { clear(o.Nodes) }() // they are the memtable's
 	n := 1
-	if r.Size >= splitBytes {
+	unprobed := s.unprobed.Load()
+	if r.Size >= splitBytes && !unprobed {
 		n = runtime.GOMAXPROCS(0)
 		if s.waiting.Load() == 0 {
 			n-- // decoding is one goroutine, which all else waits for
@@ -74,21 +79,26 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 		}
 		u.paths, u.files = append(u.paths, path), append(u.files, f)
 		lo := from
-		g.Go(func() error { return s.writeTable(f, r, o, lo, to, i == len(ends)-1) })
+		g.Go(func() error { return s.writeTable(f, r, o, lo, to, i == len(ends)-1, unprobed) })
 		from = to
 	}
 	u.err = errors.Join(u.err, g.Wait())
 	return u
 }
 
-func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last bool) (err error) {
+func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last, unprobed bool) (err error) {
 	opt := writerOptions(s)
 	if s.upgraded.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
 		opt.Compression = block.NoCompression
 	}
 	w := sstable.NewWriter(&tableFile{f: keptOpen{f}}, opt)
 	t := tableWriter{s: s, mem: r, pairs: format.PairWriter{Set: w.Set}}
-	err = t.objects(o, from, to)
+	if unprobed {
+		err = w.Delete(new(format.Prefix).AppendKey(nil, 0))
+	}
+	if err == nil {
+		err = t.objects(o, from, to)
+	}
 	if err == nil && last {
 		err = t.progress()
 	}

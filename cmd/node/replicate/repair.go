@@ -12,10 +12,23 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // saidEvery is how often the log repeats that something can't be repaired.
 const saidEvery = time.Minute
+
+// locateCorruption looks for corrupt shards whenever the page store has met corruption, until ctx ends. A search reads
+// all pages, so it gets at most a tenth of the time.
+func (n *Replicas) locateCorruption(ctx context.Context) {
+	for pause := moveEvery; retry.Sleep(ctx, pause) == nil; {
+		began := time.Now()
+		if err := n.store.Locate(ctx); err != nil && ctx.Err() == nil {
+			n.log.Warn("could not search the page store for corrupt shards; retrying", "error", err)
+		}
+		pause = max(moveEvery, 9*time.Since(began))
+	}
+}
 
 // repairShards takes away what is corrupt on this node's disk, shard by shard, where another place has it: it then comes again as what is missing does, from
 // another replica or the store, and reads ask those meanwhile. What nobody else has stays as it is.

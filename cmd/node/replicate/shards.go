@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -64,6 +65,9 @@ func New(opt Options) *Replicas {
 
 // Run makes this node's store have the shards that the cluster gave it.
 func (n *Replicas) Run(ctx context.Context) error {
+	var locating sync.WaitGroup
+	defer locating.Wait()
+	locating.Go(func() { n.locateCorruption(ctx) })
 	unwanted := map[placement.Place]time.Time{}
 	tick := time.NewTicker(moveEvery)
 	defer tick.Stop()
