@@ -46,9 +46,13 @@ func verified[R summed](c *Client, ctx context.Context, nodes []*node, method st
 		address string
 	}
 	a, err := firstOf(c, ctx, nodes, callPatience, func(ctx context.Context, n *node) (answer, error) {
-		r, err := call(ctx, n)
+		var r R
+		err := c.confirmed(ctx, n, func() (err error) {
+			r, err = call(ctx, n)
+			return fromGRPC(n.address, err)
+		})
 		if err != nil {
-			return answer{}, fromGRPC(n.address, err)
+			return answer{}, callError(n, err)
 		}
 		return answer{r, n.address}, check(n.address, method, req, unary, r)
 	})
@@ -80,10 +84,10 @@ func (c *Client) owned(ctx context.Context, at Position, key pg.PageKey, fn func
 			return err
 		}
 		newer, mapErr := c.newerMap(ctx)
-		if mapErr != nil || newer.Epoch == m.Epoch && len(m.Nodes) == 1 {
+		if mapErr != nil || newer == m && len(m.Nodes) == 1 {
 			return err
 		}
-		if newer.Epoch == m.Epoch && retry.Sleep(ctx, followsPause.After(follow+1)) != nil {
+		if newer == m && retry.Sleep(ctx, followsPause.After(follow+1)) != nil {
 			return err
 		}
 	}

@@ -22,7 +22,7 @@ import (
 //
 // It may be used by many goroutines.
 type Client struct {
-	seeds  []string
+	seeds  atomic.Pointer[[]string]
 	dialer *link.Dialer
 
 	ctx    context.Context // ends with Close: that of what runs beside requests
@@ -35,6 +35,9 @@ type Client struct {
 
 	main     mainBranch
 	shardMap atomic.Pointer[placement.Map]
+	adopting sync.Mutex // held while shardMap and cluster change
+	cluster  string     // ID of the cluster that shardMap is of
+	bound    atomic.Pointer[binding]
 	learn    sync.Mutex // held while the map is fetched, so that it is fetched once
 	budget   hedgeBudget
 	counts   struct{ requests, hedges, wrongOwner, suspects atomic.Uint64 }
@@ -61,16 +64,26 @@ func NewClient(addresses []string) (*Client, error) { return NewClientWith(addre
 func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
 	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain}}
 	c.dialer.Obtain = c.obtain
-	for _, a := range addresses {
-		if a = strings.TrimSpace(a); a != "" && !slices.Contains(c.seeds, a) {
-			c.seeds = append(c.seeds, a)
-		}
-	}
-	if len(c.seeds) == 0 {
-		return nil, Errorf(Invalid, "no server is named: want HOST:PORT, as in 127.0.0.1:5430")
+	if err := c.SetServers(addresses); err != nil {
+		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c, nil
+}
+
+// SetServers replaces the addresses at which the client looks for its cluster, beside those of the shard map.
+func (c *Client) SetServers(addresses []string) error {
+	var seeds []string
+	for _, a := range addresses {
+		if a = strings.TrimSpace(a); a != "" && !slices.Contains(seeds, a) {
+			seeds = append(seeds, a)
+		}
+	}
+	if len(seeds) == 0 {
+		return Errorf(Invalid, "no server is named: want HOST:PORT, as in 127.0.0.1:5430")
+	}
+	c.seeds.Store(&seeds)
+	return nil
 }
 
 // Close ends all connections. Requests under way fail.
@@ -133,7 +146,7 @@ func (c *Client) anyNodes(at Position) ([]*node, error) {
 		}
 	}
 	if len(addresses) == 0 {
-		addresses = c.seeds
+		addresses = *c.seeds.Load()
 	}
 	return c.ordered(addresses, at, 1)
 }
@@ -169,7 +182,7 @@ func CallError(address string, err error) error { return fromGRPC(address, err) 
 
 // seedNodes are the nodes that the client was told, then all others that it knows.
 func (c *Client) seedNodes() ([]*node, error) {
-	addresses := slices.Clone(c.seeds)
+	addresses := slices.Clone(*c.seeds.Load())
 	if m := c.shardMap.Load(); m != nil {
 		for _, n := range m.Nodes {
 			if n.Address != "" && !slices.Contains(addresses, n.Address) {
@@ -203,36 +216,6 @@ func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error)
 
 // mapPatience is how long one node may take to tell the map before another is asked as well.
 const mapPatience = 250 * time.Millisecond
-
-func (c *Client) fetchMap(ctx context.Context, n *node) (*placement.Map, error) {
-	req := &pb.GetShardMapRequest{}
-	resp, err := n.pages.GetShardMap(ctx, req)
-	if err != nil {
-		return nil, fromGRPC(n.address, err)
-	}
-	if err := check(n.address, "GetShardMap", req, unary, resp); err != nil {
-		return nil, err
-	}
-	m, err := mapFromWire(resp)
-	if err != nil {
-		return nil, Errorf(Internal, "node %s: %w", n.address, err)
-	}
-	c.main.saw(resp.Main)
-	return c.adopt(m), nil
-}
-
-// adopt keeps the newer of two maps.
-func (c *Client) adopt(m *placement.Map) *placement.Map {
-	for {
-		old := c.shardMap.Load()
-		if old != nil && old.Epoch >= m.Epoch {
-			return old
-		}
-		if c.shardMap.CompareAndSwap(old, m) {
-			return m
-		}
-	}
-}
 
 // Map is the newest shard map that the client knows.
 func (c *Client) Map(ctx context.Context) (*placement.Map, error) {

@@ -109,8 +109,14 @@ func (c *Client) blame(n *node, err error) error {
 func (c *Client) ask(s *pageStream, q *query, dst []byte) (pg.LSN, error) {
 	s.n.waiting.Add(1)
 	defer s.n.waiting.Add(-1)
-	if err := s.exchange(q, dst); err != nil {
-		return 0, &transportError{err}
+	err := c.confirmed(s.ctx, s.n, func() error {
+		if err := s.exchange(q, dst); err != nil {
+			return &transportError{err}
+		}
+		return nil
+	})
+	if err != nil {
+		return 0, err
 	}
 	return c.verify(s.n, q, s.lastID, &s.answer)
 }
@@ -287,6 +293,11 @@ func (c *Client) probe(n *node) {
 			n.forget()
 			n.suspect.Store(false)
 			return
+		}
+		if c.member(n) { // it may have been replaced, or its whole cluster
+			ctx, cancel := context.WithTimeout(c.ctx, probePatience)
+			_, _ = c.newerMap(ctx) // tried again after the next probe
+			cancel()
 		}
 	}
 }

@@ -13,7 +13,8 @@ import (
 
 // mainBranch is what a client knows of main.
 type mainBranch struct {
-	number atomic.Uint32 // the highest that was seen: numbers are given once, upwards. 0: none
+	number atomic.Uint32 // 0: none
+	epoch  uint64        // of number; under Client.adopting
 	asked  atomic.Int64  // when all nodes were asked last, in nanoseconds of the client's clock; 0: never
 	asking sync.Mutex
 }
@@ -24,9 +25,20 @@ const mainFresh = time.Second
 // maxMoves is how often a read begins anew because main has moved.
 const maxMoves = 3
 
-func (m *mainBranch) saw(number uint32) {
-	for old := m.number.Load(); number > old && !m.number.CompareAndSwap(old, number); old = m.number.Load() {
+// saw keeps the newer of two reports. Main moves to a lower number when the cluster goes back to an earlier server. Nodes
+// of older releases tell no epoch; among their reports the highest number wins.
+func (m *mainBranch) saw(number uint32, epoch uint64) {
+	if epoch > m.epoch || epoch == 0 && number > m.number.Load() {
+		m.number.Store(number)
+		m.epoch = max(m.epoch, epoch)
 	}
+}
+
+// forget is for the move to another cluster.
+func (m *mainBranch) forget() {
+	m.number.Store(0)
+	m.asked.Store(0)
+	m.epoch = 0
 }
 
 var clockStart = time.Now()

@@ -88,9 +88,17 @@ func (c *Client) reaches(ctx context.Context, branch uint32) (list []reach, sile
 	if len(list) == 0 {
 		return nil, all, worst(errs)
 	}
-	// A node that has not heard of a failover yet means another branch by main. Numbers are given once, upwards.
+	// A node that has not heard yet that main has moved means another branch by it. That is a lower number after a failover,
+	// and a higher one after a return to an earlier server.
+	if slices.ContainsFunc(list, func(r reach) bool { return r.branch != list[0].branch }) {
+		main, _ := c.askMain(outer) // without an answer, the highest number is taken
+		if slices.ContainsFunc(list, func(r reach) bool { return r.branch == main }) {
+			list = slices.DeleteFunc(list, func(r reach) bool { return r.branch != main })
+		}
+	}
 	slices.SortStableFunc(list, func(a, b reach) int { return cmp.Or(cmp.Compare(b.branch, a.branch), cmp.Compare(b.lsn, a.lsn)) })
-	list = slices.DeleteFunc(list, func(r reach) bool { return r.branch != list[0].branch })
+	newest := list[0].branch
+	list = slices.DeleteFunc(list, func(r reach) bool { return r.branch != newest })
 	return list, all - len(list), nil
 }
 

@@ -33,6 +33,9 @@ type node struct {
 	lanes [2]lane           // for few and for many pages: short answers don't wait for long ones
 	older atomic.Bool       // it reads pages by gRPC only
 
+	dials     atomic.Uint64 // connections that were opened to it
+	confirmed atomic.Pointer[confirmation]
+
 	suspect atomic.Bool  // it did not answer, and a probe is waiting until it does
 	waiting atomic.Int32 // requests of pages under way
 
@@ -48,7 +51,15 @@ const (
 
 // newNode makes a node, whose streams end with ctx at the latest.
 func newNode(ctx context.Context, address string, dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(dial), // which encrypts
+	n := &node{ctx: ctx, address: address, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
+	n.dial = func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := dial(ctx, address)
+		if err == nil {
+			n.dials.Add(1)
+		}
+		return conn, err
+	}
+	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial), // which encrypts
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)),
 		grpc.WithInitialWindowSize(4<<20), grpc.WithInitialConnWindowSize(8<<20),
 		// A node that comes back is to be noticed soon, one that never was there is not worth much effort.
@@ -62,9 +73,8 @@ func newNode(ctx context.Context, address string, dial func(context.Context, str
 	if err != nil {
 		return nil, Errorf(Invalid, "server address %q: %w", address, err)
 	}
-	return &node{
-		ctx: ctx, address: address, dial: dial, async: async, conn: conn, pages: pb.NewPageServiceClient(conn), idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{},
-	}, nil
+	n.conn, n.pages = conn, pb.NewPageServiceClient(conn)
+	return n, nil
 }
 
 // speed is how long a node takes for requests of a kind.

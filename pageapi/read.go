@@ -182,7 +182,7 @@ func (c *Client) readFromOwner(ctx context.Context, q *query) (pg.LSN, error) {
 				why = o.err
 			}
 		}
-		if ctx.Err() != nil || !outcome.patient && len(m.Nodes) == 1 && c.shardMap.Load().Epoch == m.Epoch {
+		if ctx.Err() != nil || !outcome.patient && len(m.Nodes) == 1 && c.shardMap.Load() == m {
 			return 0, outcome.err
 		}
 		if c.ctx.Err() != nil {
@@ -210,12 +210,12 @@ type roundOutcome struct {
 
 // between waits a little, and learns the newer map where all replicas refused or failed.
 func (c *Client) between(ctx context.Context, m *placement.Map, o roundOutcome, follows, round int) error {
-	if c.shardMap.Load().Epoch > m.Epoch && follows <= 2 {
+	if c.shardMap.Load() != m && follows <= 2 {
 		return nil // there is something new to try
 	}
 	if !o.patient && len(m.Nodes) > 1 {
 		short, cancel := context.WithTimeout(ctx, tryBase*2)
-		if newer, err := c.newerMap(short); err == nil && newer.Epoch > m.Epoch {
+		if newer, err := c.newerMap(short); err == nil && newer != m {
 			cancel()
 			return nil
 		}
@@ -258,7 +258,7 @@ func (c *Client) tryReplicas(ctx context.Context, q *query, nodes []*node, round
 			return 0, true, roundOutcome{err: err}
 		case WrongOwner:
 			c.counts.wrongOwner.Add(1)
-			if c.shardMap.Load().Epoch > q.epoch { // try has adopted the newer map
+			if c.shardMap.Load().Epoch != q.epoch { // try has adopted the newer map
 				return 0, false, roundOutcome{err: err}
 			}
 		}
@@ -313,10 +313,7 @@ func (c *Client) verify(n *node, q *query, id uint64, a *pagesAnswer) (pg.LSN, e
 	}
 	if err := errorOf(a.status); err != nil {
 		if a.shardMap != nil {
-			if m, mapErr := mapFromWire(a.shardMap); mapErr == nil {
-				c.main.saw(a.shardMap.Main)
-				c.adopt(m)
-			}
+			_, _ = c.learnMap(c.ctx, n, a.shardMap, false) // else the current map stays
 		}
 		if CodeOf(err) == Unavailable { // not yet
 			err = &slowError{err}

@@ -19,9 +19,10 @@ const DefaultWait = 10 * time.Second
 // Server is the page service over Pages. The gRPC server that it is registered with is made with ServerOptions.
 type Server struct {
 	pb.UnimplementedPageServiceServer
-	pages  Pages
-	leases Leases // nil: there is nobody to ask
-	pool   pagePool
+	pages   Pages
+	leases  Leases  // nil: there is nobody to ask
+	cluster Cluster // nil: the server tells no identity and no fingerprints
+	pool    pagePool
 }
 
 // NewServer serves p.

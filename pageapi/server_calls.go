@@ -224,6 +224,11 @@ func (s *Server) GetShardMap(_ context.Context, req *pb.GetShardMapRequest) (*pb
 
 func (s *Server) mapToWire() *pb.GetShardMapResponse {
 	w := mapToWire(s.pages.Map())
-	w.Main = s.pages.Main()
+	if s.cluster == nil {
+		w.Main = s.pages.Main()
+		return w
+	}
+	id := s.cluster.Identity()
+	w.Cluster, w.Main, w.MainEpoch = id.Cluster, id.Main, id.MainEpoch
 	return w
 }

@@ -1,8 +1,11 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
@@ -16,6 +19,23 @@ type Lease struct {
 	Moment  bool          `json:"moment,omitempty"` // it keeps the LSN only, not the history since
 }
 
+// takeLease takes a new clone's lease, and records where its pages are and which history they have.
+func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home, d time.Duration) error {
+	source := c.firstSource()
+	var g errgroup.Group
+	if c.Mounted {
+		g.Go(func() (err error) {
+			if source, err = source.confirm(ctx, client); err != nil {
+				return err
+			}
+			return source.write(home.dir(c.Name))
+		})
+	}
+	held, err := client.Lease(ctx, pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: c.oneMoment()}, d)
+	c.Lease = Lease{ID: held.ID, For: d, Expires: held.Expires, Moment: held.Moment}
+	return cmp.Or(err, g.Wait())
+}
+
 // keepLease renews the lease long before it ends. A clone whose pages are all here needs none.
 func (k *keeper) keepLease(ctx context.Context) {
 	if k.clone.Lease.ID != 0 && overlay.Complete(k.home.data(k.clone.Name)) {
@@ -27,6 +47,10 @@ func (k *keeper) keepLease(ctx context.Context) {
 		if l.ID == 0 {
 			k.renew = now.Add(longestPause)
 		}
+		return
+	}
+	if pages := error(nil); isLost(pages) { // a lease would keep the pages of another history
+		k.renew = time.Now().Add(renewRetry)
 		return
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
@@ -44,7 +68,11 @@ func (k *keeper) keepLease(ctx context.Context) {
 		})
 	})
 	if err != nil {
-		k.renew = time.Now().Add(min(renewRetry, max(l.For/7, time.Second)))
+		wait := renewRetry
+		if pages := error(nil); pages == nil { // nodes answer; after a recovery there is little time
+			wait = leaseWait
+		}
+		k.renew = time.Now().Add(min(wait, max(l.For/7, time.Second)))
 		k.log.Warn("the lease on the clone's pages can't be renewed", "ends", l.Expires, "error", err)
 		return
 	}
@@ -84,11 +112,11 @@ func (k *keeper) endLease(ctx context.Context) (ended bool) {
 const leaseWait = 5 * time.Second
 
 func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
-	dialer, err := k.clone.Access.Dialer()
+	source, err := k.clone.firstSource().reload(k.home.dir(k.clone.Name))
 	if err != nil {
 		return err
 	}
-	client, err := pageapi.NewClientWith(k.clone.Servers, dialer)
+	client, err := source.connect()
 	if err != nil {
 		return err
 	}

@@ -30,6 +30,7 @@ const (
 	Stopped    = "stopped"
 	Failed     = "failed" // and tried again
 	Unfinished = "unfinished"
+	Lost       = "lost" // the cluster does not have its history: reads of pages that are not local fail
 )
 
 // leaseWarning is how long before the end of a lease its clone's state tells of it.
@@ -50,6 +51,7 @@ func (k *keeper) tell(measure bool) State {
 			s.Connections = connections(server)
 		}
 	}
+	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
 	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease ended at %s, so its pages may be gone: if everpage info no longer shows %s, remove the clone", l.Expires.Local().Format(time.DateTime), s.LSN))
 	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
@@ -58,7 +60,6 @@ func (k *keeper) tell(measure bool) State {
 	if s.Hydrate {
 		s.Fetched, s.Total = k.home.fetched(s.Name)
 	}
-	s.Complete = !s.Mounted || overlay.Complete(k.home.data(s.Name))
 	if s.Bytes = k.bytes.Load(); measure || s.Bytes == 0 {
 		s.Bytes = disk.Used(k.home.data(s.Name))
 		k.bytes.Store(s.Bytes)

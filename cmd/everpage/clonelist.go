@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +23,10 @@ func newCloneList(g *globals, home homeFunc) *cobra.Command {
 		Use:   "list",
 		Short: "Tell how all clones do",
 		Long: `Tell how all clones of this account do: as of when they are, what they take on disk, who is connected, and until when the page server keeps their pages at least.
-The supervisor renews that while it runs.`,
+The supervisor renews that while it runs.
+
+A clone is "lost" if the cluster does not have its history: a recovery from the object store lacked its WAL, or its lease ended and the history was deleted. Reads
+of pages that are not on its disk fail. It comes back by itself if a primary delivers the same WAL again.`,
 		Example: `  everpage clone list
   everpage clone list -o json`,
 		Args: cobra.NoArgs,
@@ -47,6 +52,21 @@ The supervisor renews that while it runs.`,
 	}
 }
 
+// redirectClone points a clone at the nodes of --server, if that flag names any. The environment and the configuration
+// file set the flag for all commands, so a cluster without the clone's history causes a warning only.
+func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) {
+	h, err := home()
+	if err != nil || !cmd.Flags().Changed("server") {
+		return
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), g.timeout)
+	defer cancel()
+	err = h.Redirect(ctx, name, strings.Split(g.server, ","), g.access)
+	if _, missing := errors.AsType[*clone.NotFoundError](err); err != nil && !missing {
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: clone %s keeps its servers, and does not use %s: %v\n", name, g.server, err)
+	}
+}
+
 func printClones(w io.Writer, list []clone.State) error {
 	rows := [][]string{{"NAME", "STATE", "AS OF", "AGE", "ON DISK", "CLIENTS", "PAGES KEPT UNTIL", "URI"}}
 	for _, c := range list {
@@ -58,7 +78,9 @@ func printClones(w io.Writer, list []clone.State) error {
 		if !c.Time.IsZero() {
 			as += " " + values.Time(pg.TimestampOf(c.Time))
 		}
-		if !c.Complete {
+		if c.State == clone.Lost {
+			kept = "lost"
+		} else if !c.Complete {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
 		}
 		rows = append(rows, []string{c.Name, c.State, as, values.Age(time.Since(c.Created)), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})

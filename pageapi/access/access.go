@@ -37,6 +37,7 @@ var Table = map[string]Rule{
 	"PageService/GetPageHistory":   {Roles: reader},
 	"PageService/GetClusterState":  {Roles: reader},
 	"PageService/ResolveTarget":    {Roles: reader},
+	"PageService/GetFingerprint":   {Roles: reader},
 	"PageService/LeaseLsn":         {Roles: reader},
 	"PageService/GetShardMap":      {Roles: status},
 

@@ -21,6 +21,10 @@ type plannedHorizon struct {
 // horizonEvery is how often the leader looks whether history can begin later, at most; with a short retention it does so more often.
 const horizonEvery = 10 * time.Second
 
+// recoveryGrace is how long the horizon stands still after a recovery, so that clones can take the leases again that the
+// object store did not have.
+const recoveryGrace = 15 * time.Second
+
 // moveHorizons does both steps where they are due.
 func (l *leader) moveHorizons(ctx context.Context, s *cluster.State) error {
 	for _, h := range s.Horizons {
@@ -47,6 +51,9 @@ func (l *leader) moveHorizons(ctx context.Context, s *cluster.State) error {
 		every = min(every, max(s.Retention/20, leadEvery))
 	}
 	if s.Retention == 0 && s.RetentionBytes == 0 || time.Since(l.horizon) < every {
+		return nil
+	}
+	if l.opt.Recovered && time.Since(l.since) < recoveryGrace {
 		return nil
 	}
 	l.horizon = time.Now()

@@ -40,6 +40,7 @@ type Options struct {
 	Retention   *retention.Retention
 	Usage       *inventory.Usage
 	Log         *slog.Logger
+	Recovered   bool // the node was started to recover its cluster from the object store
 
 	DeadAfter     time.Duration // after which the shards of a node that is gone are given to others
 	SlotGrace     time.Duration // after which the slot of a node that is gone is dropped

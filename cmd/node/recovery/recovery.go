@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -262,13 +263,16 @@ func systemOf(l backup.BranchRecord) *command.System {
 // recoverHorizon has the new cluster agree on where history begins, on how long it is kept, and on the leases of clones.
 func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
 	for _, l := range root.Leases { // first, since they may lie below the horizon
-		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: true,
+		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
 			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro()})
 		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
 			n.Log.Warn("a lease is not recovered", "holder", l.Holder, "lsn", l.LSN, "reason", err)
 		} else if err != nil {
 			return err
 		}
+	}
+	if err := n.skipLeaseNumbers(ctx, root, main); err != nil {
+		return err
 	}
 	list := []command.Command{&command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes}}
 	if h := root.Horizons[main]; h != 0 {
@@ -280,6 +284,20 @@ func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main u
 		}
 	}
 	return nil
+}
+
+// leaseNumbersPerEpoch bounds, generously, the leases that a cluster grants in one epoch of its roots.
+const leaseNumbersPerEpoch = 100_000
+
+// skipLeaseNumbers keeps the new cluster from reusing the numbers of leases that the root lacks. Their holders would
+// otherwise renew and end the leases of others.
+func (n *Recovery) skipLeaseNumbers(ctx context.Context, root *backup.Root, main uint32) error {
+	number := n.Cluster.State().NextLease + root.Epoch*leaseNumbersPerEpoch
+	if _, err := n.Cluster.Propose(ctx, &command.Lease{Number: number, Branch: main, LSN: math.MaxUint64, Seconds: 1}); err != nil {
+		return err
+	}
+	_, err := n.Cluster.Propose(ctx, &command.EndLeases{Leases: []uint64{number}})
+	return err
 }
 
 // recoverFiles has the new cluster know the configuration files that the old one knew.

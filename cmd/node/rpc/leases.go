@@ -73,6 +73,9 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 	if err != nil {
 		return lease, leaseError(err)
 	}
+	if lease.ID == 0 && l.n.objects != nil && c.IsLeader() {
+		l.n.saver.await(ctx, c.State().Index)
+	}
 	lease.ID, lease.Expires, lease.Moment = id, began.Add(d), want.Moment
 	return lease, nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -58,6 +59,8 @@ type Services struct {
 	retention *retention.Retention
 	objects   *objectstore.Objects
 	pages     *pages
+	began     time.Time // when the node was ready to answer, which may be long after its start
+	saver     leaseSaver
 	clients   *quota.Quota
 	strangers *slog.Logger // for what anybody can cause
 }
@@ -65,7 +68,7 @@ type Services struct {
 // New answers nothing until it is served.
 func New(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects, clients: quota.New(pageapi.DefaultLimits()),
-		strangers: quota.Log(opt.Log)}
+		strangers: quota.Log(opt.Log), began: time.Now()}
 	b := branches{n.cluster}
 	n.pages = &pages{store: n.store, read: opt.Usage.Read, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
 		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
@@ -90,12 +93,19 @@ const stopWait = 2 * time.Second
 
 // Serve answers on all listeners until ctx ends.
 func (n *Services) Serve(ctx context.Context, listeners []net.Listener) error {
-	pages := pageapi.NewServer(n.pages).WithLeases(leases{n})
+	pages := pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
 	s := grpc.NewServer(pageapi.ServerOptionsWith(ctx, pages, n.clients, n.opt.Door, n.audit)...)
 	pb.RegisterPageServiceServer(s, pages)
 	pb.RegisterAdminServiceServer(s, &admin{n: n})
 	pb.RegisterBackupServiceServer(s, &backupService{n: n})
 	pb.RegisterNodeServiceServer(s, &nodeService{n: n})
+	if n.objects != nil {
+		var saving sync.WaitGroup
+		defer saving.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		saving.Go(func() { n.saver.run(ctx, n.cluster, n.objects, n.opt.Log) })
+	}
 	served := make(chan error, len(listeners))
 	for _, l := range listeners {
 		go func() { served <- s.Serve(l) }()

@@ -20,6 +20,59 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Absence says why a node cannot answer at a position.
+type Absence int32
+
+const (
+	Absence_ABSENCE_NONE    Absence = 0
+	Absence_ABSENCE_PENDING Absence = 1 // the node is still receiving history
+	Absence_ABSENCE_ENDED   Absence = 2 // its history ends before the position, and it knows of no more
+	Absence_ABSENCE_DELETED Absence = 3 // the position is below the horizon, or its branch was dropped
+)
+
+// Enum value maps for Absence.
+var (
+	Absence_name = map[int32]string{
+		0: "ABSENCE_NONE",
+		1: "ABSENCE_PENDING",
+		2: "ABSENCE_ENDED",
+		3: "ABSENCE_DELETED",
+	}
+	Absence_value = map[string]int32{
+		"ABSENCE_NONE":    0,
+		"ABSENCE_PENDING": 1,
+		"ABSENCE_ENDED":   2,
+		"ABSENCE_DELETED": 3,
+	}
+)
+
+func (x Absence) Enum() *Absence {
+	p := new(Absence)
+	*p = x
+	return p
+}
+
+func (x Absence) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Absence) Descriptor() protoreflect.EnumDescriptor {
+	return file_everpage_v1_page_proto_enumTypes[0].Descriptor()
+}
+
+func (Absence) Type() protoreflect.EnumType {
+	return &file_everpage_v1_page_proto_enumTypes[0]
+}
+
+func (x Absence) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Absence.Descriptor instead.
+func (Absence) EnumDescriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{0}
+}
+
 type GetPagesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"` // chosen by the client, echoed
@@ -1997,6 +2050,150 @@ func (x *LeaseLsnResponse) GetChecksum() uint64 {
 	return 0
 }
 
+type GetFingerprintRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // with a branch number and an LSN
+	TimeoutMs     uint32                 `protobuf:"varint,2,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFingerprintRequest) Reset() {
+	*x = GetFingerprintRequest{}
+	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFingerprintRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFingerprintRequest) ProtoMessage() {}
+
+func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFingerprintRequest.ProtoReflect.Descriptor instead.
+func (*GetFingerprintRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *GetFingerprintRequest) GetAt() *Position {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *GetFingerprintRequest) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+type GetFingerprintResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`                           // as in GetShardMapResponse
+	SystemId      uint64                 `protobuf:"varint,2,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`        // of the branch; 0 if the branch is unknown
+	State         uint64                 `protobuf:"fixed64,3,opt,name=state,proto3" json:"state,omitempty"`                             // hash of the last commit and of the control state
+	Wal           uint64                 `protobuf:"fixed64,4,opt,name=wal,proto3" json:"wal,omitempty"`                                 // hash of the last WAL bytes after that commit; 0 if the node no longer has them
+	Absence       Absence                `protobuf:"varint,5,opt,name=absence,proto3,enum=everpage.v1.Absence" json:"absence,omitempty"` // if set, state and wal are not
+	Reason        string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`                             // for the absence
+	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFingerprintResponse) Reset() {
+	*x = GetFingerprintResponse{}
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFingerprintResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFingerprintResponse) ProtoMessage() {}
+
+func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFingerprintResponse.ProtoReflect.Descriptor instead.
+func (*GetFingerprintResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *GetFingerprintResponse) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *GetFingerprintResponse) GetSystemId() uint64 {
+	if x != nil {
+		return x.SystemId
+	}
+	return 0
+}
+
+func (x *GetFingerprintResponse) GetState() uint64 {
+	if x != nil {
+		return x.State
+	}
+	return 0
+}
+
+func (x *GetFingerprintResponse) GetWal() uint64 {
+	if x != nil {
+		return x.Wal
+	}
+	return 0
+}
+
+func (x *GetFingerprintResponse) GetAbsence() Absence {
+	if x != nil {
+		return x.Absence
+	}
+	return Absence_ABSENCE_NONE
+}
+
+func (x *GetFingerprintResponse) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *GetFingerprintResponse) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
 type GetShardMapRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2005,7 +2202,7 @@ type GetShardMapRequest struct {
 
 func (x *GetShardMapRequest) Reset() {
 	*x = GetShardMapRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2017,7 +2214,7 @@ func (x *GetShardMapRequest) String() string {
 func (*GetShardMapRequest) ProtoMessage() {}
 
 func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2030,7 +2227,7 @@ func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapRequest.ProtoReflect.Descriptor instead.
 func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
 }
 
 type GetShardMapResponse struct {
@@ -2039,9 +2236,11 @@ type GetShardMapResponse struct {
 	Shards        uint32                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
 	SegmentBlocks uint32                 `protobuf:"varint,3,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
 	Nodes         []*Node                `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Replicas      []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"` // one a shard
-	Chunks        []*ChunkReplicas       `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`     // those that have replicas of their own, in the order of their spc, db, rel, fork and segment
-	Main          uint32                 `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"`        // the branch that main is, as far as the node has heard; 0: there is none yet
+	Replicas      []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`                     // one a shard
+	Chunks        []*ChunkReplicas       `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                         // those that have replicas of their own, in the order of their spc, db, rel, fork and segment
+	Main          uint32                 `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"`                            // the branch that main is, as far as the node has heard; 0: there is none yet
+	Cluster       string                 `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`                       // its ID. Epochs compare only within one cluster; a recovered cluster has a new ID
+	MainEpoch     uint64                 `protobuf:"varint,9,opt,name=main_epoch,json=mainEpoch,proto3" json:"main_epoch,omitempty"` // increases whenever main changes, which may be to a lower number
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2049,7 +2248,7 @@ type GetShardMapResponse struct {
 
 func (x *GetShardMapResponse) Reset() {
 	*x = GetShardMapResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2260,7 @@ func (x *GetShardMapResponse) String() string {
 func (*GetShardMapResponse) ProtoMessage() {}
 
 func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2273,7 @@ func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapResponse.ProtoReflect.Descriptor instead.
 func (*GetShardMapResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetShardMapResponse) GetEpoch() uint64 {
@@ -2126,6 +2325,20 @@ func (x *GetShardMapResponse) GetMain() uint32 {
 	return 0
 }
 
+func (x *GetShardMapResponse) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *GetShardMapResponse) GetMainEpoch() uint64 {
+	if x != nil {
+		return x.MainEpoch
+	}
+	return 0
+}
+
 func (x *GetShardMapResponse) GetChecksum() uint64 {
 	if x != nil {
 		return x.Checksum
@@ -2144,7 +2357,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2369,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2382,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Node) GetName() string {
@@ -2202,7 +2415,7 @@ type ShardReplicas struct {
 
 func (x *ShardReplicas) Reset() {
 	*x = ShardReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2214,7 +2427,7 @@ func (x *ShardReplicas) String() string {
 func (*ShardReplicas) ProtoMessage() {}
 
 func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2227,7 +2440,7 @@ func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplicas.ProtoReflect.Descriptor instead.
 func (*ShardReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ShardReplicas) GetNodes() []uint32 {
@@ -2249,7 +2462,7 @@ type ChunkReplicas struct {
 
 func (x *ChunkReplicas) Reset() {
 	*x = ChunkReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2261,7 +2474,7 @@ func (x *ChunkReplicas) String() string {
 func (*ChunkReplicas) ProtoMessage() {}
 
 func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2274,7 +2487,7 @@ func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkReplicas.ProtoReflect.Descriptor instead.
 func (*ChunkReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ChunkReplicas) GetRel() *RelFork {
@@ -2459,8 +2672,20 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\n" +
 	"expires_us\x18\x02 \x01(\x10R\texpiresUs\x12\x16\n" +
 	"\x06moment\x18\x03 \x01(\bR\x06moment\x12\x1a\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"]\n" +
+	"\x15GetFingerprintRequest\x12%\n" +
+	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x02 \x01(\rR\ttimeoutMs\"\xdb\x01\n" +
+	"\x16GetFingerprintResponse\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1b\n" +
+	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\x06R\x05state\x12\x10\n" +
+	"\x03wal\x18\x04 \x01(\x06R\x03wal\x12.\n" +
+	"\aabsence\x18\x05 \x01(\x0e2\x14.everpage.v1.AbsenceR\aabsence\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x14\n" +
-	"\x12GetShardMapRequest\"\xaf\x02\n" +
+	"\x12GetShardMapRequest\"\xe8\x02\n" +
 	"\x13GetShardMapResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12%\n" +
@@ -2468,7 +2693,10 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x05nodes\x18\x04 \x03(\v2\x11.everpage.v1.NodeR\x05nodes\x126\n" +
 	"\breplicas\x18\x05 \x03(\v2\x1a.everpage.v1.ShardReplicasR\breplicas\x122\n" +
 	"\x06chunks\x18\x06 \x03(\v2\x1a.everpage.v1.ChunkReplicasR\x06chunks\x12\x12\n" +
-	"\x04main\x18\a \x01(\rR\x04main\x12\x1a\n" +
+	"\x04main\x18\a \x01(\rR\x04main\x12\x18\n" +
+	"\acluster\x18\b \x01(\tR\acluster\x12\x1d\n" +
+	"\n" +
+	"main_epoch\x18\t \x01(\x04R\tmainEpoch\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"H\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -2479,7 +2707,12 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\rChunkReplicas\x12&\n" +
 	"\x03rel\x18\x01 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
 	"\asegment\x18\x02 \x01(\rR\asegment\x12\x18\n" +
-	"\x05nodes\x18\x03 \x03(\rB\x02\x10\x01R\x05nodes2\xed\x06\n" +
+	"\x05nodes\x18\x03 \x03(\rB\x02\x10\x01R\x05nodes*X\n" +
+	"\aAbsence\x12\x10\n" +
+	"\fABSENCE_NONE\x10\x00\x12\x13\n" +
+	"\x0fABSENCE_PENDING\x10\x01\x12\x11\n" +
+	"\rABSENCE_ENDED\x10\x02\x12\x13\n" +
+	"\x0fABSENCE_DELETED\x10\x032\xc8\a\n" +
 	"\vPageService\x12K\n" +
 	"\bGetPages\x12\x1c.everpage.v1.GetPagesRequest\x1a\x1d.everpage.v1.GetPagesResponse(\x010\x01\x12M\n" +
 	"\n" +
@@ -2491,7 +2724,8 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x0fGetClusterState\x12#.everpage.v1.GetClusterStateRequest\x1a$.everpage.v1.GetClusterStateResponse\x12V\n" +
 	"\rResolveTarget\x12!.everpage.v1.ResolveTargetRequest\x1a\".everpage.v1.ResolveTargetResponse\x12G\n" +
 	"\bLeaseLsn\x12\x1c.everpage.v1.LeaseLsnRequest\x1a\x1d.everpage.v1.LeaseLsnResponse\x12P\n" +
-	"\vGetShardMap\x12\x1f.everpage.v1.GetShardMapRequest\x1a .everpage.v1.GetShardMapResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\vGetShardMap\x12\x1f.everpage.v1.GetShardMapRequest\x1a .everpage.v1.GetShardMapResponse\x12Y\n" +
+	"\x0eGetFingerprint\x12\".everpage.v1.GetFingerprintRequest\x1a#.everpage.v1.GetFingerprintResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_page_proto_rawDescOnce sync.Once
@@ -2505,104 +2739,112 @@ func file_everpage_v1_page_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_page_proto_rawDescData
 }
 
-var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_everpage_v1_page_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_everpage_v1_page_proto_goTypes = []any{
-	(*GetPagesRequest)(nil),          // 0: everpage.v1.GetPagesRequest
-	(*GetPagesResponse)(nil),         // 1: everpage.v1.GetPagesResponse
-	(*GetRelSizeRequest)(nil),        // 2: everpage.v1.GetRelSizeRequest
-	(*GetRelSizeResponse)(nil),       // 3: everpage.v1.GetRelSizeResponse
-	(*ListRelationsRequest)(nil),     // 4: everpage.v1.ListRelationsRequest
-	(*ListRelationsResponse)(nil),    // 5: everpage.v1.ListRelationsResponse
-	(*Relation)(nil),                 // 6: everpage.v1.Relation
-	(*GetSlruSegmentRequest)(nil),    // 7: everpage.v1.GetSlruSegmentRequest
-	(*GetSlruSegmentResponse)(nil),   // 8: everpage.v1.GetSlruSegmentResponse
-	(*ListSlruSegmentsRequest)(nil),  // 9: everpage.v1.ListSlruSegmentsRequest
-	(*ListSlruSegmentsResponse)(nil), // 10: everpage.v1.ListSlruSegmentsResponse
-	(*SlruSegment)(nil),              // 11: everpage.v1.SlruSegment
-	(*GetPageHistoryRequest)(nil),    // 12: everpage.v1.GetPageHistoryRequest
-	(*GetPageHistoryResponse)(nil),   // 13: everpage.v1.GetPageHistoryResponse
-	(*PageVersion)(nil),              // 14: everpage.v1.PageVersion
-	(*GetClusterStateRequest)(nil),   // 15: everpage.v1.GetClusterStateRequest
-	(*GetClusterStateResponse)(nil),  // 16: everpage.v1.GetClusterStateResponse
-	(*Damage)(nil),                   // 17: everpage.v1.Damage
-	(*DatabaseDir)(nil),              // 18: everpage.v1.DatabaseDir
-	(*RelationMap)(nil),              // 19: everpage.v1.RelationMap
-	(*Tablespace)(nil),               // 20: everpage.v1.Tablespace
-	(*TwoPhase)(nil),                 // 21: everpage.v1.TwoPhase
-	(*Origin)(nil),                   // 22: everpage.v1.Origin
-	(*ConfigFile)(nil),               // 23: everpage.v1.ConfigFile
-	(*ResolveTargetRequest)(nil),     // 24: everpage.v1.ResolveTargetRequest
-	(*ResolveTargetResponse)(nil),    // 25: everpage.v1.ResolveTargetResponse
-	(*CommitEntry)(nil),              // 26: everpage.v1.CommitEntry
-	(*LeaseLsnRequest)(nil),          // 27: everpage.v1.LeaseLsnRequest
-	(*LeaseLsnResponse)(nil),         // 28: everpage.v1.LeaseLsnResponse
-	(*GetShardMapRequest)(nil),       // 29: everpage.v1.GetShardMapRequest
-	(*GetShardMapResponse)(nil),      // 30: everpage.v1.GetShardMapResponse
-	(*Node)(nil),                     // 31: everpage.v1.Node
-	(*ShardReplicas)(nil),            // 32: everpage.v1.ShardReplicas
-	(*ChunkReplicas)(nil),            // 33: everpage.v1.ChunkReplicas
-	(*Position)(nil),                 // 34: everpage.v1.Position
-	(*RelFork)(nil),                  // 35: everpage.v1.RelFork
-	(*Status)(nil),                   // 36: everpage.v1.Status
-	(*Target)(nil),                   // 37: everpage.v1.Target
+	(Absence)(0),                     // 0: everpage.v1.Absence
+	(*GetPagesRequest)(nil),          // 1: everpage.v1.GetPagesRequest
+	(*GetPagesResponse)(nil),         // 2: everpage.v1.GetPagesResponse
+	(*GetRelSizeRequest)(nil),        // 3: everpage.v1.GetRelSizeRequest
+	(*GetRelSizeResponse)(nil),       // 4: everpage.v1.GetRelSizeResponse
+	(*ListRelationsRequest)(nil),     // 5: everpage.v1.ListRelationsRequest
+	(*ListRelationsResponse)(nil),    // 6: everpage.v1.ListRelationsResponse
+	(*Relation)(nil),                 // 7: everpage.v1.Relation
+	(*GetSlruSegmentRequest)(nil),    // 8: everpage.v1.GetSlruSegmentRequest
+	(*GetSlruSegmentResponse)(nil),   // 9: everpage.v1.GetSlruSegmentResponse
+	(*ListSlruSegmentsRequest)(nil),  // 10: everpage.v1.ListSlruSegmentsRequest
+	(*ListSlruSegmentsResponse)(nil), // 11: everpage.v1.ListSlruSegmentsResponse
+	(*SlruSegment)(nil),              // 12: everpage.v1.SlruSegment
+	(*GetPageHistoryRequest)(nil),    // 13: everpage.v1.GetPageHistoryRequest
+	(*GetPageHistoryResponse)(nil),   // 14: everpage.v1.GetPageHistoryResponse
+	(*PageVersion)(nil),              // 15: everpage.v1.PageVersion
+	(*GetClusterStateRequest)(nil),   // 16: everpage.v1.GetClusterStateRequest
+	(*GetClusterStateResponse)(nil),  // 17: everpage.v1.GetClusterStateResponse
+	(*Damage)(nil),                   // 18: everpage.v1.Damage
+	(*DatabaseDir)(nil),              // 19: everpage.v1.DatabaseDir
+	(*RelationMap)(nil),              // 20: everpage.v1.RelationMap
+	(*Tablespace)(nil),               // 21: everpage.v1.Tablespace
+	(*TwoPhase)(nil),                 // 22: everpage.v1.TwoPhase
+	(*Origin)(nil),                   // 23: everpage.v1.Origin
+	(*ConfigFile)(nil),               // 24: everpage.v1.ConfigFile
+	(*ResolveTargetRequest)(nil),     // 25: everpage.v1.ResolveTargetRequest
+	(*ResolveTargetResponse)(nil),    // 26: everpage.v1.ResolveTargetResponse
+	(*CommitEntry)(nil),              // 27: everpage.v1.CommitEntry
+	(*LeaseLsnRequest)(nil),          // 28: everpage.v1.LeaseLsnRequest
+	(*LeaseLsnResponse)(nil),         // 29: everpage.v1.LeaseLsnResponse
+	(*GetFingerprintRequest)(nil),    // 30: everpage.v1.GetFingerprintRequest
+	(*GetFingerprintResponse)(nil),   // 31: everpage.v1.GetFingerprintResponse
+	(*GetShardMapRequest)(nil),       // 32: everpage.v1.GetShardMapRequest
+	(*GetShardMapResponse)(nil),      // 33: everpage.v1.GetShardMapResponse
+	(*Node)(nil),                     // 34: everpage.v1.Node
+	(*ShardReplicas)(nil),            // 35: everpage.v1.ShardReplicas
+	(*ChunkReplicas)(nil),            // 36: everpage.v1.ChunkReplicas
+	(*Position)(nil),                 // 37: everpage.v1.Position
+	(*RelFork)(nil),                  // 38: everpage.v1.RelFork
+	(*Status)(nil),                   // 39: everpage.v1.Status
+	(*Target)(nil),                   // 40: everpage.v1.Target
 }
 var file_everpage_v1_page_proto_depIdxs = []int32{
-	34, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
-	35, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
-	36, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
-	35, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
-	30, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
-	34, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
-	35, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
-	34, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
-	6,  // 8: everpage.v1.ListRelationsResponse.relations:type_name -> everpage.v1.Relation
-	35, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
-	34, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
-	34, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
-	11, // 12: everpage.v1.ListSlruSegmentsResponse.segments:type_name -> everpage.v1.SlruSegment
-	34, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
-	35, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
-	14, // 15: everpage.v1.GetPageHistoryResponse.versions:type_name -> everpage.v1.PageVersion
-	34, // 16: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
-	18, // 17: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
-	19, // 18: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
-	20, // 19: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
-	21, // 20: everpage.v1.GetClusterStateResponse.two_phase:type_name -> everpage.v1.TwoPhase
-	22, // 21: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
-	23, // 22: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
-	17, // 23: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
-	35, // 24: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
-	37, // 25: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
-	26, // 26: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
-	31, // 27: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
-	32, // 28: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
-	33, // 29: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
-	35, // 30: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
-	0,  // 31: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
-	2,  // 32: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
-	4,  // 33: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
-	7,  // 34: everpage.v1.PageService.GetSlruSegment:input_type -> everpage.v1.GetSlruSegmentRequest
-	9,  // 35: everpage.v1.PageService.ListSlruSegments:input_type -> everpage.v1.ListSlruSegmentsRequest
-	12, // 36: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
-	15, // 37: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
-	24, // 38: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
-	27, // 39: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
-	29, // 40: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
-	1,  // 41: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
-	3,  // 42: everpage.v1.PageService.GetRelSize:output_type -> everpage.v1.GetRelSizeResponse
-	5,  // 43: everpage.v1.PageService.ListRelations:output_type -> everpage.v1.ListRelationsResponse
-	8,  // 44: everpage.v1.PageService.GetSlruSegment:output_type -> everpage.v1.GetSlruSegmentResponse
-	10, // 45: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
-	13, // 46: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
-	16, // 47: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
-	25, // 48: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
-	28, // 49: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
-	30, // 50: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
-	41, // [41:51] is the sub-list for method output_type
-	31, // [31:41] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	37, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
+	38, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
+	39, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
+	38, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
+	33, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
+	37, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
+	38, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
+	37, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
+	7,  // 8: everpage.v1.ListRelationsResponse.relations:type_name -> everpage.v1.Relation
+	38, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
+	37, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
+	37, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
+	12, // 12: everpage.v1.ListSlruSegmentsResponse.segments:type_name -> everpage.v1.SlruSegment
+	37, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
+	38, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
+	15, // 15: everpage.v1.GetPageHistoryResponse.versions:type_name -> everpage.v1.PageVersion
+	37, // 16: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
+	19, // 17: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
+	20, // 18: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
+	21, // 19: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
+	22, // 20: everpage.v1.GetClusterStateResponse.two_phase:type_name -> everpage.v1.TwoPhase
+	23, // 21: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
+	24, // 22: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
+	18, // 23: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
+	38, // 24: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
+	40, // 25: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
+	27, // 26: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
+	37, // 27: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
+	0,  // 28: everpage.v1.GetFingerprintResponse.absence:type_name -> everpage.v1.Absence
+	34, // 29: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
+	35, // 30: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
+	36, // 31: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
+	38, // 32: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
+	1,  // 33: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
+	3,  // 34: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
+	5,  // 35: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
+	8,  // 36: everpage.v1.PageService.GetSlruSegment:input_type -> everpage.v1.GetSlruSegmentRequest
+	10, // 37: everpage.v1.PageService.ListSlruSegments:input_type -> everpage.v1.ListSlruSegmentsRequest
+	13, // 38: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
+	16, // 39: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
+	25, // 40: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
+	28, // 41: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
+	32, // 42: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
+	30, // 43: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
+	2,  // 44: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
+	4,  // 45: everpage.v1.PageService.GetRelSize:output_type -> everpage.v1.GetRelSizeResponse
+	6,  // 46: everpage.v1.PageService.ListRelations:output_type -> everpage.v1.ListRelationsResponse
+	9,  // 47: everpage.v1.PageService.GetSlruSegment:output_type -> everpage.v1.GetSlruSegmentResponse
+	11, // 48: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
+	14, // 49: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
+	17, // 50: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
+	26, // 51: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
+	29, // 52: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
+	33, // 53: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
+	31, // 54: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
+	44, // [44:55] is the sub-list for method output_type
+	33, // [33:44] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_page_proto_init() }
@@ -2616,13 +2858,14 @@ func file_everpage_v1_page_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_page_proto_rawDesc), len(file_everpage_v1_page_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   34,
+			NumEnums:      1,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_everpage_v1_page_proto_goTypes,
 		DependencyIndexes: file_everpage_v1_page_proto_depIdxs,
+		EnumInfos:         file_everpage_v1_page_proto_enumTypes,
 		MessageInfos:      file_everpage_v1_page_proto_msgTypes,
 	}.Build()
 	File_everpage_v1_page_proto = out.File

@@ -28,6 +28,7 @@ const (
 	PageService_ResolveTarget_FullMethodName    = "/everpage.v1.PageService/ResolveTarget"
 	PageService_LeaseLsn_FullMethodName         = "/everpage.v1.PageService/LeaseLsn"
 	PageService_GetShardMap_FullMethodName      = "/everpage.v1.PageService/GetShardMap"
+	PageService_GetFingerprint_FullMethodName   = "/everpage.v1.PageService/GetFingerprint"
 )
 
 // PageServiceClient is the client API for PageService service.
@@ -57,6 +58,8 @@ type PageServiceClient interface {
 	// LeaseLsn pins an LSN against garbage collection until the lease expires, renews a lease, or ends it.
 	LeaseLsn(ctx context.Context, in *LeaseLsnRequest, opts ...grpc.CallOption) (*LeaseLsnResponse, error)
 	GetShardMap(ctx context.Context, in *GetShardMapRequest, opts ...grpc.CallOption) (*GetShardMapResponse, error)
+	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
+	GetFingerprint(ctx context.Context, in *GetFingerprintRequest, opts ...grpc.CallOption) (*GetFingerprintResponse, error)
 }
 
 type pageServiceClient struct {
@@ -188,6 +191,16 @@ func (c *pageServiceClient) GetShardMap(ctx context.Context, in *GetShardMapRequ
 	return out, nil
 }
 
+func (c *pageServiceClient) GetFingerprint(ctx context.Context, in *GetFingerprintRequest, opts ...grpc.CallOption) (*GetFingerprintResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetFingerprintResponse)
+	err := c.cc.Invoke(ctx, PageService_GetFingerprint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PageServiceServer is the server API for PageService service.
 // All implementations must embed UnimplementedPageServiceServer
 // for forward compatibility.
@@ -215,6 +228,8 @@ type PageServiceServer interface {
 	// LeaseLsn pins an LSN against garbage collection until the lease expires, renews a lease, or ends it.
 	LeaseLsn(context.Context, *LeaseLsnRequest) (*LeaseLsnResponse, error)
 	GetShardMap(context.Context, *GetShardMapRequest) (*GetShardMapResponse, error)
+	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
+	GetFingerprint(context.Context, *GetFingerprintRequest) (*GetFingerprintResponse, error)
 	mustEmbedUnimplementedPageServiceServer()
 }
 
@@ -254,6 +269,9 @@ func (UnimplementedPageServiceServer) LeaseLsn(context.Context, *LeaseLsnRequest
 }
 func (UnimplementedPageServiceServer) GetShardMap(context.Context, *GetShardMapRequest) (*GetShardMapResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetShardMap not implemented")
+}
+func (UnimplementedPageServiceServer) GetFingerprint(context.Context, *GetFingerprintRequest) (*GetFingerprintResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetFingerprint not implemented")
 }
 func (UnimplementedPageServiceServer) mustEmbedUnimplementedPageServiceServer() {}
 func (UnimplementedPageServiceServer) testEmbeddedByValue()                     {}
@@ -431,6 +449,24 @@ func _PageService_GetShardMap_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PageService_GetFingerprint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetFingerprintRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PageServiceServer).GetFingerprint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PageService_GetFingerprint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PageServiceServer).GetFingerprint(ctx, req.(*GetFingerprintRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PageService_ServiceDesc is the grpc.ServiceDesc for PageService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -465,6 +501,10 @@ var PageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetShardMap",
 			Handler:    _PageService_GetShardMap_Handler,
+		},
+		{
+			MethodName: "GetFingerprint",
+			Handler:    _PageService_GetFingerprint_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
