@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -41,8 +42,13 @@ func (c *Cluster) Propose(ctx context.Context, cmd command.Command) (Outcome, er
 	if err != nil {
 		return o, fmt.Errorf("%s: %w", command.Name(cmd), err)
 	}
+	if c.raft.DiskError() != nil { // the entry is unlikely to arrive
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, fullDiskWait)
+		defer cancel()
+	}
 	if _, err := c.Until(ctx, func(s *State) bool { return s.Index >= o.Index }); err != nil {
-		return o, fmt.Errorf("%s was agreed on, but this node lags behind: %w", command.Name(cmd), err)
+		return o, fmt.Errorf("%s was agreed on, but this node lags behind: %w", command.Name(cmd), cmp.Or(c.raft.DiskError(), err))
 	}
 	if o.Refused != "" {
 		return o, &RejectedError{Reason: o.Refused}
@@ -77,14 +83,21 @@ func (c *Cluster) ReadIndex(ctx context.Context) (index uint64, err error) {
 	return o.Index, err
 }
 
+// fullDiskWait is how long a node with a full disk waits for a leader that can write the entry.
+const fullDiskWait = 3 * time.Second
+
 func (c *Cluster) propose(ctx context.Context, entry []byte) (Outcome, error) {
-	for {
+	for began := time.Now(); ; {
 		o, err := c.try(ctx, entry, false)
 		if err == nil && o.Err != nil {
 			return o, o.Err
 		}
 		if err == nil || ctx.Err() != nil {
 			return o, err
+		}
+		// Waiting longer would end in a time-out that hides the cause.
+		if full := c.raft.DiskError(); full != nil && time.Since(began) > fullDiskWait {
+			return o, full
 		}
 		select {
 		case <-ctx.Done():

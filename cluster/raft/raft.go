@@ -49,7 +49,7 @@ type Raft struct {
 	raft      *raft.Raft
 	machine   *fsm.FSM
 	transport *raft.NetworkTransport
-	store     entries
+	store     *reserving
 	fresh     bool
 	stop      context.CancelFunc
 	running   sync.WaitGroup
@@ -77,7 +77,8 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("raft log in %s: %w", o.Dir, err)
 	}
-	store := entries{db}
+	store := &reserving{entries: entries{db}, path: filepath.Join(o.Dir, "log.db")}
+	store.reserve()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, store.Close())
