@@ -1,6 +1,7 @@
 package sqlproxy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -104,13 +105,8 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	case v.want.replication && !past.Replication && !past.Superuser:
 		return &refusal{code: codePrivilege, message: fmt.Sprintf("role %q was neither superuser nor replication role at that moment", v.role.Name)}
 	}
-	// The rules of the moment decide about admission only. The method is today's, like the password.
-	rules, err := p.caches.pastRules.get(place{m.Branch, m.LSN}, func() (*hba.Rules, error) { return p.HBA(ctx, m) })
-	if err != nil {
+	if err := p.admittedThen(ctx, v); err != nil {
 		return err
-	}
-	if _, err := v.matches(ctx, rules, v.then, v.want.database); err != nil {
-		return &refusal{codeAuthorization, "at that moment: " + err.Error(), hbaHint}
 	}
 	if v.want.replication {
 		return nil
@@ -124,6 +120,25 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	}
 	v.today, err = p.today(ctx, v.watched, time.Now())
 	return err
+}
+
+// admittedThen applies the pg_hba.conf of the moment. It decides about admission only: the method is today's, like the
+// password. A reload writes no WAL, so rules that take effect exactly at the moment's LSN may be younger than the moment.
+// Those before them count as well.
+func (p *Proxy) admittedThen(ctx context.Context, v *visit) error {
+	var refused error
+	for _, lsn := range []pg.LSN{v.moment.LSN, v.moment.LSN - 1} {
+		m := Moment{Branch: v.moment.Branch, LSN: lsn}
+		rules, err := p.caches.pastRules.get(place{m.Branch, m.LSN}, func() (*hba.Rules, error) { return p.HBA(ctx, m) })
+		if err != nil {
+			return cmp.Or(refused, err)
+		}
+		if _, err = v.matches(ctx, rules, v.then, v.want.database); err == nil {
+			return nil
+		}
+		refused = &refusal{codeAuthorization, "at that moment: " + err.Error(), hbaHint}
+	}
+	return refused
 }
 
 // findDatabase finds the database by the name that it had then. It may have been renamed or dropped since.

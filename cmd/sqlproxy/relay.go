@@ -58,6 +58,7 @@ func (p *Proxy) relay(life context.Context, v *visit) error {
 		return nil // the client has left, or the server has refused it
 	}
 
+	defer p.exporters.remove(r)
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	defer end(nil)
@@ -65,7 +66,6 @@ func (p *Proxy) relay(life context.Context, v *visit) error {
 		r.watch(life, ctx.Done(), end)
 		_ = errors.Join(v.conn.SetReadDeadline(time.Now()), v.conn.SetWriteDeadline(time.Now().Add(farewellWait)))
 	})
-	defer p.exporters.remove(r)
 	in, out := bufio.NewReader(v.conn), &framer{to: v.conn}
 	if err := r.followSnapshot(ctx, in); err != nil {
 		end(err)
