@@ -203,7 +203,7 @@ func probe(ctx context.Context, h Home, c *Clone) (sessions, written bool, err e
 		return false, false, err
 	}
 	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, untouched(h, c).WasWritten()+
+	rows, err := session.Query(ctx, conn, untouched(h, c).writtenQuery()+
 		", EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid())")
 	if err != nil {
 		return false, false, err

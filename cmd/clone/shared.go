@@ -222,7 +222,7 @@ func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func()
 			return nil, nil, err
 		}
 		// The supervisor counts from now that it is used.
-		if s, err := p.Supervisor.Start(ctx, c.Name); err == nil {
+		if s, err := p.Supervisor.Start(ctx, c.Name); err == nil && s.State != Lost {
 			return s.Clone, release, nil
 		}
 		release()
@@ -300,6 +300,10 @@ func (c *Clone) WasWritten() string {
 	if c.Alone { // nobody else has been there
 		return "SELECT false"
 	}
+	return c.writtenQuery()
+}
+
+func (c *Clone) writtenQuery() string {
 	// The age of a number is how many were given out from it on (GetStableLatestTransactionId). A new session has to wait for this query, and this is the shortest.
 	query := fmt.Sprintf("SELECT pg_catalog.age('%d'::pg_catalog.xid) OPERATOR(pg_catalog.<>) 0", uint32(c.NextXID))
 	if c.Prepared > 0 {
@@ -324,7 +328,7 @@ func (h Home) written(ctx context.Context, c *Clone) (bool, error) {
 		return false, err
 	}
 	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, untouched(h, c).WasWritten())
+	rows, err := session.Query(ctx, conn, untouched(h, c).writtenQuery())
 	return err == nil && rows[0][0] == "t", err
 }
 
