@@ -150,9 +150,7 @@ func (r *Request) check(ctx context.Context, home Home) (account Account, err er
 func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) error {
 	g, reading := errgroup.WithContext(ctx)
 	g.Go(func() error { // to its end, whatever the others do: one that nobody knows of could not be ended
-		held, err := client.Lease(ctx, pageapi.Lease{Pos: src.Position(), Holder: c.holder(), Moment: c.oneMoment()}, r.Lease)
-		c.Lease = Lease{ID: held.ID, For: r.Lease, Expires: held.Expires, Moment: held.Moment}
-		return err
+		return c.takeLease(ctx, client, home, r.Lease)
 	})
 	g.Go(func() error {
 		tree, err := c.plan(reading, client, src, home, r)

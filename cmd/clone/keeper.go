@@ -38,6 +38,8 @@ type keeper struct {
 	renew  time.Time // when the lease is renewed
 	used   time.Time // when somebody was connected last, or asked for it
 
+	source sourceWatch
+
 	dropping bool // the keeper has tried to end the lease, and tries again at renew
 
 	mu        sync.Mutex
@@ -106,6 +108,7 @@ func (k *keeper) run(ctx context.Context) {
 			return
 		}
 	}
+	k.source.start(ctx, k)
 	serve := func(r request) {
 		err := k.do(ctx, r)
 		r.answer <- err
@@ -145,6 +148,8 @@ func (k *keeper) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-timer.C:
+		case <-k.source.found:
+			k.renew = time.Time{}
 		case e := <-k.exits:
 			k.gone(e)
 		case r := <-k.asked:

@@ -224,11 +224,16 @@ func newCloneStart(g *globals, home homeFunc) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "start NAME",
 		Short: "Start a stopped clone",
-		Long:  "Start a stopped clone. Paths that are allowed here stay allowed for later starts.",
+		Long: `Start a stopped clone. Paths that are allowed here stay allowed for later starts.
+
+A clone follows its cluster as nodes join and leave. If none of the nodes that it knows is left, as after a recovery on another machine, name one with --server.
+That works for a running clone, too. The clone uses the node only if it has the clone's history.`,
 		Example: `  everpage clone start audit
-  everpage clone start reports --allow-write /srv/reports-tablespace`,
+  everpage clone start reports --allow-write /srv/reports-tablespace
+  everpage clone start audit --server pages2.example:5430 --tls-cert reader.pem`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			redirectClone(cmd, g, home, args[0])
 			return supervised(home, func(s *clone.Client) error {
 				if err := s.Allow(cmd.Context(), args[0], paths); err != nil {
 					return err

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/clone"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -71,16 +72,21 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 	if from.Wait != nil && !flags.Changed("wait") {
 		o.Wait = *from.Wait
 	}
+	source, err := clone.SourceOf(o.Overlay, from)
+	if err != nil {
+		return err
+	}
 	var client *pageapi.Client
-	if flags.Changed("server") {
+	if flags.Changed("server") && len(source.Nodes) == 0 { // a clone knows better than its supervisor's environment
 		client, err = g.client()
 	} else {
-		client, err = clientOf(from.Servers, from.Access)
+		client, err = clientOf(source.Servers(), source.Access)
 	}
 	if err != nil {
 		return err
 	}
 	defer client.Close()
+	defer source.Follow(ctx, client, o.Overlay)()
 	reader := client.Reader(pageapi.Position{Branch: from.Branch, LSN: from.LSN})
 	var pages datadir.BlockReader = reader
 	if from.HintBits {
