@@ -33,6 +33,7 @@ const pageWaitUsage = "how `long` a statement waits for a page before it fails w
 func newMount(g *globals) *cobra.Command {
 	o := fusefs.Options{Wait: pageWait}
 	var account string
+	var await bool
 	c := &cobra.Command{
 		Use:    "mount --overlay DIR --at MOUNTPOINT",
 		Short:  "Serve the data directory of a clone",
@@ -53,6 +54,15 @@ served to the end.`,
 				return usageError{err}
 			}
 			o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
+			if await {
+				o.Await = 5 * time.Second
+				short, cancel := context.WithTimeout(cmd.Context(), o.Await)
+				defer cancel()
+				//lint:ignore SA1019 for supervisors of earlier releases
+				if err := overlay.Await(short, o.Overlay); err != nil {
+					return err
+				}
+			}
 			return runMount(cmd.Context(), g, cmd.Flags(), o)
 		},
 	}
@@ -60,6 +70,9 @@ served to the end.`,
 	f.StringVar(&o.Overlay, "overlay", "", "`directory` that keeps what the server writes")
 	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to mount it at")
 	f.StringVar(&account, "user", "", "`account` that the server runs as; without it, the owner of the overlay")
+	// A supervisor of an earlier release that is still running after an upgrade passes these.
+	f.BoolVar(&await, "await", false, "deprecated: wait a few seconds for an overlay that is being made")
+	f.IntVar(&o.Connection, "connection", 0, "deprecated: inherited `descriptor` of /dev/fuse, by which the caller has mounted the directory")
 	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+". The overlay may name another default")
 	return c
 }
