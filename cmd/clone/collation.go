@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,15 +40,11 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 	if err != nil {
 		return nil, err
 	}
-	for _, database := range append([]string{"template1"}, c.Databases...) {
-		if first != nil {
-			break
-		}
-		config.Database = database
-		first, err = pgconn.ConnectConfig(ctx, config)
-	}
 	if first == nil {
-		return nil, fmt.Errorf("no database of the clone accepts connections: %w", err)
+		config.Database = cmp.Or(c.Reachable, "template1")
+		if first, err = pgconn.ConnectConfig(ctx, config); err != nil {
+			return nil, err
+		}
 	}
 	defer first.Close(context.WithoutCancel(ctx))
 	databases, err := connectable(ctx, first, c.Templates || c.Standby)

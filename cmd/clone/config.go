@@ -2,6 +2,7 @@ package clone
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -42,7 +43,7 @@ type settings struct {
 func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigFile, error) {
 	c := s.clone
 	s.inherit()
-	if err := s.preload(ctx); err != nil {
+	if err := errors.Join(s.preload(ctx), s.databases(ctx)); err != nil {
 		return nil, err
 	}
 	s.local(sockets)
@@ -59,7 +60,6 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 		}
 		c.Differences = append(c.Differences, "once promoted, the standby runs the jobs of the source's extensions, and DROP SUBSCRIPTION there drops the slot on the publisher")
 	}
-	c.Notes = append(c.Notes, datadir.MissingLocales(ctx, s.src, c.LSN, s.locale)...)
 	c.Differences = slices.Concat(s.differences(), c.Differences, []string{datadir.NotCopied}, s.cluster.ConfigurationGaps())
 
 	s.values["everpage.lsn"] = c.LSN.String()
@@ -210,27 +210,28 @@ func (s *settings) limits() {
 	}
 }
 
-// localAccess lets those in by the socket who may open its directory, and others on this machine by a role's password.
-const localAccess = `# TYPE  DATABASE  USER  ADDRESS       METHOD
-local   all       all                 trust
-host    all       all   127.0.0.1/32  md5
-host    all       all   ::1/128       md5
-`
-
-// access returns the clone's pg_hba.conf. A standby also serves standbys of its own, before and after a promotion.
-func (s *settings) access() string {
-	const note = "pg_hba.conf and pg_ident.conf are the clone's own: no password is needed on its socket, and a role's password on localhost"
-	if !s.clone.Standby {
-		s.clone.Differences = append(s.clone.Differences, note)
-		return localAccess
+// databases notes the databases that this machine cannot open, and finds one that it can.
+func (s *settings) databases(ctx context.Context) error {
+	c := s.clone
+	all, err := datadir.Databases(ctx, s.src, c.LSN)
+	if err != nil {
+		return fmt.Errorf("could not read the databases at %s: %w", c.LSN, err)
 	}
-	rules, known := datadir.ReplicationRules(s.cluster.Files)
-	if !known {
-		rules = []string{"host replication all 127.0.0.1/32 md5", "host replication all ::1/128 md5"}
+	missing, err := datadir.MissingLocales(ctx, s.src, c.LSN, s.locale)
+	if err != nil {
+		return err
 	}
-	rules = append([]string{"local replication all trust"}, rules...)
-	s.clone.Differences = append(s.clone.Differences, note+"; its lines for replication are: "+pg.Text(strings.Join(rules, "; ")))
-	return localAccess + strings.Join(rules, "\n") + "\n"
+	for _, m := range missing {
+		c.Notes = append(c.Notes, m.String())
+		all = slices.DeleteFunc(all, func(d datadir.DatabaseRow) bool { return d.Name == m.Database })
+	}
+	if len(all) == 0 {
+		return fmt.Errorf("no database of the clone would accept connections: %s", strings.Join(c.Notes, "; "))
+	}
+	if !slices.ContainsFunc(all, func(d datadir.DatabaseRow) bool { return d.Name == "template1" }) {
+		c.Reachable = all[0].Name
+	}
+	return nil
 }
 
 // Locales returns a function that tells whether this machine has a locale. If the machine cannot list its locales, all

@@ -334,8 +334,8 @@ func checkWithoutALocale(t *testing.T, major int) {
 	}
 	n := newNode(t)
 	attach(t, n, s)
-	s.MustSQL(t, "postgres", "update pg_database set datcollate = 'xx_XX.UTF-8' where datname in ('archive', 'template1')")
-	caughtUp(t, n, s)
+	const broken = "update pg_database set datcollate = 'xx_XX.UTF-8' where datname in ('archive', 'template1', 'postgres')"
+	waitReadable(t, n, parseLSN(t, s.MustSQL(t, "shop", broken, "select pg_current_wal_flush_lsn()")[0][0]))
 	dir := filepath.Join(t.TempDir(), "copy")
 	restored := n.Must(t, "restore", dir)
 	cloned, uri := printedClone(t, n, newCloneHome(t, n), "a", "--pg-bin", bin)

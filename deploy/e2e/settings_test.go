@@ -117,3 +117,26 @@ func TestTablespacesWhereTheyWere(t *testing.T) {
 		t.Errorf("the copy has %v", got)
 	}
 }
+
+// A role that may read neither files nor pg_file_settings still learns the current values of the custom settings that the
+// base backup names, and restore says what may be missing and what it has pinned.
+func TestSettingsOfAnUnprivilegedRole(t *testing.T) {
+	t.Parallel()
+	s := newPrimary(t, map[string]string{"app.tenant": "old"})
+	s.MustSQL(t, "postgres", "create role follower replication login")
+	n := newNode(t)
+	n.Must(t, "attach", strings.Replace(s.URI("postgres"), "postgres@", "follower@", 1), "--wait", "--quiet")
+	s.MustSQL(t, "postgres", "alter system set app.tenant = 'new'", "alter system set standard_conforming_strings = off", "select pg_reload_conf()")
+	if err := s.WaitTrue(t.Context(), "select current_setting('app.tenant') = 'new'"); err != nil {
+		t.Fatal(err)
+	}
+	caughtUp(t, n, s)
+	dir := filepath.Join(t.TempDir(), "copy")
+	printed := n.Must(t, "restore", dir, "--in-place")
+	for _, text := range []string{"pg_file_settings", "until ALTER SYSTEM RESET: app.tenant, "} {
+		if !strings.Contains(printed, text) {
+			t.Errorf("%q is not in:\n%s", text, printed)
+		}
+	}
+	want(t, restoredServer(t, dir).URI("postgres"), "select current_setting('app.tenant') || current_setting('standard_conforming_strings')", "newoff")
+}

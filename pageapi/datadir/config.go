@@ -105,7 +105,13 @@ func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []
 		}
 	}
 	if src, ok := b.src.(Catalogs); ok && b.o.LocaleExists != nil {
-		notes = append(notes, MissingLocales(ctx, src, b.o.At, b.o.LocaleExists)...)
+		missing, err := MissingLocales(ctx, src, b.o.At, b.o.LocaleExists)
+		if err != nil { // the directory is right all the same
+			notes = append(notes, err.Error())
+		}
+		for _, m := range missing {
+			notes = append(notes, m.String())
+		}
 	}
 	notes = append(notes, NotCopied)
 	switch {

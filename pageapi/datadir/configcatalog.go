@@ -52,24 +52,32 @@ func SubscriptionGuard(source map[string]string) (file ConfigFile, libraryPath s
 	return ConfigFile{Path: guardDirectory + "/libpqwalreceiver"}, "/proc/self/cwd/" + guardDirectory + ":" + cmp.Or(source["dynamic_library_path"], "$libdir")
 }
 
-// MissingLocales returns a note for each database that accepts no connections because a locale does not exist.
-func MissingLocales(ctx context.Context, src Catalogs, at pg.LSN, exists func(string) bool) (notes []string) {
+// MissingLocale is a database that accepts no connections on a machine, because the machine lacks its locale.
+type MissingLocale struct{ Database, Locale string }
+
+// String returns a note for the user.
+func (m MissingLocale) String() string {
+	return fmt.Sprintf("database %q accepts no connections on this machine, which lacks its locale %q: install the locale, then make the copy again", m.Database, m.Locale)
+}
+
+// MissingLocales returns the databases whose locale does not exist, sorted by name.
+func MissingLocales(ctx context.Context, src Catalogs, at pg.LSN, exists func(string) bool) (missing []MissingLocale, err error) {
 	const name, least = 4, 96 // the offset of datname, and the size of the columns that precede datcollate from 15 on
-	err := scanShared(ctx, src, at, oidPgDatabase, least, func(major pg.Major, t heapTuple) {
+	err = scanShared(ctx, src, at, oidPgDatabase, least, func(major pg.Major, t heapTuple) {
 		database := nameAt(t.data[name:])
 		if !t.visible || database == "template0" {
 			return
 		}
 		locales := databaseLocales(major, t.data)
 		if i := slices.IndexFunc(locales, func(locale string) bool { return !exists(locale) }); i >= 0 {
-			notes = append(notes, fmt.Sprintf("database %q accepts no connections on this machine, which lacks its locale %q: install the locale, then make the copy again", database, locales[i]))
+			missing = append(missing, MissingLocale{database, locales[i]})
 		}
 	})
 	if err != nil {
-		return []string{fmt.Sprintf("could not check whether this machine has the locales of the databases: %v", err)}
+		return nil, fmt.Errorf("could not read the locales of the databases at %s: %w", at, err)
 	}
-	slices.Sort(notes)
-	return notes
+	slices.SortFunc(missing, func(a, b MissingLocale) int { return cmp.Compare(a.Database, b.Database) })
+	return missing, nil
 }
 
 // databaseLocales returns datcollate and datctype of a row of pg_database. They are of type name in 14 and text later.
