@@ -223,6 +223,7 @@ func newTestClient(t testing.TB, addresses ...string) *Client {
 type fakeNode struct {
 	fakePages
 	address string
+	cluster Cluster // nil: as an older release
 	server  *grpc.Server
 	end     context.CancelFunc
 	conns   *connections
@@ -273,7 +274,7 @@ func newFakeNode(t testing.TB, wrap func(*pagesAnswer)) *fakeNode {
 }
 
 func (n *fakeNode) start(l net.Listener, wrap func(*pagesAnswer)) {
-	server := NewServer(&n.fakePages)
+	server := NewServer(&n.fakePages).WithCluster(n.cluster)
 	ctx, end := context.WithCancel(context.Background())
 	opts := ServerOptionsWith(ctx, server, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
 	if wrap != nil { // as a node of an older release, too

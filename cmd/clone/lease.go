@@ -49,7 +49,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 		}
 		return
 	}
-	if pages := error(nil); isLost(pages) { // a lease would keep the pages of another history
+	if pages, _ := k.source.errs(); isLost(pages) { // a lease would keep the pages of another history
 		k.renew = time.Now().Add(renewRetry)
 		return
 	}
@@ -67,9 +67,10 @@ func (k *keeper) keepLease(ctx context.Context) {
 			c.Lease.ID, c.Lease.Expires, c.Lease.Moment = renewed.ID, renewed.Expires, renewed.Moment
 		})
 	})
+	k.source.renewed(err)
 	if err != nil {
 		wait := renewRetry
-		if pages := error(nil); pages == nil { // nodes answer; after a recovery there is little time
+		if pages, _ := k.source.errs(); pages == nil { // nodes answer; after a recovery there is little time
 			wait = leaseWait
 		}
 		k.renew = time.Now().Add(min(wait, max(l.For/7, time.Second)))
@@ -95,6 +96,7 @@ func (k *keeper) dropLease(ctx context.Context) {
 
 // endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
 func (k *keeper) endLease(ctx context.Context) (ended bool) {
+	k.source.end()
 	l := k.clone.Lease
 	if l.ID == 0 {
 		return true

@@ -238,6 +238,7 @@ func (n *node) run(ctx context.Context, listeners []net.Listener, started time.T
 	leading := lead.Options{
 		ClusterName: cfg.Cluster, Cluster: n.cluster, Peers: n.peers, Follower: follower, Retention: horizons, Usage: usage, Log: log,
 		DeadAfter: cfg.DeadAfter, SlotGrace: cfg.SlotGrace, HorizonGrace: cfg.HorizonGrace, TakeoverAfter: cfg.TakeoverAfter, DroppedHour: cfg.DroppedHour,
+		Recovered: cfg.Recover,
 	}
 	parts = append(parts, replicas.Run,
 		func(ctx context.Context) error { return services.Serve(ctx, listeners) },

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"everpage/deploy/pgtest"
+	"everpage/pageapi"
 )
 
 // TestTwoMajorsSideBySide: a server of 17 and then one of 18, both on timeline 1 with the same LSNs and file numbers. Every page of both is right: while the second one is
@@ -132,6 +133,10 @@ func TestAnUpgradeIsTakenBack(t *testing.T) {
 	fillTables(t, upgraded, 1000)
 	attach(t, nodes[1], upgraded)
 	compareStopped(t, nodes[1], upgraded)
+	client := newClient(t, nodes[2]) // it has seen branch 2, and lives on
+	if _, err := client.Map(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 
 	if err := old.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
@@ -147,6 +152,9 @@ func TestAnUpgradeIsTakenBack(t *testing.T) {
 	}
 	settled(t, nodes[0], map[string]int{"node1": 8, "node2": 8, "node3": 8})
 	same(t, nodes, paths, at.String())
+	if st, err := client.State(t.Context(), pageapi.Position{LSN: at}); err != nil || st.Branch != 1 {
+		t.Errorf("a client that knew the upgraded server cannot read main as branch 1: %v", err)
+	}
 	compareStopped(t, nodes[2], old)
 	compareBranch(t, nodes[0], 2, upgraded)
 	for _, n := range nodes {
