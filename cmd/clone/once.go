@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +16,7 @@ import (
 )
 
 // Once runs fn with the configuration of connections to a clone as of a position, which is removed afterwards. Its
-// prepared transactions are rolled back first, and the configuration names a database that accepts connections.
+// prepared transactions are rolled back first.
 func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) (err error) {
 	r := p.Like
 	r.At, r.Name, r.Once, r.Supervisor = at, fmt.Sprintf("once-%X-%d", uint64(at.LSN), time.Now().UnixNano()), true, p.Supervisor
@@ -29,9 +30,6 @@ func (p *Pool) Once(ctx context.Context, at pageapi.Position, fn func(*pgconn.Co
 	defer func() { err = errors.Join(err, p.Supervisor.Remove(context.WithoutCancel(ctx), c.Name)) }()
 	config, err := p.Home.config(c)
 	if err != nil {
-		return err
-	}
-	if config.Database, err = session.FirstOpen(ctx, config, append([]string{config.Database}, c.Databases...)); err != nil {
 		return err
 	}
 	if err := session.RollBackPrepared(ctx, config); err != nil {
@@ -62,7 +60,7 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, "template1", ""
+	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, cmp.Or(c.Reachable, "template1"), ""
 	config.TLSConfig, config.Fallbacks = nil, nil
 	config.RuntimeParams = session.Params(c.Major)
 	return config, nil

@@ -24,6 +24,7 @@ func (c *cloneFlags) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.like.Bin, "pg-bin", "", "`directory` of the servers' programs (default: found by the major)")
 	f.StringSliceVar(&c.like.Without, "without", nil, "preloaded `libraries` of the source that the clones do without")
 	f.BoolVar(&c.like.Network, "allow-network", false, "let the clones reach other servers, by foreign tables for example")
+	f.StringArrayVar(&c.like.Allowed.Read, "allow-read", nil, "`path` that the clones may read, for file_fdw for example (repeatable)")
 	f.BoolVar(&c.like.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 }
 

@@ -2,7 +2,6 @@ package session
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -69,20 +68,6 @@ func Literal(text string) string {
 
 // connectTimeout ends the wait for a database whose system catalogs a prepared transaction has locked.
 const connectTimeout = 2 * time.Minute
-
-// FirstOpen returns the first of the databases that accepts a connection. Any one, template1 too, may be dropped or
-// closed, or have a locale that this machine lacks.
-func FirstOpen(ctx context.Context, config *pgconn.Config, databases []string) (string, error) {
-	var errs []error
-	for _, name := range databases {
-		err := withConn(ctx, config, name, func(*pgconn.PgConn) error { return nil })
-		if err == nil {
-			return name, nil
-		}
-		errs = append(errs, err)
-	}
-	return "", errors.Join(errs...)
-}
 
 // RollBackPrepared rolls back the prepared transactions of a private clone. They had not committed at the clone's LSN,
 // so no visible row changes, and their locks would otherwise block readers for ever.
