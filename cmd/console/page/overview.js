@@ -156,7 +156,10 @@ function showFaults(el, found) {
     list.length ? h('ul', { class: 'faults' }, list.map((f) => h('li', {},
       h('h3', {}, sign('bad'), sentence(f.fault).replace(/\.$/, ''), f.node && h('span', { class: 'quiet' }, ` · ${f.node}`)),
       h('p', {}, sentence(f.cause)),
-      cure(f.cure)))) : h('p', {}, sign('good'), 'Nothing is wrong.'),
+      cure(f.cure)))) : h('p', {}, sign('good'), 'No fault was found.'),
+    h('ul', { class: 'quiet' },
+      (found.warnings || []).map((f) => h('li', {}, h('strong', {}, 'Warning'), `: ${sentence(f.fault)} ${sentence(f.cause)}`)),
+      (found.unchecked || []).map((c) => h('li', {}, h('strong', {}, 'Not checked'), `: ${c.name}: ${c.reasons.join('; ')}`))),
     h('details', {}, h('summary', {}, `${count(fine.length, 'check')} found nothing wrong`), h('ul', {}, fine.map((c) => h('li', {}, h('strong', {}, c.name), `: ${c.what}`)))),
   ]);
 }
