@@ -33,7 +33,7 @@ func (c *Client) Line(ctx context.Context, at Position) (*Line, error) {
 	return &Line{st.Branch, st.Cluster.Control, history, st.LSN}, err
 }
 
-// ReadWAL hands out the WAL that there is in the segment of an LSN, from there on. The first node that has some answers. next is where it ended: at, if no node has more.
+// ReadWAL hands out the WAL that there is in the segment and on the timeline of an LSN, from there on. The first node that has some answers. next is where it ended: at, if no node has more.
 func (c *Client) ReadWAL(ctx context.Context, l *Line, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (next pg.LSN, err error) {
 	nodes, err := c.seedNodes()
 	if err != nil {
@@ -41,9 +41,11 @@ func (c *Client) ReadWAL(ctx context.Context, l *Line, at pg.LSN, fn func(at pg.
 	}
 	segment := wal.Segment{Timeline: l.History.TimelineAt(at), Number: l.SegmentSize().Number(at)}
 	req := &pb.ReadWALFileRequest{Branch: l.Branch, Name: segment.Name(l.SegmentSize()), FromLsn: uint64(at)}
+	// A node has the timeline as far as any branch went on it, which may be beyond the point where this line left it.
+	_, until, _ := l.History.Range(segment.Timeline)
 	var errs []error
 	for _, n := range nodes {
-		next, err := readWAL(ctx, n, req, fn)
+		next, err := readWAL(ctx, n, req, until, fn)
 		if next > at || err == nil {
 			return next, err
 		}
@@ -57,7 +59,8 @@ func (c *Client) ReadWAL(ctx context.Context, l *Line, at pg.LSN, fn func(at pg.
 	return at, nil
 }
 
-func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, fn func(pg.LSN, []byte) error) (next pg.LSN, err error) {
+// readWAL reads from one node, and not beyond until, if that is set.
+func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, until pg.LSN, fn func(pg.LSN, []byte) error) (next pg.LSN, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	next = pg.LSN(req.FromLsn)
@@ -70,10 +73,16 @@ func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, fn func(p
 		if pg.LSN(m.AtLsn) != next {
 			return next, Errorf(Unavailable, "node %s can't read WAL from %s on: it runs an older release", n.address, next)
 		}
-		if err := fn(next, m.Data); err != nil {
+		piece := m.Data
+		if until != 0 {
+			piece = piece[:min(pg.LSN(len(piece)), until-next)]
+		}
+		if err := fn(next, piece); err != nil {
 			return next, err
 		}
-		next += pg.LSN(len(m.Data))
+		if next += pg.LSN(len(piece)); next == until {
+			return next, nil
+		}
 	}
 	if errors.Is(err, io.EOF) {
 		return next, nil
@@ -103,20 +112,12 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 			return left, next, nil
 		}
 		before := at
-		at, err = c.ReadWAL(ctx, line, at, func(at pg.LSN, piece []byte) error {
-			if over && at+pg.LSN(len(piece)) > left {
-				piece = piece[:left-min(at, left)]
-			}
-			return fn(at, piece)
-		})
+		at, err = c.ReadWAL(ctx, line, at, fn)
 		if CodeOf(err) == Unavailable && ctx.Err() == nil { // a node may restart
 			err = nil
 		}
 		if err != nil {
 			return 0, 0, err
-		}
-		if over {
-			at = min(at, left)
 		}
 		if at > before {
 			continue

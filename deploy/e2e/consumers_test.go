@@ -18,7 +18,7 @@ import (
 
 // This file has what tests need to run stock consumers of WAL.
 
-var consumerMajor = flag.Int("standby-major", pgtest.DefaultMajor, "PostgreSQL `major` for the tests of standbys and timelines")
+var consumerMajor = flag.Int("standby-major", pgtest.DefaultMajor, "PostgreSQL `major` for the tests of standbys and timelines; those with pg_basebackup need 14 or 15")
 
 // logDigest sums up the table log, which these tests write to.
 const logDigest = "select count(*) || ' rows, sum ' || coalesce(sum(i), 0) from log"

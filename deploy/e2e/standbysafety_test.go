@@ -214,9 +214,6 @@ func TestNewStandbyNeedsItsWAL(t *testing.T) {
 // A standby and pg_receivewal stream from everpage sql through failovers, without an error.
 func TestStreamingFromSQLOverFailovers(t *testing.T) {
 	t.Parallel()
-	if *consumerMajor > pgtest.DefaultMajor {
-		t.Skip("the client programs do not know that major")
-	}
 	ctx := t.Context()
 	n := newNode(t)
 	ports := []int{freePort(t), freePort(t)}
@@ -258,4 +255,39 @@ func TestStreamingFromSQLOverFailovers(t *testing.T) {
 	if log := receiver.log(); log != "" {
 		t.Errorf("pg_receivewal failed: %s", log)
 	}
+}
+
+// Two timelines leave the first one in the same segment, the newer one earlier. A base backup from everpage sql gets none
+// of the WAL between the two forks.
+func TestStreamingFromSQLAfterTwoForks(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	n := newNode(t)
+	port := freePort(t)
+	primary := smallSegmentPrimary(t, port)
+	attach(t, n, primary)
+	var targets []string
+	for range 2 {
+		primary.MustSQL(t, "postgres", "insert into log select generate_series(1, 100)")
+		targets = append(targets, caughtUp(t, n, primary).String())
+	}
+	for i, target := range []string{targets[1], targets[0]} {
+		dir := filepath.Join(t.TempDir(), "primary")
+		n.Must(t, "restore", dir, "--in-place", "--lsn", target, "--quiet")
+		if err := primary.Stop(ctx, pgtest.Immediate); err != nil {
+			t.Fatal(err)
+		}
+		primary = mustOpenDirectory(t, dir, port, nil)
+		onBranch(t, n, uint32(i+2), uint32(i+2))
+	}
+	primary.MustSQL(t, "postgres", "insert into log values (7)")
+	caughtUp(t, n, primary)
+	dir := filepath.Join(t.TempDir(), "standby")
+	if out, err := primary.Client(ctx, "pg_basebackup", "-D", dir, "-d", streamerConninfo(newCloneHome(t, n).serveSQL(t, n)), "-R", "--no-sync"); err != nil {
+		t.Fatalf("%s, %v", out, err)
+	}
+	if out, err := primary.Client(ctx, "pg_verifybackup", dir); err != nil {
+		t.Errorf("%s, %v", out, err)
+	}
+	waitDigest(t, "the standby", mustOpenDirectory(t, dir, 0, nil), primary)
 }
