@@ -28,8 +28,8 @@ type Guard struct {
 	landmark string // an object that was seen
 }
 
-// CheckPresent returns an error if the store is in use and appears empty. A bucket is checked until it was seen once,
-// a directory every time, because it can be unmounted.
+// CheckPresent returns an error if the store is in use and appears empty. A directory is checked every time, because it
+// can be unmounted; a bucket only until it was seen, and by Examine.
 func (g *Guard) CheckPresent(ctx context.Context) error {
 	if !g.Used() {
 		return nil
@@ -54,23 +54,28 @@ func (g *Guard) CheckPresent(ctx context.Context) error {
 
 // HasBackup reports whether any cluster has claimed the store or written a root there.
 func (g *Guard) HasBackup(ctx context.Context) (bool, error) {
+	landmark := ""
 	for _, dir := range []string{ownerDir, rootDir} {
-		landmark := ""
 		if err := g.Store.List(ctx, dir, func(i store.Info) error { landmark = i.Name; return nil }); err != nil {
 			return false, err
 		}
 		if landmark != "" {
-			g.mu.Lock()
-			defer g.mu.Unlock()
-			g.landmark = landmark
-			return true, nil
+			break
 		}
 	}
-	return false, nil
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.landmark = landmark
+	return landmark != "", nil
 }
 
 // Examine returns what the store lacks. An error means that it is unreachable.
 func (g *Guard) Examine(ctx context.Context) ([]store.Problem, error) {
+	if g.Used() { // look again: a bucket may have been emptied since
+		if _, err := g.HasBackup(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if err := g.CheckPresent(ctx); err != nil {
 		return nil, err
 	}

@@ -47,6 +47,17 @@ func TestGuardOfUnmountedDirectory(t *testing.T) {
 	}
 }
 
+func TestGuardOfEmptiedBucket(t *testing.T) {
+	ctx, memory := t.Context(), store.NewMemory()
+	g := &Guard{Store: memory, Used: func() bool { return true }}
+	if err := errors.Join(memory.Put(ctx, claimName(1), store.Bytes(nil)), g.CheckPresent(ctx), memory.Delete(ctx, claimName(1))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := g.Examine(ctx); !errors.Is(err, ErrEmptyStore) {
+		t.Error(err)
+	}
+}
+
 // overwriting is a store without conditional writes.
 type overwriting struct{ store.Store }
 

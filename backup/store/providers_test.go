@@ -136,6 +136,17 @@ func TestDirectoryBucket(t *testing.T) {
 	}
 }
 
+func TestWithoutMultipartUploads(t *testing.T) {
+	_, s := openFake(t, nil, "")
+	const size = 32<<20 + 1
+	if err := s.Put(t.Context(), "large", store.Bytes(make([]byte, size))); err != nil {
+		t.Fatal(err)
+	}
+	if i, err := s.Stat(t.Context(), "large"); err != nil || i.Size != size {
+		t.Errorf("%+v, %v", i, err)
+	}
+}
+
 func TestArchivedObjectIsNotRetried(t *testing.T) {
 	_, s := openFake(t, refuses(http.MethodGet, http.StatusForbidden, "InvalidObjectState"), "")
 	patient := &store.Retrying{Store: s, For: time.Second, Told: func(err error, _ time.Duration) { t.Errorf("retried: %v", err) }}

@@ -119,14 +119,21 @@ func lagUnchecked(r *Report) []string {
 		reasons = append(reasons, "the leader has not reported where the archived WAL ends")
 	}
 	if hasStore(r) && !hasBackup(r) {
-		reasons = append(reasons, "the first backup of the pages is not finished")
+		reasons = append(reasons, whyNoBackup(r))
 	}
 	return reasons
 }
 
+func whyNoBackup(r *Report) string {
+	if slices.ContainsFunc(r.Stores, func(s Store) bool { return s.Error != "" || s.NodeError != "" || s.Backups.GetError() != "" }) {
+		return "the backup could not be read"
+	}
+	return "there is no complete backup of the pages yet"
+}
+
 func proofUnchecked(r *Report) (reasons []string) {
 	if hasStore(r) && !hasBackup(r) {
-		reasons = append(reasons, "there is no backup to verify yet")
+		reasons = append(reasons, whyNoBackup(r))
 	}
 	if r.Info.GetProof() == nil {
 		reasons = append(reasons, "everpage prove has never run, so no server of the past was checked")

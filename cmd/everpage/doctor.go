@@ -112,10 +112,11 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 		describe(&warnings, "WARNING", c.Warnings)
 		describe(&faults, "FAULT", c.Faults)
 	}
+	text := passed.String() + faults.String() + warnings.String()
 	if unchecked.Len() > 0 {
-		passed.WriteString("\n")
+		text += "\n" + unchecked.String()
 	}
-	_, err := io.WriteString(w, passed.String()+unchecked.String()+warnings.String()+faults.String())
+	_, err := io.WriteString(w, text)
 	return err
 }
 
@@ -224,7 +225,7 @@ func storeOf(ctx context.Context, n *pb.NodeStatus, access link.Access) doctor.S
 	case err != nil && s.Backups == nil:
 		s.NodeError = pg.Text(pageapi.CallError(n.Address, err).Error())
 	case err != nil:
-		s.Error = pg.Text(status.Convert(err).Message())
+		s.Error = pg.Text(strings.TrimPrefix(err.Error(), fmt.Sprintf("rpc error: code = %s desc = ", status.Code(err))))
 	}
 	return s
 }

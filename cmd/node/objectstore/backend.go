@@ -24,7 +24,7 @@ const claimedFile = "store-claimed"
 // How long a start waits for the object store's first answer, and for its examination.
 const (
 	openPatience    = 3 * time.Second
-	examinePatience = 10 * time.Second
+	examinePatience = 15 * time.Second
 )
 
 // BackendOptions say which object store a node opens.

@@ -118,6 +118,9 @@ func (s *backupService) BackupNow(ctx context.Context, _ *pb.BackupNowRequest) (
 		return nil, err
 	}
 	if err := b.Uploader.Now(ctx); err != nil {
+		if st, _ := s.n.follow.Archive(); st.Err != nil && !errors.As(err, new(*store.Error)) {
+			err = fmt.Errorf("%w: WAL is not being archived: %v", err, st.Err)
+		}
 		return nil, storeStatus(err)
 	}
 	return s.Backups(ctx, nil)

@@ -64,7 +64,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 		}
 		resp.Nodes = append(resp.Nodes, ns)
 	}
-	resp.Follow.Warnings = slices.Concat(resp.Follow.Warnings, storeWarnings(resp.Nodes))
+	resp.Follow.Warnings = slices.Concat(resp.Follow.Warnings, storeWarnings(resp))
 	return resp
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/cmd/node/follow"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -38,8 +39,12 @@ func problemsToWire(problems []store.Problem) (out []*pb.StoreProblem) {
 }
 
 // storeWarnings describes what endangers the backup on any node.
-func storeWarnings(nodes []*pb.NodeStatus) (warnings []string) {
-	for _, n := range nodes {
+func storeWarnings(st *pb.StatusResponse) (warnings []string) {
+	hasStore := func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore() != nil }
+	if st.Leader == "" && st.Follow.GetState() == follow.StateStreaming && slices.ContainsFunc(st.Nodes, hasStore) {
+		warnings = append(warnings, "the backup is not advancing: the leader archives WAL, and the cluster has none")
+	}
+	for _, n := range st.Nodes {
 		h := n.GetHealth().GetStore()
 		for _, s := range h.GetStalls() {
 			warnings = append(warnings, fmt.Sprintf("the backup is not advancing on node %s, for %s: %s: %s", n.Name, time.Duration(s.Seconds)*time.Second, s.What, s.Cause))
