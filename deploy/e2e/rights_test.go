@@ -170,6 +170,9 @@ var rightsCases = []rightsCase{
 		change: "alter table t force row level security; alter policy p on t using (id < 5)", probes: []string{"table t"}},
 	{name: "bypassrls", setup: "grant all on t to u; alter role u bypassrls; alter table t enable row level security; create policy p on t using (id < 3)",
 		change: "alter role u nobypassrls; alter policy p on t using (id > 1)", probes: []string{"table t"}},
+	{name: "policy's function", setup: `grant all on t to u; create function f(int) returns bool language sql as 'select $1 < 3';
+		alter table t enable row level security; create policy p on t using (f(id)); create policy q on t using (id = 6)`,
+		change: "create or replace function f(int) returns bool language sql as 'select false'", probes: []string{"table t"}},
 	{name: "long policy", setup: "grant all on t to u", probes: []string{"table t"}, // whose tree is in the TOAST table
 		change: `alter table t enable row level security;
 		do $$begin execute (select format('create policy p on t using (id < 3 or v in (%s))', string_agg(quote_literal(md5(i::text)), ',')) from generate_series(1, 300) i); end$$`},

@@ -22,6 +22,7 @@ type rule struct {
 	command      byte
 	permissive   bool
 	using, check string
+	bodies       string // digests of the functions that the expressions call
 }
 
 // dependency is a row of pg_depend.
@@ -187,16 +188,16 @@ func (r *restrictor) sameRowSecurity(oid pg.Oid, was, is *table) bool {
 	return true
 }
 
-// applicable returns today's policies of a table. One that refers to an object or column that the clone lacks lets no
-// row pass.
+// applicable returns today's policies of a table. One that refers to an object or column that the clone lacks, or to a
+// function that has another body there, lets no row pass.
 func (r *restrictor) applicable(was, is *table) []policy {
 	policies := slices.Clone(is.policies)
 	for i := range policies {
 		p := &policies[i]
-		if !slices.ContainsFunc(p.needs, r.lacks) {
+		if is == was || !slices.ContainsFunc(p.needs, r.lacks) { // the former if the table was dropped
 			continue
 		}
-		r.notes = append(r.notes, fmt.Sprintf("policy %q on table %q refers to something that did not exist at this moment, so it lets no row pass", p.name, was.name))
+		r.notes = append(r.notes, fmt.Sprintf("policy %q on table %q refers to something that was created or redefined after this moment, so it lets no row pass", p.name, was.name))
 		for _, tree := range []*string{&p.using, &p.check} {
 			if *tree != "" {
 				*tree = falseTree
@@ -213,6 +214,9 @@ func (r *restrictor) lacks(d dependency) bool {
 	}
 	if _, exists := r.then.objects[objectID{catalog: allCatalogs[i], oid: d.oid}]; !exists {
 		return true
+	}
+	if d.catalog == pgProc.oid {
+		return r.then.bodies[d.oid] != r.today.bodies[d.oid]
 	}
 	today := cmp.Or(r.today.tables[d.oid], r.then.tables[d.oid])
 	return d.column > 0 && r.then.tables[d.oid].columnType(d.column) != today.columnType(d.column)

@@ -3,6 +3,7 @@ package rights
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -68,12 +69,12 @@ const (
 func Read(ctx context.Context, src datadir.Catalogs, at pg.LSN, database pg.Oid) (*State, error) {
 	s := &State{
 		Roles: map[pg.Oid]Role{}, members: map[pg.Oid]map[pg.Oid]relation{},
-		database: database, objects: map[objectID]object{}, tables: map[pg.Oid]*table{},
+		database: database, objects: map[objectID]object{}, tables: map[pg.Oid]*table{}, bodies: map[pg.Oid]string{},
 	}
 	r := &reader{State: s, ctx: ctx, known: map[storedAccess]*access{}}
 	err := r.run(src, at, 0, r.roles, r.memberships, r.databases)
 	if _, exists := s.DatabaseByOid(database); exists && err == nil {
-		err = r.run(src, at, database, r.relations, r.columns, r.policies, r.functions, r.parameters, r.plainObjects)
+		err = r.run(src, at, database, r.relations, r.columns, r.functions, r.policies, r.parameters, r.plainObjects)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not read the privileges at %s: %w", at, err)
@@ -271,6 +272,14 @@ func (r *reader) policies() error {
 		return nil
 	})
 	for oid, p := range policies {
+		var bodies []string
+		for _, d := range p.needs {
+			if d.catalog == pgProc.oid {
+				bodies = append(bodies, r.bodies[d.oid])
+			}
+		}
+		slices.Sort(bodies)
+		p.bodies = strings.Join(slices.Compact(bodies), "")
 		tableOf[oid].policies = append(tableOf[oid].policies, *p)
 	}
 	for _, t := range r.tables {
@@ -280,7 +289,12 @@ func (r *reader) policies() error {
 }
 
 func (r *reader) functions() error {
-	return r.scan(pgProc.oid, "oid proowner prosecdef", "proacl", func(v row) error {
+	return r.scan(pgProc.oid, "oid proowner prosecdef", "proacl prosrc prosqlbody", func(v row) error {
+		const firstNormalOid = 16384
+		if v.oid(0) >= firstNormalOid {
+			digest := sha256.Sum256([]byte(string(v[4]) + expression(v[5])))
+			r.bodies[v.oid(0)] = string(digest[:])
+		}
 		return r.add(objectID{catalog: pgProc, oid: v.oid(0)}, functionKind, v.oid(1), v[3], object{definer: v.bool(2), invoker: !v.bool(2)})
 	})
 }

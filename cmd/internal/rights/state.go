@@ -22,6 +22,7 @@ type State struct {
 	database pg.Oid                         // whose objects these are; zero if none were read
 	objects  map[objectID]object
 	tables   map[pg.Oid]*table
+	bodies   map[pg.Oid]string // digests of the bodies of user-defined functions
 }
 
 // Role is a row of pg_authid.
