@@ -131,6 +131,9 @@ func (s *S3) putParts(ctx context.Context, name string, body Body, ifNoneMatch *
 	up, err := call(ctx, s.conn, func(c *s3.Client) (*s3.CreateMultipartUploadOutput, error) {
 		return c.CreateMultipartUpload(ctx, create)
 	})
+	if _, status := responseOf(err); status == http.StatusNotImplemented && !rejectsChecksumHeader(err) {
+		return s.putWhole(ctx, name, body, ifNoneMatch, useMD5) // the service has no multipart uploads
+	}
 	if err != nil {
 		return err
 	}
