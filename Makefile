@@ -88,6 +88,21 @@ ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30
 	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -budget 4m
 	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -budget 6m
 	$(GO) test -tags long -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients' ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
+
+.PHONY: standbys
+standbys: servers ## stock standbys, recoveries and pg_receivewal follow random clones, failovers, restores in place and kills; EVERPAGE_SEED=N repeats a run
+	$(GO) test -tags long,pebblegozstd -timeout 60m -run 'TestStandbysAtRandom$$' -v ./deploy/e2e
+
+.PHONY: majors
+majors: servers ## the tests of copies and of rights in everpage sql, on the majors that make test leaves out
+	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors' ./deploy/e2e
+
+.PHONY: fuzz
+fuzz: FUZZTIME = 30s
+fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
+	@git grep -oE '^func Fuzz\w+' -- '*_test.go' | sed -E 's|/[^/]*:func | |' | while read -r package target; do \
+		$(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) ./$$package </dev/null || exit 1; done
 
 .PHONY: console-test
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
