@@ -15,7 +15,7 @@ import (
 )
 
 // probeWait is how long a node may take to show that it is running before a WAL file is fetched without it.
-const probeWait = 3 * time.Second
+const probeWait = 5 * time.Second
 
 // WALFile writes to w what FetchWAL returns, unless that fails.
 func (c *Client) WALFile(ctx context.Context, branch uint32, name string, w io.Writer) error {

@@ -57,10 +57,7 @@ func run(args []string) int {
 	fmt.Fprintln(os.Stderr, "everpage:", err)
 	code := exitCode(err)
 	if command.CommandPath() == "everpage wal fetch" {
-		code = exitFetchFailed
-		if e, ok := errors.AsType[fetchError](err); ok && e.missing {
-			code = exitNoFile
-		}
+		code = fetchExitCode(err)
 	}
 	if code == exitUsage {
 		fmt.Fprintln(os.Stderr, "Run 'everpage --help' or 'everpage COMMAND --help' for how it is used.")

@@ -42,7 +42,8 @@ the copy at once, without a new base backup. What the primary did after the targ
 whatever the retention is, or until the cluster follows the copy.
 
 With --standby the directory is that of a new standby of the primary, which hears nothing of it until the standby starts to stream. It begins at the last checkpoint.
-Its WAL comes from the primary that --primary names, and from Everpage.
+Its WAL comes from the primary that --primary names, and from Everpage. If the WAL since that checkpoint has been removed,
+nothing is written: run CHECKPOINT on the primary first.
 
 PostgreSQL does not run as root. If root restores, the files belong to the owner of DIR, or of the directory that DIR is made in.`,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'

@@ -24,6 +24,11 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 		}
 		targets[filepath.Clean(from)] = to
 	}
+	if r.standby {
+		if err := checkRestoreCommand(ctx, r.g, dir); err != nil {
+			return nil, nil, err
+		}
+	}
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)
 	defer cancel()
 	pos, resolution, err := r.at.resolve(short, r.client)

@@ -14,14 +14,6 @@ import (
 	"everpage/cmd/values"
 )
 
-// fetchError ends wal fetch.
-type fetchError struct {
-	error
-	missing bool
-}
-
-func (e fetchError) Unwrap() error { return e.error }
-
 // The exit codes of wal fetch. PostgreSQL takes every code up to 125 for a missing file, and stops at a higher one.
 const (
 	exitNoFile      = 1
@@ -69,17 +61,12 @@ has exit code 126, upon which PostgreSQL stops instead of opening too early.`,
 				return err
 			}
 			defer client.Close()
-			ctx, cancel := context.WithTimeout(cmd.Context(), wait)
-			defer cancel()
 			r := walrestore.Request{
-				Caller: walrestore.CallerOf(args[1]), Name: args[0], Path: args[1],
+				Caller: walrestore.CallerOf(args[1]), Name: args[0], Path: args[1], Wait: wait,
 				Fetch: func(ctx context.Context) ([]byte, error) { return client.FetchWAL(ctx, number, args[0]) },
 				Warn:  func(err error) { fmt.Fprintln(os.Stderr, "everpage: warning:", err) },
 			}
-			if err := r.Run(ctx); err != nil {
-				return fetchError{err, fetchExitCode(err) == exitNoFile}
-			}
-			return nil
+			return r.Run(cmd.Context())
 		},
 	}
 	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")

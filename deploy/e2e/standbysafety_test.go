@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -121,7 +123,11 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 		waitArchived(t, primary)
 		caughtUp(t, n, primary)
 		if round == 0 {
-			h.create(t, "look", "--lsn", good)
+			bin, err := pgtest.Fetch(ctx, primary.Major())
+			if err != nil {
+				t.Fatal(err)
+			}
+			h.create(t, "look", "--lsn", good, "--pg-bin", bin)
 		} else {
 			n.Must(t, "restore", filepath.Join(t.TempDir(), "copy"), "--lsn", good, "--quiet")
 		}
@@ -189,6 +195,17 @@ func TestNewStandbyNeedsItsWAL(t *testing.T) {
 	refused(t, n, 4, []string{"has been removed", "CHECKPOINT"}, "restore", dir, "--standby")
 	if _, err := os.Stat(dir); err == nil {
 		t.Errorf("%s was written", dir)
+	}
+
+	if os.Geteuid() == 0 { // nobody else restores for another user
+		hidden := filepath.Join(t.TempDir(), "everpage")
+		if err := errors.Join(os.Link(everpage, hidden), os.Chmod(filepath.Dir(hidden), 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		out, err := exec.Command(hidden, "restore", filepath.Join(primary.SocketDir(), "standby"), "--standby", "--server", n.Address()).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "cannot run "+hidden) {
+			t.Errorf("a standby whose owner cannot run its restore_command: %s, error: %v", out, err)
+		}
 	}
 
 	open, err := primary.Conn(ctx, "postgres")

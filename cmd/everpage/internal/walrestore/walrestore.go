@@ -34,6 +34,8 @@ type Request struct {
 	Caller Caller
 	Name   string // %f
 	Path   string // %p
+	// Wait is for how long a recovery retries while nodes are unreachable.
+	Wait time.Duration
 	// Fetch returns the file as pageapi.Client.FetchWAL does.
 	Fetch func(context.Context) ([]byte, error)
 	Warn  func(error)
@@ -79,19 +81,18 @@ func (r Request) restore(ctx context.Context) error {
 	return r.segment(fetched, own)
 }
 
+// attemptTimeout is the least time that one attempt gets: a short Wait must not cut off a slow transfer.
+const attemptTimeout = time.Minute
+
 // fetch retries while nodes are unreachable. A standby does not wait: it may be in the middle of a promotion.
 func (r Request) fetch(ctx context.Context) ([]byte, error) {
-	var last error
+	deadline := time.Now().Add(r.Wait)
 	for {
-		content, err := r.Fetch(ctx)
-		if pageapi.CodeOf(err) != pageapi.Unavailable || r.Caller.Role == Standby {
+		attempt, cancel := context.WithTimeout(ctx, max(r.Wait, attemptTimeout))
+		content, err := r.Fetch(attempt)
+		cancel()
+		if pageapi.CodeOf(err) != pageapi.Unavailable || r.Caller.Role == Standby || !time.Now().Before(deadline) || retry.Sleep(ctx, time.Second) != nil {
 			return content, err
-		}
-		if last == nil || ctx.Err() == nil { // an attempt that the deadline cut short tells nothing
-			last = err
-		}
-		if retry.Sleep(ctx, time.Second) != nil {
-			return nil, last
 		}
 	}
 }

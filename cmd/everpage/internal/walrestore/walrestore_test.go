@@ -51,16 +51,11 @@ func write(t *testing.T, path string, content []byte) {
 // restore does what PostgreSQL does with a restore_command, and returns what it makes of the exit code.
 func restore(t *testing.T, dir, name string, fetched []byte, fetchErr error) string {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
 	path := filepath.Join(dir, "pg_wal", segmentTarget)
 	err := Request{
 		Caller: CallerOf(path), Name: name, Path: path, Warn: func(error) {},
-		Fetch: func(context.Context) ([]byte, error) {
-			cancel() // no retries
-			return fetched, fetchErr
-		},
-	}.Run(ctx)
+		Fetch: func(context.Context) ([]byte, error) { return fetched, fetchErr },
+	}.Run(t.Context())
 	switch {
 	case errors.Is(err, ErrMissing):
 		return "missing"

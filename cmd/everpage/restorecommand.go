@@ -1,0 +1,48 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"strconv"
+	"syscall"
+)
+
+// checkRestoreCommand refuses a standby whose owner could not run its restore_command. The server would stop at its
+// first call, or never get WAL from the nodes.
+func checkRestoreCommand(ctx context.Context, g *globals, dir string) error {
+	o, err := ownerOf(dir)
+	if err != nil || o.Owner == nil {
+		return err
+	}
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	name, as := strconv.Itoa(o.UID), &syscall.Credential{Uid: uint32(o.UID), Gid: uint32(o.GID)}
+	if u, err := user.LookupId(name); err == nil {
+		name = u.Username
+		groups, _ := u.GroupIds() // without them the check is only stricter
+		for _, group := range groups {
+			if gid, err := strconv.ParseUint(group, 10, 32); err == nil {
+				as.Groups = append(as.Groups, uint32(gid))
+			}
+		}
+	}
+	for _, need := range []struct{ test, verb, path string }{
+		{"-x", "run", program}, {"-r", "read", g.access.TLS.Certificate}, {"-r", "read", g.access.TLS.Key}, {"-r", "read", g.access.TLS.Authority},
+	} {
+		if need.path == "" {
+			continue
+		}
+		test := exec.CommandContext(ctx, "/bin/sh", "-c", `test "$1" "$2"`, "sh", need.test, need.path)
+		test.Dir, test.SysProcAttr = "/", &syscall.SysProcAttr{Credential: as}
+		if failed, ok := errors.AsType[*exec.ExitError](test.Run()); ok && failed.ExitCode() == 1 {
+			return fmt.Errorf("user %s, who will own the standby, cannot %s %s, which its restore_command needs: grant that, or use a copy that the user can %[2]s", name, need.verb, need.path)
+		}
+	}
+	return nil
+}
