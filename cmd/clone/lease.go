@@ -49,6 +49,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 		}
 		return
 	}
+	k.source.awaitFirstPoll()
 	if pages, _ := k.source.errs(); isLost(pages) { // a lease would keep the pages of another history
 		k.renew = time.Now().Add(renewRetry)
 		return

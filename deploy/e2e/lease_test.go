@@ -40,7 +40,9 @@ func TestLeaseOfOneMoment(t *testing.T) {
 		must(err)
 		state, err := snapshot.Cluster(ctx, at.LSN)
 		must(err)
-		return map[string]any{"the digest": sum, "pg_xact": xact, "pg_control": state.Control, "pg_filenode.map": state.RelMaps, "the list of databases": state.Databases}
+		fp, err := c.Fingerprint(ctx, snapshot.Position())
+		must(err)
+		return map[string]any{"the fingerprint": fp.State, "the digest": sum, "pg_xact": xact, "pg_control": state.Control, "pg_filenode.map": state.RelMaps, "the list of databases": state.Databases}
 	}
 	want := look(n)
 	same := func(when string, n *nodetest.Node) {

@@ -42,6 +42,10 @@ func (n *Replicas) repairShards(ctx context.Context, s *cluster.State, branches 
 			if err == nil {
 				err = n.store.EvictShards(ctx, branch, span.First, upTo)
 			}
+			if _, corrupt := errors.AsType[*chunk.CorruptError](err); corrupt && n.opt.Objects != nil {
+				err = fmt.Errorf("%w; the corrupt block has versions that are newer than the backup: to rebuild them from WAL, start the node on an empty "+
+					"data directory, with --recover if it is the only node", err)
+			}
 			if err != nil {
 				errs = append(errs, err)
 				continue
