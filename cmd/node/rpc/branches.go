@@ -60,7 +60,10 @@ func (x branches) parent(ctx context.Context, branch uint32) (uint32, pg.LSN) {
 
 // isMain refuses a branch that main is not any more at an LSN, and waits for a time where this node has not heard of it yet.
 func (x branches) isMain(ctx context.Context, branch uint32, at pg.LSN, wait time.Duration) error {
-	heard := func(s *cluster.State) bool { return s.Main >= branch || s.Main == 0 }
+	heard := func(s *cluster.State) bool { // main may have gone back from a complete branch to one with a lower number
+		b := s.Branch(branch)
+		return s.Main >= branch || s.Main == 0 || b != nil && b.Imported
+	}
 	s := x.cluster.State()
 	if !heard(s) { // no timer for what is known already
 		ctx, cancel := context.WithTimeout(ctx, wait)
