@@ -106,6 +106,13 @@ func TestClonesOutliveNodesAndRecoveries(t *testing.T) {
 	if text := n.Must(t, "status"); !strings.Contains(text, "a standby") || strings.Count(text, "keeps one version of each page") != 1 {
 		t.Errorf("the recovered cluster should have the leases of the first clone and of the standby:\n%s", text)
 	}
+	c := newClient(t, n)
+	next, err := c.Lease(ctx, pageapi.Lease{Pos: pageapi.Position{Branch: kept.Branch, LSN: kept.LSN}}, time.Hour)
+	if err != nil || next.ID <= ahead.Lease.ID {
+		t.Fatalf("a new lease has number %d, error %v; the lost clone has %d", next.ID, err, ahead.Lease.ID)
+	}
+	_, err = c.Lease(ctx, next, 0)
+	must(err)
 	want(t, kept.URI, sum(2), whole)
 	awaitCloneState(t, h, "ahead", clone.Lost, "recovered without the WAL")
 	fails(2)

@@ -271,7 +271,7 @@ func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main u
 			return err
 		}
 	}
-	if err := n.skipLeaseNumbers(ctx, root, main); err != nil {
+	if err := n.skipLeaseNumbers(ctx, main); err != nil {
 		return err
 	}
 	list := []command.Command{&command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes}}
@@ -286,13 +286,13 @@ func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main u
 	return nil
 }
 
-// leaseNumbersPerEpoch bounds, generously, the leases that a cluster grants in one epoch of its roots.
-const leaseNumbersPerEpoch = 100_000
+// leaseNumbersSkipped is far more than the leases that a root can lack.
+const leaseNumbersSkipped = 100_000
 
 // skipLeaseNumbers keeps the new cluster from reusing the numbers of leases that the root lacks. Their holders would
-// otherwise renew and end the leases of others.
-func (n *Recovery) skipLeaseNumbers(ctx context.Context, root *backup.Root, main uint32) error {
-	number := n.Cluster.State().NextLease + root.Epoch*leaseNumbersPerEpoch
+// otherwise renew and end the leases of others. The clock separates two recoveries from the same root.
+func (n *Recovery) skipLeaseNumbers(ctx context.Context, main uint32) error {
+	number := max(n.Cluster.State().NextLease+leaseNumbersSkipped, uint64(time.Now().Unix()))
 	if _, err := n.Cluster.Propose(ctx, &command.Lease{Number: number, Branch: main, LSN: math.MaxUint64, Seconds: 1}); err != nil {
 		return err
 	}
