@@ -108,6 +108,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	software := softwarePaths(ctx, c, s.Env)
 	s.Read = slices.Concat(software, c.Allowed.Read)
 	s.Write = slices.Concat([]string{c.pgdata(h), c.listening(h)}, c.Allowed.Write)
+	s.Sockets = c.listening(h)
 	if c.Mounted { // the mount has a link to it
 		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
 	}

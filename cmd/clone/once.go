@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/socket"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -62,6 +64,8 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	}
 	config.Host, config.Port, config.User, config.Database, config.Password = filepath.Dir(h.socket(c)), uint16(c.SocketPort()), c.Superuser, cmp.Or(c.Reachable, "template1"), ""
 	config.TLSConfig, config.Fallbacks = nil, nil
+	path := h.socket(c)
+	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) { return socket.Dial(ctx, path) }
 	config.RuntimeParams = session.Params(c.Major)
 	return config, nil
 }

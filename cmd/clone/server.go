@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"golang.org/x/sys/unix"
 
+	"everpage/cmd/internal/socket"
 	"everpage/wal/retry"
 )
 
@@ -175,8 +175,8 @@ const cannotConnectNow = "57P03"
 
 // ping asks a server whether it takes connections (PQping): it does so if it answers anything but that it is starting up. The server then reads the catalogs of the
 // database, which the next client finds in memory.
-func ping(socket string, c *Clone) reply {
-	conn, err := net.DialTimeout("unix", socket, time.Second)
+func ping(path string, c *Clone) reply {
+	conn, err := socket.Dial(context.Background(), path) // a Unix socket accepts or refuses at once
 	if err != nil {
 		return silent
 	}

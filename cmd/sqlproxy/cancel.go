@@ -4,11 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"net"
 	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"everpage/cmd/internal/socket"
 )
 
 // cancels maps the cancel keys that the proxy gave to clients to their sessions.
@@ -41,8 +42,7 @@ func (c *cancels) forward(ctx context.Context, body []byte) error {
 }
 
 func (l *link) cancel(ctx context.Context) error {
-	var d net.Dialer
-	server, err := d.DialContext(ctx, "unix", l.socket)
+	server, err := socket.Dial(ctx, l.socket)
 	if err != nil {
 		return err
 	}

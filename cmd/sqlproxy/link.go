@@ -10,6 +10,8 @@ import (
 	"net"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"everpage/cmd/internal/socket"
 )
 
 // link is a session on the server of a moment.
@@ -32,14 +34,13 @@ type reply struct {
 }
 
 // dial begins a session, which ends with ctx at the latest. If the server refuses it, the greeting has the failure.
-func dial(ctx context.Context, socket string, parameters map[string]string) (l *link, greeting reply, err error) {
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "unix", socket)
+func dial(ctx context.Context, path string, parameters map[string]string) (l *link, greeting reply, err error) {
+	conn, err := socket.Dial(ctx, path)
 	if err != nil {
 		return nil, greeting, fmt.Errorf("%w: %w", errNoServer, err)
 	}
 	context.AfterFunc(ctx, func() { conn.Close() })
-	l = &link{socket: socket, conn: conn, from: bufio.NewReader(conn)}
+	l = &link{socket: path, conn: conn, from: bufio.NewReader(conn)}
 	if greeting, err = l.ask(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: parameters}); err != nil {
 		conn.Close()
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -73,6 +74,9 @@ func TestServerOfASession(t *testing.T) {
 	dir := t.TempDir()
 	greet(t, filepath.Join(dir, "written"), "t")
 	greet(t, filepath.Join(dir, "fresh"), "f")
+	if err := os.Symlink("fresh", filepath.Join(dir, "away")); err != nil { // a link to another server is not followed
+		t.Fatal(err)
+	}
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

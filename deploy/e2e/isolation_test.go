@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -160,6 +161,16 @@ func (p probes) reached(t *testing.T, c clone.State, names ...string) {
 	want(t, c.URI, "select coalesce(string_agg(name, ' ' order by name), '') from probed", strings.Join(names, " "))
 }
 
+// withLinks adds probes that put a symbolic link among a clone's sockets, and one that does so in its data directory.
+func (p probes) withLinks(o *cloneOwner, name string) probes {
+	sockets := filepath.Join(o.home, name, "socket")
+	p = maps.Clone(p)
+	p["link"] = "ln -s other " + sockets + "/link"
+	p["movedlink"] = "ln -s other moved && { mv moved " + sockets + " || ln -P moved " + sockets + "; }"
+	p["datalink"] = `ln -s other link && perl -e 'rename "link", "base/link" or exit 1' && rm base/link`
+	return p
+}
+
 func connectProbe(address string) string {
 	return fmt.Sprintf(`perl -MSocket -e 'socket(S, PF_UNIX, SOCK_STREAM, 0) && connect(S, pack("S", AF_UNIX) . "%s") or exit 1'`, strings.Replace(address, "@", `\x00`, 1))
 }
@@ -226,13 +237,17 @@ func TestCloneSeesOnlyItself(t *testing.T) {
 				for name, command := range all {
 					p[name] = command
 				}
-				if len(c.NotIsolated) > 0 { // Linux before 6.12
-					if !c.Network || !slices.Equal(c.NotIsolated, []string{"abstract Unix sockets"}) {
-						t.Errorf("clone %s does not isolate %q", c.Name, c.NotIsolated)
+				for _, gap := range c.NotIsolated {
+					switch {
+					case c.Network && gap == "abstract Unix sockets": // Linux before 6.12
+						c.reaches = append(c.reaches, "abstract")
+					case strings.Contains(gap, "symbolic link"): // Linux before 5.19
+						c.reaches = append(c.reaches, "link", "movedlink")
+					default:
+						t.Errorf("clone %s does not isolate %q", c.Name, gap)
 					}
-					c.reaches = append(c.reaches, "abstract")
 				}
-				p.reached(t, c.State, append(c.reaches, "own")...)
+				p.withLinks(o, c.Name).reached(t, c.State, append(c.reaches, "own", "datalink")...)
 				want(t, c.URI, "create extension pg_trgm", "")
 				want(t, c.URI, `select concat_ws(' ', a, similarity('a', 'a'), timestamptz '2026-07-01 12:00+00' at time zone 'Asia/Tokyo', 'a' < 'B' collate "und-x-icu",
 					upper('é' collate "C.utf8"), to_tsvector('english', 'the cats')) from spaced`, "7 1 2026-07-01 21:00:00 t É 'cat':2")
@@ -254,7 +269,7 @@ func TestCloneSeesOnlyItself(t *testing.T) {
 				t.Fatalf("pg_ctl stop: %v: %s", err, out)
 			}
 			eventually(t, "the killed clone is back, and the stopped one is not", func() (bool, string) {
-				got, err := pgtest.Query(t.Context(), mounted.URI, "select count(*) from probed")
+				got, err := pgtest.Query(t.Context(), mounted.URI, "select count(*) from probed where name in ('allowed', 'own')")
 				return got == "2" && o.state(t, "copied").State == clone.Stopped, fmt.Sprint(got, err)
 			})
 			byHand(t, o, account, copied)
@@ -272,16 +287,17 @@ func TestCloneSeesOnlyItself(t *testing.T) {
 			t.Fatalf("a clone that cannot be isolated: %s; error: %v", out, err)
 		}
 		_, warning := o.must(t, "create", "a", "--copy", "--allow-network")
-		reaches := []string{"port"}
+		reaches := []string{"port", "datalink"}
 		for text, names := range map[string][]string{
 			"all files": {"read", "write"}, "through /proc": {"proc", "list"}, "list of processes": {"list"}, "signals": {"signal"},
 			"abstract": {"abstract"}, "sockets in the file system": {"socket"}, "System V and POSIX": {"sysv", "posix"},
+			"symbolic link": {"link", "movedlink"},
 		} {
 			if strings.Contains(warning, text) {
 				reaches = append(reaches, names...)
 			}
 		}
-		all.reached(t, o.state(t, "a"), reaches...)
+		all.withLinks(o, "a").reached(t, o.state(t, "a"), reaches...)
 	})
 }
 

@@ -68,12 +68,20 @@ func (r *request) confine() error {
 		return fmt.Errorf("set no_new_privs: %w", err)
 	}
 	_, _ = unix.KeyctlInt(unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0, 0, 0) // a new one, unless there are no keyrings
+	if !r.Namespaces {
+		r.Read, r.Write = append(r.Read, "/proc"), append(r.Write, "/dev/shm")
+	}
+	v, err := r.view()
+	if err != nil {
+		return err
+	}
 	if r.Namespaces {
-		if err := r.enterRoot(); err != nil {
+		if err := r.enterRoot(v); err != nil {
 			return err
 		}
+		v.places = append(v.places, place{to: "/tmp", access: writable}, place{to: "/dev/shm", access: writable})
 	}
-	if err := r.landlock(); err != nil {
+	if err := r.landlock(v); err != nil {
 		return fmt.Errorf("apply Landlock rules: %w", err)
 	}
 	if os.Geteuid() == 0 {

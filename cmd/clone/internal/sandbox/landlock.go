@@ -2,7 +2,6 @@ package sandbox
 
 import (
 	"fmt"
-	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -10,7 +9,8 @@ import (
 
 // The versions of Landlock's ABI that brought what is needed (landlock(7)).
 const (
-	filesSince   = 3 // Linux 6.2. Before, it allowed truncate, or forbade every rename into another directory.
+	linksSince   = 2 // Linux 5.19. Before, it forbade every rename into another directory.
+	filesSince   = 3 // Linux 6.2. Before, it allowed truncate.
 	scopesSince  = 6 // Linux 6.12
 	socketsSince = 9 // Linux 7.1
 )
@@ -23,7 +23,10 @@ const (
 	leafRights = unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE | unix.LANDLOCK_ACCESS_FS_TRUNCATE | resolveUnix
 )
 
-const abstractSockets = "abstract Unix sockets"
+const (
+	abstractSockets = "abstract Unix sockets"
+	linkedSockets   = "other servers through clients that use its URI, by putting a symbolic link in place of its socket"
+)
 
 // landlockABI is 0 if the kernel has no Landlock.
 func landlockABI() int {
@@ -38,10 +41,21 @@ func landlockABI() int {
 // restricts it.
 func NotIsolatedWithoutNamespaces() []string { return beyondLandlock(landlockABI()) }
 
+// beyondNamespaces lists what a server in namespaces can reach, because Landlock is too old.
+func (s *Spec) beyondNamespaces(abi int) (list []string) {
+	if s.Network && !s.Abstract && abi < scopesSince {
+		list = append(list, abstractSockets)
+	}
+	if abi < linksSince {
+		list = append(list, linkedSockets)
+	}
+	return list
+}
+
 func beyondLandlock(abi int) []string {
 	list := []string{"the modes and times of the account's files", "the list of processes in /proc"}
 	if abi < filesSince {
-		list = []string{"all files that the account can use", "the account's processes through /proc and ptrace"}
+		list = []string{"all files that the account can use", "the account's processes through /proc and ptrace", linkedSockets}
 	}
 	if abi < scopesSince {
 		list = append(list, "signals to the account's processes", abstractSockets)
@@ -52,8 +66,8 @@ func beyondLandlock(abi int) []string {
 	return append(list, "System V and POSIX shared memory")
 }
 
-// landlock restricts the calling thread in what namespaces do not cover.
-func (r *request) landlock() error {
+// landlock restricts the calling thread in what namespaces do not cover. v is what it may see.
+func (r *request) landlock(v view) error {
 	var attr unix.LandlockRulesetAttr
 	abi := landlockABI()
 	if abi >= scopesSince {
@@ -64,7 +78,10 @@ func (r *request) landlock() error {
 			attr.Scoped |= unix.LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET
 		}
 	}
-	if abi >= filesSince && !r.Namespaces {
+	switch {
+	case abi >= linksSince && r.Namespaces:
+		attr.Access_fs = unix.LANDLOCK_ACCESS_FS_MAKE_SYM | unix.LANDLOCK_ACCESS_FS_REFER
+	case abi >= filesSince:
 		if attr.Access_fs = fileRights; abi >= socketsSince {
 			attr.Access_fs |= resolveUnix
 		}
@@ -78,7 +95,7 @@ func (r *request) landlock() error {
 	}
 	defer unix.Close(int(ruleset))
 	if attr.Access_fs != 0 {
-		if err := r.allowPaths(ruleset, attr.Access_fs); err != nil {
+		if err := r.allowPaths(v, ruleset, attr.Access_fs); err != nil {
 			return err
 		}
 	}
@@ -88,19 +105,20 @@ func (r *request) landlock() error {
 	return nil
 }
 
-func (r *request) allowPaths(ruleset uintptr, handled uint64) error {
-	s := Spec{Read: slices.Concat(r.Read, []string{"/proc"}), Write: slices.Concat(r.Write, []string{"/dev/shm"})}
-	v, err := s.view()
-	if err != nil {
-		return err
-	}
+func (r *request) allowPaths(v view, ruleset uintptr, handled uint64) error {
 	for _, p := range v.places {
 		rights := handled
-		if p.access == readable {
+		if p.access != writable {
 			rights &= readRights
 		}
-		if err := allowPath(ruleset, p.from, rights); err != nil {
-			return fmt.Errorf("%s: %w", p.from, err)
+		if Within(v.sockets, p.to) { // a rule covers all that is below, even in other mounts
+			rights &^= unix.LANDLOCK_ACCESS_FS_MAKE_SYM
+		}
+		if rights == 0 {
+			continue
+		}
+		if err := allowPath(ruleset, p.to, rights); err != nil {
+			return fmt.Errorf("%s: %w", p.to, err)
 		}
 	}
 	return nil
@@ -117,7 +135,9 @@ func allowPath(ruleset uintptr, path string, rights uint64) error {
 		return err
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		rights &= leafRights
+		if rights &= leafRights; rights == 0 {
+			return nil
+		}
 	}
 	rule := unix.LandlockPathBeneathAttr{Allowed_access: rights, Parent_fd: int32(fd)}
 	if _, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, ruleset, unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0); errno != 0 {

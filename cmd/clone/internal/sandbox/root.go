@@ -13,8 +13,8 @@ import (
 // stage is where the new root is assembled. Any directory that always exists would do.
 const stage = "/dev"
 
-// enterRoot replaces the root of the helper's mount namespace by one that has only the allowed paths.
-func (r *request) enterRoot() error {
+// enterRoot replaces the root of the helper's mount namespace by one that has only the paths of v.
+func (r *request) enterRoot(v view) (err error) {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); refused(err) {
 		return &UnavailableError{"cannot mount file systems in a new namespace: " + err.Error()}
 	} else if err != nil {
@@ -24,10 +24,6 @@ func (r *request) enterRoot() error {
 		if err := loopbackUp(); err != nil {
 			return fmt.Errorf("bring up the loopback interface: %w", err)
 		}
-	}
-	v, err := r.view()
-	if err != nil {
-		return err
 	}
 	sources := make([]*os.File, len(v.places)) // opened before the stage covers some of them
 	for i, p := range v.places {

@@ -28,6 +28,9 @@ type Spec struct {
 	Read  []string
 	Write []string
 	Hide  []string // below paths of Read and Write; needs namespaces
+	// Sockets is the directory of Write in which clients find the server. It cannot create symbolic links there, which
+	// would lead them to other servers.
+	Sockets string
 	// Rename shows a path of Read or Write under another name. It needs namespaces.
 	Rename map[string]string
 	// Links are symbolic links to create, with their targets. They need namespaces.
@@ -81,8 +84,8 @@ func Start(ctx context.Context, s Spec, log *os.File) (*Process, error) {
 		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN, unix.CAP_DAC_OVERRIDE}
 	}
 	p, err := start(ctx, request{Spec: s, Namespaces: true}, attr, log)
-	if err == nil && s.Network && !s.Abstract && landlockABI() < scopesSince {
-		p.NotIsolated = []string{abstractSockets}
+	if err == nil {
+		p.NotIsolated = s.beyondNamespaces(landlockABI())
 	}
 	return p, err
 }

@@ -21,11 +21,12 @@ func TestView(t *testing.T) {
 	}
 	s := Spec{
 		Read: []string{at("lib/sub"), at("link"), at("lib-other"), at("absent"), at("loop")}, Hide: []string{at("lib/clones"), at("unseen")},
-		Write: []string{at("lib/clones/own"), at("lib/clones/check")}, Rename: map[string]string{at("lib/clones/check"): at("lib/clones/socket")},
+		Sockets: at("lib/clones/check"),
+		Write:   []string{at("lib/clones/own"), at("lib/clones/check")}, Rename: map[string]string{at("lib/clones/check"): at("lib/clones/socket")},
 	}
 	v, err := s.view()
 	v.places = slices.DeleteFunc(v.places, func(p place) bool { return slices.Contains(devices, p.to) })
-	want := view{links: map[string]string{at("link"): "lib/sub/.."}, places: []place{
+	want := view{sockets: at("lib/clones/socket"), links: map[string]string{at("link"): "lib/sub/.."}, places: []place{
 		{at("lib"), at("lib"), readable}, {at("lib-other"), at("lib-other"), readable}, {at("lib/clones"), at("lib/clones"), hidden},
 		{at("lib/clones/own"), at("lib/clones/own"), writable}, {at("lib/clones/check"), at("lib/clones/socket"), writable},
 	}}
@@ -38,8 +39,17 @@ func TestView(t *testing.T) {
 	}
 }
 
+func TestBeyondNamespaces(t *testing.T) {
+	s := Spec{Network: true}
+	for abi, want := range map[int][]string{1: {abstractSockets, linkedSockets}, 2: {abstractSockets}, 6: nil} {
+		if got := s.beyondNamespaces(abi); !slices.Equal(got, want) {
+			t.Errorf("ABI %d: %q, want %q", abi, got, want)
+		}
+	}
+}
+
 func TestBeyondLandlock(t *testing.T) {
-	for text, since := range map[string]int{"all files": 3, "signals": 6, "abstract": 6, "sockets in the file system": 9, "shared memory": 99} {
+	for text, since := range map[string]int{"all files": 3, "symbolic link": 3, "signals": 6, "abstract": 6, "sockets in the file system": 9, "shared memory": 99} {
 		for abi := range 12 {
 			if listed := strings.Contains(strings.Join(beyondLandlock(abi), ";"), text); listed != (abi < since) {
 				t.Errorf("ABI %d: %q is listed: %t", abi, text, listed)

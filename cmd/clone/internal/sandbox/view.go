@@ -31,6 +31,8 @@ type place struct {
 type view struct {
 	places []place           // each before those below it
 	links  map[string]string // that lead to them, with their targets
+	// sockets is where the server sees Spec.Sockets.
+	sockets string
 }
 
 // devices are those that every server has.
@@ -60,6 +62,9 @@ func (s *Spec) view() (view, error) {
 			to := real
 			if other, ok := s.Rename[path]; ok {
 				to = other
+			}
+			if path == s.Sockets {
+				v.sockets = to
 			}
 			all = append(all, place{real, to, access(a)})
 			if access(a) != hidden {
