@@ -63,6 +63,16 @@ func TestSettingsOfTheMoment(t *testing.T) {
 	}
 	nowhere(t, n.Data(), "Unspeakable")
 
+	// A file is loaded and changed again before the node has read it.
+	s.MustSQL(t, "postgres", "alter system set work_mem = '79MB'", "select pg_reload_conf()")
+	eventually(t, "the server reloaded a second ago", func() (bool, string) {
+		got := s.MustSQL(t, "postgres", "select current_setting('work_mem') = '79MB' and date_trunc('second', clock_timestamp() - '0.1s'::interval) > pg_conf_load_time()")
+		return got[0][0] == "t", got[0][0]
+	})
+	s.MustSQL(t, "postgres", "alter system set work_mem = '80MB'", "select txid_current()", "select pg_create_restore_point('twice')")
+	caughtUp(t, n, s)
+	copyOf("twice", "2", "79MB", "had not loaded")
+
 	// A role that may not read files is told settings at least.
 	n.Must(t, "detach")
 	n.Must(t, "attach", strings.Replace(s.URI("postgres"), "postgres@", "reader@", 1), "--wait", "--quiet")

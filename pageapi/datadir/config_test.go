@@ -266,6 +266,17 @@ func TestSettingsInTheServersOrder(t *testing.T) {
 	}
 }
 
+// A file that the source has not loaded counts only as far as the source reports the same.
+func TestUnloadedFiles(t *testing.T) {
+	report := pg.Report{DataDirectory: "/data", Unloaded: []string{mainConf, autoConf}, Settings: []pg.ReportedSetting{
+		{Name: "a", Value: "loaded", Origin: "/data/" + mainConf}, {Name: "b", Value: "loaded", Origin: "/data/" + autoConf}}}
+	files, _ := configOf(t, nil, pg.ReportFile, string(report.Format()), mainConf, "a = edited\nc = edited\n", autoConf, "a = reset\n")
+	got := []string{last(files[mainConf], "a"), last(files[mainConf], "c"), last(files[autoConf], "a"), last(files[autoConf], "b")}
+	if want := []string{"loaded", "absent", "absent", "loaded"}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
+}
+
 // A locale that the machine lacks would keep the server from starting. Only an independent copy does without it.
 func TestSettingWithoutItsLocale(t *testing.T) {
 	for inPlace, want := range map[bool]string{false: "C", true: "it_IT"} {

@@ -42,13 +42,32 @@ func (r *confReader) load() {
 	r.rewrite(mainConf)
 	r.addReported(mainConf, func(s pg.ReportedSetting) bool {
 		p, inside := r.belowData(s.Origin)
-		return !inside || p != autoConf && !r.read[p]
+		return !inside || p != autoConf && (!r.read[p] || r.unloaded(p))
 	})
 	r.rewrite(autoConf)
-	r.addReported(autoConf, func(s pg.ReportedSetting) bool { return s.Origin == pg.FromCommandLine }) // it wins over this file, too
-	for _, s := range r.report.Settings {                                                              // a file may have a value that is invalid, or waits for a restart
+	r.addReported(autoConf, func(s pg.ReportedSetting) bool {
+		p, _ := r.belowData(s.Origin)
+		return s.Origin == pg.FromCommandLine || p == autoConf && r.unloaded(p) // the command line wins over this file, too
+	})
+	for _, s := range r.report.Settings { // a file may have a value that is invalid, or waits for a restart
 		r.source[s.Name] = s.Value
 	}
+	for _, p := range r.report.Unloaded {
+		if r.read[p] {
+			r.notes = append(r.notes, p+" has changes that the source had not loaded: the copy has the settings that were in force")
+		}
+	}
+}
+
+func (r *confReader) unloaded(file string) bool { return slices.Contains(r.report.Unloaded, file) }
+
+// outdated tells whether a line of a file is not what the source ran with. The known version of a file that the source
+// has not loaded is either older than the loaded one or, if it came with the base backup, newer.
+func (r *confReader) outdated(file, name, value string) bool {
+	if _, location := standardFiles[name]; !r.unloaded(file) || location || r.report.CustomUnknown && strings.Contains(name, ".") {
+		return false
+	}
+	return !slices.ContainsFunc(r.report.Settings, func(s pg.ReportedSetting) bool { return s.Name == name && s.Value == value })
 }
 
 // addReported appends to a file those of the selected settings that do not have their reported value yet.
@@ -109,6 +128,10 @@ func (r *confReader) lines(file, text string) string {
 			continue
 		}
 		include := slices.Contains([]string{"include", "include_if_exists", "include_dir"}, name)
+		if !include && r.outdated(file, name, value) {
+			out.WriteString("# not in force on the source as written here: " + line)
+			continue
+		}
 		if !include {
 			r.source[name] = value
 		} else if own, ok := r.ownInclude(file, value); ok {

@@ -103,7 +103,10 @@ type Report struct {
 	CustomUnknown bool
 	// PendingRestart names the settings whose value in the files takes effect only when the server restarts.
 	PendingRestart []string
-	Settings       []ReportedSetting
+	// Unloaded names the files that were changed after the server had loaded them, relative to the data directory. What was
+	// loaded can no longer be read from them, so Settings decides.
+	Unloaded []string
+	Settings []ReportedSetting
 }
 
 // ReportedSetting is a server-wide setting that is in force.
@@ -117,6 +120,7 @@ const (
 	reportOrigin        = "everpage.origin" // of the lines that follow
 	reportCustomUnknown = "everpage.custom_unknown"
 	reportPending       = "everpage.pending_restart"
+	reportUnloaded      = "everpage.unloaded" // a line for each file
 )
 
 // Format returns the report in the syntax of a configuration file.
@@ -128,6 +132,9 @@ func (r Report) Format() []byte {
 	b.WriteString(SettingLine("data_checksums", r.DataChecksums))
 	b.WriteString(SettingLine(reportCustomUnknown, strconv.FormatBool(r.CustomUnknown)))
 	b.WriteString(SettingLine(reportPending, strings.Join(r.PendingRestart, " ")))
+	for _, file := range r.Unloaded {
+		b.WriteString(SettingLine(reportUnloaded, file))
+	}
 	origin := ""
 	for _, s := range r.Settings {
 		if s.Origin != origin {
@@ -157,6 +164,8 @@ func ParseReport(content []byte) (r Report) {
 			r.DataChecksums = value
 		case name == reportCustomUnknown:
 			r.CustomUnknown = value == "true"
+		case name == reportUnloaded:
+			r.Unloaded = append(r.Unloaded, value)
 		case name == reportPending && value != "":
 			r.PendingRestart = strings.Fields(value)
 		}

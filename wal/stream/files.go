@@ -54,11 +54,12 @@ func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFil
 }
 
 type fileReader struct {
-	c     *Conn
-	known map[string][]byte
-	out   ServerFiles
-	data  string // the server's data directory
-	timed bool   // the role may ask when a file was changed
+	c      *Conn
+	known  map[string][]byte
+	out    ServerFiles
+	report pg.Report
+	data   string // the server's data directory
+	timed  bool   // the role may ask when a file was changed
 }
 
 func (r *fileReader) all(ctx context.Context) error {
@@ -66,7 +67,7 @@ func (r *fileReader) all(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.out.Files[pg.ReportFile] = settings.report().Format()
+	r.report = settings.report()
 	row, err := r.c.row(ctx, `SELECT pg_has_role('pg_read_all_settings', 'usage') AND has_function_privilege('pg_read_binary_file(text,bigint,bigint,boolean)', 'execute'),
 		has_function_privilege('pg_stat_file(text,boolean)', 'execute')`, 2)
 	if err != nil {
@@ -81,6 +82,7 @@ func (r *fileReader) all(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.out.Files[pg.ReportFile] = r.report.Format()
 	r.out.Loaded, err = FilesLoaded(ctx, r.c) // asked last: what was read can't have been in force for longer
 	return err
 }
@@ -189,6 +191,7 @@ func (r *fileReader) read(ctx context.Context, from, name string) error {
 		return nil
 	}
 	if string(rows[0][1]) == "t" {
+		r.report.Unloaded = append(r.report.Unloaded, name)
 		if b, was := r.known[name]; was {
 			r.out.Files[name] = b
 		}
