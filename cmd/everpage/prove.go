@@ -200,7 +200,9 @@ func (p *proof) check(ctx context.Context, config *pgconn.Config, random *rand.R
 		return ctx.Err()
 	}
 	defer conn.Close(ctx)
-	if failure := prove.Ask(ctx, conn, p.query); failure != "" {
+	if failure, err := prove.Ask(ctx, conn, p.query); err != nil {
+		v.Skipped = append(v.Skipped, session.Display(ctx, conn, "the query: "+err.Error()))
+	} else if failure != "" {
 		v.Failures = append(v.Failures, session.Display(ctx, conn, failure))
 	}
 	return ctx.Err()

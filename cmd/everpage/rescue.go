@@ -51,7 +51,7 @@ defaults, sequences, policies), and the views and foreign keys that used the ori
 --append adds the rows to an existing table; with --as TABLE that is the current one. Rows that it still has are left
 out, its triggers and rules do not fire, and its constraints are checked. If a different row has the key of a rescued
 row, nothing is written unless you add --skip-conflicts. A table that has rows and no unique key needs
---allow-duplicates.`,
+--allow-duplicates, and then gets all rescued rows, also those that it still has.`,
 		Example: `  everpage rescue --table orders --time '10 minutes ago' --into 'postgresql://postgres@db.example/shop'
   everpage rescue --table orders --xid 4711 --before --into 'postgresql://postgres@db.example/shop' --as orders --append
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql

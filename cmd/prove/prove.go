@@ -3,6 +3,7 @@
 package prove
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -247,27 +248,32 @@ func relations(ctx context.Context, connect Connect, database string) (list []Re
 	return list, err
 }
 
-// Ask runs the user's query. What it returns is why the answer is a failure; empty: it is none.
-func Ask(ctx context.Context, conn *pgconn.PgConn, sql string) string {
+// Ask runs the user's query, and returns why its answer is a failure, if it is one. An error says that the query cannot be
+// answered as of a past moment.
+func Ask(ctx context.Context, conn *pgconn.PgConn, sql string) (failure string, err error) {
 	const boolean = 16 // BOOLOID
-	sql, err := session.Encode(ctx, conn, sql)
+	if sql, err = session.Encode(ctx, conn, sql); err == nil {
+		err = session.Exec(ctx, conn, "BEGIN")
+	}
 	if err != nil {
-		return "the query failed: " + err.Error()
+		return "", err
 	}
 	res := conn.ExecParams(ctx, sql, nil, nil, nil, nil).Read()
+	if session.Unsupported(res.Err) {
+		return "", res.Err
+	}
 	if res.Err != nil {
-		return "the query failed: " + res.Err.Error()
+		return "the query failed: " + res.Err.Error(), nil
 	}
 	for _, row := range res.Rows {
 		if len(row) > 0 && res.FieldDescriptions[0].DataTypeOID == boolean && string(row[0]) == "f" {
-			var rest []string
-			for _, v := range row[1:] {
-				rest = append(rest, string(v))
+			if err := errors.Join(session.Exec(ctx, conn, "SET search_path = pg_catalog"), session.CheckRecoverable(ctx, conn, true)); err != nil {
+				return "", err
 			}
-			return strings.TrimSuffix("the query says false: "+strings.Join(rest, " | "), ": ")
+			return strings.TrimSuffix("the query says false: "+string(bytes.Join(row[1:], []byte(" | "))), ": "), nil
 		}
 	}
-	return ""
+	return "", nil
 }
 
 // isDamage tells whether an error speaks of what is on the disk, or of a server that ended. Others come from the users' functions in indexes, or from a

@@ -22,9 +22,11 @@ type appender struct {
 	*job
 	conn *pgconn.PgConn
 
-	oid     string
-	rows    string   // the FROM item for the target's rows
-	columns []column // the target's definitions of the source's columns, in the source's order
+	oid        string
+	rows       string   // the FROM item for the target's rows
+	columns    []column // the target's definitions of the source's columns, in the source's order
+	children   []string // of the target, by inheritance
+	mayCompare bool     // the role may read the target and create temporary tables
 }
 
 // staged holds the source's rows while they are compared with the target's.
@@ -38,6 +40,19 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	sameTypes := slices.EqualFunc(a.columns, a.table.columns, func(x, y column) bool { return x.typ == y.typ })
+	direct := func() error {
+		return a.disabling(ctx, triggersQuery, func() (err error) {
+			a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored())
+			return err
+		})
+	}
+	if !a.mayCompare && sameTypes && len(a.children) == 0 && slices.Contains(keys, "true") { // the key refuses a row that is there
+		if err := direct(); sqlState(err) != uniqueViolation {
+			return err
+		}
+		return fmt.Errorf("table %s has some of the rescued keys: to add only the missing rows, this role needs SELECT on it and TEMPORARY on the database", a.target())
+	}
 	hasRows, err := a.exists(ctx, a.rows)
 	if err != nil {
 		return err
@@ -45,30 +60,52 @@ func (a *appender) run(ctx context.Context) error {
 	if hasRows && len(keys) == 0 && !a.AllowDuplicates {
 		return fmt.Errorf("table %s has rows and no unique key among the rescued columns, so rows that it still has would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
-	merge := hasRows && len(keys) > 0
-	if !merge && slices.EqualFunc(a.columns, a.table.columns, func(x, y column) bool { return x.typ == y.typ }) {
-		return a.disabling(ctx, triggersQuery, func() (err error) {
-			a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored())
-			return err
-		})
+	merge, family := hasRows && len(keys) > 0, len(a.children) > 0 && !a.AllowDuplicates
+	if !merge && !family && sameTypes {
+		return direct()
 	}
 	total, err := a.stage(ctx)
+	if err == nil && merge {
+		err = a.removePresent(ctx, keys)
+	}
+	if err == nil && family {
+		err = a.checkChildren(ctx)
+	}
 	if err != nil {
 		return err
 	}
-	if merge {
-		if err := a.removePresent(ctx, keys); err != nil {
+	return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx, total-a.result.Present) })
+}
+
+// checkChildren fails if the staged rows may live on in tables that inherit from the target. No key covers those.
+func (a *appender) checkChildren(ctx context.Context) error {
+	for _, child := range a.children {
+		suspects := "ONLY " + child
+		if slices.Contains(a.table.children, child) { // it had rows of its own already
+			suspects += fmt.Sprintf(" WHERE %[1]s IN (SELECT %[1]s FROM %s)", a.digest(), staged)
+		}
+		found, err := a.exists(ctx, suspects)
+		if err != nil {
 			return err
 		}
+		if found {
+			return fmt.Errorf("table %s inherits from %s and may hold some of the rescued rows, which would be duplicated: %s", child, a.target(), duplicatesAdvice)
+		}
 	}
-	return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx, total-a.result.Present) })
+	return nil
+}
+
+// digest identifies a row by its text: some types have no equality, and others call different values equal.
+func (a *appender) digest() string {
+	return fmt.Sprintf("pg_catalog.sha256(pg_catalog.convert_to(ROW(%s)::pg_catalog.text, pg_catalog.getdatabaseencoding()))", strings.Join(names(a.stored()), ", "))
 }
 
 const duplicatesAdvice = "rescue into a new table and merge by hand, or accept that with --allow-duplicates"
 
 // describe locks the target against changes of its definition, and matches its columns with the source's.
 func (a *appender) describe(ctx context.Context) error {
-	found, err := session.Query(ctx, a.conn, `SELECT c.oid, relkind, relrowsecurity FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+	found, err := session.Query(ctx, a.conn, `SELECT c.oid, relkind, relrowsecurity,
+		has_any_column_privilege(c.oid, 'SELECT') AND has_database_privilege(current_database(), 'TEMPORARY') FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE nspname::text = $1 AND relname::text = $2`, a.table.schema, a.As)
 	switch {
 	case err != nil:
@@ -81,9 +118,13 @@ func (a *appender) describe(ctx context.Context) error {
 		a.note("the original had row security, and the target table has none")
 	}
 	a.oid, a.rows = found[0][0], rowsOf(a.target(), found[0][1] == "p")
+	a.mayCompare = found[0][3] == "t"
 	// The advisory lock makes a second rescue into the same table wait, and then see the rows of the first.
 	if err := session.Exec(ctx, a.conn, fmt.Sprintf(`SELECT pg_advisory_xact_lock(hashtext('everpage rescue'), %s::oid::int);
 		LOCK TABLE %s IN ROW EXCLUSIVE MODE; SET CONSTRAINTS ALL IMMEDIATE`, session.Literal(a.oid), a.rows)); err != nil {
+		return err
+	}
+	if a.children, err = firsts(session.Query(ctx, a.conn, childrenQuery, a.oid)); err != nil {
 		return err
 	}
 	today, err := columnsOf(ctx, a.conn, a.oid)
@@ -94,6 +135,9 @@ func (a *appender) describe(ctx context.Context) error {
 		i := slices.IndexFunc(today, func(t column) bool { return t.name == c.name })
 		if i < 0 {
 			return fmt.Errorf("table %s has no column %s: rescue into a new table instead", a.target(), c.quoted())
+		}
+		if today[i].generated && !c.generated {
+			return fmt.Errorf("column %s of %s is generated now, which would replace its rescued values: rescue into a new table instead", c.quoted(), a.target())
 		}
 		a.columns = append(a.columns, today[i])
 		today = slices.Delete(today, i, i+1)
@@ -117,14 +161,18 @@ func (a *appender) stored() []column {
 }
 
 func (a *appender) exists(ctx context.Context, from string) (bool, error) {
-	rows, err := session.Query(ctx, a.conn, "SELECT FROM "+from+" LIMIT 1")
-	return len(rows) > 0, err
+	rows, err := a.count(ctx, "SELECT FROM "+from+" LIMIT 1")
+	return rows > 0, err
 }
 
-// count runs a statement and returns the number of rows that it affected.
-func (a *appender) count(ctx context.Context, sql string) (int64, error) {
-	tag, err := a.conn.ExecParams(ctx, sql, nil, nil, nil, nil).Close()
-	return tag.RowsAffected(), err
+// count runs a statement on rows, and returns how many it affected.
+func (a *appender) count(ctx context.Context, sql string) (rows int64, err error) {
+	err = a.onRows(ctx, func() error {
+		tag, err := a.conn.ExecParams(ctx, sql, nil, nil, nil, nil).Close()
+		rows = tag.RowsAffected()
+		return err
+	})
+	return rows, err
 }
 
 // stage copies all rows into a temporary table with the target's column types, and returns their number. It fails if a
@@ -157,13 +205,14 @@ func (a *appender) convert(ctx context.Context, old, today column) error {
 	if old.builtin {
 		before += "::" + old.typ // printed under this session's time zone
 	}
-	differs := fmt.Sprintf("format('%%s', %s) <> format('%%s', %s)", before, after)
+	differs := fmt.Sprintf("pg_catalog.format('%%s', %s) <> pg_catalog.format('%%s', %s)", before, after)
 	if today.builtin && strings.HasPrefix(today.typ, "numeric") && !strings.HasSuffix(today.typ, "[]") { // 1.5 and 1.50 are one value
 		differs = fmt.Sprintf("%s::numeric <> %s", old.quoted(), after)
 	}
 	changed, err := a.exists(ctx, staged+" WHERE "+differs)
 	if err == nil && !changed {
-		return session.Exec(ctx, a.conn, fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s", staged, old.quoted(), today.typ, after))
+		_, err := a.count(ctx, fmt.Sprintf("ALTER TABLE %s ALTER %s TYPE %s USING %s", staged, old.quoted(), today.typ, after))
+		return err
 	}
 	problem := fmt.Sprintf("column %s was of type %s and is of type %s now, which does not hold its values unchanged: rescue into a new table instead", old.quoted(), old.typ, today.typ)
 	if err != nil {
@@ -172,13 +221,12 @@ func (a *appender) convert(ctx context.Context, old, today column) error {
 	return errors.New(problem)
 }
 
-// removePresent deletes the staged rows that the target has, each as often as the target has it. Rows are compared as
-// text: some types have no equality, and others call different values equal. keys come from keysQuery.
+// removePresent deletes the staged rows that the target has, each as often as the target has it.
+// keys come from keysQuery.
 func (a *appender) removePresent(ctx context.Context, keys []string) (err error) {
-	digest := fmt.Sprintf("sha256(convert_to(ROW(%s)::text, getdatabaseencoding()))", strings.Join(names(a.stored()), ", "))
 	a.result.Present, err = a.count(ctx, fmt.Sprintf(`DELETE FROM %[1]s WHERE ctid IN (
 		SELECT id FROM (SELECT id, digest, row_number() OVER (PARTITION BY digest) FROM (SELECT ctid, %[3]s FROM %[1]s) s (id, digest)) s (id, digest, nth)
-		JOIN (SELECT %[3]s, count(*) FROM %[2]s GROUP BY 1) t (digest, copies) USING (digest) WHERE nth <= copies)`, staged, a.rows, digest))
+		JOIN (SELECT %[3]s, count(*) FROM %[2]s GROUP BY 1) t (digest, copies) USING (digest) WHERE nth <= copies)`, staged, a.rows, a.digest()))
 	if err != nil || a.AllowDuplicates {
 		return err
 	}
@@ -196,10 +244,11 @@ func (a *appender) insert(ctx context.Context, missing int64) error {
 	if a.SkipConflicts {
 		sql += " ON CONFLICT DO NOTHING"
 	}
-	err := a.withUserPath(ctx, func() (err error) {
-		a.result.Rows, err = a.count(ctx, sql)
-		return err
-	})
+	var err error
+	a.result.Rows, err = a.count(ctx, sql)
+	if state := sqlState(err); a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
+		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge by hand: %w", a.target(), err)
+	}
 	if state := sqlState(err); state == uniqueViolation || state == exclusionViolation {
 		return fmt.Errorf("a rescued row conflicts with a different row of %s, so nothing was written: "+
 			"--skip-conflicts keeps such rows as they are now and adds the others; without --append all rows go into a new table: %w", a.target(), err)
@@ -241,7 +290,8 @@ func (a *appender) disabling(ctx context.Context, query string, fn func() error)
 const (
 	// keysQuery returns, for each unique index on copied columns only, the condition under which it identifies a row.
 	keysQuery = `SELECT CASE WHEN indpred IS NOT NULL THEN 'false' WHEN to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' THEN 'true'
-			ELSE (SELECT string_agg('(' || pg_get_indexdef(indexrelid, k, false) || ') IS NOT NULL', ' AND ') FROM generate_series(1, indnkeyatts) k) END
+			ELSE (SELECT coalesce(string_agg('(' || pg_get_indexdef(indexrelid, k, false) || ') IS NOT NULL', ' AND '), 'true') FROM generate_series(1, indnkeyatts) k
+				WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND attnotnull)) END
 		FROM pg_index i WHERE indrelid = $1::oid AND indisunique AND indisvalid AND NOT EXISTS (
 			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum > 0 AND attname <> ALL (ARRAY[%s]::name[])
 				AND (attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR indexprs IS NOT NULL AND attnum IN (

@@ -13,11 +13,13 @@ import (
 
 // SQLSTATEs that get advice.
 const (
-	uniqueViolation       = "23505"
-	exclusionViolation    = "23P01"
-	insufficientPrivilege = "42501"
-	duplicateTable        = "42P07"
-	lockNotAvailable      = "55P03"
+	featureNotSupported    = "0A000"
+	uniqueViolation        = "23505"
+	exclusionViolation     = "23P01"
+	insufficientPrivilege  = "42501"
+	duplicateTable         = "42P07"
+	notInPrerequisiteState = "55000"
+	lockNotAvailable       = "55P03"
 )
 
 func sqlState(err error) string {

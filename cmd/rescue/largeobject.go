@@ -19,20 +19,25 @@ const oidColumnsQuery = `WITH RECURSIVE t(attname, typ, is_array) AS (
 // largeObjectChunk is how many bytes of a large object travel in one row.
 const largeObjectChunk = "262144"
 
-// chunksQuery reads the large objects that a subquery names. The last chunk of each is short, or empty, so equal chunks
-// mean equal sizes. The first chunk has the statements that restore the object's privileges and owner.
+// chunksQuery reads the referenced large objects. The last chunk of each is short, or empty, so equal chunks mean equal
+// sizes. The first chunk has the object's owner and grants, as pairs of a privilege and a role, which is empty for PUBLIC.
+// They are data, not statements: code of the source's users may have run in the source's session.
 const chunksQuery = `SELECT m.oid, start, lo_get(m.oid, start, ` + largeObjectChunk + `), CASE start WHEN 0 THEN
-		ARRAY(SELECT format('GRANT %%s ON LARGE OBJECT %%s TO %%s', privilege_type, m.oid, ` + granteeName + `) FROM aclexplode(lomacl) WHERE grantee <> lomowner)
-		|| format('ALTER LARGE OBJECT %%s OWNER TO %%s', m.oid, lomowner::regrole) END
+		ARRAY(SELECT ARRAY[privilege_type, coalesce(rolname::text, '')] FROM aclexplode(lomacl) LEFT JOIN pg_roles r ON r.oid = grantee WHERE grantee <> lomowner
+			UNION ALL SELECT ARRAY['OWNER', pg_get_userbyid(lomowner)::text]) END
 	FROM pg_largeobject_metadata m, generate_series(0, coalesce((SELECT pageno::bigint * (current_setting('block_size')::int / 4) + length(data)
 		FROM pg_largeobject WHERE loid = m.oid ORDER BY pageno DESC LIMIT 1), 0), ` + largeObjectChunk + `) start
-	WHERE m.oid IN (%s)`
+	WHERE m.oid IN (TABLE ` + referenced + `)`
+
+// referenced is a table on the source with the values of the oid columns.
+const referenced = "pg_temp.everpage_referenced"
 
 // restoreLargeObjects creates the objects that the target lacks, under their old OIDs, and never writes to the others.
 // Its verb is the level and its text the advice with which it reports one that differs.
 const restoreLargeObjects = `DECLARE
     changed text;
     c record;
+    pair text[];
     statement text;
 BEGIN
     SELECT string_agg(DISTINCT loid::text, ', ') INTO changed FROM pg_temp.everpage_large_objects LEFT JOIN pg_largeobject_metadata m ON m.oid = loid
@@ -43,8 +48,10 @@ BEGIN
     DELETE FROM pg_temp.everpage_large_objects WHERE loid IN (SELECT oid FROM pg_largeobject_metadata);
     PERFORM lo_create(loid) FROM pg_temp.everpage_large_objects WHERE start = 0;
     PERFORM lo_put(loid, start, data) FROM pg_temp.everpage_large_objects;
-    FOR c IN SELECT privileges FROM pg_temp.everpage_large_objects WHERE start = 0 LOOP
-        FOREACH statement IN ARRAY c.privileges LOOP
+    FOR c IN SELECT loid, privileges FROM pg_temp.everpage_large_objects WHERE start = 0 LOOP
+        FOREACH pair SLICE 1 IN ARRAY c.privileges LOOP
+            statement := format(CASE pair[1] WHEN 'SELECT' THEN 'GRANT SELECT ON LARGE OBJECT %%s TO %%s' WHEN 'UPDATE' THEN 'GRANT UPDATE ON LARGE OBJECT %%s TO %%s'
+                ELSE 'ALTER LARGE OBJECT %%s OWNER TO %%s' END, c.loid, CASE pair[2] WHEN '' THEN 'PUBLIC' ELSE quote_ident(pair[2]) END);
             BEGIN
                 EXECUTE statement;
             EXCEPTION WHEN undefined_object OR insufficient_privilege THEN
@@ -62,14 +69,19 @@ func (j *job) copyLargeObjects(ctx context.Context) error {
 	}
 	var selects []string
 	for _, c := range columns {
-		value := c[0] + "::oid"
+		value := c[0] + "::pg_catalog.oid"
 		if c[1] == "t" {
-			value = "unnest(" + c[0] + "::oid[])"
+			value = "pg_catalog.unnest(" + c[0] + "::pg_catalog.oid[])"
 		}
 		selects = append(selects, fmt.Sprintf("SELECT %s FROM %s", value, rowsOf(j.table.quoted(), j.table.partitioned)))
 	}
-	referenced := strings.Join(selects, " UNION ALL ")
-	count, err := session.Query(ctx, j.source.conn, "SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ("+referenced+")")
+	err = j.source.reading(ctx, j.table, func() error {
+		return session.Exec(ctx, j.source.conn, "CREATE TEMPORARY TABLE "+referenced+" AS "+strings.Join(selects, " UNION ALL "))
+	})
+	if err != nil {
+		return err
+	}
+	count, err := session.Query(ctx, j.source.conn, "SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN (TABLE "+referenced+")")
 	if err != nil {
 		return err
 	}
@@ -80,7 +92,7 @@ func (j *job) copyLargeObjects(ctx context.Context) error {
 	if err := j.sink.exec(ctx, "CREATE TEMPORARY TABLE "+chunks+" (loid oid, start bigint, data bytea, privileges text[]) ON COMMIT DROP"); err != nil {
 		return err
 	}
-	if _, err := j.sink.copy(ctx, chunks, []string{"loid", "start", "data", "privileges"}, fmt.Sprintf(chunksQuery, referenced)); err != nil {
+	if _, err := j.sink.copy(ctx, chunks, []string{"loid", "start", "data", "privileges"}, chunksQuery); err != nil {
 		return err
 	}
 	level, advice := "EXCEPTION", "rescue into another database, or keep the current contents with --skip-conflicts"

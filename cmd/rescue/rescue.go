@@ -18,7 +18,7 @@ import (
 // Request names the table and says how its rows are written. Names are in UTF-8.
 type Request struct {
 	Table string // NAME or SCHEMA.NAME, quoted as in SQL where needed
-	As    string // the name of the target table, unquoted; empty means NAME_rescued
+	As    string // the name of the target table, unquoted, in the source table's schema; empty means NAME_rescued
 
 	Append          bool // the target table exists
 	AllowDuplicates bool // append even if no unique key identifies the rows that the target already has
@@ -110,22 +110,29 @@ func begin(encoding string) string {
 END`)
 }
 
-// withUserPath runs fn under the session's own search path. Functions in the target's constraints and indexes may need it.
-func (j *job) withUserPath(ctx context.Context, fn func() error) error {
-	if err := j.sink.exec(ctx, "SET LOCAL search_path TO DEFAULT"); err != nil {
+// withUserPath runs fn under the session's own search path. Functions in constraints, indexes and views may need it.
+func withUserPath(exec func(sql string) error, fn func() error) error {
+	if err := exec("SET LOCAL search_path TO DEFAULT"); err != nil {
 		return err
 	}
 	if err := fn(); err != nil {
 		return err
 	}
-	return j.sink.exec(ctx, "SET LOCAL search_path = pg_catalog")
+	return exec("SET LOCAL search_path = pg_catalog")
+}
+
+// onRows runs fn, whose statements touch rows of the target, under the target's own search path.
+func (j *job) onRows(ctx context.Context, fn func() error) error {
+	return withUserPath(func(sql string) error { return j.sink.exec(ctx, sql) }, fn)
 }
 
 // copyRows copies the given columns of all rows into a table.
 func (j *job) copyRows(ctx context.Context, into string, columns []column) (rows int64, err error) {
-	err = j.withUserPath(ctx, func() (err error) {
-		rows, err = j.sink.copy(ctx, into, names(columns), j.table.query(columns))
-		return err
+	err = j.onRows(ctx, func() error {
+		return j.source.reading(ctx, j.table, func() (err error) {
+			rows, err = j.sink.copy(ctx, into, names(columns), j.table.query(columns))
+			return err
+		})
 	})
 	return rows, err
 }
@@ -163,10 +170,16 @@ const (
 // chooseName sets j.As. The default shortens the table's name where needed, never the suffix.
 func (j *job) chooseName(ctx context.Context) (err error) {
 	if given := j.As; given != "" {
-		if j.As, err = session.Encode(ctx, j.source.conn, given); err == nil && len(j.As) > maxName {
+		if j.As, err = session.Encode(ctx, j.source.conn, given); err != nil || j.As == j.table.name {
+			return err
+		}
+		switch j.As = strings.TrimPrefix(j.As, j.table.schema+"."); {
+		case j.As == "" || j.As != j.table.name && strings.Contains(j.As, "."):
+			return fmt.Errorf("--as %s is not a table name in schema %s: the rows go into the schema of the original", given, j.table.schema)
+		case len(j.As) > maxName:
 			return fmt.Errorf("the name %q is longer than %d bytes: choose a shorter one for --as", given, maxName)
 		}
-		return err
+		return nil
 	}
 	stem, err := j.source.shorten(ctx, j.table.name, maxName-len(suffix))
 	j.As = stem + suffix

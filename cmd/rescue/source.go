@@ -17,10 +17,7 @@ type source struct{ conn *pgconn.PgConn }
 
 // Connect opens the session that Script and Into read from. config is that of a superuser, with session.Params.
 func Connect(ctx context.Context, config *pgconn.Config, database string) (*pgconn.PgConn, error) {
-	c := config.Copy()
-	c.Database = database
-	delete(c.RuntimeParams, "search_path")
-	return pgconn.ConnectConfig(ctx, c)
+	return pgconn.ConnectConfig(ctx, session.ForDatabase(config, database))
 }
 
 // FindDatabase returns the one database that has a table of the given name.
@@ -62,6 +59,7 @@ type table struct {
 	oid, schema, name string
 	partitioned       bool
 	rowSecurity       bool
+	userPath          bool // it is read under the database's search path, which its functions need
 	columns           []column
 	readers           []string // roles that were granted SELECT
 	children          []string // by inheritance, not partitions
@@ -108,10 +106,25 @@ func (s *source) describe(ctx context.Context, typed string) (*table, error) {
 			return nil, err
 		}
 	}
-	if err := session.Exec(ctx, s.conn, "BEGIN; EXPLAIN "+t.query(t.columns)); err != nil {
+	// The planner expands the SQL functions of indexes and partition keys, even for a sequential scan.
+	plan := func() error { return session.Exec(ctx, s.conn, "EXPLAIN "+t.query(t.columns)) }
+	t.userPath = t.userPath || plan() != nil
+	if err := session.Exec(ctx, s.conn, "BEGIN"); err != nil {
+		return nil, err
+	}
+	if err := s.reading(ctx, t, plan); err != nil {
 		return nil, err
 	}
 	return t, s.checkRecoverable(ctx, t)
+}
+
+// reading runs fn under the search path that t needs. pg_catalog alone is better where it will do: values of regclass
+// and its like are then printed with their schemas.
+func (s *source) reading(ctx context.Context, t *table, fn func() error) error {
+	if !t.userPath {
+		return fn()
+	}
+	return withUserPath(func(sql string) error { return session.Exec(ctx, s.conn, sql) }, fn)
 }
 
 // find resolves a name by the search path. A table outside the search path is meant if no other table has its name.
@@ -128,7 +141,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
 		return nil, err
 	}
-	rows, err := session.Query(ctx, s.conn, `SELECT c.oid, nspname, relname, relkind = 'p', relrowsecurity, c.oid::regclass
+	rows, err := session.Query(ctx, s.conn, `SELECT c.oid, nspname, relname, relkind = 'p', relrowsecurity, c.oid::regclass, relkind = 'v'
 		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 		WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't'
 			AND CASE $1 WHEN '' THEN ARRAY[relname::text] = parse_ident($2) ELSE c.oid::text = $1 END ORDER BY nspname`, onPath[0][0], name)
@@ -141,7 +154,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 		return nil, fmt.Errorf("the name %s is ambiguous: write it with its schema, such as %s or %s", name, rows[0][5], rows[1][5])
 	}
 	r := rows[0]
-	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t"}, nil
+	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t", userPath: r[6] == "t"}, nil
 }
 
 func columnsOf(ctx context.Context, conn *pgconn.PgConn, oid string) ([]column, error) {

@@ -105,6 +105,11 @@ create table kinds (f float8, m money, x xml, a text[], c char(4), b bytea, i in
 insert into kinds values (0.1::float8 + 0.2, 12.34, 'a<b/>', array[null, 'NULL'], 'a', '\x00ff', '-1 day +2 hours', E'\\.\n\\! x\r''$do$', 'sales');
 create table nothing (); insert into nothing default values;
 create table "a table with a name of sixty-three bytes, which is the limit: é" as select 1 as a;
+create function inner_key(int) returns int immutable language sql as 'select $1';
+create function outer_key(int) returns int immutable language sql as 'select inner_key($1)';
+create table wrapped as select generate_series(1, 4) as a;
+alter function outer_key set search_path = public; create unique index on wrapped (outer_key(a)); alter function outer_key reset all;
+create table typed_days as select '03/04/2026' as day; create view days as select day::date from typed_days;
 create table migrated as select 1 as a, 2 as b;
 create function twice(int) returns int immutable language plpgsql as 'begin return $1 * 2; end';
 create function four_times(int) returns int immutable language plpgsql as 'begin return twice(twice($1)); end';
@@ -112,7 +117,7 @@ create table indexed as select 1 as a; alter function four_times set search_path
 
 // hostileSettings would each make a session that keeps them fail, or read or write other values.
 var hostileSettings = []string{
-	"role = owner", "extra_float_digits = -5", "xmloption = document", "array_nulls = off", "intervalstyle = sql_standard", "exit_on_error = on",
+	"role = owner", "datestyle = 'SQL, DMY'", "extra_float_digits = -5", "xmloption = document", "array_nulls = off", "intervalstyle = sql_standard", "exit_on_error = on",
 	"default_transaction_read_only = on", "default_transaction_isolation = serializable", "default_transaction_deferrable = on",
 	"session_preload_libraries = not_installed", "statement_timeout = 1", "idle_session_timeout = 1", "idle_in_transaction_session_timeout = 1",
 }
@@ -185,6 +190,8 @@ func (r *rescueScene) testRows(t *testing.T) {
 			t.Errorf("%+v: got rows %q, pg_dump has %q", c, got, want)
 		}
 	}
+	r.rescue(t, "days", "--as", "public.days_then", "--into", r.primary.URI("shop"))
+	r.want(t, "select day from days_then", "2026-04-03")
 	r.want(t, "select has_table_privilege('web', 'salaries_into', 'select')", "f")
 	if got := r.primary.MustSQL(t, "shop", "set role web", "select count(*) from notes_into")[0][0]; got != "0" {
 		t.Errorf("web reads %s rows of a rescued table that had row security", got)
@@ -213,6 +220,7 @@ func (r *rescueScene) testRefused(t *testing.T) {
 		t.Errorf("psql on the output of a failed rescue: %v", err)
 	}
 	r.want(t, "select to_regclass('event_count_rescued') is null", "t")
+	refused(t, r.node, 1, []string{"schema public"}, r.args("sales", "--as", "other.sales", "--file", "-")...)
 	refused(t, r.node, 1, []string{"exists"}, r.args("sales", "--file", file)...)
 	refused(t, r.node, 2, []string{"--table"}, r.args("sales", "--table", "notes", "--file", "-")...)
 }
@@ -251,6 +259,16 @@ func (r *rescueScene) testDuplicates(t *testing.T) {
 	refused(t, r.node, 1, []string{"numeric(10,1)"}, r.args("prices", r.appendTo("rounded")...)...)
 	r.rescue(t, "prices", r.appendTo("widened")...)
 	r.want(t, "select w::text from widened w", "(1,1.2500,7)")
+
+	r.primary.MustSQL(t, "shop", "delete from wrapped where a > 1", "create table computed (id int, price numeric(10, 2) generated always as (id) stored)",
+		"create table family (id int primary key); create table moved () inherits (family); insert into moved values (1)",
+		"create role writer login; create table inbox (id int primary key); insert into inbox values (0); grant insert on inbox to writer")
+	r.rescue(t, "wrapped", r.appendTo("wrapped")...)
+	r.want(t, "select count(*) from wrapped", "4")
+	refused(t, r.node, 1, []string{"generated"}, r.args("prices", r.appendTo("computed")...)...)
+	refused(t, r.node, 1, []string{"public.moved inherits"}, r.args("parents", r.appendTo("family")...)...)
+	r.rescue(t, "parents", "--into", strings.Replace(r.primary.URI("shop"), "postgres@", "writer@", 1), "--as", "inbox", "--append")
+	r.want(t, "select count(*) from inbox", "2")
 }
 
 func (r *rescueScene) testLargeObjects(t *testing.T) {
@@ -283,9 +301,10 @@ func (r *rescueScene) testChecks(t *testing.T) {
 	}
 	r.primary.MustSQL(t, "win1252", `update bytes set t = E'\x81\xe9'`)
 	refused(t, r.node, 1, []string{"unlogged table"}, append([]string{"bisect", "--from", r.before, "--database", "shop", "--query", "select count(*) from events"}, r.common...)...)
-	// An index that cannot be checked is neither right nor wrong.
-	run := r.node.Run(t.Context(), append([]string{"prove", "-o", "json", "--lsn", caughtUp(t, r.node, r.primary).String()}, r.common...)...)
-	if err := json.Unmarshal([]byte(run.Stdout), &proof); err != nil || run.Code != 1 || len(proof.Skipped) != 1 || len(proof.Failures) > 0 {
+	// An index that cannot be checked, and a query of unlogged rows, are neither right nor wrong.
+	run := r.node.Run(t.Context(), append([]string{"prove", "-o", "json", "--database", "shop", "--query", "select count(*) = 1000 from events",
+		"--lsn", caughtUp(t, r.node, r.primary).String()}, r.common...)...)
+	if err := json.Unmarshal([]byte(run.Stdout), &proof); err != nil || run.Code != 1 || len(proof.Skipped) != 2 || len(proof.Failures) > 0 {
 		t.Errorf("prove with an index whose function fails: %+v, %v", run, err)
 	}
 }

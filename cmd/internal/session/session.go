@@ -4,6 +4,7 @@
 package session
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"strconv"
@@ -46,12 +47,20 @@ func Params(major pg.Major) map[string]string {
 // lockTimeoutMS bounds a user's query. Nobody else works on a private clone, so a lock that is not granted soon never is.
 const lockTimeoutMS = 30_000
 
-// ForQuery returns a copy of config, which has Params, for running a query that the user wrote. Names are resolved by
-// the database's own search path, and views apply the row security policies of their owners.
-func ForQuery(config *pgconn.Config, database string) *pgconn.Config {
+// ForDatabase returns a copy of config, which has Params, for a session in which the database's own views and functions
+// mean what they meant on the source: it keeps the database's search path and its order of day and month.
+func ForDatabase(config *pgconn.Config, database string) *pgconn.Config {
 	c := config.Copy()
 	c.Database = database
 	delete(c.RuntimeParams, "search_path")
+	delete(c.RuntimeParams, "datestyle")
+	c.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error { return Exec(ctx, conn, "SET datestyle = ISO") }
+	return c
+}
+
+// ForQuery is ForDatabase for a query that the user wrote. Views apply the row security policies of their owners.
+func ForQuery(config *pgconn.Config, database string) *pgconn.Config {
+	c := ForDatabase(config, database)
 	delete(c.RuntimeParams, "lc_monetary")
 	c.RuntimeParams["row_security"] = "on"
 	c.RuntimeParams["lock_timeout"] = strconv.Itoa(lockTimeoutMS)
