@@ -94,18 +94,6 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	return cfg, nil
 }
 
-// ParseConfig is the driver's ParseConfig with errors that reveal no password.
-func ParseConfig(conninfo string) (*pgconn.Config, error) {
-	settings, err := parseSettings(conninfo)
-	if err != nil {
-		return nil, malformedConninfo(err)
-	}
-	if err := settings.checkPasswordPlacement(); err != nil {
-		return nil, err
-	}
-	return settings.config()
-}
-
 // config applies libpq's defaults to the settings. The driver quotes the connection string in its errors and hides
 // only some passwords there, so the quotation is removed.
 func (s connSettings) config() (*pgconn.Config, error) {

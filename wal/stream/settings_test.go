@@ -85,9 +85,6 @@ func TestErrorsOmitPasswords(t *testing.T) {
 		"postgresql://db/?password=a&SECRET", "postgresql://r:SECRET%zz@db/app", "postgresql://db?user=r&password=SECRET@x", "pg://r:SECRET@db/app?a=b c",
 		"dbname=postgresql://r:SECRET@db/app",
 	} {
-		if _, err := ParseConfig(conninfo); err == nil || strings.Contains(err.Error(), "SECRET") {
-			t.Errorf("ParseConfig of %q: %v", conninfo, err)
-		}
 		err := CheckConninfo(conninfo)
 		if err == nil {
 			_, err = parseConninfo(conninfo, Replication, "")
