@@ -34,7 +34,13 @@ func WithoutSecrets(b []byte) []byte {
 		return nil
 	}
 	lines := bytes.SplitAfter(b, []byte("\n"))
-	for i, line := range lines {
+	for i := 0; i < len(lines); i++ {
+		line := lines[i]
+		if n := hbaRecordLength(lines[i:]); n > 0 {
+			withoutHBASecrets(lines[i : i+n])
+			i += n - 1
+			continue
+		}
 		if !mayHaveSecret(line) {
 			continue
 		}
@@ -52,6 +58,44 @@ func WithoutSecrets(b []byte) []byte {
 		lines[i] = append(name[:len(name):len(name)], value...)
 	}
 	return bytes.Join(lines, nil)
+}
+
+// A record of pg_hba.conf, or a commented-out continuation of one, and its options that are secrets.
+var (
+	hbaRecord       = regexp.MustCompile(`^[ \t#]*(?:(?:local|host(?:no)?(?:ssl|gssenc)?)(?:[ \t]+[^=\s']|\\\r?\n)|(?:ldap|radius)[a-z]+=)`)
+	hbaSecret       = regexp.MustCompile(`\b(ldapbindpasswd|radiussecrets?)=(?:"[^"\n]*"|[^\s"#])+`)
+	hbaQuotedSecret = regexp.MustCompile(`"(ldapbindpasswd|radiussecrets?)=(?:[^"\n]|"")*"`)
+	continuation    = regexp.MustCompile(`\\\r?\n`)
+)
+
+// hbaRecordLength is the number of lines of the pg_hba.conf record that begins in the first one, or 0.
+func hbaRecordLength(lines [][]byte) int {
+	start := bytes.TrimLeft(lines[0], " \t#")
+	if len(start) == 0 || bytes.IndexByte([]byte("lhr"), start[0]) < 0 || !hbaRecord.Match(lines[0]) {
+		return 0
+	}
+	n := 1
+	for !bytes.Contains(lines[0], []byte("#")) && n < len(lines) && continuation.Match(lines[n-1]) { // a setting may follow a comment
+		n++
+	}
+	return n
+}
+
+// withoutHBASecrets cleans the lines of one record in place. A secret may be split by a continuation, so a record that
+// has one is joined; empty lines keep the numbers of the following ones.
+func withoutHBASecrets(lines [][]byte) {
+	record := bytes.Join(lines, nil)
+	if len(lines) > 1 {
+		record = continuation.ReplaceAll(record, nil)
+	}
+	clean := hbaSecret.ReplaceAll(hbaQuotedSecret.ReplaceAll(record, []byte("$1="+pg.LeftOut)), []byte("$1="+pg.LeftOut))
+	if clean = leaveOut(option, leaveOut(assigned, uriPassword.ReplaceAll(clean, []byte("$1@")))); bytes.Equal(clean, record) {
+		return
+	}
+	for i := range lines {
+		lines[i] = []byte("\n")
+	}
+	lines[0] = clean
 }
 
 // withoutCredentials rewrites a setting's quoted connection string without its credentials. What cannot be parsed, or
