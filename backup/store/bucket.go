@@ -41,9 +41,13 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 		problems = append(problems, Problem{What: what, Remedy: "add a rule that expires noncurrent versions (NoncurrentVersionExpiration)", Warning: true})
 	}
 	aborts := slices.ContainsFunc(rules, func(r types.LifecycleRule) bool { return r.AbortIncompleteMultipartUpload != nil })
-	if _, err := s.uploads(ctx, dirs[0]); !aborts && errors.Is(s3Error("list uploads", dirs[0], err), ErrAuth) {
+	uploads, err := s.uploads(ctx, dirs[0])
+	if len(uploads) > 0 {
+		_, err = s.lastPart(ctx, uploads[0])
+	}
+	if !aborts && errors.Is(s3Error("list uploads", dirs[0], err), ErrAuth) {
 		problems = append(problems, Problem{
-			What:   "the node may not list multipart uploads, so it cannot abort those that a killed node left behind",
+			What:   "the node may not list multipart uploads or their parts, so those that a killed node left behind are aborted late or never",
 			Remedy: "allow s3:ListBucketMultipartUploads, s3:ListMultipartUploadParts and s3:AbortMultipartUpload", Warning: true,
 		})
 	}

@@ -236,6 +236,26 @@ func TestSweepUploads(t *testing.T) {
 	}
 }
 
+func TestSweepWithoutListingParts(t *testing.T) {
+	began := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+	_, s := openFake(t, func(w http.ResponseWriter, r *http.Request) bool {
+		if r.URL.Query().Has("uploads") {
+			fmt.Fprintf(w, "<ListMultipartUploadsResult><Upload><Key>p/layers/a</Key><UploadId>1</UploadId><Initiated>%s</Initiated></Upload></ListMultipartUploadsResult>", began.Format(time.RFC3339))
+			return true
+		}
+		return s3test.Refuse(w, http.StatusForbidden, "AccessDenied", "")
+	}, "")
+	bucket := s.(*store.S3)
+	for age, holdsBack := range map[time.Duration]bool{time.Hour: true, 25 * time.Hour: false} {
+		if oldest, _ := bucket.SweepUploads(t.Context(), "layers/", began.Add(age)); oldest.IsZero() == holdsBack {
+			t.Errorf("after %s the oldest upload began at %v", age, oldest)
+		}
+	}
+	if got := fmt.Sprint(bucket.ReviewBucket(t.Context(), []string{"layers/"})); !strings.Contains(got, "s3:ListMultipartUploadParts") {
+		t.Error(got)
+	}
+}
+
 func TestURLErrorsOmitKeys(t *testing.T) {
 	for _, url := range []string{
 		"s3://id:hunter2@b/p", "s3://id:a/hunter2@b/p", "s3://id:1/hunter2@b/p", "s3://b/p?secret-key=hunter2", "s3://b/p?endpoint=https://id:hunter2@h",

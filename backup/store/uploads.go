@@ -21,6 +21,9 @@ type Sweeper interface {
 	SweepUploads(ctx context.Context, dir string, idleSince time.Time) (oldest time.Time, err error)
 }
 
+// longestUpload is how long an upload is presumed to make progress if its parts cannot be listed.
+const longestUpload = 24 * time.Hour
+
 // SweepUploads implements Sweeper. On AWS an object's modification time is the start of its multipart upload.
 func (s *S3) SweepUploads(ctx context.Context, dir string, idleSince time.Time) (oldest time.Time, err error) {
 	uploads, err := s.uploads(ctx, dir)
@@ -28,7 +31,10 @@ func (s *S3) SweepUploads(ctx context.Context, dir string, idleSince time.Time) 
 		began := aws.ToTime(u.Initiated)
 		if _, ours := s.uploading.Load(strings.TrimPrefix(aws.ToString(u.Key), s.opt.Prefix)); !ours && began.Before(idleSince) {
 			last, listErr := s.lastPart(ctx, u)
-			if listErr == nil && last.Before(idleSince) {
+			if listErr != nil { // a dead upload must not hold collection back for ever
+				last = began.Add(longestUpload)
+			}
+			if last.Before(idleSince) {
 				err = errors.Join(err, s.abort(ctx, u.Key, u.UploadId))
 				continue
 			}
