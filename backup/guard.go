@@ -13,7 +13,8 @@ import (
 )
 
 // ErrEmptyStore means that a store in use holds none of the cluster's objects.
-var ErrEmptyStore = errors.New("it is empty, although this cluster has written its backup there: mount it, or correct --store")
+var ErrEmptyStore = errors.New("it is empty, although this cluster has written its backup there: mount it, or correct --store; " +
+	"if that backup is lost, restart all nodes and run: everpage backup now --rebuild")
 
 // Guard is a store that refuses calls which would leave a hole in the backup. An unused store accepts writes once
 // it has passed an examination. A store in use must show a claim or a root: an empty one is an unmounted directory or a
@@ -21,6 +22,9 @@ var ErrEmptyStore = errors.New("it is empty, although this cluster has written i
 type Guard struct {
 	store.Store             // not a wrapper of another store
 	Used        func() bool // whether the cluster has written its backup there
+
+	WasEmpty atomic.Bool // set whenever the store was in use and empty
+	Seen     atomic.Bool // set once it has shown a claim or a root
 
 	trusted atomic.Bool
 
@@ -47,6 +51,7 @@ func (g *Guard) CheckPresent(ctx context.Context) error {
 	}
 	found, err := g.HasBackup(ctx)
 	if err == nil && !found {
+		g.WasEmpty.Store(true)
 		err = &store.Error{Op: "open", Name: g.String(), Kind: store.ErrUnavailable, Err: ErrEmptyStore}
 	}
 	return err
@@ -60,6 +65,7 @@ func (g *Guard) HasBackup(ctx context.Context) (bool, error) {
 			return false, err
 		}
 		if landmark != "" {
+			g.Seen.Store(true)
 			break
 		}
 	}

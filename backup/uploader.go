@@ -538,6 +538,10 @@ func (u *Uploader) begin(ctx context.Context, branch uint32, shard placement.Sha
 	next := &Manifest{Format: manifestFormat, Branch: branch, Shard: shard, Shards: u.opt.History.Shards(), SegmentBlocks: u.opt.History.SegmentBlocks(), Epoch: c.old.Epoch}
 	if c.old.Ref != "" {
 		m, err := u.manifest(ctx, c.key, c.old.Ref)
+		if errors.Is(err, store.ErrNotExist) {
+			c.manifest = next
+			return c, u.checkRebuild(ctx, c, err)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -549,6 +553,21 @@ func (u *Uploader) begin(ctx context.Context, branch uint32, shard placement.Sha
 	}
 	c.manifest = next
 	return c, nil
+}
+
+// checkRebuild decides whether a shard whose manifest is missing can start again with a base layer. If not, it returns an error that wraps missing.
+func (u *Uploader) checkRebuild(ctx context.Context, c *change, missing error) error {
+	if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
+		return err
+	}
+	if u.opt.Registry.Current(c.key.branch, c.key.shard).Ref != c.old.Ref { // it was replaced and collected
+		return missing
+	}
+	if _, whole := u.opt.History.Since(c.key.branch, c.key.shard); !whole && c.key.shard != placement.Metadata {
+		return fmt.Errorf("shard %d cannot be uploaded again, because some of its pages were only in the object store; everpage attach CONNINFO --new-history takes a new base backup: %w", c.key.shard, missing)
+	}
+	u.opt.Log.Warn("a manifest is missing in the object store; the shard is uploaded again", "branch", c.key.branch, "shard", c.key.shard)
+	return nil
 }
 
 // shrinks tells whether a shard is made anew though there is nothing to add: where main left its branch, and most of its layers lie below the horizon.

@@ -36,27 +36,38 @@ func newBackup(g *globals) *cobra.Command {
 				})
 			},
 		},
-		&cobra.Command{
-			Use: "now", Short: "Upload everything that is missing in the object store, and wait for it", Args: cobra.NoArgs,
-			Example: "  everpage backup now && everpage backup list",
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				client, err := g.client()
-				if err != nil {
-					return err
-				}
-				defer client.Close()
-				service, address, err := client.Backup(cmd.Context())
-				if err != nil {
-					return err
-				}
-				resp, err := service.BackupNow(cmd.Context(), &pb.BackupNowRequest{})
-				if err != nil {
-					return pageapi.CallError(address, err)
-				}
-				return printBackups(g, cmd.OutOrStdout(), resp)
-			},
-		},
+		newBackupNow(g),
 	)
+	return cmd
+}
+
+func newBackupNow(g *globals) *cobra.Command {
+	var rebuild bool
+	cmd := &cobra.Command{
+		Use: "now", Short: "Upload everything that is missing in the object store, and wait for it", Args: cobra.NoArgs,
+		Long: `Upload everything that is missing in the object store, and wait for it.
+
+A cluster that has a backup does not write to an empty object store, which may be an unmounted directory or a wrong URL. If the backup is really lost, restart
+all nodes with the empty --store and use --rebuild: the nodes upload all the history that they have.`,
+		Example: "  everpage backup now && everpage backup list\n  everpage backup now --rebuild",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			client, err := g.client()
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			service, address, err := client.Backup(cmd.Context())
+			if err != nil {
+				return err
+			}
+			resp, err := service.BackupNow(cmd.Context(), &pb.BackupNowRequest{Rebuild: rebuild})
+			if err != nil {
+				return pageapi.CallError(address, err)
+			}
+			return printBackups(g, cmd.OutOrStdout(), resp)
+		},
+	}
+	cmd.Flags().BoolVar(&rebuild, "rebuild", false, "the backup is lost: accept an empty object store, and upload everything again")
 	return cmd
 }
 

@@ -196,3 +196,47 @@ func TestDirectoryStore(t *testing.T) {
 		n.Must(t, "attach", uri("second", "postgres"), "--dry-run")
 	})
 }
+
+// TestRebuildLostBackup gives two nodes an empty store in place of their lost one, and recovers from it.
+func TestRebuildLostBackup(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "store")
+	args := []string{"--store", "file://" + dir, "--shards", "4", "--archive-every", "200ms", "--backup-every", "1s", "--replicas", "1"}
+	s, n := newPrimary(t), newNode(t, args...)
+	other := newNode(t, append(args, "--node", "node2", "--join", n.Address())...)
+	attach(t, n, s)
+	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
+	at := caughtUp(t, n, s)
+	eventually(t, "both nodes have shards", func() (bool, string) {
+		list := nodeList(t, n)
+		return len(list) == 2 && list[0].Full == 2 && list[1].Full == 2 && list[0].Joining+list[1].Joining == 0, fmt.Sprintf("%+v", list)
+	})
+	eventually(t, "the backup is complete", func() (bool, string) {
+		l := backupList(t, n)
+		return len(l.Branches) == 1 && l.Branches[0].Newest >= at, fmt.Sprintf("%+v", l)
+	})
+	want, _, err := n.Digest(t.Context(), at)
+	if err := errors.Join(err, s.Stop(t.Context(), pgtest.Fast), os.Rename(dir, dir+".lost")); err != nil { // no more WAL prompts an upload
+		t.Fatal(err)
+	}
+	refused(t, n, 5, []string{"backup now --rebuild"}, "backup", "now")
+	refused(t, n, 1, []string{"restart it"}, "backup", "now", "--rebuild")
+	if err := errors.Join(other.Stop(), n.Stop(), n.StartAgain(t.Context()), other.StartAgain(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the backup is rebuilt", func() (bool, string) { // the nodes may not have found each other yet
+		r := n.Run(t.Context(), "backup", "now", "--rebuild")
+		return r.Code == 0, r.Stderr
+	})
+	eventually(t, "the new backup is whole", func() (bool, string) {
+		r := n.Run(t.Context(), "verify")
+		return r.Code == 0, r.Stdout + r.Stderr
+	})
+	n.Kill9()
+	other.Kill9()
+	recovered := newNode(t, "--store", "file://"+dir, "--recover")
+	waitReadable(t, recovered, at)
+	if got, _, err := recovered.Digest(t.Context(), at); err != nil || got != want {
+		t.Errorf("the recovered pages: %x, %v, want %x", got, err, want)
+	}
+}

@@ -40,10 +40,11 @@ type BackendOptions struct {
 type Backend struct {
 	Objects *store.Counter // guarded and encrypted
 
-	opt     BackendOptions
-	guard   *backup.Guard
-	claimed atomic.Bool
-	away    error // why it did not answer when it was opened
+	opt        BackendOptions
+	guard      *backup.Guard
+	claimed    atomic.Bool
+	rebuilding atomic.Bool // while Rebuild claims an empty store
+	away       error       // why it did not answer when it was opened
 
 	mu       sync.Mutex
 	problems []store.Problem
@@ -61,7 +62,7 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	}
 	b := &Backend{opt: opt}
 	b.claimed.Store(string(claimed) == raw.String()+"\n")
-	b.guard = &backup.Guard{Store: raw, Used: func() bool { return b.claimed.Load() || opt.BackedUp() }}
+	b.guard = &backup.Guard{Store: raw, Used: func() bool { return !b.rebuilding.Load() && (b.claimed.Load() || opt.BackedUp()) }}
 	encrypted := store.Encrypt(b.guard, opt.Keys)
 	soon, cancel := context.WithTimeout(ctx, openPatience)
 	defer cancel()
@@ -147,6 +148,12 @@ func (b *Backend) record(problems []store.Problem) {
 	}
 	b.problems = problems
 }
+
+// CheckPresent returns an error that wraps backup.ErrEmptyStore if the store is in use and empty.
+func (b *Backend) CheckPresent(ctx context.Context) error { return b.guard.CheckPresent(ctx) }
+
+// Seen reports whether the node has seen a backup in the store since it started.
+func (b *Backend) Seen() bool { return b.guard.Seen.Load() }
 
 // Problems are those of the last examination.
 func (b *Backend) Problems() []store.Problem {

@@ -105,6 +105,7 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.watchStages(ctx) })
 	g.Go(func() error { return repeat(ctx, o.examine) })
 	g.Go(func() error { return repeat(ctx, o.claim) })
+	g.Go(func() error { return repeat(ctx, o.refill) })
 	g.Go(func() error { return repeat(ctx, o.purgeSecrets) })
 	return g.Wait()
 }

@@ -112,12 +112,26 @@ func joinText(a, b string) string {
 	return a + "; " + b
 }
 
-func (s *backupService) BackupNow(ctx context.Context, _ *pb.BackupNowRequest) (*pb.BackupsResponse, error) {
+func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest) (*pb.BackupsResponse, error) {
 	b, err := s.objects()
 	if err != nil {
 		return nil, err
 	}
-	if err := b.Uploader.Now(ctx); err != nil {
+	if err := b.Backend.CheckPresent(ctx); errors.Is(err, backup.ErrEmptyStore) {
+		if !req.Rebuild {
+			return nil, storeStatus(err)
+		}
+		for _, n := range s.n.clusterStatus(ctx).Nodes {
+			if h := n.GetHealth().GetStore(); n.Alive && (h == nil || h.BackupSeen) {
+				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still count on the lost backup: restart it with this release and the same --store, then try again", n.Name)
+			}
+		}
+	}
+	upload := b.Uploader.Now
+	if req.Rebuild {
+		upload = b.Rebuild
+	}
+	if err := upload(ctx); err != nil {
 		if st, _ := s.n.follow.Archive(); st.Err != nil && !errors.As(err, new(*store.Error)) {
 			err = fmt.Errorf("%w: WAL is not being archived: %v", err, st.Err)
 		}

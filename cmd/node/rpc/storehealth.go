@@ -18,6 +18,7 @@ func (n *Services) StoreHealth() *pb.StoreHealth {
 	}
 	archiveEvery, backupEvery := n.objects.Intervals()
 	h := &pb.StoreHealth{Problems: problemsToWire(n.objects.Backend.Problems()), ArchiveEverySeconds: archiveEvery.Seconds(), BackupEverySeconds: backupEvery.Seconds()}
+	h.BackupSeen = n.objects.Backend.Seen()
 	for _, s := range n.objects.Stalls() {
 		h.Stalls = append(h.Stalls, &pb.BackupStall{Stage: string(s.Stage), What: s.Stage.What(), Cause: pg.Text(s.Cause.Error()), Seconds: s.For.Seconds(), Overdue: s.Overdue})
 	}

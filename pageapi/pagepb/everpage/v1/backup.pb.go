@@ -467,6 +467,7 @@ func (x *StoreUsage) GetDownloadedBytes() uint64 {
 
 type BackupNowRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rebuild       bool                   `protobuf:"varint,1,opt,name=rebuild,proto3" json:"rebuild,omitempty"` // the backup is lost: accept an empty object store, and upload everything again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -499,6 +500,13 @@ func (x *BackupNowRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use BackupNowRequest.ProtoReflect.Descriptor instead.
 func (*BackupNowRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *BackupNowRequest) GetRebuild() bool {
+	if x != nil {
+		return x.Rebuild
+	}
+	return false
 }
 
 type SetRetentionRequest struct {
@@ -1597,8 +1605,9 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x05lists\x18\x05 \x01(\x04R\x05lists\x12\x1a\n" +
 	"\bfailures\x18\x06 \x01(\x04R\bfailures\x12%\n" +
 	"\x0euploaded_bytes\x18\a \x01(\x04R\ruploadedBytes\x12)\n" +
-	"\x10downloaded_bytes\x18\b \x01(\x04R\x0fdownloadedBytes\"\x12\n" +
-	"\x10BackupNowRequest\"L\n" +
+	"\x10downloaded_bytes\x18\b \x01(\x04R\x0fdownloadedBytes\",\n" +
+	"\x10BackupNowRequest\x12\x18\n" +
+	"\arebuild\x18\x01 \x01(\bR\arebuild\"L\n" +
 	"\x13SetRetentionRequest\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\"U\n" +

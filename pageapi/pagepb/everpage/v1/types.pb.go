@@ -597,6 +597,7 @@ type StoreHealth struct {
 	ExposedSecret       *StoreProblem          `protobuf:"bytes,3,opt,name=exposed_secret,json=exposedSecret,proto3" json:"exposed_secret,omitempty"` // a password that was found in the object store and is not known to be changed
 	ArchiveEverySeconds float64                `protobuf:"fixed64,4,opt,name=archive_every_seconds,json=archiveEverySeconds,proto3" json:"archive_every_seconds,omitempty"`
 	BackupEverySeconds  float64                `protobuf:"fixed64,5,opt,name=backup_every_seconds,json=backupEverySeconds,proto3" json:"backup_every_seconds,omitempty"`
+	BackupSeen          bool                   `protobuf:"varint,6,opt,name=backup_seen,json=backupSeen,proto3" json:"backup_seen,omitempty"` // the node has seen a backup there since it started
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -664,6 +665,13 @@ func (x *StoreHealth) GetBackupEverySeconds() float64 {
 		return x.BackupEverySeconds
 	}
 	return 0
+}
+
+func (x *StoreHealth) GetBackupSeen() bool {
+	if x != nil {
+		return x.BackupSeen
+	}
+	return false
 }
 
 // BackupStall is a stage of the backup that has work and makes no progress.
@@ -1023,13 +1031,15 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\vslots_error\x18\t \x01(\tR\n" +
 	"slotsError\x12.\n" +
 	"\x05store\x18\n" +
-	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\"\x9e\x02\n" +
+	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\"\xbf\x02\n" +
 	"\vStoreHealth\x120\n" +
 	"\x06stalls\x18\x01 \x03(\v2\x18.everpage.v1.BackupStallR\x06stalls\x125\n" +
 	"\bproblems\x18\x02 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\x12@\n" +
 	"\x0eexposed_secret\x18\x03 \x01(\v2\x19.everpage.v1.StoreProblemR\rexposedSecret\x122\n" +
 	"\x15archive_every_seconds\x18\x04 \x01(\x01R\x13archiveEverySeconds\x120\n" +
-	"\x14backup_every_seconds\x18\x05 \x01(\x01R\x12backupEverySeconds\"\x81\x01\n" +
+	"\x14backup_every_seconds\x18\x05 \x01(\x01R\x12backupEverySeconds\x12\x1f\n" +
+	"\vbackup_seen\x18\x06 \x01(\bR\n" +
+	"backupSeen\"\x81\x01\n" +
 	"\vBackupStall\x12\x14\n" +
 	"\x05stage\x18\x01 \x01(\tR\x05stage\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x14\n" +
