@@ -160,7 +160,7 @@ func (v *visit) findDatabase(ctx context.Context) (err error) {
 // demand describes the server for the session. A role that has lost nothing gets the moment as it was.
 func (v *visit) demand() (d Demand, notes []string) {
 	d = Demand{Moment: v.moment, Role: v.role.Name, Database: v.database.Name}
-	if v.today.lost(v.role.Oid, v.then, v.then) {
+	if v.today.mayHaveLost(v.role.Oid, v.then) {
 		r := v.today.restriction(v.then)
 		if d.Restrict = r.SQL; r.SQL != "" {
 			notes = append([]string{"rights have been revoked since then: owners, privileges and policies are reduced to those that still hold"}, r.Notes...)

@@ -88,6 +88,7 @@ type present struct {
 	at           place
 	took         time.Duration // to read them
 	losses       memo[comparison, bool]
+	doubts       memo[comparison, bool]
 	restrictions memo[*rights.State, rights.Restriction]
 }
 
@@ -99,6 +100,12 @@ type comparison struct {
 // lost reports whether a role has lost a right on the objects of then since before.
 func (t *present) lost(role pg.Oid, then, before *rights.State) bool {
 	lost, _ := t.losses.get(comparison{role, then, before}, func() (bool, error) { return rights.Lost(role, then, before, t.State), nil })
+	return lost
+}
+
+// mayHaveLost reports whether a new session of a role needs the restriction.
+func (t *present) mayHaveLost(role pg.Oid, then *rights.State) bool {
+	lost, _ := t.doubts.get(comparison{role, then, then}, func() (bool, error) { return rights.MayHaveLost(role, then, t.State), nil })
 	return lost
 }
 

@@ -173,6 +173,18 @@ var rightsCases = []rightsCase{
 	{name: "policy's function", setup: `grant all on t to u; create function f(int) returns bool language sql as 'select $1 < 3';
 		alter table t enable row level security; create policy p on t using (f(id)); create policy q on t using (id = 6)`,
 		change: "create or replace function f(int) returns bool language sql as 'select false'", probes: []string{"table t"}},
+	{name: "function of a policy's function", setup: `grant all on t to u; create function "Lim"() returns int language plpgsql as 'begin return 5; end';
+		create function b() returns int return "Lim"(); create function f(i int) returns bool language plpgsql as 'begin return i < B(); end';
+		alter table t enable row level security; create policy p on t using (f(id)); create policy q on t using (id = 6)`,
+		change: `create or replace function "Lim"() returns int language plpgsql as 'begin return 0; end'`, probes: []string{"table t"}},
+	{name: "function of a policy's operator", setup: `grant all on t to u; create function f(int, int) returns bool language sql as 'select $1 < $2';
+		create operator <<< (function = f, leftarg = int, rightarg = int); alter table t enable row level security; create policy p on t using (id <<< 3)`,
+		change: "create or replace function f(int, int) returns bool language sql as 'select false'", probes: []string{"table t"}},
+	{name: "other function", setup: `grant all on t to u; create function few(int) returns bool language sql as 'select $1 < 3'; create function sel() returns int return 1;
+		alter table t enable row level security; create policy p on t using (few(id))`,
+		change: "create or replace function sel() returns int return 2; revoke delete on t from u", probes: []string{"table t"}},
+	{name: "behind a superuser's view", setup: "grant select on t to g; create view w as table t; alter view w owner to g; create view x as table w; grant select on x to u",
+		change: "revoke all on t from g", probes: []string{"table x"}},
 	{name: "long policy", setup: "grant all on t to u", probes: []string{"table t"}, // whose tree is in the TOAST table
 		change: `alter table t enable row level security;
 		do $$begin execute (select format('create policy p on t using (id < 3 or v in (%s))', string_agg(quote_literal(md5(i::text)), ',')) from generate_series(1, 300) i); end$$`},
@@ -243,7 +255,15 @@ func testRightsOfToday(t *testing.T, major int) {
 	})
 	random := rand.New(rand.NewPCG(uint64(major), 1))
 	s.MustSQL(t, "shop", "create schema shuffled", `do $$begin for i in 0..11 loop execute format('create role r%s; create table shuffled.t%1$s (a int, b int)', i); end loop; end$$`,
-		"create table dropped as select 1 a", "create table kept as select 1 a", "create table grown as select 1 a", "grant select on dropped, kept, grown to reader, idle")
+		"create table dropped as select 1 a", "create table kept as select 1 a", "create table grown as select 1 a", "grant select on dropped, kept, grown to reader, idle",
+		`create table closed (a int) partition by list (a); create table closed1 partition of closed default partition by list (a);
+		create table closed2 partition of closed1 default; create table open (a int) partition by list (a); create table open1 partition of open default;
+		insert into closed values (1); insert into open values (1); grant select on closed, closed1, open, open1 to reader; grant select (a) on closed2 to reader`,
+		`create role other; create role others; grant others to other; create view unrelated as select 1; create table keyed (a int primary key references keyed);
+		alter view unrelated owner to other; alter table keyed owner to other; grant select on keyed to idle`,
+		`create role viewer login password 'secret'; create role outside; create role inside; grant select on kept to inside; create view inmost as table kept;
+		create view outmost as table inmost; alter view inmost owner to inside; alter view outmost owner to outside; grant select on inmost to outside;
+		grant select (a) on outmost to viewer`)
 	s.MustSQL(t, "shop", shuffleRights(random, major, 70)...)
 	attach(t, n, s)
 
@@ -266,7 +286,7 @@ func testRightsOfToday(t *testing.T, major int) {
 	s.MustSQL(t, "shop", "select pg_create_restore_point('then')")
 	run(func(c rightsCase) string { return c.change })
 	s.MustSQL(t, "shop", shuffleRights(random, major, 50)...)
-	s.MustSQL(t, "shop", "drop table dropped", "alter table grown add b int, enable row level security", "create policy p on grown using (b is null)")
+	s.MustSQL(t, "shop", "revoke all on closed from reader", "drop table dropped, closed1, open1", "alter table grown add b int, enable row level security", "create policy p on grown using (b is null)")
 	today := answers(s.Port(), "shop")
 	caughtUp(t, n, s)
 	h := newCloneHome(t, n)
@@ -291,6 +311,12 @@ func testRightsOfToday(t *testing.T, major int) {
 	if got := rowsOf(t, reader, "table dropped; select a + 1 from grown"); !slices.Equal(got, []string{"1"}) {
 		t.Errorf("a dropped table and one with a new column: %q", got)
 	}
+	// A dropped partition is bounded by its nearest surviving ancestor.
+	for table, want := range map[string]string{"closed1": permissionDenied, "closed2": permissionDenied, "open1": "1"} {
+		if got := rowsOf(t, reader, "select a from "+table); !slices.Equal(got, []string{want}) {
+			t.Errorf("the dropped partition %s: %q, want %s", table, got, want)
+		}
+	}
 
 	// A superuser sees the catalogs as they were.
 	if got := rowsOf(t, sessionAs(t, p.port, "postgres", "shop@then"), shuffledRights); !slices.Equal(got, then["shuffled"]) {
@@ -299,19 +325,21 @@ func testRightsOfToday(t *testing.T, major int) {
 
 	// A later revocation ends the role's sessions and no others. The next session does not get the server of before.
 	before := sessionAs(t, p.port, "reader", "shop@then")
-	s.MustSQL(t, "shop", "revoke select on kept from reader")
+	viewer := sessionAs(t, p.port, "viewer", "shop@then")
+	s.MustSQL(t, "shop", "revoke others from other; alter view unrelated owner to others; alter table keyed owner to others", "revoke select on kept from reader, inside")
 	caughtUp(t, n, s)
 	if got := rowsOf(t, sessionAs(t, p.port, "reader", "shop@then"), "table kept"); !slices.Equal(got, []string{permissionDenied}) {
 		t.Errorf("a session after the revocation reads %q", got)
 	}
-	for _, conn := range []*pgconn.PgConn{reader, before} {
+	for _, conn := range []*pgconn.PgConn{reader, before, viewer} {
 		if e, ok := errors.AsType[*pgconn.PgError](conn.WaitForNotification(withPatience(t))); !ok || e.Code != "42501" {
 			t.Errorf("a session from before the revocation ends with %v", e)
 		}
 	}
-	if got := rowsOf(t, idle, "table kept"); !slices.Equal(got, []string{"1"}) {
-		t.Errorf("another role's session reads %q", got)
-	}
 
 	t.Run("pg_hba.conf", func(t *testing.T) { testPrimaryHBA(t, n, s, p) })
+
+	if got := rowsOf(t, idle, "table kept"); !slices.Equal(got, []string{"1"}) { // last, so that it was checked meanwhile
+		t.Errorf("another role's session reads %q", got)
+	}
 }

@@ -7,10 +7,61 @@ import (
 	"everpage/wal/pg"
 )
 
-// Lost reports whether a role may have lost a right on the objects of then between the states before and after. It errs
-// on the side of true: what the role does through the views and functions of other owners counts, whether or not it
-// may use them.
+// Lost reports whether a role has lost a right on the objects of then between the states before and after. The rights
+// of the owners of views and functions count if the role has a privilege on these, or another such owner has.
 func Lost(role pg.Oid, then, before, after *State) bool {
+	return lost(role, then, before, after, before.usedBy(role, then))
+}
+
+// MayHaveLost is Lost, but errs on the side of true: all that runs with its owner's rights counts. A role can also reach
+// it without a privilege, through a trigger or a superuser's view.
+func MayHaveLost(role pg.Oid, then, today *State) bool {
+	return lost(role, then, then, today, then.definers(then))
+}
+
+// definers returns the objects of then that run something with their owners' rights in s.
+func (s *State) definers(then *State) map[objectID]object {
+	all := map[objectID]object{}
+	for id, was := range then.objects {
+		if o, _ := s.version(then, id); o.definer != 0 || was.definer != 0 {
+			o.definer |= was.definer
+			all[id] = o
+		}
+	}
+	return all
+}
+
+// usedBy returns the definers that a role can use, itself or through the owners of other ones.
+func (s *State) usedBy(role pg.Oid, then *State) map[objectID]object {
+	g, rest, used := s.graph(then), s.definers(then), map[objectID]object{}
+	actors, seen := slices.Collect(maps.Keys(g.of(role))), map[pg.Oid]bool{}
+	for i := 0; i < len(actors); i++ {
+		actor := actors[i]
+		if seen[actor] {
+			continue
+		}
+		seen[actor] = true
+		for id, o := range rest {
+			has := o.of(g.of(actor))
+			if id.catalog == pgClass {
+				for _, grants := range s.tableOf(then, id.oid).columnACLs {
+					has |= granted(g.of(actor), grants)
+				}
+			}
+			if has&o.definer == 0 {
+				continue
+			}
+			used[id] = o
+			delete(rest, id)
+			if id.oid >= firstNormalOid { // everybody can use built-in views, but they lead to no user's objects
+				actors = append(actors, o.owner, then.objects[id].owner)
+			}
+		}
+	}
+	return used
+}
+
+func lost(role pg.Oid, then, before, after *State, definers map[objectID]object) bool {
 	if after.Roles[role].Superuser {
 		return false
 	}
@@ -19,24 +70,17 @@ func Lost(role pg.Oid, then, before, after *State) bool {
 	for reached := range was.of(role) {
 		actors[reached] = true
 	}
+	for id, old := range definers {
+		actors[old.owner], actors[then.objects[id].owner] = true, true
+		if now, exists := after.version(then, id); exists && (old.owner != now.owner || now.invoker && !old.invoker) {
+			return true
+		}
+	}
 	type change struct{ old, now *access }
 	changes := map[change]bool{}
 	for id := range then.objects {
-		old, existed := before.lookup(id)
-		now, exists := after.lookup(id)
-		if then.objects[id].definer {
-			actors[then.objects[id].owner] = true
-		}
-		if !existed || !exists {
-			continue
-		}
-		if old.definer {
-			actors[old.owner] = true
-		}
-		if old.definer && old.owner != now.owner || now.invoker && !old.invoker {
-			return true
-		}
-		if old.key != now.key {
+		old, _ := before.version(then, id)
+		if now, exists := after.version(then, id); exists && old.key != now.key {
 			changes[change{old.access, now.access}] = true
 		}
 	}
@@ -64,12 +108,12 @@ func Lost(role pg.Oid, then, before, after *State) bool {
 		}
 	}
 	for oid := range then.tables {
-		old, now := before.tables[oid], after.tables[oid]
-		if old == nil || now == nil || old.columnACLs == nil && !now.rowSecurity {
+		_, exists := after.version(then, objectID{catalog: pgClass, oid: oid})
+		if !exists || before.tableOf(then, oid).columnACLs == nil && !after.tableOf(then, oid).rowSecurity {
 			continue
 		}
 		for actor := range actors {
-			if lostOnTable(before.viewOf(oid, actor, was), after.viewOf(oid, actor, is)) {
+			if lostOnTable(before.viewOf(then, oid, actor, was), after.viewOf(then, oid, actor, is)) {
 				return true
 			}
 		}
@@ -85,8 +129,9 @@ type view struct {
 	reach  reach
 }
 
-func (s *State) viewOf(table, role pg.Oid, g *graph) view {
-	return view{s.tables[table], s.objects[objectID{catalog: pgClass, oid: table}].access, s.Roles[role].Attributes, g.of(role)}
+func (s *State) viewOf(then *State, table, role pg.Oid, g *graph) view {
+	o, _ := s.version(then, objectID{catalog: pgClass, oid: table})
+	return view{s.tableOf(then, table), o.access, s.Roles[role].Attributes, g.of(role)}
 }
 
 // unfiltered reports whether row security does not apply to the role (check_enable_rls).

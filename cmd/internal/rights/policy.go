@@ -22,7 +22,7 @@ type rule struct {
 	command      byte
 	permissive   bool
 	using, check string
-	bodies       string // digests of the functions that the expressions call
+	bodies       string // digests of the functions that the expressions call, directly or not
 }
 
 // dependency is a row of pg_depend.
@@ -216,7 +216,7 @@ func (r *restrictor) lacks(d dependency) bool {
 		return true
 	}
 	if d.catalog == pgProc.oid {
-		return r.then.bodies[d.oid] != r.today.bodies[d.oid]
+		return r.then.functions.digest(d.oid) != r.today.functions.digest(d.oid)
 	}
 	today := cmp.Or(r.today.tables[d.oid], r.then.tables[d.oid])
 	return d.column > 0 && r.then.tables[d.oid].columnType(d.column) != today.columnType(d.column)

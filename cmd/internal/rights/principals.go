@@ -85,7 +85,7 @@ func newCast(then, today *State) *cast {
 	}
 	for id, old := range then.objects {
 		pairs[ownerPair{old.owner, old.owner}] = true
-		if now, exists := today.lookup(id); exists {
+		if now, exists := today.version(then, id); exists {
 			pairs[ownerPair{old.owner, now.owner}] = true
 		}
 	}

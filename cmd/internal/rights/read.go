@@ -3,7 +3,6 @@ package rights
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"math"
@@ -61,20 +60,24 @@ const (
 	pgAuthid      pg.Oid = 1260
 	pgAuthMembers pg.Oid = 1261
 	pgDepend      pg.Oid = 2608
+	pgInherits    pg.Oid = 2611
 	pgPolicy      pg.Oid = 3256
 )
+
+// firstNormalOid is the first OID of objects that initdb did not create.
+const firstNormalOid = 16384
 
 // Read reads the roles and databases at an LSN. Unless database is zero, it also reads the objects of that database, if
 // it exists.
 func Read(ctx context.Context, src datadir.Catalogs, at pg.LSN, database pg.Oid) (*State, error) {
 	s := &State{
 		Roles: map[pg.Oid]Role{}, members: map[pg.Oid]map[pg.Oid]relation{},
-		database: database, objects: map[objectID]object{}, tables: map[pg.Oid]*table{}, bodies: map[pg.Oid]string{},
+		database: database, objects: map[objectID]object{}, tables: map[pg.Oid]*table{}, functions: &functions{byOid: map[pg.Oid]function{}},
 	}
 	r := &reader{State: s, ctx: ctx, known: map[storedAccess]*access{}}
 	err := r.run(src, at, 0, r.roles, r.memberships, r.databases)
 	if _, exists := s.DatabaseByOid(database); exists && err == nil {
-		err = r.run(src, at, database, r.relations, r.columns, r.functions, r.policies, r.parameters, r.plainObjects)
+		err = r.run(src, at, database, r.relations, r.columns, r.procedures, r.policies, r.parameters, r.plainObjects)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not read the privileges at %s: %w", at, err)
@@ -208,8 +211,9 @@ func (r *reader) add(id objectID, k *kind, owner pg.Oid, acl []byte, o object) e
 var securityInvoker = regexp.MustCompile(`(?i)security_invoker=(t|y|on|1)`)
 
 func (r *reader) relations() error {
-	const required = "oid relowner relkind relname relrowsecurity relforcerowsecurity relhasrules relhastriggers"
-	return r.scan(pgClass.oid, required, "relacl reloptions", func(v row) error {
+	const required = "oid relowner relkind relname relrowsecurity relforcerowsecurity relhasrules relhastriggers relispartition"
+	partitions := map[pg.Oid]*table{}
+	err := r.scan(pgClass.oid, required, "relacl reloptions", func(v row) error {
 		k := tableKind
 		switch relkind := v[2][0]; {
 		case strings.IndexByte("iItc", relkind) >= 0: // indexes, TOAST tables and composite types
@@ -222,8 +226,25 @@ func (r *reader) relations() error {
 			k = maintainableKind
 		}
 		r.tables[v.oid(0)] = &table{name: v.name(3), rowSecurity: v.bool(4), forced: v.bool(4) && v.bool(5)}
-		o := object{definer: v.bool(6) || v.bool(7), invoker: v[2][0] == 'v' && securityInvoker.Match(v[9])}
-		return r.add(objectID{catalog: pgClass, oid: v.oid(0)}, k, v.oid(1), v[8], o)
+		if v.bool(8) && k != ownedKind {
+			partitions[v.oid(0)] = r.tables[v.oid(0)]
+		}
+		o := object{invoker: v[2][0] == 'v' && securityInvoker.Match(v[10])}
+		if v.bool(6) {
+			o.definer = privilegesOf("arwd")
+		} else if v.bool(7) {
+			o.definer = privilegesOf("awdD")
+		}
+		return r.add(objectID{catalog: pgClass, oid: v.oid(0)}, k, v.oid(1), v[9], o)
+	})
+	if err != nil || len(partitions) == 0 {
+		return err
+	}
+	return r.scan(pgInherits, "inhrelid inhparent", "", func(v row) error {
+		if t := partitions[v.oid(0)]; t != nil {
+			t.parent = v.oid(1)
+		}
+		return nil
 	})
 }
 
@@ -272,10 +293,13 @@ func (r *reader) policies() error {
 		return nil
 	})
 	for oid, p := range policies {
+		for _, function := range calledIn(p.using + p.check) { // pg_depend lacks those of operators
+			p.needs = append(p.needs, dependency{catalog: pgProc.oid, oid: function})
+		}
 		var bodies []string
 		for _, d := range p.needs {
 			if d.catalog == pgProc.oid {
-				bodies = append(bodies, r.bodies[d.oid])
+				bodies = append(bodies, r.functions.digest(d.oid))
 			}
 		}
 		slices.Sort(bodies)
@@ -288,14 +312,16 @@ func (r *reader) policies() error {
 	return err
 }
 
-func (r *reader) functions() error {
-	return r.scan(pgProc.oid, "oid proowner prosecdef", "proacl prosrc prosqlbody", func(v row) error {
-		const firstNormalOid = 16384
+func (r *reader) procedures() error {
+	return r.scan(pgProc.oid, "oid proowner prosecdef proname", "proacl prosrc prosqlbody", func(v row) error {
 		if v.oid(0) >= firstNormalOid {
-			digest := sha256.Sum256([]byte(string(v[4]) + expression(v[5])))
-			r.bodies[v.oid(0)] = string(digest[:])
+			r.functions.byOid[v.oid(0)] = function{name: v.name(3), source: string(v[5]), tree: expression(v[6])}
 		}
-		return r.add(objectID{catalog: pgProc, oid: v.oid(0)}, functionKind, v.oid(1), v[3], object{definer: v.bool(2), invoker: !v.bool(2)})
+		o := object{invoker: !v.bool(2)}
+		if v.bool(2) {
+			o.definer = functionKind.all
+		}
+		return r.add(objectID{catalog: pgProc, oid: v.oid(0)}, functionKind, v.oid(1), v[4], o)
 	})
 }
 

@@ -63,14 +63,10 @@ type restrictor struct {
 	notes       []string
 }
 
-// versions returns an object as it was and as it is. One that was dropped stays as it was.
+// versions returns an object as it was and as it is.
 func (r *restrictor) versions(id objectID) (old, now object) {
-	old = r.then.objects[id]
-	now, exists := r.today.lookup(id)
-	if !exists {
-		now = old
-	}
-	return old, now
+	now, _ = r.today.version(r.then, id)
+	return r.then.objects[id], now
 }
 
 // objects changes owners and ACLs, with one statement for the objects of a catalog that get the same.
@@ -154,8 +150,7 @@ func (r *restrictor) intersect(grants []grant, changed bool, owner pg.Oid, then,
 
 // columns changes the ACLs of a table's columns. A privilege on the table is one on each column.
 func (r *restrictor) columns(oid pg.Oid) {
-	was := r.then.tables[oid]
-	is := cmp.Or(r.today.tables[oid], was)
+	was, is := r.then.tables[oid], r.today.tableOf(r.then, oid)
 	for _, number := range keysOf(was.columnACLs, is.columnACLs) {
 		if number > 0 && was.columnType(number) == 0 { // added since
 			continue

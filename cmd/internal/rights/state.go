@@ -2,7 +2,7 @@
 // system catalogs without a server. Restrict produces the SQL that reduces a clone of the moment to the intersection.
 //
 // Objects are identified by OID. One that was dropped since keeps its privileges and policies of the moment, which are
-// then evaluated for the memberships that still exist.
+// then evaluated for the memberships that still exist. A dropped partition is bounded by its parent, if that still exists.
 package rights
 
 import (
@@ -18,11 +18,11 @@ type State struct {
 	Roles     map[pg.Oid]Role
 	Databases []Database
 
-	members  map[pg.Oid]map[pg.Oid]relation // direct memberships, by member and role
-	database pg.Oid                         // whose objects these are; zero if none were read
-	objects  map[objectID]object
-	tables   map[pg.Oid]*table
-	bodies   map[pg.Oid]string // digests of the bodies of user-defined functions
+	members   map[pg.Oid]map[pg.Oid]relation // direct memberships, by member and role
+	database  pg.Oid                         // whose objects these are; zero if none were read
+	objects   map[objectID]object
+	tables    map[pg.Oid]*table
+	functions *functions
 }
 
 // Role is a row of pg_authid.
@@ -108,9 +108,9 @@ type objectID struct {
 type object struct {
 	oid pg.Oid
 	*access
-	// definer is set if using the object runs something with its owner's rights: a SECURITY DEFINER function, a view
+	// definer has the privileges whose use runs something with the owner's rights: a SECURITY DEFINER function, a view
 	// that is not security_invoker, a rule, or the trigger of a foreign key.
-	definer bool
+	definer privileges
 	// invoker is set for a function or view that runs with the rights of its user.
 	invoker bool
 }
@@ -118,6 +118,7 @@ type object struct {
 // table holds what a relation has beyond an object's owner and privileges.
 type table struct {
 	name        string
+	parent      pg.Oid // of a partition
 	rowSecurity bool
 	forced      bool
 	policies    []policy
@@ -133,11 +134,35 @@ func (t *table) columnType(number int16) pg.Oid {
 	return t.columnTypes[number-1]
 }
 
-// lookup finds an object of another state in s. It reports false if the object was dropped.
-func (s *State) lookup(id objectID) (object, bool) {
-	o, ok := s.objects[id]
-	if !ok && id.catalog == pgParameterACL {
-		return object{access: newAccess(parameterKind, bootstrapSuperuser, nil)}, true
+// version returns an object of then as it is in s. One that was dropped stays as it was, and bound is false. But a
+// dropped partition has the owner and ACL of its nearest surviving ancestor, whose rows it holds.
+func (s *State) version(then *State, id objectID) (o object, bound bool) {
+	if o, ok := s.objects[id]; ok {
+		return o, true
 	}
-	return o, ok
+	o = then.objects[id]
+	switch id.catalog {
+	case pgParameterACL:
+		return object{access: newAccess(parameterKind, bootstrapSuperuser, nil)}, true
+	case pgClass:
+		for t := then.tables[id.oid]; t != nil && t.parent != 0; t = then.tables[t.parent] {
+			if parent, ok := s.objects[objectID{catalog: pgClass, oid: t.parent}]; ok {
+				o.access = parent.access
+				return o, true
+			}
+		}
+	}
+	return o, false
+}
+
+// tableOf is version for what else a relation has. A dropped partition loses its column privileges to its ancestor's ACL.
+func (s *State) tableOf(then *State, oid pg.Oid) *table {
+	if t := s.tables[oid]; t != nil {
+		return t
+	}
+	t := *then.tables[oid]
+	if _, bound := s.version(then, objectID{catalog: pgClass, oid: oid}); bound {
+		t.columnACLs = nil
+	}
+	return &t
 }
