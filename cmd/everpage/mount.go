@@ -58,7 +58,6 @@ served to the end.`,
 				o.Await = 5 * time.Second
 				short, cancel := context.WithTimeout(cmd.Context(), o.Await)
 				defer cancel()
-				//lint:ignore SA1019 for supervisors of earlier releases
 				if err := overlay.Await(short, o.Overlay); err != nil {
 					return err
 				}

@@ -52,6 +52,5 @@ func awaitFinished(ctx context.Context, d *overlay.Dir, limit time.Duration) err
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	//lint:ignore SA1019 for callers of earlier releases
 	return d.AwaitFinished(ctx)
 }
