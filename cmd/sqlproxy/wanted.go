@@ -1,6 +1,7 @@
 package sqlproxy
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -31,12 +32,13 @@ func truncated(name string) string {
 func parseWanted(parameters map[string]string) (w wanted, err error) {
 	defer func() { w.database = truncated(w.database) }()
 	w.user, w.zone = truncated(parameters["user"]), parameters["TimeZone"]
+	named := false // a moment, by the setting
 	for name, value := range parameters {
 		switch strings.ToLower(name) {
 		case "timezone":
 			w.zone = value
 		case atSetting: // as drivers send settings that they don't know
-			w.target = value
+			w.target, named = value, true
 		}
 	}
 	if w.user == "" {
@@ -61,7 +63,7 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 			taken = 2
 		}
 		if strings.EqualFold(name, atSetting) {
-			w.target = value
+			w.target, named = value, true
 		} else {
 			rest = append(rest, words[i:i+taken]...)
 		}
@@ -71,7 +73,10 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 		i += taken - 1
 	}
 	w.options = joinOptions(rest)
-	if w.target != "" || w.replication {
+	if named && strings.TrimSpace(w.target) == "" || !named && w.replication && strings.HasSuffix(strings.TrimSpace(w.database), "@") {
+		return w, &TargetError{errors.New("the moment is empty"), "Set everpage.at to a time, an LSN or the name of a restore point."}
+	}
+	if named || w.replication {
 		return w, nil
 	}
 	if at := strings.LastIndexByte(w.database, '@'); at >= 0 {

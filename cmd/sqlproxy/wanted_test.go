@@ -74,3 +74,15 @@ func TestWanted(t *testing.T) {
 		}
 	}
 }
+
+// An empty moment, as from an unset variable, does not mean the newest state.
+func TestEmptyMoment(t *testing.T) {
+	for _, replication := range []string{"false", "true"} {
+		for _, given := range [][2]string{{"options", "-c everpage.at="}, {"options", `--everpage.at=\ `}, {"everpage.at", ""}, {"database", "shop@"}} {
+			_, err := parseWanted(map[string]string{"user": "app", "replication": replication, given[0]: given[1]})
+			if _, ok := errors.AsType[*TargetError](err); !ok {
+				t.Errorf("%q with replication=%s: %v", given, replication, err)
+			}
+		}
+	}
+}
