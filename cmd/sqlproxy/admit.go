@@ -13,6 +13,12 @@ import (
 
 const hbaHint = "The option --hba FILE gives everpage sql rules of its own."
 
+// Reading today's rules costs a connection to the primary. Clients without a password can cause only few of these.
+const (
+	rulesReused  = time.Second            // how old the rules may be that ask for a password
+	refusalPause = 200 * time.Millisecond // before they are read again for a client that they refuse
+)
+
 // visit is a session whose role has logged in.
 type visit struct {
 	*session
@@ -35,16 +41,32 @@ func (p *Proxy) logIn(ctx context.Context, s *session, want wanted) (v *visit, e
 	if v.today, err = p.today(ctx, 0, now); err != nil {
 		return nil, err
 	}
-	if v.rules, err = p.caches.todayRules.get(now, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) }); err != nil {
-		return nil, err
-	}
 	v.role, _ = v.today.Role(want.user)
-	scramOnly, err := v.passwordRule(ctx, want.database)
+	ruleSince := func(since time.Time) (scramOnly bool, err error) {
+		if v.rules, err = p.caches.todayRules.get(since, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) }); err != nil {
+			return false, err
+		}
+		return v.passwordRule(ctx, want.database)
+	}
+	scramOnly, err := ruleSince(now.Add(-rulesReused))
+	if err != nil { // newer rules may admit it
+		select {
+		case <-ctx.Done():
+		case <-time.After(refusalPause):
+			scramOnly, err = ruleSince(now)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
 	if err := p.authenticate(s, want.user, v.role, scramOnly); err != nil {
 		return nil, err
+	}
+	if scramOnly, err = ruleSince(now); err != nil {
+		return nil, err
+	}
+	if scramOnly && hasMD5(v.role) {
+		return nil, fmt.Errorf("%w for user %q", errPassword, want.user)
 	}
 	if want.replication && !v.role.Replication && !v.role.Superuser {
 		return nil, &refusal{code: codePrivilege, message: "must be superuser or replication role to take a base backup"}

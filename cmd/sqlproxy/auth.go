@@ -34,7 +34,7 @@ func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnl
 	switch {
 	case role.CanLogin && role.Secret == "":
 		return errNoPassword
-	case strings.HasPrefix(role.Secret, "md5") && !scramOnly:
+	case hasMD5(role) && !scramOnly:
 		err = s.md5(user, role.Secret)
 	default:
 		stored, known := parseSecret(role.Secret)
@@ -51,6 +51,8 @@ func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnl
 	}
 	return err
 }
+
+func hasMD5(role rights.Role) bool { return strings.HasPrefix(role.Secret, "md5") }
 
 // parseSecret reads a role's SCRAM secret: SCRAM-SHA-256$ITERATIONS:SALT$STOREDKEY:SERVERKEY (parse_scram_secret).
 func parseSecret(secret string) (c scram.StoredCredentials, ok bool) {
