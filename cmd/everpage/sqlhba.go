@@ -43,10 +43,11 @@ func (h *hbaSource) rules(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, e
 		return nil, err
 	}
 	rules, err := hba.FromCluster(&state.Cluster)
-	current := state.Cluster.FilesKnown == datadir.AllFilesKnown
+	known := state.Cluster.FilesKnown
+	readable := known == datadir.AllFilesKnown || known == datadir.LastFilesKnown
 	const advice = "; let the role that follows the primary read its files, or name rules with --hba FILE"
 	switch {
-	case !today && (!current || err != nil): // the rules that were in force then are not known
+	case !today && (!readable || err != nil): // the rules that were in force then are not known
 		return nil, nil
 	case !today:
 	case errors.Is(err, hba.ErrNoFile):
@@ -54,7 +55,10 @@ func (h *hbaSource) rules(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, e
 		return nil, nil
 	case err != nil:
 		return nil, h.unusable("the primary's pg_hba.conf", err)
-	case !current:
+	case known == datadir.LastFilesKnown:
+		h.warn("the primary cannot be asked for its current pg_hba.conf, so the last known version applies; " +
+			"see the node's log for the cause, or name rules with --hba FILE")
+	case !readable:
 		h.warn("the primary's current pg_hba.conf is not known, so the last known version applies" + advice)
 	case len(rules.Missing()) > 0:
 		h.warn("the primary's pg_hba.conf refers to " + strings.Join(rules.Missing(), ", ") + ", which could not be read, so clients that depend on it are refused" + advice)

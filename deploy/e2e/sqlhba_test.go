@@ -95,6 +95,15 @@ func testPrimaryHBA(t *testing.T, n *nodetest.Node, s *pgtest.Server, p sqlProxy
 	if strings.Contains(p.log(), "WARN") {
 		t.Errorf("a warning although the rules are known:\n%s", p.log())
 	}
+
+	// The node keeps streaming, but can no longer ask for the file.
+	writeForServer(t, filepath.Join(s.DataDir(), "pg_hba.conf"), "local all all trust\nhost replication postgres 127.0.0.1/32 trust\n")
+	if err := s.Reload(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "a warning that the last known rules apply", func() (bool, string) {
+		return loginState(t, p.port, "ann", "shop@logins") == "ok" && strings.Contains(p.log(), "last known version applies") && strings.Contains(p.log(), "--hba"), p.log()
+	})
 }
 
 // Where the node may not read the primary's files, the rules of the base backup apply, or those of --hba.

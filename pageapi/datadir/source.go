@@ -67,9 +67,10 @@ type FilesKnown uint32
 
 // What is known of them.
 const (
-	FilesOfBackup FilesKnown = iota // they are those of the base backup
-	SettingsKnown                   // settings are those of the LSN; other files may be older
-	AllFilesKnown                   // they are those of the LSN
+	FilesOfBackup  FilesKnown = iota // they are those of the base backup
+	SettingsKnown                    // settings are those of the LSN; other files may be older
+	AllFilesKnown                    // they are those of the LSN
+	LastFilesKnown                   // they are the last that the primary reported, and it could not be asked for newer ones
 )
 
 // Database is a database's directory in its default tablespace.

@@ -90,20 +90,23 @@ func (c *Config) At(branch uint32, at pg.LSN) (files []ingest.ConfigFile, known,
 }
 
 // Ask has the cluster keep what the primary's configuration files say now, if the primary is there and they say something new that may count at an LSN.
-func (c *Config) Ask(ctx context.Context, branch uint32, at pg.LSN) {
+// It reports false if the primary may have newer files that count there.
+func (c *Config) Ask(ctx context.Context, branch uint32, at pg.LSN) (current bool) {
 	f := c.f
 	if k := c.known.Load(); k != nil && k.branch == branch && at < k.upTo { // at upTo itself newer ones may count: a server reads its files without writing WAL
-		return
+		return true
 	}
 	f.mu.Lock()
 	there := f.current == StateStreaming
 	f.mu.Unlock()
 	if !there {
-		return
+		return false
 	}
-	if err := c.ask(ctx, false); err != nil && ctx.Err() == nil {
+	err := c.ask(ctx, false)
+	if err != nil && ctx.Err() == nil {
 		f.log.Info("could not ask the primary for its configuration files", "error", err)
 	}
+	return err == nil
 }
 
 // ask is Ask where the primary is there. Unless all is to be asked, it is content if the primary has not read its files again since it was asked last. It does nothing while

@@ -42,7 +42,7 @@ type pages struct {
 	state  func() *fsm.State
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
 	files       func(branch uint32, at pg.LSN) (files []ingest.ConfigFile, known, partly bool, err error)
-	askForFiles func(ctx context.Context, branch uint32, at pg.LSN)
+	askForFiles func(ctx context.Context, branch uint32, at pg.LSN) (current bool)
 	// history is the descent of a timeline that a branch goes through.
 	history func(branch uint32, tli pg.TimelineID) (wal.History, bool)
 	// parent tells what a branch forked off and where.
@@ -316,10 +316,8 @@ func (p *pages) State(ctx context.Context, at pageapi.Position, files bool) (*pa
 		}
 	}
 	if files {
-		if at.Branch == p.main() {
-			p.askForFiles(ctx, at.Branch, at.LSN)
-		}
-		if err := p.configFiles(&st.Cluster, at); err != nil {
+		current := at.Branch != p.main() || p.askForFiles(ctx, at.Branch, at.LSN)
+		if err := p.configFiles(&st.Cluster, at, current); err != nil {
 			return nil, coded(err)
 		}
 	}
@@ -364,7 +362,7 @@ var objectReaders = map[redo.MetaKind]func(c *datadir.Cluster, id [2]uint32, val
 }
 
 // configFiles adds the configuration files.
-func (p *pages) configFiles(c *datadir.Cluster, at pageapi.Position) error {
+func (p *pages) configFiles(c *datadir.Cluster, at pageapi.Position, current bool) error {
 	files, known, partly, err := p.files(at.Branch, at.LSN)
 	for _, f := range files {
 		c.Files = append(c.Files, datadir.ConfigFile{Path: f.Path, Mode: fs.FileMode(f.Mode), Content: f.Content})
@@ -372,8 +370,10 @@ func (p *pages) configFiles(c *datadir.Cluster, at pageapi.Position) error {
 	switch {
 	case partly:
 		c.FilesKnown = datadir.SettingsKnown
-	case known:
+	case known && current:
 		c.FilesKnown = datadir.AllFilesKnown
+	case known:
+		c.FilesKnown = datadir.LastFilesKnown
 	}
 	return err
 }
