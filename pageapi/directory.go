@@ -70,7 +70,7 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	}
 	o.Timeline, o.Histories, o.WAL, o.Reason = reserved.Timeline, reserved.Histories, tail, "restored by everpage at "+s.LSN().String()
 	if o.InPlace {
-		o.Reason = datadir.InPlaceReason + " at " + s.LSN().String()
+		o.Reason, o.Planned = datadir.InPlaceReason(pg.LSN(reserve.ForkLsn)), reserved.Planned
 	}
 	return nil
 }

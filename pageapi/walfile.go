@@ -21,9 +21,16 @@ const probeWait = 5 * time.Second
 func (c *Client) WALFile(ctx context.Context, branch uint32, name string, w io.Writer) error {
 	content, err := c.FetchWAL(ctx, branch, name)
 	if err == nil {
-		_, err = w.Write(content)
+		_, err = w.Write(content.Data)
 	}
 	return err
+}
+
+// WALContent is a WAL file as the nodes have it.
+type WALContent struct {
+	Data []byte
+	// Abandoned counts the bytes at the end of a segment that lie beyond a fork of main's line. It is 0 if a branch was named.
+	Abandoned int
 }
 
 // FetchWAL returns what a WAL archive would have under a name: a segment, or a timeline's history. An unfinished segment
@@ -31,18 +38,18 @@ func (c *Client) WALFile(ctx context.Context, branch uint32, name string, w io.W
 //
 // A NotFound error means that there is no such WAL yet, according to all nodes or to one that streams from the primary.
 // After any other error more WAL may exist; what the reachable nodes have, if anything, is then returned with the error.
-func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) ([]byte, error) {
+func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) (WALContent, error) {
 	if name == wal.HistoryName(1) { // PostgreSQL asks for it at every promotion
-		return nil, Errorf(NotFound, "timeline 1 has no history file")
+		return WALContent{}, Errorf(NotFound, "timeline 1 has no history file")
 	}
 	short, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
 	if _, err := c.Map(short); err != nil { // it names all nodes
-		return nil, err
+		return WALContent{}, err
 	}
 	nodes, err := c.seedNodes()
 	if err != nil {
-		return nil, err
+		return WALContent{}, err
 	}
 	ctx, cancel = context.WithCancel(ctx)
 	defer cancel()
@@ -59,7 +66,7 @@ func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) ([]by
 			break
 		}
 	}
-	return s.best, s.err()
+	return WALContent{s.best, s.abandoned}, s.err()
 }
 
 type probed struct {
@@ -85,34 +92,37 @@ func probeAll(ctx context.Context, c *Client, nodes []*node) <-chan probed {
 }
 
 // readWALFile reads a file from one node. certain reports that the node knows of no other that may be far ahead of it.
-func readWALFile(ctx context.Context, n *node, branch uint32, name string) (content []byte, certain bool, err error) {
+func readWALFile(ctx context.Context, n *node, branch uint32, name string) (content WALContent, certain bool, err error) {
 	s, err := pb.NewAdminServiceClient(n.conn).ReadWALFile(ctx, &pb.ReadWALFileRequest{Branch: branch, Name: name})
 	for err == nil {
 		var m *pb.ReadWALFileResponse
 		if m, err = s.Recv(); err == nil {
-			content, certain = append(content, m.Data...), m.EndLsn == 0
+			content, certain = WALContent{append(content.Data, m.Data...), int(m.AbandonedBytes)}, m.EndLsn == 0
 		}
 	}
 	if errors.Is(err, io.EOF) {
 		return content, certain, nil
 	}
-	return nil, status.Code(err) == codes.NotFound, err
+	return WALContent{}, status.Code(err) == codes.NotFound, err
 }
 
 // walSearch combines the nodes' answers about one file.
 type walSearch struct {
-	name     string
-	best     []byte
-	used     int  // length of best without its padding
-	finished bool // nothing can be added to best
-	certain  bool
+	name      string
+	best      []byte
+	used      int // length of best without its padding
+	abandoned int
+	finished  bool // nothing can be added to best
+	certain   bool
 
 	missing     error   // of a node that has not received the file yet
 	removed     []error // of nodes that should have the file and cannot read it
 	unreachable []error
 }
 
-func (s *walSearch) add(n *node, content []byte, certain bool, err error) {
+func (s *walSearch) add(n *node, answer WALContent, certain bool, err error) {
+	content := answer.Data
+	s.abandoned = max(s.abandoned, min(answer.Abandoned, len(content)))
 	s.certain = s.certain || certain
 	switch status.Code(err) {
 	case codes.OK:

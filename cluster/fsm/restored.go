@@ -84,10 +84,18 @@ func (s *State) reclaimable() pg.TimelineID {
 	return tli
 }
 
-// WantsReclaim reports whether ReserveTimeline.Reclaim may be set and can make a difference. It is left out otherwise,
-// so that older releases can still read the log.
-func (s *State) WantsReclaim() bool {
-	return s.AllKnow(TimelineFormat) && (len(s.Restored) > maxRestored/2 || slices.ContainsFunc(s.Restored, Restored.clone))
+// WantsReclaim reports whether ReserveTimeline.Reclaim may be set and is worth it. Older releases cannot read a log that
+// has it, so while nodes may still go back it is used only to save a record, or many history files.
+func (s *State) WantsReclaim(inPlace bool) bool {
+	const margin = 100 // of records, for reservations that are under way; and of history files
+	switch {
+	case !s.AllKnow(TimelineFormat):
+		return false
+	case s.Format >= TimelineFormat:
+		return true
+	}
+	endangered := s.Restored[:max(0, len(s.Restored)-(maxRestored-margin))]
+	return slices.ContainsFunc(endangered, Restored.inPlace) || inPlace && int64(s.NextTimeline)-int64(s.reclaimable()) > margin
 }
 
 // Copy is the copy that was given a timeline, if it left a branch there: a promoted standby may take a number that was reserved for a copy.

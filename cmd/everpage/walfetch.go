@@ -12,6 +12,7 @@ import (
 
 	"everpage/cmd/everpage/internal/walrestore"
 	"everpage/cmd/values"
+	"everpage/pageapi"
 )
 
 // The exit codes of wal fetch. PostgreSQL takes every code up to 125 for a missing file, and stops at a higher one.
@@ -43,7 +44,8 @@ The newest segment comes with as much WAL as any node has. WAL that the server a
 PostgreSQL runs the command in its data directory, where standby.signal tells the two uses apart:
 
 A standby gets what the reachable nodes have, without waiting for the others. Every failure has exit code 1, so the standby
-keeps running and can be promoted. An unfinished segment is written straight to pg_wal, also with exit code 1.
+keeps running and can be promoted. An unfinished segment is written straight to pg_wal, also with exit code 1. It gets no
+WAL from beyond a fork that main has taken, unless it sets recovery_target_timeline or --branch names a branch.
 
 For a recovery, and outside of a server, the exit code is 1 only if there is no such file yet, according to all nodes or to
 one that streams from the primary. While that is unknown the command retries for as long as --wait says. Any other failure
@@ -63,7 +65,7 @@ has exit code 126, upon which PostgreSQL stops instead of opening too early.`,
 			defer client.Close()
 			r := walrestore.Request{
 				Caller: walrestore.CallerOf(args[1]), Name: args[0], Path: args[1], Wait: wait,
-				Fetch: func(ctx context.Context) ([]byte, error) { return client.FetchWAL(ctx, number, args[0]) },
+				Fetch: func(ctx context.Context) (pageapi.WALContent, error) { return client.FetchWAL(ctx, number, args[0]) },
 				Warn:  func(err error) { fmt.Fprintln(os.Stderr, "everpage: warning:", err) },
 			}
 			return r.Run(cmd.Context())

@@ -114,8 +114,22 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 	if err := behind.Stop(ctx, pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}
+	// These two look for a newer timeline at their start, when there is none. Their first fetch of a segment after the
+	// backup's is held back until the cluster follows the restored primary.
+	gate := filepath.Join(sharedDirectory(t), "open")
+	lagging := map[string]*pgtest.Server{}
+	primary.MustSQL(t, "postgres", "checkpoint")
+	held := finishSegment(t, primary)
+	caughtUp(t, n, primary)
+	for _, timeline := range []string{"latest", "current"} {
+		dir := filepath.Join(t.TempDir(), timeline)
+		n.Must(t, "restore", dir, "--standby", "--quiet")
+		command := fmt.Sprintf(`case %%f in *.history|%s) ;; *) until [ -e %s ]; do sleep 0.2; done;; esac; %s`, held, gate, fetchCommand(n.Address()))
+		lagging[timeline] = mustOpenDirectory(t, dir, 0, map[string]string{"restore_command": command, "recovery_target_timeline": timeline})
+	}
 	h := newCloneHome(t, n)
-	for round, timeline := range []uint32{2, 4} {
+	var firstFork string
+	for round, timeline := range []uint32{2, 6} {
 		primary.MustSQL(t, "postgres", fmt.Sprintf("insert into log values (%d)", round+1))
 		good := caughtUp(t, n, primary).String()
 		primary.MustSQL(t, "postgres", "delete from log")
@@ -123,13 +137,23 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 		waitArchived(t, primary)
 		caughtUp(t, n, primary)
 		if round == 0 {
+			firstFork = good
 			bin, err := pgtest.Fetch(ctx, primary.Major())
 			if err != nil {
 				t.Fatal(err)
 			}
 			h.create(t, "look", "--lsn", good, "--pg-bin", bin)
 		} else {
+			// Timeline 3 is a plain copy's, 4 is never started, and 5 is tried on another port, where it archives its history.
 			n.Must(t, "restore", filepath.Join(t.TempDir(), "copy"), "--lsn", good, "--quiet")
+			n.Must(t, "restore", filepath.Join(t.TempDir(), "unused"), "--in-place", "--lsn", good, "--quiet")
+			dir := filepath.Join(t.TempDir(), "tried")
+			n.Must(t, "restore", dir, "--in-place", "--lsn", good, "--quiet")
+			tried := mustOpenDirectory(t, dir, 0, nil)
+			waitArchived(t, tried)
+			if err := tried.Stop(ctx, pgtest.Immediate); err != nil {
+				t.Fatal(err)
+			}
 		}
 		dir := filepath.Join(t.TempDir(), "primary")
 		n.Must(t, "restore", dir, "--in-place", "--lsn", good, "--quiet")
@@ -142,6 +166,15 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 	primary.MustSQL(t, "postgres", "insert into log values (100)")
 	caughtUp(t, n, primary)
 	const rows = "3 rows, sum 103"
+
+	if err := os.WriteFile(gate, nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	waitDigest(t, "a lagging standby", lagging["latest"], primary)
+	eventually(t, "a standby that is pinned to timeline 1 replays the delete", func() (bool, string) {
+		got, err := lagging["current"].Value(ctx, "postgres", "select count(*) = 0 and pg_last_wal_replay_lsn() > '"+firstFork+"' from log")
+		return got == "t", fmt.Sprintf("%q, error %v; log: %s", got, err, lagging["current"].LogTail())
+	})
 
 	// The last checkpoint is still the one that the restore wrote.
 	dir := filepath.Join(t.TempDir(), "standby")
@@ -160,7 +193,7 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 		for i := range histories {
 			histories[i] = filepath.Base(histories[i])
 		}
-		if want := []string{"00000002.history", "00000003.history", "00000004.history"}; !slices.Equal(histories, want) {
+		if want := []string{"00000002.history", "00000003.history", "00000004.history", "00000005.history", "00000006.history"}; !slices.Equal(histories, want) {
 			t.Errorf("%s has %v, want %v", dir, histories, want)
 		}
 	}
@@ -169,7 +202,7 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 			t.Errorf("a recovery from %s: %q, want %q; error: %v", name, got, rows, err)
 		}
 	}
-	refused(t, n, 1, nil, "wal", "fetch", "00000005.history", filepath.Join(t.TempDir(), "history"))
+	refused(t, n, 1, nil, "wal", "fetch", "00000007.history", filepath.Join(t.TempDir(), "history"))
 }
 
 // A standby that could not start is not written, and one that has to wait says why.

@@ -8,9 +8,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// InPlaceReason begins the last line in the history of a restore in place. Releases that did not archive that file
-// wrote "restored by everpage" instead.
-const InPlaceReason = "restored in place by everpage"
+// InPlaceReason ends the history of a restore in place. Releases that did not archive that file wrote "restored by
+// everpage" instead.
+func InPlaceReason(fork pg.LSN) string { return "restored in place by everpage at " + fork.String() }
 
 func (b *builder) history(tli pg.TimelineID, content []byte) error {
 	return b.static("pg_wal/"+wal.HistoryName(tli), content)
@@ -41,6 +41,10 @@ func (b *builder) inPlaceHistories(content []byte) error {
 			break
 		}
 		other := b.o.Histories[tli]
+		if planned := b.o.Planned[tli]; len(planned) > 0 && tli > archived {
+			other = planned // the very bytes that the archive may have
+			b.maybeArchived = tli
+		}
 		if len(other) == 0 || own.Member(tli) {
 			other = own.File(tli)
 		}
@@ -56,4 +60,26 @@ func (b *builder) inPlaceHistories(content []byte) error {
 			"stops at the first one that is missing: copy those that it lacks from pg_wal/*.history", strings.Join(unarchived, ", ")))
 	}
 	return nil
+}
+
+// tolerateArchived returns the override that keeps history files from blocking the archiver. Whether the archive has
+// those that a restore which was never followed has marked is unknown. It needs them, but many commands fail on a file
+// that exists.
+func (b *builder) tolerateArchived(source map[string]string) []override {
+	command := source["archive_command"]
+	if b.maybeArchived == 0 || source["archive_library"] != "" {
+		return nil
+	}
+	last := wal.HistoryName(b.maybeArchived)
+	if command == "" || strings.Contains(command, pg.LeftOut) {
+		b.tree.Notes = append(b.tree.Notes, fmt.Sprintf("an earlier restore in place may have archived the history files up to %s: for each that your archive has, "+
+			"remove the .ready file from pg_wal/archive_status, or it could block the archiver", last))
+		return nil
+	}
+	if _, rest, ok := strings.Cut(command, `trap "exit 0" EXIT;; esac; `); ok && strings.HasPrefix(command, "case %f in *.history) expr") {
+		command = rest // without the guard of an earlier restore, which this one covers
+	}
+	guard := fmt.Sprintf(`case %%f in *.history) expr %%f "<=" %s >/dev/null && trap "exit 0" EXIT;; esac; `, last)
+	return []override{{"archive_command", guard + command,
+		fmt.Sprintf("an earlier restore in place may have archived the history files up to %s, which must not block the archiver; undo this once the archive has them all", last)}}
 }

@@ -6,7 +6,7 @@ var recoveryTargets = []string{"recovery_target", "recovery_target_lsn", "recove
 // recoverySettings returns the overrides that control the copy's recovery. source holds the source's settings.
 func (b *builder) recoverySettings(source map[string]string) (out []override) {
 	if b.o.Standby == nil {
-		return nil
+		return b.tolerateArchived(source)
 	}
 	for _, name := range recoveryTargets {
 		if source[name] != "" {

@@ -32,6 +32,9 @@ type Options struct {
 	Standby *Standby
 	// Histories are the history files of the timelines that primaries of the system have used, as far as they are known.
 	Histories map[pg.TimelineID][]byte
+	// Planned are the history files of earlier restores in place that the cluster has not followed. Their servers may
+	// have been started elsewhere, and have archived them.
+	Planned map[pg.TimelineID][]byte
 	// Reason stands in the new history file, for people.
 	Reason string
 	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs Configuration.
@@ -174,6 +177,8 @@ type builder struct {
 	seen    map[string]bool
 	missing map[pg.RelFileLocator]bool
 	patches map[pg.RelFork][]patch
+
+	maybeArchived pg.TimelineID // up to which history files are marked for the archiver, though the archive may have them
 
 	subscriptions bool // pg_subscription has pages
 }

@@ -81,6 +81,24 @@ func (f Files) Segment(ctx context.Context, branch uint32, name string, send fun
 	return f.segment(ctx, branch, name, 0, func(end, _ pg.LSN, piece []byte) error { return send(end, piece) })
 }
 
+// Abandoned returns how many bytes at the end of a segment are not on main's line: they lie beyond the point where main
+// left the segment's timeline, or main does not descend from that timeline.
+func (f Files) Abandoned(name string) uint32 {
+	s := f.cluster.State()
+	size := wal.SegmentSize(s.SystemOf(0).WALSegmentSize)
+	if s.Branch(0) == nil || !size.Valid() {
+		return 0
+	}
+	g, nameErr := wal.ParseSegmentName(name, size)
+	h, err := HistoryOf(s.Branch(0))
+	if nameErr != nil || err != nil || g.Timeline == h.Timeline {
+		return 0
+	}
+	_, left, _ := h.Range(g.Timeline) // 0 if it is no ancestor
+	end := size.Start(g.Number + 1)
+	return uint32(end - min(end, max(left, size.Start(g.Number))))
+}
+
 // Part reads what there is of a segment from an LSN on, and nothing that is not written yet.
 func (f Files) Part(ctx context.Context, branch uint32, name string, from pg.LSN, send func(at pg.LSN, piece []byte) error) error {
 	return f.segment(ctx, branch, name, from, func(_, at pg.LSN, piece []byte) error { return send(at, piece) })
@@ -137,6 +155,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	case spool != nil, progress.Readable < c.end: // the files may have more, or nothing but zeros
 		c.told = max(progress.Readable, c.start+1)
 	}
+	c.needed = max(c.needed, min(c.known, progress.Readable))
 	if err := f.stored(ctx, &c, b, g, system); !wal.IsEnd(err) {
 		return err
 	}

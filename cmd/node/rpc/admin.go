@@ -216,24 +216,6 @@ func damagedToWire(list []damage.Relation) (out []*pb.DamagedRelation) {
 	return out
 }
 
-func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequest) (*pb.ReserveTimelineResponse, error) {
-	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, &command.ReserveTimeline{
-		Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed,
-		Reclaim: a.n.cluster.State().WantsReclaim(),
-	})
-	if err != nil {
-		return nil, adminError(err)
-	}
-	resp := &pb.ReserveTimelineResponse{Timeline: tli, Histories: map[uint32][]byte{}}
-	s := a.n.cluster.State()
-	for _, b := range s.Branches {
-		if s.SameHistory(b.Number, req.Branch) {
-			resp.Histories[b.Timeline] = b.History
-		}
-	}
-	return resp, nil
-}
-
 const (
 	tailPiece = 64 << 10 // of WAL that one message of ReadTail has
 	walMemory = 1 << 20  // that a call takes which reads WAL files
@@ -287,8 +269,12 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return s.Send(&pb.ReadWALFileResponse{AtLsn: uint64(at), Data: piece})
 		}))
 	}
+	var abandoned uint32
+	if req.Branch == 0 {
+		abandoned = files.Abandoned(req.Name)
+	}
 	return fail(files.Segment(s.Context(), req.Branch, req.Name, func(end pg.LSN, piece []byte) error {
-		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece})
+		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned})
 	}))
 }
 

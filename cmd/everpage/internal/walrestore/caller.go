@@ -1,8 +1,10 @@
 package walrestore
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -77,6 +79,29 @@ func inArchiveRecovery(dir string) bool {
 	}
 	control, err := pg.ReadControl(content)
 	return err == nil && control.State == pg.DBInArchiveRecovery
+}
+
+// pinsTimeline reports whether the server's recovery_target_timeline is known to be other than latest. It asks the
+// server's own program, with the options that it was started with.
+func (c Caller) pinsTimeline(ctx context.Context) bool {
+	dir := filepath.Dir(c.wal)
+	content, err := os.ReadFile(filepath.Join(dir, "postmaster.opts")) // PROGRAM "ARGUMENT" "ARGUMENT"
+	if err != nil {
+		return false
+	}
+	program, options, _ := strings.Cut(strings.TrimSuffix(string(content), "\"\n"), ` "`)
+	var args []string
+	if options != "" {
+		args = strings.Split(options, `" "`)
+	}
+	args = append(args, "-C", "recovery_target_timeline")
+	for _, more := range [][]string{nil, {"-D", dir}} { // its own -D may be relative to another directory
+		if out, err := exec.CommandContext(ctx, strings.TrimSpace(program), append(args, more...)...).Output(); err == nil {
+			value := strings.TrimSpace(string(out))
+			return value != "latest" && value != ""
+		}
+	}
+	return false
 }
 
 // missedFile, in pg_wal, names the last segment that the server asked for in vain.

@@ -37,7 +37,7 @@ type Request struct {
 	// Wait is for how long a recovery retries while nodes are unreachable.
 	Wait time.Duration
 	// Fetch returns the file as pageapi.Client.FetchWAL does.
-	Fetch func(context.Context) ([]byte, error)
+	Fetch func(context.Context) (pageapi.WALContent, error)
 	Warn  func(error)
 }
 
@@ -59,7 +59,16 @@ func (r Request) Run(ctx context.Context) error {
 }
 
 func (r Request) restore(ctx context.Context) error {
-	fetched, fetchErr := r.fetch(ctx)
+	content, fetchErr := r.fetch(ctx)
+	fetched := content.Data
+	// A standby looks for a newer timeline only when it runs out of WAL, so it must run out at the fork.
+	if content.Abandoned > 0 && r.Caller.Role == Standby && !r.Caller.pinsTimeline(ctx) {
+		if content.Abandoned >= len(fetched) {
+			return fmt.Errorf("%s lies beyond a fork of the line that the cluster follows: restart this standby if it is still before the fork, "+
+				"else create it anew; to stay on the old line set recovery_target_timeline, or --branch", r.Name)
+		}
+		clear(fetched[len(fetched)-content.Abandoned:])
+	}
 	own, err := os.ReadFile(r.ownPath())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -85,7 +94,7 @@ func (r Request) restore(ctx context.Context) error {
 const attemptTimeout = time.Minute
 
 // fetch retries while nodes are unreachable. A standby does not wait: it may be in the middle of a promotion.
-func (r Request) fetch(ctx context.Context) ([]byte, error) {
+func (r Request) fetch(ctx context.Context) (pageapi.WALContent, error) {
 	deadline := time.Now().Add(r.Wait)
 	for {
 		attempt, cancel := context.WithTimeout(ctx, max(r.Wait, attemptTimeout))

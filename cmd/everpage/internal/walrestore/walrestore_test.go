@@ -54,7 +54,7 @@ func restore(t *testing.T, dir, name string, fetched []byte, fetchErr error) str
 	path := filepath.Join(dir, "pg_wal", segmentTarget)
 	err := Request{
 		Caller: CallerOf(path), Name: name, Path: path, Warn: func(error) {},
-		Fetch: func(context.Context) ([]byte, error) { return fetched, fetchErr },
+		Fetch: func(context.Context) (pageapi.WALContent, error) { return pageapi.WALContent{Data: fetched}, fetchErr },
 	}.Run(t.Context())
 	switch {
 	case errors.Is(err, ErrMissing):

@@ -2457,6 +2457,7 @@ type ReserveTimelineResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Timeline      uint32                 `protobuf:"varint,1,opt,name=timeline,proto3" json:"timeline,omitempty"`
 	Histories     map[uint32][]byte      `protobuf:"bytes,2,rep,name=histories,proto3" json:"histories,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the .history files of the timelines that were followed
+	Planned       map[uint32][]byte      `protobuf:"bytes,3,rep,name=planned,proto3" json:"planned,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`     // those of earlier restores in place that were not
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2501,6 +2502,13 @@ func (x *ReserveTimelineResponse) GetTimeline() uint32 {
 func (x *ReserveTimelineResponse) GetHistories() map[uint32][]byte {
 	if x != nil {
 		return x.Histories
+	}
+	return nil
+}
+
+func (x *ReserveTimelineResponse) GetPlanned() map[uint32][]byte {
+	if x != nil {
+		return x.Planned
 	}
 	return nil
 }
@@ -2679,12 +2687,13 @@ func (x *ReadWALFileRequest) GetFromLsn() uint64 {
 }
 
 type ReadWALFileResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	EndLsn        uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // where the WAL in a segment ends as far as this node knows, if another one may have more; else 0
-	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	AtLsn         uint64                 `protobuf:"varint,3,opt,name=at_lsn,json=atLsn,proto3" json:"at_lsn,omitempty"` // of the data, where from_lsn was given
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	EndLsn         uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // where the WAL in a segment ends as far as this node knows, if another one may have more; else 0
+	Data           []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	AtLsn          uint64                 `protobuf:"varint,3,opt,name=at_lsn,json=atLsn,proto3" json:"at_lsn,omitempty"`                            // of the data, where from_lsn was given
+	AbandonedBytes uint32                 `protobuf:"varint,4,opt,name=abandoned_bytes,json=abandonedBytes,proto3" json:"abandoned_bytes,omitempty"` // at the end of a whole segment of main's history that are not on main's line
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ReadWALFileResponse) Reset() {
@@ -2734,6 +2743,13 @@ func (x *ReadWALFileResponse) GetData() []byte {
 func (x *ReadWALFileResponse) GetAtLsn() uint64 {
 	if x != nil {
 		return x.AtLsn
+	}
+	return 0
+}
+
+func (x *ReadWALFileResponse) GetAbandonedBytes() uint32 {
+	if x != nil {
+		return x.AbandonedBytes
 	}
 	return 0
 }
@@ -4441,11 +4457,15 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bfork_lsn\x18\x02 \x01(\x04R\aforkLsn\x12\x1b\n" +
 	"\tbegin_lsn\x18\x03 \x01(\x04R\bbeginLsn\x12#\n" +
 	"\rlease_seconds\x18\x04 \x01(\rR\fleaseSeconds\x12\x18\n" +
-	"\achanged\x18\x05 \x01(\bR\achanged\"\xc6\x01\n" +
+	"\achanged\x18\x05 \x01(\bR\achanged\"\xcf\x02\n" +
 	"\x17ReserveTimelineResponse\x12\x1a\n" +
 	"\btimeline\x18\x01 \x01(\rR\btimeline\x12Q\n" +
-	"\thistories\x18\x02 \x03(\v23.everpage.v1.ReserveTimelineResponse.HistoriesEntryR\thistories\x1a<\n" +
+	"\thistories\x18\x02 \x03(\v23.everpage.v1.ReserveTimelineResponse.HistoriesEntryR\thistories\x12K\n" +
+	"\aplanned\x18\x03 \x03(\v21.everpage.v1.ReserveTimelineResponse.PlannedEntryR\aplanned\x1a<\n" +
 	"\x0eHistoriesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a:\n" +
+	"\fPlannedEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\";\n" +
 	"\x0fReadTailRequest\x12\x16\n" +
@@ -4458,11 +4478,12 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x12ReadWALFileRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
-	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\"Y\n" +
+	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\"\x82\x01\n" +
 	"\x13ReadWALFileResponse\x12\x17\n" +
 	"\aend_lsn\x18\x01 \x01(\x04R\x06endLsn\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x15\n" +
-	"\x06at_lsn\x18\x03 \x01(\x04R\x05atLsn\"R\n" +
+	"\x06at_lsn\x18\x03 \x01(\x04R\x05atLsn\x12'\n" +
+	"\x0fabandoned_bytes\x18\x04 \x01(\rR\x0eabandonedBytes\"R\n" +
 	"\x0eSetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
@@ -4595,7 +4616,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -4661,10 +4682,11 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*RotateSecretsRequest)(nil),      // 61: everpage.v1.RotateSecretsRequest
 	(*RotateSecretsResponse)(nil),     // 62: everpage.v1.RotateSecretsResponse
 	nil,                               // 63: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	(*Collecting)(nil),                // 64: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 65: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 66: everpage.v1.NodeHealth
-	(*RelFork)(nil),                   // 67: everpage.v1.RelFork
+	nil,                               // 64: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                // 65: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 66: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 67: everpage.v1.NodeHealth
+	(*RelFork)(nil),                   // 68: everpage.v1.RelFork
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -4676,9 +4698,9 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	15, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
 	16, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	14, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	64, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	65, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	66, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	65, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	66, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	67, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
 	19, // 12: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
 	25, // 13: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
 	22, // 14: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
@@ -4687,67 +4709,68 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	19, // 17: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
 	26, // 18: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
 	63, // 19: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	40, // 20: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	41, // 21: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	67, // 22: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	47, // 23: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	67, // 24: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	49, // 25: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	47, // 26: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	41, // 27: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	47, // 28: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	58, // 29: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	5,  // 30: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 31: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 32: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	12, // 33: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	20, // 34: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	30, // 35: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	32, // 36: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	34, // 37: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	28, // 38: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	17, // 39: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	36, // 40: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	38, // 41: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	42, // 42: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	44, // 43: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	46, // 44: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	50, // 45: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	52, // 46: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	54, // 47: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	56, // 48: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	59, // 49: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	61, // 50: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	23, // 51: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 52: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	6,  // 53: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 54: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 55: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 56: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 57: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 58: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 59: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 60: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 61: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 62: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 63: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 64: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 65: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 66: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 67: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 68: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 69: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 70: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 71: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 72: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 73: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 74: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 75: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	53, // [53:76] is the sub-list for method output_type
-	30, // [30:53] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	64, // 20: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	40, // 21: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	41, // 22: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	68, // 23: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	47, // 24: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	68, // 25: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	49, // 26: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	47, // 27: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	41, // 28: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	47, // 29: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	58, // 30: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	5,  // 31: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 32: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 33: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	12, // 34: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	20, // 35: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	30, // 36: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	32, // 37: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	34, // 38: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	28, // 39: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	17, // 40: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	36, // 41: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	38, // 42: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	42, // 43: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	44, // 44: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	46, // 45: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	50, // 46: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	52, // 47: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	54, // 48: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	56, // 49: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	59, // 50: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	61, // 51: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	23, // 52: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 53: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	6,  // 54: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 55: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 56: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 57: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 58: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 59: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 60: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 61: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 62: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 63: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 64: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 65: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 66: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 67: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 68: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 69: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 70: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 71: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 72: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 73: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 74: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 75: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 76: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	54, // [54:77] is the sub-list for method output_type
+	31, // [31:54] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -4763,7 +4786,7 @@ func file_everpage_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   64,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

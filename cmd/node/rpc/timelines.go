@@ -1,0 +1,40 @@
+package rpc
+
+import (
+	"context"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cmd/node/follow"
+	"everpage/pageapi/datadir"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequest) (*pb.ReserveTimelineResponse, error) {
+	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, &command.ReserveTimeline{
+		Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed,
+		Reclaim: a.n.cluster.State().WantsReclaim(req.LeaseSeconds != 0),
+	})
+	if err != nil {
+		return nil, adminError(err)
+	}
+	resp := &pb.ReserveTimelineResponse{Timeline: tli, Histories: map[uint32][]byte{}, Planned: map[uint32][]byte{}}
+	s := a.n.cluster.State()
+	for _, b := range s.Branches {
+		if s.SameHistory(b.Number, req.Branch) {
+			resp.Histories[b.Timeline] = b.History
+		}
+	}
+	for _, r := range s.Restored {
+		if r.Lease == 0 || r.Timeline >= tli || !s.SameHistory(r.Branch, req.Branch) {
+			continue
+		}
+		if h, err := follow.HistoryOf(s.Branch(r.Branch)); err == nil {
+			left := wal.HistoryEntry{Timeline: h.Timeline, Switch: r.Fork, Reason: datadir.InPlaceReason(r.Fork)}
+			resp.Planned[r.Timeline] = wal.History{Timeline: r.Timeline, Parents: append(h.Parents, left)}.Format()
+		}
+	}
+	return resp, nil
+}
