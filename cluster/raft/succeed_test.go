@@ -38,6 +38,12 @@ func TestLeaderGone(t *testing.T) {
 	if err := a.Barrier(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	// The barrier waits for a majority only. A node that does not know yet that it votes would not stand for election.
+	for _, r := range []*Raft{b, c} {
+		for r.raft.AppliedIndex() < a.raft.LastIndex() {
+			<-time.After(time.Millisecond)
+		}
+	}
 	began := time.Now()
 	if err := a.Close(); err != nil { // without a word to the others
 		t.Fatal(err)
