@@ -111,7 +111,7 @@ console-test: servers ## open the console in a headless Chromium, beside a node 
 	$(GO) test -tags long -timeout 10m -run TestConsole ./cmd/console -pictures $(abspath out/console)
 
 .PHONY: rolling
-rolling: servers ## replace three nodes of the release before by this one, under load
+rolling: servers ## replace three nodes of each earlier release by this one, under load
 	$(GO) test -tags long -timeout 20m -run TestRollingUpgrade -v ./deploy/e2e
 
 .PHONY: chaos

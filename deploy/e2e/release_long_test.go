@@ -21,10 +21,14 @@ import (
 // longestWait bounds what users notice of an upgrade: how long one commit that a node must confirm, or one page read, may take while a node restarts.
 const longestWait = 30 * time.Second
 
-// TestRollingUpgrade: three nodes of the release before this one are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
+// TestRollingUpgrade: three nodes of an earlier release are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
 // and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
 func TestRollingUpgrade(t *testing.T) {
-	before := releaseBefore(t)
+	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t)) })
+	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f")) })
+}
+
+func testRollingUpgrade(t *testing.T, before string) {
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
 		t.Fatal(err)
@@ -140,9 +144,9 @@ func TestRollingUpgradeEnds(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// releaseBefore is the path of that release's binary.
-func releaseBefore(t *testing.T) string {
-	built, err := exec.CommandContext(t.Context(), "../package/before.sh").Output()
+// releaseBefore is the path of the binary of release 0.1, or of the release at a commit.
+func releaseBefore(t *testing.T, commit ...string) string {
+	built, err := exec.CommandContext(t.Context(), "../package/before.sh", commit...).Output()
 	if err != nil {
 		t.Fatalf("build the release before: %v\n%s", err, stderrOf(err))
 	}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# before.sh   print the path of everpage as the release before this one had it, building it when absent
+# before.sh [COMMIT]   print the path of everpage as an earlier release had it (default: 0.1), building it when absent
 set -euo pipefail
-release=0.1 commit=6a5914b79f0d
+release=${1:-0.1} commit=${1:-6a5914b79f0d}
 cd "$(dirname "$0")/../.."
 home=$(deploy/postgres/fetch.sh --cache-dir)/everpage
 binary=$home/everpage-$release
