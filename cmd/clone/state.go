@@ -59,6 +59,9 @@ func (k *keeper) tell(measure bool) State {
 	case s.Complete:
 	case isLost(pages):
 		s.State, s.Problem = Lost, "its pages are lost: "+pages.Error()
+		if ended := s.Lease.Expires; time.Now().After(ended) {
+			s.Problem = fmt.Sprintf("its lease ended at %s, and %s", ended.Local().Format(time.DateTime), s.Problem)
+		}
 	case pages != nil && (s.Problem == "" || s.State != Stopped):
 		s.Problem = fmt.Sprintf("its pages cannot be read now: %v; if the cluster has moved, run everpage clone start %s --server HOST:PORT", pages, s.Name)
 	case lease != nil:

@@ -139,7 +139,7 @@ func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneH
 	}
 	eventually(t, "clone list tells of the lease", func() (bool, string) {
 		list := h.list(t)
-		return len(list) == 1 && strings.Contains(list[0].Problem, "its lease ended"), fmt.Sprintf("%+v", list)
+		return len(list) == 1 && list[0].State == "lost" && strings.Contains(list[0].Problem, "its lease ended"), fmt.Sprintf("%+v", list)
 	})
 }
 
