@@ -184,7 +184,10 @@ func TestSpoolSurvivesCrashes(t *testing.T) {
 			}
 			fs = fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rnd.IntN(101), RNG: rnd})
 			s.Close()
-			opts.FS, opts.AtLeast, opts.From = fs, durable, 0
+			opts.FS, opts.AtLeast, opts.From = fs, 0, 0
+			if durable > w.Base() { // before the first whole record Sync returns the start, which promises no WAL
+				opts.AtLeast = durable
+			}
 			if rnd.IntN(2) == 0 && durable > w.Base() {
 				opts.From = durable
 			}
