@@ -296,8 +296,8 @@ func TestTestsDoNotSleep(t *testing.T) {
 
 func TestTopLevelHoldsOnlyItsFolders(t *testing.T) {
 	want := map[string]bool{"cluster": true, "chunk": true, "wal": true, "redo": true, "pageapi": true, "backup": true, "cmd": true, "deploy": true,
-		"README.md": true, "ARCHITECTURE.md": true, "LICENSE": true, "Makefile": true, "go.mod": true, "go.sum": true,
-		"bin": true, "out": true} // made by make, ignored by git
+		"docs": true, "README.md": true, "ARCHITECTURE.md": true, "LICENSE": true, "Makefile": true, "go.mod": true, "go.sum": true,
+		"bin": true, "dist": true, "out": true} // made by make, ignored by git
 	entries, err := os.ReadDir(root)
 	if err != nil {
 		t.Fatal(err)
