@@ -8,8 +8,6 @@ import (
 	"os"
 	"os/user"
 	"strconv"
-
-	"golang.org/x/sys/unix"
 )
 
 // The socket of a node is in Linux's abstract namespace. It needs no directory, leaves nothing behind, and can't be reached from the networks that clones have.
@@ -25,19 +23,6 @@ func ListenLocal(addresses ...string) (list []net.Listener, err error) {
 		err = errors.Join(err, lerr)
 	}
 	return list, err
-}
-
-// account is who is at the other end of a Unix socket. For a client that is who listened.
-func account(c *net.UnixConn) (uid uint32, err error) {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return 0, err
-	}
-	var cred *unix.Ucred
-	if cerr := raw.Control(func(fd uintptr) { cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); cerr != nil || err != nil {
-		return 0, errors.Join(cerr, err)
-	}
-	return cred.Uid, nil
 }
 
 func accountName(uid uint32) string {
@@ -84,11 +69,11 @@ func RunsAs(ctx context.Context, address string, uid int) bool {
 
 // dialSocket connects to the local socket of an address, and tells which account listens there.
 func dialSocket(ctx context.Context, address string) (net.Conn, uint32, error) {
-	conn, err := net.Dial("unix", socketOf(address)) // never waits
+	conn, err := dialAbstract(address)
 	if host, port, serr := net.SplitHostPort(address); err != nil && serr == nil && net.ParseIP(host) == nil {
 		ips, _ := net.DefaultResolver.LookupHost(ctx, host) // connecting to it says what is wrong
 		for _, ip := range ips {
-			if conn, err = net.Dial("unix", socketOf(net.JoinHostPort(ip, port))); err == nil {
+			if conn, err = dialAbstract(net.JoinHostPort(ip, port)); err == nil {
 				break
 			}
 		}
