@@ -19,13 +19,13 @@ host    all       all   ::1/128       md5
 
 // access returns the clone's pg_hba.conf. A standby also serves standbys of its own, before and after a promotion.
 func (s *settings) access() string {
-	const note = "pg_hba.conf and pg_ident.conf are the clone's own: no password is needed on its socket, and a role's password on localhost"
+	const note = "the clone has its own pg_hba.conf and pg_ident.conf: its socket requires no password, and localhost requires the role's password"
 	if !s.clone.Standby {
 		s.clone.Differences = append(s.clone.Differences, note)
 		return localAccess
 	}
 	rules := append([]string{"local replication all trust"}, replicationRules(s.cluster.Files, s.cluster.Control.Major)...)
-	s.clone.Differences = append(s.clone.Differences, note+"; its lines for replication are: "+pg.Text(strings.Join(rules, "; ")))
+	s.clone.Differences = append(s.clone.Differences, note+"; its replication entries are: "+pg.Text(strings.Join(rules, "; ")))
 	return localAccess + strings.Join(rules, "\n") + "\n"
 }
 

@@ -18,7 +18,7 @@ func FindServer(ctx context.Context, major pg.Major, named string) (string, erro
 	if named != "" {
 		found, err := serverMajor(ctx, named)
 		if err == nil && found != major {
-			err = fmt.Errorf("%s has PostgreSQL %d, and the clone needs %d: a data directory belongs to one major", named, found, major)
+			err = fmt.Errorf("%s has PostgreSQL %d, but the clone requires %d: a data directory works with only one major version", named, found, major)
 		}
 		return named, err
 	}
@@ -39,7 +39,7 @@ func FindServer(ctx context.Context, major pg.Major, named string) (string, erro
 			return dir, nil
 		}
 	}
-	return "", fmt.Errorf("no server of PostgreSQL %d is on this machine: install it (Debian and Ubuntu: postgresql-%d; Red Hat: postgresql%d-server), or name its programs with --pg-bin", major, major, major)
+	return "", fmt.Errorf("PostgreSQL %d is not installed on this machine: install it (Debian and Ubuntu: postgresql-%d; Red Hat: postgresql%d-server), or specify the directory of its executables with --pg-bin", major, major, major)
 }
 
 // serverMajor asks the server of a directory.
@@ -54,7 +54,7 @@ func serverMajor(ctx context.Context, dir string) (pg.Major, error) {
 	}
 	var major pg.Major
 	if _, err := fmt.Sscanf(string(out), "postgres (PostgreSQL) %d", &major); err != nil {
-		return 0, fmt.Errorf("%s --version says %q", path, out)
+		return 0, fmt.Errorf("unexpected output of %s --version: %q", path, out)
 	}
 	return major, nil
 }
@@ -71,7 +71,7 @@ func libraryDir(bin string) (string, error) {
 			return filepath.Join(root, dir), nil
 		}
 	}
-	return "", fmt.Errorf("no libraries of the server in %s were found", bin)
+	return "", fmt.Errorf("could not find the library directory of the server in %s", bin)
 }
 
 // MissingLibraryError says that a library is not on this machine without which a database may give other answers, or none.
@@ -82,7 +82,7 @@ type MissingLibraryError struct {
 }
 
 func (e *MissingLibraryError) Error() string {
-	return fmt.Sprintf("the library %s is not on this machine, and its extension is installed in %s: install its package (Debian: postgresql-%d-%s, or postgresql-contrib), or do without it: --without %s",
+	return fmt.Sprintf("library %s is missing on this machine, but its extension is installed in %s: install its package (Debian: postgresql-%d-%s, or postgresql-contrib), or omit it with --without %s",
 		e.Library, strings.Join(e.Databases, ", "), e.Major, strings.ReplaceAll(strings.TrimPrefix(e.Library, "pg_"), "_", "-"), e.Library)
 }
 

@@ -70,7 +70,7 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("no supervisor of clones started within %s: %s", supervisorPatience, lastLines(path))
+			return nil, fmt.Errorf("the clone supervisor did not start within %s: %s", supervisorPatience, lastLines(path))
 		case <-ended: // none was started yet, or one gave way to another that is just ending
 			cmd := command(log, c.program, "clone", "supervise", "--until-idle", "--clones", string(c.home))
 			if err := cmd.Start(); err != nil {
@@ -92,12 +92,12 @@ func (c *Client) call(ctx context.Context, method, path string, body []byte) ([]
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
 		}
-		return nil, fmt.Errorf("the supervisor of clones in %s does not answer: %w", c.home, err)
+		return nil, fmt.Errorf("could not reach the clone supervisor in %s: %w", c.home, err)
 	}
 	defer resp.Body.Close()
 	var a answer
 	if err := json.NewDecoder(resp.Body).Decode(&a); err != nil {
-		return nil, fmt.Errorf("the supervisor of clones in %s answers %s: %w", c.home, resp.Status, err)
+		return nil, fmt.Errorf("invalid response from the clone supervisor in %s (%s): %w", c.home, resp.Status, err)
 	}
 	switch {
 	case a.NotFound != "":
@@ -190,7 +190,7 @@ func (c *Client) replaceOutdated(ctx context.Context) error {
 	}
 	old, err := peerOf(conn.(*net.UnixConn))
 	if err != nil {
-		return fmt.Errorf("the supervisor of clones in %s is of an earlier release: restart it (%w)", c.home, err)
+		return fmt.Errorf("could not replace the clone supervisor in %s, which runs an earlier release: %w; restart it manually", c.home, err)
 	}
 	old.signal(syscall.SIGTERM)
 	return old.wait(ctx)

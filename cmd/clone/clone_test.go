@@ -45,7 +45,7 @@ func TestMissingPrograms(t *testing.T) {
 	}
 	bin := filepath.Join(dir, "bin")
 	_, err = FindServer(t.Context(), 15, bin)
-	says(t, err, "has PostgreSQL 16", "needs 15")
+	says(t, err, "has PostgreSQL 16", "requires 15")
 
 	installed := func(library string) ([]string, error) {
 		if library == "pg_cron" {
@@ -96,7 +96,7 @@ func TestUnfinished(t *testing.T) {
 			t.Error("it is still there")
 		}
 	}
-	says(t, c.Remove(t.Context(), "a"), `no clone "a"`)
+	says(t, c.Remove(t.Context(), "a"), `clone "a" does not exist`)
 }
 
 // A clone that was written to and can't run just now, as its page server is away, is kept as long as one that runs.

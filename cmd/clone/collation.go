@@ -68,7 +68,7 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 				defer conn.Close(ctx)
 			}
 			if found[i], err = unsorted(ctx, conn, c); err != nil {
-				return fmt.Errorf("the collations of database %s can't be checked: %w", pg.Text(database), err)
+				return fmt.Errorf("could not check the collations of database %s: %w", pg.Text(database), err)
 			}
 			return nil
 		})
@@ -82,7 +82,7 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 		}
 	}
 	if c.Standby && len(marked) > 0 {
-		return nil, errors.New("this machine sorts text by other versions of its libraries than the primary: a standby here would not find rows by these indexes: " + strings.Join(marked, ", "))
+		return nil, errors.New("cannot run a standby on this machine: its collation versions differ from the primary's, so these indexes would miss rows: " + strings.Join(marked, ", "))
 	}
 	return marked, nil
 }

@@ -58,7 +58,7 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 		for _, from := range s.request.Standby.Settings {
 			s.set(from[0], from[1], map[string]string{"hot_standby": "on"}[from[0]])
 		}
-		c.Differences = append(c.Differences, "once promoted, the standby runs the jobs of the source's extensions, and DROP SUBSCRIPTION there drops the slot on the publisher")
+		c.Differences = append(c.Differences, "once promoted, the standby runs the jobs of the primary's extensions, and DROP SUBSCRIPTION there drops the slot on the publisher")
 	}
 	c.Differences = slices.Concat(s.differences(), c.Differences, []string{datadir.NotCopied}, s.cluster.ConfigurationGaps())
 
@@ -99,13 +99,13 @@ func (s *settings) setFrom(name, value, was string) {
 
 // differences describes the settings whose values are not the source's.
 func (s *settings) differences() []string {
-	notes := []string{"settings of the clone's own: " + strings.Join(s.changed, ", ")}
+	notes := []string{"settings that the clone overrides: " + strings.Join(s.changed, ", ")}
 	dropped := slices.DeleteFunc(slices.Sorted(maps.Keys(s.source)), func(name string) bool {
 		_, set := s.values[name]
 		return set
 	})
 	if len(dropped) > 0 {
-		notes = append(notes, "settings that the source has and the clone leaves at their defaults: "+pg.Text(strings.Join(dropped, ", ")))
+		notes = append(notes, "settings of the primary that the clone leaves at their defaults: "+pg.Text(strings.Join(dropped, ", ")))
 	}
 	return notes
 }
@@ -118,11 +118,11 @@ func (s *settings) inherit() {
 			continue
 		}
 		if strings.HasPrefix(name, "lc_") && !strings.Contains(name, ".") && !s.locale(value) { // the server would not start
-			s.clone.Notes = append(s.clone.Notes, fmt.Sprintf("%s is 'C', because this machine lacks the source's locale %q", name, value))
+			s.clone.Notes = append(s.clone.Notes, fmt.Sprintf("%s is 'C', because the primary's locale %q is not installed on this machine", name, value))
 			value = "C"
 		}
 		if strings.Contains(value, pg.LeftOut) {
-			s.clone.Differences = append(s.clone.Differences, fmt.Sprintf("%s has %s in place of a password, since passwords are never taken from the source", name, pg.LeftOut))
+			s.clone.Differences = append(s.clone.Differences, fmt.Sprintf("%s has %s in place of a password, because passwords are never copied from the primary", name, pg.LeftOut))
 		}
 		s.values[name] = value
 	}

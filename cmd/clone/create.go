@@ -58,7 +58,7 @@ type NoMountError struct {
 }
 
 func (e *NoMountError) Error() string {
-	return fmt.Sprintf("clones can't be mounted here: %v; everpage clone create --copy writes all pages instead", e.Why)
+	return fmt.Sprintf(`cannot mount clones on this machine: %v; use "everpage clone create --copy" to write all pages to disk instead`, e.Why)
 }
 
 func (e *NoMountError) Unwrap() error { return e.Why }
@@ -137,7 +137,7 @@ func (r *Request) check(ctx context.Context, home Home) (account Account, err er
 		return account, err
 	}
 	if !r.Network && os.Geteuid() != 0 {
-		return account, errors.New("only root can give a port to a server that reaches no other: add --allow-network, or use the clone's Unix socket")
+		return account, errors.New("only root can use --port on a clone without network access: add --allow-network, or use the clone's Unix socket")
 	}
 	l, err := listen(r.Port)
 	if err != nil {
@@ -199,10 +199,10 @@ func (c *Clone) owner() *datadir.Owner {
 func (c *Clone) findSuperuser(ctx context.Context, src datadir.Catalogs) error {
 	roles, err := datadir.Roles(ctx, src, c.LSN)
 	if err != nil {
-		return fmt.Errorf("the roles at %s can't be read: %w", c.LSN, err)
+		return fmt.Errorf("could not read the roles at %s: %w", c.LSN, err)
 	}
 	if c.Superuser = superuser(roles); c.Superuser == "" {
-		return fmt.Errorf("no superuser could log in at %s: nobody could look after a clone", c.LSN)
+		return fmt.Errorf("cannot create a clone at %s: no superuser was permitted to log in at that LSN", c.LSN)
 	}
 	return nil
 }
@@ -222,7 +222,7 @@ func superuser(roles []datadir.Role) (name string) {
 func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 	databases, err := datadir.Databases(ctx, src, c.LSN)
 	if err != nil {
-		return fmt.Errorf("the databases at %s can't be read: %w", c.LSN, err)
+		return fmt.Errorf("could not read the databases at %s: %w", c.LSN, err)
 	}
 	for _, d := range databases {
 		if !d.Template {
@@ -268,7 +268,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 // errSorts says that a database has indexes that are to be looked at.
 var errSorts = errors.New("a library sorts its indexes")
 
-var errTaken = errors.New("there is already a clone")
+var errTaken = errors.New("already exists")
 
 // makeDirs makes the directories of a clone. Its name is taken from then on.
 func (h Home) makeDirs(name string, owner Account) error {
@@ -276,7 +276,7 @@ func (h Home) makeDirs(name string, owner Account) error {
 		return err
 	}
 	if err := makePassable(h.dir(name)); errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w %s: remove it with everpage clone rm %s, or choose another name", errTaken, name, name)
+		return fmt.Errorf(`clone %q %w: choose another name, or run "everpage clone rm %s" first`, name, errTaken, name)
 	} else if err != nil {
 		return err
 	}
@@ -297,7 +297,7 @@ func accountOf(name string) (Account, error) {
 		u, err = user.Lookup(name)
 	case os.Geteuid() == 0:
 		if u, err = user.Lookup("postgres"); err != nil {
-			return Account{}, errors.New("PostgreSQL does not run as root, and there is no account postgres: name another one with --user")
+			return Account{}, errors.New("PostgreSQL cannot run as root, and account \"postgres\" does not exist: specify another account with --user")
 		}
 	default:
 		u, err = user.LookupId(strconv.Itoa(os.Geteuid()))
@@ -312,7 +312,7 @@ func accountOf(name string) (Account, error) {
 	switch {
 	case err != nil:
 	case a.UID == 0:
-		err = errors.New("PostgreSQL does not run as root: name another account with --user")
+		err = errors.New("PostgreSQL cannot run as root: specify another account with --user")
 	case os.Geteuid() != 0 && a.UID != os.Geteuid():
 		err = fmt.Errorf("only root can run a server as %s", name)
 	}
@@ -325,20 +325,20 @@ func (r *Request) checkAccount(ctx context.Context, a Account) error {
 	if r.NodeAccount || a.Name != link.ServiceAccount && !slices.ContainsFunc(r.Servers, runsNode) {
 		return nil
 	}
-	return fmt.Errorf("a clone must not run as %s: the page server runs as that account, so the clone's superusers could read and change its files. "+
-		"Use another account (root names one with --user), or accept that with --allow-node-account", a.Name)
+	return fmt.Errorf("a clone must not run as %s: a node runs as that account, so the clone's superusers could read and change its files; "+
+		"use another account (as root, specify one with --user), or accept the risk with --allow-node-account", a.Name)
 }
 
 // canMount tells why file systems can't be mounted here; nil: they can.
 func canMount() error {
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0) // fusermount3 opens it with the rights of its user, too
 	if err != nil {
-		return fmt.Errorf("FUSE can't be used: %w", err)
+		return fmt.Errorf("FUSE is not available: %w", err)
 	}
 	f.Close()
 	if os.Geteuid() != 0 {
 		if _, err := exec.LookPath("fusermount3"); err != nil {
-			return errors.New("an ordinary user needs the program fusermount3 (Debian: package fuse3)")
+			return errors.New("users other than root require fusermount3 (Debian: package fuse3)")
 		}
 	}
 	return nil

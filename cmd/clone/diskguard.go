@@ -85,8 +85,8 @@ func awaitExcess(ctx context.Context, h Home, name string) error {
 		if available, err := disk.Free(h.dir(name)); err == nil {
 			free := int64(available)
 			if grown, stop := g.excessive(free); stop {
-				return fmt.Errorf("it was stopped because it is filling the disk of %s: it grew by %s while less than %s were free, and %s are left. "+
-					"Its commits are kept. Free some space and run everpage clone start %s, or remove the clone", h, pg.PrettySize(grown), pg.PrettySize(lowSpace), pg.PrettySize(free), name)
+				return fmt.Errorf("it was stopped because it is filling the disk of %s: it grew by %s while less than %s were free, and %s are left; "+
+					`committed transactions are preserved; free some space and run "everpage clone start %s", or delete the clone`, h, pg.PrettySize(grown), pg.PrettySize(lowSpace), pg.PrettySize(free), name)
 			}
 			pause = time.Duration(min(float64(free-lowSpace)/fastestFill, longestLook.Seconds()) * float64(time.Second))
 		}

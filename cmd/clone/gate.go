@@ -57,7 +57,7 @@ type gate struct {
 func listen(port int) (net.Listener, error) {
 	l, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", port))
 	if errors.Is(err, unix.EADDRINUSE) {
-		return nil, fmt.Errorf("port %d is in use: name another one with --port", port)
+		return nil, fmt.Errorf("port %d is in use: specify another one with --port", port)
 	}
 	return l, err
 }

@@ -91,8 +91,11 @@ var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$`)
 
 // CheckName refuses what can't name a clone.
 func CheckName(name string) error {
-	if !validName.MatchString(name) || strings.HasPrefix(name, "supervisor.") {
-		return fmt.Errorf("%q can't name a clone: want letters, digits, '.', '_' and '-', at most 63", name)
+	if strings.HasPrefix(name, "supervisor.") {
+		return fmt.Errorf(`invalid clone name %q: the prefix "supervisor." is reserved`, name)
+	}
+	if !validName.MatchString(name) {
+		return fmt.Errorf("invalid clone name %q: use at most 63 letters, digits, '.', '_' and '-', starting with a letter or digit", name)
 	}
 	return nil
 }
@@ -101,7 +104,7 @@ func CheckName(name string) error {
 type NotFoundError struct{ Name string }
 
 func (e *NotFoundError) Error() string {
-	return fmt.Sprintf("there is no clone %q: everpage clone list shows all", e.Name)
+	return fmt.Sprintf(`clone %q does not exist; run "everpage clone list" to list all clones`, e.Name)
 }
 
 const mountDir = "mount"
@@ -158,13 +161,13 @@ const maxSocketPath = 107
 // checkPath refuses a home that is so deep that no client could name a socket in it.
 func (h Home) checkPath(name string) error {
 	if path := h.socket(&Clone{Name: name}); len(path) > maxSocketPath {
-		return fmt.Errorf("%s has %d bytes, and a socket's path may have %d: name a shorter --clones", path, len(path), maxSocketPath)
+		return fmt.Errorf("socket path %s is too long (%d bytes, maximum %d): use a shorter clone name or --clones directory", path, len(path), maxSocketPath)
 	}
 	return nil
 }
 
 // errUnfinished says that only a part of a clone is there.
-var errUnfinished = errors.New("it was not finished")
+var errUnfinished = errors.New("its creation has not finished")
 
 // Get reads a clone.
 func (h Home) Get(name string) (*Clone, error) {
@@ -177,7 +180,7 @@ func (h Home) Get(name string) (*Clone, error) {
 	}
 	if len(bytes.Trim(b, "\x00")) == 0 { // so a power loss may leave a file that was just written
 		if _, err := os.Stat(h.dir(name)); err == nil {
-			return nil, fmt.Errorf("clone %s: %w; remove it with everpage clone rm %s", name, errUnfinished, name)
+			return nil, fmt.Errorf(`cannot use clone %q: %w; if that was interrupted, run "everpage clone rm %s"`, name, errUnfinished, name)
 		}
 		return nil, &NotFoundError{name}
 	}

@@ -42,11 +42,11 @@ func (a Allowed) checked(home Home) (b Allowed, err error) {
 			real, err := filepath.EvalSymlinks(path)
 			switch {
 			case given == "":
-				return nil, fmt.Errorf("%s needs a path", flag)
+				return nil, fmt.Errorf("%s requires a path", flag)
 			case err != nil:
 				return nil, fmt.Errorf("%s: %w", flag, err)
 			case sandbox.Within(clones, real) || sandbox.Within(real, clones):
-				return nil, fmt.Errorf("%s %s overlaps the directory of clones, %s: name a path beside it", flag, given, home)
+				return nil, fmt.Errorf("%s %s overlaps the clones directory %s: specify a path outside of it", flag, given, home)
 			}
 			list = append(list, path)
 		}
@@ -162,14 +162,14 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 	if why, ok := errors.AsType[*sandbox.UnavailableError](err); ok {
 		if !c.Network {
 			return l, fmt.Errorf("this machine cannot isolate the clone (%w). Its superusers could reach: the network; %s. "+
-				"Let this account create namespaces, or accept that with --allow-network", why, strings.Join(sandbox.NotIsolatedWithoutNamespaces(), "; "))
+				"Allow this account to create namespaces, or accept the risk with --allow-network", why, strings.Join(sandbox.NotIsolatedWithoutNamespaces(), "; "))
 		}
 		fmt.Fprintln(log, "LOG:  starting without namespaces:", why)
 		l.private = c.Phase == Unchecked
 		l.Process, err = sandbox.StartWithoutNamespaces(ctx, c.sandboxOf(ctx, h, false), log)
 	}
 	if err != nil {
-		return l, fmt.Errorf("start the server: %w", err)
+		return l, fmt.Errorf("could not start the server: %w", err)
 	}
 	if l.server, err = started(l.Cmd); err != nil {
 		l.Cancel()

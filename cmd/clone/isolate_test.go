@@ -68,7 +68,7 @@ func TestAllowedPaths(t *testing.T) {
 	if err := errors.Join(os.MkdirAll(h.dir("a"), 0o700), os.Symlink(string(h), filepath.Join(dir, "link"))); err != nil {
 		t.Fatal(err)
 	}
-	for path, text := range map[string]string{"/": "overlaps", dir: "overlaps", h.dir("a"): "overlaps", dir + "/link": "overlaps", dir + "/none": "no such file", "": "needs a path"} {
+	for path, text := range map[string]string{"/": "overlaps", dir: "overlaps", h.dir("a"): "overlaps", dir + "/link": "overlaps", dir + "/none": "no such file", "": "requires a path"} {
 		_, err := Allowed{Write: []string{path}}.checked(h)
 		says(t, err, "--allow-write", text)
 	}

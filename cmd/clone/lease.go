@@ -75,7 +75,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 			wait = leaseWait
 		}
 		k.renew = time.Now().Add(min(wait, max(l.For/7, time.Second)))
-		k.log.Warn("the lease on the clone's pages can't be renewed", "ends", l.Expires, "error", err)
+		k.log.Warn("could not renew the clone's lease", "ends", l.Expires, "error", err)
 		return
 	}
 	k.renew = time.Now().Add(l.For / 7)
@@ -91,7 +91,7 @@ func (k *keeper) dropLease(ctx context.Context) {
 		return
 	}
 	if err := k.change(func(c *Clone) { c.Lease = Lease{} }); err != nil {
-		k.log.Error("the clone's description can't be written", "error", err)
+		k.log.Error("could not write clone.json", "error", err)
 	}
 }
 
@@ -107,7 +107,7 @@ func (k *keeper) endLease(ctx context.Context) (ended bool) {
 		return err
 	})
 	if err != nil {
-		k.log.Warn("the lease on the clone's pages goes on until it ends by itself", "ends", l.Expires, "error", err)
+		k.log.Warn("could not release the clone's lease; it remains until it expires", "ends", l.Expires, "error", err)
 	}
 	return err == nil
 }

@@ -51,7 +51,7 @@ func (p *Pool) Ready(ctx context.Context, major pg.Major) error {
 		return err
 	}
 	if why := canMount(); why != nil {
-		return fmt.Errorf("clones can't be mounted here: %w", why)
+		return fmt.Errorf("cannot mount clones on this machine: %w", why)
 	}
 	return nil
 }

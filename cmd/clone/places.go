@@ -30,7 +30,7 @@ const (
 	probeWait = 10 * time.Second
 )
 
-var errRetired = errors.New("the clone is not shared any more")
+var errRetired = errors.New("the clone is no longer shared")
 
 func (p *Pool) maxServers() int { return cmp.Or(p.MaxServers, DefaultMaxServers) }
 
@@ -150,7 +150,7 @@ func (p *Pool) makeRoom(ctx context.Context, role string) error {
 		return err
 	}
 	if made[role] >= keptPerServer*p.maxServers() {
-		return fmt.Errorf("role %q has %d clones, which are kept for a day because sessions wrote to them: remove some with everpage clone rm", role, made[role])
+		return fmt.Errorf(`role %q has %d clones, which are kept for 24 hours because sessions wrote to them: delete some with "everpage clone rm"`, role, made[role])
 	}
 	running := slices.DeleteFunc(all, func(c *Clone) bool { return c.Stopped })
 	slices.SortFunc(running, func(a, b *Clone) int {
@@ -163,7 +163,7 @@ func (p *Pool) makeRoom(ctx context.Context, role string) error {
 		}
 	}
 	if excess > 0 {
-		return fmt.Errorf("all %d servers have sessions: try again later, or raise --max-servers", p.maxServers())
+		return fmt.Errorf("all %d servers are in use: try again later, or raise --max-servers", p.maxServers())
 	}
 	return nil
 }

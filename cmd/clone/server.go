@@ -127,7 +127,7 @@ func (h Home) ready(ctx context.Context, c *Clone, server *process, ask func() r
 		}
 		if time.Since(seen) > alivePoll {
 			if !server.alive() {
-				return fmt.Errorf("the server of clone %s ended at its start: %s", c.Name, lastLines(h.log(c.Name)))
+				return fmt.Errorf("the server of clone %q exited during startup: %s", c.Name, lastLines(h.log(c.Name)))
 			}
 			seen = time.Now()
 		}
@@ -260,7 +260,7 @@ func (c *Clone) startMount(h Home, program string) (*process, error) {
 	}
 	p, err := started(cmd)
 	if err != nil {
-		return nil, fmt.Errorf("the mount of clone %s ended at its start: %s", name, lastLines(h.mountLog(name)))
+		return nil, fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
 	}
 	return p, nil
 }
@@ -274,7 +274,7 @@ func awaitMount(ctx context.Context, h Home, name string, p *process) error {
 			return nil
 		}
 		if !p.alive() {
-			return fmt.Errorf("clone %s can't be mounted: %s", name, lastLines(h.mountLog(name)))
+			return fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
 		}
 		select {
 		case <-ctx.Done():

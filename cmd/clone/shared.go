@@ -239,7 +239,7 @@ func (p *Pool) make(ctx context.Context, v variant, d Demand) (*Clone, func(), e
 	s, err := p.Supervisor.StartNew(ctx, c)
 	if err == nil && d.Restrict != "" {
 		if err = p.restrict(ctx, s.Clone, v, d); err != nil {
-			err = errors.Join(fmt.Errorf("could not apply today's privileges to the clone: %w", err), p.Supervisor.Remove(ctx, c.Name))
+			err = errors.Join(fmt.Errorf("could not apply the current privileges to the clone: %w", err), p.Supervisor.Remove(ctx, c.Name))
 		}
 	}
 	if err != nil {

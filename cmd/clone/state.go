@@ -60,17 +60,17 @@ func (k *keeper) tell(measure bool) State {
 	case isLost(pages):
 		s.State, s.Problem = Lost, "its pages are lost: "+pages.Error()
 		if ended := s.Lease.Expires; time.Now().After(ended) {
-			s.Problem = fmt.Sprintf("its lease ended at %s, and %s", ended.Local().Format(time.DateTime), s.Problem)
+			s.Problem = fmt.Sprintf("its lease expired at %s, and %s", ended.Local().Format(time.DateTime), s.Problem)
 		}
 	case pages != nil && (s.Problem == "" || s.State != Stopped):
-		s.Problem = fmt.Sprintf("its pages cannot be read now: %v; if the cluster has moved, run everpage clone start %s --server HOST:PORT", pages, s.Name)
+		s.Problem = fmt.Sprintf(`its pages cannot be read now: %v; if the cluster has moved, run "everpage clone start %s --server HOST:PORT"`, pages, s.Name)
 	case lease != nil:
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease, which ends at %s, cannot be renewed: %v", s.Lease.Expires.Local().Format(time.DateTime), lease))
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("could not renew its lease, which expires at %s: %v", s.Lease.Expires.Local().Format(time.DateTime), lease))
 	}
 	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease ended at %s, so its pages may be gone: if everpage info no longer shows %s, remove the clone", l.Expires.Local().Format(time.DateTime), s.LSN))
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf(`its lease expired at %s, so its pages may have been deleted; if "everpage info" no longer shows %s, delete the clone`, l.Expires.Local().Format(time.DateTime), s.LSN))
 	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("the page server keeps its pages until %s only: is it reachable?", l.Expires.Local().Format(time.DateTime)))
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease expires at %s; check that the cluster is reachable", l.Expires.Local().Format(time.DateTime)))
 	}
 	s.Problem = cmp.Or(s.Problem, s.IsolationWarning())
 	if s.Hydrate {

@@ -47,7 +47,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 	defer lock.Close()
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		pid, _ := io.ReadAll(lock)
-		return fmt.Errorf("%s has a supervisor already, process %s (%w). Clones outlive it: end it if this one is to take over", home, bytes.TrimSpace(pid), err)
+		return fmt.Errorf("a supervisor is already running in %s as process %s (%w): stop it first; its clones keep running", home, bytes.TrimSpace(pid), err)
 	}
 	if err := errors.Join(lock.Truncate(0), writePID(lock)); err != nil {
 		return err
@@ -75,7 +75,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, l
 			if errors.Is(err, errUnfinished) {
 				err = errors.Join(err, endProcesses(ctx, home, name))
 			}
-			log.Warn("a clone can't be kept", "clone", name, "error", err)
+			log.Warn("could not adopt clone", "clone", name, "error", err)
 		}
 	}
 	server := &http.Server{Handler: s.handler(ctx), ReadHeaderTimeout: 10 * time.Second}

@@ -25,11 +25,18 @@ func newClone(g *globals) *cobra.Command {
 	var home string
 	c := &cobra.Command{
 		Use:   "clone",
-		Short: "Run a stock PostgreSQL as of any moment, within a second",
-		Long: `Run a stock PostgreSQL as of any moment, within a second.
+		Short: "Run a writable PostgreSQL server on any point in history",
+		Long: `Run a writable PostgreSQL server on any point in history.
 
-A clone fetches a page when it is read for the first time. What is written to it stays on this machine, and changes nothing of the source. It keeps running, also after a
-crash or a restart of the machine, until it is stopped or removed.`,
+A clone is an unmodified PostgreSQL server whose data directory is mounted from Everpage. It starts
+in about a second or less, because each page is fetched when it is first read. Writes stay on this
+machine and never reach the primary.
+
+A clone runs until it is stopped or deleted. A supervisor restarts it after a crash and, if the
+system starts "everpage clone supervise", after a reboot. Clones require Linux.`,
+		Example: `  everpage clone create audit --time '10 minutes ago'
+  everpage clone list
+  everpage clone rm audit`,
 	}
 	c.PersistentFlags().StringVar(&home, "clones", defaultClones(), "`directory` that holds this account's clones")
 	dir := func() (clone.Home, error) {
@@ -82,22 +89,26 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 	r.Lease, r.Wait = cloneLease, new(pageWait)
 	c := &cobra.Command{
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
-		Short: "Make a clone and start it",
-		Long: `Make a clone as of a moment, start it, and print how to connect. Without a target it is the newest readable LSN.
+		Short: "Create a clone and start it",
+		Long: `Create a clone at a recovery target, start it, and print how to connect. Without a target, the
+clone is created at the latest readable LSN.
 
-The server is a stock PostgreSQL of the source's major. It must be installed on this machine. Root's clones run as postgres, or as --user.
-The account of the page server is refused.
+The primary's major version of PostgreSQL must be installed on this machine. If root creates the
+clone, its server runs as postgres, or as the account that --user specifies. The account of a node
+is rejected unless --allow-node-account is specified.
 
-A clone can't change its source: it has no archive, standbys, subscriptions or jobs, and its server runs in a sandbox.
-That shows it the clone's own files and processes, PostgreSQL's installation and the system's programs and libraries.
---allow-read and --allow-write add paths. Foreign tables and extensions like dblink reach nothing unless --allow-network
-is given. A machine that cannot create the sandbox runs only clones with --allow-network or --standby, and the command
-says what is not isolated.
+A clone cannot change the primary: archiving, synchronous standbys, subscriptions and background
+jobs are disabled, and its server runs in a sandbox. The sandbox contains only the clone's own files
+and processes, the PostgreSQL installation, and the system's programs and libraries. --allow-read
+and --allow-write add paths. Foreign tables and extensions such as dblink have no network access
+unless --allow-network is specified. A machine that cannot create the sandbox runs only clones with
+--allow-network or --standby, and the command reports what is not isolated.
 
-It has the source's settings for sessions, queries and locks; every setting that differs is printed.
+The clone inherits the primary's settings for sessions, queries and locks. The command prints every
+setting that differs.
 
-Whoever can open the clone's socket directory connects without a password. With --port, clients on this machine also connect to localhost, with the password that
-their role had at that moment.`,
+Anyone who can open the clone's socket directory can connect without a password. With --port, local
+clients can also connect to localhost, with the password that their role had at the target.`,
 		Example: `  everpage clone create before-accident --time '10 minutes ago'
   everpage clone create audit --time 'yesterday 14:00' --port 5440
   everpage clone create before-delete --xid 4711 --before
@@ -109,18 +120,21 @@ their role had at that moment.`,
 				return usageError{err}
 			}
 			if copied && mounted {
-				return usageError{errors.New("a clone is a --copy or a --mount, not both")}
+				return usageError{errors.New("--copy and --mount cannot be used together")}
 			}
 			target, err := at.target()
 			if err != nil {
 				return err
 			}
-			if (standby && target != pageapi.Target{}) || (primary != "" && !standby) {
-				return usageError{errors.New("--standby begins at the last checkpoint: it takes --primary, but no target")}
+			if primary != "" && !standby {
+				return usageError{errors.New("--primary requires --standby")}
+			}
+			if (standby && target != pageapi.Target{}) {
+				return usageError{errors.New("--standby cannot be used with a target: a standby starts at the latest checkpoint")}
 			}
 			r.Network = r.Network || standby // it has to reach the primary and the page server
 			if r.Workers > 0 {
-				fmt.Fprintln(cmd.ErrOrStderr(), "warning: with --workers the source's extensions run their jobs in the clone, too. They may change its data, and with --allow-network that of other servers")
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: with --workers, the primary's extensions also run their background jobs in the clone. These can change its data and, with --allow-network, the data of other servers")
 			}
 			ctx := cmd.Context()
 			began := time.Now()
@@ -157,7 +171,7 @@ their role had at that moment.`,
 				made, err := clone.Create(ctx, client, h, r)
 				p.done()
 				if none, ok := errors.AsType[*clone.NoMountError](err); ok {
-					return fmt.Errorf("clones can't be mounted here: %w; --copy writes all %s instead, and %s are free", none.Why, values.Size(none.Bytes), values.Size(none.Free))
+					return fmt.Errorf("cannot mount clones on this machine: %w; use --copy to write all %s to disk instead (%s available)", none.Why, values.Size(none.Bytes), values.Size(none.Free))
 				}
 				if err != nil {
 					return err
@@ -173,32 +187,32 @@ their role had at that moment.`,
 	}
 	at.allFlags(c.Flags())
 	f := c.Flags()
-	f.IntVar(&r.Port, "port", 0, "`port` on localhost, for clients that don't use the Unix socket")
-	f.BoolVar(&mounted, "mount", false, "fetch pages when they are read (default)")
+	f.IntVar(&r.Port, "port", 0, "TCP `port` on localhost (default: Unix socket only)")
+	f.BoolVar(&mounted, "mount", false, "fetch each page when it is first read (default)")
 	values.SpanVar(f, r.Wait, "page-wait", pageWaitUsage)
-	f.BoolVar(&copied, "copy", false, "write all pages first; the clone then needs no page server any more")
-	f.BoolVar(&standby, "standby", false, "make a standby of the primary, which has all pages after a while")
-	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` by which it streams from the primary (default: its WAL comes from the page server)")
-	f.StringVar(&r.User, "user", "", "`account` of the server, if root makes the clone (default postgres)")
+	f.BoolVar(&copied, "copy", false, "copy all pages before starting, so that the clone does not depend on the cluster")
+	f.BoolVar(&standby, "standby", false, "create a standby of the primary, which fetches all pages in the background")
+	f.StringVar(&primary, "primary", "", "with --standby: `conninfo` for streaming from the primary (default: fetch WAL from the cluster)")
+	f.StringVar(&r.User, "user", "", "`account` that runs the server, if root creates the clone (default postgres)")
 	f.BoolVar(&r.NodeAccount, "allow-node-account", false, nodeAccountUsage)
-	f.StringVar(&r.Bin, "pg-bin", "", "`directory` of the server's programs (default: found by the major)")
-	f.IntVar(&r.Workers, "workers", 0, "background `workers` that parallel queries and extensions may have; jobs of extensions like pg_cron run then, too")
-	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the source that the clone does without")
-	f.BoolVar(&r.Network, "allow-network", false, "let the clone reach other servers, by foreign tables for example")
+	f.StringVar(&r.Bin, "pg-bin", "", "`directory` of the PostgreSQL executables (default: detected from the major version)")
+	f.IntVar(&r.Workers, "workers", 0, "`number` of background workers for parallel queries and extensions; also enables the jobs of extensions such as pg_cron")
+	f.StringSliceVar(&r.Without, "without", nil, "preloaded `libraries` of the primary to omit from the clone")
+	f.BoolVar(&r.Network, "allow-network", false, "allow the clone to connect to other servers, for example through foreign tables")
 	allowFlags(f, &r.Allowed)
-	f.BoolVar(&r.NoHints, "no-hint-bits", false, "show pages exactly as redo made them; the server then sets hint bits itself, and writes pages that it has only read")
-	values.SpanVar(f, &r.Lease, "lease", "how `long` the page server keeps the clone's pages while the clone's machine is away")
+	f.BoolVar(&r.NoHints, "no-hint-bits", false, "serve pages exactly as redo produced them; the server then sets hint bits itself, so reads cause writes")
+	values.SpanVar(f, &r.Lease, "lease", "`duration` for which the cluster retains the clone's pages if this machine stops renewing the lease")
 	return c
 }
 
 // allowFlags name the paths that a clone's server may use.
 func allowFlags(f *pflag.FlagSet, a *clone.Allowed) {
-	f.StringArrayVar(&a.Read, "allow-read", nil, "`path` that the clone may read, for file_fdw for example; it can also connect to sockets there (repeatable)")
-	f.StringArrayVar(&a.Write, "allow-write", nil, "`path` that the clone may read and write, for a new tablespace for example (repeatable)")
+	f.StringArrayVar(&a.Read, "allow-read", nil, "`path` that the clone may read, for example for file_fdw; it can also connect to sockets there (repeatable)")
+	f.StringArrayVar(&a.Write, "allow-write", nil, "`path` that the clone may read and write, for example for a new tablespace (repeatable)")
 }
 
 func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
-	fmt.Fprintf(w, "clone %s runs PostgreSQL %d as of %s, %.1f s after the command\n", v.Name, v.Major, v.LSN, v.Seconds)
+	fmt.Fprintf(w, "clone %s is running PostgreSQL %d as of %s (started in %.1f s)\n", v.Name, v.Major, v.LSN, v.Seconds)
 	if len(r.Around) > 0 || r.Note != "" {
 		fmt.Fprint(w, "\nthe target is ")
 		if err := printResolution(w, r); err != nil {
@@ -207,10 +221,10 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 		fmt.Fprintln(w)
 	}
 	if n := len(v.Unsorted); n > 0 {
-		fmt.Fprintf(w, "note: %d indexes are not used until REINDEX, since this machine sorts text by other versions of its libraries: %s\n", n, strings.Join(v.Unsorted, ", "))
+		fmt.Fprintf(w, "note: %d indexes are invalid until REINDEX, because this machine's collation versions differ from the primary's: %s\n", n, strings.Join(v.Unsorted, ", "))
 	}
 	if v.Standby && !v.Complete {
-		fmt.Fprintf(w, "note: this standby needs the page server until it has all pages. Under Patroni give it the tag nofailover until everpage clone hydrate %s returns\n", v.Name)
+		fmt.Fprintf(w, "note: this standby depends on the cluster until it has fetched all pages. Under Patroni, set the tag nofailover until \"everpage clone hydrate %s\" returns\n", v.Name)
 	}
 	for _, n := range slices.Concat(v.Notes, v.Differences) {
 		fmt.Fprintln(w, "note:", n)
@@ -224,10 +238,12 @@ func newCloneStart(g *globals, home homeFunc) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "start NAME",
 		Short: "Start a stopped clone",
-		Long: `Start a stopped clone. Paths that are allowed here stay allowed for later starts.
+		Long: `Start a stopped clone. Paths added with --allow-read and --allow-write remain allowed on later
+starts.
 
-A clone follows its cluster as nodes join and leave. If none of the nodes that it knows is left, as after a recovery on another machine, name one with --server.
-That works for a running clone, too. The clone uses the node only if it has the clone's history.`,
+A clone tracks the nodes that join and leave its cluster. If none of the nodes that it knows
+remains, for example after the cluster was recovered on another machine, specify one with --server.
+This also works for a running clone. The node is used only if it has the clone's history.`,
 		Example: `  everpage clone start audit
   everpage clone start reports --allow-write /srv/reports-tablespace
   everpage clone start audit --server pages2.example:5430 --tls-cert reader.pem`,
@@ -255,8 +271,10 @@ That works for a running clone, too. The clone uses the node only if it has the 
 
 func newCloneStop(g *globals, home homeFunc) *cobra.Command {
 	return &cobra.Command{
-		Use:     "stop NAME",
-		Short:   "Stop a clone; what was written to it stays",
+		Use:   "stop NAME",
+		Short: "Stop a clone and keep its data",
+		Long: `Stop a clone with a fast shutdown, and unmount its data directory. The clone keeps its data and its
+lease, and remains stopped until "everpage clone start" is run.`,
 		Example: `  everpage clone stop audit`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -277,9 +295,11 @@ func newCloneStop(g *globals, home homeFunc) *cobra.Command {
 func newCloneHydrate(g *globals, home homeFunc) *cobra.Command {
 	return &cobra.Command{
 		Use:   "hydrate NAME",
-		Short: "Fetch all pages of a clone, so that it needs no page server",
-		Long: `Fetch all pages of a clone while it runs. When it starts the next time, it does so on an ordinary data directory, without a mount and without the page server. Ctrl-C ends the
-waiting only.`,
+		Short: "Fetch all pages of a clone, making it independent of the cluster",
+		Long: `Fetch all pages of a clone while it is running. From its next start on, the clone runs on an
+ordinary data directory and requires neither a mount nor the cluster.
+
+Ctrl-C only stops the waiting: the pages are still fetched in the background.`,
 		Example: `  everpage clone hydrate audit`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -292,7 +312,7 @@ waiting only.`,
 					return err
 				}
 				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "clone %s has all of its pages: %s on disk\n", state.Name, values.Size(state.Bytes))
+					_, err := fmt.Fprintf(w, "clone %s has fetched all pages: %s on disk\n", state.Name, values.Size(state.Bytes))
 					return err
 				})
 			})
@@ -303,9 +323,13 @@ waiting only.`,
 func newCloneKeep(g *globals, home homeFunc) *cobra.Command {
 	return &cobra.Command{
 		Use:   "keep NAME",
-		Short: "Have a clone stay that a session of everpage sql has written to",
-		Long: `Have a clone stay until it is removed. Clones that everpage sql makes go by themselves when nobody uses them: after five minutes, or after a day if something was written.
-The session that wrote hears the clone's name when it begins. Sessions that begin later get another clone.`,
+		Short: "Prevent a clone of the SQL endpoint from expiring",
+		Long: `Keep a clone that "everpage sql" created until it is deleted with "everpage clone rm". Otherwise
+such a clone is deleted 5 minutes after its last connection, or after 24 hours if a session wrote
+to it.
+
+Each session receives the name of its clone in a notice when it connects. Sessions that start after
+this command get a different clone.`,
 		Example: `  everpage clone keep sql-1-16B3740-1`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -315,7 +339,7 @@ The session that wrote hears the clone's name when it begins. Sessions that begi
 					return err
 				}
 				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "clone %s stays until everpage clone rm %s\n", state.Name, state.Name)
+					_, err := fmt.Fprintf(w, "clone %s is kept until you run \"everpage clone rm %s\"\n", state.Name, state.Name)
 					return err
 				})
 			})
@@ -341,7 +365,7 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 		case list[i].Complete:
 			return list[i], nil
 		case list[i].State != clone.Running && list[i].State != clone.Starting:
-			return clone.State{}, fmt.Errorf("clone %s is %s: start it to go on", name, list[i].State)
+			return clone.State{}, fmt.Errorf("could not fetch all pages: clone %q is in state %q; run \"everpage clone start %s\" to resume", name, list[i].State, name)
 		}
 		p.show("fetching", list[i].Fetched, list[i].Total, "")
 		select {
@@ -354,8 +378,12 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 
 func newCloneRemove(g *globals, home homeFunc) *cobra.Command {
 	return &cobra.Command{
-		Use:     "rm NAME [NAME …]",
-		Short:   "Stop clones and delete all that was written to them",
+		Use:   "rm NAME [NAME …]",
+		Short: "Stop clones and delete their data",
+		Long: `Stop clones, delete everything that was written to them, and release their leases. This cannot be
+undone. The primary and its history are not affected.
+
+The command also deletes a clone whose creation was interrupted.`,
 		Example: `  everpage clone rm audit`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -365,7 +393,7 @@ func newCloneRemove(g *globals, home homeFunc) *cobra.Command {
 					err := s.Remove(cmd.Context(), name)
 					errs = append(errs, err)
 					if err == nil && g.output != "json" {
-						fmt.Fprintf(cmd.OutOrStdout(), "clone %s is removed\n", name)
+						fmt.Fprintf(cmd.OutOrStdout(), "clone %s was deleted\n", name)
 					}
 				}
 				return errors.Join(errs...)
@@ -378,10 +406,13 @@ func newCloneSupervise(home homeFunc) *cobra.Command {
 	var untilIdle bool
 	c := &cobra.Command{
 		Use:   "supervise",
-		Short: "Keep this account's clones running",
-		Long: `Keep this account's clones running. The other clone commands start it when they need it. Let the system start it so that clones come back after a restart of the machine.
+		Short: "Run the supervisor of this account's clones",
+		Long: `Run the supervisor, which starts this account's clones, restarts them after a crash, and renews
+their leases. The other clone commands start it on demand. Run it as a system service to restart
+clones after a reboot.
 
-The clones go on when it ends, and are found again when it starts: it can be upgraded at any time.`,
+Clones keep running when the supervisor exits, and the next supervisor adopts them. It can therefore
+be upgraded at any time.`,
 		Example: `  everpage clone supervise`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -396,6 +427,6 @@ The clones go on when it ends, and are found again when it starts: it can be upg
 			return clone.Supervise(cmd.Context(), h, program, untilIdle, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 		},
 	}
-	c.Flags().BoolVar(&untilIdle, "until-idle", false, "end after a minute without a clone, as when another command starts it")
+	c.Flags().BoolVar(&untilIdle, "until-idle", false, "exit after one minute without clones, as when started on demand")
 	return c
 }

@@ -21,12 +21,23 @@ import (
 func newCloneList(g *globals, home homeFunc) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "Tell how all clones do",
-		Long: `Tell how all clones of this account do: as of when they are, what they take on disk, who is connected, and until when the page server keeps their pages at least.
-The supervisor renews that while it runs.
+		Short: "List clones and their status",
+		Long: `List this account's clones with their state, target, disk usage, number of connections and lease.
+The cluster retains a clone's pages at least until its lease expires. The supervisor renews the
+lease while it is running.
 
-A clone is "lost" if the cluster does not have its history: a recovery from the object store lacked its WAL, or its lease ended and the history was deleted. Reads
-of pages that are not on its disk fail. It comes back by itself if a primary delivers the same WAL again.`,
+The state is one of:
+
+  running     the server accepts connections
+  starting    the server is starting
+  stopped     the clone was stopped, and keeps its data
+  failed      the server exited or could not start; the supervisor retries
+  unfinished  the clone is being created, or its creation was interrupted
+  lost        the cluster does not have the clone's history
+
+A clone is lost if a recovery from the object store lacked its WAL, or if its lease expired and the
+history was deleted. Reads of pages that are not on its disk then fail. It recovers automatically if
+a primary sends the same WAL again.`,
 		Example: `  everpage clone list
   everpage clone list -o json`,
 		Args: cobra.NoArgs,
@@ -63,7 +74,7 @@ func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) {
 	defer cancel()
 	err = h.Redirect(ctx, name, strings.Split(g.server, ","), g.access)
 	if _, missing := errors.AsType[*clone.NotFoundError](err); err != nil && !missing {
-		fmt.Fprintf(cmd.ErrOrStderr(), "warning: clone %s keeps its servers, and does not use %s: %v\n", name, g.server, err)
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: could not switch clone %s to %s, so it keeps its servers: %v\n", name, g.server, err)
 	}
 }
 
@@ -74,7 +85,7 @@ func printClones(w io.Writer, list []clone.State) error {
 			rows = append(rows, []string{c.Name, c.State, "", "", values.Size(c.Bytes), "", "", c.Problem})
 			continue
 		}
-		as, kept := c.LSN.String(), "all are here"
+		as, kept := c.LSN.String(), "all pages local"
 		if !c.Time.IsZero() {
 			as += " " + values.Time(pg.TimestampOf(c.Time))
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -27,7 +28,7 @@ import (
 // pageWait is how long a clone waits for a page while no node answers.
 const pageWait = 30 * time.Second
 
-const pageWaitUsage = "how `long` a statement waits for a page before it fails with an I/O error; 0: as long as it takes"
+const pageWaitUsage = "`duration` that a statement waits for a page before it fails with an I/O error; 0 means no limit"
 
 // newMount serves the data directory of a clone. Whoever looks after clones starts it as a process of its own.
 func newMount(g *globals) *cobra.Command {
@@ -36,18 +37,22 @@ func newMount(g *globals) *cobra.Command {
 	var await bool
 	c := &cobra.Command{
 		Use:    "mount --overlay DIR --at MOUNTPOINT",
-		Short:  "Serve the data directory of a clone",
+		Short:  "Mount the data directory of a clone",
 		Hidden: true,
-		Long: `Serve the data directory of a clone at a mount point. The overlay says which pages it needs, and which nodes have them; --server names others.
+		Long: `Mount the data directory of a clone. The supervisor runs this command. The overlay records which
+pages are not local and which nodes have them; --server specifies other nodes.
 
-The command prints "ready" when a server may start there. SIGUSR1 has it make all pages local, while the server goes on: it prints "hydrating DONE TOTAL", in bytes, once
-a second, and "hydrated" when the overlay is an ordinary data directory. The command ends when the directory is unmounted, which SIGTERM asks for. Processes that still have files open there are
-served to the end.`,
+The command prints "ready" when a server can start on the mount point. On SIGUSR1 it fetches all
+pages while the server keeps running: it prints "hydrating DONE TOTAL", in bytes, once a second, and
+"hydrated" when the overlay has become an ordinary data directory.
+
+On SIGTERM it unmounts the directory. It exits once the directory is unmounted and no process has
+files open in it.`,
 		Example: `  everpage mount --overlay /var/lib/everpage-clones/test/data --at /var/lib/everpage-clones/test/mnt`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.Overlay == "" || o.Mountpoint == "" {
-				return usageError{fmt.Errorf("--overlay and --at are needed")}
+				return usageError{errors.New("--overlay and --at are required")}
 			}
 			var err error
 			if o.Owner, o.Group, err = serverUser(account, o.Overlay); err != nil {
@@ -66,13 +71,13 @@ served to the end.`,
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.Overlay, "overlay", "", "`directory` that keeps what the server writes")
-	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to mount it at")
-	f.StringVar(&account, "user", "", "`account` that the server runs as; without it, the owner of the overlay")
+	f.StringVar(&o.Overlay, "overlay", "", "`directory` that stores what the server writes")
+	f.StringVar(&o.Mountpoint, "at", "", "existing `directory` to use as the mount point")
+	f.StringVar(&account, "user", "", "`account` that runs the server (default: the owner of the overlay)")
 	// A supervisor of an earlier release that is still running after an upgrade passes these.
-	f.BoolVar(&await, "await", false, "deprecated: wait a few seconds for an overlay that is being made")
-	f.IntVar(&o.Connection, "connection", 0, "deprecated: inherited `descriptor` of /dev/fuse, by which the caller has mounted the directory")
-	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+". The overlay may name another default")
+	f.BoolVar(&await, "await", false, "deprecated: wait a few seconds for an overlay that is being created")
+	f.IntVar(&o.Connection, "connection", 0, "deprecated: inherited `descriptor` of /dev/fuse with which the caller mounted the directory")
+	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+"; the overlay can override the default")
 	return c
 }
 
@@ -122,7 +127,7 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 			case <-hydrate:
 			}
 			for err := runHydrate(ctx, fs); err != nil && ctx.Err() == nil; err = runHydrate(ctx, fs) {
-				o.Log.Warn("not all pages are local yet: trying again", "error", err)
+				o.Log.Warn("could not fetch all pages; retrying", "error", err)
 				_ = retry.Sleep(ctx, hydrateRetry)
 			}
 		}
@@ -164,7 +169,7 @@ func serverUser(account, dir string) (uid, gid int, err error) {
 	u, err := user.Lookup(account)
 	if err != nil {
 		if u, err = user.LookupId(account); err != nil {
-			return 0, 0, fmt.Errorf("--user %s: there is no such account", account)
+			return 0, 0, fmt.Errorf("invalid --user: account %q does not exist", account)
 		}
 	}
 	if uid, err = strconv.Atoi(u.Uid); err == nil {

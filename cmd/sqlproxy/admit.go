@@ -11,7 +11,7 @@ import (
 	"everpage/wal/pg"
 )
 
-const hbaHint = "The option --hba FILE gives everpage sql rules of its own."
+const hbaHint = "Start everpage sql with --hba FILE to use separate rules."
 
 // Reading today's rules costs a connection to the primary. Clients without a password can cause only few of these.
 const (
@@ -119,13 +119,13 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	past, existed := v.then.Role(v.role.Name)
 	switch {
 	case !existed:
-		return &TargetError{fmt.Errorf("role %q did not exist at that moment", v.role.Name), "Connect as a role that did."}
+		return &TargetError{fmt.Errorf("role %q did not exist at the target", v.role.Name), "Connect as a role that existed at that time."}
 	case past.Oid != v.role.Oid:
-		return &TargetError{fmt.Errorf("role %q was another one at that moment", v.role.Name), "It was dropped and made again since. Connect as a role that was not."}
+		return &TargetError{fmt.Errorf("role %q was dropped and re-created after the target", v.role.Name), "Connect as a role that has existed since that time."}
 	case !past.CanLogin:
-		return &refusal{code: codeAuthorization, message: fmt.Sprintf("role %q was not permitted to log in at that moment", v.role.Name)}
+		return &refusal{code: codeAuthorization, message: fmt.Sprintf("role %q was not permitted to log in at the target", v.role.Name)}
 	case v.want.replication && !past.Replication && !past.Superuser:
-		return &refusal{code: codePrivilege, message: fmt.Sprintf("role %q was neither superuser nor replication role at that moment", v.role.Name)}
+		return &refusal{code: codePrivilege, message: fmt.Sprintf("role %q was neither a superuser nor a replication role at the target", v.role.Name)}
 	}
 	if err := p.admittedThen(ctx, v); err != nil {
 		return err
@@ -158,7 +158,7 @@ func (p *Proxy) admittedThen(ctx context.Context, v *visit) error {
 		if _, err = v.matches(ctx, rules, v.then, v.want.database); err == nil {
 			return nil
 		}
-		refused = &refusal{codeAuthorization, "at that moment: " + err.Error(), hbaHint}
+		refused = &refusal{codeAuthorization, "at the target: " + err.Error(), hbaHint}
 	}
 	return refused
 }
@@ -185,7 +185,7 @@ func (v *visit) demand() (d Demand, notes []string) {
 	if v.today.mayHaveLost(v.role.Oid, v.then) {
 		r := v.today.restriction(v.then)
 		if d.Restrict = r.SQL; r.SQL != "" {
-			notes = append([]string{"rights have been revoked since then: owners, privileges and policies are reduced to those that still hold"}, r.Notes...)
+			notes = append([]string{"privileges were revoked after the target: ownership, privileges and policies are limited to those that still apply"}, r.Notes...)
 		}
 	}
 	return d, notes

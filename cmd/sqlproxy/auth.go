@@ -21,10 +21,7 @@ import (
 	"everpage/cmd/internal/rights"
 )
 
-var (
-	errPassword   = errors.New("password authentication failed")
-	errNoPassword = errors.New("the role has no password, and everpage sql requires one: set a password, or use everpage clone create")
-)
+var errPassword = errors.New("password authentication failed")
 
 // authenticate lets a client in by the password that its role has now. A role that does not exist, or may not log in, is told from a wrong password by nothing.
 // With scramOnly, an MD5 hash counts as no match.
@@ -33,7 +30,8 @@ func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnl
 	var err error
 	switch {
 	case role.CanLogin && role.Secret == "":
-		return errNoPassword
+		return &refusal{codePassword, fmt.Sprintf("role %q has no password; everpage sql requires password authentication", user),
+			`Set a password for the role on the primary, or use "everpage clone create".`}
 	case hasMD5(role) && !scramOnly:
 		err = s.md5(user, role.Secret)
 	default:
@@ -150,7 +148,7 @@ func receive[M pgproto3.FrontendMessage](s *session, kind uint32) (m M, err erro
 	}
 	m, ok := answer.(M)
 	if !ok {
-		return m, fmt.Errorf("the client answers with %T where a password is asked for", answer)
+		return m, fmt.Errorf("expected password response, got message %T", answer)
 	}
 	return m, nil
 }

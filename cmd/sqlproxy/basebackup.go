@@ -115,10 +115,10 @@ func (r *replication) baseBackup(ctx context.Context, options map[string]string)
 		case "LABEL", "PROGRESS", "CHECKPOINT", "FAST", "WAIT", "NOWAIT", "WAL", "MANIFEST", "MANIFEST_CHECKSUMS", "TABLESPACE_MAP", "VERIFY_CHECKSUMS", "NOVERIFY_CHECKSUMS", "MAX_RATE":
 		case "TARGET":
 			if value != "client" {
-				return fmt.Errorf("a backup goes to the client only, not to %q", value)
+				return fmt.Errorf(`backup target %q is not supported: use target "client"`, value)
 			}
 		default:
-			return fmt.Errorf("a base backup of the past has no option %s: leave it out, or let the client do it", name)
+			return fmt.Errorf("base backup option %s is not supported: omit it, or use its client-side equivalent", name)
 		}
 	}
 	limit, err := maxRate(options["MAX_RATE"])
@@ -132,7 +132,7 @@ func (r *replication) baseBackup(ctx context.Context, options map[string]string)
 	defer release()
 	t, typed := backup.Tree, backup.Tree.Major >= 15
 	if t.WALEnd == 0 && isOn(options, "WAL") {
-		return errors.New("the WAL comes by streaming only: take the backup with -X stream, or name a moment")
+		return errors.New("WAL cannot be included in a base backup without a target: use -X stream, or set everpage.at")
 	}
 	list := archives(t, isOn(options, "WAL"))
 	for _, note := range t.Notes {

@@ -23,7 +23,7 @@ type link struct {
 }
 
 // errNoServer says that nobody answers at a server's socket. The client has heard nothing yet.
-var errNoServer = errors.New("the server of that moment does not answer")
+var errNoServer = errors.New("could not connect to the clone")
 
 // reply is what a server said up to its next ReadyForQuery, or up to the end of the session.
 type reply struct {

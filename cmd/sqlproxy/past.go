@@ -44,7 +44,7 @@ func (p past) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
 			return content(ctx, e)
 		}
 	}
-	return nil, fmt.Errorf("the history of timeline %d is not known here", tli)
+	return nil, fmt.Errorf("the history file of timeline %d is not available", tli)
 }
 
 // Follow implements WAL.
@@ -53,7 +53,7 @@ func (p past) Follow(ctx context.Context, _ pg.TimelineID, from pg.LSN, fn func(
 	segments := p.files(false)
 	first := (end-1)&^(size-1) - size*pg.LSN(len(segments)-1)
 	if from < first || from > end {
-		return 0, 0, fmt.Errorf("the WAL of this backup is from %s to %s, %s was asked for", first, end, from)
+		return 0, 0, fmt.Errorf("requested starting point %s is outside the WAL of this backup (%s to %s)", from, first, end)
 	}
 	for i, e := range segments {
 		b, err := content(ctx, e)

@@ -116,7 +116,7 @@ func Serve(ctx context.Context, l net.Listener, c Config) error {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
 			if err := p.serve(ctx, conn); err != nil && ctx.Err() == nil {
-				p.Log.Info("a session was refused or ended", "client", conn.RemoteAddr(), "error", err)
+				p.Log.Info("session rejected or terminated", "client", conn.RemoteAddr(), "error", err)
 			}
 		})
 	}
@@ -218,7 +218,7 @@ func codeOf(err error) string {
 	if _, ok := errors.AsType[*TargetError](err); ok {
 		return codeTarget
 	}
-	if errors.Is(err, errPassword) || errors.Is(err, errNoPassword) {
+	if errors.Is(err, errPassword) {
 		return codePassword
 	}
 	return codeNoServer

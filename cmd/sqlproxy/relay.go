@@ -31,7 +31,7 @@ const (
 	farewellWait = 5 * time.Second // for the last message of a session
 )
 
-var errRevoked = &refusal{codePrivilege, "terminating connection because rights were revoked on the primary", "Connect again to continue with the rights that remain."}
+var errRevoked = &refusal{codePrivilege, "terminating connection because privileges were revoked on the primary", "Reconnect to continue with the remaining privileges."}
 
 // relay returns when the client or its server has left.
 func (p *Proxy) relay(life context.Context, v *visit) error {
@@ -124,7 +124,7 @@ func (r *relay) open(ctx context.Context, d Demand) (reply, error) {
 		}
 		server.Release()
 	}
-	return reply{}, fmt.Errorf("each server as of %s was written to at once: try again", d.LSN)
+	return reply{}, fmt.Errorf("could not get an unmodified clone as of %s: other sessions wrote to each one; try again", d.LSN)
 }
 
 // try begins a session and asks whether the server was written to. A session of our own would take longer than all else.
@@ -138,7 +138,7 @@ func (r *relay) try(ctx context.Context, server *Server) (greeting reply, writte
 		err = errors.New(answer.failure.Message)
 	}
 	if err != nil {
-		return greeting, false, fmt.Errorf("could not find out whether the server as of %s was written to: %w", r.moment.LSN, err)
+		return greeting, false, fmt.Errorf("could not determine whether the clone as of %s was modified: %w", r.moment.LSN, err)
 	}
 	if written = answer.value == "t"; written {
 		l.conn.Close()
@@ -200,7 +200,8 @@ func (m Moment) notice(of *Server, notes []string) *pgproto3.NoticeResponse {
 	}
 	return &pgproto3.NoticeResponse{
 		Severity: "NOTICE", SeverityUnlocalized: "NOTICE", Code: "00000", Message: text, Detail: strings.Join(detail, "\n"),
-		Hint: "What you write changes nothing of the source, and sessions that begin later don't see it. It is deleted a day after you have left, unless you keep it: " + of.Keep,
+		Hint: "What you write affects neither the primary nor later sessions. " +
+			"A modified clone is deleted 24 hours after its last connection. To keep it, run: " + of.Keep,
 	}
 }
 

@@ -153,7 +153,7 @@ func (p *Proxy) replicate(ctx context.Context, s *session, m Moment) (err error)
 		case *pgproto3.Terminate:
 			return nil
 		default:
-			return s.refuse(fmt.Errorf("%T has no place in a replication session", message))
+			return s.refuse(fmt.Errorf("unexpected message %T in a replication connection", message))
 		}
 	}
 }
@@ -191,13 +191,13 @@ func (r *replication) command(ctx context.Context, text string) error {
 	case "BASE_BACKUP":
 		return r.baseBackup(ctx, parseOptions(words[1:]))
 	}
-	return fmt.Errorf("%s is not known here: a base backup can be taken, and WAL be streamed", words[0])
+	return fmt.Errorf("command %s is not supported: everpage sql supports only base backups and WAL streaming on replication connections", words[0])
 }
 
 // createSlot lets a client have its way that wants a slot for its session only. Others would rely on WAL that is kept for them.
 func (r *replication) createSlot(words []string) error {
 	if len(words) < 3 || !strings.EqualFold(words[1], "TEMPORARY") || !strings.EqualFold(words[2], "PHYSICAL") {
-		return errors.New("only temporary physical slots are known here: a standby needs none, as WAL is kept for as long as Everpage's own settings say")
+		return errors.New("only temporary physical slots are supported: a standby needs no slot, because Everpage's retention settings determine how long WAL is kept")
 	}
 	name := strings.Trim(words[0], `"`)
 	r.slots[name] = true
@@ -228,7 +228,7 @@ func isOn(options map[string]string, name string) bool {
 func (r *replication) show(name string) error {
 	value, ok := r.system.Settings[strings.ToLower(name)]
 	if !ok {
-		return fmt.Errorf("setting %q is not known here", name)
+		return fmt.Errorf("unrecognized configuration parameter %q", name)
 	}
 	r.row([]string{name}, []byte(value))
 	r.done("SHOW")
@@ -262,7 +262,7 @@ func (r *replication) position(at pg.LSN, tli pg.TimelineID) {
 func (r *replication) history(ctx context.Context, words []string) error {
 	var tli pg.TimelineID
 	if _, err := fmt.Sscan(strings.Join(words, " "), &tli); err != nil {
-		return fmt.Errorf("TIMELINE_HISTORY wants a timeline: %w", err)
+		return fmt.Errorf("TIMELINE_HISTORY requires a timeline: %w", err)
 	}
 	b, err := r.wal.History(ctx, tli)
 	if err != nil {
@@ -287,13 +287,13 @@ func (r *replication) start(words []string) (tli pg.TimelineID, from pg.LSN, err
 		switch strings.ToUpper(word) {
 		case "SLOT":
 			if name := strings.Trim(next, `"`); !r.slots[name] {
-				return 0, 0, fmt.Errorf("replication slot %q does not exist: a standby needs none here, leave out primary_slot_name", name)
+				return 0, 0, fmt.Errorf("replication slot %q does not exist: a standby of Everpage needs no slot; unset primary_slot_name", name)
 			}
 		case "LOGICAL":
-			return 0, 0, errors.New("there is no logical replication here")
+			return 0, 0, errors.New("logical replication is not supported")
 		case "TIMELINE":
 			if _, err := fmt.Sscan(next, &tli); err != nil {
-				return 0, 0, fmt.Errorf("timeline %q: %w", next, err)
+				return 0, 0, fmt.Errorf("invalid timeline %q: %w", next, err)
 			}
 		}
 		if at, err := pg.ParseLSN(word); err == nil {
@@ -301,7 +301,7 @@ func (r *replication) start(words []string) (tli pg.TimelineID, from pg.LSN, err
 		}
 	}
 	if from == 0 {
-		err = errors.New("START_REPLICATION without a place to start")
+		err = errors.New("START_REPLICATION requires a start LSN")
 	}
 	return tli, from, err
 }

@@ -163,7 +163,7 @@ func (r *relay) move(ctx context.Context, statements []string, importing string)
 	case len(found) == 0:
 		return nil
 	case len(found) > 1 || has(own.socket):
-		return &refusal{codeTarget, "the snapshot identifier exists on several servers of this moment", "Export the snapshot again."}
+		return &refusal{codeTarget, "the snapshot identifier exists on several clones of this target", "Export the snapshot again."}
 	}
 	if l := repeat(found[0].link.Load().socket, statements); l != nil {
 		r.link.Store(l)

@@ -74,7 +74,7 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 	}
 	w.options = joinOptions(rest)
 	if named && strings.TrimSpace(w.target) == "" || !named && w.replication && strings.HasSuffix(strings.TrimSpace(w.database), "@") {
-		return w, &TargetError{errors.New("the moment is empty"), "Set everpage.at to a time, an LSN or the name of a restore point."}
+		return w, &TargetError{errors.New("the target is empty"), "Set everpage.at to a time, an LSN or the name of a restore point."}
 	}
 	if named || w.replication {
 		return w, nil
@@ -94,8 +94,8 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 func noTarget(w wanted) error {
 	d := w.database
 	return &TargetError{
-		fmt.Errorf("database %q is asked for without a moment", d),
-		fmt.Sprintf("Connect to '%s@10 minutes ago', '%s@2026-03-01 12:00', '%s@0/16B3740' or '%s@NAME' of a restore point; or set options='-c everpage.at=…'.", d, d, d, d),
+		fmt.Errorf("no target specified for database %q", d),
+		fmt.Sprintf("Connect to '%s@10 minutes ago', '%s@2026-03-01 12:00', '%s@0/16B3740' or '%s@RESTORE_POINT', or set options='-c everpage.at=…'.", d, d, d, d),
 	}
 }
 

@@ -86,10 +86,10 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	}
 	f.server, err = fuse.NewServer(t, at, options)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), d.Close())
+		return nil, errors.Join(fmt.Errorf("could not mount %s: %w", point, err), d.Close())
 	}
 	if err := readAhead(point); err != nil { // a file keeps the one that it was opened with
-		o.Log.Warn("sequential scans will be slower: the read-ahead can't be set", "error", err)
+		o.Log.Warn("could not set the read-ahead size; sequential scans will be slower", "error", err)
 	}
 	f.served.Go(func() {
 		f.server.Serve()
@@ -98,7 +98,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	})
 	f.served.Go(t.warn)
 	if err := errors.Join(closeOnExec(), f.server.WaitMount()); err != nil {
-		return nil, errors.Join(fmt.Errorf("%s can't be mounted: %w", point, err), Abort(point), f.Wait())
+		return nil, errors.Join(fmt.Errorf("could not mount %s: %w", point, err), Abort(point), f.Wait())
 	}
 	context.AfterFunc(ctx, func() { _ = detach(point, 0) }) // whoever is still there is served to the end
 	return f, nil
@@ -134,7 +134,7 @@ func Abort(mountpoint string) error {
 		_, minor, _ := strings.Cut(device, ":")
 		_ = os.WriteFile("/sys/fs/fuse/connections/"+minor+"/abort", []byte("1"), 0)
 		if err := detach(point, unix.MNT_FORCE); err != nil {
-			return fmt.Errorf("%s can't be unmounted: %w", point, err)
+			return fmt.Errorf("could not unmount %s: %w", point, err)
 		}
 	}
 }

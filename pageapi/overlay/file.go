@@ -497,7 +497,7 @@ func (f *File) sync(dataOnly bool) error {
 		flush = local.syncData
 	}
 	if err := flush(); err != nil {
-		f.failed = fmt.Errorf("%s was not synced once, so nobody knows what the disk has of it; mount it again: %w", name, err)
+		f.failed = fmt.Errorf("could not fsync %s, so its contents on disk are unknown until the overlay is mounted again: %w", name, err)
 		return f.failed
 	}
 	if now == nil {

@@ -85,7 +85,7 @@ func (f *File) load() error {
 		return err
 	}
 	if len(m.state) != len(f.pages.state) {
-		return errors.New("the map of its pages is of another file")
+		return errors.New("its page map does not match the size of the relation")
 	}
 	local, err := f.dir.disk.open(f.path, os.O_RDWR, 0)
 	if err != nil {

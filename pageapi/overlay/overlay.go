@@ -58,7 +58,7 @@ const format = 1
 func ReadOrigin(dir string) (o Origin, err error) {
 	b, err := os.ReadFile(path.Join(dir, originFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return o, fmt.Errorf("%s is no overlay, or was not finished: it has no %s", dir, originFile)
+		return o, fmt.Errorf("%s is not an overlay, or its creation has not finished: %s is missing", dir, originFile)
 	}
 	if err != nil {
 		return o, err
@@ -67,7 +67,7 @@ func ReadOrigin(dir string) (o Origin, err error) {
 		return o, fmt.Errorf("%s: %w", path.Join(dir, originFile), err)
 	}
 	if o.Format != format {
-		return o, fmt.Errorf("%s is of format %d, this release reads %d", dir, o.Format, format)
+		return o, fmt.Errorf("%s has format version %d, but this release supports version %d", dir, o.Format, format)
 	}
 	return o, nil
 }
@@ -178,7 +178,7 @@ func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 		return nil, err
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("%s is served by another process: %w", dir, err), lock.Close())
+		return nil, errors.Join(fmt.Errorf("%s is in use by another process: %w", dir, err), lock.Close())
 	}
 	disk, err := openDisk(dir)
 	if err != nil {
@@ -337,7 +337,7 @@ func (d *Dir) read(s segment, first pg.BlockNumber, dst []byte) error {
 	}
 	err := datadir.ReadPages(ctx, d.pages, s.RelFork, s.first()+first, d.origin.LSN, d.origin.Checksums, dst)
 	if err != nil {
-		d.o.Log.Error("a page can't be read", "file", d.rels.path(s), "block", s.first()+first, "blocks", len(dst)/pg.BlockSize, "lsn", d.origin.LSN, "error", err)
+		d.o.Log.Error("could not read page", "file", d.rels.path(s), "block", s.first()+first, "blocks", len(dst)/pg.BlockSize, "lsn", d.origin.LSN, "error", err)
 		return &fs.PathError{Op: "read", Path: d.rels.path(s), Err: syscall.EIO}
 	}
 	return nil

@@ -75,15 +75,15 @@ func (m *pageMap) header() []byte {
 func decodePageMap(b []byte) (*pageMap, error) {
 	be := binary.BigEndian
 	if len(b) < mapHeader || string(b[:len(mapMagic)]) != mapMagic || be.Uint32(b[mapHeader-4:]) != crc32.Checksum(b[:mapHeader-4], castagnoli) {
-		return nil, errors.New("the map of its pages is damaged, or of a newer release")
+		return nil, errors.New("its page map is corrupt, or was written by a newer release")
 	}
 	m := &pageMap{size: int64(be.Uint64(b[16:])), limit: be.Uint32(b[24:]), state: b[mapHeader:]}
 	if int(be.Uint32(b[28:])) != len(m.state) || int(m.limit) > len(m.state) {
-		return nil, errors.New("the map of its pages is damaged")
+		return nil, errors.New("its page map is corrupt")
 	}
 	for i, s := range m.state[:m.limit] {
 		if s > pageLocal {
-			return nil, fmt.Errorf("page %d is in state %d, which this release does not know", i, s)
+			return nil, fmt.Errorf("page %d has unrecognized state %d", i, s)
 		}
 	}
 	return m, nil

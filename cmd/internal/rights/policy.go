@@ -197,7 +197,7 @@ func (r *restrictor) applicable(was, is *table) []policy {
 		if is == was || !slices.ContainsFunc(p.needs, r.lacks) { // the former if the table was dropped
 			continue
 		}
-		r.notes = append(r.notes, fmt.Sprintf("policy %q on table %q refers to something that was created or redefined after this moment, so it lets no row pass", p.name, was.name))
+		r.notes = append(r.notes, fmt.Sprintf("policy %q on table %q refers to an object that was created or redefined after the target, so it rejects all rows", p.name, was.name))
 		for _, tree := range []*string{&p.using, &p.check} {
 			if *tree != "" {
 				*tree = falseTree

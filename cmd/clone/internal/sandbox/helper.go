@@ -46,7 +46,7 @@ func help(control *os.File, signals <-chan os.Signal) (status int, err error) {
 		return 1, err
 	}
 	if _, err := control.Read(make([]byte, 1)); err != nil {
-		return 0, fmt.Errorf("the supervisor has gone: %w", err)
+		return 0, fmt.Errorf("the supervisor has exited: %w", err)
 	}
 	control.Close()
 	if r.Namespaces {

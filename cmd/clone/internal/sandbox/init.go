@@ -45,7 +45,7 @@ func (r *request) runInit(signals <-chan os.Signal) (status int, err error) {
 		case how.Signaled():
 			return 128 + int(how.Signal()), nil
 		case how.ExitStatus() == notExecuted:
-			return 0, fmt.Errorf("%s cannot be executed: if it needs files outside of its installation, name them with --allow-read", r.Args[0])
+			return 0, fmt.Errorf("%s cannot be executed: if it needs files outside of its installation, specify them with --allow-read", r.Args[0])
 		default:
 			return how.ExitStatus(), nil
 		}

@@ -154,7 +154,7 @@ func (p *Process) setUp(ctx context.Context, r request) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil:
-		return fmt.Errorf("the sandbox ended during its setup: %w", err)
+		return fmt.Errorf("the sandbox exited during setup: %w", err)
 	case answer.Unavailable:
 		return &UnavailableError{answer.Error}
 	case answer.Error != "":
