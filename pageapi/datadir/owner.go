@@ -11,8 +11,6 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
 	"everpage/wal/disk"
 )
 
@@ -35,31 +33,6 @@ func (o *Owner) as(fn func() error) error {
 		done <- fn()
 	}()
 	return <-done
-}
-
-// become gives this thread the owner's rights to files.
-func (o *Owner) become() error {
-	if os.Geteuid() == 0 {
-		if err := unix.Setgroups([]int{o.GID}); err != nil { // of this thread only, unlike syscall's
-			return err
-		}
-	}
-	// These two tell no error, but what was before.
-	unix.SetfsgidRetGid(o.GID)
-	unix.SetfsuidRetUid(o.UID)
-	gid, _ := unix.SetfsgidRetGid(-1)
-	uid, _ := unix.SetfsuidRetUid(-1)
-	if uid != o.UID || gid != o.GID {
-		return syscall.EPERM
-	}
-	// Root may restore into a directory below one that only root may pass. That needs no right to write.
-	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var caps [2]unix.CapUserData
-	if err := unix.Capget(&head, &caps[0]); err != nil {
-		return err
-	}
-	caps[0].Effective |= caps[0].Permitted & (1 << unix.CAP_DAC_READ_SEARCH)
-	return unix.Capset(&head, &caps[0])
 }
 
 // claim makes a directory for the owner alone, and those above it that are absent, which others may pass. One that exists is taken as it is.

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sys/unix"
 
 	"everpage/wal/disk"
 )
@@ -318,7 +317,7 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 		}
 		out := &output{File: f, e: e}
 		end := e.Size
-		if p, ok := e.content.(padded); ok && unix.Fallocate(int(f.Fd()), 0, 0, e.Size) == nil { // else the zeros behind it are written, too
+		if p, ok := e.content.(padded); ok && preallocate(f, e.Size) == nil { // else the zeros behind it are written, too
 			end = int64(len(p))
 			w.count(e.Size-end, 0)
 		}
@@ -376,21 +375,19 @@ func (w *writer) writeParts(parts []part, buf []byte, err error) error {
 // closes the file of a part that failed.
 func (w *writer) written(p part, err error) error {
 	durable := err == nil && !w.o.Unsynced
-	// What goes wrong is told in the end.
-	begin := func(from, n int64) { _ = unix.SyncFileRange(int(p.f.Fd()), from, n, unix.SYNC_FILE_RANGE_WRITE) }
 	// Before the part counts as written: the worker with the last one closes the file.
 	if end := p.offset + int64(p.n); durable && !p.f.direct && end > 0 && end%diskStretch == 0 {
-		begin(end-diskStretch, diskStretch)
+		startWriteback(p.f.File, end-diskStretch, diskStretch)
 	}
 	if end := p.offset + int64(p.n); durable && p.f.direct && end%flushStretch == 0 {
-		err = unix.Fdatasync(int(p.f.Fd())) // else the disk's own cache keeps it until the end
+		err = syncData(p.f.File) // else the disk's own cache keeps it until the end
 	}
 	done := 0
 	if p.f.left.Add(-1) == 0 {
 		done = 1
 		switch {
 		case durable && w.together:
-			begin(0, 0) // all of it
+			startWriteback(p.f.File, 0, 0) // all of it
 		case durable && err == nil:
 			err = p.f.Sync()
 		}
