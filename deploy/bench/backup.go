@@ -157,9 +157,9 @@ func (x *backupBench) first(ctx context.Context) error {
 	if len(l.Branches) != 1 {
 		return fmt.Errorf("backup list: %+v", l)
 	}
-	x.b.report.add("first backup", "", true, 0, fmt.Sprintf("a database of %.0f MB, imported before, into S3 on this machine; the peer reads the server's files and writes its repository on the same disk", x.size/1e6),
+	x.b.report.add("first backup", "", true, 0, fmt.Sprintf("an already imported database of %.0f MB, uploaded to an S3 server on the same machine. The baseline reads the primary's files and writes its repository to the same disk", x.size/1e6),
 		of("backup now", "MB/s", x.size/1e6/took), of(strings.Replace(x.peer.name(), "restore + replay", "backup", 1), "MB/s", x.size/1e6/theirs))
-	x.b.report.add("object store bytes per database byte", "", true, 0, fmt.Sprintf("%.0f MB of layers in %d layers", l.Branches[0].Bytes/1e6, l.Branches[0].Layers),
+	x.b.report.add("object store bytes per database byte", "", true, 0, fmt.Sprintf("%.0f MB in %d layers", l.Branches[0].Bytes/1e6, l.Branches[0].Layers),
 		of("layers", "bytes", l.Branches[0].Bytes/x.size))
 	return nil
 }
@@ -193,10 +193,10 @@ func (x *backupBench) load(ctx context.Context) error {
 	wal := float64(to - from)
 	layers := after.Branches[0].Bytes - before.Branches[0].Bytes
 	up := after.Uploaded - before.Uploaded
-	note := fmt.Sprintf("%.0f MB of WAL of pgbench in %s, archived at once as whole segments and every 10 s in pieces, layers every minute", wal/1e6, took.Round(time.Second))
+	note := fmt.Sprintf("%.0f MB of pgbench WAL written in %s. Complete segments are archived immediately, partial ones every 10 s, and layers are uploaded every minute", wal/1e6, took.Round(time.Second))
 	x.b.report.add("object store bytes per WAL byte", "", true, 0, note, of("layers kept", "bytes", layers/wal), of("uploaded: WAL, layers, manifests", "bytes", up/wal))
-	requests := of("requests", "a GB of WAL", (after.requests()-before.requests())/(wal/1e9))
-	x.b.report.add("object store requests per GB of WAL", "", true, 0, fmt.Sprintf("%.0f a minute; put, get, stat, delete, list: %v", (after.requests()-before.requests())/took.Minutes(), after.Requests), requests)
+	requests := of("requests", "requests", (after.requests()-before.requests())/(wal/1e9))
+	x.b.report.add("object store requests per GB of WAL", "", true, 0, fmt.Sprintf("%.0f per minute", (after.requests()-before.requests())/took.Minutes()), requests)
 	return nil
 }
 
@@ -262,8 +262,8 @@ func (x *backupBench) firstPage(ctx context.Context) error {
 	m, kb := of("first page", "ms", took...), of("transferred", "KB", bytes...)
 	met := m.Median <= 200 && kb.Median <= 1000
 	x.b.report.add("first page from the object store", "≤ 200 ms, ≤ 1 MB", met, 0,
-		fmt.Sprintf("a random page of a segment of %.0f MB, at the backup's LSN, of a node made of the object store alone, whose manifests name %.0f layers", float64(min(blocks, pg.SegmentBlocks))*pg.BlockSize/1e6, shown[0]),
-		m, kb, of("requests", "", requests...), of("node up from nothing", "ms", up...))
+		fmt.Sprintf("a random page of a %.0f MB relation segment at the backup's LSN, read from a node just recovered from the object store, whose manifests list %.0f layers", float64(min(blocks, pg.SegmentBlocks))*pg.BlockSize/1e6, shown[0]),
+		m, kb, of("requests", "", requests...), of("startup of the empty node", "ms", up...))
 	return x.beyond(ctx, fork)
 }
 
@@ -311,7 +311,7 @@ func (x *backupBench) beyond(ctx context.Context, fork pg.RelFork) error {
 	if err != nil {
 		return err
 	}
-	x.b.report.add("first page beyond the layers", "", true, 0, fmt.Sprintf("from the start of a node made of the object store alone; %.1f MB of WAL are read from the object store and replayed first", float64(end-newest)/1e6),
+	x.b.report.add("first page newer than the layers", "", true, 0, fmt.Sprintf("measured from the start of an empty node, which first replays %.1f MB of WAL from the object store", float64(end-newest)/1e6),
 		of("first page", "ms", time.Since(began).Seconds()*1e3))
 	return nil
 }
@@ -346,7 +346,7 @@ func (x *backupBench) all(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	x.b.report.add("a node's data restored from the object store", "", true, 0, "all shards of the node above, with all of their history; reads are answered meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
+	x.b.report.add("recovery of a node from the object store", "", true, 0, "all shards with their full history; the node serves reads meanwhile", of("restore", "MB/s of database", x.size/1e6/filled))
 	return x.directory(ctx, target, want)
 }
 
@@ -390,9 +390,9 @@ func (x *backupBench) directory(ctx context.Context, target pg.LSN, want string)
 		progress("restore from the object store, run %d: everpage %.1f s, the peer %.1f s", i+1, our.written, their.written)
 		ours, theirs = append(ours, x.size/1e6/our.written), append(theirs, x.size/1e6/their.written)
 	}
-	we, they := of("recover + restore", "MB/s", ours...), of(x.peer.name()+", written", "MB/s", theirs...)
-	x.b.report.add("a data directory restored from the object store alone", "≥ 1×", we.Median >= they.Median, we.Median/they.Median,
-		fmt.Sprintf("node up from nothing, then everpage restore of %.0f MB; the peer's time is without its replay of WAL; the first SELECT came after %.1f s, the peer's after %.1f s; %.0f requests and %.0f MB, where the layers have %.0f MB",
+	we, they := of("recover + restore", "MB/s", ours...), of(x.peer.name()+", files only", "MB/s", theirs...)
+	x.b.report.add("restore from the object store alone", "≥ 1×", we.Median >= they.Median, we.Median/they.Median,
+		fmt.Sprintf("recovery of an empty node, then everpage restore of %.0f MB. The baseline excludes WAL replay. The first SELECT returned after %.1f s, and after %.1f s for the baseline. Everpage made %.0f requests for %.0f MB of the %.0f MB in layers",
 			x.size/1e6, our.total, their.total, read.requests(), read.Downloaded/1e6, read.Branches[0].Bytes/1e6), we, they)
 	return nil
 }

@@ -25,19 +25,29 @@ import (
 
 // clones measures how soon a clone answers, and what its mount costs. Beside it is the same server on a plain directory, which the same supervisor starts.
 func (b *bench) clones(ctx context.Context) error {
-	type size struct{ scale, relations int }
-	all := []size{{b.cloneScale / 10, 0}, {b.cloneScale, 0}, {b.cloneScale / 10, b.cloneRelations}}
-	if b.cloneAlone {
-		all = []size{{b.cloneScale, 0}}
-	}
+	small := b.cloneScale / 10
+	return b.clonesOfEach(ctx, b.cloneScale, cloneSource{small, 0}, cloneSource{b.cloneScale, 0}, cloneSource{small, b.cloneRelations})
+}
+
+// largeClones runs the same measurements on one large database, and adds reads of pages that are not in memory.
+func (b *bench) largeClones(ctx context.Context) error {
+	b.measureUncached = true
+	defer func() { b.measureUncached = false }()
+	return b.clonesOfEach(ctx, b.largeScale, cloneSource{b.largeScale, 0})
+}
+
+// cloneSource describes a database to clone: its pgbench scale and the number of additional empty tables.
+type cloneSource struct{ scale, relations int }
+
+func (b *bench) clonesOfEach(ctx context.Context, largestScale int, all ...cloneSource) error {
 	// The copy that is compared with, a restored one, and the pages that the clone keeps.
 	const databases, bytesPerScale = 3, 16 << 20
 	free, err := disk.Free(os.TempDir())
 	if err != nil {
 		return err
 	}
-	if need := uint64(databases * bytesPerScale * b.cloneScale); free < need {
-		return fmt.Errorf("%s has %d GB free, and clones of this size take %d: make room, or choose a smaller -clone-scale", os.TempDir(), free>>30, need>>30)
+	if need := uint64(databases * bytesPerScale * largestScale); free < need {
+		return fmt.Errorf("%s has %d GB free, but clones of this size need %d GB: free some space or use a smaller scale", os.TempDir(), free>>30, need>>30)
 	}
 	for _, size := range all {
 		if err := b.clonesOf(ctx, size.scale, size.relations); err != nil {
@@ -156,9 +166,9 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		}
 		plain = append(plain, t)
 	}
-	we, peer := of("clone", "s", ours...), of("the server's start on a plain directory", "s", plain...)
+	we, peer := of("clone", "s", ours...), of("server start on a plain directory", "s", plain...)
 	b.report.add("first row of a clone: "+what, "≤ 0.25 s", we.Median <= 0.25, we.Median/peer.Median,
-		"from clone create to one random row of the largest table by its key; nothing is prepared, but node and supervisor are running, and neither side's caches are emptied; the ratio is our time to the other", we, peer)
+		"from clone create to the result of one random primary key lookup in the largest table. Node and supervisor are already running, and no caches are dropped. The ratio is the slowdown", we, peer)
 	if relations > 0 {
 		return b.restoreMany(ctx, n, what)
 	}
@@ -213,7 +223,7 @@ func (b *bench) restoreMany(ctx context.Context, n *nodetest.Node, what string) 
 		}
 	}
 	we, peer := of("everpage restore", "s", ours...), of("cp and sync", "s", theirs...)
-	b.report.add("a data directory restored from a node: "+what, "", true, peer.Median/we.Median, "the ratio is their time to ours", we, peer)
+	b.report.add("restore from a node: "+what, "", true, peer.Median/we.Median, "the ratio is the speedup", we, peer)
 	return nil
 }
 
@@ -283,9 +293,9 @@ func (b *bench) askedBySQL(ctx context.Context, s *pgtest.Server, clones *nodete
 		return err
 	}
 	we, peer := of("everpage sql", "ms", first...), of("clone create and a query", "ms", created...)
-	b.report.add("first connection to a moment: "+what, "≤ 50 ms more", we.Median <= peer.Median+50, 0, "", we, peer)
+	b.report.add("first connection through everpage sql: "+what, "≤ 50 ms more", we.Median <= peer.Median+50, 0, "", we, peer)
 	later := of("clone", "ms", next...)
-	b.report.add("next connection to a moment: "+what, "≤ 20 ms", later.Median <= 20, 0, "", later)
+	b.report.add("later connections through everpage sql: "+what, "≤ 20 ms", later.Median <= 20, 0, "", later)
 	return nil
 }
 
@@ -310,8 +320,8 @@ func (b *bench) manyClones(ctx context.Context, clones *nodetest.Clones, what st
 	if err != nil {
 		return err
 	}
-	b.report.add(fmt.Sprintf("%d clones at once: %s", many, what), "", true, 0, "the time that the last ones took to start, and what the machine has less of free memory, for each",
-		of("start", "s", starts...), of("memory for each", "MB", (before-after)/many))
+	b.report.add(fmt.Sprintf("%d clones at once: %s", many, what), "", true, 0, "start time of the last clones, and the decrease in available memory per clone",
+		of("start", "s", starts...), of("memory per clone", "MB", (before-after)/many))
 	return nil
 }
 
@@ -400,7 +410,7 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB flo
 	if memory, err := availableMB(); err != nil {
 		return err
 	} else if databaseMB > 0.8*memory {
-		return fmt.Errorf("%s can't be warm in %.0f MB of free memory: choose a smaller -clone-scale", what, memory)
+		return fmt.Errorf("%s does not fit into %.0f MB of available memory: use a smaller scale", what, memory)
 	}
 	var reads, writes, uncached [2][]float64
 	for range b.runs {
@@ -421,7 +431,7 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB flo
 			if err := uncache(dir); err != nil {
 				return err
 			}
-			if b.cloneAlone { // a small database would be in memory again at once
+			if b.measureUncached { // a small database would be in memory again at once
 				if err := b.pgbench(ctx, s, "select-only", &uncached[i]); err != nil {
 					return err
 				}
@@ -432,11 +442,11 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB flo
 		we, peer := of("clone", "tps", rates[0]...), of("plain directory", "tps", rates[1]...)
 		b.report.add("pgbench on a clone, "+load+": "+what, reach, we.Median >= least*peer.Median, we.Median/peer.Median, note, we, peer)
 	}
-	const locked = "each side's relations are locked in memory for its turn"
+	const locked = "the two servers run alternately, each with its relations locked in memory"
 	report("reads by key, warm", "≥ 0.9×", 0.9, locked, reads)
 	report("TPC-B", "≥ 0.8×", 0.8, locked, writes)
-	if b.cloneAlone {
-		report("reads by key, not in memory", "", 0, "the clone has read each page before", uncached)
+	if b.measureUncached {
+		report("reads by key, not in memory", "", 0, "the clone has every page in its disk cache", uncached)
 	}
 	return nil
 }

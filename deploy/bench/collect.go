@@ -81,10 +81,10 @@ func (b *bench) collect(ctx context.Context) (err error) {
 	if len(idle) == 0 {
 		return errors.New("no collection took long enough to be measured")
 	}
-	ours, peer := of("while it collects", "pages/s", during...), of("while it doesn't", "pages/s", idle...)
+	ours, peer := of("during garbage collection", "pages/s", during...), of("without garbage collection", "pages/s", idle...)
 	ratio := ours.Median / peer.Median
-	b.report.add("GetPage, warm, pipelined, while versions below the horizon are collected", "≥ 0.8×", ratio >= 0.8, ratio,
-		fmt.Sprintf("a pass over a page store of %d times 15 MB of accounts and their history, at the default of 32 MiB/s; about %s MB had gone when the reads ended", b.nodeScale, number(of("", "", freed...).Median)),
+	b.report.add("GetPage, warm, pipelined, during garbage collection", "≥ 0.8×", ratio >= 0.8, ratio,
+		fmt.Sprintf("one pass over a pgbench database of scale %d and its history, at the default rate of 32 MiB/s; about %s MB had been freed when the reads ended", b.nodeScale, number(of("", "", freed...).Median)),
 		ours, peer)
 	return nil
 }

@@ -51,11 +51,11 @@ func (b *bench) encryption(ctx context.Context) (err error) {
 		}
 		up[with], back[with] = append(up[with], x.size/1e6/uploaded), append(back[with], x.size/1e6/restored)
 	}
-	note := fmt.Sprintf("a database of %.0f MB, S3 on this machine, in turns", x.size/1e6)
+	note := fmt.Sprintf("a database of %.0f MB and an S3 server on the same machine; encrypted and plain runs alternate", x.size/1e6)
 	for _, m := range []struct {
 		what string
 		of   [2][]float64
-	}{{"first backup, encrypted", up}, {"a node's data restored from the object store, encrypted", back}} {
+	}{{"first backup, encrypted", up}, {"recovery of a node from the object store, encrypted", back}} {
 		with, without := of("encrypted", "MB/s", m.of[1]...), of("plain", "MB/s", m.of[0]...)
 		b.report.add(m.what, "", true, with.Median/without.Median, note, with, without)
 	}

@@ -1,9 +1,9 @@
-// Command bench measures Everpage beside its peers in one run, on this machine: PostgreSQL's own crash recovery of the same WAL, a TCP echo of the
-// same bytes, pgBackRest's restore of the same database. It prints a table and writes the same as JSON.
+// Command bench measures Everpage and its baselines on this machine: PostgreSQL's crash recovery of the same WAL, a TCP
+// echo of the same bytes, and pgBackRest's restore of the same database. See docs/internals/benchmarking.md.
 //
-//	go run ./deploy/bench [-quick] [-out DIR]
+//	go run ./deploy/bench [-quick] [-only PARTS] [-out DIR [-page FILE]] [-against DIR]
 //
-// It leaves nothing running, and nothing on the disk but the results and, in the cache of the test servers, WAL to ingest.
+// It leaves no process running. Apart from the results, it keeps only generated WAL in the cache of the test servers.
 package main
 
 import (
@@ -19,9 +19,6 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"everpage/deploy/pgtest"
-	"everpage/deploy/postgres"
 )
 
 // sizes are what the two modes differ in. Bytes of WAL are lower bounds.
@@ -40,7 +37,6 @@ type sizes struct {
 
 	cloneScale     int // of the largest database that clones are made of
 	cloneRelations int
-	cloneAlone     bool // no other database than the largest
 }
 
 var (
@@ -48,24 +44,29 @@ var (
 	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, storeScale: 10, storeSeconds: 20, readSeconds: 2, cloneScale: 20, cloneRelations: 3000}
 )
 
-// part is what can be measured for itself.
+// part is a group of measurements that can be run, and is stored, on its own.
 type part struct {
-	name string
-	run  func(*bench, context.Context) error
+	name  string
+	title string
+	run   func(*bench, context.Context) error
 }
 
-// parts of a run, in their order.
+// largePart needs so much disk space and memory that it runs only on request.
+const largePart = "large"
+
+// parts lists all parts in the order in which they run and appear on the page.
 var parts = []part{
-	{"redo", (*bench).redo},
-	{"small", func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
-	{"images", func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
-	{"node", (*bench).node},
-	{"scale", (*bench).scale},
-	{"rereplicate", (*bench).rereplicate},
-	{"backup", (*bench).backup},
-	{"encryption", (*bench).encryption},
-	{"collect", (*bench).collect},
-	{"clones", (*bench).clones},
+	{"redo", "Redo", (*bench).redo},
+	{"small", "Ingest of small records", func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
+	{"images", "Ingest of page images", func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
+	{"node", "One node", (*bench).node},
+	{"scale", "Read scaling", (*bench).scale},
+	{"rereplicate", "Re-replication", (*bench).rereplicate},
+	{"backup", "Object store", (*bench).backup},
+	{"encryption", "Encryption", (*bench).encryption},
+	{"collect", "Garbage collection", (*bench).collect},
+	{"clones", "Clones", (*bench).clones},
+	{largePart, "Clones of a large database", (*bench).largeClones},
 }
 
 type bench struct {
@@ -75,7 +76,11 @@ type bench struct {
 	self     string // this program, for the other end of the echo
 	oneCore  bool   // the binary under test gets only one
 	report   report
+	release  string // minor release of PostgreSQL
 	seed     int64
+
+	largeScale      int  // pgbench scale of the large part
+	measureUncached bool // also measure clones whose pages are not in memory
 }
 
 func main() {
@@ -96,30 +101,47 @@ func exit(err error) {
 }
 
 func run(ctx context.Context) (err error) {
-	isQuick := flag.Bool("quick", false, "small sizes and 3 runs: minutes instead of half an hour")
-	runs := flag.Int("runs", 0, "how often each measurement is repeated (default 5, 3 with -quick)")
-	out := flag.String("out", "", "directory for results.json and RESULTS.md (default: only print); with -only the other parts' lines there stay")
+	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of half an hour")
+	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
+	only := flag.String("only", "", "comma-separated parts: redo, ingest (small and images), node, scale, rereplicate, backup, encryption, collect, clones, large (default: all but large)")
+	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
-	only := flag.String("only", "", "parts to run, comma separated: redo, ingest (small and images), node, scale, rereplicate, collect, backup, encryption, clones (default: all)")
-	large := flag.Int("clone-scale", 0, "pgbench's `scale` of the only database that clones are measured on: 1000 is 15 GB (default: two smaller ones, and one with many tables)")
-	against := flag.String("against", "", "directory with results.json of an earlier run: tells which ratios have moved by more than their noise")
-	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "of pgbench and of the choice of pages")
+	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
+	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
+	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
+	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
+	page := flag.String("page", "", "Markdown file to generate from the results in -out")
+	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
 	flag.Parse()
-	b := &bench{sizes: full, seed: *seed}
+	switch {
+	case *page != "" && *out == "":
+		return errors.New("-page requires -out")
+	case *pageOnly && *page == "":
+		return errors.New("-page-only requires -page")
+	case *pageOnly:
+		return writePage(*page, *out)
+	}
+	chosen := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return p.name == largePart })
+	if *only != "" {
+		if chosen, err = choose(strings.Split(*only, ",")); err != nil {
+			return err
+		}
+	}
+	var baseline *report
+	if *against != "" {
+		if baseline, err = readReport(*against); err != nil {
+			return err
+		}
+	}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large}
 	if *isQuick {
 		b.sizes = quick
 	}
 	if *runs > 0 {
 		b.runs = *runs
 	}
-	if *large > 0 {
-		b.cloneScale, b.cloneAlone = *large, true
-	}
 	if b.self, err = os.Executable(); err != nil {
 		return err
-	}
-	if *work == "" {
-		*work = os.TempDir()
 	}
 	if b.work, err = os.MkdirTemp(*work, "everpage-bench-"); err != nil {
 		return err
@@ -128,46 +150,27 @@ func run(ctx context.Context) (err error) {
 	if err := os.Chmod(b.work, 0o755); err != nil { // servers run as another user
 		return err
 	}
-	if err := b.build(ctx); err != nil {
-		return err
-	}
-	b.report = newReport(ctx, b)
-	bin, err := postgres.Fetch(ctx, pgtest.DefaultMajor)
+	info, err := describeRun(ctx, b, *binary)
 	if err != nil {
 		return err
 	}
-	if b.report.Postgres, err = postgres.Release(ctx, bin); err != nil {
+	b.release = info.Postgres
+	if err := b.install(ctx, *binary); err != nil {
 		return err
 	}
-	chosen := parts
-	if *only != "" {
-		if chosen, err = choose(strings.Split(*only, ",")); err != nil {
-			return err
-		}
-	}
-	failed := b.measure(ctx, chosen)
-	b.report.finish()
-	if *only != "" && *out != "" {
-		old, err := readReport(*out)
-		if err != nil {
-			return err
-		}
-		if old != nil {
-			b.report.onto(old, chosen)
-		}
-	}
-	err = b.report.write(os.Stdout)
-	if *against != "" {
-		old, oerr := readReport(*against)
-		if oerr == nil && old != nil {
-			oerr = writeLines(os.Stdout, b.report.moved(old))
-		}
-		err = errors.Join(err, oerr)
+
+	err = b.measure(ctx, info, chosen)
+	err = errors.Join(err, b.report.write(os.Stdout))
+	if baseline != nil {
+		err = errors.Join(err, writeLines(os.Stdout, b.report.moved(baseline)))
 	}
 	if *out != "" {
 		err = errors.Join(err, b.report.save(*out))
 	}
-	return errors.Join(err, failed)
+	if *page != "" {
+		err = errors.Join(err, writePage(*page, *out))
+	}
+	return err
 }
 
 // choose picks parts by their names, in the order of a whole run.
@@ -182,25 +185,28 @@ func choose(names []string) (chosen []part, err error) {
 	}
 	for _, name := range names {
 		if !slices.ContainsFunc(parts, func(p part) bool { return p.name == name }) {
-			err = errors.Join(err, fmt.Errorf("-only %s: there is no such part", name))
+			err = errors.Join(err, fmt.Errorf("-only %s: no such part", name))
 		}
 	}
 	return chosen, err
 }
 
-// measure runs parts. One that fails takes nothing from what the others measured, nor from what it had measured itself: the report names it.
-func (b *bench) measure(ctx context.Context, parts []part) (failed error) {
+// measure runs the given parts. A part that fails keeps the rows it has produced, and the other parts still run. A part
+// that is interrupted is discarded, so that it does not replace stored results.
+func (b *bench) measure(ctx context.Context, info runInfo, parts []part) (failed error) {
 	for _, p := range parts {
 		began := time.Now()
+		last := len(b.report.Parts)
+		b.report.Parts = append(b.report.Parts, section{Part: p.name, Run: info})
 		err := p.run(b, ctx)
 		if ctx.Err() != nil {
+			b.report.Parts = b.report.Parts[:last]
 			return errors.Join(failed, fmt.Errorf("%s: %w", p.name, context.Cause(ctx)))
 		}
 		took := time.Since(began).Round(time.Second)
 		if err != nil {
-			err = fmt.Errorf("%s: %w", p.name, err)
-			b.report.Failed = append(b.report.Failed, err.Error())
-			failed = errors.Join(failed, err)
+			b.report.Parts[last].Failed = err.Error()
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", p.name, err))
 			progress("%s failed after %s: %v", p.name, took, err)
 			continue
 		}
@@ -209,11 +215,16 @@ func (b *bench) measure(ctx context.Context, parts []part) (failed error) {
 	return failed
 }
 
-// build compiles the binary under test, so that what is measured is this source.
-func (b *bench) build(ctx context.Context) error {
+// install puts the binary under test into the work directory, where the servers' user can run it. Without a given
+// binary it builds this checkout.
+func (b *bench) install(ctx context.Context, binary string) error {
 	b.everpage = filepath.Join(b.work, "everpage")
-	if text, err := exec.CommandContext(ctx, "go", "build", "-o", b.everpage, "everpage/cmd/everpage").CombinedOutput(); err != nil {
-		return fmt.Errorf("build everpage: %w: %s", err, text)
+	cmd := exec.CommandContext(ctx, "go", "build", "-o", b.everpage, "everpage/cmd/everpage")
+	if binary != "" {
+		cmd = exec.CommandContext(ctx, "cp", "--", binary, b.everpage)
+	}
+	if text, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", cmd, err, text)
 	}
 	return nil
 }

@@ -2,92 +2,106 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 )
 
-// TestAPartFails: what was measured before and after it is reported, and the run as a whole fails.
-func TestAPartFails(t *testing.T) {
+// measuring returns a part that reports one row with the given value and then returns err.
+func measuring(name string, value float64, err error) part {
+	return part{name: name, run: func(b *bench, _ context.Context) error {
+		b.report.add(fmt.Sprintf("%s at %v", name, value), "", true, 0, "", of("x", "MB/s", value))
+		return err
+	}}
+}
+
+// measureInto runs parts as the given commit and saves the results in dir.
+func measureInto(ctx context.Context, t *testing.T, dir, commit string, parts ...part) error {
+	t.Helper()
 	b := &bench{}
-	row := func(what string) { b.report.add(what, "", true, 0, "", of("x", "MB/s", 1)) }
-	err := b.measure(t.Context(), []part{
-		{"one", func(*bench, context.Context) error { row("first"); return nil }},
-		{"two", func(*bench, context.Context) error { row("half"); return errors.New("no disk") }},
-		{"three", func(*bench, context.Context) error { row("last"); return nil }},
-	})
-	if err == nil || err.Error() != "two: no disk" {
-		t.Errorf("measured: %v", err)
-	}
-	dir := t.TempDir()
+	failed := b.measure(ctx, runInfo{Commit: commit}, parts)
 	if err := b.report.save(dir); err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(filepath.Join(dir, "RESULTS.md"))
+	return failed
+}
+
+func mustRead(t *testing.T, dir string) *report {
+	t.Helper()
+	r, err := readReport(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"| first ", "| half ", "| last ", "FAILED", "two: no disk"} {
-		if !strings.Contains(string(text), want) {
-			t.Errorf("the table lacks %q:\n%s", want, text)
+	return r
+}
+
+func TestPageIsCurrent(t *testing.T) {
+	r := mustRead(t, ".")
+	got, err := os.ReadFile("../../docs/performance.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(got) != r.page() {
+		t.Error("docs/performance.md does not match results.json: run make reports")
+	}
+	for _, p := range parts {
+		if s := r.section(p.name); s == nil || s.Failed != "" {
+			t.Errorf("results.json has no complete results for part %s", p.name)
 		}
 	}
-	saved, err := os.ReadFile(filepath.Join(dir, "results.json"))
-	if err != nil {
-		t.Fatal(err)
+}
+
+// A failed part fails the run, but all rows measured before and after the failure are reported.
+func TestAPartFails(t *testing.T) {
+	dir := t.TempDir()
+	err := measureInto(t.Context(), t, dir, "c1", measuring("redo", 1, nil), measuring("node", 2, errors.New("no disk")), measuring("clones", 3, nil))
+	if err == nil || err.Error() != "node: no disk" {
+		t.Errorf("got error %v", err)
 	}
-	var r report
-	if err := json.Unmarshal(saved, &r); err != nil || len(r.Rows) != 3 || len(r.Failed) != 1 {
-		t.Errorf("results.json: %v\n%s", err, saved)
+	page := mustRead(t, dir).page()
+	for _, want := range []string{"| redo at 1 |", "| node at 2 |", "| clones at 3 |", "FAILED, rows are missing: no disk"} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the page lacks %q:\n%s", want, page)
+		}
 	}
 }
 
-// TestOnlyAPart: what is measured alone takes the place of the same lines, and the others say of which run they are.
+// A part that is measured again replaces all of its stored rows and its failure. Other parts keep theirs.
 func TestOnlyAPart(t *testing.T) {
 	dir := t.TempDir()
-	old, again := &bench{report: report{Commit: "c1"}}, &bench{report: report{Commit: "c2"}}
-	line := func(b *bench, what string, v float64) { b.report.add(what, "", true, 0, "", of("x", "MB/s", v)) }
-	for _, what := range []string{"first", "half", "last"} {
-		line(old, what, 1)
+	if err := measureInto(t.Context(), t, dir, "c1", measuring("node", 1, errors.New("no disk")), measuring("clones", 1, nil)); err == nil {
+		t.Fatal("the failure was not reported")
 	}
-	old.report.Failed = []string{"two: no disk", "three: no net"}
-	if err := old.report.save(dir); err != nil {
+	if err := measureInto(t.Context(), t, dir, "c2", measuring("redo", 2, nil), measuring("node", 2, nil)); err != nil {
 		t.Fatal(err)
 	}
-	saved, err := readReport(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	line(again, "more", 2)
-	line(again, "half", 2)
-	again.report.onto(saved, []part{{name: "two"}})
 	var got []string
-	for _, l := range again.report.Rows {
-		got = append(got, fmt.Sprintf("%s %v %v", l.What, l.Ours.Median, strings.Contains(l.From, "commit c1")))
+	for _, s := range mustRead(t, dir).Parts {
+		for _, l := range s.Rows {
+			got = append(got, l.What+" "+s.Run.Commit+s.Failed)
+		}
 	}
-	if want := []string{"first 1 true", "half 2 false", "last 1 true", "more 2 false"}; !slices.Equal(got, want) || !slices.Equal(again.report.Failed, []string{"three: no net"}) {
-		t.Errorf("%q, failed %q", got, again.report.Failed)
-	}
-	if none, err := readReport(t.TempDir()); none != nil || err != nil {
-		t.Errorf("no report: %v, %v", none, err)
+	if want := []string{"redo at 2 c2", "node at 2 c2", "clones at 1 c1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-// TestInterrupted: who ends a run gets no further parts.
+// An interrupt runs no further parts and leaves the stored results of the interrupted part alone.
 func TestInterrupted(t *testing.T) {
-	b := &bench{}
+	dir := t.TempDir()
+	if err := measureInto(t.Context(), t, dir, "c1", measuring("redo", 1, nil)); err != nil {
+		t.Fatal(err)
+	}
 	ctx, cancel := context.WithCancel(t.Context())
-	err := b.measure(ctx, []part{
-		{"one", func(*bench, context.Context) error { cancel(); return nil }},
-		{"two", func(*bench, context.Context) error { t.Error("another part was run"); return nil }},
-	})
-	if !errors.Is(err, context.Canceled) {
-		t.Errorf("measured: %v", err)
+	interrupt := part{name: "redo", run: func(*bench, context.Context) error { cancel(); return nil }}
+	if err := measureInto(ctx, t, dir, "c2", interrupt, measuring("node", 2, nil)); !errors.Is(err, context.Canceled) {
+		t.Errorf("got error %v", err)
+	}
+	if got := mustRead(t, dir).Parts; len(got) != 1 || got[0].Run.Commit != "c1" || len(got[0].Rows) != 1 {
+		t.Errorf("stored results: %+v", got)
 	}
 }
 

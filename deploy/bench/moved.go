@@ -7,23 +7,39 @@ import (
 	"slices"
 )
 
-// moved compares ratios with those of an earlier run. Only ratios can be: everything else depends on the machine and on what else it does.
+// moved compares each row with the same row of an earlier report. Only a ratio gets a verdict, because absolute values
+// also depend on the machine and its load.
 func (r *report) moved(old *report) []string {
-	lines := []string{"compared with " + old.run() + ":"}
-	for _, l := range r.Rows {
-		i := slices.IndexFunc(old.Rows, func(o row) bool { return o.What == l.What })
-		if l.Ratio == 0 || i < 0 || old.Rows[i].Ratio == 0 {
+	var lines []string
+	for _, s := range r.Parts {
+		before := old.section(s.Part)
+		if before == nil {
 			continue
 		}
-		o := old.Rows[i]
-		noise := max(l.noise(), o.noise())
-		what := "as before"
-		if change := l.Ratio / o.Ratio; math.Abs(math.Log(change)) > math.Log(noise) {
-			what = fmt.Sprintf("MOVED by %+.0f %%", 100*(change-1))
+		lines = append(lines, fmt.Sprintf("%s, compared with commit %s:", s.Part, before.Run.revision()))
+		for _, l := range s.Rows {
+			if i := slices.IndexFunc(before.Rows, func(o row) bool { return o.What == l.What }); i >= 0 {
+				lines = append(lines, l.compare(before.Rows[i]))
+			}
 		}
-		lines = append(lines, fmt.Sprintf("%s: %s×, was %s× (noise %.0f %%): %s", l.What, number(l.Ratio), number(o.Ratio), 100*(noise-1), what))
 	}
 	return lines
+}
+
+func (l *row) compare(old row) string {
+	text := fmt.Sprintf("  %s: %s %s, was %s", l.What, number(l.Ours.Median), l.Ours.Unit, number(old.Ours.Median))
+	if old.Ours.Median != 0 {
+		text += fmt.Sprintf(" (%+.0f %%)", 100*(l.Ours.Median/old.Ours.Median-1))
+	}
+	if l.Ratio == 0 || old.Ratio == 0 {
+		return text
+	}
+	noise := max(l.noise(), old.noise())
+	verdict := "unchanged"
+	if change := l.Ratio / old.Ratio; math.Abs(math.Log(change)) > math.Log(noise) {
+		verdict = fmt.Sprintf("CHANGED by %+.0f %%", 100*(change-1))
+	}
+	return fmt.Sprintf("%s; ratio %s×, was %s× (noise %.0f %%): %s", text, number(l.Ratio), number(old.Ratio), 100*(noise-1), verdict)
 }
 
 // leastNoise is what is taken for noise where few runs happen to agree.
@@ -33,8 +49,8 @@ const leastNoise = 1.05
 func (l *row) noise() float64 {
 	factor := 1.0
 	for _, m := range append([]measured{l.Ours}, l.Peers[:min(1, len(l.Peers))]...) {
-		if least := slices.Min(m.Values); least > 0 {
-			factor *= max(m.Median/least, slices.Max(m.Values)/m.Median)
+		if m.Min > 0 {
+			factor *= max(m.Median/m.Min, m.Max/m.Median)
 		}
 	}
 	return max(factor, leastNoise)

@@ -93,7 +93,7 @@ func (b *bench) node(ctx context.Context) (err error) {
 	defer os.RemoveAll(dir)
 	backrest, err := b.fetchBackrest(ctx)
 	if err != nil {
-		progress("pgBackRest is not to be had, a copy by pg_basebackup takes its place: %v", err)
+		progress("pgBackRest is not available, using pg_basebackup as the baseline: %v", err)
 	}
 	s, rest, err := b.primary(ctx, filepath.Join(dir, "primary"), backrest)
 	if err != nil {
@@ -119,7 +119,7 @@ func (b *bench) node(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	b.report.add("attach: base backup into the node", "", true, 0, fmt.Sprintf("a database of %.0f MB, primary on the same cores", bytes/1e6),
+	b.report.add("initial import by attach", "", true, 0, fmt.Sprintf("a database of %.0f MB, with the primary on the same cores", bytes/1e6),
 		of("import", "MB/s", bytes/1e6/imported))
 
 	progress("node: load of %d MB of WAL", b.nodeWAL>>20)
@@ -141,12 +141,12 @@ func (b *bench) node(ctx context.Context) (err error) {
 	}
 	lag := time.Since(began).Seconds()
 	written := float64(target-before) / 1e6
-	b.report.add("lag at the end of the load", "", true, 0, "until the last byte of the load could be read", of("lag", "s", lag))
+	b.report.add("lag at the end of the load", "", true, 0, "time until the last WAL record of the load was readable", of("lag", "s", lag))
 	store := float64(0)
 	for _, node := range st.Nodes {
 		store += float64(node.StoreBytes) / 1e6
 	}
-	b.report.add("page store beside database + WAL", "", true, store/(bytes/1e6+written), "", of("store", "MB", store), of("database + WAL", "MB", bytes/1e6+written))
+	b.report.add("page store size", "", true, store/(bytes/1e6+written), "", of("store", "MB", store), of("database + WAL", "MB", bytes/1e6+written))
 
 	if err := b.pages(ctx, n); err != nil {
 		return err
@@ -159,7 +159,7 @@ func (b *bench) node(ctx context.Context) (err error) {
 		return err
 	}
 	note := fmt.Sprintf("default configuration; a database of %.0f MB and %.0f MB of WAL, then page reads and restores", bytes/1e6, written)
-	b.report.add("memory of a node (VmHWM)", "≤ 512 MiB", peak <= 512, 0, note, of("peak", "MiB", peak))
+	b.report.add("peak memory of a node (VmHWM)", "≤ 512 MiB", peak <= 512, 0, note, of("peak", "MiB", peak))
 	return nil
 }
 
@@ -205,7 +205,7 @@ func (b *bench) pages(ctx context.Context, n *served) error {
 	for _, way := range []struct {
 		name, over string
 		args       []string
-	}{{"by the node's socket", withoutTLS, nil}, {"over TLS", overTLS, []string{"--tls-cert", certificate}}} {
+	}{{"local socket", withoutTLS, nil}, {"over TLS", overTLS, []string{"--tls-cert", certificate}}} {
 		var p50, p99, p999, rate, echo50, echoRate []float64
 		for i := range b.runs {
 			var r getPageResult
@@ -223,11 +223,11 @@ func (b *bench) pages(ctx context.Context, n *served) error {
 		}
 		ours, peer := of("p50", "µs", p50...), of("8 KiB echo, "+way.over, "µs", echo50...)
 		ratio := ours.Median / peer.Median
-		b.report.add("GetPage, warm, one client, "+way.name, "≤ 2×", ratio <= 2, ratio, "4096 random pages of all relations, client and server processes on the same cores",
+		b.report.add("GetPage, warm, one client, "+way.name, "≤ 2×", ratio <= 2, ratio, "median latency for 4096 random pages of all relations; client and node share the cores",
 			ours, peer, of("p99", "µs", p99...), of("p99.9", "µs", p999...))
 		ours, peer = of("GetPages", "pages/s", rate...), of("8 KiB echo, "+way.over, "pages/s", echoRate...)
 		ratio = ours.Median / peer.Median
-		b.report.add("GetPage, warm, pipelined, "+way.name, "≥ 0.6×", ratio >= 0.6, ratio, fmt.Sprintf("%d clients, %d pages under way each", readClients, readBatch), ours, peer)
+		b.report.add("GetPage, warm, pipelined, "+way.name, "≥ 0.6×", ratio >= 0.6, ratio, fmt.Sprintf("%d clients with %d pages in flight each", readClients, readBatch), ours, peer)
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func (b *bench) corpusOf(ctx context.Context, k walKind, scale int, bytes int64)
 	if err != nil {
 		return c, err
 	}
-	dir := filepath.Join(cache, "bench", fmt.Sprintf("%s-%s-%d-%dMB", b.report.Postgres, strings.ReplaceAll(k.name, " ", "-"), scale, bytes>>20))
+	dir := filepath.Join(cache, "bench", fmt.Sprintf("%s-%s-%d-%dMB", b.release, strings.ReplaceAll(k.name, " ", "-"), scale, bytes>>20))
 	c = corpus{base: filepath.Join(dir, "base"), crashed: filepath.Join(dir, "data"), wal: filepath.Join(dir, "wal")}
 	done := filepath.Join(dir, "done")
 	if _, err := os.Stat(done); !errors.Is(err, fs.ErrNotExist) {
@@ -171,15 +171,15 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		last, busy = r, append(busy, r.CPUSeconds/r.Seconds)
 		progress("%s, run %d: PostgreSQL %.2f s, everpage %.2f s, decode %.2f s of CPU", k.name, i+1, p.elapsed, r.Seconds, d.CPUSeconds)
 	}
-	peer, we := of("PostgreSQL's recovery", "MB/s", recovered...), of("ingest", "MB/s", ours...)
+	peer, we := of("PostgreSQL crash recovery", "MB/s", recovered...), of("ingest", "MB/s", ours...)
 	ratio := we.Median / peer.Median
-	note := fmt.Sprintf("%d MB of WAL, %d records, %.0f bytes each; PostgreSQL took %.2f µs a record, everpage %.2f µs; "+
-		"PostgreSQL's recovery ends with its pages in memory (fsync=off), ours with all versions in tables that are on disk. Page store afterwards %d MB, import included.",
+	note := fmt.Sprintf("%d MB of WAL in %d records averaging %.0f bytes. PostgreSQL took %.2f µs per record, Everpage %.2f µs. "+
+		"PostgreSQL finishes with its pages in memory (fsync=off), Everpage with all versions on disk, in a page store of %d MB including the import",
 		last.WALBytes>>20, last.Records, float64(last.WALBytes)/float64(last.Records), float64(last.WALBytes)/peer.Median/float64(last.Records),
 		float64(last.WALBytes)/we.Median/float64(last.Records), last.StoreBytes>>20)
 	b.report.add("ingest, "+k.name, "≥ 2×", ratio >= 2, ratio, note, we, peer)
 	cores := of("ingest", "cores", busy...)
-	b.report.add("cores busy with ingest, "+k.name, "≥ 1.67", cores.Median >= 1/0.6, 0, "", cores)
+	b.report.add("cores used by ingest, "+k.name, "≥ 1.67", cores.Median >= 1/0.6, 0, "", cores)
 	single := *b
 	single.oneCore = true
 	r, err := single.ingest(ctx, c)
@@ -187,11 +187,11 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		return err
 	}
 	b.report.add("ingest on all cores, "+k.name, "", true, we.Median/r.MBPerSecond, "", we, of("on one core", "MB/s", r.MBPerSecond))
-	cpu, peerCPU := of("ingest", "MB a CPU second", oursCPU...), of("PostgreSQL's recovery", "MB a CPU second", recoveredCPU...)
-	b.report.add("ingest by CPU time, "+k.name, "", true, cpu.Median/peerCPU.Median, "", cpu, peerCPU)
-	dec := of("decode and filter", "MB/s a core", decoded...)
-	b.report.add("decode + filter, nothing owned, "+k.name, "≥ 500 MB/s", dec.Median >= 500, 0, "", dec)
-	b.report.add("import of the base, "+k.name, "", true, 0, "", of("import", "MB/s", imported...))
+	cpu, peerCPU := of("ingest", "MB", oursCPU...), of("PostgreSQL crash recovery", "MB", recoveredCPU...)
+	b.report.add("ingest per CPU second, "+k.name, "", true, cpu.Median/peerCPU.Median, "", cpu, peerCPU)
+	dec := of("decode and filter", "MB/s per core", decoded...)
+	b.report.add("decoding and skipping WAL of other shards, "+k.name, "≥ 500 MB/s", dec.Median >= 500, 0, "", dec)
+	b.report.add("base backup import, "+k.name, "", true, 0, "", of("import", "MB/s", imported...))
 	b.report.add("peak memory of bench ingest, "+k.name, "", true, 0, "", of("peak", "MiB", peak...))
 	return nil
 }

@@ -36,7 +36,7 @@ func (b *bench) redo(ctx context.Context) error {
 		return fmt.Errorf("the benchmarks printed something else: %s", out)
 	}
 	short, many := of("redo", "µs", took["RedoInsert"]...), of("redo", "µs", took["Redo200"]...)
-	b.report.add("redo of a short record", "≤ 2 µs", short.Median <= 2, 0, "", short, of("Neon's redo process (published)", "µs", processShort))
+	b.report.add("redo of one short record", "≤ 2 µs", short.Median <= 2, 0, "", short, of("Neon's redo process (published)", "µs", processShort))
 	b.report.add("redo of 200 records on one page", "≤ 100 µs", many.Median <= 100, 0, "", many, of("Neon's redo process (published)", "µs", processMany))
 	return nil
 }

@@ -69,10 +69,10 @@ func (b *bench) rereplicate(ctx context.Context) (err error) {
 		return err
 	}
 	moved := size * float64(lost) / shards
-	b.report.add("all replicas again after a node is lost", "", true, 0,
-		fmt.Sprintf("a database of %.0f MB with two replicas in three nodes; %d of %d replicas, about %.0f MB of pages, were made again beginning %s after the kill; up to %d at a time were seen on their way by node list",
+	b.report.add("time to full replication after a node is lost", "", true, 0,
+		fmt.Sprintf("a database of %.0f MB with two replicas on three nodes. %d of %d replicas (about %.0f MB of pages) were rebuilt, starting %s after the kill, up to %d at a time",
 			size/1e6, lost, shards*replicas, moved/1e6, deadAfter, seen),
-		of("from the kill", "s", time.Since(began).Seconds()), of("of which moving", "s", took.Seconds()), of("rate", "MB/s", moved/1e6/took.Seconds()))
+		of("from the kill", "s", time.Since(began).Seconds()), of("spent copying", "s", took.Seconds()), of("rate", "MB/s", moved/1e6/took.Seconds()))
 	return nil
 }
 

@@ -310,15 +310,15 @@ func (b *bench) restores(ctx context.Context, n *served, s *pgtest.Server, rest 
 		}
 		return of(name, "MB/s", each...)
 	}
-	restore, disk := speed("everpage restore", written), speed("one file of as many bytes, written and synced", plain)
+	restore, disk := speed("everpage restore", written), speed("writing and syncing one file of that size", plain)
 	part := restore.Median / disk.Median
-	b.report.add("a data directory restored from a node", "≥ 0.7×", part >= 0.7, part, fmt.Sprintf("a database of %.0f MB", bytes/1e6), restore, disk)
+	b.report.add("restore from a node", "≥ 0.7×", part >= 0.7, part, fmt.Sprintf("a database of %.0f MB", bytes/1e6), restore, disk)
 	we, peer := of("restore + start", "s", ours...), of(rest.name(), "s", theirs...)
 	ratio := peer.Median / we.Median
-	b.report.add("first SELECT after a restore of everything", "", true, ratio,
-		fmt.Sprintf("to the end of the load, from the command to the first answer; %.1f s of ours is writing the directory; the ratio is theirs to ours", of("", "", written...).Median), we, peer)
+	b.report.add("first SELECT after a full restore", "", true, ratio,
+		fmt.Sprintf("from the command to the first result, with the end of the load as the target. Everpage spends %.1f s of that writing the directory. The ratio is the speedup", of("", "", written...).Median), we, peer)
 	we = of("clone", "s", cloned...)
-	b.report.add("first SELECT of a clone", "", true, peer.Median/we.Median, "of the same, at the same LSN: it reads the whole table of history; the ratio is theirs to ours", we, peer)
+	b.report.add("first SELECT of a clone", "", true, peer.Median/we.Median, "same database and target; the query scans pgbench_history. The ratio is the speedup", we, peer)
 	return nil
 }
 

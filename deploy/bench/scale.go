@@ -52,12 +52,12 @@ func (b *bench) scale(ctx context.Context) (err error) {
 		return err
 	}
 	if !of1.capped || !of3.capped {
-		b.report.add("CPU of a page, three nodes", "", true, of3.cpuMicros/of1.cpuMicros, "control groups can't be written here, so that throughput was not compared",
+		b.report.add("CPU time per page, three nodes", "", true, of3.cpuMicros/of1.cpuMicros, "throughput was not compared because control groups are not writable",
 			of("three nodes", "µs", of3.cpuMicros), of("one node", "µs", of1.cpuMicros))
 		return nil
 	}
 	ratio := of3.pagesPerSecond / of1.pagesPerSecond
-	b.report.add("pages read, three nodes", "≥ 2×", ratio >= 2, ratio, fmt.Sprintf("each node on %d %% of a core, three replicas, %d pages of all relations, %d clients with %d pages under way each; CPU of a page, single reads included, %.1f µs in three nodes, %.1f in one",
+	b.report.add("read throughput of three nodes", "≥ 2×", ratio >= 2, ratio, fmt.Sprintf("each node is limited to %d %% of a core; three replicas, %d pages of all relations, %d clients with %d pages in flight each. CPU time per page, including single reads, is %.1f µs with three nodes and %.1f µs with one",
 		capPercent, scalePages, scaleClient, readBatch, of3.cpuMicros, of1.cpuMicros), of("three nodes", "pages/s", of3.pagesPerSecond), of("one node", "pages/s", of1.pagesPerSecond))
 	return nil
 }

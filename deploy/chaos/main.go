@@ -16,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"everpage/deploy/internal/runstate"
 )
 
 func main() {
@@ -25,12 +27,26 @@ func main() {
 	seed := flag.Uint64("seed", uint64(time.Now().UnixNano()%1_000_000), "of all that is random")
 	kinds := flag.String("kinds", "", "only these, separated by commas")
 	shards := flag.Int("shards", 64, "of each cluster")
-	results := flag.String("results", "", "file to write the summary to, after each kind; what it is made of is kept beside it as .json, and what this run does not inject stays in it")
-	resume := flag.Bool("resume", false, "leave out the kinds that the results already have, survived, in such a number")
+	resume := flag.Bool("resume", false, "skip the kinds that have passed with at least as many injections, according to the journal")
+	var to files
+	flag.StringVar(&to.journal, "journal", "", "file that records progress for -resume (default: in the cache directory)")
+	flag.StringVar(&to.results, "results", "", "JSON file in which to publish the outcome of each kind; its other kinds are kept")
+	flag.StringVar(&to.page, "page", "", "Markdown file to generate from -results")
+	pageOnly := flag.Bool("page-only", false, "generate -page without injecting faults")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := runAll(ctx, options{binary: *binary, seed: *seed, shards: *shards, commit: commit(ctx)}, *injections, *fewer, *kinds, *results, *resume); err != nil {
+	var err error
+	switch {
+	case to.page != "" && to.results == "":
+		err = errors.New("-page requires -results")
+	case *pageOnly:
+		err = to.writePage()
+	default:
+		o := options{binary: *binary, seed: *seed, shards: *shards, commit: commit(ctx)}
+		err = errors.Join(runAll(ctx, o, *injections, *fewer, *kinds, to, *resume), to.writePage())
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 		stop()
 		os.Exit(1)
@@ -47,15 +63,23 @@ func commit(ctx context.Context) string {
 }
 
 // runAll injects all kinds of fault into clusters with three and with two replicas. A cluster that did not survive one is left as it is; another goes on with the next.
-func runAll(ctx context.Context, o options, injections, fewer int, only, results string, resume bool) error {
+func runAll(ctx context.Context, o options, injections, fewer int, only string, to files, resume bool) error {
 	var err error
 	if o.binary, err = filepath.Abs(o.binary); err != nil {
 		return err
 	}
-	journal, err := openJournal(results)
+	if to.journal, err = runstate.Path(ctx, to.journal, "chaos.json"); err != nil {
+		return err
+	}
+	journal, err := openJournal(to.journal)
 	if err != nil {
 		return err
 	}
+	published, err := openJournal(to.results)
+	if err != nil {
+		return err
+	}
+	record := func(out outcome) error { return errors.Join(journal.add(out), published.add(out)) }
 	o.logf = func(format string, args ...any) { fmt.Printf(format+"\n", args...) }
 	bad, all := 0, 0
 	for _, replicas := range []int{nodeCount, nodeCount - 1} {
@@ -68,7 +92,7 @@ func runAll(ctx context.Context, o options, injections, fewer int, only, results
 				}
 			}
 			for len(o.kinds) > 0 {
-				outcomes, err := oneCluster(ctx, o, journal)
+				outcomes, err := oneCluster(ctx, o, record)
 				for _, out := range outcomes {
 					all++
 					if !out.ok() {
@@ -86,13 +110,13 @@ func runAll(ctx context.Context, o options, injections, fewer int, only, results
 		}
 	}
 	if bad > 0 {
-		return fmt.Errorf("%d of %d kinds of fault were not survived as they should be", bad, all)
+		return fmt.Errorf("%d of %d kinds of fault failed", bad, all)
 	}
 	return nil
 }
 
 // oneCluster injects kinds into one cluster until one is not survived.
-func oneCluster(ctx context.Context, o options, j *journal) ([]outcome, error) {
+func oneCluster(ctx context.Context, o options, record func(outcome) error) ([]outcome, error) {
 	dir, err := os.MkdirTemp("", "everpage-chaos-")
 	if err != nil {
 		return nil, err
@@ -103,7 +127,7 @@ func oneCluster(ctx context.Context, o options, j *journal) ([]outcome, error) {
 	o.dir = dir
 	fmt.Printf("%d replicas, seed %d, in %s\n", o.replicas, o.seed, dir)
 	var kept error
-	o.each = func(out outcome) { kept = errors.Join(kept, j.add(out)) }
+	o.each = func(out outcome) { kept = errors.Join(kept, record(out)) }
 	outcomes, err := chaos(ctx, o)
 	if len(outcomes) == 0 && err == nil {
 		err = errors.New("nothing was injected")

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -52,6 +53,7 @@ type outcome struct {
 	Shards               int
 	Day                  string // of the run
 	Commit               string // of the code, where it is known
+	Cores                int
 }
 
 // ok tells whether nothing was wrong, lost or without an answer.
@@ -265,7 +267,7 @@ func (r *run) close() error {
 // one injects one kind of fault, and holds all that can be known afterwards against the primary.
 func (r *run) one(ctx context.Context, kind string) (out outcome) {
 	began := time.Now()
-	out = outcome{Kind: kind, Replicas: r.o.replicas, Seed: r.o.seed, Shards: r.o.shards, Day: time.Now().UTC().Format(time.DateOnly), Commit: r.o.commit}
+	out = outcome{Kind: kind, Replicas: r.o.replicas, Seed: r.o.seed, Shards: r.o.shards, Day: time.Now().UTC().Format(time.DateOnly), Commit: r.o.commit, Cores: runtime.NumCPU()}
 	r.readers.tally()
 	r.load.acknowledged()
 	inject := faults[kind]

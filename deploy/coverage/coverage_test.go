@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,46 +11,40 @@ import (
 	"everpage/wal/pg"
 )
 
-const (
-	journalFile = "journal.jsonl"
-	tableFile   = "../../redo/COVERAGE.md"
-)
+func publishedResults(t *testing.T) results {
+	t.Helper()
+	r, err := readResults("results.json")
+	if err != nil || len(r) == 0 {
+		t.Fatalf("results.json has %d releases, error %v", len(r), err)
+	}
+	return r
+}
 
-// The committed table is what the committed journal makes, and every run in it was right.
-func TestTableIsGenerated(t *testing.T) {
-	entries, err := readJournal(journalFile)
+// The page matches the published results, and no published run failed.
+func TestPageIsCurrent(t *testing.T) {
+	r := publishedResults(t)
+	b, err := os.ReadFile("../../docs/internals/redo-coverage.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(entries) == 0 {
-		t.Fatal("the journal is empty")
+	if string(b) != render(r) {
+		t.Error("docs/internals/redo-coverage.md does not match results.json: run make reports")
 	}
-	b, err := os.ReadFile(tableFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(b) != render(entries) {
-		t.Errorf("%s is not what %s makes: run go run ./deploy/coverage -table-only", tableFile, journalFile)
-	}
-	for _, e := range entries {
-		if !e.ok() {
-			t.Errorf("seed %d: %d mismatches, %s", e.Seed, e.Mismatches, e.Failed)
+	for _, release := range r {
+		if release.Failed > 0 || release.Mismatches > 0 {
+			t.Errorf("PostgreSQL %s: %d runs failed, %d mismatches", release.Release, release.Failed, release.Mismatches)
 		}
 	}
 }
 
 // Each type with after-images that a server can write was compared on enough pages of each major.
 func TestEveryTypeIsCovered(t *testing.T) {
-	entries, err := readJournal(journalFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	sums := totals(entries)
+	sums := publishedResults(t).byMajor()
 	for _, major := range pg.Majors() {
 		for rmgr := range wal.Rmgr(wal.RmLogicalMessage + 1) {
 			for _, name := range recordTypes(major, rmgr) {
 				full := rmgr.String() + "/" + name
-				if n := sums[int(major)].types[full].Pages; n < enoughPages && oracleOf(rmgr, name) == image && unreachable[full] == "" {
+				if n := sums[int(major)].Types[full].Pages; n < enoughPages && oracleOf(rmgr, name) == image && unreachable[full] == "" {
 					t.Errorf("PostgreSQL %d: %d pages of %s were compared, want %d", major, n, full, enoughPages)
 				}
 			}
@@ -57,16 +52,41 @@ func TestEveryTypeIsCovered(t *testing.T) {
 	}
 }
 
-// Whoever reads a seed gets the settings that the journal names.
-func TestJournalIsPlanned(t *testing.T) {
-	entries, err := readJournal(journalFile)
-	if err != nil {
-		t.Fatal(err)
+// A seed names the same settings in every version of this program, so that journals stay valid.
+func TestSeedsKeepTheirSettings(t *testing.T) {
+	for seed, want := range map[int64]string{
+		1400002: "wal_compression=on wal_segment_size=64 checksums=off wal_log_hints=off full_page_writes=on wal_level=logical track_commit_timestamp=off counters=wrapping",
+		1500004: "wal_compression=zstd wal_segment_size=16 checksums=off wal_log_hints=on full_page_writes=off wal_level=replica track_commit_timestamp=off",
+		1800005: "wal_compression=pglz wal_segment_size=1 checksums=on wal_log_hints=off full_page_writes=on wal_level=replica track_commit_timestamp=on counters=wrapping",
+		1850000: "wal_compression=off wal_segment_size=16 checksums=off wal_log_hints=off full_page_writes=on wal_level=replica track_commit_timestamp=on stops=21",
+		1980000: "wal_compression=off wal_segment_size=16 checksums=off wal_log_hints=off full_page_writes=on wal_level=replica track_commit_timestamp=on workload=pages",
+		1990000: "wal_compression=off wal_segment_size=16 checksums=off wal_log_hints=off full_page_writes=on wal_level=replica track_commit_timestamp=on workload=large",
+	} {
+		if p := plan(int(seed/seedsPerMajor), int(seed%seedsPerMajor)); p.Seed != seed || p.settings() != want {
+			t.Errorf("seed %d is planned as %s, want %s", seed, p, want)
+		}
 	}
-	for _, e := range entries {
-		p := plan(e.Major, int(e.Seed%seedsPerMajor))
-		if p.Seed != e.Seed || p.settings() != e.Settings {
-			t.Errorf("seed %d has settings %q, the plan has %s", e.Seed, e.Settings, p)
+}
+
+func TestMerge(t *testing.T) {
+	published := results{{Major: 17, Release: "17.10", Runs: 2, Records: 50}}
+	passed, failed := &entry{Major: 17, Server: "17.10", Records: 1}, &entry{Major: 17, Server: "17.10", Records: 1, Mismatches: 1}
+	for _, tt := range []struct {
+		name    string
+		journal []*entry
+		want    string
+	}{
+		{"an unfinished journal changes nothing", []*entry{passed}, "17.10:50/0 "},
+		{"a finished journal replaces the total", []*entry{passed, passed}, "17.10:2/0 "},
+		{"a failure is always published", []*entry{failed}, "17.10:1/1 "},
+		{"another release is added", []*entry{{Major: 17, Server: "17.9", Records: 3}}, "17.9:3/0 17.10:50/0 "},
+	} {
+		got := ""
+		for _, r := range published.merge(tt.journal) {
+			got += fmt.Sprintf("%s:%d/%d ", r.Release, r.Records, r.Failed)
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
@@ -114,13 +134,13 @@ func TestJournal(t *testing.T) {
 	if len(entries) != 2 || !entries[0].ok() {
 		t.Fatalf("%d entries", len(entries))
 	}
-	text := render(entries)
+	text := render(results{}.merge(entries))
 	for _, want := range []string{"| INSERT | 110 / 90 | 0 / 0 |", "| TRUNCATE | 4 / 2 |", "short on 15, 16, 17, 18", "| seldom | 7 / 5 / 1 | 0 / 0 / 0 |"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the table lacks %q", want)
 		}
 	}
-	wrong := render([]*entry{{Major: 18, Seed: 1800000, Mismatches: 7, Failed: "x", Types: map[string]typeEntry{"Heap/LOCK": {Records: 9, Pages: 2, Mismatches: 7}}}})
+	wrong := render(results{}.merge([]*entry{{Major: 18, Seed: 1800000, Mismatches: 7, Failed: "x", Types: map[string]typeEntry{"Heap/LOCK": {Records: 9, Pages: 2, Mismatches: 7}}}}))
 	if !strings.Contains(wrong, "9 / 2, **7 wrong**") || !strings.Contains(wrong, "7 (1 runs failed)") {
 		t.Error("mismatches don't show in the table")
 	}

@@ -78,18 +78,14 @@ func TestManyLengthsAreOneForm(t *testing.T) {
 	}
 }
 
-// The committed inventory is as it would be written, and has every major that the journal has.
+// The committed inventory is as it would be written, and has every major of the published results.
 func TestInventoryIsWritten(t *testing.T) {
 	const file = "forms.txt"
 	inv, err := readInventory(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	entries, err := readJournal(journalFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
+	for _, e := range publishedResults(t) {
 		if inv[e.Major] == nil {
 			t.Fatalf("%s has nothing of PostgreSQL %d", file, e.Major)
 		}

@@ -24,7 +24,7 @@ type entry struct {
 	Failed     string               `json:"failed,omitempty"`
 	Seconds    int                  `json:"seconds"`
 	Types      map[string]typeEntry `json:"types"`
-	Forms      map[string]typeEntry `json:"forms,omitempty"` // those of redo.RareForm; runs of before they were counted have none
+	Forms      map[string]typeEntry `json:"forms,omitempty"` // those of redo.RareForm
 }
 
 // typeEntry counts a record type, or a rare form of one, in a run.

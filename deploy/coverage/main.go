@@ -1,9 +1,12 @@
-// Command coverage runs workloads on servers of every major under a pairwise covering array of settings, each server's WAL bearing the after-images of all
-// that it changed, holds what redo makes of that WAL against those images and against the data directories of the stopped servers, and writes what was
-// covered by record type. A corpus is removed once it was verified. The journal tells what was done: a run that is in it, and was right, is not done again
-// until there is a newer minor release.
+// Command coverage runs workloads on every PostgreSQL major under a pairwise covering array of settings. It compares the
+// pages that redo produces with the after-images in the WAL and with the data directories of the stopped servers, and
+// reports the coverage by record type. A corpus is removed once it is verified.
 //
-// With the argument "newest" it does one run on each of the releases that the package sources offer today, and tells what is new about their WAL.
+// A journal outside the repository records each run. A run that passed is repeated only on a newer minor release. The
+// totals for each release are published in results.json, from which the coverage page is generated.
+//
+// With the argument "newest" it does one run on each release that the package sources currently offer, and lists record
+// forms that it has not seen before.
 package main
 
 import (
@@ -23,6 +26,7 @@ import (
 	"time"
 
 	"everpage/chunk/verify"
+	"everpage/deploy/internal/runstate"
 	"everpage/deploy/postgres"
 	"everpage/wal/pg"
 )
@@ -46,7 +50,8 @@ type options struct {
 	runs    int
 	budget  time.Duration
 	journal string
-	table   string
+	results string
+	page    string
 	forms   string
 	dir     string
 	only    bool
@@ -61,11 +66,12 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	f.StringVar(&o.release, "release", "", "minor release of the servers of one major, which fetch.sh knows or has installed; empty: the newest that is pinned")
 	f.IntVar(&o.runs, "runs", 0, "runs of each major, those in the journal included; 0: one for each row of its array")
 	f.DurationVar(&o.budget, "budget", 0, "start no run that would not be done by then; 0: no limit")
-	f.StringVar(&o.journal, "journal", "deploy/coverage/journal.jsonl", "file that a line for each run is appended to")
-	f.StringVar(&o.table, "table", "redo/COVERAGE.md", "file that is generated from the journal")
+	f.StringVar(&o.journal, "journal", "", "file that records each run (default: in the cache directory)")
+	f.StringVar(&o.results, "results", "deploy/coverage/results.json", "file with the published totals of each release")
+	f.StringVar(&o.page, "page", "docs/internals/redo-coverage.md", "Markdown file to generate from the totals")
 	f.StringVar(&o.forms, "forms", formsFile, "file that gets the forms of records that are new")
 	f.StringVar(&o.dir, "dir", "", "where corpora are made and removed; one that fails is kept. Empty: a temporary directory")
-	f.BoolVar(&o.only, "table-only", false, "run nothing")
+	f.BoolVar(&o.only, "page-only", false, "generate the page without running anything")
 	f.Int64Var(&o.seed, "seed", 0, "do this one run, also if it is in the journal")
 	f.BoolVar(&o.verbose, "v", false, "tell each step")
 	if err := f.Parse(args); err != nil {
@@ -75,12 +81,18 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	if o.majors, err = parseMajors(*majors); err != nil {
 		return err
 	}
-	if !o.only {
-		if err := runAll(ctx, o, out); err != nil {
-			return err
-		}
+	published, err := readResults(o.results)
+	if err != nil {
+		return err
 	}
-	return writeTable(o)
+	if o.only {
+		return os.WriteFile(o.page, []byte(render(published)), 0o644)
+	}
+	if o.journal, err = runstate.Path(ctx, o.journal, "coverage.jsonl"); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "progress is recorded in %s; delete it to start over\n", o.journal)
+	return errors.Join(runAll(ctx, o, out), publish(o, published))
 }
 
 // formsFile is the inventory of what records look like.
@@ -105,12 +117,14 @@ func parseMajors(list string) (majors []int, err error) {
 	return majors, nil
 }
 
-func writeTable(o options) error {
+// publish merges the journal into the published results and regenerates the page.
+func publish(o options, published results) error {
 	entries, err := readJournal(o.journal)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(o.table, []byte(render(entries)), 0o644)
+	merged := published.merge(entries)
+	return errors.Join(merged.write(o.results), os.WriteFile(o.page, []byte(render(merged)), 0o644))
 }
 
 // runAll goes through the plans of all majors side by side. It goes on after a run that went wrong, and says so in the end.
@@ -168,7 +182,7 @@ func runAll(ctx context.Context, o options, out io.Writer) error {
 		fmt.Fprintf(out, "%s: %d records, %d pages with images, %d in %d directories, %d mismatches, %d s\n",
 			p, e.Records, e.Compared, e.Final, e.Stops, e.Mismatches, e.Seconds)
 		known.add(p.Major, seen)
-		if err := errors.Join(appendJournal(o.journal, e), writeTable(o), known.write(o.forms)); err != nil {
+		if err := errors.Join(appendJournal(o.journal, e), known.write(o.forms)); err != nil {
 			return err
 		}
 	}

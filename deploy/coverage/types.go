@@ -83,8 +83,8 @@ func oracleOf(rmgr wal.Rmgr, name string) oracle {
 
 // unreachable says why no followed server writes a type. Each has a unit test all the same, which is named.
 var unreachable = map[string]string{
-	"XLOG/NOOP":            "nothing in PostgreSQL writes it (TestUnreachableRecordsChangeNothing)",
-	"XLOG/ASSIGN_LSN":      "written at wal_level = minimal only, with which no server can be followed (TestUnreachableRecordsChangeNothing)",
-	"Gist/ASSIGN_LSN":      "written at wal_level = minimal only, with which no server can be followed (TestUnreachableRecordsChangeNothing)",
-	"Heap/HOT_UPDATE+INIT": "a page is initialised by a tuple that is alone on it, and the old version is on the same page (TestUnreachableHotUpdateOfNewPage)",
+	"XLOG/NOOP":            "PostgreSQL never writes it (TestUnreachableRecordsChangeNothing)",
+	"XLOG/ASSIGN_LSN":      "written only at wal_level = minimal, which does not allow replication (TestUnreachableRecordsChangeNothing)",
+	"Gist/ASSIGN_LSN":      "written only at wal_level = minimal, which does not allow replication (TestUnreachableRecordsChangeNothing)",
+	"Heap/HOT_UPDATE+INIT": "a record initializes a page only for its first tuple, but a HOT update has the old tuple on the same page (TestUnreachableHotUpdateOfNewPage)",
 }

@@ -25,13 +25,13 @@ const faultsPerRun = 25
 
 // cloneFaultsCommand is the long run of clones under load whose processes, node and disk fail at random moments. Those in the log count.
 //
-//	longrun clonefaults -faults 100 -log deploy/longrun/clonefaults-15.log
+//	longrun clonefaults -faults 100 -resume
 func cloneFaultsCommand(ctx context.Context, args []string, out io.Writer) error {
 	var r cloneFaultsRun
 	f := flag.NewFlagSet("longrun clonefaults", flag.ContinueOnError)
 	f.IntVar(&r.major, "major", 15, "PostgreSQL major")
 	f.IntVar(&r.faults, "faults", 0, "faults to make, those in the log included; 0: until the budget is used up")
-	return r.frame.run(ctx, f, args, out, r.make)
+	return r.frame.run(ctx, f, args, out, func() string { return fmt.Sprintf("clonefaults-%d", r.major) }, r.make)
 }
 
 func (r *cloneFaultsRun) make(ctx context.Context) error {

@@ -21,7 +21,7 @@ type frame struct {
 	seed   uint64
 	dir    string
 	binary string
-	log    string
+	logFlags
 
 	out    io.Writer // shown and logged
 	random *rand.Rand
@@ -29,13 +29,17 @@ type frame struct {
 }
 
 // run parses args by f, to which it adds its own flags, and lets do work with all that they say. What do leaves in the directory stays there.
-func (fr *frame) run(ctx context.Context, f *flag.FlagSet, args []string, out io.Writer, do func(ctx context.Context) error) (err error) {
+// name is called after parsing and names the default log.
+func (fr *frame) run(ctx context.Context, f *flag.FlagSet, args []string, out io.Writer, name func() string, do func(ctx context.Context) error) (err error) {
 	f.DurationVar(&fr.budget, "budget", 0, "start nothing that would not be done by then; 0: no limit")
 	f.Uint64Var(&fr.seed, "seed", 0, "seed of all seeds; 0: a fresh one, which is printed")
 	f.StringVar(&fr.binary, "binary", "", "the everpage to run; empty: it is built")
-	f.StringVar(&fr.log, "log", "", "file that a line for each of what is made is appended to")
+	fr.register(f)
 	f.StringVar(&fr.dir, "dir", "", "where all is made and removed; what fails is kept. Empty: a temporary directory")
 	if err := f.Parse(args); err != nil {
+		return err
+	}
+	if err := fr.resolve(ctx, name(), out); err != nil {
 		return err
 	}
 	if fr.seed == 0 {

@@ -25,13 +25,13 @@ type killsRun struct {
 // killsCommand is the long run of kills: one node and primary after the other, killed at random moments under load, each pair compared page by page at the end.
 // A log that exists is gone on with: its kills count.
 //
-//	longrun kills -kills 200 -log deploy/longrun/kills-15.log
+//	longrun kills -kills 200 -resume
 func killsCommand(ctx context.Context, args []string, out io.Writer) error {
 	var r killsRun
 	f := flag.NewFlagSet("longrun kills", flag.ContinueOnError)
 	f.IntVar(&r.major, "major", 15, "PostgreSQL major")
 	f.IntVar(&r.kills, "kills", 0, "stop when so many were made, those in the log included; 0: when the budget is used up")
-	return r.frame.run(ctx, f, args, out, r.make)
+	return r.frame.run(ctx, f, args, out, func() string { return fmt.Sprintf("kills-%d", r.major) }, r.make)
 }
 
 // killsFormat begins a line of the log.

@@ -25,14 +25,14 @@ type lossRun struct {
 
 // lossCommand is the long form of the loss test: clusters of three nodes whose data is deleted, two of three, all, and all with the primary.
 //
-//	longrun loss -count 3 -log deploy/longrun/loss-15.log
+//	longrun loss -count 3
 func lossCommand(ctx context.Context, args []string, out io.Writer) error {
 	r := lossRun{options: losstest.Options{LSNs: 50, Stock: 5}}
 	f := flag.NewFlagSet("longrun loss", flag.ContinueOnError)
 	f.IntVar(&r.count, "count", 1, "clusters to lose")
 	f.IntVar(&r.options.Scale, "scale", 2, "of pgbench's database")
 	f.DurationVar(&r.options.Load, "load", 20*time.Second, "under load before the first loss")
-	return r.frame.run(ctx, f, args, out, r.make)
+	return r.frame.run(ctx, f, args, out, func() string { return "loss" }, r.make)
 }
 
 func (r *lossRun) make(ctx context.Context) error {

@@ -2,11 +2,12 @@
 // one's WAL and final data directory offline, until so many pages were compared or the time is up. Its log tells each corpus by what it needs to be
 // made again, and a run that goes on with a log counts what stands there.
 //
-//	longrun -pages 1000000 -log deploy/longrun/verify-15.log
+//	longrun -pages 1000000 -resume
 //	longrun -budget 8m
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -40,9 +41,9 @@ type options struct {
 	count  uint64
 	budget time.Duration
 	seed   uint64
-	log    string
 	dir    string
 	only   string
+	logFlags
 }
 
 func command(ctx context.Context, args []string, out io.Writer) error {
@@ -66,13 +67,16 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	f.DurationVar(&o.budget, "budget", 0, "start no corpus that would not be done by then; 0: no limit")
 	f.StringVar(&o.only, "only", "", "workload of every corpus, large too, which is none of the others; empty: they take turns")
 	f.Uint64Var(&o.seed, "seed", 0, "seed of all seeds; 0: a fresh one, which is printed")
-	f.StringVar(&o.log, "log", "", "file that a line for each corpus is appended to")
+	o.register(f)
 	f.StringVar(&o.dir, "dir", "", "where corpora are made and removed; one that fails is kept. Empty: a temporary directory")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if o.pages == 0 && o.count == 0 && o.budget == 0 {
 		return errors.New("none of -pages, -corpora and -budget says when to end")
+	}
+	if err := o.resolve(ctx, fmt.Sprintf("%s-%d", cmp.Or(o.only, "verify"), o.major), out); err != nil {
+		return err
 	}
 	if o.seed == 0 {
 		o.seed = rand.Uint64() >> 1

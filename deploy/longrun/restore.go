@@ -27,8 +27,8 @@ type restoreRun struct {
 // restoreCommand is the long run of restores: histories of the mixed workload, each restored at random LSNs, every directory held against a stock
 // server that was recovered to the same LSN, crashed, followed by a standby and checked by pg_amcheck. Every second one is a clone instead.
 //
-//	longrun restore -count 20 -log deploy/longrun/restore-15.log
-//	longrun restore -clones -count 30 -major 18 -log deploy/longrun/clones-18.log
+//	longrun restore -count 20 -resume
+//	longrun restore -clones -count 30 -major 18 -resume
 func restoreCommand(ctx context.Context, args []string, out io.Writer) error {
 	var r restoreRun
 	f := flag.NewFlagSet("longrun restore", flag.ContinueOnError)
@@ -36,7 +36,14 @@ func restoreCommand(ctx context.Context, args []string, out io.Writer) error {
 	f.IntVar(&r.count, "count", 0, "restores to make, those in the log included; 0: until the budget is used up")
 	f.IntVar(&r.perHistory, "per-history", 20, "restores of one workload")
 	f.BoolVar(&r.clones, "clones", false, "make clones only, which are restarted and killed, too")
-	return r.frame.run(ctx, f, args, out, r.make)
+	return r.frame.run(ctx, f, args, out, r.name, r.make)
+}
+
+func (r *restoreRun) name() string {
+	if r.clones {
+		return fmt.Sprintf("clones-%d", r.major)
+	}
+	return fmt.Sprintf("restore-%d", r.major)
 }
 
 // make makes histories and restores from them until the count or the budget is reached. It ends at the first thing that is wrong.

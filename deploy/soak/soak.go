@@ -39,7 +39,7 @@ type result struct {
 }
 
 func (r *result) String() string {
-	return fmt.Sprintf("%d LSNs inside the window right (%d pages), %d outside refused, %d restored servers balanced; %d MB of WAL; local bytes %s; store bytes %s, at the end %.2f MB beside them",
+	return fmt.Sprintf("%d LSNs inside the window right (%d pages), %d outside refused, %d restored servers balanced; %d MB of WAL; local bytes %s; store bytes %s, at the end %.2f MB unreferenced",
 		r.inside, r.pages, r.outside, r.restored, r.wal>>20, r.local, r.store, float64(r.swept)/1e6)
 }
 
@@ -190,7 +190,7 @@ func (s *soaking) round(ctx context.Context, at time.Duration) error {
 	}
 	x.wal = int64(w.Newest - w.Oldest)
 	s.result.samples = append(s.result.samples, x)
-	s.logf("%4.0fs: window %s to %s; local %5.1f MB, store %5.1f MB and %5.1f that nobody names; %d LSNs right, %d refused, %d servers", at.Seconds(), w.Oldest, w.Newest,
+	s.logf("%4.0fs: window %s to %s; local %5.1f MB, store %5.1f MB and %5.1f MB unreferenced; %d LSNs right, %d refused, %d servers", at.Seconds(), w.Oldest, w.Newest,
 		float64(x.local)/1e6, float64(x.store)/1e6, float64(x.left)/1e6, s.result.inside, s.result.outside, s.result.restored)
 	return nil
 }
