@@ -1,3 +1,5 @@
+//go:build !everpage_client
+
 package wal
 
 import (
