@@ -48,7 +48,7 @@ type S3 struct {
 	useMD5        atomic.Bool // it takes Content-MD5 instead of a CRC-32C
 	versionIDs    atomic.Bool // it gives objects version IDs
 
-	uploading sync.Map // names of this process's multipart uploads
+	uploading *sync.Map // names of this process's multipart uploads
 }
 
 const minPart = 5 << 20 // what S3 takes
@@ -77,7 +77,7 @@ func OpenS3(ctx context.Context, opt S3Options) (*S3, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &S3{opt: opt, conn: conn}
+	s := &S3{opt: opt, conn: conn, uploading: new(sync.Map)}
 	s.useMD5.Store(conn.provider != ProviderS3)
 	return s, nil
 }

@@ -17,8 +17,7 @@ type PlanOptions struct {
 	Cluster  string
 	Node     string
 
-	OtherSlots []string // that the cluster needs beside this node's
-	Archives   bool     // the cluster has an object store, whose slot is advanced by SQL
+	Archives bool // the cluster has an object store, whose slot is advanced by SQL
 }
 
 // NeedState tells how a need is met.
@@ -67,6 +66,11 @@ func (p Plan) Ready() bool {
 // Preflight finds out what following a server takes, without changing anything. It asks over a replication connection, and by SQL for
 // the rest, with whatever of the two it gets; what it could not see is Unknown. An error means that neither connection was had.
 func Preflight(ctx context.Context, o PlanOptions) (Plan, error) {
+	return PreflightWithSlots(ctx, o, nil)
+}
+
+// PreflightWithSlots is Preflight for a cluster that needs otherSlots in addition to this node's slot.
+func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string) (Plan, error) {
 	slot, err := NodeSlot(o.Cluster, o.Node)
 	if err != nil {
 		return Plan{}, err
@@ -104,7 +108,7 @@ func Preflight(ctx context.Context, o PlanOptions) (Plan, error) {
 	if sqlErr != nil && o.Archives {
 		p.add(Need{What: "SQL connection", State: Advised, Why: "without it the slot that keeps WAL for the object store never advances, and the primary's disk fills: " + sqlErr.Error()})
 	}
-	if err := p.room(ctx, sql, sqlErr, o.OtherSlots); err != nil {
+	if err := p.room(ctx, sql, sqlErr, otherSlots); err != nil {
 		return Plan{}, err
 	}
 	p.retention()

@@ -256,7 +256,8 @@ func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, err
 	if !f.view().Imported && len(slots) > f.opt.Direct { // only some nodes stream from the primary
 		slots = nil
 	}
-	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node, OtherSlots: append(slots, hold...), Archives: len(hold) > 0})
+	options := stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node, Archives: len(hold) > 0}
+	plan, err := stream.PreflightWithSlots(ctx, options, append(slots, hold...))
 	if err != nil {
 		return nil, err
 	}
