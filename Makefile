@@ -2,6 +2,8 @@
 SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
+# The commit of the newest release. Programs that were written for it must keep working.
+RELEASE := 331275f
 
 # Only what is built to be run is optimised by the profile: all its dependencies are compiled for it once more. All else is compiled quickly: without debug
 # information, and without inlining in large modules whose speed hardly counts.
@@ -63,7 +65,7 @@ race: servers ## the tests of packages with goroutines, under the race detector
 	$(GO) test -race -timeout 40m ./chunk/... ./cluster/... ./pageapi/... ./wal/... ./cmd/...
 
 .PHONY: lint
-lint: ## formatting, vet, static analysis, generated code, alert rules, layering
+lint: ## formatting, vet, static analysis, generated code, alert rules, layering, compatibility with the release
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "gofmt would change:"; echo "$$unformatted"; exit 1; }
 	$(GO) vet ./...
 	$(GO) tool staticcheck ./...
@@ -71,23 +73,33 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 	pageapi/pagepb/generate.sh --check
 	deploy/prometheus/check.sh
 	$(GO) test ./deploy/lint
+	release=$$(deploy/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/compat "$$release" .
+
+PUBLISH_BENCH := -out deploy/bench -page docs/performance.md
+PUBLISH_CHAOS := -results deploy/chaos/results.json -page docs/internals/chaos-results.md
 
 .PHONY: bench
-bench: build servers ## the table of RESULTS.md, beside peers, in one run; PART=ingest (or node, clones, ...) only prints that part, and what has moved
-	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,-out deploy/bench)
+bench: build servers ## measure everything into docs/performance.md, about 35 minutes; PART=node (or ingest, clones, ...) only prints that part and compares it
+	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
-bench-large: build servers ## clones of a database of 15 GB, in deploy/bench/clones-large.log; about 20 minutes, 50 GB of disk and 20 GB of memory
-	$(GO) run ./deploy/bench -only clones -clone-scale $(SCALE) > deploy/bench/clones-large.log.new
-	mv deploy/bench/clones-large.log.new deploy/bench/clones-large.log
+bench-large: build servers ## measure clones of a 15 GB database into docs/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory
+	$(GO) run ./deploy/bench -only large -clone-scale $(SCALE) $(PUBLISH_BENCH)
+
+.PHONY: reports
+reports: ## regenerate the performance, chaos and redo coverage pages from their stored results
+	$(GO) run ./deploy/bench -page-only $(PUBLISH_BENCH)
+	$(GO) run ./deploy/chaos -page-only $(PUBLISH_CHAOS)
+	$(GO) run ./deploy/coverage -page-only
 
 .PHONY: ci-long
 ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30 minutes
 	$(GO) run ./deploy/longrun -budget 6m
 	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -budget 4m
 	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -budget 6m
-	$(GO) test -tags long -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients' ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients' ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestDataOfEarlierReleases ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
 
 .PHONY: standbys
@@ -108,43 +120,43 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
 	@deploy/console/tools.sh
 	@mkdir -p out/console
-	$(GO) test -tags long -timeout 10m -run TestConsole ./cmd/console -pictures $(abspath out/console)
+	$(GO) test -tags long,pebblegozstd -timeout 10m -run TestConsole ./cmd/console -pictures $(abspath out/console)
 
 .PHONY: rolling
-rolling: servers ## replace three nodes of each earlier release by this one, under load
-	$(GO) test -tags long -timeout 20m -run TestRollingUpgrade -v ./deploy/e2e
+rolling: servers ## replace three nodes of each earlier release by this one under load, and open the data that those releases wrote
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
 
 .PHONY: chaos
-chaos: build servers ## kill, stop, cut off and fill up nodes, many times: deploy/chaos/RESULTS.md; as root, about an hour
+chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh
-	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) -results deploy/chaos/RESULTS.md
+	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
 
 .PHONY: soak
 soak: build servers ## twenty minutes of load with two minutes of history: bytes reach a plateau, reads inside are right, outside refused
-	$(GO) run ./deploy/soak -binary $(abspath $(BIN)) -log deploy/soak/soak-15.log
+	$(GO) run ./deploy/soak -binary $(abspath $(BIN))
 
 .PHONY: loss
 loss: build servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
-	$(GO) run ./deploy/longrun loss -binary $(abspath $(BIN)) -log deploy/longrun/loss-15.log
+	$(GO) run ./deploy/longrun loss -binary $(abspath $(BIN))
 
 .PHONY: storefaults
 storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
-	$(GO) test -tags long -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget' -v ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget' -v ./deploy/e2e
 
 .PHONY: longrun
-longrun: build servers ## the long runs, resumable by their logs in deploy/longrun
-	$(GO) run ./deploy/longrun -pages 2000000 -log deploy/longrun/verify-15.log
-	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -kills 100 -log deploy/longrun/kills-15.log
-	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -count 40 -log deploy/longrun/restore-15.log
+longrun: build servers ## the long randomized runs, for hours; resumes from its logs in the cache directory
+	$(GO) run ./deploy/longrun -pages 2000000 -resume
+	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -kills 100 -resume
+	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -count 40 -resume
 	@for major in 14 15 16 17 18 19; do \
-		$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -clones -major $$major -count 30 -log deploy/longrun/clones-$$major.log || exit 1; done
-	$(GO) test -tags long -timeout 20m -run TestRelFindAmongManyRelations -v ./deploy/e2e
-	$(GO) run ./deploy/longrun clonefaults -binary $(abspath $(BIN)) -faults 100 -log deploy/longrun/clonefaults-15.log
+		$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -clones -major $$major -count 30 -resume || exit 1; done
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestRelFindAmongManyRelations -v ./deploy/e2e
+	$(GO) run ./deploy/longrun clonefaults -binary $(abspath $(BIN)) -faults 100 -resume
 
 .PHONY: newest
 newest: ## the newest minor release of each major that can be had today, held against redo: about three minutes each
 	$(GO) run ./deploy/coverage newest
 
 .PHONY: redo-coverage
-redo-coverage: servers ## what of redo was held against real servers, by record type: redo/COVERAGE.md; resumable
+redo-coverage: servers ## compare redo with real servers, by record type: docs/internals/redo-coverage.md; resumable
 	$(GO) run ./deploy/coverage
