@@ -46,7 +46,7 @@ func All(ctx context.Context, l Log, from pg.LSN, fn func(Answer) error) error {
 		}
 		end, subxacts, ended, err := redo.EndOf(rec)
 		if err != nil {
-			return fmt.Errorf("the end of a transaction at %s can't be read: %w", rec.Start, err)
+			return fmt.Errorf("could not decode the commit or abort record at %s: %w", rec.Start, err)
 		}
 		if !ended {
 			open.note(rec)

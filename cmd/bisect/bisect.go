@@ -35,7 +35,7 @@ type History struct {
 type Same struct{ Answer string }
 
 func (e *Same) Error() string {
-	return "the answer is the same at both ends; if it changed and changed back, name a moment in between"
+	return "the result is the same at both ends; if it changed and changed back, specify a target in between"
 }
 
 // Find halves the history between two LSNs until one commit is left at which the answer changed. There may be others. The number of questions grows with the logarithm of
@@ -79,7 +79,7 @@ func Find(ctx context.Context, h History, from, to pg.LSN) (*Answer, error) {
 		return nil, err
 	}
 	if last == nil || last.End <= from {
-		return nil, fmt.Errorf("the answer changed between %s and %s, where nothing committed: does the query depend on the time?", from, to)
+		return nil, fmt.Errorf("the result changed between %s and %s, but no transaction committed there; check whether the query depends on the current time", from, to)
 	}
 	return &Answer{*last, before, after}, nil
 }

@@ -21,17 +21,24 @@ func newAttach(g *globals) *cobra.Command {
 	var wait, dryRun, anew bool
 	c := &cobra.Command{
 		Use:   "attach CONNINFO",
-		Short: "Follow a primary: one base backup, then its WAL",
-		Long: `Follow a primary: create a physical replication slot, take one base backup, then stream its WAL.
+		Short: "Attach a primary and start recording its history",
+		Long: `Attach a primary: create a physical replication slot on it, import one base backup, then stream its
+WAL.
 
-CONNINFO is a libpq URI or keyword string. The node connects, not this command. So PGHOST, PGPORT, PGUSER, PGPASSWORD, PGSSLMODE, PGPASSFILE and
-PGSERVICE are read from the node's environment, and files such as sslcert and sslkey from the node's disk. Every node needs them.
+CONNINFO is a libpq connection URI or keyword/value string. The nodes connect to the primary, not
+this command. PGHOST, PGPORT, PGUSER, PGPASSWORD, PGSSLMODE, PGPASSFILE and PGSERVICE are therefore
+read from the node's environment, and files such as sslcert and sslkey from the node's disk. They
+must be present on every node.
 
-If this is another server than before, or the server was upgraded by pg_upgrade, a new history begins. The old history stays.
-If you go back to the old server, its history goes on, as long as the server still has the WAL in between.
+Attaching a different server, or one that was upgraded with pg_upgrade, starts a new history. The
+old history is kept. If you attach the old server again, its history resumes, provided that the
+server still has the WAL written in the meantime.
 
-The command returns as soon as the cluster knows the primary. With --wait it returns when pages can be read.
---dry-run changes nothing. It checks grants, pg_hba.conf, settings, disk space and whether the history can go on, and fails if attach would.`,
+The command returns as soon as the cluster has recorded the primary. With --wait it returns when
+pages can be read.
+
+--dry-run changes nothing. It checks privileges, pg_hba.conf, settings, disk space and whether the
+history can be resumed, and fails if attaching would fail.`,
 		Example: `  everpage attach 'postgresql://replicator@db.example/postgres' --dry-run
   everpage attach 'host=db.example user=replicator' --wait
   everpage attach 'host=db.example user=replicator' --new-history`,
@@ -49,7 +56,7 @@ The command returns as soon as the cluster knows the primary. With --wait it ret
 			resp, err := admin.Attach(cmd.Context(), &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
 			if err != nil {
 				if os.Getenv("PGPASSWORD") != "" && strings.Contains(err.Error(), stream.ErrPassword.Error()) {
-					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects, and reads its own environment")
+					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects to the primary and reads its own environment")
 				}
 				return pageapi.CallError(address, err)
 			}
@@ -65,21 +72,21 @@ The command returns as soon as the cluster knows the primary. With --wait it ret
 			}
 			if !wait {
 				if !g.quiet && g.output == "table" {
-					fmt.Fprintln(cmd.OutOrStdout(), "recorded; the import runs in the background: everpage status --watch shows it")
+					fmt.Fprintln(cmd.OutOrStdout(), `primary attached; the import runs in the background, and "everpage status --watch" shows its progress`)
 				}
 				return nil
 			}
 			return waitConsistent(cmd.Context(), g, admin, address)
 		},
 	}
-	c.Flags().BoolVar(&wait, "wait", false, "return when pages can be read")
-	c.Flags().BoolVar(&anew, "new-history", false, "begin a new history with a base backup, even if the present one could go on; the present one stays")
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "only print what following needs")
+	c.Flags().BoolVar(&wait, "wait", false, "wait until the initial import is complete and pages can be read")
+	c.Flags().BoolVar(&anew, "new-history", false, "start a new history from a base backup even if the current one could be resumed; the current one is kept")
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "only check the requirements and print the results")
 	return c
 }
 
 func printChecks(w io.Writer, checks []*pb.Preflight) error {
-	rows := [][]string{{"CHECK", "", "FOUND"}}
+	rows := [][]string{{"CHECK", "RESULT", "DETAIL"}}
 	for _, c := range checks {
 		rows = append(rows, []string{c.Name, c.Level, c.Message})
 	}
@@ -129,7 +136,7 @@ func waitConsistent(ctx context.Context, g *globals, admin pb.AdminServiceClient
 		case f.ConsistentLsn != 0 && f.ReadableLsn >= f.ConsistentLsn:
 			p.done()
 			if g.output == "table" {
-				fmt.Printf("consistent at %s, reading and following up to %s\n", pg.LSN(f.ConsistentLsn), pg.LSN(f.ReadableLsn))
+				fmt.Printf("history is consistent at %s and readable up to %s\n", pg.LSN(f.ConsistentLsn), pg.LSN(f.ReadableLsn))
 			}
 			return nil
 		}

@@ -17,11 +17,25 @@ import (
 )
 
 func newBackup(g *globals) *cobra.Command {
-	cmd := &cobra.Command{Use: "backup", Short: "Bring the object store up to date, and show what it has"}
+	cmd := &cobra.Command{
+		Use:   "backup",
+		Short: "Show and update the backup in the object store",
+		Long: `Show and update the backup in the object store.
+
+Nodes that run with --store upload pages and WAL continuously, so no schedule is needed.
+"everpage verify" checks the backup, and "everpage serve --recover" rebuilds a cluster from it.`,
+		Example: `  everpage backup list
+  everpage backup now`,
+	}
 	cmd.AddCommand(
 		&cobra.Command{
-			Use: "list", Short: "Show what the object store has of each branch, and how far it is behind", Args: cobra.NoArgs,
-			Example: "  everpage backup list -o json",
+			Use:   "list",
+			Short: "Show what the object store holds and how far it lags",
+			Long: `Show the range of LSNs that the object store holds for each branch, the range of archived WAL, how
+far both lag behind the nodes, and the number of requests made.`,
+			Example: `  everpage backup list
+  everpage backup list -o json`,
+			Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 					service, address, err := c.Backup(ctx)
@@ -44,12 +58,15 @@ func newBackup(g *globals) *cobra.Command {
 func newBackupNow(g *globals) *cobra.Command {
 	var rebuild bool
 	cmd := &cobra.Command{
-		Use: "now", Short: "Upload everything that is missing in the object store, and wait for it", Args: cobra.NoArgs,
-		Long: `Upload everything that is missing in the object store, and wait for it.
+		Use:   "now",
+		Short: "Upload everything that the object store lacks, and wait",
+		Long: `Upload everything that is not yet in the object store, and wait until the upload is complete.
 
-A cluster that has a backup does not write to an empty object store, which may be an unmounted directory or a wrong URL. If the backup is really lost, restart
-all nodes with the empty --store and use --rebuild: the nodes upload all the history that they have.`,
+A cluster that has a backup does not write to an empty object store, because that may be an
+unmounted directory or a wrong URL. If the backup is really lost, restart all nodes with the empty
+--store and use --rebuild. The nodes then upload all the history that they have.`,
 		Example: "  everpage backup now && everpage backup list\n  everpage backup now --rebuild",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := g.client()
 			if err != nil {
@@ -67,7 +84,7 @@ all nodes with the empty --store and use --rebuild: the nodes upload all the his
 			return printBackups(g, cmd.OutOrStdout(), resp)
 		},
 	}
-	cmd.Flags().BoolVar(&rebuild, "rebuild", false, "the backup is lost: accept an empty object store, and upload everything again")
+	cmd.Flags().BoolVar(&rebuild, "rebuild", false, "accept an empty object store after the backup was lost, and upload everything again")
 	return cmd
 }
 
@@ -139,10 +156,10 @@ func printBackups(g *globals, out io.Writer, r *pb.BackupsResponse) error {
 			add(fmt.Sprintf("branch %d", b.Branch), fmt.Sprintf("%s to %s, %d layers of %d shards, %s", b.Oldest, b.Newest, b.Layers, b.Shards, values.Size(b.Bytes)))
 		}
 		if len(v.Branches) == 0 {
-			add("branches", "none is in the object store yet")
+			add("branches", "none uploaded yet")
 		}
 		add("pages", behindText(v.Lag, v.LagSeconds))
-		add("bytes", fmt.Sprintf("%s on this node, %s of pages in the object store", values.Size(v.LocalBytes), values.Size(v.Bytes)))
+		add("size", fmt.Sprintf("%s on this node, %s of pages in the object store", values.Size(v.LocalBytes), values.Size(v.Bytes)))
 		add("last upload", v.LastUpload)
 		add("error", v.Error)
 		if a := v.Archive; a != nil {
@@ -151,12 +168,12 @@ func printBackups(g *globals, out io.Writer, r *pb.BackupsResponse) error {
 			add("WAL error", a.Error)
 		}
 		if v.ToRestore > 0 {
-			add("restoring", fmt.Sprintf("%d shards are still to be fetched; their pages are read from the object store", v.ToRestore))
+			add("restoring", fmt.Sprintf("%d shards remain to be downloaded; until then their pages are read from the object store", v.ToRestore))
 			add("restore error", v.RestoreError)
 		}
 		add("retention", v.Retention)
 		n := v.Requests
-		add("requests", fmt.Sprintf("%d put, %d get, %d stat, %d delete, %d list, %d failed; %s up, %s down",
+		add("requests", fmt.Sprintf("%d put, %d get, %d stat, %d delete, %d list, %d failed; %s uploaded, %s downloaded",
 			n["put"], n["get"], n["stat"], n["delete"], n["list"], n["failed"], values.Size(v.UploadedByte), values.Size(v.DownloadBytes)))
 		return columns(w, rows...)
 	})
@@ -164,9 +181,13 @@ func printBackups(g *globals, out io.Writer, r *pb.BackupsResponse) error {
 
 func newVerify(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use: "verify", Short: "Check the whole backup in the object store",
-		Long: `Check the backup: read every object that a recovery needs, compare it with its checksums and manifests, and look for missing WAL. Then make a sample of pages
-twice, from this node's page store and from the object store, and compare them. The exit code is 6 if anything is wrong.`,
+		Use:   "verify",
+		Short: "Verify the backup in the object store",
+		Long: `Verify the backup in the object store: read every object that a recovery needs, check it against its
+checksums and manifests, and look for missing WAL. Then reconstruct a sample of pages both from the
+node's page store and from the object store, and compare them.
+
+The exit code is 6 if a problem is found.`,
 		Example: "  everpage verify\n  everpage verify -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -194,7 +215,7 @@ twice, from this node's page store and from the object store, and compare them. 
 			for {
 				m, err := stream.Recv()
 				if errors.Is(err, io.EOF) {
-					return errors.New("verify ended early: the node gave no result")
+					return errors.New("verification ended early: the node returned no result")
 				}
 				if err != nil {
 					return pageapi.CallError(address, err)
@@ -214,13 +235,13 @@ twice, from this node's page store and from the object store, and compare them. 
 				for _, text := range append(v.Notes, v.Problems...) {
 					fmt.Fprintln(w, text)
 				}
-				_, err := fmt.Fprintf(w, "%d objects, %s, %d layers read, %d pages made twice, %d problems\n", v.Objects, values.Size(v.Bytes), v.Layers, v.Pages, len(v.Problems))
+				_, err := fmt.Fprintf(w, "%d objects, %s, %d layers read, %d pages compared, %s\n", v.Objects, values.Size(v.Bytes), v.Layers, v.Pages, count(len(v.Problems), "problem"))
 				return err
 			}); err != nil {
 				return err
 			}
 			if n := len(v.Problems); n > 0 {
-				return verifyError{fmt.Errorf("the backup has %d problems", n)}
+				return verifyError{fmt.Errorf("the backup has %s", count(n, "problem"))}
 			}
 			return nil
 		},

@@ -24,7 +24,13 @@ import (
 )
 
 func newBench(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "bench", Short: "Measure ingest and page reads on this machine"}
+	c := &cobra.Command{
+		Use:   "bench",
+		Short: "Measure WAL ingest and page reads",
+		Long:  `Measure how fast this machine ingests WAL, and how fast a running node serves pages.`,
+		Example: `  everpage bench ingest --base /srv/cold-copy --wal /srv/archive
+  everpage bench getpage`,
+	}
 	c.AddCommand(newBenchIngest(g), newBenchGetPage(g))
 	return c
 }
@@ -65,18 +71,21 @@ func newBenchIngest(g *globals) *cobra.Command {
 	f := ingestFlags{cacheBytes: 96 << 20, memory: defaultMemory}
 	c := &cobra.Command{
 		Use:   "ingest --base PGDATA --wal DIR",
-		Short: "Measure how fast WAL is ingested, without a server",
-		Long: `Measure how fast this machine ingests WAL, without a server. The command imports a data directory that was stopped (or an unpacked base backup). Then it
-ingests a directory of WAL segments, as a node with all shards does. It reports the time from the first byte until the last LSN is durable and can be read.
-The import is timed apart.
+		Short: "Measure WAL ingest speed, without a server",
+		Long: `Measure how fast this machine ingests WAL. No server is needed.
 
---decode-only measures what a node does with WAL of shards that it does not have: read, check, decode, and skip.`,
+The command imports the data directory of a stopped server (or an unpacked base backup), then
+ingests a directory of WAL segments as a node that holds all shards would. It reports the time from
+the first byte until the last LSN is durable and readable. The import is timed separately.
+
+--decode-only measures the work that a node does for the WAL of shards that it does not hold: read,
+check, decode and skip.`,
 		Example: `  everpage bench ingest --base /srv/cold-copy --wal /srv/archive
   everpage bench ingest --base /srv/cold-copy --wal /srv/archive --decode-only -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.base == "" || f.wal == "" {
-				return usageError{errors.New("--base and --wal are needed")}
+				return usageError{errors.New("--base and --wal are required")}
 			}
 			limitMemory(f.memory)
 			r, err := f.run(cmd.Context())
@@ -87,14 +96,14 @@ The import is timed apart.
 		},
 	}
 	fl := c.Flags()
-	fl.StringVar(&f.base, "base", "", "data `directory` that was stopped, or unpacked base backup")
-	fl.StringVar(&f.wal, "wal", "", "`directory` with all segments from the base's checkpoint on")
-	fl.StringVar(&f.store, "store", "", "`directory` for the versions, absent or empty (default: a temporary one, removed at the end)")
-	fl.BoolVar(&f.decodeOnly, "decode-only", false, "decode and skip only, as with WAL of other nodes' shards")
-	values.SizeVar(fl, &f.cacheBytes, "cache", "`bytes` of the page store's block cache")
-	values.SizeVar(fl, &f.runBytes, "memtable-size", "`bytes` of versions kept in memory before they are written as a table (0: the default)")
-	values.SizeVar(fl, &f.memory, "memory", "`bytes` of memory that the garbage collector aims to stay below")
-	fl.StringVar(&f.profile, "cpu-profile", "", "`file` for a CPU profile of the measured part")
+	fl.StringVar(&f.base, "base", "", "data `directory` of a stopped server, or an unpacked base backup")
+	fl.StringVar(&f.wal, "wal", "", "`directory` with all WAL segments since the checkpoint of --base")
+	fl.StringVar(&f.store, "store", "", "empty or new `directory` for the page store (default: a temporary one, removed afterwards)")
+	fl.BoolVar(&f.decodeOnly, "decode-only", false, "only decode and skip records, as for the shards of other nodes")
+	values.SizeVar(fl, &f.cacheBytes, "cache", "`size` of the page store's block cache")
+	values.SizeVar(fl, &f.runBytes, "memtable-size", "`size` of the page versions buffered in memory before they are flushed to disk (0: the default)")
+	values.SizeVar(fl, &f.memory, "memory", "soft limit on the `size` of the Go runtime's memory")
+	fl.StringVar(&f.profile, "cpu-profile", "", "write a CPU profile of the measured phase to this `file`")
 	return c
 }
 
@@ -163,7 +172,7 @@ func (f *ingestFlags) ingest(ctx context.Context, src *offline.Source) (res *ing
 	}
 	durable, _ := store.Durable(benchBranch)
 	if end := reader.Position(); durable.Readable < end {
-		return nil, fmt.Errorf("WAL was read up to %s, but is durable up to %s only", end, durable.Readable)
+		return nil, fmt.Errorf("WAL was read up to %s, but is durable only up to %s", end, durable.Readable)
 	}
 	st := store.Stats()
 	res.Records, res.StoreBytes, res.WrittenBytes, res.Images = p.Records, st.DiskBytes, st.Written, st.Images
@@ -196,7 +205,7 @@ func (f *ingestFlags) decode(ctx context.Context, src *offline.Source) (*ingestR
 		return nil, err
 	}
 	if s.Owned != 0 {
-		return nil, fmt.Errorf("%d pages passed a filter that lets none pass", s.Owned)
+		return nil, fmt.Errorf("internal error: %d pages passed a filter that should reject all", s.Owned)
 	}
 	res.Records, res.PageChanges = s.Records, s.Pages
 	res.finish(s.End)
@@ -233,7 +242,7 @@ func (r *ingestResult) table(w io.Writer) error {
 		fmt.Fprintf(w, "import: %s in %.2f s\n", values.Size(r.ImportBytes), r.ImportSeconds)
 	}
 	fmt.Fprintf(w, "%s: %s to %s, %s of WAL, %d records (%s)\n", r.Mode, r.Start, r.End, values.Size(r.WALBytes), r.Records, r.EndReason)
-	fmt.Fprintf(w, "%.2f s (%.2f s of CPU): %.1f MB/s, %.1f MB a CPU second, %.3f µs a record\n", r.Seconds, r.CPUSeconds, r.MBPerSecond, r.MBPerCPU,
+	fmt.Fprintf(w, "%.2f s (%.2f s of CPU): %.1f MB/s, %.1f MB per CPU second, %.3f µs per record\n", r.Seconds, r.CPUSeconds, r.MBPerSecond, r.MBPerCPU,
 		r.Seconds*1e6/float64(max(1, r.Records)))
 	if r.Mode == "ingest" {
 		fmt.Fprintf(w, "readable after %.2f s; page store %s, %s written, %d images added; peak memory %s\n", r.ReadSeconds, values.Size(r.StoreBytes), values.Size(r.WrittenBytes),

@@ -53,9 +53,12 @@ func newBenchGetPage(g *globals) *cobra.Command {
 	var f getPageFlags
 	c := &cobra.Command{
 		Use:   "getpage",
-		Short: "Measure how fast a running node answers page reads",
-		Long: `Measure how fast a running node answers page reads. The command reads --pages random pages once, to warm the node's caches. Then two parts follow, each of
---duration: one client that reads one page at a time (latency), and --clients that read --batch pages at a time (pages a second).`,
+		Short: "Measure page read latency and throughput of a running node",
+		Long: `Measure the latency and throughput of page reads from a running node.
+
+The command first reads --pages random pages once to warm the node's caches. Two phases follow, each
+lasting --duration. In the first, one client reads one page at a time (latency). In the second,
+--clients clients read --batch pages per request (throughput).`,
 		Example: "  everpage bench getpage --clients 8 --batch 32 -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -64,7 +67,7 @@ func newBenchGetPage(g *globals) *cobra.Command {
 				return err
 			}
 			if f.pages < 1 || f.clients < 1 || f.batch < 1 || f.batch > pageapi.MaxBatch || f.duration <= 0 {
-				return usageError{fmt.Errorf("--pages, --clients and --duration must be positive, --batch from 1 to %d", pageapi.MaxBatch)}
+				return usageError{fmt.Errorf("--pages, --clients and --duration must be greater than 0, and --batch must be between 1 and %d", pageapi.MaxBatch)}
 			}
 			client, err := g.client()
 			if err != nil {
@@ -80,13 +83,13 @@ func newBenchGetPage(g *globals) *cobra.Command {
 		},
 	}
 	fl := c.Flags()
-	fl.IntVar(&f.pages, "pages", 4096, "`number` of pages that are read again and again")
-	fl.IntVar(&f.clients, "clients", 8, "`number` of clients of the second part")
-	fl.IntVar(&f.batch, "batch", 32, "`pages` in a request of the second part")
+	fl.IntVar(&f.pages, "pages", 4096, "`number` of distinct pages to read")
+	fl.IntVar(&f.clients, "clients", 8, "`number` of concurrent clients in the throughput phase")
+	fl.IntVar(&f.batch, "batch", 32, "`number` of pages per request in the throughput phase")
 	f.duration = 5 * time.Second
-	values.SpanVar(fl, &f.duration, "duration", "`duration` of each part")
-	fl.Uint64Var(&f.seed, "seed", 1, "of the choice of pages")
-	fl.StringVar(&f.lsn, "lsn", "", "`LSN` to read at (default: the newest readable)")
+	values.SpanVar(fl, &f.duration, "duration", "`duration` of each phase")
+	fl.Uint64Var(&f.seed, "seed", 1, "`seed` for the random choice of pages")
+	fl.StringVar(&f.lsn, "lsn", "", "`LSN` to read at (default: the latest readable LSN)")
 	return c
 }
 
@@ -167,7 +170,7 @@ func (b *getPageBench) choose(ctx context.Context) error {
 		return err
 	}
 	if sum == 0 {
-		return errors.New("there is no page to read: all relations are empty")
+		return errors.New("no pages to read: all relations are empty")
 	}
 	b.at.LSN = lsn
 	rng := rand.New(rand.NewPCG(b.f.seed, 0))

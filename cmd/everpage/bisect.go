@@ -35,7 +35,7 @@ func bisectedOf(a bisect.Answer) bisected {
 
 func (b bisected) String() string {
 	lines := func(s string) string { return strings.ReplaceAll(s, "\n", "\n        ") }
-	return fmt.Sprintf("transaction %d changed the answer at %s (LSN %s)\nbefore: %s\nafter:  %s", b.XID, values.Time(pg.Timestamp(b.Time)), b.LSN, lines(b.Before), lines(b.After))
+	return fmt.Sprintf("transaction %d changed the result at %s (LSN %s)\nbefore: %s\nafter:  %s", b.XID, values.Time(pg.Timestamp(b.Time)), b.LSN, lines(b.Before), lines(b.After))
 }
 
 func newBisect(g *globals) *cobra.Command {
@@ -43,13 +43,16 @@ func newBisect(g *globals) *cobra.Command {
 	var query, database, from, to string
 	var all bool
 	c := &cobra.Command{
-		Use:   "bisect --query SQL --from MOMENT --to MOMENT",
-		Short: "Find the commit that changed what a query answers",
-		Long: `Find a commit at which the answer of a query changed. The query runs as of a moment in the middle, then in the middle of the half that has the change, and so on. A day of
-history takes some twenty clones, one after another.
+		Use:   "bisect --query SQL --from TARGET [--to TARGET]",
+		Short: "Find the commit that changed a query's result",
+		Long: `Find a commit that changed the result of a query, by binary search between two targets. Each step
+runs the query in a temporary clone; a day of history takes about twenty steps.
 
-If the answer changed several times, one of the commits is found. If it is the same at both ends, nothing is. With --all every commit is looked at that touched the query's
-tables, or the definition of anything: that takes a clone for each, and the WAL of that time, which must be kept still.
+If the result changed several times, one of those commits is found. If it is the same at both ends,
+none is found.
+
+--all instead examines every commit that modified the query's tables or the definition of any
+object. That takes one clone per commit, and the WAL of the period must still be available.
 
 ` + momentHelp,
 		Example: `  everpage bisect --database shop --query 'select count(*) from orders where total < 0' --from 'yesterday 09:00' --to 'today 09:00'
@@ -57,7 +60,7 @@ tables, or the definition of anything: that takes a clone for each, and the WAL 
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if query == "" || from == "" {
-				return usageError{errors.New("--query and --from are needed")}
+				return usageError{errors.New("--query and --from are required")}
 			}
 			ctx := cmd.Context()
 			client, err := g.client()
@@ -86,29 +89,29 @@ tables, or the definition of anything: that takes a clone for each, and the WAL 
 					return around(ctx, client, pageapi.Position{Branch: first.Branch, LSN: at})
 				},
 				Step: func(at, left pg.LSN) {
-					p.show("asking the past", 0, 0, fmt.Sprintf("%s of WAL are left", values.Size(uint64(left))))
+					p.show("searching", 0, 0, fmt.Sprintf("%s of WAL left", values.Size(uint64(left))))
 				},
 			}, first.LSN, last.LSN)
 			p.done()
 			if same, ok := errors.AsType[*bisect.Same](err); ok {
-				return fmt.Errorf("%w; it is %q", same, same.Answer)
+				return fmt.Errorf("%w (result: %q)", same, same.Answer)
 			}
 			if err != nil {
 				return err
 			}
 			v := bisectedOf(*found)
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, v.String()+"\nThere may be others: --all finds them.")
+				_, err := fmt.Fprintln(w, v.String()+"\nOther commits may have changed it too; use --all to find them.")
 				return err
 			})
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&query, "query", "", "`SQL` of one statement")
-	f.StringVar(&database, "database", "postgres", "`name` of its database")
-	f.StringVar(&from, "from", "", "`moment` before the change")
-	f.StringVar(&to, "to", "", "`moment` after it (default now)")
-	f.BoolVar(&all, "all", false, "look at every commit that touched the query's tables")
+	f.StringVar(&query, "query", "", "`SQL` statement to run")
+	f.StringVar(&database, "database", "postgres", "`name` of the database to run the query in")
+	f.StringVar(&from, "from", "", "`target` before the change")
+	f.StringVar(&to, "to", "", "`target` after the change (default: now)")
+	f.BoolVar(&all, "all", false, "find all changes, by examining every commit that modified the query's tables")
 	on.flags(f)
 	return c
 }
@@ -128,9 +131,9 @@ func ends(ctx context.Context, g *globals, client *pageapi.Client, from, to stri
 	}
 	switch {
 	case first.Branch != last.Branch:
-		err = usageError{fmt.Errorf("--from is on branch %d, --to on branch %d: name two moments of one branch", first.Branch, last.Branch)}
+		err = usageError{fmt.Errorf("--from is on branch %d, but --to is on branch %d; specify two targets on the same branch", first.Branch, last.Branch)}
 	case first.LSN >= last.LSN:
-		err = usageError{fmt.Errorf("--from is %s and --to is %s: want the earlier moment first", first.LSN, last.LSN)}
+		err = usageError{fmt.Errorf("--from (%s) must be earlier than --to (%s)", first.LSN, last.LSN)}
 	}
 	return first, last, err
 }
@@ -194,7 +197,7 @@ func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, e
 	}
 	// A foreign server is reached only if the user asked for that, with --allow-network.
 	if err := session.CheckRecoverable(ctx, conn, true); err != nil {
-		return "", fmt.Errorf("the query has no answer as of a past moment: %w", err)
+		return "", fmt.Errorf("cannot run the query against history: %w", err)
 	}
 	var lines []string
 	for _, row := range rows.Rows {

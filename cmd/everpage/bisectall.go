@@ -36,7 +36,7 @@ func bisectAll(ctx context.Context, g *globals, client *pageapi.Client, pool *cl
 		Next:  records.Next,
 		Began: began.Cluster.Control.Copy.NextXID.XID(),
 		Step: func(at pg.LSN) {
-			p.show("asking the past", int64(at-first.LSN), int64(last.LSN-first.LSN), fmt.Sprintf("%d changes found", len(found)))
+			p.show("searching", int64(at-first.LSN), int64(last.LSN-first.LSN), fmt.Sprintf("%d changes found", len(found)))
 		},
 	}, first.LSN, func(a bisect.Answer) error {
 		found = append(found, bisectedOf(a))
@@ -44,13 +44,13 @@ func bisectAll(ctx context.Context, g *globals, client *pageapi.Client, pool *cl
 	})
 	p.done()
 	if err != nil {
-		return fmt.Errorf("not every commit could be looked at: %w", err)
+		return fmt.Errorf("could not examine all commits: %w", err)
 	}
 	return g.print(w, found, func(w io.Writer) error {
 		for _, f := range found {
 			fmt.Fprintln(w, f)
 		}
-		_, err := fmt.Fprintf(w, "%d commits changed the answer\n", len(found))
+		_, err := fmt.Fprintf(w, "%s changed the result\n", count(len(found), "commit"))
 		return err
 	})
 }

@@ -23,7 +23,7 @@ func rolesByName(flag string, list []string) (map[string]pki.Role, error) {
 	for _, entry := range list {
 		name, text, ok := strings.Cut(entry, "=")
 		if !ok || name == "" {
-			return nil, fmt.Errorf("--%s %s: want NAME=ROLE", flag, entry)
+			return nil, fmt.Errorf("invalid --%s entry %q: use the form NAME=ROLE", flag, entry)
 		}
 		role, err := pki.ParseRole(text)
 		if err != nil {
@@ -38,15 +38,19 @@ func newNodeToken(g *globals) *cobra.Command {
 	life, nodes := time.Hour, uint32(1)
 	c := &cobra.Command{
 		Use:   "token",
-		Short: "Make a token that lets a new node in",
-		Long: `Make a token that lets a new node in. Run it on the machine of a member. The new node gets its certificate and the cluster's keys for the token, which is then used up.
-Whoever has the token can become a node, and read and change everything.
+		Short: "Create a token with which a new node joins the cluster",
+		Long: `Create a join token. Run this command on the machine of a cluster member. A new node exchanges the
+token for its certificate and the cluster's keys, which uses the token up.
+
+Keep the token secret: anyone who has it can join as a node, and read and change everything.
 
 Copy the file to the new machine, and start the node there:
 
-  everpage serve --data /var/lib/everpage --node node2 --listen 10.0.0.6:5430 --join 10.0.0.5:5430 --token-file token`,
-		Example: `  everpage node token > token`,
-		Args:    cobra.NoArgs,
+  everpage serve --data /var/lib/everpage --node node2 --listen 10.0.0.6:5430 \
+    --join 10.0.0.5:5430 --token-file token`,
+		Example: `  everpage node token > token
+  everpage node token --nodes 2 --life 10m > token`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				t, err := admin.MakeToken(ctx, &pb.MakeTokenRequest{Seconds: uint64(life / time.Second), Nodes: nodes})
@@ -64,32 +68,39 @@ Copy the file to the new machine, and start the node there:
 			})
 		},
 	}
-	values.SpanVar(c.Flags(), &life, "life", "`time` for which the token can be used")
-	c.Flags().Uint32Var(&nodes, "nodes", nodes, "`number` of nodes that it lets in")
+	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the token is valid")
+	c.Flags().Uint32Var(&nodes, "nodes", nodes, "`number` of nodes that can join with the token")
 	return c
 }
 
 func newCert(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "cert",
-		Short: "Certificates for clients on other machines",
-		Long: `Certificates for clients on other machines. Commands on a node's machine need none: there the kernel tells the node which account asks.
+		Short: "Issue, revoke and rotate certificates",
+		Long: `Manage the certificates of clients on other machines, and the cluster's certificate authority (CA).
+Commands that run on a node's machine need no certificate: the node authenticates them by their
+operating system account.
 
-A certificate has one of these roles:
+A client certificate has one of these roles:
 
-  status   sees how the nodes and the backup are, but no data and no configuration
-  reader   reads all data of all databases, also the password hashes of roles
-  admin    reads and changes everything`,
+  status   can see the state of the nodes and the backup, but no data or configuration
+  reader   can read all data of all databases, including the password hashes of roles
+  admin    can read and change everything`,
+		Example: `  everpage cert issue backup-check --role reader
+  everpage cert list
+  everpage cert revoke backup-check`,
 	}
 	c.AddCommand(newCertIssue(g), newCertList(g), newCertRevoke(g),
-		g.rotate("init", "Give a cluster certificates that was made without", `Give a cluster certificates that was made with --insecure or by an older release. Then start its other nodes anew, one at a time, without --insecure and with a token:
+		g.rotate("init", "Enable certificates in a cluster that has none", `Create certificates for a cluster that was created with --insecure or by an older release. Then
+restart the other nodes one at a time, with a token and without --insecure:
 
   everpage cert init                    # on the machine of one node
   everpage node token > token           # once for each other node
-  everpage cluster set tls required     # when all have a certificate; "optional" takes that back`, &pb.RotateSecretsRequest{}),
+  everpage cluster set tls required     # when all nodes have one; "optional" reverts this`, &pb.RotateSecretsRequest{}),
 		newRotateCA(g),
-		g.rotate("rotate-gossip", "Have the nodes use a new key for gossip, and for the primary's password", `Have the nodes use new keys: one encrypts what they tell each other about who is there, the other the
-primary's password in the Raft log. They agree on them by themselves.`, &pb.RotateSecretsRequest{}))
+		g.rotate("rotate-gossip", "Replace the keys that encrypt gossip and the primary's password", `Replace two keys: the one that encrypts gossip, the protocol by which nodes track membership, and
+the one that encrypts the primary's password in the Raft log. The nodes distribute the new keys
+automatically.`, &pb.RotateSecretsRequest{}))
 	return c
 }
 
@@ -109,15 +120,18 @@ func (g *globals) rotate(use, short, long string, r *pb.RotateSecretsRequest) *c
 func newRotateCA(g *globals) *cobra.Command {
 	r := &pb.RotateSecretsRequest{Authority: true}
 	keep := 30 * 24 * time.Hour
-	c := g.rotate("rotate-ca", "Have a new authority sign certificates", `Have a new authority sign certificates. Those of the old one are trusted for --keep. Issue new ones to your clients within that time. Nodes renew theirs by themselves.
-If the old authority's key was stolen, take --keep 0s: then all certificates of clients end after ten minutes, in which the nodes get new ones. A node that is away for that long
+	c := g.rotate("rotate-ca", "Replace the certificate authority", `Replace the cluster's certificate authority (CA). Certificates of the old CA remain trusted for
+--keep; issue new ones to your clients within that time. Nodes renew their own automatically.
+
+If the old CA's key was compromised, use --keep 0s. All client certificates then become invalid
+after ten minutes, during which the nodes obtain new ones. A node that is offline for that long
 needs a token: remove the directory "keys" in its --data, and start it with --token-file.`, r)
 	run := c.RunE
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r.KeepSeconds = uint64(max(0, keep) / time.Second)
 		return run(cmd, args)
 	}
-	values.SpanVar(c.Flags(), &keep, "keep", "`time` for which certificates of the old authority are trusted")
+	values.SpanVar(c.Flags(), &keep, "keep", "`duration` for which certificates of the old CA remain trusted")
 	return c
 }
 
@@ -126,9 +140,10 @@ func newCertIssue(g *globals) *cobra.Command {
 	life := 365 * 24 * time.Hour
 	c := &cobra.Command{
 		Use:   "issue NAME",
-		Short: "Make a certificate for a client",
-		Long: `Make a certificate for a client on another machine. The file has its private key, the certificate, and the authorities to trust. Name it there with --tls-cert, or in
-EVERPAGE_TLS_CERT:
+		Short: "Issue a client certificate",
+		Long: `Issue a certificate for a client on another machine. The output file contains the private key, the
+certificate and the certificate authorities to trust. Copy it to the client, and specify it there
+with --tls-cert or EVERPAGE_TLS_CERT:
 
   everpage status --server 10.0.0.5:5430 --tls-cert backup-check.pem`,
 		Example: `  everpage cert issue backup-check --role reader
@@ -142,7 +157,7 @@ EVERPAGE_TLS_CERT:
 				out = args[0] + ".pem"
 			}
 			if _, err := os.Lstat(out); err == nil {
-				return fmt.Errorf("%s is there already: name another file with --out", out)
+				return fmt.Errorf("file %q already exists; specify another file with --out", out)
 			}
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				key, request, err := pki.NewKey()
@@ -165,9 +180,9 @@ EVERPAGE_TLS_CERT:
 			})
 		},
 	}
-	c.Flags().StringVar(&role, "role", "reader", "status, reader or admin")
-	c.Flags().StringVar(&out, "out", "", "`file` to write (default NAME.pem)")
-	values.SpanVar(c.Flags(), &life, "life", "`time` for which the certificate is valid")
+	c.Flags().StringVar(&role, "role", "reader", "`role` of the client: status, reader or admin")
+	c.Flags().StringVar(&out, "out", "", "output `file` (default: NAME.pem)")
+	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the certificate is valid")
 	return c
 }
 
@@ -182,7 +197,13 @@ type certificateView struct {
 
 func newCertList(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List the certificates of clients", Example: "  everpage cert list -o json", Args: cobra.NoArgs,
+		Use:   "list",
+		Short: "List client certificates",
+		Long: `List the client certificates that the cluster has issued, with their roles, expiry times, states
+(valid, expired or revoked) and serial numbers.`,
+		Example: `  everpage cert list
+  everpage cert list -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				a, err := admin.ListCertificates(ctx, &pb.ListCertificatesRequest{})
@@ -216,8 +237,9 @@ func newCertRevoke(g *globals) *cobra.Command {
 	var serial string
 	c := &cobra.Command{
 		Use:   "revoke [NAME]",
-		Short: "End a certificate before it expires",
-		Long:  "End all certificates with a name, or the one with a serial. Connections that use them end at their next request.",
+		Short: "Revoke a client certificate",
+		Long: `Revoke all certificates issued to NAME, or the one with the serial number --serial. Connections that
+use a revoked certificate end at their next request.`,
 		Example: `  everpage cert revoke backup-check
   everpage cert revoke --serial 5f0c…`,
 		Args: cobra.MaximumNArgs(1),
@@ -227,7 +249,7 @@ func newCertRevoke(g *globals) *cobra.Command {
 				r.Name = args[0]
 			}
 			if (r.Name == "") == (r.Serial == "") {
-				return usageError{errors.New("name either a certificate or a --serial")}
+				return usageError{errors.New("specify either a certificate name or --serial")}
 			}
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				_, err := admin.RevokeCertificate(ctx, r)
@@ -235,6 +257,6 @@ func newCertRevoke(g *globals) *cobra.Command {
 			})
 		},
 	}
-	c.Flags().StringVar(&serial, "serial", "", "`serial` of one certificate, as cert list shows it")
+	c.Flags().StringVar(&serial, "serial", "", "serial `number` of the certificate, as shown by \"everpage cert list\"")
 	return c
 }

@@ -16,11 +16,15 @@ import (
 func newCheck(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check",
-		Short: "Check a node's page store and report every broken invariant",
-		Long: `Read the whole page store of a node and report every broken invariant: order of keys, checksums, deltas without an image below them, sizes.
-The exit code is 6 if there is any. The node then fetches corrupt shards again from another replica or the object store. Run the command again afterwards.`,
-		Example: "  everpage check --server 10.0.0.5:5430",
-		Args:    cobra.NoArgs,
+		Short: "Check the integrity of a node's page store",
+		Long: `Read the whole page store of one node and report every violated invariant: key order, checksums,
+deltas without a base image, and sizes.
+
+The exit code is 6 if a violation is found. The node then fetches the corrupt shards again from
+another replica or from the object store. Run the command again afterwards.`,
+		Example: `  everpage check
+  everpage check --server 10.0.0.5:5430`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := g.client()
 			if err != nil {
@@ -44,7 +48,7 @@ The exit code is 6 if there is any. The node then fetches corrupt shards again f
 			for {
 				m, err := stream.Recv()
 				if errors.Is(err, io.EOF) {
-					return errors.New("the check ended early: the node gave no result")
+					return errors.New("the check ended early: the node returned no result")
 				}
 				if err != nil {
 					return pageapi.CallError(address, err)
@@ -63,13 +67,13 @@ The exit code is 6 if there is any. The node then fetches corrupt shards again f
 				for _, v := range result.Violations {
 					fmt.Fprintln(w, v)
 				}
-				_, err := fmt.Fprintf(w, "%d keys, %s checked, %d violations\n", result.Keys, values.Size(result.Bytes), len(result.Violations))
+				_, err := fmt.Fprintf(w, "%d keys, %s checked, %s\n", result.Keys, values.Size(result.Bytes), count(len(result.Violations), "violation"))
 				return err
 			}); err != nil {
 				return err
 			}
 			if n := len(result.Violations); n > 0 {
-				return verifyError{fmt.Errorf("the page store breaks %d invariants", n)}
+				return verifyError{fmt.Errorf("the page store has %s", count(n, "invariant violation"))}
 			}
 			return nil
 		},

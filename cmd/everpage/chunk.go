@@ -17,7 +17,14 @@ import (
 )
 
 func newChunk(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "chunk", Short: "List chunks (segments of relations), and choose the nodes that clients read them from"}
+	c := &cobra.Command{
+		Use:   "chunk",
+		Short: "List chunks and move them between nodes",
+		Long: `List chunks, and choose the nodes that serve them. A chunk is one segment of a relation fork. It is
+stored on the replicas of its shard, unless it has been given replicas of its own.`,
+		Example: `  everpage chunk list shop.public.orders
+  everpage chunk move shop.public.orders.2 node4`,
+	}
 	c.AddCommand(newChunkList(g), newChunkShow(g), newChunkMove(g))
 	return c
 }
@@ -28,7 +35,7 @@ func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.C
 	if i := strings.LastIndexByte(text, '.'); i >= 0 && i+1 < len(text) && strings.Trim(text[i+1:], "0123456789") == "" {
 		var err error
 		if segment, err = strconv.ParseUint(text[i+1:], 10, 32); err != nil {
-			return nil, usageError{fmt.Errorf("segment %s: want a smaller number", text[i+1:])}
+			return nil, usageError{fmt.Errorf("segment number %s is out of range", text[i+1:])}
 		}
 		text = text[:i]
 	}
@@ -47,7 +54,7 @@ func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.C
 	return &pb.ChunkName{Rel: pageapi.RelToWire(found), Segment: uint32(segment)}, err
 }
 
-const chunkHelp = "A chunk is one segment of a relation fork: REL or REL.SEGMENT, as PostgreSQL names its files. " + relHelp
+const chunkHelp = "CHUNK is one segment of a relation fork: REL or REL.SEGMENT, numbered like PostgreSQL's files.\n\n" + relHelp
 
 // chunks lists chunks, and what their relations are called now. Without the catalogs there are no names: the chunks' own ones tell them apart.
 func (g *globals) chunks(ctx context.Context, r *pb.ListChunksRequest) (list []*pb.ChunkInfo, names map[pg.RelFileLocator]datadir.Named, err error) {
@@ -96,11 +103,15 @@ func newChunkList(g *globals) *cobra.Command {
 	var apart bool
 	var rel relFlags
 	c := &cobra.Command{
-		Use:     "list [REL]",
-		Short:   "List the chunks that there are now, and their replicas",
-		Long:    "The chunks that there are now, and their replicas.\n\n" + relHelp,
-		Example: "  everpage chunk list --apart",
-		Args:    cobra.MaximumNArgs(1),
+		Use:   "list [REL]",
+		Short: "List chunks and their replicas",
+		Long: `List the chunks that currently exist, with their replicas. With REL, list only the chunks of that
+relation.
+
+` + relHelp,
+		Example: `  everpage chunk list shop.public.orders
+  everpage chunk list --apart`,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &pb.ListChunksRequest{Apart: apart}
 			if len(args) == 1 {
@@ -117,7 +128,7 @@ func newChunkList(g *globals) *cobra.Command {
 			return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return printChunks(w, list, names) })
 		},
 	}
-	c.Flags().BoolVar(&apart, "apart", false, "only those that have replicas of their own")
+	c.Flags().BoolVar(&apart, "apart", false, "list only chunks that have their own replicas")
 	rel.flags(c.Flags())
 	return c
 }
@@ -125,9 +136,11 @@ func newChunkList(g *globals) *cobra.Command {
 func newChunkShow(g *globals) *cobra.Command {
 	var rel relFlags
 	c := &cobra.Command{
-		Use:     "show CHUNK",
-		Short:   "Show one chunk and its replicas",
-		Long:    "One chunk and its replicas.\n\n" + chunkHelp,
+		Use:   "show CHUNK",
+		Short: "Show one chunk and its replicas",
+		Long: `Show one chunk and its replicas.
+
+` + chunkHelp,
 		Example: "  everpage chunk show shop.public.orders.2",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -140,7 +153,7 @@ func newChunkShow(g *globals) *cobra.Command {
 				return err
 			}
 			if len(list) == 0 {
-				return pageapi.Errorf(pageapi.NotFound, "chunk %s does not exist now", args[0])
+				return pageapi.Errorf(pageapi.NotFound, "chunk %s does not exist at the latest LSN", args[0])
 			}
 			return g.print(cmd.OutOrStdout(), list[0], func(w io.Writer) error { return printChunks(w, list, names) })
 		},
@@ -155,9 +168,12 @@ func newChunkMove(g *globals) *cobra.Command {
 	var home bool
 	c := &cobra.Command{
 		Use:   "move CHUNK [NODE]",
-		Short: "Have clients read a chunk from a node",
-		Long: `Have clients read a chunk from a certain node. The chunk then has a list of replicas of its own: those of its shard, and one on that node. With --from the
-replica on another node is removed once the new one is complete. Reads go on meanwhile. --home ends this: clients read the chunk from its shard's replicas again.
+		Short: "Serve a chunk from a specific node",
+		Long: `Serve a chunk from a specific node. The chunk gets its own list of replicas: those of its shard,
+plus one on NODE. With --from, the replica on that node is removed once the new one is complete.
+Reads continue during the move.
+
+--home reverts this: the chunk is served by the replicas of its shard again.
 
 ` + chunkHelp,
 		Example: "  everpage chunk move shop.public.orders.2 node4 --from node1\n  everpage chunk move base/5/16384.2 --home",
@@ -169,7 +185,7 @@ replica on another node is removed once the new one is complete. Reads go on mea
 			}
 			req := &pb.MoveChunkRequest{Chunk: name, From: from}
 			if home == (len(args) == 2) {
-				return usageError{fmt.Errorf("name a node, or say --home")}
+				return usageError{fmt.Errorf("specify either a destination node or --home")}
 			}
 			if !home {
 				req.To = args[1]
@@ -181,13 +197,13 @@ replica on another node is removed once the new one is complete. Reads go on mea
 		},
 	}
 	rel.flags(c.Flags())
-	c.Flags().StringVar(&from, "from", "", "`node` whose replica goes")
-	c.Flags().BoolVar(&home, "home", false, "the chunk goes back to its shard")
+	c.Flags().StringVar(&from, "from", "", "remove the replica on this `node`")
+	c.Flags().BoolVar(&home, "home", false, "return the chunk to the replicas of its shard")
 	return c
 }
 
 func printChunks(w io.Writer, list []*pb.ChunkInfo, names map[pg.RelFileLocator]datadir.Named) error {
-	rows := [][]string{{"RELATION", "CHUNK", "BLOCKS", "SHARD", "BORN", "IN STORE TO", "NOTES", "REPLICAS"}}
+	rows := [][]string{{"RELATION", "CHUNK", "BLOCKS", "SHARD", "CREATED AT", "UPLOADED TO", "NOTES", "REPLICAS"}}
 	lsn := func(at uint64) string {
 		if at == 0 {
 			return "-"

@@ -19,7 +19,7 @@ func readConfig(path string) (map[string]fileValue, error) {
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("could not read the configuration file: %w", err)
 	}
 	values := map[string]fileValue{}
 	decoder := yaml.NewDecoder(bytes.NewReader(disk.Text(b)))
@@ -54,5 +54,5 @@ func (v *fileValue) UnmarshalYAML(n *yaml.Node) error {
 	case yaml.SequenceNode:
 		return n.Decode((*[]string)(v))
 	}
-	return fmt.Errorf("line %d: want a value, not a section", n.Line)
+	return fmt.Errorf("line %d: expected a value or a list, found a mapping", n.Line)
 }

@@ -18,13 +18,16 @@ func newConsole(g *globals) *cobra.Command {
 	var port uint16
 	c := &cobra.Command{
 		Use:   "console",
-		Short: "Show in a browser whether history is safe, what it has, and how pages changed",
-		Long: `Serve a web page on this machine, and print a link to it. The link works once, within a minute.
+		Short: "Open a web console for status, history and pages",
+		Long: `Serve the web console on this machine, and print a link to it. The link can be used once and expires
+after one minute.
 
-The page shows what status, info, doctor, lsn, wal stats, rel, du and page show. It asks the cluster with your rights. All that it can change is to start a clone on this
-machine, as everpage clone create does. It ends with Ctrl-C; clones go on.
+The console shows the same information as the commands status, info, doctor, lsn, wal stats, rel, du
+and page. It queries the cluster with your privileges. The only change that it can make is to create
+a clone on this machine, as "everpage clone create" does. Press Ctrl-C to stop the console; clones
+keep running.
 
-For a browser on another machine choose a port, and have ssh forward it.`,
+To use a browser on another machine, choose a port with --port and forward it with ssh.`,
 		Example: `  everpage console
   everpage console --port 8430     # on the other machine: ssh -L 8430:127.0.0.1:8430 HOST`,
 		Args: cobra.NoArgs,
@@ -46,13 +49,13 @@ For a browser on another machine choose a port, and have ssh forward it.`,
 					Link string `json:"link"`
 				}{link}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "Open this link within a minute. It works once:\n\n  %s\n\nCtrl-C ends the console.\n", link)
+					_, err := fmt.Fprintf(w, "Open this link within one minute. It can be used only once:\n\n  %s\n\nPress Ctrl-C to stop the console.\n", link)
 					return err
 				})
 			})
 		},
 	}
-	c.Flags().Uint16Var(&port, "port", 0, "`port` of the page (0: any free one)")
+	c.Flags().Uint16Var(&port, "port", 0, "`port` to listen on (default: any free port)")
 	return c
 }
 

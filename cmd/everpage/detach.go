@@ -14,9 +14,12 @@ func newDetach(g *globals) *cobra.Command {
 	var force bool
 	c := &cobra.Command{
 		Use:   "detach",
-		Short: "Stop following the primary and drop the replication slots",
-		Long: `Stop following the primary and drop the cluster's replication slots on it. If the primary can't be reached, the command prints the SQL that drops them.
-The history stays, and a later attach continues it. "everpage history drop" deletes it.`,
+		Short: "Detach the primary and drop the replication slots",
+		Long: `Stop streaming WAL from the primary, and drop the cluster's replication slots on it. If the primary
+is unreachable, the command prints the SQL that drops them.
+
+The history is kept, and a later "everpage attach" resumes it. To delete it, use
+"everpage history drop".`,
 		Example: "  everpage detach",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -41,7 +44,7 @@ The history stays, and a later attach continues it. "everpage history drop" dele
 					fmt.Fprintln(w, resp.Message)
 				}
 				if resp.Sql != "" {
-					fmt.Fprintf(w, "run this on the primary, else it keeps WAL for us until its disk is full:\n  %s\n", resp.Sql)
+					fmt.Fprintf(w, "run this on the primary; otherwise the slots retain WAL until its disk is full:\n  %s\n", resp.Sql)
 				}
 				return nil
 			})
@@ -51,6 +54,6 @@ The history stays, and a later attach continues it. "everpage history drop" dele
 	if err := c.Flags().MarkHidden("keep-data"); err != nil {
 		panic(err)
 	}
-	c.Flags().BoolVar(&force, "force", false, "detach though commits on the primary wait for our nodes, and will hang")
+	c.Flags().BoolVar(&force, "force", false, "detach even if the nodes are synchronous standbys of the primary; its commits will then hang")
 	return c
 }

@@ -26,13 +26,15 @@ func newDoctor(g *globals) *cobra.Command {
 	var clones string
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Find out what is wrong, why, and what to do about it",
-		Long: `Check the whole deployment: the primary, the nodes, the object store, and this machine's clones. For each fault the command names the cause and the cure.
+		Short: "Diagnose problems and suggest remedies",
+		Long: `Check the whole deployment: the primary, the nodes, the object store, and the clones on this
+machine. For each fault, the command reports the cause and a remedy.
 
-A check says "ok" only for what it could see; otherwise it is listed as "not checked", with the reason. A warning is a risk, or an error that may pass.
-The exit code is 1 if there is a fault.
+A check is reported as "ok" only if it could be performed; otherwise it is listed as "not checked",
+with the reason. A warning is a risk, or an error that may be transient. The exit code is 1 if there
+is a fault.
 
-Each node tests the object store with an object that it writes and removes again. Nothing else is changed.`,
+Each node tests the object store by writing and deleting one object. Nothing else is changed.`,
 		Example: `  everpage doctor
   everpage doctor -o json --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,
@@ -50,7 +52,7 @@ Each node tests the object store with an object that it writes and removes again
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
 			}
-			return fmt.Errorf("%d things are wrong", faults)
+			return fmt.Errorf("found %s", count(faults, "fault"))
 		},
 	}
 	cmd.Flags().StringVar(&clones, "clones", defaultClones(), "`directory` that holds this account's clones")
@@ -99,7 +101,7 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 			if f.Node != "" {
 				where += ", " + f.Node
 			}
-			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\ncure   %s\n", label, where, f.Fault, f.Cause, f.Cure)
+			fmt.Fprintf(b, "\n%-6s %s: %s\ncause  %s\nremedy %s\n", label, where, f.Fault, f.Cause, f.Cure)
 		}
 	}
 	for _, c := range results {
@@ -218,7 +220,7 @@ func storeOf(ctx context.Context, n *pb.NodeStatus, access link.Access) doctor.S
 	}()
 	switch {
 	case err != nil && s.Backups != nil && ctx.Err() != nil: // the node answers: it waits for the object store
-		s.Error = "no answer in time from " + s.Backups.Store
+		s.Error = "timed out waiting for " + s.Backups.Store
 		if s.Backups.Error != "" {
 			s.Error += ": " + s.Backups.Error
 		}

@@ -39,9 +39,14 @@ func newDU(g *globals) *cobra.Command {
 	var top int
 	var branch string
 	cmd := &cobra.Command{
-		Use: "du", Short: "Show the disk space that the history of each relation takes",
-		Long: `Disk space that the history of each relation takes, largest first, beside the relation's size now. It counts one copy of all versions that are kept,
-compressed. Versions that are still in memory are not counted. A relation that does not exist any more stands by its numbers: tablespace, database and relation.`,
+		Use:   "du",
+		Short: "Show the disk space used by each relation's history",
+		Long: `Show the disk space used by the history of each relation, largest first, next to the relation's
+current size.
+
+The figures count one compressed copy of all retained page versions. Versions that are still in
+memory are not counted. A relation that no longer exists is shown by number, as
+tablespace/database/relation.`,
 		Example: `  everpage du --top 10
   everpage du -o json`,
 		Args: cobra.NoArgs,
@@ -51,7 +56,7 @@ compressed. Versions that are still in memory are not counted. A relation that d
 				return err
 			}
 			if top < 0 {
-				return usageError{fmt.Errorf("--top %d: want a number of relations, or 0 for all", top)}
+				return usageError{fmt.Errorf("invalid --top %d: specify a number of relations, or 0 for all", top)}
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				service, address, err := c.Backup(ctx)
@@ -64,13 +69,13 @@ compressed. Versions that are still in memory are not counted. A relation that d
 				}
 				v := usageOf(resp, top)
 				if err := v.name(ctx, c); err != nil {
-					fmt.Fprintln(cmd.ErrOrStderr(), "note: relations stand without names:", err)
+					fmt.Fprintln(cmd.ErrOrStderr(), "note: could not look up relation names:", err)
 				}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printUsage(w, v) })
 			})
 		},
 	}
-	cmd.Flags().IntVar(&top, "top", 20, "`relations` that are listed; 0 for all")
+	cmd.Flags().IntVar(&top, "top", 20, "`number` of relations to list (0: all)")
 	cmd.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
 	return cmd
 }
@@ -132,7 +137,7 @@ func (v *usageView) name(ctx context.Context, c *pageapi.Client) error {
 }
 
 func printUsage(w io.Writer, v usageView) error {
-	rows := [][]string{{"RELATION", "HISTORY", "NOW"}}
+	rows := [][]string{{"RELATION", "HISTORY", "CURRENT SIZE"}}
 	for _, r := range v.Relations {
 		rows = append(rows, []string{cmp.Or(r.Title, r.Name), values.Size(r.Bytes), values.Size(r.Current)})
 	}
@@ -143,20 +148,20 @@ func printUsage(w io.Writer, v usageView) error {
 		return err
 	}
 	fmt.Fprintln(w)
-	rows = [][]string{{"DATABASE", "HISTORY", "NOW"}}
+	rows = [][]string{{"DATABASE", "HISTORY", "CURRENT SIZE"}}
 	for _, r := range v.Databases {
 		rows = append(rows, []string{cmp.Or(r.Title, r.Name), values.Size(r.Bytes), values.Size(r.Current)})
 	}
 	if err := columns(w, rows...); err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "\n%s of pages; the nodes take %s and %s of WAL", values.Size(v.Pages), values.Size(v.Local), values.Size(v.Spool))
+	fmt.Fprintf(w, "\ntotal history: %s; on the nodes: %s of pages and %s of WAL", values.Size(v.Pages), values.Size(v.Local), values.Size(v.Spool))
 	if v.Store > 0 || v.StoreWAL > 0 {
-		fmt.Fprintf(w, ", the object store has %s and %s of WAL", values.Size(v.Store), values.Size(v.StoreWAL))
+		fmt.Fprintf(w, "; in the object store: %s of pages and %s of WAL", values.Size(v.Store), values.Size(v.StoreWAL))
 	}
 	fmt.Fprintln(w)
 	if len(v.Silent) > 0 {
-		fmt.Fprintf(w, "not counted, since they do not answer: %s\n", strings.Join(v.Silent, ", "))
+		fmt.Fprintf(w, "not counted, because these nodes did not respond: %s\n", strings.Join(v.Silent, ", "))
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -44,11 +45,26 @@ type singleValue struct {
 func (v *singleValue) Set(text string) error {
 	previous := v.String()
 	if err := v.Value.Set(v.normalize(text)); err != nil {
-		return err
+		return v.explain(err)
 	}
 	v.replaced = v.replaced || v.given && v.String() != previous
 	v.given = true
 	return nil
+}
+
+// explain replaces the errors of strconv, which pflag passes on for numbers and Booleans.
+func (v *singleValue) explain(err error) error {
+	switch _, ok := errors.AsType[*strconv.NumError](err); {
+	case !ok:
+		return err
+	case errors.Is(err, strconv.ErrRange):
+		return errors.New("the number is out of range")
+	case v.Type() == "bool":
+		return errors.New("must be true, false, on or off")
+	case strings.HasPrefix(v.Type(), "uint"):
+		return errors.New("must be a non-negative integer")
+	}
+	return errors.New("must be an integer")
 }
 
 func (v *singleValue) normalize(text string) string {
@@ -102,13 +118,7 @@ func checkRepeated(cmd *cobra.Command, f *pflag.Flag) error {
 // checkEmpty refuses an empty target.
 func checkEmpty(f *pflag.Flag) error {
 	if f.Changed && slices.Contains(selectingFlags, f.Name) && strings.TrimSpace(f.Value.String()) == "" {
-		return errors.New("the value is empty (is a variable not set?): give a value, or leave the setting out")
+		return errors.New("the value is empty (is a variable not set?); specify a value, or omit the setting")
 	}
 	return nil
 }
-
-// inputHelp describes in the main help how values are written.
-const inputHelp = `Sizes are a number of bytes, or have a unit, as in 50GB, 50G or 512MiB. GB and GiB mean the same: 1024 MB.
-Durations are written as 90s, 1h30m, 7d or '1 month'. The unit m means minutes.
-Times are written as PostgreSQL's log, psql or date print them, or as 18:35, 'yesterday 14:00', '10 minutes ago', 2h or now.
-A time without a zone is in your zone: that of PGTZ, of TZ or of the machine. Times are printed in that zone, too.`

@@ -36,9 +36,13 @@ type garbageView struct {
 func newGC(g *globals) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use: "gc", Short: "Remove history that is older than the retention now",
-		Long: `Remove history that is older than the retention, now: on all nodes, and objects that are no longer needed in the object store.
-The cluster does all of this by itself, bit by bit. --dry-run lists what would be removed, and changes nothing.`,
+		Use:   "gc",
+		Short: "Run garbage collection now",
+		Long: `Run garbage collection now: delete history that is older than the retention policy on all nodes, and
+delete objects that are no longer needed from the object store.
+
+The cluster also does this automatically, in the background. --dry-run lists what would be removed
+and changes nothing.`,
 		Example: `  everpage gc --dry-run
   everpage gc -o json`,
 		Args: cobra.NoArgs,
@@ -61,7 +65,7 @@ The cluster does all of this by itself, bit by bit. --dry-run lists what would b
 			for _, l := range resp.Local {
 				v.Local = append(v.Local, garbageView{l.Node, l.Branch, pg.LSN(l.HorizonLsn), l.SeenBytes, l.GoneBytes, l.GoneVersions, l.Error})
 				if l.Error != "" {
-					failed = errors.Join(failed, fmt.Errorf("%s could not collect: %s", l.Node, l.Error))
+					failed = errors.Join(failed, fmt.Errorf("garbage collection failed on %s: %s", l.Node, l.Error))
 				}
 			}
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printGC(w, v) }); err != nil {
@@ -80,7 +84,7 @@ func printGC(w io.Writer, v gcView) error {
 		what = "to be removed"
 	}
 	if len(v.Local) > 0 {
-		rows := [][]string{{"NODE", "BRANCH", "HORIZON", "LOOKED AT", "GOES", "VERSIONS", ""}}
+		rows := [][]string{{"NODE", "BRANCH", "HORIZON", "SCANNED", "GARBAGE", "VERSIONS", ""}}
 		for _, l := range v.Local {
 			rows = append(rows, []string{l.Node, strconv.Itoa(int(l.Branch)), l.Horizon.String(), values.Size(l.Seen), values.Size(l.Gone), strconv.FormatUint(l.Versions, 10), l.Error})
 		}
@@ -88,7 +92,7 @@ func printGC(w io.Writer, v gcView) error {
 			return err
 		}
 	} else {
-		fmt.Fprintln(w, "no node has history to remove; everpage retention set says how much is kept")
+		fmt.Fprintln(w, `no node has history to remove; use "everpage retention set" to change how much is kept`)
 	}
 	if !v.Store {
 		return nil

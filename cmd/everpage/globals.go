@@ -61,16 +61,16 @@ func fromEnv(flag string) (env, value string, ok bool) {
 }
 
 func (g *globals) flags(f *pflag.FlagSet) {
-	f.StringVar(&g.server, "server", node.Defaults().Listen, "`HOST:PORT` of a node to ask, or of several, with commas between them")
-	f.StringVarP(&g.output, "output", "o", "table", "`table` or json")
-	f.BoolVar(&g.quiet, "quiet", false, "no progress")
+	f.StringVar(&g.server, "server", node.Defaults().Listen, "`HOST:PORT` of the node to connect to; separate several with commas")
+	f.StringVarP(&g.output, "output", "o", "table", "output `format`: table or json")
+	f.BoolVar(&g.quiet, "quiet", false, "do not report progress")
 	g.timeout = 10 * time.Second
-	values.SpanVar(f, &g.timeout, "timeout", "`duration` that a read may take")
-	f.StringVar(&g.access.TLS.Certificate, "tls-cert", "", "`file` with the certificate to show. A node on this machine wants none")
-	f.StringVar(&g.access.TLS.Key, "tls-key", "", "`file` with its private key (default that of --tls-cert)")
-	f.StringVar(&g.access.TLS.Authority, "tls-ca", "", "`file` with the authorities to trust (default that of --tls-cert)")
-	f.BoolVar(&g.access.Insecure, "insecure", false, "connect without TLS, and let everybody in: anyone on the network can read and change everything")
-	f.StringVar(&g.config, "config", "", "YAML `file` with flags by name")
+	values.SpanVar(f, &g.timeout, "timeout", "maximum `duration` of a request")
+	f.StringVar(&g.access.TLS.Certificate, "tls-cert", "", "`file` with the client certificate; not needed for a node on this machine")
+	f.StringVar(&g.access.TLS.Key, "tls-key", "", "`file` with the private key (default: the file of --tls-cert)")
+	f.StringVar(&g.access.TLS.Authority, "tls-ca", "", "`file` with the trusted certificate authorities (default: the file of --tls-cert)")
+	f.BoolVar(&g.access.Insecure, "insecure", false, "disable TLS and authentication; anyone on the network can then read and change everything")
+	f.StringVar(&g.config, "config", "", "YAML configuration `file` whose keys are flag names")
 }
 
 // complete fills the flags that were not given from the environment, then from the YAML file.
@@ -96,7 +96,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	})
 	for name := range file {
 		if !knownFlag(cmd.Root(), name) {
-			errs = append(errs, fmt.Errorf("%s: unknown key %q", g.config, name))
+			errs = append(errs, fmt.Errorf("%s: unknown key %q; keys are flag names without the leading dashes", g.config, name))
 		}
 	}
 	for _, file := range []*string{&g.access.TLS.Certificate, &g.access.TLS.Key, &g.access.TLS.Authority} {
@@ -107,10 +107,10 @@ func (g *globals) complete(cmd *cobra.Command) error {
 		}
 	}
 	if g.output != "table" && g.output != "json" {
-		errs = append(errs, fmt.Errorf("-o %s: want table or json", g.output))
+		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
 	}
 	if g.timeout <= 0 {
-		errs = append(errs, fmt.Errorf("--timeout %s: want more than 0", g.timeout))
+		errs = append(errs, errors.New("--timeout must be greater than 0"))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return usageError{err}
@@ -163,7 +163,7 @@ func (g *globals) client() (*pageapi.Client, error) {
 		servers[i] = s
 		_, port, err := net.SplitHostPort(s)
 		if n, perr := strconv.ParseUint(port, 10, 16); s != "" && (err != nil || perr != nil || n == 0) {
-			return nil, usageError{fmt.Errorf("--server %s: want HOST:PORT[,HOST:PORT…]", s)}
+			return nil, usageError{fmt.Errorf("invalid --server address %q: use HOST:PORT, such as 127.0.0.1:5430, and separate several with commas", s)}
 		}
 	}
 	return clientOf(servers, g.access)
@@ -220,4 +220,12 @@ func columns(w io.Writer, rows ...[]string) error {
 		fmt.Fprintln(t, strings.Join(r, "\t"))
 	}
 	return errors.Join(t.Flush(), b.Flush())
+}
+
+// count writes a number with its noun: "1 fault", "2 faults".
+func count(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
 }

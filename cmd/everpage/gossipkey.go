@@ -14,7 +14,7 @@ import (
 // gossipKey reads the key that was given as text or in a file.
 func gossipKey(text, file string) ([]byte, error) {
 	if text != "" && file != "" {
-		return nil, errors.New("--gossip-key and --gossip-key-file: give one of them")
+		return nil, errors.New("--gossip-key and --gossip-key-file cannot be used together")
 	}
 	if file != "" {
 		b, err := os.ReadFile(file)
@@ -34,5 +34,5 @@ func gossipKey(text, file string) ([]byte, error) {
 			return b, nil
 		}
 	}
-	return nil, errors.New("the gossip key is not 16, 24 or 32 bytes in hex or base64; openssl rand -base64 32 makes one")
+	return nil, errors.New(`invalid gossip key: it must be 16, 24 or 32 bytes in hex or base64; generate one with "openssl rand -base64 32"`)
 }

@@ -22,11 +22,15 @@ import (
 func newHistory(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "history",
-		Short: "List histories, delete one, or undo that",
-		Long: `List histories, delete one, or undo that.
+		Short: "List, delete and undelete histories",
+		Long: `List histories, delete one, or cancel a deletion.
 
-A history begins with a base backup. A new one begins beside it where it can't go on: after the primary removed WAL that nobody else has, after pg_resetwal or pg_upgrade, or
-when another server is attached. The old ones stay, can be read and restored with --branch, and are deleted by nobody but you.`,
+A history starts with a base backup. A new history is started when the current one cannot be
+resumed: after the primary has removed WAL that is available nowhere else, after pg_resetwal or
+pg_upgrade, or when a different server is attached. Older histories are never deleted automatically,
+and can be read and restored with --branch.`,
+		Example: `  everpage history list
+  everpage history drop 1`,
 	}
 	c.AddCommand(newHistoryList(g), newHistoryDrop(g), newHistoryUndrop(g))
 	return c
@@ -79,7 +83,7 @@ func printHistories(w io.Writer, list []historyView) error {
 		}
 		note := ""
 		if v.DeletedHours > 0 {
-			note = fmt.Sprintf("deleted, goes in %d h", v.DeletedHours)
+			note = fmt.Sprintf("deleted; data is removed in %d h", v.DeletedHours)
 		}
 		rows = append(rows, []string{name, v.Server, strings.TrimSpace(v.Oldest.String() + " " + v.OldestTime), strings.TrimSpace(v.Newest.String() + " " + v.NewestTime),
 			values.Size(v.LocalBytes), values.Size(v.StoreBytes), note})
@@ -89,8 +93,10 @@ func printHistories(w io.Writer, list []historyView) error {
 
 func newHistoryList(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use:     "list",
-		Short:   "List histories with their branches, and what they take",
+		Use:   "list",
+		Short: "List histories with their branches and sizes",
+		Long: `List the branches of all histories, with the server that each came from, its range of LSNs and
+times, and its size on the node and in the object store.`,
 		Example: "  everpage history list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -124,10 +130,12 @@ func newHistoryDrop(g *globals) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
 		Use:   "drop BRANCH",
-		Short: "Delete a branch, with all that forked off it",
-		Long: `Delete a branch, with all that forked off it. The command names what goes and asks.
+		Short: "Delete a branch and all branches forked from it",
+		Long: `Delete a branch and all branches that were forked from it. The command lists them and asks for
+confirmation. The branch of the attached primary cannot be deleted.
 
-The data goes after the cluster has run for a day. Until then it can still be read, and everpage history undrop brings it back. What is followed can't be deleted.`,
+The data is removed after the cluster has run for another 24 hours. Until then it remains readable,
+and "everpage history undrop" cancels the deletion.`,
 		Example: `  everpage history drop 1
   everpage history drop 1 --yes`,
 		Args: cobra.ExactArgs(1),
@@ -158,7 +166,7 @@ The data goes after the cluster has run for a day. Until then it can still be re
 				if err := printHistories(os.Stderr, v); err != nil {
 					return err
 				}
-				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete this?"); err != nil {
+				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete these branches?"); err != nil {
 					return err
 				}
 			}
@@ -169,19 +177,21 @@ The data goes after the cluster has run for a day. Until then it can still be re
 				for _, b := range v {
 					fmt.Fprintf(w, "branch %d is deleted: %s, %s to %s, %s on this node\n", b.Branch, b.Server, b.Oldest, b.Newest, values.Size(b.LocalBytes))
 				}
-				_, err := fmt.Fprintf(w, "the data goes after a day; until then everpage history undrop %d brings it back\n", branch)
+				_, err := fmt.Fprintf(w, "the data will be removed in 24 hours; until then, \"everpage history undrop %d\" cancels the deletion\n", branch)
 				return err
 			})
 		},
 	}
-	c.Flags().BoolVar(&yes, "yes", false, "don't ask")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return c
 }
 
 func newHistoryUndrop(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use:     "undrop BRANCH",
-		Short:   "Undo a deletion, up to a day after it",
+		Use:   "undrop BRANCH",
+		Short: "Cancel the deletion of a branch",
+		Long: `Cancel the deletion of a branch. This is possible until the cluster has run for 24 hours after
+"everpage history drop".`,
 		Example: "  everpage history undrop 1",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -211,15 +221,15 @@ func newHistoryUndrop(g *globals) *cobra.Command {
 }
 
 func noHistory(branch uint32) error {
-	return pageapi.Errorf(pageapi.NotFound, "there is no branch %d: everpage history list shows those that there are", branch)
+	return pageapi.Errorf(pageapi.NotFound, `branch %d does not exist; run "everpage history list" to see the branches`, branch)
 }
 
 func historyBranch(s string) (uint32, error) {
 	n, err := parseBranch(s)
-	if err == nil && n == 0 {
-		err = usageError{errors.New("want a branch number, as everpage history list shows it")}
+	if err != nil || n == 0 {
+		return 0, usageError{fmt.Errorf(`invalid branch %q: specify a branch number, as shown by "everpage history list"`, s)}
 	}
-	return n, err
+	return n, nil
 }
 
 // confirm asks. Where nobody answers, --yes must be given.
@@ -234,8 +244,8 @@ func confirm(in io.Reader, out io.Writer, question string) error {
 		return nil
 	case "":
 		if err != nil {
-			return usageError{errors.New("nobody answers: add --yes")}
+			return usageError{errors.New("could not read a confirmation from standard input; use --yes to proceed without one")}
 		}
 	}
-	return errors.New("nothing was deleted")
+	return errors.New("canceled; nothing was deleted")
 }

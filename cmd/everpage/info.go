@@ -16,10 +16,16 @@ import (
 
 func newInfo(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use:     "info",
-		Short:   "Show which moments of each branch can be restored, and what is damaged",
-		Example: "  everpage info -o json",
-		Args:    cobra.NoArgs,
+		Use:   "info",
+		Short: "Show the recoverable range of each branch, and any damage",
+		Long: `Show, for each branch, the range of LSNs and times that can be recovered, its horizon, its restore
+points, how far the object store lags behind, and any gaps or damaged relations. After a failover,
+the commits that the new primary lacks are listed.
+
+The output ends with the retention policy and the result of the last "everpage prove".`,
+		Example: `  everpage info
+  everpage info -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				admin, address, err := c.Admin(ctx)
@@ -145,7 +151,7 @@ func printInfo(w io.Writer, v infoView) error {
 		}
 	}
 	if len(v.Branches) == 0 {
-		_, err := fmt.Fprintf(w, "cluster %s has no history yet: everpage attach CONNINFO follows a primary\n", v.Cluster)
+		_, err := fmt.Fprintf(w, "cluster %s has no history yet; run \"everpage attach CONNINFO\" to attach a primary\n", v.Cluster)
 		return err
 	}
 	for _, b := range v.Branches {
@@ -162,30 +168,30 @@ func printInfo(w io.Writer, v infoView) error {
 		if b.Horizon != 0 || b.Planned != 0 {
 			text := b.Horizon.String()
 			if b.Planned > b.Horizon {
-				text += ", about to be " + b.Planned.String()
+				text += ", advancing to " + b.Planned.String()
 			}
 			rows = append(rows, []string{"horizon", text})
 		}
 		if b.Parent != 0 {
-			rows = append(rows, []string{"forked off", fmt.Sprintf("branch %d at %s", b.Parent, b.Fork)})
+			rows = append(rows, []string{"forked from", fmt.Sprintf("branch %d at %s", b.Parent, b.Fork)})
 		}
 		if b.Left != 0 {
-			rows = append(rows, []string{"left by main", fmt.Sprintf("at %s: %d commits beyond it are on this branch only", b.Left, *b.LostCount)})
+			rows = append(rows, []string{"diverged from main", fmt.Sprintf("at %s; %d later commits exist only on this branch", b.Left, *b.LostCount)})
 		}
 		rows = append(rows, []string{"on this node", values.Size(b.LocalBytes)})
 		if k := b.Backup; k != nil {
 			rows = append(rows, []string{"in the object store", fmt.Sprintf("%s to %s, %s of pages", k.Oldest, k.Newest, values.Size(k.Bytes))},
-				[]string{"pages there", behindText(k.Lag, k.LagSeconds)}, []string{"WAL there", behindText(k.Archive, k.ArchiveSeconds)})
+				[]string{"page upload", behindText(k.Lag, k.LagSeconds)}, []string{"WAL archive", behindText(k.Archive, k.ArchiveSeconds)})
 		}
 		if b.DeletedHours > 0 {
-			rows = append(rows, []string{"deleted", fmt.Sprintf("goes in %d hours; everpage history undrop %d brings it back", b.DeletedHours, b.Number)})
+			rows = append(rows, []string{"deleted", fmt.Sprintf(`data is removed in %d hours; "everpage history undrop %d" cancels the deletion`, b.DeletedHours, b.Number)})
 		}
 		if n := len(b.RestorePoints); n > 0 {
 			last := b.RestorePoints[n-1]
-			rows = append(rows, []string{"restore points", fmt.Sprintf("%d, the newest is %s at %s", n, last.Name, last.Time)})
+			rows = append(rows, []string{"restore points", fmt.Sprintf("%d, the latest is %s at %s", n, last.Name, last.Time)})
 		}
 		for _, h := range b.Holes {
-			rows = append(rows, []string{"hole", h})
+			rows = append(rows, []string{"gap", h})
 		}
 		for _, u := range b.Unproven {
 			rows = append(rows, []string{"unproven", u})
@@ -214,7 +220,7 @@ func printInfo(w io.Writer, v infoView) error {
 
 // printTree draws which branch forked off which, and what each has.
 func printTree(w io.Writer, list []branchView) error {
-	rows := [][]string{{"BRANCH", "FORKED OFF", "FROM", "TO"}}
+	rows := [][]string{{"BRANCH", "FORKED AT", "FROM", "TO"}}
 	var add func(parent uint32, indent string)
 	add = func(parent uint32, indent string) {
 		for _, b := range list {

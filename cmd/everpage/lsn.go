@@ -16,22 +16,26 @@ import (
 func newLSN(g *globals) *cobra.Command {
 	var at targetFlags
 	c := &cobra.Command{
-		Use:   "lsn [MOMENT | --time T | --xid X | --name N] [--before]",
-		Short: "Find the LSN of a time, a transaction or a restore point, and the commits around it",
-		Long: `Find the LSN of a time, a transaction or a restore point, and list the commits around it.
+		Use:   "lsn [TARGET | --time T | --xid X | --name N] [--before]",
+		Short: "Find the LSN of a time, transaction or restore point",
+		Long: `Resolve a recovery target to an LSN, and list the commits around it. Commits marked "after" are not
+yet visible at that LSN.
 
-  --time T    start of the first commit or abort record, in WAL order, whose time is after T (with --before: at or after T)
-  --xid X     end of the transaction's commit or abort record (with --before: its start)
-  --name N    end of the restore point's record (with --before: its start)
+  --time T   start of the first commit or abort record, in WAL order, whose time is after T
+             (with --before: at or after T)
+  --xid X    end of the transaction's commit or abort record (with --before: its start)
+  --name N   end of the restore point's record (with --before: its start)
 
 ` + momentHelp + `
-It is read as everpage sql and the console read it: a restore point named like a time wins.
 
-If T is later than the last commit, the command prints the newest readable LSN, and says so. Without a target it prints the newest readable LSN, too.
-A time in the future is refused. A time without a zone is in the zone of PGTZ, of TZ or of this machine. It is printed with that zone, and with a
-warning if the primary's differs.
+TARGET is interpreted as in "everpage sql" and the console: the name of a restore point takes
+precedence over a time.
 
-No commit listed as "after" has happened yet at this LSN.`,
+Without a target, the command prints the latest readable LSN. It does the same, with a note, if T is
+later than the last commit. A time in the future is an error.
+
+A time without a zone is read in the zone of PGTZ, of TZ, or of this machine. The output shows which
+zone was used, with a warning if the primary's zone differs.`,
 		Example: `  everpage lsn --time '2026-03-01 12:00:00+00'
   everpage lsn --time '10 minutes ago'
   everpage lsn --xid 4711 --before
@@ -40,7 +44,7 @@ No commit listed as "after" has happened yet at this LSN.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				if at.lsn+at.time+at.xid+at.name != "" {
-					return usageError{fmt.Errorf("%q is a second target: put a time with blanks in quotes, and give only one target", args[0])}
+					return usageError{fmt.Errorf("unexpected second target %q: specify only one, and put a time that contains spaces in quotes", args[0])}
 				}
 				at.moment = &args[0]
 			}
@@ -101,7 +105,7 @@ func printResolution(w io.Writer, r *pageapi.Resolution) error {
 		return nil
 	}
 	fmt.Fprintln(w)
-	rows := [][]string{{"", "START", "END", "WHAT", "XID", "TIME"}}
+	rows := [][]string{{"", "START", "END", "RECORD", "XID", "TIME"}}
 	for _, e := range r.Around {
 		where := "before"
 		if e.End > r.LSN {

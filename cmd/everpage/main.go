@@ -29,9 +29,6 @@ const (
 	exitVerify      = 6
 )
 
-// usageError is a mistake in how a command was called.
-type usageError struct{ error }
-
 // verifyError says that a verification found something.
 type verifyError struct{ error }
 
@@ -60,7 +57,7 @@ func run(args []string) int {
 		code = fetchExitCode(err)
 	}
 	if code == exitUsage {
-		fmt.Fprintln(os.Stderr, "Run 'everpage --help' or 'everpage COMMAND --help' for how it is used.")
+		fmt.Fprintf(os.Stderr, "Try \"%s --help\" for more information.\n", command.CommandPath())
 	}
 	return code
 }
@@ -104,17 +101,19 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "everpage",
 		Short: "Every page of your PostgreSQL, at every LSN",
-		Long: `Everpage follows a running, unmodified PostgreSQL ` + pg.MajorRange() + `, keeps every version of every page, and can read any page as of any LSN.
-It writes data directories as of any moment of the past, on which a stock PostgreSQL starts.
+		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `.
 
-Flags can also be set in the environment (--wal-keep-size as EVERPAGE_WAL_KEEP_SIZE) or in a YAML file (--config).
-
-` + inputHelp,
-		Example: `  everpage serve --data /var/lib/everpage
+It streams WAL from a primary and stores every version of every page. From that history it starts
+clones, restores tables and data directories, and serves pages as of any point in time.`,
+		Example: `  # Start a node, then attach a primary from another terminal
+  everpage serve --data /var/lib/everpage
   everpage attach 'postgresql://replicator@db.example/postgres' --wait
-  everpage rel find orders
-  everpage page get shop.public.orders 0 --lsn 0/16B3740
-  everpage restore /srv/pg-yesterday --time '2026-03-01 12:00:00+00'`,
+
+  # Start a PostgreSQL server as of ten minutes ago
+  everpage clone create before-accident --time '10 minutes ago'
+
+  # Write a data directory as of a point in time
+  everpage restore /srv/pg-copy --time '2026-03-01 12:00:00+00'`,
 		Version:       node.Version(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -122,48 +121,11 @@ Flags can also be set in the environment (--wal-keep-size as EVERPAGE_WAL_KEEP_S
 			return g.complete(cmd)
 		},
 	}
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageError{err} })
+	root.SetFlagErrorFunc(flagError)
 	g.flags(root.PersistentFlags())
 	root.SetGlobalNormalizationFunc(newestName)
-	root.AddCommand(
-		newServe(g), newAttach(g), newDetach(g), newStatus(g), newInfo(g), newDoctor(g), newPage(g), newRel(g), newWAL(g), newLSN(g), newRestore(g), newCheck(g), newRepair(g), newBackup(g), newStore(g), newGC(g), newVerify(g), newRetention(g), newDU(g), newBench(g), newVersion(g), newNode(g), newShard(g), newChunk(g), newCluster(g), newHistory(g), newClone(g), newSQL(g), newRescue(g), newBisect(g), newProve(g), newMount(g), newCert(g), newConsole(g), newMan(),
-	)
-	for _, c := range append(root.Commands(), root) {
-		usageArgs(c)
-	}
+	addCommands(root, g)
+	explainUsage(root)
 	guardFlags(root)
 	return root
-}
-
-// group makes a command that only has others under it: without one of these it prints its help, with an unknown one it fails.
-func group(c *cobra.Command) {
-	c.Args = func(cmd *cobra.Command, args []string) error {
-		if len(args) == 0 {
-			return nil
-		}
-		text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-		if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-			text += fmt.Sprintf("; did you mean %q?", near[0])
-		}
-		return usageError{errors.New(text)}
-	}
-	c.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
-}
-
-// usageArgs makes a wrong number of arguments a usage error in every command.
-func usageArgs(c *cobra.Command) {
-	if c.HasSubCommands() && !c.Runnable() {
-		group(c)
-	}
-	if check := c.Args; check != nil {
-		c.Args = func(cmd *cobra.Command, args []string) error {
-			if err := check(cmd, args); err != nil {
-				return usageError{err}
-			}
-			return nil
-		}
-	}
-	for _, sub := range c.Commands() {
-		usageArgs(sub)
-	}
 }

@@ -13,8 +13,11 @@ import (
 
 // A moment is a target written as one text, as everpage sql, bisect, lsn and the console take it.
 
-const momentHelp = "A moment is a time such as '2026-03-01 12:00' or '10 minutes ago', an LSN, the name of a restore point, " +
-	"xid-4711 or before-xid-4711."
+const momentHelp = `A target is a time such as '2026-03-01 12:00' or '10 minutes ago', an LSN, the name of a restore
+point, xid-4711 or before-xid-4711.`
+
+// targetHint is momentHelp on one line, for error messages.
+var targetHint = oneLine(momentHelp)
 
 var (
 	lsnText = regexp.MustCompile(`^[0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}$`)
@@ -50,7 +53,7 @@ func (t *targetFlags) findMoment(ctx context.Context, c *pageapi.Client) (pageap
 	}
 	switch {
 	case text == "":
-		return pageapi.Position{}, nil, usageError{fmt.Errorf("the moment is empty. %s", momentHelp)}
+		return pageapi.Position{}, nil, usageError{fmt.Errorf("the target is empty. %s", targetHint)}
 	case lsnText.MatchString(text):
 		return try(targetFlags{lsn: text})
 	case xidText.MatchString(text):
@@ -60,7 +63,7 @@ func (t *targetFlags) findMoment(ctx context.Context, c *pageapi.Client) (pageap
 	_, timeErr := values.ParseTime(text)
 	pos, r, err := try(targetFlags{name: text})
 	if err == nil && (timeErr == nil || xid != nil) {
-		r.Note = joinNotes(fmt.Sprintf("%q is taken as the name of a restore point", text), r.Note)
+		r.Note = joinNotes(fmt.Sprintf("%q is interpreted as the name of a restore point", text), r.Note)
 	}
 	if !noSuchRestorePoint(err) {
 		return pos, r, err
@@ -68,7 +71,7 @@ func (t *targetFlags) findMoment(ctx context.Context, c *pageapi.Client) (pageap
 	if xid != nil {
 		pos, r, err := tryXID()
 		if err == nil && xid[1] == "" && !t.before {
-			r.Note = joinNotes(fmt.Sprintf("this is right after transaction %[1]s; 'before transaction %[1]s' leaves it out", xid[2]), r.Note)
+			r.Note = joinNotes(fmt.Sprintf("this is immediately after transaction %[1]s; use 'before transaction %[1]s' to exclude it", xid[2]), r.Note)
 		}
 		if timeErr != nil || pageapi.CodeOf(err) != pageapi.NotFound { // ten digits can also be what date +%s prints
 			return pos, r, err

@@ -28,12 +28,25 @@ func (g *globals) withAdmin(ctx context.Context, fn func(ctx context.Context, ad
 }
 
 func newNode(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "node", Short: "List, drain and remove nodes"}
+	c := &cobra.Command{
+		Use:   "node",
+		Short: "List, add, drain and remove nodes",
+		Long: `Manage the nodes of the cluster. To add a node, create a token with "everpage node token" and start
+the node with "everpage serve --join". To take one out, drain it and then remove it.`,
+		Example: `  everpage node list
+  everpage node token > token
+  everpage node drain node2
+  everpage node remove node2`,
+	}
 	list := &cobra.Command{
-		Use:     "list",
-		Short:   "List the nodes, their shards and their LSNs",
-		Example: "  everpage node list -o json",
-		Args:    cobra.NoArgs,
+		Use:   "list",
+		Short: "List the nodes with their roles, shards and LSNs",
+		Long: `List the nodes of the cluster. ROLE is a node's role in Raft. SHARDS is the number of complete shard
+replicas on the node, and JOINING the number that it is still receiving. INGEST is the state of its
+WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and can serve pages.`,
+		Example: `  everpage node list
+  everpage node list -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				st, err := admin.Status(ctx, &pb.StatusRequest{})
@@ -48,14 +61,18 @@ func newNode(g *globals) *cobra.Command {
 			})
 		},
 	}
-	c.AddCommand(list, newSurvive(g), newNodeToken(g),
-		g.nodeAction("drain", "Move a node's shards to other nodes", `Move a node's shards and its vote to other nodes. It answers reads until they have everything. --undo lets it take shards again.
+	c.AddCommand(list, newNodeToken(g),
+		g.nodeAction("drain", "Move a node's shards to other nodes", `Move a node's shards and its Raft vote to other nodes. The node keeps serving reads until they have
+all its data. --undo allows it to receive shards again.
 
   everpage node drain node2 && everpage node list
   everpage node remove node2        # once it has no shards left`),
-		g.nodeAction("remove", "Take a node out of the cluster for good", `Take a node out of the cluster for good, and drop its replication slot. Stop the node. If it is to join again, give it an empty --data.
+		g.nodeAction("remove", "Remove a node from the cluster permanently", `Remove a node from the cluster permanently, and drop its replication slot. Stop the node. To let it
+join again, start it with an empty --data.
 
-The command refuses if the node has the only replica of a shard. With --force it removes the node all the same: that shard's history is then lost.`))
+The command fails if the node holds the only replica of a shard. --force removes the node anyway,
+and the history of that shard is lost.`),
+		newSurvive(g))
 	return c
 }
 
@@ -79,9 +96,9 @@ func (g *globals) nodeAction(action, short, long string) *cobra.Command {
 		},
 	}
 	if action == "drain" {
-		c.Flags().BoolVar(&undo, "undo", false, "let the node take shards again")
+		c.Flags().BoolVar(&undo, "undo", false, "allow the node to receive shards again")
 	} else {
-		c.Flags().BoolVar(&force, "force", false, "even if it has the only replica of a shard")
+		c.Flags().BoolVar(&force, "force", false, "remove the node even if it holds the only replica of a shard")
 	}
 	return c
 }
@@ -125,11 +142,11 @@ func nodeJSON(n *pb.NodeStatus) nodeView {
 }
 
 func printNodes(w io.Writer, v nodesView) error {
-	rows := [][]string{{"NODE", "ADDRESS", "ZONE", "STATE", "PART", "SHARDS", "COMING", "FOLLOWS", "DURABLE", "READABLE"}}
+	rows := [][]string{{"NODE", "ADDRESS", "ZONE", "STATE", "ROLE", "SHARDS", "JOINING", "INGEST", "DURABLE", "READABLE"}}
 	for _, n := range v.Nodes {
 		state, part := n.State, "member"
 		if !n.Alive {
-			state = "not reached"
+			state = "unreachable"
 		}
 		if n.Voter {
 			part = "voter"
@@ -143,10 +160,19 @@ func printNodes(w io.Writer, v nodesView) error {
 }
 
 func newShard(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "shard", Short: "Show which nodes have which shard, and move shards"}
+	c := &cobra.Command{
+		Use:   "shard",
+		Short: "List shards and move them between nodes",
+		Long: `List shards, and move them between nodes. Chunks are distributed over a fixed number of shards, and
+each shard has replicas on one or more nodes. The cluster balances shards automatically.`,
+		Example: `  everpage shard list
+  everpage shard move 17 node3 --from node1`,
+	}
 	list := &cobra.Command{
-		Use:     "list",
-		Short:   "List the shards and their replicas",
+		Use:   "list",
+		Short: "List the shards and their replicas",
+		Long: `List each shard with its epoch and the nodes that hold its replicas. Replicas that are incomplete or
+unreachable are marked.`,
 		Example: "  everpage shard list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -162,15 +188,18 @@ func newShard(g *globals) *cobra.Command {
 	var from string
 	move := &cobra.Command{
 		Use:   "move SHARD NODE",
-		Short: "Give a shard to a node",
-		Long: `Give a shard to a node. Reads go on meanwhile. With --from the replica on that node is removed once the new one is complete. Without it the shard
-has one more replica for a while; the cluster then removes one from the node with the most shards.`,
+		Short: "Move a replica of a shard to a node",
+		Long: `Create a replica of a shard on NODE. Reads continue during the move.
+
+With --from, the replica on that node is removed once the new one is complete. Without it, the shard
+temporarily has an extra replica; the cluster then removes one from the node that has the most
+shards.`,
 		Example: "  everpage shard move 17 node3 --from node1",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			shard, err := strconv.ParseUint(args[0], 10, 32)
 			if err != nil {
-				return usageError{fmt.Errorf("shard %q: want a number", args[0])}
+				return usageError{fmt.Errorf(`invalid shard %q: specify a shard number, as shown by "everpage shard list"`, args[0])}
 			}
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				_, err := admin.MoveShard(ctx, &pb.MoveShardRequest{Shard: uint32(shard), To: args[1], From: from})
@@ -178,7 +207,7 @@ has one more replica for a while; the cluster then removes one from the node wit
 			})
 		},
 	}
-	move.Flags().StringVar(&from, "from", "", "`node` whose replica goes")
+	move.Flags().StringVar(&from, "from", "", "remove the replica on this `node`")
 	c.AddCommand(list, move)
 	return c
 }
@@ -200,7 +229,7 @@ func replicaNames(list []*pb.ShardReplica) string {
 			text += " (" + x.Role + ")"
 		}
 		if !x.Alive {
-			text += " (not reached)"
+			text += " (unreachable)"
 		}
 		text += "  "
 	}
@@ -208,16 +237,23 @@ func replicaNames(list []*pb.ShardReplica) string {
 }
 
 func newCluster(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "cluster", Short: "Change settings of the whole cluster"}
+	c := &cobra.Command{
+		Use:     "cluster",
+		Short:   "Change cluster-wide settings",
+		Long:    `Change settings that apply to all nodes of the cluster.`,
+		Example: `  everpage cluster set replicas 2`,
+	}
 	c.AddCommand(&cobra.Command{
 		Use:   "set KEY VALUE",
-		Short: "Change a setting",
-		Long: `Change a setting of the whole cluster:
+		Short: "Change a cluster-wide setting",
+		Long: `Change a cluster-wide setting. KEY is one of:
 
-  replicas   how many replicas each shard has; 0: as many as there are nodes, at most 3
-  tls        required: nodes refuse connections without TLS. optional: they take them, as from nodes that have no certificate yet`,
-		Example: "  everpage cluster set replicas 2",
-		Args:    cobra.ExactArgs(2),
+  replicas   number of replicas of each shard; 0 means one per node, at most 3
+  tls        required: nodes reject connections without TLS
+             optional: nodes accept them, such as from nodes that have no certificate yet`,
+		Example: `  everpage cluster set replicas 2
+  everpage cluster set tls required`,
+		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				_, err := admin.SetCluster(ctx, &pb.SetClusterRequest{Key: args[0], Value: args[1]})

@@ -20,15 +20,15 @@ type cloneFlags struct {
 
 func (c *cloneFlags) flags(f *pflag.FlagSet) {
 	f.StringVar(&c.home, "clones", defaultClones(), "`directory` that holds the clones")
-	f.StringVar(&c.like.User, "user", "", "`account` of the clones' servers, if root runs this (default postgres)")
-	f.StringVar(&c.like.Bin, "pg-bin", "", "`directory` of the servers' programs (default: found by the major)")
-	f.StringSliceVar(&c.like.Without, "without", nil, "preloaded `libraries` of the source that the clones do without")
-	f.BoolVar(&c.like.Network, "allow-network", false, "let the clones reach other servers, by foreign tables for example")
-	f.StringArrayVar(&c.like.Allowed.Read, "allow-read", nil, "`path` that the clones may read, for file_fdw for example (repeatable)")
+	f.StringVar(&c.like.User, "user", "", "operating system `account` that runs the clones, when root runs this command (default: postgres)")
+	f.StringVar(&c.like.Bin, "pg-bin", "", "`directory` of the PostgreSQL executables (default: located by major version)")
+	f.StringSliceVar(&c.like.Without, "without", nil, "preloaded `libraries` of the primary that the clones do not load")
+	f.BoolVar(&c.like.Network, "allow-network", false, "allow the clones to connect to other servers, for example through foreign tables")
+	f.StringArrayVar(&c.like.Allowed.Read, "allow-read", nil, "`path` that the clones may read, for example for file_fdw (can be repeated)")
 	f.BoolVar(&c.like.NodeAccount, "allow-node-account", false, nodeAccountUsage)
 }
 
-const nodeAccountUsage = "let a clone run as the account of the page server; its superusers can then read and change the node's files"
+const nodeAccountUsage = "allow a clone to run under the node's operating system account; its superusers can then read and change the node's files"
 
 // pool makes clones of the pages that client reads.
 func (c *cloneFlags) pool(g *globals, client *pageapi.Client) (*clone.Pool, error) {

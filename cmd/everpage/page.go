@@ -14,7 +14,13 @@ import (
 )
 
 func newPage(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "page", Short: "Print a page as of any LSN, or list its versions"}
+	c := &cobra.Command{
+		Use:   "page",
+		Short: "Print a page at any LSN, or list its versions",
+		Long:  `Print one page of a relation as of any LSN or time, or list the stored versions of a page.`,
+		Example: `  everpage page get shop.public.orders 0 --time 'yesterday 14:00'
+  everpage page history shop.public.orders 0`,
+	}
 	c.AddCommand(newPageGet(g), newPageHistory(g))
 	return c
 }
@@ -23,7 +29,7 @@ func newPage(g *globals) *cobra.Command {
 func blockArg(text string) (pg.BlockNumber, error) {
 	block, err := strconv.ParseUint(text, 10, 32)
 	if err != nil || pg.BlockNumber(block) == pg.InvalidBlock {
-		return 0, usageError{fmt.Errorf("block %q: want a number from 0 to 4294967294", text)}
+		return 0, usageError{fmt.Errorf("invalid block number %q: must be between 0 and 4294967294", text)}
 	}
 	return pg.BlockNumber(block), nil
 }
@@ -34,9 +40,13 @@ func newPageGet(g *globals) *cobra.Command {
 	var format string
 	c := &cobra.Command{
 		Use:   "get REL BLOCK",
-		Short: "Print one page as it was at an LSN",
-		Long: "Print one page as it was at an LSN.\n\n" + relHelp + "\n--format raw writes exactly 8192 bytes.\n\n" +
-			"STATE is what the transaction in XMAX did to a row: locked, updated or deleted it, or changed it and rolled back.",
+		Short: "Print a page as of an LSN or time",
+		Long: `Print one page as of an LSN or time. --format raw writes exactly 8192 bytes.
+
+In the text format, STATE shows what the transaction in XMAX did to a row: it locked, updated or
+deleted the row, or changed it and rolled back.
+
+` + relHelp,
 		Example: `  everpage page get shop.public.orders 0 --time 'yesterday 14:00'
   everpage page get base/5/16384 7 --lsn 0/16B3740 --format raw > page`,
 		Args: cobra.ExactArgs(2),
@@ -51,7 +61,7 @@ func newPageGet(g *globals) *cobra.Command {
 			}
 			show, ok := pageFormats[format]
 			if !ok {
-				return usageError{fmt.Errorf("--format %s: want raw, hex or text", format)}
+				return usageError{fmt.Errorf("invalid --format %q: use text, hex or raw", format)}
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				pos, err := at.position(ctx, g, c)
@@ -77,7 +87,7 @@ func newPageGet(g *globals) *cobra.Command {
 	}
 	at.readFlags(c.Flags())
 	rel.flags(c.Flags())
-	c.Flags().StringVar(&format, "format", "text", "raw, hex or text")
+	c.Flags().StringVar(&format, "format", "text", "`format` of the page: text, hex or raw")
 	return c
 }
 
@@ -109,9 +119,12 @@ func newPageHistory(g *globals) *cobra.Command {
 	var rel relFlags
 	var limit int
 	c := &cobra.Command{
-		Use:     "history REL BLOCK",
-		Short:   "List the versions of one page, newest first",
-		Long:    "List the stored versions of one page, newest first: the LSN, what made it, and how it is kept.\n\n" + relHelp,
+		Use:   "history REL BLOCK",
+		Short: "List the versions of one page, newest first",
+		Long: `List the stored versions of one page, newest first, each with its LSN, how it is stored, and the WAL
+record that produced it.
+
+` + relHelp,
 		Example: "  everpage page history shop.public.orders 0 --limit 20",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -141,11 +154,11 @@ func newPageHistory(g *globals) *cobra.Command {
 					return rel.about(err)
 				}
 				if len(versions) == 0 {
-					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or below %s", rel.title(), block, lsn)
+					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or before %s", rel.title(), block, lsn)
 				}
 				return g.print(cmd.OutOrStdout(), versions, func(w io.Writer) error {
 					fmt.Fprintf(w, "%s block %d\n", rel.title(), block)
-					rows := [][]string{{"LSN", "KEPT AS", "BYTES", "MADE BY"}}
+					rows := [][]string{{"LSN", "STORED AS", "BYTES", "RECORD"}}
 					for _, v := range versions {
 						rows = append(rows, []string{v.LSN.String(), v.Kind, strconv.Itoa(v.Bytes), v.Record})
 					}
@@ -156,6 +169,6 @@ func newPageHistory(g *globals) *cobra.Command {
 	}
 	at.readFlags(c.Flags())
 	rel.flags(c.Flags())
-	c.Flags().IntVar(&limit, "limit", 0, "at most this many versions (0: all)")
+	c.Flags().IntVar(&limit, "limit", 0, "maximum `number` of versions to list (0: all)")
 	return c
 }

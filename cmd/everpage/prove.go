@@ -52,21 +52,27 @@ func newProve(g *globals) *cobra.Command {
 	p := &proof{globals: g, sample: 1 << 30, duration: 15 * time.Minute}
 	c := &cobra.Command{
 		Use:   "prove [--lsn L | --time T | --xid X | --name N] [--query SQL --database DB]",
-		Short: "Prove that history can be recovered: start a server as of a random moment, and check it",
-		Long: `Start a server as of a random moment of the time that can be recovered, check a random sample of its tables and indexes with amcheck, and ask it a query of your own. The
-query must not fail, and where its first column is a boolean, that must not be false. It must hold at any moment of that time: its tables must have been there already. The
-server is removed afterwards.
+		Short: "Test recovery: start a clone at a random LSN and check it",
+		Long: `Test that the history can be recovered. The command starts a temporary clone at a random LSN within
+the recoverable range, checks a random sample of its tables and indexes with amcheck, and deletes
+the clone.
 
-The cluster keeps the result: "everpage info", "everpage doctor" and the metrics show it. The exit code is 6 if something is wrong. It is 1, and nothing is recorded,
-if a part of the sample could not be checked, for example because this machine lacks a locale or an extension. The same seed chooses the same sample again; name the moment
-with --lsn, too.`,
+--query also runs a query of your own. The test fails if the query raises an error, or if its first
+column is a Boolean that is false. The query must hold throughout the recoverable range, so its
+tables must exist from the start of that range.
+
+The cluster records the result; "everpage info", "everpage doctor" and the metrics report it. The
+exit code is 6 if a check fails. It is 1, and nothing is recorded, if part of the sample could not
+be checked, for example because this machine lacks a locale or an extension.
+
+To repeat a run with the same sample, specify its --seed and --lsn.`,
 		Example: `  everpage prove
   everpage prove --sample 10GB --database shop --query 'select count(*) > 0 from orders'
   everpage prove --time 'yesterday 14:00' -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if p.sample <= 0 || p.duration <= 0 {
-				return usageError{errors.New("--sample and --sample-time must be more than 0")}
+				return usageError{errors.New("--sample and --sample-time must be greater than 0")}
 			}
 			if p.seed == 0 {
 				p.seed = rand.Uint64()
@@ -76,12 +82,12 @@ with --lsn, too.`,
 	}
 	f := c.Flags()
 	p.at.allFlags(f)
-	f.Lookup("lsn").Usage = "at this `LSN`: after every record that ends at or before it (default: a random one)"
-	f.Uint64Var(&p.seed, "seed", 0, "`number` that all random choices come from (default: another one each time)")
-	values.SizeVar(f, &p.sample, "sample", "`bytes` of tables and indexes to check")
-	values.SpanVar(f, &p.duration, "sample-time", "`duration` after which no more of them are checked")
-	f.StringVar(&p.query, "query", "", "`SQL` of one statement that must not fail or say false")
-	f.StringVar(&p.database, "database", "postgres", "`name` of its database")
+	f.Lookup("lsn").Usage = "target `LSN`; includes every record that ends at or before it (default: a random LSN)"
+	f.Uint64Var(&p.seed, "seed", 0, "`seed` for all random choices (default: a new one for each run)")
+	values.SizeVar(f, &p.sample, "sample", "total `size` of the tables and indexes to check")
+	values.SpanVar(f, &p.duration, "sample-time", "stop checking tables and indexes after this `duration`")
+	f.StringVar(&p.query, "query", "", "`SQL` statement that must neither fail nor return false")
+	f.StringVar(&p.database, "database", "postgres", "`name` of the database to run the query in")
 	p.on.flags(f)
 	return c
 }
@@ -123,15 +129,15 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 		if started || missing || ctx.Err() != nil || code == pageapi.Unavailable || code == pageapi.OutOfWindow { // the horizon has moved on
 			return err // which says nothing about the history
 		}
-		v.Failures = append(v.Failures, "no server starts: "+err.Error())
+		v.Failures = append(v.Failures, "could not start a server: "+err.Error())
 		err = nil
 	}
 	v.Seconds = time.Since(began).Seconds()
 	err = errors.Join(err, p.print(w, v, func(w io.Writer) error { return printProved(w, v) }))
 	if n := len(v.Failures); n > 0 {
-		err = errors.Join(verifyError{fmt.Errorf("%d things are wrong as of %s", n, v.LSN)}, err)
+		err = errors.Join(verifyError{fmt.Errorf("found %s as of %s", count(n, "problem"), v.LSN)}, err)
 	} else if n := len(v.Skipped); n > 0 { // neither a proof nor a fault of the history, so the cluster records nothing
-		return errors.Join(fmt.Errorf("the proof is incomplete: %d parts of the sample could not be checked on this machine; nothing is wrong with the rest", n), err)
+		return errors.Join(fmt.Errorf("the proof is incomplete: %s of the sample could not be checked on this machine; the rest passed", count(n, "part")), err)
 	}
 	return errors.Join(err, p.report(ctx, client, began, v))
 }
@@ -164,12 +170,15 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 			return p.at.settled(ctx, p.globals, client)
 		}
 		if from == 0 || from > to {
-			return pos, fmt.Errorf("branch %d has no moment yet that can be recovered: everpage status", b.Number)
+			return pos, fmt.Errorf(`branch %d is not recoverable yet; run "everpage status" to see the progress of the import`, b.Number)
 		}
 		at := targetFlags{lsn: prove.Moment(random, pg.LSN(from), pg.LSN(to)).String(), branch: fmt.Sprint(b.Number)}
 		return at.settled(ctx, p.globals, client)
 	}
-	return pos, errors.New("there is no such history: everpage info lists the branches")
+	if len(info.Branches) == 0 {
+		return pos, errors.New(`the cluster has no history yet; run "everpage attach CONNINFO" to attach a primary`)
+	}
+	return pos, fmt.Errorf(`branch %s does not exist; run "everpage info" to see the branches`, cmp.Or(p.at.branch, "main"))
 }
 
 // check looks at a server that was started.
@@ -221,7 +230,7 @@ func (p *proof) excuseOutages(ctx context.Context, client *pageapi.Client, at pa
 		if err != nil && ctx.Err() == nil && pageapi.CodeOf(err) != pageapi.Unavailable {
 			return false
 		}
-		v.Skipped = append(v.Skipped, failure+": no node answered in time")
+		v.Skipped = append(v.Skipped, failure+": timed out waiting for a node")
 		return true
 	})
 }
@@ -238,7 +247,7 @@ func (p *proof) report(ctx context.Context, client *pageapi.Client, began time.T
 		BeganUs: began.UnixMicro(), Branch: v.Branch, Lsn: uint64(v.LSN), Seconds: v.Seconds, Relations: uint64(v.Relations), Bytes: uint64(v.Bytes), Failure: pg.Text(strings.Join(v.Failures, "\n")),
 	}})
 	if err != nil {
-		return fmt.Errorf("the cluster does not keep the result: %w", pageapi.CallError(address, err))
+		return fmt.Errorf("could not record the result in the cluster: %w", pageapi.CallError(address, err))
 	}
 	return nil
 }
@@ -248,10 +257,10 @@ func printProved(w io.Writer, v proved) error {
 		fmt.Fprintln(w, "not checked:", s)
 	}
 	for _, f := range v.Failures {
-		fmt.Fprintln(w, "WRONG:", f)
+		fmt.Fprintln(w, "FAILED:", f)
 	}
-	_, err := fmt.Fprintf(w, "branch %d as of %s  %s (seed %d): %d relations, %s checked, %d things wrong, %.1f s\n",
-		v.Branch, v.LSN, v.Time, v.Seed, v.Relations, values.Size(v.Bytes), len(v.Failures), v.Seconds)
+	_, err := fmt.Fprintf(w, "branch %d as of %s  %s (seed %d): %d relations, %s checked, %s, %.1f s\n",
+		v.Branch, v.LSN, v.Time, v.Seed, v.Relations, values.Size(v.Bytes), count(len(v.Failures), "problem"), v.Seconds)
 	return err
 }
 
@@ -275,7 +284,7 @@ func proofOf(p *pb.Proof) *proofView {
 }
 
 func (p *proofView) String() string {
-	found := "nothing was wrong"
+	found := "passed"
 	if p.Failure != "" {
 		found = "FAILED: " + strings.ReplaceAll(p.Failure, "\n", "; ")
 	}

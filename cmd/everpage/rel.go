@@ -15,7 +15,14 @@ import (
 )
 
 func newRel(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "rel", Short: "List relations, find them by any name that they had, and show their sizes at any LSN"}
+	c := &cobra.Command{
+		Use:   "rel",
+		Short: "List and find relations, and show their sizes",
+		Long: `List the relations that exist at any LSN or time, show their sizes, and find relations that have
+been renamed or dropped.`,
+		Example: `  everpage rel list --time 'yesterday 14:00'
+  everpage rel find orders`,
+	}
 	c.AddCommand(newRelSize(g), newRelList(g), newRelFind(g))
 	return c
 }
@@ -24,9 +31,11 @@ func newRelSize(g *globals) *cobra.Command {
 	var at targetFlags
 	var rel relFlags
 	c := &cobra.Command{
-		Use:     "size REL",
-		Short:   "Print the size of a relation fork at an LSN",
-		Long:    "Print the size of a relation fork at an LSN, in blocks of 8 KiB.\n\n" + relHelp,
+		Use:   "size REL",
+		Short: "Print the size of a relation fork at an LSN or time",
+		Long: `Print the size of a relation fork at an LSN or time, in blocks of 8 KiB.
+
+` + relHelp,
 		Example: "  everpage rel size shop.public.orders --time '2026-03-01 12:00:00+00'",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -69,10 +78,13 @@ func newRelSize(g *globals) *cobra.Command {
 func newRelList(g *globals) *cobra.Command {
 	var at targetFlags
 	c := &cobra.Command{
-		Use:     "list",
-		Short:   "List every relation fork that exists at an LSN",
-		Example: "  everpage rel list --lsn 0/16B3740 -o json",
-		Args:    cobra.NoArgs,
+		Use:   "list",
+		Short: "List the relation forks that exist at an LSN or time",
+		Long: `List every relation fork that exists at an LSN or time, in all databases, with its name, file and
+size. A relation whose creating transaction had not yet committed has no name.`,
+		Example: `  everpage rel list
+  everpage rel list --lsn 0/16B3740 -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				pos, err := at.position(ctx, g, c)
@@ -88,7 +100,7 @@ func newRelList(g *globals) *cobra.Command {
 					return err
 				}
 				if err := nameAll(ctx, c, pos, list); err != nil {
-					fmt.Fprintln(cmd.ErrOrStderr(), "note: relations stand without names:", err)
+					fmt.Fprintln(cmd.ErrOrStderr(), "note: could not look up relation names:", err)
 				}
 				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
 					rows := [][]string{{"RELATION", "FILE", "BLOCKS", "SIZE"}}

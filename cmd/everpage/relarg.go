@@ -14,9 +14,10 @@ import (
 	"everpage/wal/pg"
 )
 
-const relHelp = `REL is a relation's name as in psql: shop.public.orders, or public.orders and orders if one relation only has that name (--database tells which). It is the name that the
-relation had at the LSN. The path that pg_relation_filepath() prints (base/5/16384, global/1262, pg_tblspc/16500/PG_15_202209061/5/16384) is taken, too, and
-tablespace/database/relation by number (1663/5/16384).`
+const relHelp = `REL is the name that the relation had at the target LSN, written as in psql: shop.public.orders. The
+shorter forms public.orders and orders work if they are unambiguous; --database selects the
+database. REL can also be a path as printed by pg_relation_filepath() (base/5/16384, global/1262,
+pg_tblspc/16500/PG_15_202209061/5/16384), or tablespace/database/relation by number (1663/5/16384).`
 
 // relFlags are those of commands that take a REL.
 type relFlags struct {
@@ -24,8 +25,8 @@ type relFlags struct {
 }
 
 func (r *relFlags) flags(f *pflag.FlagSet) {
-	f.StringVar(&r.fork, "fork", "main", "main, fsm, vm or init")
-	f.StringVar(&r.database, "database", "", "`name` of the database that REL is in")
+	f.StringVar(&r.fork, "fork", "main", "relation `fork`: main, fsm, vm or init")
+	f.StringVar(&r.database, "database", "", "`name` of the database that contains REL")
 }
 
 // relArg is a REL as it was written: a file, or a name.
@@ -52,7 +53,7 @@ func (r *relFlags) parse(text string) (relArg, error) {
 		return a, usageError{err}
 	case r.database == "" || a.name.Relation == "" || a.name.Database == r.database:
 	case a.name.Database != "":
-		return a, usageError{fmt.Errorf("%s is in database %s, but --database says %s", text, a.name.Database, r.database)}
+		return a, usageError{fmt.Errorf("%s is in database %s, but --database specifies %s", text, a.name.Database, r.database)}
 	default:
 		a.name.Database = r.database
 	}
@@ -96,7 +97,7 @@ func (a relArg) find(ctx context.Context, c *pageapi.Client, at pageapi.Position
 		return r, at, err
 	}
 	if !named.HasStorage {
-		return r, at, usageError{fmt.Errorf("%s is a %s: it has no pages of its own", named, named.Kind)}
+		return r, at, usageError{fmt.Errorf("%s is a %s and has no pages of its own", named, named.Kind)}
 	}
 	r.RelFileLocator, r.name = named.File, named.Describe()
 	return r, settled, nil

@@ -59,11 +59,13 @@ func newRelFind(g *globals) *cobra.Command {
 	var database string
 	c := &cobra.Command{
 		Use:   "find NAME",
-		Short: "List every relation that ever had a name, and when it was created, renamed or dropped",
-		Long: `List every relation that had a name at some time of the history that is kept, the last one first: when it was created, renamed or dropped. NAME is written as in psql: orders,
-public.orders or shop.public.orders. Relations of databases that were dropped are found, too.
+		Short: "Find when a relation was created, renamed or dropped",
+		Long: `List every relation that had the name NAME at any time in the retained history, most recent first,
+and show when it was created, renamed or dropped. Relations in dropped databases are included. NAME
+is written as in psql: orders, public.orders or shop.public.orders.
 
-LAST SEEN AT is the newest LSN at which the relation is there under that name: page get, rescue and clone create take it as --lsn.`,
+LAST SEEN AT is the latest LSN at which the relation exists under that name. Pass it as --lsn to
+"everpage rescue", "everpage clone create" or "everpage page get".`,
 		Example: "  everpage rel find orders\n  everpage rel find shop.public.orders -o json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -72,7 +74,7 @@ LAST SEEN AT is the newest LSN at which the relation is there under that name: p
 				return err
 			}
 			if which.name.Relation == "" {
-				return usageError{fmt.Errorf("%s is a file: want a name, as in psql", args[0])}
+				return usageError{fmt.Errorf("%s is a file path; specify a relation name, as in psql", args[0])}
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				pos, err := at.settled(ctx, g, c)
@@ -84,7 +86,7 @@ LAST SEEN AT is the newest LSN at which the relation is there under that name: p
 					return err
 				}
 				if len(lives) == 0 {
-					return pageapi.Errorf(pageapi.NotFound, "no relation was called %s in the history that is kept", which.name)
+					return pageapi.Errorf(pageapi.NotFound, "no relation named %s exists in the retained history", which.name)
 				}
 				list := []foundRelation{}
 				for _, l := range lives {
@@ -94,7 +96,7 @@ LAST SEEN AT is the newest LSN at which the relation is there under that name: p
 				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
 					rows := [][]string{{"RELATION", "KIND", "FROM", "TO", "LAST SEEN AT"}}
 					for _, f := range list {
-						rows = append(rows, []string{f.Relation, f.Kind, f.From.text("before the history begins", "from"), f.To.text("it is there", "to"), f.Last.String()})
+						rows = append(rows, []string{f.Relation, f.Kind, f.From.text("before the history begins", "from"), f.To.text("still exists", "to"), f.Last.String()})
 					}
 					return columns(w, rows...)
 				})
@@ -102,6 +104,6 @@ LAST SEEN AT is the newest LSN at which the relation is there under that name: p
 		},
 	}
 	at.readFlags(c.Flags())
-	c.Flags().StringVar(&database, "database", "", "`name` of the database to look in (default: all)")
+	c.Flags().StringVar(&database, "database", "", "`name` of the database to search (default: all)")
 	return c
 }

@@ -43,14 +43,17 @@ func newRepair(g *globals) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "repair",
-		Short: "Redo WAL records that an older release could not redo",
-		Long: `Redo WAL records that an older release of Everpage did not know, and list what still can't be read.
+		Short: "Replay WAL records that an older release could not replay",
+		Long: `Replay WAL records that an older release of Everpage did not support, and list the relations that
+are still unreadable.
 
-An unknown record stops nothing, but the pages that it changed can't be read from there on. A newer release that knows the record repairs these pages at once.
-If the record changed more than pages (the size of a relation, say, or the state of transactions), the nodes read the WAL again from there on. Until they are
-done, later LSNs are not answered.
+An unsupported record does not stop ingest, but the pages that it modified are unreadable from its
+LSN onward. A newer release that supports the record repairs those pages immediately. If the record
+changed more than pages, such as the size of a relation or the status of transactions, the nodes
+ingest the WAL again from that LSN. Later LSNs cannot be read until they have caught up.
 
-Nodes repair by themselves once all of them run the newer release. This command starts it now.`,
+Nodes start the repair automatically once all of them run the newer release. This command starts it
+now.`,
 		Example: `  everpage repair --dry-run
   everpage repair`,
 		Args: cobra.NoArgs,
@@ -76,9 +79,9 @@ Nodes repair by themselves once all of them run the newer release. This command 
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 				switch {
 				case v.From != 0 && dryRun:
-					fmt.Fprintf(w, "WAL would be read again from %s on\n", v.From)
+					fmt.Fprintf(w, "WAL would be ingested again from %s\n", v.From)
 				case v.From != 0:
-					fmt.Fprintf(w, "WAL is read again from %s on: everpage status shows how far it is\n", v.From)
+					fmt.Fprintf(w, "ingesting WAL again from %s; run \"everpage status\" to see the progress\n", v.From)
 				case len(v.Relations)+len(v.Unredone) == 0:
 					fmt.Fprintln(w, "nothing is damaged")
 				}

@@ -40,20 +40,29 @@ func newRescue(g *globals) *cobra.Command {
 	var r rescueFlags
 	c := &cobra.Command{
 		Use:   "rescue --table [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
-		Short: "Bring a table of the past back, beside the one of today",
-		Long: `Copy a table as it was at a moment: into a script for psql, or into a database. Either is one transaction. The copy has
-exactly the rows of the table and its partitions, and the large objects that they refer to, or the command fails.
-Tables that inherit from it are separate tables, as for pg_dump.
+		Short: "Recover one table into a database or an SQL script",
+		Long: `Copy one table, as of a recovery target, into a database or into a script for psql. Either way the
+copy is loaded in a single transaction. It contains exactly the rows of the table and its
+partitions, and the large objects that they refer to; otherwise the command fails. As in pg_dump,
+tables that inherit from it are separate tables.
 
-The new table is named TABLE_rescued. The command lists the types that it needs, what it lacks (keys, indexes, triggers,
-defaults, sequences, policies), and the views and foreign keys that used the original.
+The new table is named TABLE_rescued. The command lists the types that it requires, the parts of the
+definition that are not copied (keys, indexes, triggers, defaults, sequences, policies), and the
+views and foreign keys that referred to the original.
 
---append adds the rows to an existing table; with --as TABLE that is the current one. Rows that it still has are left
-out, its triggers and rules do not fire, and its constraints are checked. If a different row has the key of a rescued
-row, nothing is written unless you add --skip-conflicts. A table that has rows and no unique key needs
---allow-duplicates, and then gets all rescued rows, also those that it still has.`,
-		Example: `  everpage rescue --table orders --time '10 minutes ago' --into 'postgresql://postgres@db.example/shop'
-  everpage rescue --table orders --xid 4711 --before --into 'postgresql://postgres@db.example/shop' --as orders --append
+--append adds the rows to an existing table; use --as TABLE for the original one. Rows that the
+table still has are skipped. Its triggers and rules do not fire, but its constraints are checked. If
+a different row has the key of a rescued row, nothing is written unless you specify
+--skip-conflicts. A non-empty table without a unique key requires --allow-duplicates, and then
+receives all rescued rows, including those that it still has.`,
+		Example: `  # Create orders_rescued next to the current table
+  everpage rescue --table orders --time '10 minutes ago' --into 'host=db.example dbname=shop'
+
+  # Put back the rows that transaction 4711 deleted
+  everpage rescue --table orders --xid 4711 --before --into 'host=db.example dbname=shop' \
+    --as orders --append
+
+  # Write a script
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql
   everpage rescue --database shop --table orders --time 'yesterday 14:00' --inserts --file -`,
 		Args: cobra.NoArgs,
@@ -66,13 +75,13 @@ row, nothing is written unless you add --skip-conflicts. A table that has rows a
 	}
 	f := c.Flags()
 	r.at.allFlags(f)
-	f.StringVar(&r.Table, "table", "", "`name` of the table: shop.public.orders, or less if that is enough")
-	f.StringVar(&r.database, "database", "", "`name` of its database, if several have such a table")
-	f.StringVar(&r.file, "file", "", "write a script for psql to this `file`; - is the standard output")
-	f.BoolVar(&r.inserts, "inserts", false, "with --file: an INSERT for each row, instead of COPY")
-	f.StringVar(&r.into, "into", "", "`conninfo` of the database that gets the table")
-	f.StringVar(&r.As, "as", "", "`name` of the table that gets the rows, in the original's schema (default TABLE_rescued)")
-	f.BoolVar(&r.Append, "append", false, "with --into: add the missing rows to a table that exists")
+	f.StringVar(&r.Table, "table", "", "`name` of the table, such as shop.public.orders; database and schema are optional if it is unambiguous")
+	f.StringVar(&r.database, "database", "", "`name` of the table's database, if several databases have such a table")
+	f.StringVar(&r.file, "file", "", "write a script for psql to this `file` (-: standard output)")
+	f.BoolVar(&r.inserts, "inserts", false, "with --file: write an INSERT for each row instead of COPY")
+	f.StringVar(&r.into, "into", "", "`conninfo` of the destination database")
+	f.StringVar(&r.As, "as", "", "`name` of the destination table, in the schema of the original (default: TABLE_rescued)")
+	f.BoolVar(&r.Append, "append", false, "with --into: add the missing rows to an existing table")
 	f.BoolVar(&r.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
 	f.BoolVar(&r.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, instead of failing")
 	r.on.flags(f)
@@ -84,7 +93,7 @@ func (r *rescueFlags) check() error {
 	case r.Table == "":
 		return errors.New("--table is required")
 	case (r.file == "") == (r.into == ""):
-		return errors.New("name one destination: a script with --file, or a database with --into")
+		return errors.New("specify exactly one destination: a script with --file, or a database with --into")
 	case r.Append && r.into == "":
 		return errors.New("--append requires --into")
 	case r.inserts && r.file == "":
@@ -189,15 +198,15 @@ func writeNewFile(name string, write func(io.Writer) error) error {
 }
 
 func printRescued(w io.Writer, v rescued, appended bool) error {
-	fmt.Fprintf(w, "%d rows of %s as of %s are in %s\n", v.Rows, v.Table, v.LSN, v.As)
+	fmt.Fprintf(w, "rescued %d rows of %s as of %s into %s\n", v.Rows, v.Table, v.LSN, v.As)
 	if v.Present > 0 {
-		fmt.Fprintf(w, "%d more rows were there already\n", v.Present)
+		fmt.Fprintf(w, "%d more rows were already present\n", v.Present)
 	}
 	if v.Skipped > 0 {
-		fmt.Fprintf(w, "%d rows were skipped: different rows have their keys now\n", v.Skipped)
+		fmt.Fprintf(w, "%d rows were skipped: their keys now belong to different rows\n", v.Skipped)
 	}
 	if v.LargeObjects > 0 {
-		fmt.Fprintf(w, "the rows refer to %d large objects, which are created where the target lacks them\n", v.LargeObjects)
+		fmt.Fprintf(w, "the rows refer to %d large objects, which are created if the destination lacks them\n", v.LargeObjects)
 	}
 	list := func(prefix string, lines []string) {
 		for _, line := range lines {
@@ -206,8 +215,8 @@ func printRescued(w io.Writer, v rescued, appended bool) error {
 	}
 	list("note:", v.Notes)
 	if !appended { // an existing table has a definition of its own
-		list("it needs", v.Needs)
-		list("it lacks", v.Lacks)
+		list("the copy requires", v.Needs)
+		list("the copy lacks", v.Lacks)
 		list("the original was used by", v.UsedBy)
 	}
 	return nil
@@ -234,7 +243,7 @@ func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Posi
 		return "", "", err
 	}
 	if which.name.Relation == "" {
-		return "", "", usageError{fmt.Errorf("--table %s is a file: want a name, as in psql", table)}
+		return "", "", usageError{fmt.Errorf("--table %s is a file path; specify a table name, as in psql", table)}
 	}
 	if which.name.Database == "" && !strings.ContainsFunc(table, func(c rune) bool { return c >= utf8.RuneSelf }) {
 		ctx, cancel := context.WithTimeout(ctx, g.timeout)

@@ -25,27 +25,35 @@ func newRestore(g *globals) *cobra.Command {
 	var workers int
 	c := &cobra.Command{
 		Use:   "restore DIR [--lsn L | --time T | --xid X | --name N]",
-		Short: "Write a data directory as of any moment, for a stock PostgreSQL",
-		Long: `Write a data directory as of any moment. A stock PostgreSQL of the same major starts on it at once, without recovery.
-Transactions that were open at that moment count as rolled back. Prepared transactions are there, and can be committed.
+		Short: "Write a data directory as of any point in time",
+		Long: `Write a data directory as of a recovery target, by default the latest readable LSN. An unmodified
+PostgreSQL of the same major version starts on it immediately, without recovery. Transactions that
+were in progress at the target count as rolled back. Prepared transactions are preserved and can be
+committed.
 
-Without a target the newest readable LSN is restored. DIR must be absent or empty. pg_control is written last, so no server starts on half of a copy.
-Tablespaces go to DIR.tablespaces/OID unless --tablespace-mapping names another place. With /mnt/fast=/mnt/fast one goes back to where the primary had it, if that is empty
-now.
+DIR must be empty or not exist. pg_control is written last, so a server cannot start on an
+incomplete copy. Tablespaces are written to DIR.tablespaces/OID unless --tablespace-mapping
+specifies another location. A mapping such as /mnt/fast=/mnt/fast restores a tablespace to its
+original location, which must be empty.
 
-The copy has the source's settings of that moment, but does not act on other servers by itself. It listens on localhost only.
-Its archiving, standbys, subscriptions and the background jobs of extensions such as pg_cron are switched off in
-postgresql.auto.conf, and DROP SUBSCRIPTION cannot reach a publisher. Each difference is printed, with the command that undoes it.
+The copy has the primary's settings as of the target, but does not act on other servers by itself.
+It listens on localhost only. Archiving, standbys, subscriptions and the background jobs of
+extensions such as pg_cron are disabled in postgresql.auto.conf, and DROP SUBSCRIPTION cannot reach
+a publisher. Each difference is printed, with the command that reverts it.
 
-With --in-place the copy keeps all settings, since it is to replace the primary. Stop the primary and start the copy at its address. The cluster then follows
-the copy at once, without a new base backup. What the primary did after the target stays readable on its old branch (see everpage info). The target is kept for 7 days,
-whatever the retention is, or until the cluster follows the copy.
+With --in-place the copy is meant to replace the primary, and keeps all settings. Stop the primary
+and start the copy at its address. The cluster then streams from the copy immediately, without a new
+base backup. Changes that the old primary made after the target remain readable on the old branch
+(see "everpage info"). Regardless of the retention policy, the target is retained for 7 days, or
+until the cluster streams from the copy.
 
-With --standby the directory is that of a new standby of the primary, which hears nothing of it until the standby starts to stream. It begins at the last checkpoint.
-Its WAL comes from the primary that --primary names, and from Everpage. If the WAL since that checkpoint has been removed,
-nothing is written: run CHECKPOINT on the primary first.
+With --standby the directory is a new standby, starting at the last checkpoint. The primary is not
+involved until the standby starts streaming. The standby receives WAL from the server that --primary
+specifies, and from Everpage. If the WAL since that checkpoint has been removed, nothing is written;
+run CHECKPOINT on the primary first.
 
-PostgreSQL does not run as root. If root restores, the files belong to the owner of DIR, or of the directory that DIR is made in.`,
+PostgreSQL does not run as root. If root runs this command, the files are assigned to the owner of
+DIR, or of the directory in which DIR is created.`,
 		Example: `  everpage restore /srv/before-the-accident --time '2026-03-01 12:00:00+00'
   everpage restore /srv/before-the-delete --xid 4711 --before
   everpage restore /srv/postgres-new --time '10 minutes ago' --in-place
@@ -62,20 +70,22 @@ PostgreSQL does not run as root. If root restores, the files belong to the owner
 			r := restore{g: g, client: client, at: &at, dir: args[0], mappings: mappings, allowMissing: allowMissing, scan: scan, inPlace: inPlace, standby: standby, primary: primary, workers: workers}
 			if target, err := at.target(); err != nil {
 				return err
-			} else if (standby && (inPlace || target != pageapi.Target{})) || (primary != "" && !standby) {
-				return usageError{errors.New("--standby begins at the last checkpoint: it takes --primary, but no target and no --in-place")}
+			} else if standby && (inPlace || target != pageapi.Target{}) {
+				return usageError{errors.New("--standby cannot be used with a recovery target or --in-place: a standby starts at the last checkpoint")}
+			} else if primary != "" && !standby {
+				return usageError{errors.New("--primary requires --standby")}
 			}
 			return r.run(ctx, cmd.OutOrStdout())
 		},
 	}
 	at.allFlags(c.Flags())
-	c.Flags().StringArrayVarP(&mappings, "tablespace-mapping", "T", nil, "`OLD=NEW`: put the tablespace that the primary has in OLD into NEW; may be repeated")
-	c.Flags().BoolVar(&allowMissing, "allow-missing", false, "leave out damaged indexes, marked invalid, and exit with 1 (without it nothing is written then)")
-	c.Flags().BoolVar(&inPlace, "in-place", false, "the copy is to take the primary's place: keep its addresses, archiving and standbys")
+	c.Flags().StringArrayVarP(&mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")
+	c.Flags().BoolVar(&allowMissing, "allow-missing", false, "omit damaged indexes, mark them invalid and exit with code 1, instead of writing nothing")
+	c.Flags().BoolVar(&inPlace, "in-place", false, "write a replacement for the primary: keep its addresses, archiving and standbys")
 	c.Flags().BoolVar(&standby, "standby", false, "write a new standby of the primary, without a base backup")
-	c.Flags().StringVar(&primary, "primary", "", "with --standby: `conninfo` by which the standby streams from the primary")
-	c.Flags().BoolVar(&scan, "scan", false, "read all pages first, so that relations that can't be read are named before anything is written")
-	c.Flags().IntVar(&workers, "jobs", 4, "`workers` that fetch large files at a time; as many again fetch small ones")
+	c.Flags().StringVar(&primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
+	c.Flags().BoolVar(&scan, "scan", false, "read all pages first, to report unreadable relations before anything is written")
+	c.Flags().IntVar(&workers, "jobs", 4, "`number` of large files to fetch in parallel; the same number of workers fetch small files")
 	return c
 }
 
@@ -159,7 +169,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 		defer cancel()
 		if err := r.client.CheckStandbyWAL(short, pageapi.Position{LSN: tree.At}); pageapi.CodeOf(err) == pageapi.OutOfWindow {
 			// Without pg_control no server starts on it.
-			return errors.Join(fmt.Errorf("%s is incomplete, remove it: %w", dir, err), os.Remove(filepath.Join(dir, datadir.ControlPath)))
+			return errors.Join(fmt.Errorf("%s is incomplete and must be removed: %w", dir, err), os.Remove(filepath.Join(dir, datadir.ControlPath)))
 		}
 	}
 	v := restored{
@@ -180,7 +190,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	if n := len(v.Missing); n > 0 {
-		return fmt.Errorf("%d damaged indexes were left out and marked invalid: REINDEX them", n)
+		return fmt.Errorf("%d damaged indexes were omitted and marked invalid; rebuild them with REINDEX", n)
 	}
 	return nil
 }
@@ -195,7 +205,7 @@ func (r *restore) scanAll(ctx context.Context, src *pageapi.Snapshot) error {
 func printRestored(w io.Writer, v restored) error {
 	fmt.Fprintf(w, "restored PostgreSQL %d at %s to %s: %d files, %s in %.1f s, timeline %d\n", v.Major, v.LSN, v.Dir, v.Files, values.Size(v.Bytes), v.Seconds, v.Timeline)
 	if v.Last != nil {
-		fmt.Fprintf(w, "the last %s in it is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
+		fmt.Fprintf(w, "the last %s included is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
 	}
 	if v.Note != "" {
 		fmt.Fprintln(w, "note:", v.Note)
@@ -204,7 +214,7 @@ func printRestored(w io.Writer, v restored) error {
 		fmt.Fprintln(w, "note:", n)
 	}
 	for _, m := range v.Missing {
-		fmt.Fprintln(w, "left out:", m)
+		fmt.Fprintln(w, "omitted:", m)
 	}
 	_, err := fmt.Fprintf(w, "start it with: %s\n", v.StartWith)
 	return err

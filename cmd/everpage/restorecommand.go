@@ -41,7 +41,7 @@ func checkRestoreCommand(ctx context.Context, g *globals, dir string) error {
 		test := exec.CommandContext(ctx, "/bin/sh", "-c", `test "$1" "$2"`, "sh", need.test, need.path)
 		test.Dir, test.SysProcAttr = "/", &syscall.SysProcAttr{Credential: as}
 		if failed, ok := errors.AsType[*exec.ExitError](test.Run()); ok && failed.ExitCode() == 1 {
-			return fmt.Errorf("user %s, who will own the standby, cannot %s %s, which its restore_command needs: grant that, or use a copy that the user can %[2]s", name, need.verb, need.path)
+			return fmt.Errorf("user %s, who will own the standby, cannot %s %s, which its restore_command needs; grant that permission, or use a copy that the user can %[2]s", name, need.verb, need.path)
 		}
 	}
 	return nil

@@ -53,7 +53,7 @@ func ownerNote(t *datadir.Tree, dir string, o owner) []string {
 		if u, err := user.LookupId(name); err == nil {
 			name = u.Username
 		}
-		return []string{"all files belong to " + name + ", as " + o.as + " does: start the server as that user"}
+		return []string{"all files belong to " + name + ", the owner of " + o.as + "; start the server as that user"}
 	}
 	paths := []string{shellQuote(dir)}
 	for _, e := range t.Entries() {
@@ -61,7 +61,7 @@ func ownerNote(t *datadir.Tree, dir string, o owner) []string {
 			paths = append(paths, shellQuote(e.Link))
 		}
 	}
-	return []string{fmt.Sprintf("all files belong to root, whom PostgreSQL refuses: chown -R postgres: %s, and start the server as that user", strings.Join(paths, " "))}
+	return []string{fmt.Sprintf("all files belong to root, but PostgreSQL does not run as root; start the server as postgres after running: chown -R postgres: %s", strings.Join(paths, " "))}
 }
 
 // shellQuote makes a path one word of a shell.

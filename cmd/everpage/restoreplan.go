@@ -96,7 +96,7 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 	}
 	if standby.Overflowed {
 		fmt.Fprintln(os.Stderr, "warning: a transaction with more than 64 subtransactions was open at the last checkpoint. "+
-			"The standby accepts connections only after it has ended on the primary; a CHECKPOINT then shortens the wait")
+			"The standby accepts connections only after that transaction has ended on the primary; run CHECKPOINT then to shorten the wait")
 	}
 	// The standby must reach the cluster even when the node that this command was given is down.
 	servers := strings.FieldsFunc(g.server, func(r rune) bool { return r == ',' })

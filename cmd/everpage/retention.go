@@ -16,10 +16,22 @@ import (
 )
 
 func newRetention(g *globals) *cobra.Command {
-	cmd := &cobra.Command{Use: "retention", Short: "Set and show how long history is kept"}
+	cmd := &cobra.Command{
+		Use:   "retention",
+		Short: "Set and show how long history is kept",
+		Long: `Set and show the retention policy, which determines how long history is kept. Garbage collection
+deletes older history. A new cluster keeps all history.`,
+		Example: `  everpage retention set 7d
+  everpage retention show`,
+	}
 	show := &cobra.Command{
-		Use: "show", Short: "Show how long history is kept, where it begins, and what keeps it longer", Args: cobra.NoArgs,
-		Example: "  everpage retention show -o json",
+		Use:   "show",
+		Short: "Show the retention policy and the horizon of each branch",
+		Long: `Show the retention policy and, for each branch, the oldest readable LSN, the planned horizon, the
+horizon that the policy would allow, the number of leases, and what holds the horizon back.`,
+		Example: `  everpage retention show
+  everpage retention show -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
 				resp, err := service.Retention(ctx, &pb.RetentionRequest{})
@@ -37,16 +49,18 @@ func newRetention(g *globals) *cobra.Command {
 func newEndLease(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "end-lease NUMBER",
-		Short: "End a lease, so that what it keeps can go",
-		Long: `End a lease that everpage status lists. Only its owner or an admin may do that.
+		Short: "Release a lease, so that its history can be deleted",
+		Long: `Release a lease, so that garbage collection can delete the history that it retains.
+"everpage status" lists the leases. Only the owner of a lease or an admin can release it.
 
-This is for clones whose machine is gone. A clone that still runs can lose the pages that it has not fetched.`,
+Use this for a clone whose machine no longer exists. A clone that is still running can lose the
+pages that it has not fetched yet.`,
 		Example: "  everpage retention end-lease 12",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := strconv.ParseUint(args[0], 10, 64)
 			if err != nil || id == 0 {
-				return usageError{fmt.Errorf("%q is not the number of a lease: everpage status lists them", args[0])}
+				return usageError{fmt.Errorf(`invalid lease %q: specify a lease number, as shown by "everpage status"`, args[0])}
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				_, err := c.Lease(ctx, pageapi.Lease{ID: id}, 0)
@@ -96,7 +110,7 @@ func printRetention(g *globals, out io.Writer, r *pb.RetentionResponse) error {
 		if len(v.Branches) == 0 {
 			return nil
 		}
-		rows := [][]string{{"BRANCH", "BEGINS", "PLANNED", "COULD BEGIN", "LEASES", "HELD BY"}}
+		rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POLICY HORIZON", "LEASES", "HELD BY"}}
 		for _, b := range v.Branches {
 			rows = append(rows, []string{strconv.Itoa(int(b.Branch)), b.Oldest.String(), b.Planned.String(), b.Target.String(), strconv.Itoa(int(b.Leases)), b.HeldBy})
 		}

@@ -23,17 +23,22 @@ func newRetentionSet(g *globals) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
 		Use:   "set DURATION|BYTES|forever",
-		Short: "Keep history for a time, or for so many bytes of WAL",
-		Long: `Keep history for a time, or for so many bytes of WAL. Reads of older history fail (exit code 4), and the nodes and the object store remove it. History is kept for longer
-while a restore, a standby clone or a branch needs it, or while the object store does not have it yet. Other clones keep only their own moment.
+		Short: "Set how much history is kept, by time or by WAL size",
+		Long: `Keep history for a period of time, for an amount of WAL, or forever (the default of a new cluster).
+Older history is deleted from the nodes and the object store, and reading it fails with exit code 4.
 
-A month is 30 days, and a year 365. 1m is one minute. 1M is refused: write 1min, '1 month' or 1MB.
+History is kept longer while a restore, a standby clone or a branch needs it, or until it has been
+uploaded to the object store. Other clones retain only the page versions at their own LSN.
 
-Before a shorter retention deletes anything, the command names the span of time that goes. If its input and output are both terminals it also asks, unless --yes is given.
+A month is 30 days and a year is 365 days. 1m is one minute. 1M is ambiguous and is rejected: write
+1min, '1 month' or 1MB.
 
-Retention applies to the history that is followed, or was followed last, with all its branches. Older histories stay whole until everpage history drop deletes them.
+If the new policy deletes history, the command first prints the affected period. When its input and
+output are both terminals, it also asks for confirmation, unless --yes is specified. A change takes
+effect immediately. History that was about to be deleted is kept if the new policy covers it.
 
-A new cluster keeps everything (forever). A change takes effect at once. History that was about to be removed stays if the new retention keeps it.`,
+The policy applies to all branches of the history of the attached primary, or of the one attached
+last. Older histories are kept in full until "everpage history drop" deletes them.`,
 		Example: `  everpage retention set 7d
   everpage retention set '1 month' --yes
   everpage retention set 100GB
@@ -62,7 +67,7 @@ A new cluster keeps everything (forever). A change takes effect at once. History
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 					text := "retention is " + retentionText(req.Seconds, req.WalBytes)
 					if v.Oldest != 0 {
-						text += "; the history of main will begin at " + v.Oldest.String()
+						text += "; the history of main will start at " + v.Oldest.String()
 					}
 					_, err := fmt.Fprintln(w, text)
 					return err
@@ -70,7 +75,7 @@ A new cluster keeps everything (forever). A change takes effect at once. History
 			})
 		},
 	}
-	c.Flags().BoolVar(&yes, "yes", false, "do not ask before history is deleted")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation before history is deleted")
 	return c
 }
 
@@ -92,7 +97,7 @@ func announceLoss(cmd *cobra.Command, g *globals, req *pb.SetRetentionRequest, a
 	var notice string
 	switch {
 	case err != nil: // a cluster in trouble may need a shorter retention most
-		notice = fmt.Sprintf("All history but the last %s will be deleted. Its span of time is not known: %v", retentionInWords(req), err)
+		notice = fmt.Sprintf("All history but the last %s will be deleted. The affected period could not be determined: %v", retentionInWords(req), err)
 	case loss == nil:
 		return nil, nil
 	default:
@@ -149,7 +154,7 @@ func parseRetention(text string) (*pb.SetRetentionRequest, error) {
 	case errors.Is(err, values.ErrAmbiguousUnit):
 		return nil, fmt.Errorf("invalid retention %q: %w", text, err)
 	}
-	const forms = "use a time of up to 100 years such as 7d or '1 month', a size of WAL such as 100GB, or forever"
+	const forms = "use a duration of up to 100 years such as 7d or '1 month', an amount of WAL such as 100GB, or forever"
 	if _, err := strconv.ParseInt(text, 0, 64); err == nil || strings.Trim(text, "0123456789") == "" {
 		return nil, fmt.Errorf("invalid retention %q: it has no unit; %s", text, forms)
 	}

@@ -45,23 +45,23 @@ type sqlFlags struct {
 // commonFlags are those that everpage sql and serve --sql spell alike.
 func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
 	s.cloneFlags.flags(f)
-	f.StringVar(&s.hba, "hba", "", "`file` in the format of pg_hba.conf that decides who may connect, read at each login (default: the primary's pg_hba.conf)")
-	f.IntVar(&s.maxServers, "max-servers", clone.DefaultMaxServers, "how many clones may run for sessions at once; one role can keep half of them busy")
+	f.StringVar(&s.hba, "hba", "", "`file` in pg_hba.conf format that controls who may connect, read at each login (default: the primary's pg_hba.conf)")
+	f.IntVar(&s.maxServers, "max-servers", clone.DefaultMaxServers, "maximum `number` of clones running for sessions at once; one role can use at most half of them")
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
 	s.commonFlags(f)
-	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the certificate for clients (default: one that is made at each start)")
-	f.StringVar(&s.key, "tls-key", "", "PEM `file` with its key (default that of --tls-cert)")
-	f.StringVar(&s.nodeCert, "node-cert", "", "`file` with the certificate to show to nodes (default that of --tls-cert, if it has its key). A node on this machine wants none")
+	f.StringVar(&s.cert, "tls-cert", "", "PEM `file` with the server certificate presented to clients (default: a self-signed one, generated at each start)")
+	f.StringVar(&s.key, "tls-key", "", "PEM `file` with the private key (default: the file of --tls-cert)")
+	f.StringVar(&s.nodeCert, "node-cert", "", "`file` with the client certificate presented to nodes; not needed for a node on this machine (default: the file of --tls-cert, if it contains the key)")
 }
 
 // serveFlags are the same flags for serve, where --tls-cert is the node's.
 func (s *sqlFlags) serveFlags(serve *pflag.FlagSet) {
 	f := pflag.NewFlagSet("sql", pflag.ContinueOnError)
 	s.commonFlags(f)
-	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the certificate for clients (default: the node's own)")
-	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with its key (default that of --sql-tls-cert)")
+	f.StringVar(&s.cert, "sql-tls-cert", "", "PEM `file` with the server certificate presented to clients (default: the node's certificate)")
+	f.StringVar(&s.key, "sql-tls-key", "", "PEM `file` with the private key (default: the file of --sql-tls-cert)")
 	f.VisitAll(func(flag *pflag.Flag) { flag.Usage = "with --sql: " + flag.Usage })
 	serve.AddFlagSet(f)
 }
@@ -85,27 +85,33 @@ func newSQL(g *globals) *cobra.Command {
 	var address string
 	c := &cobra.Command{
 		Use:   "sql",
-		Short: "Let ordinary PostgreSQL clients connect to any moment",
-		Long: `Let ordinary PostgreSQL clients connect to any moment. The name of the database has the moment behind an @:
+		Short: "Let PostgreSQL clients connect to any point in time",
+		Long: `Run the SQL endpoint, through which ordinary PostgreSQL clients connect to any point in time. Append
+@ and a target to the database name, or set everpage.at:
 
   psql "host=127.0.0.1 port=5433 user=app dbname='shop@yesterday 14:00'"
   psql postgresql://app@127.0.0.1:5433/shop@10min_ago
   psql "host=127.0.0.1 port=5433 user=app dbname=shop options='-c everpage.at=0/16B3740'"
 
-A moment is a time, an LSN, the name of a restore point, or before-xid-4711. Blanks may be written as underscores. Times without a zone are in the client's TimeZone, or else
-in the primary's.
+A target is a time, an LSN, the name of a restore point, or before-xid-4711. Spaces can be written
+as underscores. A time without a zone is read in the client's TimeZone, or else in the primary's.
 
-pg_basebackup takes a data directory as of a moment, if the role may replicate:
+A role with the REPLICATION attribute can take a base backup as of a target:
 
-  pg_basebackup -D /srv/copy -d "host=127.0.0.1 port=5433 user=replicator options='-c everpage.at=before-deploy'"
+  pg_basebackup -D /srv/copy \
+    -d "host=127.0.0.1 port=5433 user=replicator options='-c everpage.at=before-deploy'"
 
-A role gets only what it had at the moment and still has today: by pg_hba.conf, attributes, memberships, connection limits, and
-by ownership, privileges and row security on what still exists. A session ends when its role loses a right. Clients log in with the
-password that their role has now, even where pg_hba.conf says trust. Lines with other methods (cert, ldap, gss) refuse.
---hba names rules to use instead of the primary's.
+A role has only the access that it had at the target and still has now. This covers pg_hba.conf,
+role attributes, memberships and connection limits, and the ownership, privileges and row security
+of objects that still exist. A session is terminated when its role loses a privilege.
 
-The first client at a moment has a clone made, which takes about a second. Others share it until somebody writes to it.
-It is deleted five minutes after the last client has left, or a day after if something was written.`,
+Clients authenticate with the current password of their role, even where pg_hba.conf specifies
+trust. Entries with other methods (cert, ldap, gss) reject the connection. --hba specifies rules to
+use instead of the primary's.
+
+The first connection to a target creates a clone, which takes about a second. Later connections
+share that clone until a session writes to it. The clone is deleted five minutes after its last
+connection, or 24 hours after it if the clone was written to.`,
 		Example: `  everpage sql
   everpage sql --listen 10.0.0.5:5433 --tls-cert server.crt --tls-key server.key
   everpage sql --hba /etc/everpage/sql_hba.conf
@@ -118,7 +124,7 @@ It is deleted five minutes after the last client has left, or a day after if som
 			return s.serve(cmd.Context(), g, address)
 		},
 	}
-	c.Flags().StringVar(&address, "listen", "127.0.0.1:5433", "`host:port` for clients")
+	c.Flags().StringVar(&address, "listen", "127.0.0.1:5433", "`host:port` on which to accept clients")
 	s.flags(c.Flags())
 	return c
 }
@@ -219,7 +225,7 @@ func (s *sqlFlags) showing(own *tls.Certificate) func(*tls.ClientHelloInfo) (*tl
 func (s *sqlFlags) certificate() (tls.Certificate, error) {
 	if s.cert != "" || s.key != "" {
 		if s.cert == "" {
-			return tls.Certificate{}, errors.New("--tls-key needs --tls-cert")
+			return tls.Certificate{}, errors.New("--tls-key requires --tls-cert")
 		}
 		cert, err := os.ReadFile(s.cert)
 		if err != nil {

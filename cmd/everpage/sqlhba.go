@@ -45,7 +45,7 @@ func (h *hbaSource) rules(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, e
 	rules, err := hba.FromCluster(&state.Cluster)
 	known := state.Cluster.FilesKnown
 	readable := known == datadir.AllFilesKnown || known == datadir.LastFilesKnown
-	const advice = "; let the role that follows the primary read its files, or name rules with --hba FILE"
+	const advice = "; allow the replication role to read the primary's files, or specify rules with --hba FILE"
 	switch {
 	case !today && (!readable || err != nil): // the rules that were in force then are not known
 		return nil, nil
@@ -56,8 +56,8 @@ func (h *hbaSource) rules(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, e
 	case err != nil:
 		return nil, h.unusable("the primary's pg_hba.conf", err)
 	case known == datadir.LastFilesKnown:
-		h.warn("the primary cannot be asked for its current pg_hba.conf, so the last known version applies; " +
-			"see the node's log for the cause, or name rules with --hba FILE")
+		h.warn("could not fetch the current pg_hba.conf from the primary, so the last known version applies; " +
+			"see the node's log for the cause, or specify rules with --hba FILE")
 	case !readable:
 		h.warn("the primary's current pg_hba.conf is not known, so the last known version applies" + advice)
 	case len(rules.Missing()) > 0:
@@ -74,7 +74,7 @@ func (h *hbaSource) unusable(what string, err error) error {
 		h.warn("")
 		return nil
 	}
-	h.warn(fmt.Sprintf("%s is invalid, so all clients are refused: %v; correct it, or name other rules with --hba FILE", what, err))
+	h.warn(fmt.Sprintf("%s is invalid, so all clients are refused: %v; correct it, or specify other rules with --hba FILE", what, err))
 	return &hba.Refusal{Message: what + " is invalid; the log of everpage sql has the cause", Undecided: true}
 }
 
@@ -93,6 +93,6 @@ func (h *hbaSource) announce(ctx context.Context) {
 	defer cancel()
 	_, err := h.rules(ctx, sqlproxy.Moment{})
 	if _, logged := errors.AsType[*hba.Refusal](err); err != nil && !logged {
-		h.warn(fmt.Sprintf("the primary's pg_hba.conf is not known yet (%v); it is read at each login, unless --hba FILE names other rules", err))
+		h.warn(fmt.Sprintf("the primary's pg_hba.conf is not known yet (%v); it is read at each login, unless --hba FILE specifies other rules", err))
 	}
 }

@@ -26,7 +26,7 @@ func momentOf(ctx context.Context, client *pageapi.Client, text, zone string) (s
 	}
 	pos, r, err := at.find(ctx, client)
 	if err != nil {
-		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: momentHelp + " everpage info shows which can be reached."}
+		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: targetHint + ` Run "everpage info" to see the recoverable range.`}
 	}
 	m := sqlproxy.Moment{Branch: pos.Branch, LSN: pos.LSN, Note: r.Note}
 	if at.reading.warning != "" {
@@ -48,5 +48,5 @@ func needZone(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: set TimeZone to a name such as Europe/Berlin, or give the time with its zone", err)
+	return fmt.Errorf("%w: set TimeZone to a name such as Europe/Berlin, or specify the time with its zone", err)
 }

@@ -18,10 +18,15 @@ import (
 func newStatus(g *globals) *cobra.Command {
 	var watch bool
 	c := &cobra.Command{
-		Use:     "status",
-		Short:   "Show the nodes, the primary that they follow, and how far they are behind",
-		Example: "  everpage status --watch",
-		Args:    cobra.NoArgs,
+		Use:   "status",
+		Short: "Show the nodes, the attached primary and the replication lag",
+		Long: `Show the nodes and their resource usage, the attached primary, the progress of the initial import,
+how far WAL ingest lags behind the primary, the active leases, and any warnings.
+
+For the recoverable range, use "everpage info". To diagnose a problem, use "everpage doctor".`,
+		Example: `  everpage status
+  everpage status --watch`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, err := g.client()
 			if err != nil {
@@ -48,7 +53,7 @@ func newStatus(g *globals) *cobra.Command {
 			}
 		},
 	}
-	c.Flags().BoolVar(&watch, "watch", false, "again every second, until Ctrl-C")
+	c.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
 	return c
 }
 
@@ -100,7 +105,7 @@ func leaseKeeps(moment bool) string {
 	if moment {
 		return "one version of each page"
 	}
-	return "all history since"
+	return "all later history"
 }
 
 func leaseText(l leaseView) string {
@@ -153,7 +158,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 }
 
 func printStatus(w io.Writer, st *pb.StatusResponse) error {
-	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UP", "PAGE STORE", "WAL", "DISK FREE", "MEMORY"}}
+	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UPTIME", "PAGE STORE", "WAL", "DISK FREE", "MEMORY"}}
 	for _, n := range st.Nodes {
 		rows = append(rows, []string{n.Name, n.Address, n.Version, (time.Duration(n.UptimeSeconds) * time.Second).String(), values.Size(n.StoreBytes), values.Size(n.SpoolBytes),
 			values.Size(n.DiskFreeBytes), values.Size(n.RssBytes)})
@@ -178,6 +183,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 		}
 	}
 	add("", f.Message)
+	if f.State == "detached" {
+		add("hint", `run "everpage attach CONNINFO" to attach a primary`)
+	}
 	add("primary", f.Primary)
 	if f.Major != 0 {
 		add("server", fmt.Sprintf("PostgreSQL %d, system identifier %d, timeline %d", f.Major, f.SystemIdentifier, f.Timeline))
@@ -214,10 +222,10 @@ func budgetText(b *pb.DiskBudget) string {
 	if b.GetBytes() == 0 {
 		return ""
 	}
-	text := fmt.Sprintf("takes %s of its disk budget of %s; %d chunks are read from the object store; since the start %d were evicted and %d were fetched again",
+	text := fmt.Sprintf("uses %s of its disk budget of %s; %d chunks are read from the object store; since startup, %d were evicted and %d downloaded again",
 		values.Size(b.UsedBytes), values.Size(b.Bytes), b.EvictedChunks, b.Evictions, b.Fills)
 	if b.Error != "" {
-		text += "; it is not kept: " + b.Error
+		text += "; cannot stay within the budget: " + b.Error
 	}
 	return text
 }
@@ -227,11 +235,11 @@ func collectingText(c *pb.Collecting) string {
 	at := pg.LSN(c.GetHorizonLsn())
 	switch {
 	case c.GetError() != "":
-		return "can't collect what lies below the horizon: " + c.Error
+		return "could not run garbage collection: " + c.Error
 	case c.GetRunning():
-		return fmt.Sprintf("collects branch %d below %s: %s looked at, %s gone", c.Branch, at, values.Size(c.SeenBytes), values.Size(c.GoneBytes))
+		return fmt.Sprintf("is running garbage collection on branch %d below %s: %s scanned, %s removed", c.Branch, at, values.Size(c.SeenBytes), values.Size(c.GoneBytes))
 	case c.GetPasses() > 0:
-		return fmt.Sprintf("has collected below %s: %s gone, %s in %d passes since it started", at, values.Size(c.GoneBytes), values.Size(c.TotalGoneBytes), c.Passes)
+		return fmt.Sprintf("completed garbage collection below %s: %s removed, %s in %d passes since startup", at, values.Size(c.GoneBytes), values.Size(c.TotalGoneBytes), c.Passes)
 	}
 	return ""
 }

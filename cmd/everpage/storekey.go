@@ -13,7 +13,14 @@ import (
 )
 
 func newStore(g *globals) *cobra.Command {
-	cmd := &cobra.Command{Use: "store", Short: "Make keys for the object store, and confirm that there is a copy of them"}
+	cmd := &cobra.Command{
+		Use:   "store",
+		Short: "Manage the encryption keys of the object store",
+		Long: `Create the keys that encrypt the object store, and confirm that a copy of them exists. Nodes read
+the keys from the file given to "everpage serve --store-key-file".`,
+		Example: `  everpage store new-key /etc/everpage/store.keys
+  everpage store confirm-copy /mnt/safe/store.keys`,
+	}
 	cmd.AddCommand(newStoreKey(), newConfirmCopy(g))
 	return cmd
 }
@@ -21,10 +28,12 @@ func newStore(g *globals) *cobra.Command {
 func newConfirmCopy(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "confirm-copy FILE",
-		Short: "Show that there is a copy of the object store's keys",
-		Long: `Show a node that a copy of its --store-key-file exists. Run this where the copy is. The file is read here, and only its fingerprint is sent.
+		Short: "Confirm that a copy of the encryption keys exists",
+		Long: `Confirm to a node that a copy of its --store-key-file exists. Run this command where the copy is.
+The file is read locally, and only its fingerprint is sent.
 
-Without the keys nobody can read the backup. "everpage doctor" complains until a copy was confirmed, and again when the keys have changed.`,
+The backup cannot be read without the keys. "everpage doctor" reports a problem until a copy has
+been confirmed, and again whenever the keys change.`,
 		Example: `  everpage store confirm-copy /mnt/safe/store.keys
   everpage store confirm-copy store.keys --server 10.0.0.5:5430 --tls-cert admin.pem`,
 		Args: cobra.ExactArgs(1),
@@ -51,13 +60,15 @@ func newStoreKey() *cobra.Command {
 	var name string
 	c := &cobra.Command{
 		Use:   "new-key FILE",
-		Short: "Make a key that encrypts the object store",
-		Long: `Make a key for "everpage serve --store-key-file", and write it to the end of a file, which is created if it is absent.
+		Short: "Generate an encryption key for the object store",
+		Long: `Generate a key for "everpage serve --store-key-file" and append it to FILE. The file is created if
+it does not exist. Install it on every node.
 
-Each line of the file is a key: its name, and 32 bytes in base64 or hex. The first key encrypts, and all of them decrypt. A first line "plain" means that nothing is
-encrypted yet. The file belongs on every node.
+Each line of the file is one key: a name, and 32 bytes in base64 or hex. The first key is used to
+encrypt, and all keys are used to decrypt. If the first line is "plain", nothing is encrypted yet.
 
-Keep a copy elsewhere. Without the key nobody can read the backup, and nobody can make it again.`,
+Keep a copy of the file elsewhere. The backup cannot be read without the key, and a lost key cannot
+be recreated.`,
 		Example: `  everpage store new-key /etc/everpage/store.keys
   everpage store new-key /etc/everpage/store.keys --name after-audit`,
 		Args: cobra.ExactArgs(1),
@@ -65,10 +76,11 @@ Keep a copy elsewhere. Without the key nobody can read the backup, and nobody ca
 			if err := store.AddKey(args[0], name); err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "key %s is in %s. Keep a copy of this file elsewhere: a lost key is a lost history\n", name, args[0])
+			fmt.Fprintf(cmd.OutOrStdout(), "added key %s to %s; keep a copy of this file elsewhere, because the backup cannot be read without it\n", name, args[0])
 			return nil
 		},
 	}
-	c.Flags().StringVar(&name, "name", time.Now().Format(time.DateOnly), "`name` of the key, which the objects that it encrypts bear")
+	c.Flags().StringVar(&name, "name", time.Now().Format(time.DateOnly), "`name` of the key, recorded in the objects that it encrypts (default: today's date)")
+	c.Flags().Lookup("name").DefValue = "" // the help must not change from day to day
 	return c
 }

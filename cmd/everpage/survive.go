@@ -15,20 +15,23 @@ func newSurvive(g *globals) *cobra.Command {
 	var cfg node.Config
 	cmd := &cobra.Command{
 		Use:     "force-new-cluster",
-		Aliases: []string{"survive"}, // its first name
-		Short:   "Make a stopped node a cluster of its own, when most nodes are lost for good",
-		Long: `Make the data of one stopped node a cluster of its own, when most nodes are lost for good.
+		Aliases: []string{"survive"},
+		Short:   "Form a new cluster from one node after quorum is lost",
+		Long: `Turn the data of one stopped node into a single-node cluster, after a majority of the nodes has been
+lost permanently.
 
-Without a majority the remaining nodes still answer reads, but nothing can be changed and no node can join. Choose a node that has all shards, stop it, and
-run this command on its data. Then start it as before, and let new nodes join it, each with an empty --data. They may have the old names. An old node that
-comes back with its old data is refused.
+Without a quorum the remaining nodes still serve reads, but nothing can be changed and no node can
+join. Choose a node that holds all shards, stop it, and run this command on its data directory. Then
+start it as before, and let new nodes join it, each with an empty --data. They may reuse the old
+names. An old node that returns with its old data is rejected.
 
-If no node has all shards, or none is left, "everpage serve --recover" makes a new cluster out of the object store.`,
+If no remaining node holds all shards, use "everpage serve --recover" to recover the cluster from
+the object store.`,
 		Example: "  everpage node force-new-cluster --data /var/lib/everpage --node node2",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cfg.Data == "" {
-				return usageError{errors.New("--data is missing: the directory of the node that is left")}
+				return usageError{errors.New("--data is required: specify the data directory of the surviving node")}
 			}
 			cfg.Logger = slog.New(slog.DiscardHandler)
 			lost, err := node.MakeAlone(cfg)
@@ -41,15 +44,15 @@ If no node has all shards, or none is left, "everpage serve --recover" makes a n
 			}{cfg.Node, append([]string{}, lost...)}
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 				for _, name := range lost {
-					fmt.Fprintf(w, "%s is given up\n", name)
+					fmt.Fprintf(w, "removed %s from the cluster\n", name)
 				}
-				_, err := fmt.Fprintf(w, "%s is a cluster of its own: start it, then let others join it with an empty --data\n", v.Node)
+				_, err := fmt.Fprintf(w, "%s is now a single-node cluster; start it, then let other nodes join it with an empty --data\n", v.Node)
 				return err
 			})
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&cfg.Data, "data", "", "`directory` of the node's history")
+	f.StringVar(&cfg.Data, "data", "", "data `directory` of the surviving node")
 	f.StringVar(&cfg.Node, "node", "node1", "`name` of the node")
 	f.StringVar(&cfg.Cluster, "cluster", "main", "`name` of the cluster")
 	return cmd

@@ -19,7 +19,7 @@ const statusEvery = 10 * time.Second
 func tellSystemd(ctx context.Context, n node.Running) error {
 	told, err := daemon.SdNotify(false, "READY=1\nSTATUS="+oneLine(n.Health()))
 	if err != nil {
-		return fmt.Errorf("tell systemd that the node answers: %w", err)
+		return fmt.Errorf("could not notify systemd that the node is ready: %w", err)
 	}
 	if !told {
 		<-ctx.Done()

@@ -27,20 +27,20 @@ type targetFlags struct {
 
 // readFlags are the target flags of reads: an LSN or a time.
 func (t *targetFlags) readFlags(f *pflag.FlagSet) {
-	f.StringVar(&t.lsn, "lsn", "", "at this `LSN`: after every record that ends at or before it (default: the newest readable)")
-	f.StringVar(&t.time, "time", "", "at this `time`: right before the first later commit; '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'")
+	f.StringVar(&t.lsn, "lsn", "", "target `LSN`; includes every record that ends at or before it (default: the latest readable LSN)")
+	f.StringVar(&t.time, "time", "", "target `time`, such as '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'; stops just before the first later commit")
 	f.StringVar(&t.branch, "branch", "main", "branch `number`, or main")
 }
 
 // allFlags are the target flags of restore.
 func (t *targetFlags) allFlags(f *pflag.FlagSet) {
 	t.readFlags(f)
-	f.Lookup("branch").Usage = "branch `number`, or main (default: main, or the one other branch that has the target)"
+	f.Lookup("branch").Usage = "branch `number`, or main (default: main, or the only other branch that contains the target)"
 	f.Lookup("branch").DefValue = ""
 	t.branch, t.anywhere = "", true
-	f.StringVar(&t.xid, "xid", "", "right after this `transaction` committed or was rolled back")
-	f.StringVar(&t.name, "name", "", "at the first restore point of this `name`, made by pg_create_restore_point()")
-	f.BoolVar(&t.before, "before", false, "leave the target itself out: right before the commit, the restore point, or the record that ends at the LSN")
+	f.StringVar(&t.xid, "xid", "", "target transaction `ID`; stops just after its commit or rollback")
+	f.StringVar(&t.name, "name", "", "target restore point, created by pg_create_restore_point(); the first one with this `name` is used")
+	f.BoolVar(&t.before, "before", false, "exclude the target: stop just before the commit, the restore point, or the record that ends at the LSN")
 }
 
 // target checks the flags without asking the cluster. Its Time only says that there is one: find fills it in.
@@ -53,10 +53,10 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 		}
 	}
 	if n > 1 {
-		return target, usageError{fmt.Errorf("a target is one of --lsn, --time, --xid and --name, not several")}
+		return target, usageError{fmt.Errorf("only one of --lsn, --time, --xid and --name can be specified")}
 	}
 	if t.before && n == 0 {
-		return target, usageError{fmt.Errorf("--before needs a target: --lsn, --time, --xid or --name")}
+		return target, usageError{fmt.Errorf("--before requires a target: --lsn, --time, --xid or --name")}
 	}
 	branch, err := parseBranch(t.branch)
 	if err != nil {
@@ -69,7 +69,7 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 			return target, usageError{err}
 		}
 		if target.LSN == 0 {
-			return target, usageError{fmt.Errorf("--lsn 0/0 is no LSN")}
+			return target, usageError{fmt.Errorf("0/0 is not a valid LSN; omit --lsn to use the latest one")}
 		}
 	case t.time != "":
 		if _, err := values.ParseTime(t.time); err != nil {
@@ -79,7 +79,7 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 	case t.xid != "":
 		x, err := strconv.ParseUint(t.xid, 10, 32)
 		if err != nil {
-			return target, usageError{fmt.Errorf("--xid %s: want a transaction number as pg_current_xact_id()::xid prints it", t.xid)}
+			return target, usageError{fmt.Errorf("invalid transaction ID %q: use a 32-bit ID, as printed by pg_current_xact_id()::xid", t.xid)}
 		}
 		xid := pg.TransactionID(x)
 		target.XID = &xid
@@ -160,7 +160,7 @@ func parseBranch(s string) (uint32, error) {
 	}
 	n, err := strconv.ParseUint(s, 10, 32)
 	if err != nil || n == 0 {
-		return 0, usageError{fmt.Errorf("--branch %s: want main or a branch number", s)}
+		return 0, usageError{fmt.Errorf("invalid branch %q: use main or a branch number", s)}
 	}
 	return uint32(n), nil
 }

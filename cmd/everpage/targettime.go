@@ -139,7 +139,7 @@ func refuseFuture(ctx context.Context, c *pageapi.Client, branch uint32, text st
 	if err == nil && slices.ContainsFunc(found.Around, func(e pageapi.CommitEntry) bool { return e.Time >= at }) {
 		return nil
 	}
-	message := fmt.Sprintf("the time is %s in the future: check its date and zone, or write 'now' for the newest state", values.Age(ahead))
+	message := fmt.Sprintf("the time is %s in the future: check its date and zone, or use 'now' for the latest state", values.Age(ahead))
 	r.echo = cmp.Or(r.echo, text)
 	return usageError{r.explain(errors.New(message))}
 }

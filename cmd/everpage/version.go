@@ -16,10 +16,11 @@ func newVersion(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
 		Short: "Print the version",
-		Long: `Print the version, the commit that it was built from, and the newest formats of data that it knows. A node refuses data of a newer format: see "Upgrade" in
-deploy/README.md.`,
-		Example: "  everpage version -o json",
-		Args:    cobra.NoArgs,
+		Long: `Print the version, the commit from which this program was built, and the newest data formats that it
+supports. A node refuses to open data in a newer format; see docs/upgrading.md.`,
+		Example: `  everpage version
+  everpage version -o json`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v := struct {
 				node.Build

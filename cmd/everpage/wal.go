@@ -19,7 +19,14 @@ import (
 )
 
 func newWAL(g *globals) *cobra.Command {
-	c := &cobra.Command{Use: "wal", Short: "Count, read, verify and fetch WAL"}
+	c := &cobra.Command{
+		Use:   "wal",
+		Short: "Summarize, dump, verify and fetch WAL",
+		Long: `Work with WAL. The subcommands stats and fetch query the cluster; dump and verify read local files
+and need no node.`,
+		Example: `  everpage wal stats --from '6 hours ago'
+  everpage wal dump /var/lib/postgresql/15/main/pg_wal`,
+	}
 	c.AddCommand(newWALStats(g), newWALDump(g), newWALVerify(g), newWALFetch(g))
 	return c
 }
@@ -28,11 +35,14 @@ func newWALDump(g *globals) *cobra.Command {
 	var start, end string
 	c := &cobra.Command{
 		Use:   "dump FILE|DIR",
-		Short: "Print WAL records as pg_waldump does, of PostgreSQL " + pg.MajorRange(),
-		Long: `Print the records of a WAL segment file, or of a directory of them, as pg_waldump does: resource manager, lengths, transaction, LSN, the record
-before, its name and block references. The major version is what the segments say. -o json prints an object a line.
+		Short: "Print WAL records, like pg_waldump",
+		Long: `Print the records of a WAL segment file, or of a directory of segments, as pg_waldump does: resource
+manager, lengths, transaction ID, LSN, previous LSN, record type and block references. -o json
+prints one object per line.
 
-The end of the WAL is no error; bytes that are damaged before the end are.`,
+The major version is detected from the segments; PostgreSQL ` + pg.MajorRange() + ` is supported.
+
+Reaching the end of the WAL is not an error, but corrupt data before the end is.`,
 		Example: `  everpage wal dump /var/lib/postgresql/15/main/pg_wal --start 0/16B3740 --end 0/17B3740
   everpage wal dump 000000010000000000000001 -o json`,
 		Args: cobra.ExactArgs(1),
@@ -64,8 +74,8 @@ The end of the WAL is no error; bytes that are damaged before the end are.`,
 			return err
 		},
 	}
-	c.Flags().StringVar(&start, "start", "", "first `LSN`: the first record that starts at or after it")
-	c.Flags().StringVar(&end, "end", "", "`LSN` up to which records are printed")
+	c.Flags().StringVar(&start, "start", "", "start at the first record that begins at or after this `LSN`")
+	c.Flags().StringVar(&end, "end", "", "stop at this `LSN`")
 	return c
 }
 
@@ -84,17 +94,21 @@ func newWALVerify(g *globals) *cobra.Command {
 	var o verify.Options
 	c := &cobra.Command{
 		Use:   "verify --base PGDATA --wal DIR [--final PGDATA]",
-		Short: "Replay WAL without a server, and compare every page with PostgreSQL's",
-		Long: `Import a data directory that was stopped (or an unpacked base backup), and ingest a directory of WAL segments, exactly as a node does. Then compare every page with
-the image that PostgreSQL logged. For that the WAL must come from a primary with wal_consistency_checking = all.
---final also compares every block of every relation, every SLRU segment and pg_control with a data directory that was stopped where the WAL ends.
+		Short: "Replay WAL offline and compare every page with PostgreSQL's",
+		Long: `Import the data directory of a stopped server (or an unpacked base backup), and ingest a directory
+of WAL segments exactly as a node does. Then compare every page with the image that PostgreSQL
+logged. The WAL must come from a primary that ran with wal_consistency_checking = all.
 
-The exit code is 6 if anything differs. The command prints the LSN, the page and the first differing bytes. It also lists record types that it does not know.`,
+--final also compares every block of every relation, every SLRU segment and pg_control with the data
+directory of a server that was stopped at the end of the WAL.
+
+For each difference the command prints the LSN, the page and the first differing bytes. It also
+lists unknown record types. The exit code is 6 if anything differs.`,
 		Example: `  everpage wal verify --base /srv/cold-copy --wal /srv/archive --final /srv/stopped`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.Base == "" || o.WAL == "" {
-				return usageError{fmt.Errorf("--base and --wal are needed")}
+				return usageError{fmt.Errorf("--base and --wal are required")}
 			}
 			p := newProgress(os.Stderr, g.quiet)
 			o.Progress = func(at pg.LSN, _ uint64) { p.show("verifying", 0, 0, "at "+at.String()) }
@@ -110,10 +124,10 @@ The exit code is 6 if anything differs. The command prints the LSN, the page and
 			return verdict(report)
 		},
 	}
-	c.Flags().StringVar(&o.Base, "base", "", "data directory that was stopped, or unpacked base backup")
-	c.Flags().StringVar(&o.WAL, "wal", "", "directory with all segments from the base's checkpoint on")
-	c.Flags().StringVar(&o.Final, "final", "", "data directory that was stopped where the WAL ends")
-	c.Flags().StringVar(&o.Store, "store", "", "where to keep the versions (default: a temporary directory, removed at the end)")
+	c.Flags().StringVar(&o.Base, "base", "", "data `directory` of a stopped server, or an unpacked base backup")
+	c.Flags().StringVar(&o.WAL, "wal", "", "`directory` with all WAL segments since the checkpoint of --base")
+	c.Flags().StringVar(&o.Final, "final", "", "data `directory` of a server that was stopped at the end of the WAL")
+	c.Flags().StringVar(&o.Store, "store", "", "`directory` for the page store (default: a temporary one, removed afterwards)")
 	return c
 }
 
@@ -122,7 +136,7 @@ func verdict(r *verify.Report) error {
 	if r.OK() {
 		return nil
 	}
-	return verifyError{fmt.Errorf("verification failed: %d mismatches, %d damaged pages, %d pages of the base that can't be made, %d broken invariants, %d unknown record types",
+	return verifyError{fmt.Errorf("verification failed: %d mismatches, %d damaged pages, %d damaged pages in the base backup, %d invariant violations, %d unknown record types",
 		r.Mismatches, r.Damaged, len(r.DamagedInBase), len(r.Violations), len(r.Unknown))}
 }
 
@@ -151,7 +165,7 @@ func printReport(w io.Writer, r *verify.Report, took time.Duration) error {
 		}
 		slices.Sort(kinds)
 		for _, kind := range kinds {
-			fmt.Fprintf(w, "  tolerated, as WAL does not define it: %s: %d\n", kind, f.Tolerated[kind])
+			fmt.Fprintf(w, "  tolerated, because not determined by WAL: %s: %d\n", kind, f.Tolerated[kind])
 		}
 	}
 	for _, m := range r.Found {
@@ -167,13 +181,13 @@ func printReport(w io.Writer, r *verify.Report, took time.Duration) error {
 	for _, l := range []struct {
 		what string
 		list []string
-	}{{"unknown", r.Unknown}, {"wrong checksum in the base", r.DamagedInBase}, {"broken invariant", r.Violations}} {
+	}{{"unknown", r.Unknown}, {"invalid checksum in the base backup", r.DamagedInBase}, {"invariant violation", r.Violations}} {
 		for _, text := range l.list {
 			fmt.Fprintf(w, "%s: %s\n", l.what, text)
 		}
 	}
 	if r.Damaged > 0 {
-		fmt.Fprintf(w, "%d after-images of pages that can't be made\n", r.Damaged)
+		fmt.Fprintf(w, "%d after-images of pages that could not be reconstructed\n", r.Damaged)
 	}
 	return nil
 }

@@ -35,21 +35,25 @@ func newWALFetch(g *globals) *cobra.Command {
 	wait := time.Minute
 	c := &cobra.Command{
 		Use:   "fetch NAME PATH",
-		Short: "Fetch a WAL file, as the restore_command of a standby or a recovery",
-		Long: `Fetch a WAL segment or a timeline's history from the cluster, as the restore_command of any standby or recovery:
+		Short: "Fetch a WAL file; for use as restore_command",
+		Long: `Fetch a WAL segment or timeline history file from the cluster. Use it as the restore_command of any
+standby or archive recovery:
 
   restore_command = 'everpage wal fetch %f "%p"'
 
-The newest segment comes with as much WAL as any node has. WAL that the server already has in pg_wal is never replaced by less.
-PostgreSQL runs the command in its data directory, where standby.signal tells the two uses apart:
+The latest segment contains as much WAL as any node has received. WAL that the server already has in
+pg_wal is never replaced by a shorter copy. PostgreSQL runs the command in its data directory, where
+standby.signal distinguishes two cases.
 
-A standby gets what the reachable nodes have, without waiting for the others. Every failure has exit code 1, so the standby
-keeps running and can be promoted. An unfinished segment is written straight to pg_wal, also with exit code 1. It gets no
-WAL from beyond a fork that main has taken, unless it sets recovery_target_timeline or --branch names a branch.
+A standby receives what the reachable nodes have, without waiting for the others. Every failure has
+exit code 1, so the standby keeps running and can be promoted. A partial segment is written directly
+to pg_wal, also with exit code 1. A standby receives no WAL of the old timeline past a point where
+main has forked, unless it sets recovery_target_timeline or --branch specifies a branch.
 
-For a recovery, and outside of a server, the exit code is 1 only if there is no such file yet, according to all nodes or to
-one that streams from the primary. While that is unknown the command retries for as long as --wait says. Any other failure
-has exit code 126, upon which PostgreSQL stops instead of opening too early.`,
+In archive recovery, and outside a server, the exit code is 1 only if the file does not exist yet,
+as confirmed by all nodes or by one that streams from the primary. Until that is known, the command
+retries for up to --wait. Any other failure has exit code 126, which makes PostgreSQL stop instead
+of ending recovery too early.`,
 		Example: `  everpage wal fetch 000000010000000000000003 /srv/wal/000000010000000000000003`,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -72,6 +76,6 @@ has exit code 126, upon which PostgreSQL stops instead of opening too early.`,
 		},
 	}
 	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
-	values.SpanVar(c.Flags(), &wait, "wait", "how `long` to try while nodes do not answer")
+	values.SpanVar(c.Flags(), &wait, "wait", "`duration` for which to retry while nodes do not respond")
 	return c
 }

@@ -56,14 +56,17 @@ func newWALStats(g *globals) *cobra.Command {
 	var steps, top uint32
 	c := &cobra.Command{
 		Use:   "stats",
-		Short: "Show what WAL is made of, by kind of record and by relation",
-		Long: `Show how much WAL there was in a span of time: by resource manager, as pg_waldump --stats does, and by relation. Full-page images are told apart. Sizes are those of
-records, without what WAL pages need for themselves.
+		Short: "Show WAL volume by record type and by relation",
+		Long: `Show how much WAL was written in a period, by resource manager (like pg_waldump --stats) and by
+relation. Full-page images are shown separately. Sizes are those of the records, without WAL page
+headers.
 
-Nodes count while they read WAL, minute by minute. A minute names its 1,000 busiest relations, and has the sum of the others. WAL is in the minute of the last commit before it.
-What is older than this release, or than the horizon, is not known.
+Nodes collect these statistics per minute as they ingest WAL. Each minute lists its 1,000 busiest
+relations and a total for the others. A record is counted in the minute of the last commit before
+it. There are no statistics for WAL below the horizon, or for WAL ingested by a release that did not
+collect them.
 
--o json has a number for each step of the time, to draw them.`,
+-o json returns a time series with one value per step, suitable for plotting.`,
 		Example: `  everpage wal stats
   everpage wal stats --from 'yesterday 14:00' --to 'yesterday 15:00' --top 5
   everpage wal stats --from '6 hours ago' --steps 72 -o json`,
@@ -94,23 +97,23 @@ What is older than this release, or than the horizon, is not known.
 				}
 				resp, err := admin.Activity(ctx, req)
 				if status.Code(err) == codes.Unimplemented {
-					return pageapi.Errorf(pageapi.Invalid, "node %s runs an older release, which does not count WAL: upgrade it, or name another one with --server", address)
+					return pageapi.Errorf(pageapi.Invalid, "node %s runs an older release, which does not collect WAL statistics; upgrade it, or specify another node with --server", address)
 				}
 				if err != nil {
 					return pageapi.CallError(address, err)
 				}
 				v := statsOf(resp)
 				if err := v.name(ctx, c); err != nil {
-					fmt.Fprintln(cmd.ErrOrStderr(), "note: relations stand without names:", err)
+					fmt.Fprintln(cmd.ErrOrStderr(), "note: could not look up relation names:", err)
 				}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printStats(w, v) })
 			})
 		},
 	}
-	c.Flags().StringVar(&from, "from", "1 hour ago", "`time` at which to begin")
-	c.Flags().StringVar(&to, "to", "now", "`time` at which to end")
-	c.Flags().Uint32Var(&steps, "steps", 60, "`number` of steps into which -o json divides the time, at most")
-	c.Flags().Uint32Var(&top, "top", 20, "`relations` that are listed")
+	c.Flags().StringVar(&from, "from", "1 hour ago", "start `time` of the period")
+	c.Flags().StringVar(&to, "to", "now", "end `time` of the period")
+	c.Flags().Uint32Var(&steps, "steps", 60, "maximum `number` of steps into which -o json divides the period")
+	c.Flags().Uint32Var(&top, "top", 20, "`number` of relations to list")
 	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
 	return c
 }
@@ -223,14 +226,14 @@ func (a walAmounts) row(name string) []string {
 }
 
 func printStats(w io.Writer, v *statsView) error {
-	rows := [][]string{{"KIND", "RECORDS", "SIZE", "OF IT FULL-PAGE IMAGES"}}
+	rows := [][]string{{"KIND", "RECORDS", "SIZE", "FULL-PAGE IMAGES"}}
 	for _, k := range v.Kinds {
 		rows = append(rows, k.row(k.Name))
 	}
 	if err := columns(w, rows...); err != nil {
 		return err
 	}
-	rows = [][]string{{"RELATION", "RECORDS", "SIZE", "OF IT FULL-PAGE IMAGES"}}
+	rows = [][]string{{"RELATION", "RECORDS", "SIZE", "FULL-PAGE IMAGES"}}
 	for _, r := range v.Rels {
 		rows = append(rows, r.row(cmp.Or(r.title, r.Name)))
 	}
@@ -246,7 +249,7 @@ func printStats(w io.Writer, v *statsView) error {
 		unknown += int(n)
 	}
 	if unknown > 0 {
-		_, err := fmt.Fprintf(w, "\nWAL was not counted in %d of these %d minutes.\n", unknown, v.Steps*int(v.Step/60))
+		_, err := fmt.Fprintf(w, "\nNo statistics are available for %d of these %d minutes.\n", unknown, v.Steps*int(v.Step/60))
 		return err
 	}
 	return nil

@@ -51,14 +51,15 @@ func Check(ctx context.Context, connect Connect, opt Options) (*Result, error) {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case limited.Err() != nil && res.Relations == 0:
-		return nil, fmt.Errorf("nothing could be checked within %s: give it more time, or a smaller sample", opt.Time)
+		return nil, fmt.Errorf("nothing could be checked within %s; increase --sample-time, or reduce --sample", opt.Time)
 	case limited.Err() != nil: // what was not checked says nothing
 		return res, nil
 	case err != nil && isDamage(err):
 		res.Failures = append(res.Failures, err.Error())
 		return res, nil
 	case err == nil && res.Relations == 0:
-		return nil, fmt.Errorf("no relation could be checked; is the sample too small? %s", strings.Join(res.Skipped[:min(len(res.Skipped), 3)], "; "))
+		reasons := append([]string{"no relation could be checked; --sample may be too small"}, res.Skipped[:min(len(res.Skipped), 3)]...)
+		return nil, errors.New(strings.Join(reasons, "; "))
 	}
 	return res, err
 }
@@ -200,7 +201,7 @@ func amcheck(ctx context.Context, conn *pgconn.PgConn) (string, error) {
 	}
 	rows, err := session.Query(ctx, conn, "SELECT quote_ident(nspname) FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace WHERE extname = 'amcheck'")
 	if err != nil || len(rows) != 1 {
-		return "", errors.Join(err, errors.New("the extension amcheck was made, and is not there"))
+		return "", errors.Join(err, errors.New("could not find extension amcheck after creating it"))
 	}
 	return rows[0][0], nil
 }
@@ -209,7 +210,7 @@ func amcheck(ctx context.Context, conn *pgconn.PgConn) (string, error) {
 type NoAmcheckError struct{ Why error }
 
 func (e *NoAmcheckError) Error() string {
-	return fmt.Sprintf("nothing can be checked without the extension amcheck: install it (Red Hat: postgresql-contrib): %v", e.Why)
+	return fmt.Sprintf("extension amcheck is required but not available: %v; install it (on Red Hat, package postgresql-contrib)", e.Why)
 }
 
 // Unwrap gives the reason.
@@ -270,7 +271,7 @@ func Ask(ctx context.Context, conn *pgconn.PgConn, sql string) (failure string, 
 			if err := errors.Join(session.Exec(ctx, conn, "SET search_path = pg_catalog"), session.CheckRecoverable(ctx, conn, true)); err != nil {
 				return "", err
 			}
-			return strings.TrimSuffix("the query says false: "+string(bytes.Join(row[1:], []byte(" | "))), ": "), nil
+			return strings.TrimSuffix("the query returned false: "+string(bytes.Join(row[1:], []byte(" | "))), ": "), nil
 		}
 	}
 	return "", nil

@@ -100,7 +100,7 @@ func (a *appender) digest() string {
 	return fmt.Sprintf("pg_catalog.sha256(pg_catalog.convert_to(ROW(%s)::pg_catalog.text, pg_catalog.getdatabaseencoding()))", strings.Join(names(a.stored()), ", "))
 }
 
-const duplicatesAdvice = "rescue into a new table and merge by hand, or accept that with --allow-duplicates"
+const duplicatesAdvice = "rescue into a new table and merge manually, or accept that with --allow-duplicates"
 
 // describe locks the target against changes of its definition, and matches its columns with the source's.
 func (a *appender) describe(ctx context.Context) error {
@@ -247,14 +247,14 @@ func (a *appender) insert(ctx context.Context, missing int64) error {
 	var err error
 	a.result.Rows, err = a.count(ctx, sql)
 	if state := sqlState(err); a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
-		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge by hand: %w", a.target(), err)
+		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge manually: %w", a.target(), err)
 	}
 	if state := sqlState(err); state == uniqueViolation || state == exclusionViolation {
 		return fmt.Errorf("a rescued row conflicts with a different row of %s, so nothing was written: "+
 			"--skip-conflicts keeps such rows as they are now and adds the others; without --append all rows go into a new table: %w", a.target(), err)
 	}
 	if a.result.Skipped = missing - a.result.Rows; err == nil && a.result.Skipped != 0 && !a.SkipConflicts {
-		return fmt.Errorf("the target stored %d of %d rows", a.result.Rows, missing)
+		return fmt.Errorf("the destination stored only %d of %d rows", a.result.Rows, missing)
 	}
 	return err
 }

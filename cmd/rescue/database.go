@@ -44,7 +44,7 @@ func Into(ctx context.Context, from, to *pgconn.PgConn, r Request) (*Result, err
 		case state == duplicateTable:
 			return fmt.Errorf("%w: choose another name with --as, or add the missing rows to that table with --append", err)
 		case state == lockNotAvailable:
-			return fmt.Errorf("%w: another transaction has locked the target; look for it in pg_stat_activity and pg_prepared_xacts", err)
+			return fmt.Errorf("%w: another transaction has locked the destination table; look for it in pg_stat_activity and pg_prepared_xacts", err)
 		}
 		return err
 	})
@@ -76,7 +76,7 @@ func (d *database) copy(ctx context.Context, table string, columns []string, que
 		<-done
 	}
 	if err == nil && stored.RowsAffected() != sent.RowsAffected() {
-		err = fmt.Errorf("the target stored %d of %d rows", stored.RowsAffected(), sent.RowsAffected())
+		err = fmt.Errorf("the destination stored only %d of %d rows", stored.RowsAffected(), sent.RowsAffected())
 	}
 	return stored.RowsAffected(), err
 }

@@ -43,7 +43,7 @@ BEGIN
     SELECT string_agg(DISTINCT loid::text, ', ') INTO changed FROM pg_temp.everpage_large_objects LEFT JOIN pg_largeobject_metadata m ON m.oid = loid
         WHERE CASE WHEN m.oid IS NOT NULL THEN lo_get(m.oid, start, ` + largeObjectChunk + `) <> data END;
     IF changed IS NOT NULL THEN
-        RAISE %s 'large objects that the rows refer to have different contents in the target: %%; %s', left(changed, 200);
+        RAISE %s 'large objects that the rows refer to have different contents in the destination: %%; %s', left(changed, 200);
     END IF;
     DELETE FROM pg_temp.everpage_large_objects WHERE loid IN (SELECT oid FROM pg_largeobject_metadata);
     PERFORM lo_create(loid) FROM pg_temp.everpage_large_objects WHERE start = 0;

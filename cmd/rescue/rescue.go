@@ -43,7 +43,9 @@ type Result struct {
 // NotFoundError says that there was no such table.
 type NotFoundError struct{ Table string }
 
-func (e *NotFoundError) Error() string { return "there was no table " + e.Table + " at that moment" }
+func (e *NotFoundError) Error() string {
+	return "table " + e.Table + " did not exist at the recovery target"
+}
 
 // sink receives the statements and rows of one transaction.
 type sink interface {

@@ -35,7 +35,7 @@ func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (stri
 	for _, database := range databases {
 		conn, err := Connect(ctx, config, database)
 		if err != nil {
-			return "", fmt.Errorf("could not search database %q; name the table's database with --database: %w", database, err)
+			return "", fmt.Errorf("could not search database %q; specify the table's database with --database: %w", database, err)
 		}
 		_, err = (&source{conn}).find(ctx, name)
 		conn.Close(ctx)
@@ -51,7 +51,7 @@ func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (stri
 	case 1:
 		return found[0], nil
 	}
-	return "", fmt.Errorf("several databases have a table %s (%s): name one with --database", name, strings.Join(found, ", "))
+	return "", fmt.Errorf("several databases have a table %s (%s): specify one with --database", name, strings.Join(found, ", "))
 }
 
 // table is a table, view or materialized view of the source.
@@ -151,7 +151,7 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 	case len(rows) == 0:
 		return nil, &NotFoundError{typed}
 	case len(rows) > 1:
-		return nil, fmt.Errorf("the name %s is ambiguous: write it with its schema, such as %s or %s", name, rows[0][5], rows[1][5])
+		return nil, fmt.Errorf("the name %s is ambiguous: qualify it with its schema, such as %s or %s", name, rows[0][5], rows[1][5])
 	}
 	r := rows[0]
 	return &table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t", rowSecurity: r[4] == "t", userPath: r[6] == "t"}, nil

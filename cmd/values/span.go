@@ -39,8 +39,8 @@ var (
 	// ErrAmbiguousUnit is the error for the unit M, which programs use for three different things.
 	ErrAmbiguousUnit = errors.New("the unit M is ambiguous: write min for minutes, month for months or MB for megabytes")
 
-	errNoSpan    = errors.New("not a span of time: use a form such as 90s, '10 minutes', 1h30m or 7d")
-	errSpanRange = errors.New("a span of time must be more than 0 and at most 100 years")
+	errNoSpan    = errors.New("invalid duration: use a form such as 90s, '10 minutes', 1h30m or 7d")
+	errSpanRange = errors.New("a duration must be greater than 0 and at most 100 years")
 )
 
 // span is a length of time with its calendar part set apart.

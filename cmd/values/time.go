@@ -84,7 +84,7 @@ func (w *WrittenTime) location(c Context) (zone *time.Location, fixed bool, err 
 	case w.offset != nil:
 		agree := w.zone == "" || ambiguousAbbreviations[name] != nil || (unique || utc) && *w.offset == int(hours*3600)
 		if !agree {
-			return nil, false, fmt.Errorf("the offset and %q do not name the same zone: give only one of them", w.zone)
+			return nil, false, fmt.Errorf("the offset and %q do not name the same zone: specify only one of them", w.zone)
 		}
 		return time.FixedZone("", *w.offset), true, nil
 	case w.zone == "":
@@ -158,7 +158,7 @@ func (w *WrittenTime) wallClock(c Context, zone *time.Location) (time.Time, erro
 	today := time.Date(y, m, d, 0, 0, 0, 0, time.UTC)
 	if w.month == 0 {
 		if own, err := c.Zone(); w.dayWord != "" && err == nil && c.Now.In(own).Day() != d {
-			return time.Time{}, fmt.Errorf("%q is ambiguous, because your zone and the given one are on different days now: give the date", w.dayWord)
+			return time.Time{}, fmt.Errorf("%q is ambiguous, because your zone and the given one are on different days now: specify the date", w.dayWord)
 		}
 		return today.AddDate(0, 0, dayWords[w.dayWord]).Add(w.clock), nil
 	}

@@ -171,7 +171,7 @@ func (w *WrittenTime) setDate(y, m, d string) error {
 	}
 	w.year, w.month, w.day = number(y), time.Month(number(m)), number(d)
 	if w.year == 0 || w.month < time.January || w.month > time.December || w.day < 1 || w.day > 31 {
-		return fmt.Errorf("there is no date with year %s, month %s and day %s", y, m, d)
+		return fmt.Errorf("date out of range: year %s, month %s, day %s", y, m, d)
 	}
 	return nil
 }

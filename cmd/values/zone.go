@@ -14,7 +14,7 @@ import (
 // CallerZone returns the zone of PGTZ, which psql goes by, or else that of TZ or of the machine.
 func CallerZone() (*time.Location, error) {
 	unknown := func(variable, value string) error {
-		return fmt.Errorf("%s=%s is not a known time zone: set it to a name such as Europe/Berlin, or give the time with its offset, as in '2026-03-01 12:00:00+00'", variable, value)
+		return fmt.Errorf("%s=%s is not a known time zone: set it to a name such as Europe/Berlin, or specify the time with its offset, such as '2026-03-01 12:00:00+00'", variable, value)
 	}
 	if name := os.Getenv("PGTZ"); name != "" {
 		zone, err := ParseZone(name)
@@ -156,7 +156,7 @@ func atWall(wall time.Time, zone *time.Location) (at time.Time, note string) {
 	case !before.Before(change) && !after.Before(change):
 		return after, ""
 	case before.After(after):
-		return before, ", as psql reads it: clocks were set forward and never showed that"
+		return before, ", as psql reads it: that time was skipped when clocks were set forward"
 	}
-	return after, fmt.Sprintf(", as psql reads it: clocks were set back and showed that twice, first at '%s'", before.Format(ZonedLayout))
+	return after, fmt.Sprintf(", as psql reads it: that time occurred twice because clocks were set back, first at '%s'", before.Format(ZonedLayout))
 }

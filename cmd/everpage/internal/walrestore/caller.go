@@ -131,7 +131,7 @@ func (c Caller) checkFallback(name string) error {
 	content, _ := os.ReadFile(filepath.Join(c.wal, missedFile)) // usually absent
 	missed, ok := strings.CutPrefix(string(content), c.run+" ")
 	if ok && len(missed) == segmentNameLength && missed[timelineDigits:] == name[timelineDigits:] && missed > name {
-		return fmt.Errorf("%s is not handed out in place of %s, which is not available: it may hold WAL from beyond the fork", name, missed)
+		return fmt.Errorf("cannot provide %s in place of %s, which is not available: it may contain WAL from after the fork", name, missed)
 	}
 	return nil
 }

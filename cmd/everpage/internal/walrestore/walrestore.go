@@ -64,8 +64,8 @@ func (r Request) restore(ctx context.Context) error {
 	// A standby looks for a newer timeline only when it runs out of WAL, so it must run out at the fork.
 	if content.Abandoned > 0 && r.Caller.Role == Standby && !r.Caller.pinsTimeline(ctx) {
 		if content.Abandoned >= len(fetched) {
-			return fmt.Errorf("%s lies beyond a fork of the line that the cluster follows: restart this standby if it is still before the fork, "+
-				"else create it anew; to stay on the old line set recovery_target_timeline, or --branch", r.Name)
+			return fmt.Errorf("%s is past the point where the primary's timeline forked: restart this standby if it has not yet replayed past the fork, "+
+				"otherwise recreate it; to stay on the old timeline, set recovery_target_timeline or --branch", r.Name)
 		}
 		clear(fetched[len(fetched)-content.Abandoned:])
 	}
@@ -121,8 +121,8 @@ func (r Request) ownPath() string {
 }
 
 func (r Request) conflict() error {
-	return fmt.Errorf("%s differs from the cluster's file of that name and is kept: it belongs to another line of history; "+
-		"check --server and --branch, or create this server anew", r.ownPath())
+	return fmt.Errorf("%s differs from the cluster's file of that name and is kept: it belongs to a different history or branch; "+
+		"check --server and --branch, or recreate this server", r.ownPath())
 }
 
 // history keeps a real history file from being replaced by a placeholder, or by that of another server's timeline.
@@ -170,7 +170,7 @@ func (r Request) segment(fetched, own []byte) error {
 	if err := r.extend(fetched, own, common); err != nil {
 		return err
 	}
-	return missingError{fmt.Errorf("%s is not finished; the WAL received so far was written to pg_wal", r.Name)}
+	return missingError{fmt.Errorf("%s is a partial segment; the WAL received so far was written to pg_wal", r.Name)}
 }
 
 // extend appends to the server's own file from an offset on, in place: a cascading walsender may have it open.

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// usageError is a mistake in how a command was called.
+type usageError struct{ error }
+
+// explainUsage makes a command, and all commands below it, report wrong arguments as usage errors. A command that only
+// has subcommands prints its help when it is called without one.
+func explainUsage(c *cobra.Command) {
+	if c.HasSubCommands() && !c.Runnable() {
+		c.Args = cobra.NoArgs
+		c.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
+	}
+	if check := c.Args; check != nil {
+		c.Args = func(cmd *cobra.Command, args []string) error {
+			switch {
+			case check(cmd, args) == nil:
+				return nil
+			case cmd.HasSubCommands():
+				return unknownCommand(cmd, args[0])
+			}
+			return usageError{fmt.Errorf("%s\nUsage: %s", argumentProblem(cmd, check, args), cmd.UseLine())}
+		}
+	}
+	for _, sub := range c.Commands() {
+		explainUsage(sub)
+	}
+}
+
+// argumentProblem names the first missing or surplus argument of a call that check has rejected.
+func argumentProblem(cmd *cobra.Command, check cobra.PositionalArgs, args []string) string {
+	for n := len(args) - 1; n >= 0; n-- {
+		if check(cmd, args[:n]) != nil {
+			continue
+		}
+		const advice = "; put a value that contains spaces in quotes"
+		if strings.ContainsAny(args[n], "=@") { // probably part of a connection string, which may hold a password
+			return "too many command-line arguments" + advice
+		}
+		return fmt.Sprintf("too many command-line arguments (first is %q)%s", args[n], advice)
+	}
+	if names := strings.Fields(cmd.Use)[1:]; len(args) < len(names) {
+		return "missing argument " + names[len(args)]
+	}
+	return "missing argument"
+}
+
+// unknownCommand suggests the subcommands of parent with a similar name, and commands of that name elsewhere.
+func unknownCommand(parent *cobra.Command, name string) error {
+	var similar []string
+	for _, near := range similarNames(parent, name) {
+		similar = append(similar, parent.CommandPath()+" "+near)
+	}
+	var search func(c *cobra.Command)
+	search = func(c *cobra.Command) {
+		for _, sub := range c.Commands() {
+			if sub.Name() == name && sub.IsAvailableCommand() {
+				similar = append(similar, sub.CommandPath())
+			}
+			search(sub)
+		}
+	}
+	search(parent.Root())
+	return usageError{fmt.Errorf("unknown command %q for %q%s", name, parent.CommandPath(), didYouMean(similar))}
+}
+
+// flagError explains an error of the flag parser.
+func flagError(cmd *cobra.Command, err error) error {
+	unknown, ok := errors.AsType[*pflag.NotExistError](err)
+	if !ok || unknown.GetSpecifiedShortnames() != "" {
+		return usageError{err}
+	}
+	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 { // the flag may be right for the command that was meant
+		return unknownCommand(cmd, args[0])
+	}
+	flags := &cobra.Command{} // cobra suggests only names of commands
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		flags.AddCommand(&cobra.Command{Use: "--" + f.Name, Hidden: f.Hidden, Run: func(*cobra.Command, []string) {}})
+	})
+	return usageError{fmt.Errorf("%w%s", err, didYouMean(similarNames(flags, "--"+unknown.GetSpecifiedName())))}
+}
+
+// similarNames returns the subcommands that begin with name or are closest to it, at most two edits away.
+func similarNames(parent *cobra.Command, name string) (names []string) {
+	for edits := 1; edits <= 2 && len(names) == 0 && len(strings.TrimLeft(name, "-")) > 2*(edits-1); edits++ {
+		parent.SuggestionsMinimumDistance = edits
+		names = parent.SuggestionsFor(name)
+	}
+	return slices.Compact(names)
+}
+
+func didYouMean(names []string) string {
+	if len(names) == 0 {
+		return ""
+	}
+	quoted := make([]string, len(names))
+	for i, name := range names {
+		quoted[i] = strconv.Quote(name)
+	}
+	return "; did you mean " + strings.Join(quoted, " or ") + "?"
+}
