@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -118,6 +119,9 @@ clones, restores tables and data directories, and serves pages as of any point i
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
+			if err := checkPlatform(cmd, runtime.GOOS); err != nil {
+				return err
+			}
 			return g.complete(cmd)
 		},
 	}

@@ -1,3 +1,5 @@
+//go:build linux
+
 package main
 
 // Pebble's block cache comes from malloc. glibc gives each thread an arena of its own, and each arena keeps what was freed in it. After a few restores a cache of
