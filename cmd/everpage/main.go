@@ -105,7 +105,9 @@ func newRoot() *cobra.Command {
 		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `.
 
 It streams WAL from a primary and stores every version of every page. From that history it starts
-clones, restores tables and data directories, and serves pages as of any point in time.`,
+clones, restores tables and data directories, and serves pages as of any point in time.
+
+Nodes, clones and restores require Linux; the other commands also run on macOS.`,
 		Example: `  # Start a node, then attach a primary from another terminal
   everpage serve --data /var/lib/everpage
   everpage attach 'postgresql://replicator@db.example/postgres' --wait

@@ -87,7 +87,7 @@ func TestLocalTimes(t *testing.T) {
 
 		{"Europe/Berlin", spring, "today 01:59", "2026-03-29 01:59:00+01:00"},
 		{"Europe/Berlin", spring, "today 03:00", "2026-03-29 03:00:00+02:00"},
-		{"Europe/Berlin", spring, "today 02:30", "2026-03-29 03:30:00+02:00 never"},
+		{"Europe/Berlin", spring, "today 02:30", "2026-03-29 03:30:00+02:00 was skipped"},
 		{"Europe/Berlin", spring, "1 day ago", "2026-03-28 11:00:00+01:00"}, // 24 hours
 		{"Europe/Berlin", autumn, "today 01:59", "2026-10-25 01:59:00+02:00"},
 		{"Europe/Berlin", autumn, "today 03:00", "2026-10-25 03:00:00+01:00"},
@@ -96,11 +96,11 @@ func TestLocalTimes(t *testing.T) {
 		{"Europe/Berlin", autumn, "2026-10-24 02:30", "2026-10-24 02:30:00+02:00"},
 		{"Europe/Berlin", autumn, "2026-10-26 02:30", "2026-10-26 02:30:00+01:00"},
 		{"Europe/Moscow", "2014-10-27 12:00:00+03:00", "2014-10-26 01:30", "2014-10-26 01:30:00+03:00 twice"},
-		{"Australia/Lord_Howe", "2026-10-05 12:00:00+11:00", "2026-10-04 02:15", "2026-10-04 02:45:00+11:00 never"},
-		{"Africa/Casablanca", "2026-03-25 12:00:00+01:00", "2026-03-22 02:30", "2026-03-22 03:30:00+01:00 never"},
+		{"Australia/Lord_Howe", "2026-10-05 12:00:00+11:00", "2026-10-04 02:15", "2026-10-04 02:45:00+11:00 was skipped"},
+		{"Africa/Casablanca", "2026-03-25 12:00:00+01:00", "2026-03-22 02:30", "2026-03-22 03:30:00+01:00 was skipped"},
 		{"Europe/Berlin", autumn, "-10h", "2026-10-25 02:00:00+01:00"},
 		{"Europe/Berlin", autumn, "-11h", "2026-10-25 02:00:00+02:00"},
-		{"Pacific/Apia", "2011-12-31 12:00:00+14:00", "yesterday 14:00", "2011-12-31 14:00:00+14:00 never"},
+		{"Pacific/Apia", "2011-12-31 12:00:00+14:00", "yesterday 14:00", "2011-12-31 14:00:00+14:00 was skipped"},
 
 		{"Europe/Berlin", "2026-03-31 12:00:00+02:00", "1 month ago", "2026-02-28 12:00:00+01:00"},
 		{"Europe/Berlin", "2027-01-02 12:00:00+01:00", "Dec 31 18:35", "2026-12-31 18:35:00+01:00"},
