@@ -1,6 +1,6 @@
 # docker build -f deploy/Dockerfile -t everpage .
 # docker run -v everpage:/var/lib/everpage --network host everpage
-# The image has the page server and all commands that need no PostgreSQL. Clones need one beside them: run them on a machine.
+# The image runs a node and the commands that need no PostgreSQL server. Run clones on a host that has PostgreSQL.
 FROM golang:1.26-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./

@@ -1,52 +1,86 @@
 #!/usr/bin/env bash
-# build.sh [RELEASE]   make dist/everpage-VERSION-linux-ARCH.tar.gz and dist/everpage_VERSION_ARCH.deb. The same commit always gives the same files.
+# build.sh [RELEASE]   make dist/everpage-VERSION-OS-ARCH.tar.gz, for Linux also dist/everpage_VERSION_ARCH.deb, and
+#                      dist/SHA256SUMS. The same commit and compilers always give the same files.
 #
-# RELEASE is the version to publish, as in 0.2.0. Without it the files are of the release that is being worked on, and named after the commit.
+# RELEASE is the version to publish, such as 0.2.0. Without it the files are named after the commit.
+# PLATFORMS lists what to build for, such as "linux/arm64 darwin/arm64" (default: this machine).
 # EVERPAGE_DIST names another directory than dist.
 set -euo pipefail
 umask 022
 cd "$(dirname "$0")/../.."
+. deploy/package/tools.sh
 release=${1:-}
 dist=${EVERPAGE_DIST:-dist}
+platforms=${PLATFORMS:-$host}
 
-if ! command -v dh >/dev/null; then
-	[ "$(id -u)" = 0 ] || { echo "build.sh: debhelper is missing; run: sudo apt-get install debhelper" >&2; exit 1; }
-	export DEBIAN_FRONTEND=noninteractive
-	apt-get install -y -qq --no-install-recommends debhelper >&2 </dev/null ||
-		{ apt-get update -qq && apt-get install -y -qq --no-install-recommends debhelper; } >&2 </dev/null
+if [ -n "$release" ] && ! [[ $release =~ ^[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]+)?$ ]]; then
+	echo "build.sh: invalid version \"$release\": use a form such as 0.2.0" >&2
+	exit 1
 fi
+[[ $platforms != *linux/* ]] || need dh debhelper
 
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH TZ=UTC LC_ALL=C.UTF-8
 mkdir -p "$dist"
-work=$(mktemp -d "$dist/.build.XXXXXX")
+work=$(mktemp -d "$(realpath "$dist")/.build.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
-deploy/package/binary.sh "$(realpath "$work")/everpage" "$release"
-version=$("$work/everpage" version -o json | sed -n 's/^  "version": "\(.*\)",$/\1/p')
-[ -n "$version" ] || { echo "build.sh: the binary does not tell its version" >&2; exit 1; }
+# This machine's binary reports the version, and generates the manual pages for all platforms.
+build_for "$host" "$work/host" "$release"
+version=$("$work/host" version -o json | sed -n 's/^  "version": "\(.*\)",$/\1/p')
+[ -n "$version" ] || { echo "build.sh: could not read the version of the binary" >&2; exit 1; }
+# To Debian 0.2.0~dev... is older than 0.2.0. Builds between releases are sorted by the time of their commit.
+debian_version=$version
+case $version in
+*-dev*) debian_version=${version%%-dev*}~dev$(date -d "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S).$(git rev-parse --short HEAD) ;;
+esac
 
-tree=$work/everpage-$version
-mkdir -p "$tree/bin" "$tree/completion" "$tree/man"
-mv "$work/everpage" "$tree/bin/"
-"$tree/bin/everpage" completion bash >"$tree/completion/everpage"
-"$tree/bin/everpage" man "$tree/man"
-git ls-files -z LICENSE '*.md' deploy/systemd deploy/kubernetes deploy/prometheus/alerts.yml deploy/grafana | xargs -0 cp --parents -t "$tree"
-tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "${tree##*/}" |
-	gzip -9n >"$work/everpage-$version-linux-$(go env GOARCH).tar.gz"
+# stage PREFIX DESTDIR installs the current platform's files.
+stage() {
+	PREFIX=$1 DESTDIR=$2 BINARY=$binary HOST_BINARY=$work/host TARGET_OS=$os deploy/package/install.sh install >/dev/null
+}
 
-# To Debian 0.2.0~dev… is older than 0.2.0. Builds between releases are sorted by the time of their commit.
-package=$version
-case $version in *-dev*) package=${version%%-dev*}~dev$(date -d "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S).$(git rev-parse --short HEAD) ;; esac
-cp -r deploy/package/debian "$tree/debian"
-cat >"$tree/debian/changelog" <<END
-everpage ($package) unstable; urgency=medium
+# tarball packs one directory with the layout of /usr/local.
+tarball() {
+	stage /usr/local "$dir/tar"
+	mv "$dir/tar/usr/local" "$dir/tar/everpage-$version"
+	tar -C "$dir/tar" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "everpage-$version" |
+		gzip -9n >"$dir/everpage-$version-$os-$arch.tar.gz"
+}
+
+debian_package() {
+	local source=$dir/source
+	stage /usr "$source"
+	cp -r deploy/package/debian "$source/debian"
+	cp deploy/systemd/everpage.sysusers "$source/debian/"
+	cat >"$source/debian/changelog" <<END
+everpage ($debian_version) unstable; urgency=medium
 
   * Everpage $version.
 
  -- $(sed -n 's/^Maintainer: //p' deploy/package/debian/control)  $(date -R -d "@$SOURCE_DATE_EPOCH")
 END
-(cd "$tree" && dpkg-buildpackage --build=binary --no-sign >"../debian.log" 2>&1) || { cat "$work/debian.log" >&2; exit 1; }
-mv "$work"/*.tar.gz "$work"/*.deb "$dist/"
-echo "$dist/everpage-$version-linux-$(go env GOARCH).tar.gz"
-echo "$dist/everpage_${package}_$(dpkg --print-architecture).deb"
+	# Nothing is compiled here, so the build dependencies of the other architecture are not needed.
+	(cd "$source" && dpkg-buildpackage --build=binary --host-arch "$arch" --no-check-builddeps --no-sign) >"$dir/log" 2>&1 ||
+		{ cat "$dir/log" >&2; exit 1; }
+}
+
+for platform in $platforms; do
+	os=${platform%/*} arch=${platform#*/}
+	dir=$work/$os-$arch binary=$work/host
+	if [ "$platform" != "$host" ]; then
+		binary=$dir/everpage
+		build_for "$platform" "$binary" "$release"
+	fi
+	tarball
+	[ "$os" != linux ] || debian_package
+done
+
+# Files appear in dist only when all platforms have been built.
+shopt -s nullglob
+for file in "$work"/*/*.{tar.gz,deb}; do
+	mv "$file" "$dist/"
+	echo "$dist/${file##*/}"
+done
+(cd "$dist" && sha256sum -- everpage*.{tar.gz,deb} >SHA256SUMS)
+echo "$dist/SHA256SUMS"
