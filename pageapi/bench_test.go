@@ -56,20 +56,19 @@ func BenchmarkPage(b *testing.B) {
 				b.Fatal(err)
 			}
 			defer conn.Close()
-			stream, err := pb.NewPageServiceClient(conn).GetPages(b.Context(), grpc.ForceCodecV2(newCodec()))
+			stream, err := pb.NewPageServiceClient(conn).GetPages(b.Context())
 			if err != nil {
 				b.Fatal(err)
 			}
 			b.SetBytes(int64(len(dst)))
 			b.ReportAllocs()
-			answer := pagesAnswer{dst: dst}
 			for b.Loop() {
 				req := &pb.GetPagesRequest{At: &pb.Position{Lsn: 500}, Rel: RelToWire(testRel), Blocks: blocks}
 				if err := stream.SendMsg(req); err != nil {
 					b.Fatal(err)
 				}
-				if err := stream.RecvMsg(&answer); err != nil || answer.n != len(dst) {
-					b.Fatal(answer.n, err)
+				if resp, err := stream.Recv(); err != nil || len(resp.Pages) != len(dst) {
+					b.Fatal(len(resp.GetPages()), err)
 				}
 			}
 		})

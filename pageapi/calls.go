@@ -9,7 +9,6 @@ import (
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
-	"everpage/wal/retry"
 )
 
 // This file has the client's calls that are not reads of pages. Any node answers them, except for what owners of a chunk keep.
@@ -52,51 +51,17 @@ func verified[R summed](c *Client, ctx context.Context, nodes []*node, method st
 			return fromGRPC(n.address, err)
 		})
 		if err != nil {
-			return answer{}, callError(n, err)
+			return answer{}, err
 		}
 		return answer{r, n.address}, check(n.address, method, req, unary, r)
 	})
 	return a.r, a.address, err
 }
 
-// owned runs fn with the owners of a page, again with a newer map where they say that they don't keep it.
-func (c *Client) owned(ctx context.Context, at Position, key pg.PageKey, fn func([]*node) error) error {
-	for follow := 0; ; follow++ {
-		m, err := c.Map(ctx)
-		if err != nil {
-			return err
-		}
-		var addresses []string
-		for _, o := range m.Owners(key) {
-			addresses = append(addresses, o.Address)
-		}
-		if len(addresses) == 0 {
-			err = Errorf(Unavailable, "no node keeps %s in the shard map of epoch %d", key, m.Epoch)
-		} else {
-			nodes, orderErr := c.ordered(addresses, at, MaxBatch)
-			if orderErr != nil {
-				return orderErr
-			}
-			err = fn(nodes)
-		}
-		switch code := CodeOf(err); {
-		case err == nil, follow >= maxFollows, ctx.Err() != nil, code != WrongOwner && code != Unavailable, code == Unavailable && len(m.Nodes) == 1:
-			return err
-		}
-		newer, mapErr := c.newerMap(ctx)
-		if mapErr != nil || newer == m && len(m.Nodes) == 1 {
-			return err
-		}
-		if newer == m && retry.Sleep(ctx, followsPause.After(follow+1)) != nil {
-			return err
-		}
-	}
-}
-
 // RelSize is the number of blocks of a fork.
 func (c *Client) RelSize(ctx context.Context, at Position, rel pg.RelFork) (pg.BlockNumber, pg.LSN, error) {
 	var resp *pb.GetRelSizeResponse
-	err := c.settled(ctx, at, func(at Position) (err error) {
+	err := c.retryCall(ctx, at, noOutage, func(at Position) (err error) {
 		req := &pb.GetRelSizeRequest{At: positionToWire(at), Rel: RelToWire(rel), TimeoutMs: timeoutMS(ctx)}
 		resp, _, err = anyCall(c, ctx, at, "GetRelSize", req, func(ctx context.Context, n *node) (*pb.GetRelSizeResponse, error) {
 			return n.pages.GetRelSize(ctx, req)
@@ -111,7 +76,7 @@ func (c *Client) RelSize(ctx context.Context, at Position, rel pg.RelFork) (pg.B
 
 // Relations lists every fork at one LSN. fn is called as they arrive, once for each; an error afterwards means that the list is not whole.
 func (c *Client) Relations(ctx context.Context, at Position, fn func(pg.RelFork, pg.BlockNumber) error) (pg.LSN, error) {
-	err := c.settled(ctx, at, func(settled Position) error {
+	err := c.retryCall(ctx, at, noOutage, func(settled Position) error {
 		at = settled
 		return c.relations(ctx, &at, fn)
 	})
@@ -164,7 +129,7 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 // SLRUSegments lists the segments of an SLRU.
 func (c *Client) SLRUSegments(ctx context.Context, at Position, slru pg.SLRU) ([]SLRUSegment, error) {
 	var resp *pb.ListSlruSegmentsResponse
-	err := c.settled(ctx, at, func(at Position) (err error) {
+	err := c.retryCall(ctx, at, noOutage, func(at Position) (err error) {
 		req := &pb.ListSlruSegmentsRequest{At: positionToWire(at), Slru: uint32(slru), TimeoutMs: timeoutMS(ctx)}
 		resp, _, err = anyCall(c, ctx, at, "ListSlruSegments", req, func(ctx context.Context, n *node) (*pb.ListSlruSegmentsResponse, error) {
 			return n.pages.ListSlruSegments(ctx, req)
@@ -182,10 +147,14 @@ func (c *Client) SLRUSegments(ctx context.Context, at Position, slru pg.SLRU) ([
 }
 
 // SLRUSegment is the content of one segment of an SLRU.
-func (c *Client) SLRUSegment(ctx context.Context, at Position, slru pg.SLRU, segment uint32) (pages []byte, err error) {
-	err = c.settled(ctx, at, func(at Position) error {
+func (c *Client) SLRUSegment(ctx context.Context, at Position, slru pg.SLRU, segment uint32) ([]byte, error) {
+	return c.slruSegment(ctx, at, noOutage, slru, segment)
+}
+
+func (c *Client) slruSegment(ctx context.Context, at Position, outage time.Duration, slru pg.SLRU, segment uint32) (pages []byte, err error) {
+	err = c.retryCall(ctx, at, outage, func(at Position) error {
 		req := &pb.GetSlruSegmentRequest{At: positionToWire(at), Slru: uint32(slru), Segment: segment, TimeoutMs: timeoutMS(ctx)}
-		return c.owned(ctx, at, pg.SLRUPage(slru, segment*pg.SLRUPagesPerSegment), func(nodes []*node) error {
+		return c.withOwners(ctx, at, pg.SLRUPage(slru, segment*pg.SLRUPagesPerSegment), func(nodes []*node) error {
 			resp, _, err := verified(c, ctx, nodes, "GetSlruSegment", req, func(ctx context.Context, n *node) (*pb.GetSlruSegmentResponse, error) {
 				return n.pages.GetSlruSegment(ctx, req)
 			})
@@ -200,7 +169,7 @@ func (c *Client) SLRUSegment(ctx context.Context, at Position, slru pg.SLRU, seg
 
 // History calls fn for the versions of a page at or below the position, newest first, at most limit (0: all). An error means that they are not all.
 func (c *Client) History(ctx context.Context, at Position, key pg.PageKey, limit int, fn func(Version) error) (pg.LSN, error) {
-	err := c.settled(ctx, at, func(settled Position) error {
+	err := c.retryCall(ctx, at, noOutage, func(settled Position) error {
 		at = settled
 		return c.history(ctx, &at, key, limit, fn)
 	})
@@ -232,20 +201,20 @@ func (c *Client) history(ctx context.Context, at *Position, key pg.PageKey, limi
 			return nil
 		},
 	}
-	err := c.owned(ctx, *at, key, func(nodes []*node) error { return l.run(ctx, c, nodes) })
+	err := c.withOwners(ctx, *at, key, func(nodes []*node) error { return l.run(ctx, c, nodes) })
 	return movedSince(last != 0, err)
 }
 
 // State is all that a data directory needs beside pages.
 func (c *Client) State(ctx context.Context, at Position) (*ClusterState, error) {
-	return c.stateAt(ctx, at, true)
+	return c.stateAt(ctx, at, noOutage, true)
 }
 
 // stateAt leaves configuration files out unless they are asked for.
-func (c *Client) stateAt(ctx context.Context, at Position, files bool) (*ClusterState, error) {
+func (c *Client) stateAt(ctx context.Context, at Position, outage time.Duration, files bool) (*ClusterState, error) {
 	var resp *pb.GetClusterStateResponse
 	var address string
-	err := c.settled(ctx, at, func(at Position) (err error) {
+	err := c.retryCall(ctx, at, outage, func(at Position) (err error) {
 		req := &pb.GetClusterStateRequest{At: positionToWire(at), TimeoutMs: timeoutMS(ctx), WithoutFiles: !files}
 		resp, address, err = anyCall(c, ctx, at, "GetClusterState", req, func(ctx context.Context, n *node) (*pb.GetClusterStateResponse, error) {
 			return n.pages.GetClusterState(ctx, req)
@@ -293,7 +262,7 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 			return l, nil
 		}
 		errs = append(errs, err)
-		if !retried(err) || ctx.Err() != nil {
+		if !classify(err).retryable() || ctx.Err() != nil {
 			return l, err
 		}
 		c.blameCall(n, err)

@@ -125,7 +125,7 @@ func (c *Client) node(address string) (*node, error) {
 		return n, nil
 	}
 	if c.closed {
-		return nil, Errorf(Unavailable, "the client is closed")
+		return nil, errClosed
 	}
 	n, err := newNode(c.ctx, address, c.dialer.Dial, c.goAsync)
 	if err != nil {

@@ -85,7 +85,7 @@ func (c *Client) LastCheckPoint(ctx context.Context) (redo Position, record pg.L
 		return redo, 0, err
 	}
 	redo = Position{Branch: now.Branch, LSN: now.Cluster.Control.Copy.Redo}
-	if _, err := c.stateAt(ctx, redo, false); CodeOf(err) == OutOfWindow {
+	if _, err := c.stateAt(ctx, redo, noOutage, false); CodeOf(err) == OutOfWindow {
 		return redo, 0, Errorf(OutOfWindow, "a new standby begins at a checkpoint that can be read, and the last one can't: run CHECKPOINT on the primary, or wait for the next one (%w)", err)
 	}
 	return redo, now.Cluster.Control.CheckPoint, nil

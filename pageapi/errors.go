@@ -101,6 +101,11 @@ func toGRPC(err error) error {
 // dialError is how gRPC wraps what the system said of a connection.
 var dialError = regexp.MustCompile(`^connection error: desc = "(?:transport: )?(?:Error while dialing: )?(.*)"$`)
 
+// errTimeout is the error for a node that had not responded when the client stopped waiting.
+func errTimeout(address string) error {
+	return Errorf(Unavailable, "node %s did not answer in time", address)
+}
+
 // fromGRPC turns what a call returned into an Error, naming the node that was called.
 func fromGRPC(address string, err error) error {
 	if err == nil {
@@ -108,7 +113,7 @@ func fromGRPC(address string, err error) error {
 	}
 	s, ok := status.FromError(err)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return Errorf(Unavailable, "node %s did not answer in time", address)
+		return errTimeout(address)
 	}
 	if !ok {
 		return Errorf(CodeOf(err), "%s: %w", address, err)
@@ -117,7 +122,7 @@ func fromGRPC(address string, err error) error {
 	case codes.Unavailable:
 		return Errorf(Unavailable, "node %s: %s", address, dialError.ReplaceAllString(s.Message(), "$1"))
 	case codes.DeadlineExceeded, codes.Canceled:
-		return Errorf(Unavailable, "node %s did not answer in time", address)
+		return errTimeout(address)
 	case codes.Unimplemented:
 		return Errorf(Invalid, "node %s does not know this call: %s", address, s.Message())
 	}

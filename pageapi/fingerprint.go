@@ -113,7 +113,7 @@ func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, err
 		r, err := n.fingerprint(ctx, at, timeoutMS(ctx))
 		switch {
 		case err != nil:
-			return Fingerprint{}, callError(n, err)
+			return Fingerprint{}, err
 		case r.Absence == AbsentDeleted:
 			return Fingerprint{}, &Error{OutOfWindow, lost("%s", r.Reason)}
 		case r.Absence != pb.Absence_ABSENCE_NONE:
@@ -131,17 +131,9 @@ func (n *node) fingerprint(ctx context.Context, at Position, timeoutMS uint32) (
 		return nil, ErrNoFingerprints
 	}
 	if err != nil {
-		return nil, &transportError{err}
+		return nil, &transportError{err: fromGRPC(n.address, err)}
 	}
 	return resp, check(n.address, "GetFingerprint", req, unary, resp)
-}
-
-// callError converts a *transportError to an error of this package.
-func callError(n *node, err error) error {
-	if t, ok := errors.AsType[*transportError](err); ok {
-		return fromGRPC(n.address, t.err)
-	}
-	return err
 }
 
 // binding is a position with the history that it must have.
@@ -169,7 +161,7 @@ func (b *binding) judge(r *pb.GetFingerprintResponse) error {
 	case r.Absence == AbsentEnded && recovered:
 		return lost("the cluster was recovered without the WAL up to %s of branch %d; only a primary that still has this WAL can bring it back (%s)", b.at.LSN, b.at.Branch, r.Reason)
 	case r.Absence != pb.Absence_ABSENCE_NONE:
-		return &slowError{Errorf(Unavailable, "%s", r.Reason)}
+		return &laggingError{Errorf(Unavailable, "%s", r.Reason)}
 	}
 	otherWAL := recovered && b.want.WAL != 0 && r.Wal != b.want.WAL && (r.Wal != 0 || b.want.NeedsWAL)
 	if r.State == b.want.State && !otherWAL {
@@ -210,7 +202,7 @@ func (c *Client) confirmed(ctx context.Context, n *node, call func() error) erro
 			}
 			n.confirmed.Store(new(now))
 		}
-		if err := call(); n.dials.Load() == now.dials || isTransport(err) {
+		if err := call(); n.dials.Load() == now.dials || err != nil && classify(err).conn != connIntact {
 			return err
 		}
 	}
@@ -257,7 +249,7 @@ func (c *Client) Confirm(ctx context.Context) (cluster string, err error) {
 	f, err := firstOf(c, ctx, nodes, callPatience, func(ctx context.Context, n *node) (found, error) {
 		r, err := n.fingerprint(ctx, b.at, uint32(confirmWait.Milliseconds()))
 		if err != nil && !errors.Is(err, ErrNoFingerprints) {
-			return found{}, Errorf(Unavailable, "%w", callError(n, err))
+			return found{}, Errorf(Unavailable, "%w", err)
 		}
 		if err == nil {
 			err = b.judge(r)

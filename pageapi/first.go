@@ -11,15 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// retried tells whether another node may answer what one did not.
-func retried(err error) bool {
-	switch CodeOf(err) {
-	case NotFound, OutOfWindow, Invalid, MainMoved:
-		return false
-	}
-	return true
-}
-
 // blameCall makes a node suspect that a call could not reach.
 func (c *Client) blameCall(n *node, err error) {
 	if CodeOf(err) == Unavailable && n.conn.GetState() == connectivity.TransientFailure {
@@ -69,7 +60,7 @@ func firstOf[T any](c *Client, ctx context.Context, nodes []*node, patience time
 		select {
 		case r := <-results:
 			delete(pending, r.i)
-			if r.err == nil || !retried(r.err) {
+			if r.err == nil || !classify(r.err).retryable() {
 				for i := range pending {
 					c.suspect(nodes[i]) // the probe finds out at once whether it was only slow
 				}
@@ -187,7 +178,7 @@ func (l *listing[T, M]) run(ctx context.Context, c *Client, nodes []*node) error
 		switch {
 		case errors.As(err, &own):
 			return own.err
-		case !retried(err) || ctx.Err() != nil:
+		case !classify(err).retryable() || ctx.Err() != nil:
 			return err
 		}
 		if CodeOf(err) == Unavailable {

@@ -10,12 +10,11 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/mem"
-	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"everpage/pageapi/access"
 	"everpage/pageapi/frames"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -43,7 +42,7 @@ func (q *query) append(b []byte) []byte {
 
 func parseQuery(b []byte) (q query, err error) {
 	if len(b) < requestHead || len(b)%4 != 0 {
-		return q, fmt.Errorf("a request for pages of %d bytes", len(b))
+		return q, fmt.Errorf("invalid page request of %d bytes", len(b))
 	}
 	le := binary.LittleEndian
 	q.at = Position{Branch: le.Uint32(b), LSN: pg.LSN(le.Uint64(b[8:]))}
@@ -68,7 +67,7 @@ const (
 func (a *pagesAnswer) appendFrame(b []byte) ([]byte, error) {
 	le := binary.LittleEndian
 	if a.pages == nil {
-		return a.appendHead(le.AppendUint32(b, answerRefusal))
+		return proto.MarshalOptions{}.MarshalAppend(le.AppendUint32(b, answerRefusal), a.toWire())
 	}
 	b = le.AppendUint64(le.AppendUint32(b, answerPages), uint64(a.lsn))
 	return le.AppendUint64(le.AppendUint64(b, uint64(a.readable)), a.checksum), nil
@@ -78,8 +77,13 @@ func (a *pagesAnswer) appendFrame(b []byte) ([]byte, error) {
 func (a *pagesAnswer) parseFrame(b []byte, id uint64, q *query, dst []byte) error {
 	le := binary.LittleEndian
 	if len(b) >= 4 && le.Uint32(b) == answerRefusal {
-		a.dst = nil
-		return newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(b[4:])}, a)
+		var resp pb.GetPagesResponse
+		if err := proto.Unmarshal(b[4:], &resp); err != nil {
+			*a = pagesAnswer{broken: err}
+		} else {
+			a.fromWire(&resp, nil)
+		}
+		return nil
 	}
 	*a = pagesAnswer{id: id, rel: q.rel, blocks: q.blocks, dst: dst}
 	if len(b) < answerHead || le.Uint32(b) != answerPages || len(b)-answerHead > len(dst) {
@@ -111,14 +115,8 @@ type framed struct {
 	out    pagesOut // of quick
 }
 
-// atHand is a context that has ended: what is asked for with it is answered if nothing needs to be waited for.
-var atHand = func() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}()
-
-// quick is a frames.Quick. It leaves all that it refuses to handle, which finds out why.
+// quick is a frames.Quick: it responds from the cache, on the connection's own goroutine. Everything else, including
+// every error, is left to handle.
 func (f *framed) quick(request []byte, answer func(...[]byte) error) (bool, error) {
 	if len(request) > requestHead+4*fewPages || f.client.check() != nil || access.Check(f.client.who, readPages) != nil {
 		return false, nil
@@ -128,7 +126,7 @@ func (f *framed) quick(request []byte, answer func(...[]byte) error) (bool, erro
 		return false, err
 	}
 	var a pagesAnswer
-	if err := f.s.readPages(atHand, &q, &a, &f.out); err != nil {
+	if !f.s.readCached(&q, &a, &f.out) {
 		a.drop()
 		return false, nil
 	}
@@ -214,7 +212,7 @@ func (l *lane) conn(ctx context.Context, n *node) (_ *frames.Conn, old bool, err
 			d.conn, d.err = n.greet()
 		}) {
 			l.mu.Unlock()
-			return nil, false, errors.New("the client is closed")
+			return nil, false, errClosed
 		}
 		l.current = d
 	}
@@ -292,7 +290,7 @@ func (s *pageStream) framed(q *query, dst []byte) error {
 	case err == nil || errors.Is(err, frames.ErrOther):
 		return err
 	case s.ctx.Err() != nil:
-		return status.FromContextError(s.ctx.Err()).Err()
+		return errTimeout(s.n.address)
 	}
-	return status.Error(codes.Unavailable, err.Error())
+	return Errorf(Unavailable, "node %s: %v", s.n.address, err) // not wrapped: a dial timeout is not the caller's deadline
 }

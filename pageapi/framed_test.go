@@ -116,7 +116,22 @@ func TestRestartedNode(t *testing.T) {
 	}
 }
 
-// TestSlowPage: reads of pages that are at hand overtake one that is not, on the same connection.
+// Small reads of cached pages are served through PageCache, and all others through Pages.
+func TestCachedPagesTakeTheFastPath(t *testing.T) {
+	f, c := serve(t, nil)
+	read := func(wantCached int64) {
+		t.Helper()
+		before := f.cached.Load()
+		if err := readOne(t.Context(), c, 500, 7); err != nil || f.cached.Load()-before != wantCached {
+			t.Errorf("%d reads from the cache, want %d (%v)", f.cached.Load()-before, wantCached, err)
+		}
+	}
+	read(1)
+	f.slow.Store(1) // not cached
+	read(0)
+}
+
+// TestSlowPage: reads of cached pages overtake one that is not, on the same connection.
 func TestSlowPage(t *testing.T) {
 	f, c := serve(t, nil)
 	f.readable.Store(100)

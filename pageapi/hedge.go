@@ -33,24 +33,10 @@ func (b *hedgeBudget) take() bool {
 	return false
 }
 
-// try reads from one node. Where it takes longer than usual and there is another replica, that is asked too. Beyond limit (0: none but ctx's) the
-// node is given up and suspect.
-func (c *Client) try(ctx context.Context, n, other *node, q *query, limit time.Duration) (pg.LSN, error) {
+// attempt reads from one node, once. If that takes longer than usual, the request is hedged: sent to other as well
+// (nil: there is no other replica). After limit (0: none but that of ctx) the node is abandoned and becomes suspect.
+func (c *Client) attempt(ctx context.Context, n, other *node, q *query, limit time.Duration) (pg.LSN, error) {
 	s := n.borrow()
-	lsn, err := c.tryStream(ctx, s, other, q, limit)
-	if err == nil {
-		return lsn, nil
-	}
-	if isTransport(err) && s.reused && ctx.Err() == nil {
-		// The connection may be of a node that has started again since.
-		n.dropIdle()
-		lsn, err = c.tryStream(ctx, n.borrow(), other, q, limit)
-	}
-	return lsn, c.blame(n, err)
-}
-
-func (c *Client) tryStream(ctx context.Context, s *pageStream, other *node, q *query, limit time.Duration) (pg.LSN, error) {
-	n := s.n
 	began := time.Now()
 	stop := context.AfterFunc(ctx, s.cancel)
 	var w *watch
@@ -85,24 +71,12 @@ func (c *Client) tryStream(ctx context.Context, s *pageStream, other *node, q *q
 	case gaveUp:
 		n.took(len(q.blocks), took)
 		c.suspect(n)
-		return 0, &slowError{Errorf(Unavailable, "node %s did not answer for %s", n.address, limit)}
+		return 0, &laggingError{Errorf(Unavailable, "node %s did not answer for %s", n.address, limit)}
+	}
+	if t, ok := errors.AsType[*transportError](err); ok {
+		t.reused = s.reused
 	}
 	return 0, err
-}
-
-// blame makes the node suspect if it, not one request, is at fault, and makes the error one of the package's own.
-func (c *Client) blame(n *node, err error) error {
-	var t *transportError
-	if !errors.As(err, &t) {
-		return err
-	}
-	err = fromGRPC(n.address, t.err)
-	switch CodeOf(err) {
-	case Exhausted, Invalid: // it has answered
-	default:
-		c.suspect(n)
-	}
-	return err
 }
 
 // ask sends a query on a stream and verifies what comes back.
@@ -111,7 +85,7 @@ func (c *Client) ask(s *pageStream, q *query, dst []byte) (pg.LSN, error) {
 	defer s.n.waiting.Add(-1)
 	err := c.confirmed(s.ctx, s.n, func() error {
 		if err := s.exchange(q, dst); err != nil {
-			return &transportError{err}
+			return &transportError{err: err}
 		}
 		return nil
 	})
@@ -121,22 +95,8 @@ func (c *Client) ask(s *pageStream, q *query, dst []byte) (pg.LSN, error) {
 	return c.verify(s.n, q, s.lastID, &s.answer)
 }
 
-// transportError is of a stream that ended, not of an answer on it.
-type transportError struct{ err error }
-
-func (e *transportError) Error() string { return e.err.Error() }
-func (e *transportError) Unwrap() error { return e.err }
-
-// isTransport tells that the node, not one request, is at fault.
-func isTransport(err error) bool {
-	var t *transportError
-	return errors.As(err, &t)
-}
-
-// keepsStream tells whether a stream can be used again after an outcome: it has answered, and what was asked.
-func keepsStream(err error) bool {
-	return err == nil || !isTransport(err) && CodeOf(err) != Corrupt
-}
+// keepsStream reports whether a stream can be used again after this outcome.
+func keepsStream(err error) bool { return err == nil || !classify(err).spoilsStream() }
 
 // watch is what happens beside a request that takes long: first a hedge, in the end giving up.
 type watch struct {
@@ -209,8 +169,8 @@ func (w *watch) launch() bool {
 			w.other.giveBack(s)
 		} else {
 			s.cancel()
-			if untouched {
-				err = w.c.blame(w.other, err)
+			if untouched && classify(err).blamesNode() {
+				w.c.suspect(w.other)
 			}
 		}
 		w.result <- hedgeResult{lsn, err}

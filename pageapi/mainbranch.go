@@ -22,9 +22,6 @@ type mainBranch struct {
 // mainFresh is how long what all nodes said of main is relied on.
 const mainFresh = time.Second
 
-// maxMoves is how often a read begins anew because main has moved.
-const maxMoves = 3
-
 // saw keeps the newer of two reports. Main moves to a lower number when the cluster goes back to an earlier server. Nodes
 // of older releases tell no epoch; among their reports the highest number wins.
 func (m *mainBranch) saw(number uint32, epoch uint64) {
@@ -80,7 +77,7 @@ func (c *Client) askMain(ctx context.Context) (uint32, error) {
 			_, err := c.fetchMap(ctx, n)
 			answers <- answer{i, err}
 		}) {
-			return 0, Errorf(Unavailable, "the client is closed")
+			return 0, errClosed
 		}
 		if pending[i] = !n.suspect.Load(); pending[i] {
 			awaited++
@@ -129,24 +126,7 @@ func (c *Client) askMain(ctx context.Context) (uint32, error) {
 	return known, nil
 }
 
-// settled reads at a settled position, anew where main turns out to have moved.
-func (c *Client) settled(ctx context.Context, at Position, read func(at Position) error) error {
-	for try := 0; ; try++ {
-		pos, err := c.settle(ctx, at)
-		if err != nil {
-			return err
-		}
-		if err = read(pos); CodeOf(err) != MainMoved {
-			return err
-		}
-		if try == maxMoves || ctx.Err() != nil {
-			return Errorf(Unavailable, "%w", err)
-		}
-		c.main.asked.Store(0)
-	}
-}
-
-// movedSince is a listing's error: one that was told in part can't begin anew.
+// movedSince keeps a listing that was partly delivered from starting over when main moves.
 func movedSince(told bool, err error) error {
 	if told && CodeOf(err) == MainMoved {
 		return Errorf(Unavailable, "%w", err)

@@ -54,7 +54,7 @@ func (c *Client) reaches(ctx context.Context, branch uint32) (list []reach, sile
 			answers <- a
 		})
 		if !pending[i] {
-			return nil, all, Errorf(Unavailable, "the client is closed")
+			return nil, all, errClosed
 		}
 	}
 	var errs []error
@@ -150,7 +150,7 @@ func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 			return r, nil
 		case CodeOf(err) == NotFound && silent > 0:
 			return nil, Errorf(NotFound, "%w (%d of the nodes did not say whether they are further)", err, silent)
-		case !retried(err) || ctx.Err() != nil:
+		case !classify(err).retryable() || ctx.Err() != nil:
 			return nil, err
 		}
 		c.blameCall(x.n, err)

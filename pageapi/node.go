@@ -228,8 +228,8 @@ func (n *node) dropIdle() {
 	}
 }
 
-// exchange sends a query and receives its answer into s.answer.
-func (s *pageStream) exchange(q *query, dst []byte) (err error) {
+// exchange sends a query and receives the response into s.answer. An error is that of the connection, and names the node.
+func (s *pageStream) exchange(q *query, dst []byte) error {
 	s.reused = s.lastID != 0
 	s.lastID++
 	if !s.n.older.Load() {
@@ -238,14 +238,22 @@ func (s *pageStream) exchange(q *query, dst []byte) (err error) {
 		}
 		s.n.older.Store(true)
 	}
+	return fromGRPC(s.n.address, s.exchangeGRPC(q, dst))
+}
+
+// exchangeGRPC is exchange for nodes that do not support frames.
+func (s *pageStream) exchangeGRPC(q *query, dst []byte) (err error) {
 	if s.stream == nil {
-		if s.stream, err = s.n.pages.GetPages(s.ctx, grpc.ForceCodecV2(newCodec())); err != nil {
+		if s.stream, err = s.n.pages.GetPages(s.ctx); err != nil {
 			return err
 		}
 	}
-	if err := s.stream.SendMsg(q.request(s.lastID)); err != nil && !errors.Is(err, io.EOF) {
+	if err := s.stream.Send(q.request(s.lastID)); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	s.answer.dst = dst
-	return s.stream.RecvMsg(&s.answer) // where sending said EOF this tells why the stream ended
+	resp, err := s.stream.Recv() // if Send returned EOF, this says why the stream ended
+	if err == nil {
+		s.answer.fromWire(resp, dst)
+	}
+	return err
 }

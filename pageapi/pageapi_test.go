@@ -34,6 +34,7 @@ type fakePages struct {
 	main     atomic.Uint32
 	slow     atomic.Int64 // nanoseconds that each read takes
 	reads    atomic.Int64
+	cached   atomic.Int64                  // of those, the ones through CachedPage
 	awaited  atomic.Int64                  // reads that waited for an LSN
 	hung     atomic.Pointer[chan struct{}] // nothing is answered until it is closed
 	damage   atomic.Uint32                 // a damaged block that this node knows of; 0: none
@@ -88,9 +89,7 @@ func (f *fakePages) Position(ctx context.Context, at Position, wait time.Duratio
 	case at.LSN == 0:
 		at.LSN = f.Readable(0)
 	case at.LSN > f.Readable(0):
-		if ctx.Err() == nil {
-			f.awaited.Add(1)
-		}
+		f.awaited.Add(1)
 		t := time.NewTimer(wait)
 		defer t.Stop()
 		select {
@@ -130,10 +129,23 @@ func pageByPage(ctx context.Context, page func(context.Context, Position, pg.Pag
 	return nil
 }
 
-func (f *fakePages) Page(ctx context.Context, at Position, key pg.PageKey, dst []byte) error {
-	if ctx.Err() != nil && (f.slow.Load() != 0 || f.strange.Load() || f.refuse.Load() > 0) {
-		return ctx.Err() // it is not at hand
+func (f *fakePages) ReadablePosition(at Position) (Position, bool) {
+	if f.hung.Load() != nil || at.LSN > f.Readable(0) {
+		return at, false
 	}
+	at, err := f.Position(context.Background(), at, 0)
+	return at, err == nil
+}
+
+func (f *fakePages) CachedPage(at Position, key pg.PageKey, dst []byte) bool {
+	if f.slow.Load() != 0 || f.strange.Load() || f.refuse.Load() > 0 || f.Page(context.Background(), at, key, dst) != nil {
+		return false
+	}
+	f.cached.Add(1)
+	return true
+}
+
+func (f *fakePages) Page(ctx context.Context, at Position, key pg.PageKey, dst []byte) error {
 	f.reads.Add(1)
 	if d := f.slow.Load(); d != 0 {
 		select {

@@ -1,4 +1,3 @@
-// Package pageapi serves pages at any LSN over gRPC, and has the client that routes each page to a node that keeps it.
 package pageapi
 
 import (
@@ -19,8 +18,7 @@ type Position struct {
 	Main bool
 }
 
-// Pages is what a server answers from. Its errors carry codes (Errorf). Position and Page are also asked with a context that has ended: then they answer if they can do so
-// without waiting and without reading from a disk, and fail at once else.
+// Pages is the storage behind a Server. Its errors carry codes (see Errorf). It may also implement PageCache.
 type Pages interface {
 	// Position waits until the LSN is answerable, at most for wait; the error then names the link that is behind.
 	// The returned position has both fields set, and may be read as often as wanted.
@@ -49,6 +47,16 @@ type Pages interface {
 	Main() uint32
 	// Readable is the newest LSN that can be read of a branch (0: main); 0 if none.
 	Readable(branch uint32) pg.LSN
+}
+
+// PageCache is the optional fast path of Pages. A Server calls it on the goroutine that reads the connection, so its
+// methods must not wait or read from a disk. If one returns false, the Server repeats the request through Pages, which
+// also reports any error.
+type PageCache interface {
+	// ReadablePosition is Pages.Position for a position that can be read without waiting.
+	ReadablePosition(at Position) (Position, bool)
+	// CachedPage is Pages.Page for a page that is in memory.
+	CachedPage(at Position, key pg.PageKey, dst []byte) bool
 }
 
 // Leases pins LSNs against garbage collection.

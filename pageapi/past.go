@@ -34,7 +34,7 @@ func (c *Client) Past(branch uint32) *Past {
 
 // Catalogs reads the catalogs at one position, which it settles and returns.
 func (c *Client) Catalogs(ctx context.Context, at Position) (*Past, Position, error) {
-	s, err := c.stateAt(ctx, at, false)
+	s, err := c.stateAt(ctx, at, noOutage, false)
 	if err != nil {
 		return nil, at, err
 	}
@@ -74,7 +74,7 @@ func (p *Past) Cluster(ctx context.Context, at pg.LSN) (*datadir.Cluster, error)
 	if s := p.states[at]; s != nil {
 		return &s.Cluster, nil
 	}
-	s, err := p.client.stateAt(ctx, p.position(at), false)
+	s, err := p.client.stateAt(ctx, p.position(at), noOutage, false)
 	if err != nil {
 		return nil, absence(err)
 	}

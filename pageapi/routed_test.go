@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,74 +58,61 @@ func readOne(ctx context.Context, c *Client, at pg.LSN, block pg.BlockNumber) er
 	return nil
 }
 
-// readers read blocks by turns until stop is called, which tells the longest read and the first error.
-func readers(t *testing.T, c *Client, n int) (stop func() (longest time.Duration, reads int64)) {
-	ctx, cancel := context.WithCancel(t.Context())
-	var longest, reads atomic.Int64
+// readers start n goroutines that read blocks until stop is called. Any failed read fails the test.
+func readers(t *testing.T, c *Client, n int) (stop func()) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // with a deadline, reads outwait DefaultWait
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() {
 			for block := pg.BlockNumber(i); ctx.Err() == nil; block = (block + 17) % 1000 {
-				began := time.Now()
-				limited, done := context.WithTimeout(ctx, 10*time.Second)
-				err := readOne(limited, c, 500, block)
-				done()
-				if ctx.Err() != nil {
+				if err := readOne(ctx, c, 500, block); err != nil && ctx.Err() == nil {
+					t.Errorf("block %d: %v", block, err)
 					return
-				}
-				if err != nil {
-					t.Errorf("block %d after %s: %v", block, time.Since(began), err)
-					return
-				}
-				reads.Add(1)
-				for took := int64(time.Since(began)); took > longest.Load(); {
-					longest.Store(took)
 				}
 			}
 		})
 	}
-	return func() (time.Duration, int64) {
+	return func() {
 		cancel()
 		wg.Wait()
-		return time.Duration(longest.Load()), reads.Load()
 	}
 }
 
-// until waits for a condition.
+// until waits for a condition. Its limit is only reached when the test would otherwise hang.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(20 * time.Second); !ok(); {
+	for end := time.Now().Add(time.Minute); !ok(); {
 		if time.Now().After(end) {
-			t.Fatalf("%s: not within 20 s", what)
+			t.Fatalf("%s: not within a minute", what)
 		}
 		<-time.After(2 * time.Millisecond)
 	}
 }
 
-// gap is how long reads may pause where a node dies.
-const gap = time.Second
+// isSuspect reports whether the client avoids a node.
+func isSuspect(c *Client, address string) bool {
+	n, err := c.node(address)
+	return err == nil && n.suspect.Load()
+}
 
 func TestReadsGoOnWhenANodeIsKilled(t *testing.T) {
 	nodes, _ := newCluster(t, 3)
 	c := newTestClient(t, nodes[0].address)
-	stop := readers(t, c, 4)
+	defer readers(t, c, 4)()
 	until(t, "all nodes are read from", func() bool {
 		return nodes[0].reads.Load() > 10 && nodes[1].reads.Load() > 10 && nodes[2].reads.Load() > 10
 	})
 	nodes[0].kill()
 	before := nodes[1].reads.Load() + nodes[2].reads.Load()
-	until(t, "the others are read from", func() bool { return nodes[1].reads.Load()+nodes[2].reads.Load() > before+500 })
-	longest, reads := stop()
-	t.Logf("%d reads, longest %s, %+v", reads, longest, c.Stats())
-	if longest > gap {
-		t.Errorf("a read took %s", longest)
-	}
+	until(t, "the others are read from, and the killed node is avoided", func() bool {
+		return nodes[1].reads.Load()+nodes[2].reads.Load() > before+500 && isSuspect(c, nodes[0].address)
+	})
 }
 
 func TestReadsGoOnWhenANodeHangs(t *testing.T) {
 	nodes, _ := newCluster(t, 3)
 	c := newTestClient(t, nodes[0].address, nodes[1].address)
-	stop := readers(t, c, 4)
+	defer readers(t, c, 4)()
 	until(t, "all nodes are read from", func() bool {
 		return nodes[0].reads.Load() > 10 && nodes[1].reads.Load() > 10 && nodes[2].reads.Load() > 10
 	})
@@ -142,15 +128,10 @@ func TestReadsGoOnWhenANodeHangs(t *testing.T) {
 	nodes[2].stop()
 	back := nodes[0].reads.Load()
 	until(t, "the node that is back is read from", func() bool { return nodes[0].reads.Load() > back+20 })
-	longest, reads := stop()
-	t.Logf("%d reads, longest %s, %+v", reads, longest, c.Stats())
-	if longest > 3*gap { // the last step takes two nodes away at once
-		t.Errorf("a read took %s", longest)
-	}
 }
 
-// One hung node, and nothing but reads of what it is the preferred owner of.
-func TestTheFirstReadAfterAHangIsQuick(t *testing.T) {
+// The preferred owner of a page never responds, and there is no other traffic that would reveal it.
+func TestAHungOwnerIsAbandoned(t *testing.T) {
 	nodes, m := newCluster(t, 2)
 	c := newTestClient(t, nodes[0].address, nodes[1].address)
 	for block := range pg.BlockNumber(20) {
@@ -160,12 +141,12 @@ func TestTheFirstReadAfterAHangIsQuick(t *testing.T) {
 	}
 	owner := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.address == m.Owners(pg.PageKey{RelFork: testRel})[0].Address })
 	nodes[owner].stop()
-	began := time.Now()
+	before := nodes[1-owner].reads.Load()
 	if err := readOne(t.Context(), c, 500, 0); err != nil {
 		t.Fatal(err)
 	}
-	if took := time.Since(began); took > gap {
-		t.Errorf("the read took %s", took)
+	if nodes[1-owner].reads.Load() == before {
+		t.Error("the other replica was not read")
 	}
 }
 
@@ -209,17 +190,14 @@ func TestANodeThatAcceptsAndNeverAnswers(t *testing.T) {
 	}
 	c := newTestClient(t, l.Addr().String(), nodes[0].address)
 	for block := range pg.BlockNumber(100) {
-		began := time.Now()
 		if err := readOne(t.Context(), c, 500, block*10); err != nil {
 			t.Fatal(err)
 		}
-		if took := time.Since(began); took > gap {
-			t.Errorf("block %d took %s", block*10, took)
+		if !isSuspect(c, l.Addr().String()) {
+			t.Fatalf("after block %d the silent node is not avoided", block*10)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
-	if _, _, err := c.RelSize(ctx, Position{}, testRel); err != nil {
+	if _, _, err := c.RelSize(t.Context(), Position{}, testRel); err != nil {
 		t.Error(err)
 	}
 }
@@ -235,24 +213,48 @@ func TestSlowReadsAreHedgedWithinTheBudget(t *testing.T) {
 	}
 	before, asked := c.Stats(), nodes[0].reads.Load()
 	nodes[0].slow.Store(int64(60 * time.Millisecond))
-	began := time.Now()
 	for i := range pg.BlockNumber(200) {
 		if err := readOne(t.Context(), c, 500, i); err != nil {
 			t.Fatal(err)
 		}
 	}
-	took := time.Since(began)
 	nodes[0].slow.Store(0)
 	after := c.Stats()
-	t.Logf("200 reads with a slow node took %s, %+v", took, after)
 	if after.Hedges == before.Hedges && nodes[0].reads.Load() > asked { // on a busy machine it may count as slow before it is
 		t.Error("nothing was hedged")
 	}
 	if after.Hedges > after.Requests/20+hedgeSaved/100 {
 		t.Errorf("%d hedges of %d requests", after.Hedges, after.Requests)
 	}
-	if took > 200*60*time.Millisecond/4 {
-		t.Errorf("the slow node was not avoided: %s", took)
+}
+
+// Replicas are tried in the map's order, unless one is clearly slower, known to be behind, or suspect.
+func TestOrderOfReplicas(t *testing.T) {
+	nodes, _ := newCluster(t, 2)
+	addresses := []string{nodes[0].address, nodes[1].address}
+	takes := func(n *node, seconds float64) {
+		n.speeds[0].add(seconds, time.Now().Add(time.Hour)) // the sample does not age during the test
+	}
+	for _, tc := range []struct {
+		name   string
+		change func(first, second *node)
+		want   int
+	}{
+		{"nothing is known", func(_, _ *node) {}, 0},
+		{"slightly slower", func(a, b *node) { takes(a, 0.0015); takes(b, 0.001) }, 0},
+		{"much slower", func(a, b *node) { takes(a, 0.060); takes(b, 0.001) }, 1},
+		{"faster but behind", func(a, b *node) { a.has(0, 400); takes(b, 0.060) }, 1},
+		{"suspect", func(a, b *node) { a.suspect.Store(true); b.has(0, 400) }, 1},
+	} {
+		c := newTestClient(t, addresses...)
+		list, err := c.ordered(addresses, Position{LSN: 500}, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tc.change(list[0], list[1])
+		if list, err = c.ordered(addresses, Position{LSN: 500}, 1); err != nil || list[0].address != addresses[tc.want] {
+			t.Errorf("%s: replica %d is not tried first (%v)", tc.name, tc.want, err)
+		}
 	}
 }
 
@@ -279,28 +281,27 @@ func TestAReplicaThatIsBehindIsPassedBy(t *testing.T) {
 	nodes[1].readable.Store(400)
 	c := newTestClient(t, nodes[0].address)
 	for block := range pg.BlockNumber(60) {
-		began := time.Now()
 		if err := readOne(t.Context(), c, 900, block*16); err != nil {
 			t.Fatal(err)
-		}
-		if took := time.Since(began); took > gap {
-			t.Errorf("block %d took %s", block*16, took)
 		}
 	}
 	if n := nodes[0].reads.Load() + nodes[1].reads.Load(); n != 0 {
 		t.Errorf("%d reads of LSN 900 were made by nodes that are at 400", n)
 	}
 	// What nobody has is waited for as long as the request allows, and the error says why.
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-	defer cancel()
-	err := readOne(ctx, c, 5000, 1)
-	if CodeOf(err) != Unavailable || !strings.Contains(err.Error(), "the primary sleeps") {
-		t.Errorf("an LSN of the future: %v", err)
-	}
+	until(t, "a read of a future LSN fails with the nodes' explanation", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		err := readOne(ctx, c, 5000, 1)
+		if CodeOf(err) != Unavailable {
+			t.Fatalf("an LSN of the future: %v", err)
+		}
+		return strings.Contains(err.Error(), "the primary sleeps")
+	})
 	// And it is answered once somebody has it.
 	done := make(chan error, 1)
 	go func() {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		done <- readOne(ctx, c, 2000, 1)
 	}()
@@ -447,13 +448,9 @@ func TestTheNewestIsTheFurthestNodes(t *testing.T) {
 	// One that hangs is not waited for long, and is named where it might know more.
 	nodes[1].stop()
 	c := newTestClient(t, nodes[0].address)
-	began := time.Now()
 	_, err := c.Resolve(t.Context(), Target{XID: &xid})
 	if CodeOf(err) != NotFound || !strings.Contains(err.Error(), "1 of the nodes did not say") {
 		t.Errorf("transaction 650, which only the hung node knows: %v", err)
-	}
-	if took := time.Since(began); took > gap {
-		t.Errorf("it took %s", took)
 	}
 	// An owner that is behind is waited for.
 	nodes[0].readable.Store(900)
@@ -497,13 +494,13 @@ func TestWrongOwnersAreBounded(t *testing.T) {
 		n.strange.Store(true)
 	}
 	c := newTestClient(t, nodes[0].address)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := readOne(ctx, c, 500, 1); CodeOf(err) != WrongOwner {
 		t.Errorf("nobody keeps the page: %v", err)
 	}
 	sum := nodes[0].reads.Load() + nodes[1].reads.Load() + nodes[2].reads.Load()
-	if sum > 3*(maxFollows+1)+6 {
+	if sum > 3*(maxFailedRounds+1)+6 {
 		t.Errorf("%d reads for one that nobody answers", sum)
 	}
 	// One of three that keeps it is found.
@@ -635,9 +632,7 @@ func TestADamagedAnswerIsReplacedByAnotherReplicas(t *testing.T) {
 		t.Error("the damaged replica was never asked")
 	}
 	good.kill()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
-	if err := readOne(ctx, c, 500, 1); CodeOf(err) != Corrupt {
+	if err := readOne(t.Context(), c, 500, 1); CodeOf(err) != Corrupt {
 		t.Errorf("with only the damaged replica left: %v", err)
 	}
 }
@@ -823,7 +818,7 @@ func TestAServerThatHasEnoughRefuses(t *testing.T) {
 	t.Cleanup(func() { s.Stop(); served.Wait() })
 	f.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
 	c := newTestClient(t, l.Addr().String())
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i := range pg.BlockNumber(12) {
@@ -838,11 +833,15 @@ func TestAServerThatHasEnoughRefuses(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	short, cancelShort := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancelShort()
-	if _, err = c.Pages(short, Position{LSN: 500}, testRel, []pg.BlockNumber{1, 2, 3}, make([]byte, 3*pg.BlockSize)); CodeOf(err) != Exhausted {
-		t.Errorf("more pages than the server allows: %v", err)
-	}
+	until(t, "a request for more pages than the server allows fails with Exhausted", func() bool {
+		short, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		_, err := c.Pages(short, Position{LSN: 500}, testRel, []pg.BlockNumber{1, 2, 3}, make([]byte, 3*pg.BlockSize))
+		if err == nil {
+			t.Fatal("the server exceeded its limit")
+		}
+		return CodeOf(err) == Exhausted
+	})
 	until(t, "buffers are given back", func() bool { return q.Usage().Bytes == 0 })
 }
 

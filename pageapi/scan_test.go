@@ -39,6 +39,8 @@ func (f *brokenPages) Scan(ctx context.Context, at Position, fork pg.RelFork, fi
 	return pageByPage(ctx, f.Page, at, fork, first, dst)
 }
 
+func (f *brokenPages) CachedPage(Position, pg.PageKey, []byte) bool { return false }
+
 func (f *brokenPages) Page(_ context.Context, _ Position, key pg.PageKey, dst []byte) error {
 	if key.Fork == pg.FSMFork || key.Rel%3 == 0 && key.Block == 200 {
 		return Errorf(Corrupt, "redo of block %d fails", key.Block)

@@ -20,13 +20,17 @@ const DefaultWait = 10 * time.Second
 type Server struct {
 	pb.UnimplementedPageServiceServer
 	pages   Pages
-	leases  Leases  // nil: there is nobody to ask
-	cluster Cluster // nil: the server tells no identity and no fingerprints
+	cache   PageCache // nil: pages does not implement it
+	leases  Leases    // nil: there is nobody to ask
+	cluster Cluster   // nil: the server tells no identity and no fingerprints
 	pool    pagePool
 }
 
 // NewServer serves p.
-func NewServer(p Pages) *Server { return &Server{pages: p} }
+func NewServer(p Pages) *Server {
+	cache, _ := p.(PageCache)
+	return &Server{pages: p, cache: cache}
+}
 
 // WithLeases makes the server give leases.
 func (s *Server) WithLeases(l Leases) *Server {
@@ -95,7 +99,7 @@ func (s *Server) readPages(ctx context.Context, q *query, a *pagesAnswer, out *p
 	}
 	a.rel = q.rel
 	if len(q.blocks) == 0 || len(q.blocks) > MaxBatch {
-		return Errorf(Invalid, "a request names 1 to %d blocks, not %d", MaxBatch, len(q.blocks))
+		return Errorf(Invalid, "a request must specify 1 to %d blocks, not %d", MaxBatch, len(q.blocks))
 	}
 	at, err := s.pages.Position(ctx, q.at, q.wait)
 	a.readable = s.pages.Readable(q.at.Branch)
@@ -121,6 +125,31 @@ func (s *Server) readPages(ctx context.Context, q *query, a *pagesAnswer, out *p
 	}
 	a.checksum = pagesChecksum(Position{Branch: q.at.Branch, LSN: at.LSN}, q.rel, q.blocks, buf)
 	return nil
+}
+
+// readCached is readPages for a few blocks that are all in memory. It never waits; false means that readPages must do
+// the work. Either way the pages of a are the caller's to drop.
+func (s *Server) readCached(q *query, a *pagesAnswer, out *pagesOut) bool {
+	if s.cache == nil || len(q.blocks) == 0 || checkFork(q.rel) != nil {
+		return false
+	}
+	at, ok := s.cache.ReadablePosition(q.at)
+	if !ok {
+		return false
+	}
+	pages, err := out.take(context.Background(), len(q.blocks)*pg.BlockSize, 0)
+	if err != nil {
+		return false
+	}
+	a.pages, a.rel, a.lsn, a.readable = pages, q.rel, at.LSN, s.pages.Readable(q.at.Branch)
+	buf := pages.ReadOnlyData()
+	for i, b := range q.blocks {
+		if !s.cache.CachedPage(at, pg.PageKey{RelFork: q.rel, Block: b}, buf[i*pg.BlockSize:(i+1)*pg.BlockSize]) {
+			return false
+		}
+	}
+	a.checksum = pagesChecksum(Position{Branch: q.at.Branch, LSN: at.LSN}, q.rel, q.blocks, buf)
+	return true
 }
 
 // isScan tells whether somebody asks for blocks who reads the whole fork: they are consecutive, and not few.

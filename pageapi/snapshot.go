@@ -2,16 +2,13 @@ package pageapi
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"math"
 	"sync"
 	"time"
 
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
-	"everpage/wal/retry"
 )
 
 // Snapshot reads a whole branch at one LSN through a client: it is the source of data directories. It may be used by many goroutines. A node that is
@@ -181,10 +178,8 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	for i := range blocks {
 		blocks[i] = first + uint32(i)
 	}
-	return patiently(ctx, awayFor, func() error {
-		_, err := s.client.Pages(ctx, s.pos, fork, blocks, dst)
-		return err
-	})
+	_, err := s.client.pages(ctx, s.pos, snapshotOutage, fork, blocks, dst)
+	return err
 }
 
 // Reader reads pages at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the read's context ends.
@@ -202,59 +197,25 @@ func (r *Reader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 		return Errorf(Invalid, "a reader at %s was asked for %s", r.pos.LSN, at)
 	}
 	if slru, ok := (pg.PageKey{RelFork: fork}).SLRU(); ok {
-		return readSLRU(first, dst, func(number uint32) (b []byte, err error) {
-			err = patiently(ctx, math.MaxInt64, func() (err error) {
-				b, err = r.client.SLRUSegment(ctx, r.pos, slru, number)
-				return err
-			})
-			return b, err
+		return readSLRU(first, dst, func(number uint32) ([]byte, error) {
+			return r.client.slruSegment(ctx, r.pos, anyOutage, slru, number)
 		})
 	}
 	blocks := make([]pg.BlockNumber, len(dst)/pg.BlockSize)
 	for i := range blocks {
 		blocks[i] = first + uint32(i)
 	}
-	return patiently(ctx, math.MaxInt64, func() error {
-		_, err := r.client.Pages(ctx, r.pos, fork, blocks, dst)
-		return err
-	})
+	_, err := r.client.pages(ctx, r.pos, anyOutage, fork, blocks, dst)
+	return err
 }
 
 // Cluster implements datadir.HintSource. Configuration files are left out.
-func (r *Reader) Cluster(ctx context.Context, at pg.LSN) (c *datadir.Cluster, err error) {
-	err = patiently(ctx, math.MaxInt64, func() error {
-		st, err := r.client.stateAt(ctx, Position{Branch: r.pos.Branch, LSN: at}, false)
-		if err == nil {
-			c = &st.Cluster
-		}
-		return err
-	})
-	return c, err
-}
-
-const (
-	awayFor   = time.Minute // how long a node may not answer before a snapshot gives up
-	retryWait = 200 * time.Millisecond
-)
-
-// patiently calls read again while no node answers, for some time.
-func patiently(ctx context.Context, most time.Duration, read func() error) error {
-	var last error // says who does not answer
-	for began := time.Now(); ; {
-		err := read()
-		switch {
-		case last != nil && errors.Is(err, context.DeadlineExceeded):
-			return last
-		case CodeOf(err) != Unavailable || ctx.Err() != nil || time.Since(began) > most:
-			return err
-		}
-		last = err
-		if err := retry.Sleep(ctx, retryWait); errors.Is(err, context.DeadlineExceeded) {
-			return last
-		} else if err != nil {
-			return err
-		}
+func (r *Reader) Cluster(ctx context.Context, at pg.LSN) (*datadir.Cluster, error) {
+	st, err := r.client.stateAt(ctx, Position{Branch: r.pos.Branch, LSN: at}, anyOutage, false)
+	if err != nil {
+		return nil, err
 	}
+	return &st.Cluster, nil
 }
 
 // readSLRU copies pages out of their segments; pages past a segment's end are zero.
@@ -280,11 +241,7 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 	if b, ok := s.segments[key]; ok {
 		return b, nil
 	}
-	var b []byte
-	err := patiently(ctx, awayFor, func() (err error) {
-		b, err = s.client.SLRUSegment(ctx, s.pos, key.slru, key.number)
-		return err
-	})
+	b, err := s.client.slruSegment(ctx, s.pos, snapshotOutage, key.slru, key.number)
 	if err != nil {
 		return nil, err
 	}

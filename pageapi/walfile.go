@@ -85,7 +85,7 @@ func probeAll(ctx context.Context, c *Client, nodes []*node) <-chan probed {
 			results <- probed{n, err}
 		})
 		if !started {
-			results <- probed{n, Errorf(Unavailable, "the client is closed")}
+			results <- probed{n, errClosed}
 		}
 	}
 	return results

@@ -15,7 +15,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Any client of the protobuf files understands what is written by hand.
+// The server appends the pages to a marshalled response; a generated client must be able to read that.
 func TestThePlainCodecUnderstandsAnswers(t *testing.T) {
 	n := newFakeNode(t, nil)
 	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, pg.SegmentBlocks))
