@@ -21,11 +21,11 @@ func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) 
 	case p.Consistent == 0:
 		return nil, nil, fmt.Errorf("branch %d at %s: %w: the base import has not reached its end LSN", branch, at, ErrNotConsistent)
 	case at < p.Consistent:
-		return nil, nil, fmt.Errorf("branch %d at %s: %w: the first LSN that is answered is %s", branch, at, ErrBelowHorizon, p.Consistent)
+		return nil, nil, fmt.Errorf("branch %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, p.Consistent)
 	case !s.isRetained(p, at):
 		return nil, nil, s.belowHorizon(branch, p, at)
 	case at > p.Readable:
-		return nil, nil, fmt.Errorf("branch %d at %s: %w: the last LSN that is answered is %s", branch, at, ErrNotYet, p.Readable)
+		return nil, nil, fmt.Errorf("branch %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
 	}
 	return b, p, nil
 }
@@ -83,20 +83,40 @@ func (s *Store) belowHorizon(branch uint32, p *Progress, at pg.LSN) error {
 			p = up
 		}
 	}
-	return fmt.Errorf("branch %d at %s: %w: the first LSN that is answered is %s", branch, at, ErrBelowHorizon, max(p.Horizon, p.Consistent))
+	return fmt.Errorf("branch %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, max(p.Horizon, p.Consistent))
 }
 
 // Page reads a page as it is at an LSN into dst, which holds pg.BlockSize bytes.
 //
 // Errors wrap ErrNotFound (no such fork, or the block is past its end), ErrBelowHorizon, ErrNotYet, ErrNotConsistent, ErrNoBranch, or are a
-// *CorruptError, a *DamagedError or a *NotHereError. dst is undefined after an error. Once ctx has ended, only a page that is kept as it was made is read.
+// *CorruptError, a *DamagedError or a *NotHereError. dst is undefined after an error.
 func (s *Store) Page(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) error {
+	return s.timedPage(ctx, cacheOrDisk, branch, key, at, dst)
+}
+
+// CachedPage is Page for a page that is in the page cache. It never waits or reads from disk. If it returns false, dst is
+// undefined, and Page reads the page or says why it cannot be read.
+func (s *Store) CachedPage(branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) bool {
+	return s.timedPage(context.Background(), cacheOnly, branch, key, at, dst) == nil
+}
+
+// readMode says where a read may look for a page.
+type readMode uint8
+
+const (
+	cacheOrDisk readMode = iota
+	cacheOnly
+)
+
+var errNotCached = errors.New("not in the page cache")
+
+func (s *Store) timedPage(ctx context.Context, mode readMode, branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) error {
 	if s.opt.Took == nil {
-		_, err := s.makePage(ctx, branch, key, at, dst)
+		_, err := s.makePage(ctx, mode, branch, key, at, dst)
 		return err
 	}
 	began := time.Now()
-	from, err := s.makePage(ctx, branch, key, at, dst)
+	from, err := s.makePage(ctx, mode, branch, key, at, dst)
 	if err == nil {
 		s.opt.Took(from, time.Since(began))
 	}
@@ -118,7 +138,7 @@ func (s *Store) openFork(branch uint32, key pg.PageKey, at pg.LSN) (b *branchSta
 	return b, p.DataChecksums && key.Spc != 0, nil
 }
 
-func (s *Store) makePage(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) (from ReadFrom, err error) {
+func (s *Store) makePage(ctx context.Context, mode readMode, branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) (from ReadFrom, err error) {
 	if len(dst) != pg.BlockSize {
 		return from, fmt.Errorf("read of %s: dst has %d bytes, want %d", key, len(dst), pg.BlockSize)
 	}
@@ -135,6 +155,9 @@ func (s *Store) makePage(ctx context.Context, branch uint32, key pg.PageKey, at 
 	}
 	version := pg.LSN(0)
 	if !ok {
+		if mode == cacheOnly {
+			return from, errNotCached
+		}
 		if err := ctx.Err(); err != nil {
 			return from, err
 		}
@@ -179,8 +202,8 @@ type delta struct {
 	off, n  int    // of reader.bytes
 }
 
-// dearFrom is the number of deltas from which on a page is dear: the cache keeps it rather than one that is made quickly.
-const dearFrom = 8
+// expensiveDeltaCount is the chain length from which a page is expensive to rebuild, so that the cache prefers to keep it.
+const expensiveDeltaCount = 8
 
 // page makes a page as it is at an LSN, whatever the branch's progress is.
 func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst pg.Page) error {
@@ -214,154 +237,226 @@ func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst 
 	}
 }
 
-// chain collects key's deltas down to their base, which it puts into dst. copied tells that another database was made as a copy of key's at LSN at. done is false if the base lies in another database, at next just before a copy.
+// chain pushes the deltas of a page on r.stack, newest first, down to their base, which it puts into dst. copied says that
+// the page is read as the source of a database copy made at LSN at. If done is false, the page's database is itself a
+// copy, and the base is page next at LSN lsn in the database that it was copied from.
 func (r *reader) chain(view view, b *branchState, key pg.PageKey, at pg.LSN, copied bool, dst pg.Page) (next pg.PageKey, lsn pg.LSN, done bool, err error) {
-	fork, block := forkOf(key)
-	line, up := b.num, view.up   // the branch that the walk is in, and those that it may go on in
-	cover, top := view.cover, at // of line; top: versions beyond it are none of this branch's
-	for len(up) > 0 && at <= up[0].at {
-		line, cover, up = up[0].b.num, up[0].cover, up[1:]
+	w := versionWalk{r: r, view: view, b: b, key: key, at: at}
+	if err := w.start(copied); err != nil {
+		return next, 0, false, err
 	}
-	have, _ := r.s.coverageOf(cover, key)
-	limit := have.limit(at)
-	if copied && have.Complete {
-		limit = 0 // what copies of a database need comes with its layers
-	}
-	if !have.Owned && copied { // the copy is owned without its shard: its source is asked for
-		have = Coverage{Owned: true, From: at}
-		limit = at
-	}
-	limit = max(limit, min(at, view.distrust))
-	if !have.Owned {
-		return next, 0, false, &NotHereError{Branch: line, Key: key, Shard: r.s.shard(key), At: at, Have: have}
-	}
-	size, ok := b.currentSize(fork, at)
-	if !ok {
-		if size, err = r.sizeOnce(b.num, fork, at); err != nil {
+	cached := r.s.cache.Newest(b.id, key)
+	for {
+		v, ok, err := w.next()
+		if err != nil {
 			return next, 0, false, err
 		}
+		if !ok {
+			return w.baseAtFloor(cached, dst)
+		}
+		if done, err = w.push(v, cached, dst); done || err != nil {
+			return next, 0, err == nil, err
+		}
 	}
-	p := r.s.pagePrefix(line, key)
-	if !size.exists || block >= size.blocks {
-		return next, 0, false, r.absent(b, key, fork, block, size, at)
+}
+
+// versionWalk yields the versions of one page from an LSN downward. It hides three things from its caller: older versions
+// may be in ancestor branches, may be on other nodes, and may have been cut off by a truncation.
+type versionWalk struct {
+	r    *reader
+	view view
+	b    *branchState
+	key  pg.PageKey
+	at   pg.LSN
+	pos  pg.LSN // the next version is at or below it
+
+	// Ancestry.
+	line   uint32        // the branch that the walk is in
+	prefix format.Prefix // of the page in line
+	top    pg.LSN        // versions of line above it do not belong to b
+	up     []ancestor    // the branches that the walk may continue in
+
+	// Remote versions of line.
+	have    Coverage
+	limit   pg.LSN        // local versions at or below it do not count; 0: all count
+	remote  bool          // the walk has reached limit, and continues in fetched
+	fetched []PageVersion // what is left of the source's versions
+
+	// Truncation.
+	fork     pg.RelFork
+	block    uint32
+	size     sizeEntry
+	shrink   pg.LSN    // when the fork last shrank; 0: never
+	floor    sizeEntry // the last event that cut the page off; zero until resolved
+	resolved bool
+}
+
+// start checks that this node stores the page and that the page exists, and positions the walk.
+func (w *versionWalk) start(copied bool) (err error) {
+	r, cover := w.r, w.view.cover
+	w.pos, w.top, w.line, w.up = w.at, w.at, w.b.num, w.view.up
+	for len(w.up) > 0 && w.at <= w.up[0].at {
+		w.line, cover, w.up = w.up[0].b.num, w.up[0].cover, w.up[1:]
+	}
+	w.have, _ = r.s.coverageOf(cover, w.key)
+	w.limit = w.have.limit(w.at)
+	if copied && w.have.Complete {
+		w.limit = 0 // the layers include what copies of a database need
+	}
+	if copied && !w.have.Owned { // this node owns the copy but not the original, which is therefore fetched
+		w.have, w.limit = Coverage{Owned: true, From: w.at}, w.at
+	}
+	w.limit = max(w.limit, min(w.at, w.view.distrust))
+	if !w.have.Owned {
+		return w.notHere()
 	}
 
-	shrink, resolved := size.lastShrink(), false
-	var floor sizeEntry
-	var fetched []PageVersion // what the source has of the versions at or below limit
-	remote := false
-	cached := r.s.cache.Newest(b.id, key)
-	r.seek(&p, at)
-	for prev := at; ; {
-		var v version
-		if remote {
-			if ok = len(fetched) > 0; ok {
-				v = version{lsn: fetched[0].LSN, value: fetched[0].Value}
-				fetched = fetched[1:]
-			}
-		} else if limit != 0 && prev <= limit {
-			ok = false // nothing that is here counts, nor can it be an error
-		} else if v, ok, err = r.next(); err != nil {
-			return next, 0, false, err
-		}
-		beyond := !remote && limit != 0 && (!ok || v.lsn <= limit)
-		if (!ok || beyond || v.lsn <= shrink) && shrink != 0 && !resolved {
-			// Versions from here on may have been cut off. Finding out takes the reader away, so the walk is taken up again afterwards.
-			if floor, _, err = r.floor(b.num, fork, size, block); err != nil {
-				return next, 0, false, err
-			}
-			resolved = true
-			if ok && !remote {
-				r.seek(&p, prev)
-				continue
-			}
-		}
-		if beyond {
-			if ok = false; limit > floor.lsn {
-				fetched, err = r.fetch(view, line, key, have, limit, at)
-				if h := min(r.s.horizon(line), top); err != nil && h > limit {
-					// Who has it may have collected up to the horizon. Then what is here itself of that is of no use.
-					if fetched, err = r.fetch(view, line, key, have, h, at); err == nil {
-						for n := len(r.stack); n > 0 && r.stack[n-1].lsn <= h; n = len(r.stack) {
-							r.stack = r.stack[:n-1]
-						}
-					}
-				}
-				if err != nil {
-					return next, 0, false, err
-				}
-				remote = true
-				continue
-			}
-		}
-		if !ok && len(up) > 0 && up[0].at > floor.lsn {
-			if !resolved && up[0].at <= shrink { // the floor may be in between
-				if floor, _, err = r.floor(b.num, fork, size, block); err != nil {
-					return next, 0, false, err
-				}
-				resolved = true
-			}
-			if up[0].at > floor.lsn {
-				prev, top = up[0].at, up[0].at
-				line, cover, up = up[0].b.num, up[0].cover, up[1:]
-				if have, _ = r.s.coverageOf(cover, key); !have.Owned {
-					return next, 0, false, &NotHereError{Branch: line, Key: key, Shard: r.s.shard(key), At: prev, Have: have}
-				}
-				if limit = have.limit(prev); have.Complete {
-					limit = 0 // nor can anything take away what a branch needs that forked off
-				}
-				limit = max(limit, min(prev, view.distrust))
-				p, remote, fetched = r.s.pagePrefix(line, key), false, nil
-				r.seek(&p, prev)
-				continue
-			}
-		}
-		if !ok || v.lsn < floor.lsn || v.lsn == floor.lsn && floor.op != sizeCopy { // a copy may bear an image at its own LSN
-			switch {
-			case floor.op == sizeCopy && block < floor.left:
-				if cached == floor.lsn && r.s.cache.Get(b.id, key, cached, dst) {
-					return next, 0, true, nil
-				}
-				key.RelFileLocator = floor.source
-				return key, floor.lsn - 1, false, nil
-			case floor.op == sizeLost:
-				return next, 0, false, &DamagedError{Branch: b.num, Key: key, LSN: floor.lsn, Reason: lostReason}
-			}
-			clear(dst)
-			return next, 0, true, nil
-		}
-		prev = v.lsn - 1
-		if len(r.stack) == 0 {
-			r.version = v.lsn
-		}
-		kind := VersionKind(v.value[0])
-		switch kind {
-		case KindImage:
-			if err := format.GetImage(dst, format.Body(v.value)); err != nil {
-				return next, 0, false, r.corrupt(&p, v.lsn, err)
-			}
-			return next, 0, true, nil
-		case KindDamaged, KindMissing:
-			return next, 0, false, damaged(b.num, key, v)
-		case KindDelta, KindInit, KindOptional, KindZeroed:
-			if v.lsn == cached && r.s.cache.Get(b.id, key, v.lsn, dst) {
-				return next, 0, true, nil
-			}
-			l := delta{key: key, lsn: v.lsn, kind: kind, content: format.Body(v.value)}
-			if v.lent {
-				l.off, l.n = len(r.bytes), len(l.content)
-				r.bytes = append(r.bytes, l.content...)
-				l.content = nil
-			}
-			r.stack = append(r.stack, l)
-			if kind == KindInit {
-				clear(dst)
-				return next, 0, true, nil
-			}
-		default:
-			return next, 0, false, r.corrupt(&p, v.lsn, format.ErrShape)
+	w.fork, w.block = forkOf(w.key)
+	var ok bool
+	if w.size, ok = w.b.currentSize(w.fork, w.at); !ok {
+		if w.size, err = r.sizeOnce(w.b.num, w.fork, w.at); err != nil {
+			return err
 		}
 	}
+	if !w.size.exists || w.block >= w.size.blocks {
+		return r.absent(w.b, w.key, w.fork, w.block, w.size, w.at)
+	}
+	w.shrink = w.size.lastShrink()
+	w.prefix = r.s.pagePrefix(w.line, w.key)
+	r.seek(&w.prefix, w.pos)
+	return nil
+}
+
+func (w *versionWalk) notHere() error {
+	return &NotHereError{Branch: w.line, Key: w.key, Shard: w.r.s.shard(w.key), At: w.pos, Have: w.have}
+}
+
+// next returns the next older version. ok is false when there is none above the floor.
+func (w *versionWalk) next() (v version, ok bool, err error) {
+	for {
+		switch {
+		case w.remote:
+			if ok = len(w.fetched) > 0; ok {
+				v, w.fetched = version{lsn: w.fetched[0].LSN, value: w.fetched[0].Value}, w.fetched[1:]
+			}
+		case w.limit != 0 && w.pos <= w.limit:
+			ok = false // local versions do not count here, and neither would an error in reading them
+		default:
+			if v, ok, err = w.r.next(); err != nil {
+				return v, false, err
+			}
+		}
+		atLimit := !w.remote && w.limit != 0 && (!ok || v.lsn <= w.limit)
+		if w.shrink != 0 && !w.resolved && (!ok || atLimit || v.lsn <= w.shrink) {
+			// Versions from here on may have been cut off. Looking that up moves the reader, so the step is repeated.
+			if w.floor, _, err = w.r.floor(w.b.num, w.fork, w.size, w.block); err != nil {
+				return v, false, err
+			}
+			w.resolved = true
+			if ok && !w.remote {
+				w.r.seek(&w.prefix, w.pos)
+				continue
+			}
+		}
+		switch exhausted := !ok || atLimit; {
+		case atLimit && w.limit > w.floor.lsn:
+			err = w.fetchRest()
+		case exhausted && len(w.up) > 0 && w.up[0].at > w.floor.lsn:
+			err = w.enterParent()
+		case exhausted, v.lsn < w.floor.lsn, v.lsn == w.floor.lsn && w.floor.op != sizeCopy: // a copy may have an image at its own LSN
+			return v, false, nil
+		default:
+			w.pos = v.lsn - 1
+			return v, true, nil
+		}
+		if err != nil {
+			return v, false, err
+		}
+	}
+}
+
+// fetchRest continues the walk with the source's versions at or below the limit.
+func (w *versionWalk) fetchRest() (err error) {
+	r := w.r
+	w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, w.limit, w.at)
+	if h := min(r.s.horizon(w.line), w.top); err != nil && h > w.limit {
+		// The source may have garbage-collected up to the horizon. Its versions then replace the local ones up to there.
+		if w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, h, w.at); err == nil {
+			for n := len(r.stack); n > 0 && r.stack[n-1].lsn <= h; n = len(r.stack) {
+				r.stack = r.stack[:n-1]
+			}
+		}
+	}
+	w.remote = true
+	return err
+}
+
+// enterParent continues the walk in the next ancestor, at the LSN where its child forked off.
+func (w *versionWalk) enterParent() error {
+	parent := w.up[0]
+	w.line, w.pos, w.top, w.up = parent.b.num, parent.at, parent.at, w.up[1:]
+	if w.have, _ = w.r.s.coverageOf(parent.cover, w.key); !w.have.Owned {
+		return w.notHere()
+	}
+	if w.limit = w.have.limit(w.pos); w.have.Complete {
+		w.limit = 0 // what a child branch needs is never removed
+	}
+	w.limit = max(w.limit, min(w.pos, w.view.distrust))
+	w.prefix, w.remote, w.fetched = w.r.s.pagePrefix(w.line, w.key), false, nil
+	w.r.seek(&w.prefix, w.pos)
+	return nil
+}
+
+// push adds a version to the chain. done says that the chain is complete, with its base in dst. cached is the newest
+// version of the page in the page cache.
+func (w *versionWalk) push(v version, cached pg.LSN, dst pg.Page) (done bool, err error) {
+	r := w.r
+	if len(r.stack) == 0 {
+		r.version = v.lsn
+	}
+	switch kind := VersionKind(v.value[0]); kind {
+	case KindImage:
+		if err := format.GetImage(dst, format.Body(v.value)); err != nil {
+			return false, r.corrupt(&w.prefix, v.lsn, err)
+		}
+		return true, nil
+	case KindDamaged, KindMissing:
+		return false, damaged(w.b.num, w.key, v)
+	case KindDelta, KindInit, KindOptional, KindZeroed:
+		if v.lsn == cached && r.s.cache.Get(w.b.id, w.key, v.lsn, dst) {
+			return true, nil
+		}
+		l := delta{key: w.key, lsn: v.lsn, kind: kind, content: format.Body(v.value)}
+		if v.lent {
+			l.off, l.n = len(r.bytes), len(l.content)
+			r.bytes = append(r.bytes, l.content...)
+			l.content = nil
+		}
+		r.stack = append(r.stack, l)
+		if kind == KindInit {
+			clear(dst)
+		}
+		return kind == KindInit, nil
+	}
+	return false, r.corrupt(&w.prefix, v.lsn, format.ErrShape)
+}
+
+// baseAtFloor ends a chain whose versions have run out: its base is a page of the database that this one was copied
+// from, or else a zeroed page. The results are those of chain.
+func (w *versionWalk) baseAtFloor(cached pg.LSN, dst pg.Page) (next pg.PageKey, lsn pg.LSN, done bool, err error) {
+	switch floor := &w.floor; {
+	case floor.op == sizeCopy && w.block < floor.left:
+		if cached == floor.lsn && w.r.s.cache.Get(w.b.id, w.key, cached, dst) {
+			return next, 0, true, nil
+		}
+		next = w.key
+		next.RelFileLocator = floor.source
+		return next, floor.lsn - 1, false, nil
+	case floor.op == sizeLost:
+		return next, 0, false, &DamagedError{Branch: w.b.num, Key: w.key, LSN: floor.lsn, Reason: lostReason}
+	}
+	clear(dst)
+	return next, 0, true, nil
 }
 
 // absent is the error for a page that its fork doesn't have: damaged if WAL refers to it, else not found.
@@ -408,7 +503,7 @@ func (r *reader) apply(b *branchState, dst pg.Page) error {
 	if err := r.redo(b, dst); err != nil {
 		return err
 	}
-	if len(r.stack) >= dearFrom {
+	if len(r.stack) >= expensiveDeltaCount {
 		r.s.cache.Put(b.id, r.stack[0].key, r.stack[0].lsn, dst)
 	}
 	return nil
