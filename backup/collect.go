@@ -132,7 +132,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 			inv.Needed[ref.Object] = true
 			m, err := ReadManifest(ctx, s, have.Ref)
 			if err != nil {
-				return fmt.Errorf("the newest root's manifest of shard %d of branch %d: %w", have.Shard, b.Branch, err)
+				return fmt.Errorf("manifest of shard %d of branch %d in the newest root: %w", have.Shard, b.Branch, err)
 			}
 			inv.Rooted = append(inv.Rooted, m)
 			for _, l := range m.all() {
@@ -198,7 +198,7 @@ type WAL struct {
 }
 
 // ErrNotLeader means that another node collects.
-var ErrNotLeader = errors.New("another node leads the cluster: it is the one that deletes")
+var ErrNotLeader = errors.New("this node is not the leader: only the leader deletes objects")
 
 // Collect deletes the orphans and the WAL that no recovery reads, or lists them with dryRun.
 func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.Info, err error) {
@@ -330,7 +330,7 @@ func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 			return inv, nil
 		}
 		if still := slices.DeleteFunc(before, func(name string) bool { return !slices.Contains(missing, name) }); len(still) > 0 {
-			return nil, fmt.Errorf("nothing is deleted while objects are missing that are needed: %s", strings.Join(still, ", "))
+			return nil, fmt.Errorf("nothing was deleted, because required objects are missing: %s", strings.Join(still, ", "))
 		}
 		before = missing
 	}

@@ -113,8 +113,9 @@ func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 	}
 	if errors.Is(err, store.ErrArchived) {
 		problems = append(problems, store.Problem{
-			What:   fmt.Sprintf("%s is in an archive storage class, so a recovery cannot read it", oldest.Name),
-			Remedy: "restore the archived objects, copy them back to a class that can be read at once, and exclude them from the bucket's lifecycle rules",
+			What: fmt.Sprintf("%s is in an archive storage class, so a recovery cannot read it", oldest.Name),
+			Remedy: "restore the archived objects, copy them to a storage class with immediate access, " +
+				"and exclude them from the bucket's lifecycle rules",
 		})
 	}
 	return problems

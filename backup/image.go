@@ -92,7 +92,7 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) (don
 	case err != nil:
 		return false, err
 	case l.Lo != at || l.Hi != at:
-		return false, fmt.Errorf("it goes from %s to %s, wanted was %s", l.Lo, l.Hi, at)
+		return false, fmt.Errorf("it covers %s to %s, expected %s", l.Lo, l.Hi, at)
 	}
 	next := *m
 	next.Epoch, next.Image = old.Epoch, &Layer{Length: p.length(), CRC: p.part.Sum32(), Lo: at, Hi: at}

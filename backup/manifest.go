@@ -105,7 +105,7 @@ func bytesOf(layers []Layer) (n int64) {
 // check tells whether the layers join.
 func (m *Manifest) check() error {
 	if m.Format < 1 || m.Format > manifestFormat {
-		return fmt.Errorf("manifest of shard %d: format %d, this release knows up to %d", m.Shard, m.Format, manifestFormat)
+		return fmt.Errorf("manifest of shard %d has format %d, but this release supports up to %d", m.Shard, m.Format, manifestFormat)
 	}
 	if l := m.Image; l != nil && (l.Delta || l.Lo != l.Hi || l.Hi > m.Hi || store.CheckName(l.Object) != nil || l.Offset < 0 || l.Length <= 0) {
 		return fmt.Errorf("manifest of shard %d: the image layer is malformed", m.Shard)
@@ -115,7 +115,7 @@ func (m *Manifest) check() error {
 		case i == 0 && l.Delta, i > 0 && !l.Delta:
 			return fmt.Errorf("manifest of shard %d: layer %d is in the wrong place", m.Shard, i)
 		case i > 0 && l.Lo != m.Layers[i-1].Hi:
-			return fmt.Errorf("manifest of shard %d: a layer ends at %s, the next begins at %s", m.Shard, m.Layers[i-1].Hi, l.Lo)
+			return fmt.Errorf("manifest of shard %d: a layer ends at %s, but the next starts at %s", m.Shard, m.Layers[i-1].Hi, l.Lo)
 		case l.Hi < l.Lo, l.Hi > m.Hi, store.CheckName(l.Object) != nil, l.Offset < 0, l.Length <= 0:
 			return fmt.Errorf("manifest of shard %d: layer %d is malformed", m.Shard, i)
 		}

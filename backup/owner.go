@@ -85,7 +85,7 @@ func (o *Owner) settle(ctx context.Context, take bool) error {
 				return nil
 			case take, o.number == 0 && slices.Contains(o.Former(), c.ID):
 			default:
-				return fmt.Errorf("%w: %s (cluster id %s) took %s at %s, this is cluster id %s: give this one another --store", ErrTaken, c.Name, c.ID, o.Store,
+				return fmt.Errorf("%w: %s (cluster id %s) claimed %s at %s, but this is cluster id %s; use another --store for this cluster", ErrTaken, c.Name, c.ID, o.Store,
 					c.Time.Format(time.RFC3339), o.ID)
 			}
 		}

@@ -82,7 +82,7 @@ func (p *pack) upload(ctx context.Context, s store.Store, kind string, branch ui
 	}
 	i, err := s.Stat(ctx, name)
 	if err == nil && i.Size != p.size {
-		err = &store.Error{Op: "put", Name: name, Kind: store.ErrCorrupt, Err: fmt.Errorf("it has %d bytes there, %d here", i.Size, p.size)}
+		err = &store.Error{Op: "put", Name: name, Kind: store.ErrCorrupt, Err: fmt.Errorf("it has %d bytes in the object store, expected %d", i.Size, p.size)}
 	}
 	return i, err
 }

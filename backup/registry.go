@@ -11,7 +11,7 @@ import (
 
 // ErrConflict means that a manifest was not made the current one: another is by now, the shard has changed hands, or the upload took so long that its objects were
 // taken for garbage.
-var ErrConflict = errors.New("the shard's manifest or owner has changed meanwhile, or its objects may be gone")
+var ErrConflict = errors.New("the shard's manifest or owner was changed concurrently, or its objects may have been deleted")
 
 // Current is what the cluster has agreed on of a shard's backup.
 type Current struct {

@@ -108,7 +108,7 @@ func (r *layerReader) Close() error {
 // and come by ShardRestorer. It returns where reading WAL goes on.
 func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (resume map[uint32]chunk.Progress, err error) {
 	if t.Shards() != root.Shards || t.SegmentBlocks() != root.SegmentBlocks {
-		return nil, fmt.Errorf("the backup has %d shards and chunks of %d blocks, this node %d and %d", root.Shards, root.SegmentBlocks, t.Shards(), t.SegmentBlocks())
+		return nil, fmt.Errorf("the backup has %d shards and chunks of %d blocks, but this node has %d and %d", root.Shards, root.SegmentBlocks, t.Shards(), t.SegmentBlocks())
 	}
 	resume = map[uint32]chunk.Progress{}
 	for _, b := range root.Branches {
@@ -125,7 +125,7 @@ func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (
 		}
 		for _, shard := range b.Manifests {
 			if shard.LSN < m.Hi {
-				return nil, fmt.Errorf("the backup of branch %d is not whole: shard %d ends at %s, what is small at %s", b.Branch, shard.Shard, shard.LSN, m.Hi)
+				return nil, fmt.Errorf("the backup of branch %d is incomplete: shard %d ends at %s, but the metadata ends at %s", b.Branch, shard.Shard, shard.LSN, m.Hi)
 			}
 		}
 		var parts []io.Reader
@@ -144,7 +144,7 @@ func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (
 		resume[b.Branch] = p
 	}
 	if len(resume) == 0 {
-		return nil, fmt.Errorf("%w that is whole: its base backup was not yet uploaded", ErrNoRoot)
+		return nil, fmt.Errorf("%w that is complete: its base backup has not been uploaded", ErrNoRoot)
 	}
 	return resume, nil
 }

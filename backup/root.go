@@ -173,7 +173,7 @@ func ReadRoot(ctx context.Context, s store.Store) (*Root, error) {
 			continue
 		}
 		if r.Format > rootFormat {
-			return nil, fmt.Errorf("%s in %s has format %d, this release knows up to %d: use the newer release", name, s, r.Format, rootFormat)
+			return nil, fmt.Errorf("%s in %s has format %d, but this release supports up to %d; use the newer release", name, s, r.Format, rootFormat)
 		}
 		return r, nil
 	}

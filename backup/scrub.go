@@ -48,7 +48,7 @@ func (s *Scrub) Run(ctx context.Context) error {
 		s.Report("missing: " + name + ", which a manifest refers to")
 	}
 	for _, i := range inv.Orphans(time.Now().Add(-s.Grace)) {
-		s.Note(fmt.Sprintf("orphan: %s, %d bytes; gc removes it", i.Name, i.Size))
+		s.Note(fmt.Sprintf(`orphan: %s, %d bytes; "everpage gc" removes it`, i.Name, i.Size))
 	}
 	for _, name := range inv.Strange {
 		s.Note("not ours: " + name)
@@ -67,7 +67,7 @@ func (s *Scrub) Run(ctx context.Context) error {
 	}
 	for _, m := range inv.Lists {
 		if m.Hi < resume[m.Branch] {
-			s.Report(fmt.Sprintf("hole: shard %d of branch %d ends at %s, what is small at %s", m.Shard, m.Branch, m.Hi, resume[m.Branch]))
+			s.Report(fmt.Sprintf("hole: shard %d of branch %d ends at %s, but the metadata ends at %s", m.Shard, m.Branch, m.Hi, resume[m.Branch]))
 		}
 	}
 	// The WAL is held against what is there now: what lay before was collected since.
@@ -155,7 +155,7 @@ func (s *Scrub) layer(ctx context.Context, l Layer) error {
 	n, err := io.Copy(io.Discard, r)
 	s.Layers++
 	if err == nil && n != l.Length {
-		err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("%d bytes of a layer of %d", n, l.Length)}
+		err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("read %d bytes of a layer of %d", n, l.Length)}
 	}
 	return err
 }
@@ -188,7 +188,7 @@ func (s *Scrub) wal(ctx context.Context, resume map[uint32]pg.LSN) error {
 		}
 		for b, at := range resume {
 			if end := inv.End(root.History, s.ID.SegmentSize.Floor(at)); end < at {
-				s.Report(fmt.Sprintf("hole: the WAL of branch %d ends at %s, what is read of it in a recovery begins at %s", b, end, at))
+				s.Report(fmt.Sprintf("hole: the WAL of branch %d ends at %s, but a recovery starts replay at %s", b, end, at))
 			}
 		}
 	}

@@ -198,7 +198,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 		below = slices.Contains(base.Leased, at)
 	}
 	if at > m.Hi || at < m.Lo() && !below {
-		return nil, fmt.Errorf("the backup of shard %d reaches from %s to %s, not to %s", k.shard, m.Lo(), m.Hi, at)
+		return nil, fmt.Errorf("the backup of shard %d covers %s to %s, which does not include %s", k.shard, m.Lo(), m.Hi, at)
 	}
 	layers, bottom := m.path(at, shortCut), pg.LSN(0)
 	if len(layers) > 0 {
@@ -230,7 +230,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 					page.List = slices.DeleteFunc(page.List, func(v chunk.PageVersion) bool { return v.LSN <= bottom })
 				}
 				if o := out[j]; len(o) > 0 && len(page.List) > 0 && page.List[0].LSN >= o[len(o)-1].LSN {
-					return nil, &store.Error{Op: "get", Name: wave[i].Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("version %s of the page %d behind %s is in two layers", page.List[0].LSN, j, first)}
+					return nil, &store.Error{Op: "get", Name: wave[i].Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("version %s of the page %d blocks after %s is in two layers", page.List[0].LSN, j, first)}
 				}
 				out[j] = append(out[j], page.List...)
 				if page.Based || below && !wave[i].Delta {
@@ -243,7 +243,7 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 			}
 		}
 	}
-	return nil, fmt.Errorf("the layers of shard %d don't reach down to a base of page %s at %s", k.shard, first, at)
+	return nil, fmt.Errorf("the layers of shard %d contain no base image of page %s at %s", k.shard, first, at)
 }
 
 // waveLayers is how many layers are asked at once. Most pages need the newest and the oldest, and no request waits for the one before.
@@ -320,7 +320,7 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	o.once.Do(func() {
 		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}, l.Length)
 		if o.err == nil && (o.file.Lo != l.Lo || o.file.Hi != l.Hi || o.file.Delta != l.Delta) {
-			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d is from %s to %s, its manifest says %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
+			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d covers %s to %s, but its manifest records %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
 		}
 	})
 	if o.err != nil {

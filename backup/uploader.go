@@ -189,7 +189,7 @@ func (u *Uploader) Run(ctx context.Context) error {
 		if err != nil {
 			failures++
 			wait := backoff.After(failures)
-			u.opt.Log.Warn("the backup is behind", "error", err, "retry_in", wait)
+			u.opt.Log.Warn("the backup is lagging", "error", err, "retry_in", wait)
 			notBefore = time.Now().Add(wait)
 			continue
 		}
@@ -243,7 +243,7 @@ func (u *Uploader) awaitArchive(ctx context.Context) error {
 		u.opt.Hurry()
 		for b, at := range want {
 			if time.Now().After(end) {
-				return fmt.Errorf("the archived WAL of branch %d ends at %s; a backup up to %s waits for more", b, u.opt.Archived(b), at)
+				return fmt.Errorf("the archived WAL of branch %d ends at %s; a backup up to %s is waiting for more WAL", b, u.opt.Archived(b), at)
 			}
 		}
 		select {
@@ -457,7 +457,7 @@ func (g *gathering) add(ctx context.Context, c *change, to pg.LSN) (err error) {
 		return err
 	}
 	if p.length() != l.Length || p.part.Sum32() != l.CRC {
-		return fmt.Errorf("the layer of shard %d is another one as it is read again", c.key.shard)
+		return fmt.Errorf("the layer of shard %d changed between two reads", c.key.shard)
 	}
 	l.Offset = p.from
 	p.layers = append(p.layers, l)
@@ -564,9 +564,10 @@ func (u *Uploader) checkRebuild(ctx context.Context, c *change, missing error) e
 		return missing
 	}
 	if _, whole := u.opt.History.Since(c.key.branch, c.key.shard); !whole && c.key.shard != placement.Metadata {
-		return fmt.Errorf("shard %d cannot be uploaded again, because some of its pages were only in the object store; everpage attach CONNINFO --new-history takes a new base backup: %w", c.key.shard, missing)
+		return fmt.Errorf("cannot upload shard %d again, because some of its pages were only in the object store; "+
+			`run "everpage attach CONNINFO --new-history" to take a new base backup: %w`, c.key.shard, missing)
 	}
-	u.opt.Log.Warn("a manifest is missing in the object store; the shard is uploaded again", "branch", c.key.branch, "shard", c.key.shard)
+	u.opt.Log.Warn("a manifest is missing in the object store; uploading the shard again", "branch", c.key.branch, "shard", c.key.shard)
 	return nil
 }
 
@@ -653,7 +654,7 @@ func (u *Uploader) export(ctx context.Context, p *pack, c *change, to pg.LSN) (_
 		return nil, err
 	}
 	if m.Hi != 0 && l.Lo != m.Hi || l.Hi < to {
-		return nil, fmt.Errorf("the layer of shard %d goes from %s to %s, wanted was %s to %s", m.Shard, l.Lo, l.Hi, m.Hi, to)
+		return nil, fmt.Errorf("the layer of shard %d covers %s to %s, expected %s to %s", m.Shard, l.Lo, l.Hi, m.Hi, to)
 	}
 	m.Layers = append(m.Layers, Layer{Offset: p.from, Length: p.length(), CRC: p.part.Sum32(), Delta: l.Delta, Empty: l.Empty, Lo: l.Lo, Hi: l.Hi})
 	m.Hi = l.Hi
@@ -718,7 +719,7 @@ func (u *Uploader) writeRoot(ctx context.Context) error {
 	return nil
 }
 
-var errNothingFollowed = errors.New("there is no complete base backup to go by yet")
+var errNothingFollowed = errors.New("no base backup is complete yet")
 
 func (u *Uploader) holdRoots(ctx context.Context) (release func(), err error) {
 	select {

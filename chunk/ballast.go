@@ -77,7 +77,7 @@ func (s *ballast) room(n int64) error {
 	}
 	s.mu.Unlock()
 	if have < want {
-		return fmt.Errorf("disk full: %d bytes are free in %s, %d are needed", have, s.dir, want)
+		return fmt.Errorf("disk full: %d bytes are free in %s, but %d are required", have, s.dir, want)
 	}
 	s.take()
 	return nil

@@ -148,7 +148,7 @@ func (s *Store) Wait(ctx context.Context, branch uint32, lsn pg.LSN) error {
 		if p := b.current(); p != nil {
 			at = p.Readable
 		}
-		return fmt.Errorf("wait for %s on branch %d, which has reached %s: %w", lsn, branch, at, ctx.Err())
+		return fmt.Errorf("waiting for %s on branch %d, which has reached %s: %w", lsn, branch, at, ctx.Err())
 	}
 }
 
@@ -287,7 +287,7 @@ func (s *Store) sweep() error {
 	}
 	for _, b := range orphans {
 		if err := s.dropBranch(b); err != nil {
-			return fmt.Errorf("what was left of branch %d: %w", b, err)
+			return fmt.Errorf("could not remove the remains of branch %d: %w", b, err)
 		}
 		s.branches.Delete(b)
 	}
@@ -304,11 +304,11 @@ func (s *Store) DropBranch(branch uint32) error {
 	}
 	if b.writing || b.dropped {
 		s.mu.Unlock()
-		return fmt.Errorf("drop of branch %d: it is %w", branch, ErrBusy)
+		return fmt.Errorf("could not drop branch %d: it is %w", branch, ErrBusy)
 	}
 	if at := s.lines().children(branch); len(at) > 0 {
 		s.mu.Unlock()
-		return fmt.Errorf("drop of branch %d: %w: a branch forked off it at %s", branch, ErrBusy, at[0])
+		return fmt.Errorf("could not drop branch %d: %w: a branch forked from it at %s", branch, ErrBusy, at[0])
 	}
 	b.dropped = true // no writer, no reader from here on
 	old := b.progress.Swap(nil)
@@ -322,7 +322,7 @@ func (s *Store) DropBranch(branch uint32) error {
 	if err != nil {
 		b.dropped = false
 		b.progress.Store(old)
-		return fmt.Errorf("drop of branch %d: %w", branch, err)
+		return fmt.Errorf("could not drop branch %d: %w", branch, err)
 	}
 	s.branches.Delete(branch)
 	s.relate(0, nil)

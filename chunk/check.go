@@ -63,7 +63,7 @@ func (s *Store) Check(ctx context.Context, report func(Violation)) (Walked, erro
 	}
 	c.endGroup()
 	if err := it.Error(); err != nil {
-		report(Violation{Key: fmt.Sprintf("key beyond %x", c.lastKey), Text: fmt.Sprintf("can't be read: %v", err)})
+		report(Violation{Key: fmt.Sprintf("key beyond %x", c.lastKey), Text: fmt.Sprintf("cannot be read: %v", err)})
 	}
 	for b := range c.high {
 		if !c.progress[b] {
@@ -137,12 +137,12 @@ func (c *checker) violation(lsn pg.LSN, format string, args ...any) {
 func (c *checker) visit(it iterator) {
 	key := it.Key()
 	if c.lastKey != nil && bytes.Compare(key, c.lastKey) <= 0 {
-		c.report(Violation{Key: fmt.Sprintf("key %x", key), Text: fmt.Sprintf("stands after key %x", c.lastKey)})
+		c.report(Violation{Key: fmt.Sprintf("key %x", key), Text: fmt.Sprintf("is out of order after key %x", c.lastKey)})
 	}
 	c.lastKey = append(c.lastKey[:0], key...)
 	p, lsn, ok := format.SplitKey(key)
 	if !ok || p.Class() < format.ClassPage || p.Class() >= format.ClassEnd {
-		c.report(Violation{Key: fmt.Sprintf("key %x", key), Text: "is none of the page store's"})
+		c.report(Violation{Key: fmt.Sprintf("key %x", key), Text: "is not a valid page store key"})
 		return
 	}
 	if !c.any || p != c.p {
@@ -152,18 +152,18 @@ func (c *checker) visit(it iterator) {
 	c.drain(lsn + 1)
 	v, err := it.ValueAndErr()
 	if err != nil {
-		c.violation(lsn, "can't be read: %v", err)
+		c.violation(lsn, "cannot be read: %v", err)
 		return
 	}
 	c.walked.Keys++
 	c.walked.Bytes += uint64(len(key) + len(v))
 	high, known := c.high[p.Branch()]
 	if !known {
-		c.violation(lsn, "belongs to a branch without progress")
+		c.violation(lsn, "belongs to a branch that has no progress record")
 		return
 	}
 	if p.Class() < format.ClassProgress && lsn > high {
-		c.violation(lsn, "lies beyond the last LSN of its branch, %s", high)
+		c.violation(lsn, "is beyond the last LSN of its branch, %s", high)
 	}
 	o := &openPack{}
 	n := 0
@@ -217,9 +217,9 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 			}
 		}
 		if key := p.PageKey(); key.Block == pg.InvalidBlock || key.Spc == 0 && (key.Rel != 0 || key.Fork != 0) {
-			c.violation(lsn, "is no page")
+			c.violation(lsn, "is not a valid page")
 		} else if want := c.r.s.shard(key); uint16(want) != p.Shard() {
-			c.violation(lsn, "lies in shard %d, but belongs to %d", p.Shard(), want)
+			c.violation(lsn, "is in shard %d, but belongs to shard %d", p.Shard(), want)
 		}
 		c.versions = append(c.versions, pageVersion{lsn, kind})
 	case format.ClassSize:
@@ -248,7 +248,7 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 		if e.XID != 0 && lsn/xidSpan > c.horizon[p.Branch()]/xidSpan && lsn <= c.readable[p.Branch()] {
 			x := format.XIDPrefix(p.Branch(), e.XID)
 			if d, ok, err := c.r.newest(&x, lsn); err != nil || !ok || d.lsn/xidSpan != lsn/xidSpan {
-				c.violation(lsn, "transaction %d can't be found by its number: %v", e.XID, err)
+				c.violation(lsn, "transaction %d cannot be found by its ID: %v", e.XID, err)
 			}
 		}
 		c.commit, c.commits = e, true
@@ -309,10 +309,10 @@ func (c *checker) checkProgress(branch uint32, p, durable *Progress) {
 		bad("consistent at %s, started at %s, readable to %s", p.Consistent, p.Start, p.Readable)
 	}
 	if p.Resume > p.Readable {
-		bad("resumes at %s, beyond what is readable, %s", p.Resume, p.Readable)
+		bad("resumes at %s, beyond the readable LSN %s", p.Resume, p.Readable)
 	}
 	if durable != nil && (durable.Resume > p.Resume || durable.Readable > p.Readable || durable.Start > p.Start) {
-		bad("is durable to %s and resumes at %s, more than was committed: %s and %s", durable.Readable, durable.Resume, p.Readable, p.Resume)
+		bad("is durable to %s and resumes at %s, beyond the committed %s and %s", durable.Readable, durable.Resume, p.Readable, p.Resume)
 	}
 }
 
@@ -323,10 +323,10 @@ func (c *checker) checkCommit(older commitEntry) {
 		return
 	}
 	if want := max(older.maxTime, newer.Time); newer.maxTime != want {
-		c.violation(newer.End, "its running maximum of times is %d, want %d", newer.maxTime, want)
+		c.violation(newer.End, "its running maximum commit time is %d, expected %d", newer.maxTime, want)
 	}
 	if newer.Start < older.End || newer.End <= newer.Start {
-		c.violation(newer.End, "its record starts at %s, the one before ends at %s", newer.Start, older.End)
+		c.violation(newer.End, "its record starts at %s, but the previous one ends at %s", newer.Start, older.End)
 	}
 }
 
@@ -350,7 +350,7 @@ func (c *checker) endGroup() {
 			break // what came before was collected
 		}
 		if c.commits && c.commit.maxTime != c.commit.Time {
-			c.violation(c.commit.End, "the first entry's running maximum of times is not its own time")
+			c.violation(c.commit.End, "the first entry's running maximum commit time differs from its own time")
 		}
 	}
 	c.any, c.commits = false, false
@@ -363,14 +363,14 @@ func (c *checker) endSize() {
 	if f, ok := c.r.lines[c.p.Branch()]; ok {
 		var err error
 		if older, err = c.r.sizeAt(c.p.Branch(), c.p.PageKey().RelFork, f.at); err != nil {
-			c.violation(f.at, "its fork's size before the branch began can't be read: %v", err)
+			c.violation(f.at, "could not read its fork's size at the start of the branch: %v", err)
 		}
 		shrink = older.lastShrink()
 	}
 	for i := len(c.sizes) - 1; i >= 0; i-- {
 		e := c.sizes[i]
 		if e.link != shrink && !c.r.s.collected(c.p.Branch(), e.link) {
-			c.violation(e.lsn, "says that the fork was last cut off at %s, but it was at %s", e.link, shrink)
+			c.violation(e.lsn, "records the fork's last truncation at %s, but it was at %s", e.link, shrink)
 		}
 		if e.shrinks() {
 			shrink = e.lsn
@@ -386,7 +386,7 @@ func (c *checker) endSize() {
 			}
 		case sizeCreate:
 			if !e.exists || e.blocks != 0 || older.exists {
-				c.violation(e.lsn, "creates a fork of %d blocks where one of %d was", e.blocks, older.blocks)
+				c.violation(e.lsn, "creates a fork of %d blocks over an existing one of %d", e.blocks, older.blocks)
 			}
 		case sizeTruncate:
 			if !e.exists || e.blocks > older.blocks || e.blocks > e.left {
@@ -433,24 +433,24 @@ func (c *checker) endPage() {
 		}
 		e, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn)
 		if err != nil {
-			c.violation(v.lsn, "its fork's size can't be read: %v", err)
+			c.violation(v.lsn, "could not read its fork's size: %v", err)
 			continue
 		}
 		if v.kind == KindDamaged || v.kind == KindMissing {
 			mark := format.DamagePrefix(c.p.Branch(), key)
 			if d, ok, err := c.r.newest(&mark, v.lsn); err != nil || !ok || d.lsn != v.lsn {
-				c.violation(v.lsn, "is damaged, but not told to be: %v", err)
+				c.violation(v.lsn, "is damaged, but has no damage marker: %v", err)
 			}
 		}
 		has := e.exists && block < e.blocks
 		if v.kind == KindMissing {
 			if before, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn-1); err != nil || has && before.exists && block < before.blocks {
-				c.violation(v.lsn, "is marked as missing but lies inside its fork of %d blocks: %v", e.blocks, err)
+				c.violation(v.lsn, "is marked as missing, but is within its fork of %d blocks: %v", e.blocks, err)
 			}
 			continue
 		}
 		if !has {
-			c.violation(v.lsn, "lies beyond the end of its fork of %d blocks", e.blocks)
+			c.violation(v.lsn, "is beyond the end of its fork of %d blocks", e.blocks)
 			continue
 		}
 		if v.kind != KindDelta || v.lsn <= have.From {
@@ -459,7 +459,7 @@ func (c *checker) endPage() {
 		// There must be a base: an older version above the floor, or one in the database that was copied.
 		floor, cut, err := c.r.floor(c.p.Branch(), fork, e, block)
 		if err != nil {
-			c.violation(v.lsn, "its fork's truncations can't be read: %v", err)
+			c.violation(v.lsn, "could not read its fork's truncations: %v", err)
 			continue
 		}
 		if !have.Complete && floor.lsn <= have.From {
@@ -472,7 +472,7 @@ func (c *checker) endPage() {
 			continue
 		}
 		if !c.forgiven(fork, block, v.lsn) {
-			c.violation(v.lsn, "has nothing under it")
+			c.violation(v.lsn, "is a delta without a base image")
 		}
 	}
 }

@@ -143,10 +143,10 @@ func TestCheckFinds(t *testing.T) {
 				}
 				return []stored{e}
 			})
-		}, "has nothing under it"},
+		}, "is a delta without a base image"},
 		"an unknown kind":       {one(5, of(format.ClassPage), func(e stored) []stored { e.v[0] = 99; return []stored{e} }), "has unknown kind 99"},
 		"an image that is none": {one(2, kind(format.ClassPage, byte(KindImage)), content(func(b []byte) { le.PutUint16(b[2:], 7777) })), "malformed content"},
-		"beyond the last LSN":   {one(5, of(format.ClassPage), func(e stored) []stored { e.lsn += 1 << 40; return []stored{e} }), "lies beyond the last LSN"},
+		"beyond the last LSN":   {one(5, of(format.ClassPage), func(e stored) []stored { e.lsn += 1 << 40; return []stored{e} }), "is beyond the last LSN"},
 		"no size": {func(t *testing.T, s *Store) {
 			rewrite(t, s, func(e stored) []stored {
 				if of(format.ClassSize)(e) {
@@ -154,21 +154,21 @@ func TestCheckFinds(t *testing.T) {
 				}
 				return []stored{e}
 			})
-		}, "lies beyond the end of its fork"},
-		"a link to no shrink":           {one(9, of(format.ClassSize), content(func(b []byte) { le.PutUint64(b[9:], le.Uint64(b[9:])+1) })), "says that the fork was last cut off"},
+		}, "is beyond the end of its fork"},
+		"a link to no shrink":           {one(9, of(format.ClassSize), content(func(b []byte) { le.PutUint64(b[9:], le.Uint64(b[9:])+1) })), "records the fork's last truncation"},
 		"growth that shrinks":           {one(9, kind(format.ClassSize, sizeGrow), content(func(b []byte) { le.PutUint32(b[1:], 0) })), "grows from"},
 		"a truncation that grows":       {one(1, kind(format.ClassSize, sizeTruncate), content(func(b []byte) { le.PutUint32(b[1:], 1<<20) })), "truncates to"},
-		"a running maximum":             {one(3, of(format.ClassCommit), content(func(b []byte) { b[23] ^= 1 })), "its running maximum of times"},
+		"a running maximum":             {one(3, of(format.ClassCommit), content(func(b []byte) { b[23] ^= 1 })), "its running maximum commit time"},
 		"commits that overlap":          {one(3, of(format.ClassCommit), content(func(b []byte) { le.PutUint64(b[15:], 5) })), "its record starts at"},
 		"a transaction of another time": {one(3, of(format.ClassXID), content(func(b []byte) { b[5] ^= 1 })), "differs from the commit index"},
 		"a commit that is gone":         {one(3, transaction, gone), "differs from the commit index"},
-		"a transaction that is gone":    {one(3, of(format.ClassXID), gone), "can't be found by its number"},
+		"a transaction that is gone":    {one(3, of(format.ClassXID), gone), "cannot be found by its ID"},
 		"progress that is gone":         {one(0, of(format.ClassProgress), gone), "is missing"},
 		"a small object's kind":         {one(3, of(format.ClassMeta), func(e stored) []stored { e.v[0] = 99; return []stored{e} }), "has unknown kind 99"},
-		"a class of another release":    {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[0] = 77; return []stored{e} }), "is none of the page store's"},
+		"a class of another release":    {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[0] = 77; return []stored{e} }), "is not a valid page store key"},
 		"damage that is none":           {one(0, of(format.ClassDamage), func(e stored) []stored { e.lsn--; return []stored{e} }), "has no version there"},
-		"damage that is not told":       {one(0, of(format.ClassDamage), gone), "is damaged, but not told to be"},
-		"a branch that is none":         {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[4]++; return []stored{e} }), "belongs to a branch without progress"},
+		"damage that is not told":       {one(0, of(format.ClassDamage), gone), "is damaged, but has no damage marker"},
+		"a branch that is none":         {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[4]++; return []stored{e} }), "belongs to a branch that has no progress record"},
 		"a bit": {func(t *testing.T, s *Store) {
 			var key, value []byte
 			it, err := database(s).NewIter(nil)

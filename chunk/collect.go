@@ -48,7 +48,9 @@ const (
 // SetHorizon makes an LSN the first that is answered, and pins the only ones below that are. Neither may lie below what was collected before.
 func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 	b := s.branch(branch)
-	fail := func(err error) error { return fmt.Errorf("horizon of branch %d to %s: %w", branch, horizon, err) }
+	fail := func(err error) error {
+		return fmt.Errorf("could not advance the horizon of branch %d to %s: %w", branch, horizon, err)
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := b.current()
@@ -58,9 +60,9 @@ func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 	case p == nil:
 		return fail(ErrNoBranch)
 	case b.durable == nil || horizon > b.durable.Resume || p.Consistent == 0:
-		return fail(fmt.Errorf("%w: WAL from before it would be read again after a crash", ErrNotYet))
+		return fail(fmt.Errorf("%w: earlier WAL would be replayed after a crash", ErrNotYet))
 	case horizon < p.Horizon:
-		return fail(fmt.Errorf("%w: it is %s already", ErrBelowHorizon, p.Horizon))
+		return fail(fmt.Errorf("%w: it is already at %s", ErrBelowHorizon, p.Horizon))
 	}
 	n := *p
 	n.Horizon, n.Pins = horizon, nil
@@ -88,7 +90,7 @@ func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) 
 	// Another one may have moved it since.
 	p, ok := s.Durable(branch)
 	if _, here := s.Progress(branch); !ok || !here {
-		return Collected{}, fmt.Errorf("collect: branch %d: %w", branch, ErrNoBranch)
+		return Collected{}, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
 	}
 	c := &collector{s: s, ctx: ctx, b: s.branch(branch), horizon: p.Horizon, pins: p.Pins, opt: opt, write: true}
 	return c.run()
@@ -100,7 +102,7 @@ func (s *Store) CollectDry(ctx context.Context, branch uint32, horizon pg.LSN, p
 		return Collected{}, err
 	}
 	if _, ok := s.Progress(branch); !ok {
-		return Collected{}, fmt.Errorf("collect: branch %d: %w", branch, ErrNoBranch)
+		return Collected{}, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
 	}
 	c := &collector{s: s, ctx: ctx, b: s.branch(branch), horizon: horizon, pins: pins}
 	return c.run()
@@ -149,7 +151,7 @@ func (c *collector) run() (Collected, error) {
 		}
 		lo, hi := format.ShardRange(c.b.num, i)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("collect branch %d, shard %d: %w", c.b.num, i, err)
+			return c.total, fmt.Errorf("garbage collection of branch %d, shard %d: %w", c.b.num, i, err)
 		}
 	}
 	for _, k := range c.s.OwnedChunks(c.b.num) {
@@ -158,13 +160,13 @@ func (c *collector) run() (Collected, error) {
 		}
 		lo, hi := c.s.chunkRange(c.b.num, k)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("collect branch %d, chunk %s: %w", c.b.num, k, err)
+			return c.total, fmt.Errorf("garbage collection of branch %d, chunk %s: %w", c.b.num, k, err)
 		}
 	}
 	for class := uint8(format.ClassSize); class < format.ClassCopy; class++ {
 		lo, hi := branchRange(class, c.b.num)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("collect branch %d: %w", c.b.num, err)
+			return c.total, fmt.Errorf("garbage collection of branch %d: %w", c.b.num, err)
 		}
 	}
 	return c.total, nil
@@ -485,7 +487,7 @@ func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 		paths = append(paths, path)
 	}
 	if err := s.replace(lo, hi, paths...); err != nil {
-		return fmt.Errorf("put a collected range in place: %w", err)
+		return fmt.Errorf("could not install a garbage-collected range: %w", err)
 	}
 	return nil
 }

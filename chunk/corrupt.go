@@ -84,8 +84,8 @@ func (s *Store) around(branch uint32, shard placement.Shard) (ShardSpan, error) 
 		case edge.After && uint32(span.Last)+1 < s.opt.Shards:
 			span.Last++
 		default:
-			return span, fmt.Errorf("shard %d of branch %d can't be repaired, since a block that it shares with what is not of the branch's pages is corrupt: "+
-				"give the node an empty data directory; %w", shard, branch, err)
+			return span, fmt.Errorf("cannot repair shard %d of branch %d: a corrupt block also holds data other than the branch's pages; "+
+				"start the node with an empty data directory: %w", shard, branch, err)
 		}
 	}
 }

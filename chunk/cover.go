@@ -103,12 +103,12 @@ type NotHereError struct {
 
 // Error names page, shard, LSN and what is there.
 func (e *NotHereError) Error() string {
-	what := "this node does not keep that shard"
+	what := "this node has no replica of that shard"
 	switch {
 	case e.Have.Owned && e.Have.Complete:
-		what = fmt.Sprintf("its versions are here from %s on", e.Have.From)
+		what = fmt.Sprintf("this node has its versions only from %s on", e.Have.From)
 	case e.Have.Owned:
-		what = fmt.Sprintf("only its changes beyond %s are here yet", e.Have.From)
+		what = fmt.Sprintf("this node has only its changes after %s so far", e.Have.From)
 	}
 	return fmt.Sprintf("branch %d at %s: %s of shard %d: %v: %s", e.Branch, e.At, e.Key, e.Shard, ErrNotHere, what)
 }
@@ -138,7 +138,7 @@ func (s *Store) ChunkCoverage(branch uint32, chunk placement.Chunk) Coverage {
 func (s *Store) checkShards(shards []placement.Shard) error {
 	for _, k := range shards {
 		if uint32(k) >= s.opt.Shards {
-			return fmt.Errorf("shard %d: there are %d shards", k, s.opt.Shards)
+			return fmt.Errorf("shard %d does not exist: there are %d shards", k, s.opt.Shards)
 		}
 	}
 	return nil
@@ -270,15 +270,15 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 		return ErrClosed
 	case s.dropping[id]:
 		s.mu.Unlock()
-		return fmt.Errorf("drop of shard %d of branch %d: it is being dropped: %w", shard, branch, ErrBusy)
+		return fmt.Errorf("could not drop shard %d of branch %d: it is already being dropped: %w", shard, branch, ErrBusy)
 	case b.current() != nil && b.cover.Load().shard(shard).Owned:
 		s.mu.Unlock()
-		return fmt.Errorf("drop of shard %d of branch %d: this node owns it: disown it first", shard, branch)
+		return fmt.Errorf("cannot drop shard %d of branch %d: this node owns it; disown it first", shard, branch)
 	}
 	if b.current() != nil {
 		if k, any := b.cover.Load().ownsOther(shard, s.opt.Shards); any {
 			s.mu.Unlock()
-			return fmt.Errorf("drop of shard %d of branch %d: this node owns chunk %s of it: drop that first", shard, branch, k)
+			return fmt.Errorf("cannot drop shard %d of branch %d: this node owns its chunk %s; drop that first", shard, branch, k)
 		}
 	}
 	s.dropping[id] = true
@@ -294,7 +294,7 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 	}
 	lo, hi := format.ShardRange(branch, shard)
 	if err := s.excise(lo, hi); err != nil {
-		return fmt.Errorf("drop of shard %d of branch %d: %w", shard, branch, err)
+		return fmt.Errorf("could not drop shard %d of branch %d: %w", shard, branch, err)
 	}
 	return nil
 }
@@ -389,7 +389,7 @@ func (s *Store) loadCoverage(r *reader) error {
 			}
 			b.loaded[k.Shard] = e
 		default:
-			return r.corrupt(p, 0, errors.New("there is no such shard"))
+			return r.corrupt(p, 0, errors.New("the shard does not exist"))
 		}
 		return nil
 	})

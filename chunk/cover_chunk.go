@@ -45,7 +45,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 		case s.dropping[id]:
 			return ErrBusy
 		case b.cover.Load().shard(shard).Owned:
-			return fmt.Errorf("this node owns shard %d, which it is of", shard)
+			return fmt.Errorf("this node owns shard %d, which contains it", shard)
 		}
 		s.dropping[id] = true
 		n := b.cover.Load().clone(s.opt.Shards)
@@ -58,7 +58,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 	}
 	err := begin()
 	if err != nil {
-		return fmt.Errorf("drop of chunk %s of branch %d: %w", chunk, branch, err)
+		return fmt.Errorf("could not drop chunk %s of branch %d: %w", chunk, branch, err)
 	}
 	defer func() {
 		s.mu.Lock()
@@ -70,7 +70,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 		return err
 	}
 	if err := s.excise(s.chunkRange(branch, chunk)); err != nil {
-		return fmt.Errorf("drop of chunk %s of branch %d: %w", chunk, branch, err)
+		return fmt.Errorf("could not drop chunk %s of branch %d: %w", chunk, branch, err)
 	}
 	return nil
 }

@@ -11,17 +11,17 @@ import (
 
 // What a read may be refused for. Errors that the page store returns wrap these with the page, the LSN and the limit.
 var (
-	ErrNotFound      = errors.New("not found")                 // no such relation, block, segment or object at that LSN
-	ErrNoBranch      = errors.New("no such branch")            // nothing was ever committed for that branch
-	ErrBelowHorizon  = errors.New("below the horizon")         // before the first LSN that the branch answers
-	ErrNotYet        = errors.New("not yet received")          // beyond the last LSN that the branch answers
-	ErrNotConsistent = errors.New("not yet consistent")        // the base import has not reached its end LSN
-	ErrClosed        = errors.New("the page store is closed")  //
-	ErrNotHere       = errors.New("not on this node")          // the page's versions are on other nodes or in the object store; a *NotHereError tells more
-	ErrBusy          = errors.New("already in use")            // a second Writer for a branch, a shard that is being dropped
-	ErrLocked        = errors.New("in use by another server")  // the directory
-	ErrFormat        = errors.New("unknown page store format") // the directory was written by another release
-	ErrFull          = errors.New("page store can't write")    // tables can't be written (disk full, …); what is in the page store is still answered
+	ErrNotFound      = errors.New("not found")                         // no such relation, block, segment or object at that LSN
+	ErrNoBranch      = errors.New("no such branch")                    // nothing was ever committed for that branch
+	ErrBelowHorizon  = errors.New("below the horizon")                 // before the first LSN that the branch answers
+	ErrNotYet        = errors.New("not yet received")                  // beyond the last LSN that the branch answers
+	ErrNotConsistent = errors.New("not yet consistent")                // the base import has not reached its end LSN
+	ErrClosed        = errors.New("the page store is closed")          //
+	ErrNotHere       = errors.New("not on this node")                  // the page's versions are on other nodes or in the object store; a *NotHereError tells more
+	ErrBusy          = errors.New("already in use")                    // a second Writer for a branch, a shard that is being dropped
+	ErrLocked        = errors.New("in use by another server")          // the directory
+	ErrFormat        = errors.New("unknown page store format")         // the directory was written by another release
+	ErrFull          = errors.New("could not write to the page store") // tables can't be written (disk full, …); what is in the page store is still answered
 )
 
 // CorruptError says that what is stored for a key and LSN is not what was written. A page is never made of it.

@@ -112,7 +112,7 @@ func (c Coverage) givesUp(upTo pg.LSN) error {
 	case !c.Owned:
 		return ErrNotHere
 	case c.From > upTo:
-		return fmt.Errorf("%w: what is here begins at %s", ErrNotHere, c.From)
+		return fmt.Errorf("%w: local versions start at %s", ErrNotHere, c.From)
 	}
 	return nil
 }
@@ -165,7 +165,7 @@ func (s *Store) evict(ctx context.Context, branch uint32, ranges []evictRange, c
 		for _, r := range ranges {
 			for _, at := range r.upTo {
 				if at != ^pg.LSN(0) && (b.durable == nil || at > b.durable.Resume) {
-					return fmt.Errorf("%w: WAL from before %s would be read again after a crash", ErrNotYet, at)
+					return fmt.Errorf("%w: WAL before %s would be replayed after a crash", ErrNotYet, at)
 				}
 			}
 		}
@@ -254,7 +254,7 @@ func (e *evictor) piece(lo, hi format.Prefix) (next format.Prefix, err error) {
 		paths = append(paths, e.path)
 	}
 	if err := s.replace(lo, next, paths...); err != nil {
-		return hi, fmt.Errorf("take what is evicted away: %w", err)
+		return hi, fmt.Errorf("could not remove the evicted versions: %w", err)
 	}
 	return next, nil
 }
@@ -378,7 +378,7 @@ func (e *EdgeError) Error() string {
 	if e.After {
 		side = "after"
 	}
-	return fmt.Sprintf("what lies just %s it is corrupt: %v", side, e.Err)
+	return fmt.Sprintf("the data immediately %s it is corrupt: %v", side, e.Err)
 }
 
 // Unwrap is what was found.

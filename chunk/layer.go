@@ -128,11 +128,11 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 	}
 	switch {
 	case spec.Delta && (spec.From == 0 || l.Lo != spec.From || !have.Owned || have.From > l.Lo):
-		return l, fmt.Errorf("export of %s: %w: its versions are here beyond %s, %s is asked for", l.what(), ErrNotHere, max(l.Lo, have.From), spec.From)
+		return l, fmt.Errorf("export of %s: %w: local versions start after %s, but %s was requested", l.what(), ErrNotHere, max(l.Lo, have.From), spec.From)
 	case !spec.Delta && !have.answers(l.Hi):
-		return l, fmt.Errorf("export of %s: %w: it is not complete here", l.what(), ErrNotHere)
+		return l, fmt.Errorf("export of %s: %w: the local replica is incomplete", l.what(), ErrNotHere)
 	case l.Lo > l.Hi:
-		return l, fmt.Errorf("export of %s: it would reach from %s to %s", l.what(), l.Lo, l.Hi)
+		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if !spec.Delta {
 		// The shard may have come with pins that this store's horizon has not passed yet.
@@ -187,7 +187,7 @@ func (x *exporter) allCopies(below pg.LSN) (list []LayerCopy, err error) {
 func (l *Layer) what() string {
 	switch {
 	case l.Metadata:
-		return fmt.Sprintf("the small objects of branch %d", l.Branch)
+		return fmt.Sprintf("the metadata of branch %d", l.Branch)
 	case l.Chunk != nil:
 		return fmt.Sprintf("chunk %s of branch %d", l.Chunk, l.Branch)
 	}
@@ -228,7 +228,7 @@ func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.L
 	p.Copied = 0 // it says of this store how the branch came here
 	l.Progress = &p
 	if l.Lo > l.Hi {
-		return l, fmt.Errorf("export of %s: it would reach from %s to %s", l.what(), l.Lo, l.Hi)
+		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if now := s.branch(branch).current(); now == nil || l.Delta && from < now.Horizon || l.Hi < now.Horizon {
 		return l, fmt.Errorf("export of %s: %w", l.what(), ErrBelowHorizon)
@@ -285,7 +285,7 @@ func (s *Store) export(ctx context.Context, branch uint32, to, after pg.LSN) (*e
 	hi := p.Readable
 	if to != 0 {
 		if to > hi {
-			return nil, fmt.Errorf("branch %d at %s: %w: the last LSN that is durable is %s", branch, to, ErrNotYet, hi)
+			return nil, fmt.Errorf("branch %d at %s: %w: the last durable LSN is %s", branch, to, ErrNotYet, hi)
 		}
 		hi = to
 	}
@@ -324,7 +324,7 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 			continue
 		}
 		if !c.Complete && !spec.Delta {
-			return have, fmt.Errorf("%w: of chunk %s only what is beyond %s is", ErrNotHere, k, c.From)
+			return have, fmt.Errorf("%w: local versions of chunk %s start after %s", ErrNotHere, k, c.From)
 		}
 		have = have.within(c)
 	}

@@ -103,7 +103,7 @@ func (f *LayerFile) header(size int64) error {
 	}
 	b, ok = bytes.CutSuffix(tail, []byte(layerFoot))
 	if !ok || len(b) < 4 {
-		return fmt.Errorf("%w: its end is missing", format.ErrShape)
+		return fmt.Errorf("%w: the footer is missing", format.ErrShape)
 	}
 	k = int64(binary.BigEndian.Uint32(b[len(b)-4:])) + crcBytes
 	if b = b[:len(b)-4]; k > int64(len(b)) {
@@ -287,7 +287,7 @@ func (f *LayerFile) Walk(ctx context.Context, fn func(key pg.PageKey, lsn pg.LSN
 		}
 	}
 	if versions != f.Versions {
-		return fmt.Errorf("a layer of %s has %d versions, its end says %d", f.what(), versions, f.Versions)
+		return fmt.Errorf("a layer of %s has %d versions, but its footer records %d", f.what(), versions, f.Versions)
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 		return nil, err
 	}
 	if !im.have(im.b.cover.Load()).Owned {
-		return nil, fmt.Errorf("import of %s: %w: own it first", im.l.what(), ErrNotHere)
+		return nil, fmt.Errorf("import of %s: %w: this node must own it first", im.l.what(), ErrNotHere)
 	}
 	durable, _ := s.Durable(branch)
 	im.resume = durable.Resume
@@ -81,7 +81,7 @@ func (im *Import) begin() error {
 	case im.b.current() == nil:
 		return ErrNoBranch
 	case s.dropping[shardOf{im.l.Branch, im.l.Shard}]:
-		return fmt.Errorf("something of its shard is just being given up: %w", ErrBusy)
+		return fmt.Errorf("part of its shard is being dropped: %w", ErrBusy)
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 		return l, err
 	}
 	if l.Metadata {
-		return l, fmt.Errorf("import of %s: it is not of a shard", l.what())
+		return l, fmt.Errorf("import of %s: not a shard layer", l.what())
 	}
 	im, err := s.Import(l.Branch, l.Shard, l.Chunk)
 	if err != nil {
@@ -122,7 +122,7 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 	case s.closing:
 		err = ErrClosed
 	case im.b.current() != nil:
-		err = fmt.Errorf("import of %s: the branch is here already", im.l.what())
+		err = fmt.Errorf("import of %s: the branch already exists", im.l.what())
 	case im.b.writing || im.b.dropped:
 		err = fmt.Errorf("import of %s: it is %w", im.l.what(), ErrBusy)
 	default:
@@ -192,7 +192,7 @@ func readJSON(in *bufio.Reader, v any) error {
 func openJSON(b []byte, v any) error {
 	body, sum := b[:len(b)-crcBytes], b[len(b)-crcBytes:]
 	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(sum) {
-		return fmt.Errorf("%w: a checksum is wrong", format.ErrShape)
+		return fmt.Errorf("%w: checksum mismatch", format.ErrShape)
 	}
 	if err := json.Unmarshal(body, v); err != nil {
 		return fmt.Errorf("%w: %w", format.ErrShape, err)
@@ -257,16 +257,16 @@ func (im *Import) accept(l Layer) error {
 	sameChunk := im.l.Chunk == nil && l.Chunk == nil || im.l.Chunk != nil && l.Chunk != nil && *im.l.Chunk == *l.Chunk
 	switch {
 	case l.Shards != im.s.opt.Shards || l.SegmentBlocks != im.s.opt.SegmentBlocks:
-		return fmt.Errorf("the layer is of %d shards and chunks of %d blocks, this page store has %d and %d", l.Shards, l.SegmentBlocks, im.s.opt.Shards,
+		return fmt.Errorf("the layer is for %d shards and chunks of %d blocks, but this page store has %d and %d", l.Shards, l.SegmentBlocks, im.s.opt.Shards,
 			im.s.opt.SegmentBlocks)
 	case l.Branch != im.l.Branch || l.Metadata != im.l.Metadata || l.Shard != im.l.Shard || !sameChunk:
-		return fmt.Errorf("the layer is of %s", l.what())
+		return fmt.Errorf("the layer belongs to %s", l.what())
 	case im.parts == 0 && l.Delta:
 		return fmt.Errorf("the first layer is a delta from %s on", l.Lo)
 	case im.parts > 0 && (!l.Delta || l.Lo > im.l.Hi):
-		return fmt.Errorf("a layer from %s on doesn't follow one that ends at %s", l.Lo, im.l.Hi)
+		return fmt.Errorf("a layer that starts at %s cannot follow one that ends at %s", l.Lo, im.l.Hi)
 	case l.Metadata && l.Progress == nil:
-		return errors.New("the layer says nothing of the branch's progress")
+		return errors.New("the layer has no progress record for the branch")
 	}
 	if im.parts == 0 {
 		im.l.Lo, im.l.Pins = l.Lo, l.Pins
@@ -301,7 +301,7 @@ func (im *Import) tables(ctx context.Context, l Layer, in *bufio.Reader) error {
 				return truncated(err)
 			}
 			if len(want.Tables) != tables || want.Versions != versions || string(foot[4:]) != layerFoot {
-				return fmt.Errorf("%w: the layer has %d versions in %d tables, its end says %d in %d", format.ErrShape, versions, tables, want.Versions, len(want.Tables))
+				return fmt.Errorf("%w: the layer has %d versions in %d tables, but its footer records %d in %d", format.ErrShape, versions, tables, want.Versions, len(want.Tables))
 			}
 			return nil
 		default:
@@ -317,7 +317,7 @@ func (im *Import) AddFile(ctx context.Context, f *LayerFile, read func(offset, l
 		return im.err
 	}
 	l := f.Layer
-	err := errors.New("it is not of a chunk, or the layer is not of a shard")
+	err := errors.New("the import is not for a chunk, or the layer is not a shard layer")
 	if im.l.Chunk != nil && l.Chunk == nil {
 		l.Chunk = im.l.Chunk
 		err = im.accept(l)
@@ -478,7 +478,7 @@ func (t *trimmer) run(ctx context.Context, from, to string) (err error) {
 	if t.asIs {
 		err = t.each(ctx, in, func([]byte, []byte) error { return nil })
 		if err == nil && t.kept != t.versions {
-			err = fmt.Errorf("%w: what the page store has itself has changed meanwhile: import it again", ErrNotHere)
+			err = fmt.Errorf("%w: the local data changed during the import; import it again", ErrNotHere)
 		}
 	} else {
 		var f vfs.File
@@ -523,7 +523,7 @@ func (t *trimmer) version(pairs *format.PairWriter, p *format.Prefix, lsn pg.LSN
 	t.versions++
 	if *p != im.last {
 		if p.Compare(&im.last) < 0 {
-			return fmt.Errorf("%w: %s comes after %s", format.ErrShape, *p, im.last)
+			return fmt.Errorf("%w: %s is out of order after %s", format.ErrShape, *p, im.last)
 		}
 		if err := t.object(p); err != nil {
 			return err
@@ -608,7 +608,7 @@ func (im *Import) Finish() error {
 	if im.err != nil {
 		return im.err
 	}
-	im.err = errors.New("the import is finished")
+	im.err = errors.New("the import has already finished")
 	err := im.commit("", 0, func(n *cover, changed map[format.CoverKey]bool) {
 		if im.l.Chunk != nil {
 			im.complete(n, changed, *im.l.Chunk)
@@ -643,11 +643,11 @@ func (im *Import) Finish() error {
 		have = im.s.ChunkCoverage(im.l.Branch, *im.l.Chunk)
 	}
 	if !im.meets(have) {
-		return fmt.Errorf("import of %s: %w: the layers begin at %s, beyond %s, from where on the page store has its own: give that up and own it anew", im.l.what(), ErrNotHere,
+		return fmt.Errorf("import of %s: %w: the layers start at %s, after the local versions start at %s; drop the local data and own it again", im.l.what(), ErrNotHere,
 			im.l.Lo, have.From)
 	}
 	if !have.answers(max(im.l.Lo, have.From)) {
-		return fmt.Errorf("import of %s: %w: the layers reach up to %s only, the page store has what is beyond %s", im.l.what(), ErrNotHere, im.l.Hi, have.From)
+		return fmt.Errorf("import of %s: %w: the layers extend only to %s, but local versions start after %s", im.l.what(), ErrNotHere, im.l.Hi, have.From)
 	}
 	return nil
 }
@@ -668,11 +668,11 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 	if !im.l.Metadata {
 		for _, at := range s.lines().children(im.l.Branch) {
 			if at < im.l.Lo && !slices.Contains(im.l.Pins, at) {
-				return fmt.Errorf("%w: the layer has not what the branch needs that forked off at %s", ErrNotHere, at)
+				return fmt.Errorf("%w: the layer lacks versions required by the branch that forked at %s", ErrNotHere, at)
 			}
 		}
 		if !im.have(old).Owned || b.shrunk[im.l.Shard] != im.shrunk || b.current() == nil {
-			return fmt.Errorf("%w: shards or chunks were given up meanwhile: import it again", ErrNotHere)
+			return fmt.Errorf("%w: shards or chunks were dropped during the import; import it again", ErrNotHere)
 		}
 		changed := map[format.CoverKey]bool{}
 		c := old.clone(s.opt.Shards)
@@ -728,7 +728,7 @@ func (s *Store) writePairs(path string, list []pair) error {
 func (im *Import) finishMetadata() error {
 	s, b := im.s, im.b
 	if im.progress == nil {
-		return errors.New("nothing was added")
+		return errors.New("no layer was added")
 	}
 	if p := im.progress; p.Fork != 0 {
 		if parent := s.branch(p.Parent).current(); parent == nil || parent.Readable < p.Fork {

@@ -67,11 +67,11 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	case p == nil:
 		err = ErrNoBranch
 	case b.current() != nil:
-		err = fmt.Errorf("branch %d is here already", child)
+		err = fmt.Errorf("branch %d already exists", child)
 	case b.writing || b.dropped || parent == child:
 		err = fmt.Errorf("branch %d is %w", child, ErrBusy)
 	case at > p.Readable:
-		err = fmt.Errorf("%w: it is readable to %s", ErrNotYet, p.Readable)
+		err = fmt.Errorf("%w: it is readable only up to %s", ErrNotYet, p.Readable)
 	case at < p.Start || p.Horizon != 0 && at < p.Horizon:
 		err = ErrBelowHorizon
 	}

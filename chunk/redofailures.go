@@ -62,7 +62,7 @@ func (s *Store) writeRedoFailures() {
 		err = writeFile(s.fs, s.opt.Dir, redoFailuresFile, string(text))
 	}
 	if err != nil {
-		s.log.Warn("could not save the list of pages that can't be read", "err", err)
+		s.log.Warn("could not save the list of unreadable pages", "err", err)
 		return
 	}
 	b.dirty = false

@@ -16,7 +16,7 @@ import (
 func (s *Store) Pages(ctx context.Context, branch uint32, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
 	n := len(dst) / pg.BlockSize
 	if len(dst)%pg.BlockSize != 0 || uint64(first)+uint64(n) > uint64(pg.InvalidBlock) {
-		return fmt.Errorf("%s: a read of %d bytes from block %d on", fork, len(dst), first)
+		return fmt.Errorf("%s: invalid read of %d bytes at block %d", fork, len(dst), first)
 	}
 	b, sums, err := s.openFork(branch, pg.PageKey{RelFork: fork, Block: first}, at)
 	if err != nil {

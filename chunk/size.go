@@ -47,7 +47,7 @@ func (r *reader) floor(branch uint32, fork pg.RelFork, e sizeEntry, block uint32
 		}
 		if e.lsn != at || !e.shrinks() || e.link >= at {
 			p := format.SizePrefix(branch, fork)
-			return f, false, r.corrupt(&p, at, fmt.Errorf("the list of truncations is broken: found an entry of %s", e.lsn))
+			return f, false, r.corrupt(&p, at, fmt.Errorf("the truncation list is corrupt: unexpected entry at %s", e.lsn))
 		}
 		if e.left <= block || e.op == sizeCopy {
 			return e, true, nil

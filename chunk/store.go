@@ -135,7 +135,7 @@ func (o *Options) defaults() error {
 	set(&o.DepthBytes, 16<<20)
 	set(&o.ReserveBytes, 32<<20)
 	if o.MemtableBytes > 512<<20 {
-		return fmt.Errorf("open page store: Options.MemtableBytes is %d, want at most 512 MiB", o.MemtableBytes)
+		return fmt.Errorf("open page store: Options.MemtableBytes is %d, but must be at most 512 MiB", o.MemtableBytes)
 	}
 	if o.SegmentBlocks == 0 {
 		o.SegmentBlocks = pg.SegmentBlocks
@@ -144,7 +144,7 @@ func (o *Options) defaults() error {
 		o.Shards = placement.DefaultShards
 	}
 	if o.Shards > MaxShards {
-		return fmt.Errorf("open page store: Options.Shards is %d, want at most %d", o.Shards, MaxShards)
+		return fmt.Errorf("open page store: Options.Shards is %d, but must be at most %d", o.Shards, MaxShards)
 	}
 	if o.MaxChain <= 0 {
 		o.MaxChain = 400
@@ -375,13 +375,13 @@ type pebbleLog struct{ s *Store }
 func (l pebbleLog) Infof(string, ...any) {}
 
 func (l pebbleLog) Errorf(format string, args ...any) {
-	l.s.log.Error("Pebble reports an error", "err", fmt.Sprintf(format, args...))
+	l.s.log.Error("Pebble reported an error", "err", fmt.Sprintf(format, args...))
 }
 
 // Fatalf is called where the database can't go on, as when its manifest can't be written. It must not return.
 func (l pebbleLog) Fatalf(format string, args ...any) {
 	msg := fmt.Sprintf(format, args...)
-	l.s.log.Error("Pebble can't go on", "err", msg)
+	l.s.log.Error("Pebble reported a fatal error", "err", msg)
 	l.s.opt.Fatal(msg)
 	select {}
 }

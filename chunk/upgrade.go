@@ -52,22 +52,22 @@ func checkFormat(s *Store) error {
 	n, err := fmt.Sscanf(string(b), formatText, &version, &blocks, &shards)
 	switch {
 	case n > 0 && (version > FormatVersion || version < 1):
-		return fmt.Errorf("page store %s: %w: it has version %d, this release knows up to %d: use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
+		return fmt.Errorf("page store %s: %w: it has version %d, but this release supports up to %d; use the newer release", s.opt.Dir, ErrFormat, version, FormatVersion)
 	case n > 0 && version < plainVersion:
-		return fmt.Errorf("page store %s: %w: it has version %d of an older release, which kept versions in another way: import the database anew", s.opt.Dir, ErrFormat, version)
+		return fmt.Errorf("page store %s: %w: version %d, written by an early release, is no longer supported; import the database again", s.opt.Dir, ErrFormat, version)
 	case err != nil:
-		return fmt.Errorf("page store %s: %w: FORMAT says %q", s.opt.Dir, ErrFormat, b)
+		return fmt.Errorf("page store %s: %w: FORMAT contains %q", s.opt.Dir, ErrFormat, b)
 	case shards != s.opt.Shards:
-		return fmt.Errorf("page store %s was made with %d shards and can't be opened with %d", s.opt.Dir, shards, s.opt.Shards)
+		return fmt.Errorf("page store %s was created with %d shards and cannot be opened with %d", s.opt.Dir, shards, s.opt.Shards)
 	case blocks != s.opt.SegmentBlocks:
-		return fmt.Errorf("page store %s was made with chunks of %d blocks and can't be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
+		return fmt.Errorf("page store %s was created with chunks of %d blocks and cannot be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
 	}
 	s.upgraded.Store(version == FormatVersion)
 	if s.opt.PlainImages {
 		return nil
 	}
 	if err := s.Upgrade(); err != nil {
-		s.log.Warn("the page store keeps its old format for now", "err", err)
+		s.log.Warn("the page store format upgrade is deferred", "err", err)
 	}
 	return nil
 }

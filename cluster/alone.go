@@ -17,7 +17,7 @@ import (
 // nothing can be agreed on. The node must not run. It returns the names of those that are no members any more. Called again, it does no harm.
 func MakeAlone(cfg Config, slot func(name string) (string, error)) (lost []string, err error) {
 	if _, err := os.Stat(filepath.Join(cfg.Dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%s has no data of a node", cfg.Dir)
+		return nil, fmt.Errorf("%s is not the data directory of a node", cfg.Dir)
 	}
 	id, err := loadIdentity(&cfg)
 	if err != nil {

@@ -143,7 +143,7 @@ type Cluster struct {
 }
 
 // ErrRefused says that the cluster does not want this node as it is.
-var ErrRefused = errors.New("the cluster refuses this node")
+var ErrRefused = errors.New("the cluster rejected this node")
 
 // Start makes a cluster, joins one, or comes back to one.
 func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
@@ -163,7 +163,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.gathering.wake = make(chan struct{}, 1)
 	listener, err := c.listen(cfg.Raft, c.id.Raft)
 	if err != nil {
-		return nil, fmt.Errorf("raft service: %w; --raft chooses another address", err)
+		return nil, fmt.Errorf("raft service: %w; use --raft to choose another address", err)
 	}
 	c.raft, err = raft.Start(raft.Options{
 		ID: c.id.ID, Dir: filepath.Join(cfg.Dir, "raft"), Listen: listener, Advertise: cfg.Advertise, Bootstrap: len(cfg.Join) == 0 && c.id.ClusterID == "", AddressOf: c.raftAddress,
@@ -224,7 +224,7 @@ func (c *Cluster) enter(ctx context.Context) error {
 		waitCtx, cancel := context.WithTimeout(ctx, joinWait)
 		defer cancel()
 		if _, err := c.Until(waitCtx, func(s *State) bool { return s.Node(c.id.ID) != nil }); err != nil {
-			return fmt.Errorf("the cluster has taken this node in, but its log does not arrive on %s: %w", c.raft.Address(), err)
+			return fmt.Errorf("the cluster accepted this node, but no Raft log arrives on %s: %w", c.raft.Address(), err)
 		}
 	} else if c.id.ClusterID == "" {
 		if err := c.makeCluster(ctx); err != nil {
@@ -232,7 +232,7 @@ func (c *Cluster) enter(ctx context.Context) error {
 		}
 	} else if c.raft.Alone() {
 		if err := c.whenLeader(ctx, func() error { return c.raft.Barrier(ctx) }); err != nil {
-			return fmt.Errorf("the only voter does not come to lead its own cluster: %w", err)
+			return fmt.Errorf("the cluster's only voter did not become the leader: %w", err)
 		}
 	}
 	for _, n := range c.State().Nodes {
@@ -246,7 +246,7 @@ func (c *Cluster) enter(ctx context.Context) error {
 		return err
 	}
 	if err := c.members.Join(gossip); err != nil {
-		c.cfg.Logger.Warn("no other node answers on the gossip port; it is tried again", "error", err)
+		c.cfg.Logger.Warn("no other node responds on the gossip port; retrying", "error", err)
 	}
 	if c.raft.Alone() && c.raft.Leads() { // so that the map says where this node is from the first moment on
 		if err := c.announce(ctx); err != nil && c.Err() == nil {
@@ -308,7 +308,7 @@ func (c *Cluster) makeCluster(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("make cluster %s: %w", c.cfg.Cluster, err)
+		return fmt.Errorf("could not create cluster %s: %w", c.cfg.Cluster, err)
 	}
 	c.id.ClusterID = c.State().ID
 	return nil
@@ -362,10 +362,10 @@ func (c *Cluster) Skipped() fsm.Skipped { return c.machine.Skipped() }
 // Warnings say what is wrong with the cluster's log.
 func (c *Cluster) Warnings() (list []string) {
 	if err := c.Err(); err != nil {
-		list = append(list, fmt.Sprintf("this node goes on with what the cluster had agreed on before, and takes part in nothing new: %v", err))
+		list = append(list, fmt.Sprintf("this node continues with its last known cluster state and applies no further changes: %v", err))
 	}
 	if s := c.Skipped(); s.Commands > 0 {
-		list = append(list, fmt.Sprintf("%d commands in the cluster's log can't be carried out, and all nodes passed them over; the last is %s", s.Commands, s.Last))
+		list = append(list, fmt.Sprintf("%d commands in the cluster's Raft log could not be applied, and all nodes skipped them; the last is %s", s.Commands, s.Last))
 	}
 	return list
 }

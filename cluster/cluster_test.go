@@ -214,7 +214,7 @@ func TestThreeNodesAgree(t *testing.T) {
 	}
 	attach.SystemIdentifier = 8
 	var refused *cluster.RejectedError
-	if _, err := nodes[1].Propose(t.Context(), attach); !errors.As(err, &refused) || !strings.Contains(err.Error(), "another database system") {
+	if _, err := nodes[1].Propose(t.Context(), attach); !errors.As(err, &refused) || !strings.Contains(err.Error(), "not the database system that was attached") {
 		t.Fatalf("another system: %v", err)
 	}
 }
@@ -354,7 +354,7 @@ func TestVotes(t *testing.T) {
 	}
 	b.kill()
 	eventually(t, "the other one is missed", func() bool { alive, _ := a.Alive(a.State().NodeNamed("n2").ID); return !alive })
-	if err := a.MayRemove(a.ID()); err == nil || !strings.Contains(err.Error(), "too few to agree") {
+	if err := a.MayRemove(a.ID()); err == nil || !strings.Contains(err.Error(), "not a quorum") {
 		t.Errorf("the last voter may be removed: %v", err)
 	}
 	gone := a.State().NodeNamed("n2").ID
@@ -372,7 +372,7 @@ func TestVotes(t *testing.T) {
 	dead, left := left3[2].ID(), left3[1].ID()
 	left3[2].kill()
 	eventually(t, "the third one is missed", func() bool { alive, _ := left3[0].Alive(dead); return !alive })
-	if err := left3[0].MayRemove(left); err == nil || !strings.Contains(err.Error(), "1 of 2 answer") {
+	if err := left3[0].MayRemove(left); err == nil || !strings.Contains(err.Error(), "1 of the 2 remaining voters respond") {
 		t.Errorf("one of two that answer may be removed while the third is gone: %v", err)
 	}
 	if err := left3[0].MayRemove(dead); err != nil {

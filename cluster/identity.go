@@ -41,7 +41,7 @@ func loadIdentity(cfg *Config) (identity, error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if _, err := os.Stat(filepath.Join(cfg.Dir, "raft")); err == nil {
-			return identity{}, fmt.Errorf("%s is missing, but there is a log beside it: nothing says whose it is; put the file back, or take an empty directory", path)
+			return identity{}, fmt.Errorf("%s is missing, so the Raft log in that directory cannot be identified; restore the file, or use an empty directory", path)
 		}
 		if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 			return identity{}, err
@@ -54,13 +54,13 @@ func loadIdentity(cfg *Config) (identity, error) {
 	}
 	var id identity
 	if err := json.Unmarshal(b, &id); err != nil {
-		return id, fmt.Errorf("%s is damaged: %w", path, err)
+		return id, fmt.Errorf("%s is corrupt: %w", path, err)
 	}
 	if id.Format > identityFormat {
-		return id, fmt.Errorf("%s has format %d, this release knows up to %d: use the newer release", path, id.Format, identityFormat)
+		return id, fmt.Errorf("%s has format %d, but this release supports up to %d; use the newer release", path, id.Format, identityFormat)
 	}
 	if id.Name != cfg.Name || id.Cluster != cfg.Cluster {
-		return id, fmt.Errorf("%s belongs to node %s of cluster %s, not to node %s of cluster %s: name them as they were, or use another directory",
+		return id, fmt.Errorf("%s belongs to node %s of cluster %s, not to node %s of cluster %s; specify the original names, or use another directory",
 			cfg.Dir, id.Name, id.Cluster, cfg.Name, cfg.Cluster)
 	}
 	return id, nil

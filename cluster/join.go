@@ -57,7 +57,7 @@ func (c *Cluster) join(ctx context.Context) (JoinAnswer, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return JoinAnswer{}, fmt.Errorf("none of the nodes named by --join (%s) could take this one in: %w", strings.Join(c.cfg.Join, ", "), errors.Join(errs...))
+			return JoinAnswer{}, fmt.Errorf("could not join through any of the nodes in --join (%s): %w", strings.Join(c.cfg.Join, ", "), errors.Join(errs...))
 		case <-time.After(500 * time.Millisecond):
 		}
 	}
@@ -66,14 +66,14 @@ func (c *Cluster) join(ctx context.Context) (JoinAnswer, error) {
 // HandleJoin answers a node that wants to be a member, or a member that has moved.
 func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, error) {
 	if reason := c.refuses(r); reason != "" {
-		c.cfg.Logger.Warn("refused a node that wants to join", "node", r.Name, "address", r.Page, "reason", reason)
+		c.cfg.Logger.Warn("rejected a join request", "node", r.Name, "address", r.Page, "reason", reason)
 		return JoinAnswer{Refused: reason}, nil
 	}
 	if !c.raft.Leads() {
 		leader := c.raft.Leader()
 		address := c.PageAddress(leader)
 		if leader == "" || address == "" || r.Forwarded {
-			return JoinAnswer{}, fmt.Errorf("node %s knows of no leader that could take a node in: %w", c.cfg.Name, ErrNoLeader)
+			return JoinAnswer{}, fmt.Errorf("node %s cannot accept a new member: %w", c.cfg.Name, ErrNoLeader)
 		}
 		r.Forwarded = true
 		return c.cfg.Peers.Join(ctx, address, r)
@@ -109,17 +109,17 @@ func (c *Cluster) refuses(r JoinRequest) string {
 	s := c.State()
 	switch {
 	case s.ID == "":
-		return "this node is no member of a cluster itself yet"
+		return "the contacted node has not joined a cluster yet"
 	case !hmac.Equal(r.Proof, proof(c.cfg.Key, r.ID, r.Name)):
-		return "its gossip key is not the cluster's: give the same --gossip-key to all nodes"
+		return "its gossip key differs from the cluster's; use the same --gossip-key on all nodes"
 	case r.Cluster != s.Name:
-		return fmt.Sprintf("it was started for cluster %s, this is cluster %s: name it with --cluster", r.Cluster, s.Name)
+		return fmt.Sprintf("it was started for cluster %s, but this is cluster %s; specify that name with --cluster", r.Cluster, s.Name)
 	case r.ClusterID != "" && r.ClusterID != s.ID:
-		return fmt.Sprintf("its data directory belongs to another cluster (%s, this one is %s): take an empty --data", r.ClusterID, s.ID)
+		return fmt.Sprintf("its data directory belongs to another cluster (%s, not %s); use an empty --data directory", r.ClusterID, s.ID)
 	case r.Format < s.LeastFormat():
-		return fmt.Sprintf("it knows formats up to %d, the cluster has %d: run the newer release on it", r.Format, s.LeastFormat())
+		return fmt.Sprintf("it supports formats up to %d, but the cluster uses %d; run the newer release on it", r.Format, s.LeastFormat())
 	case r.SegmentBlocks != s.SegmentBlocks:
-		return fmt.Sprintf("its chunks have %d blocks, the cluster's %d", r.SegmentBlocks, s.SegmentBlocks)
+		return fmt.Sprintf("its chunks have %d blocks, but the cluster's have %d", r.SegmentBlocks, s.SegmentBlocks)
 	}
 	return ""
 }
@@ -171,15 +171,15 @@ func (c *Cluster) stayMember(ctx context.Context) error {
 				}
 				if answer.Refused != "" && answer.Refused != told {
 					told = answer.Refused
-					c.cfg.Logger.Error("the cluster refuses this node; it still answers reads of what it has", "reason", told)
+					c.cfg.Logger.Error("the cluster rejected this node; it still serves reads of its local data", "reason", told)
 				}
 			}
 		}
 		if err := c.members.SetKeys(c.gossipKeys()); err != nil {
-			c.cfg.Logger.Error("could not change the key that encrypts gossip", "error", err)
+			c.cfg.Logger.Error("could not change the gossip encryption key", "error", err)
 		}
 		if err := c.sealOld(ctx); err != nil && ctx.Err() == nil {
-			c.cfg.Logger.Warn("could not encrypt the primary's password in the log", "error", err)
+			c.cfg.Logger.Warn("could not encrypt the primary's password in the Raft log", "error", err)
 		}
 		if n%5 == 0 {
 			c.rejoinGossip()
@@ -224,6 +224,6 @@ func (c *Cluster) rejoinGossip() {
 		}
 	}
 	if err := c.members.Join(lost); err != nil {
-		c.cfg.Logger.Debug("nodes that gossip lost don't answer", "error", err)
+		c.cfg.Logger.Debug("nodes that left the gossip pool do not respond", "error", err)
 	}
 }

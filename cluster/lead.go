@@ -25,7 +25,7 @@ func (c *Cluster) lead(ctx context.Context) error {
 		_, changed := c.Watch()
 		if c.raft.Leads() && c.Err() != nil { // a node that knows more of the log is to lead
 			if err := c.raft.Transfer(ctx); err != nil {
-				c.cfg.Logger.Debug("no other node takes the lead", "error", err)
+				c.cfg.Logger.Debug("could not transfer leadership", "error", err)
 			}
 		} else if c.raft.Leads() {
 			if err := errors.Join(c.admit(ctx), c.vote(ctx)); err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) {
@@ -66,7 +66,7 @@ func (c *Cluster) admit(ctx context.Context) error {
 	for _, x := range servers {
 		if s.Node(x.ID) == nil && x.ID != c.id.ID {
 			if err := c.raft.Remove(ctx, x.ID); err != nil {
-				return fmt.Errorf("node %s, which is no member: %w", x.ID, err)
+				return fmt.Errorf("node %s, which is not a member: %w", x.ID, err)
 			}
 		}
 	}
@@ -103,7 +103,7 @@ func (c *Cluster) MayRemove(id string) error {
 	if here > voters/2 || voters == 0 && (spare || len(s.Nodes) == 1) {
 		return nil
 	}
-	return fmt.Errorf("of the nodes with a vote that would be left %d of %d answer, too few to agree on anything: bring one back, or remove one of those that are gone first", here, voters)
+	return fmt.Errorf("only %d of the %d remaining voters respond, which is not a quorum; restart a node, or remove an unreachable node first", here, voters)
 }
 
 // vote gives votes to an odd number of nodes, MaxVoters at most. A voter that is gone, or drained, hands its vote to a node that is there.

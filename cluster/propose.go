@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNoLeader says that nothing can be agreed on now: too few voters reach each other.
-var ErrNoLeader = errors.New("the cluster has no leader now")
+var ErrNoLeader = errors.New("the cluster has no leader")
 
 // RejectedError is why the state machine refused a command.
 type RejectedError = fsm.RejectedError
@@ -48,7 +48,7 @@ func (c *Cluster) Propose(ctx context.Context, cmd command.Command) (Outcome, er
 		defer cancel()
 	}
 	if _, err := c.Until(ctx, func(s *State) bool { return s.Index >= o.Index }); err != nil {
-		return o, fmt.Errorf("%s was agreed on, but this node lags behind: %w", command.Name(cmd), cmp.Or(c.raft.DiskError(), err))
+		return o, fmt.Errorf("%s was committed, but this node has not applied it yet: %w", command.Name(cmd), cmp.Or(c.raft.DiskError(), err))
 	}
 	if o.Refused != "" {
 		return o, &RejectedError{Reason: o.Refused}
@@ -121,7 +121,7 @@ func (c *Cluster) try(ctx context.Context, entry []byte, forwarded bool) (Outcom
 	}
 	address := c.PageAddress(leader)
 	if address == "" {
-		return o, fmt.Errorf("%w: where the leader is is not known", ErrNoLeader)
+		return o, fmt.Errorf("%w: the leader's address is unknown", ErrNoLeader)
 	}
 	return c.cfg.Peers.Propose(ctx, address, entry, true)
 }

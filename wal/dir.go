@@ -51,7 +51,7 @@ func ListDir(path string, size SegmentSize) (segments []Segment, histories []pg.
 			return nil, nil, fmt.Errorf("listing WAL segments: %w", err)
 		}
 		if !info.Mode().IsRegular() || info.Size() > int64(size) {
-			return nil, nil, fmt.Errorf("%s is no regular file of at most %d bytes, as a WAL segment must be", filepath.Join(path, name), size)
+			return nil, nil, fmt.Errorf("%s is not a WAL segment: it must be a regular file of at most %d bytes", filepath.Join(path, name), size)
 		}
 		segments = append(segments, g)
 	}
@@ -76,7 +76,7 @@ func DetectSegmentSize(path string) (SegmentSize, error) {
 	if err != nil {
 		return 0, fmt.Errorf("listing WAL segments: %w", err)
 	}
-	err = fmt.Errorf("directory %s holds no WAL segments", path)
+	err = fmt.Errorf("directory %s contains no WAL segments", path)
 	for _, e := range entries {
 		if !isSegmentName(strings.TrimSuffix(e.Name(), ".partial")) {
 			continue
@@ -107,7 +107,7 @@ func ReadSegmentHeader(file string) (PageHeader, error) {
 		return PageHeader{}, fmt.Errorf("%s: %w", file, err)
 	}
 	if !h.Long() || !h.SegmentSize.Valid() {
-		return PageHeader{}, fmt.Errorf("%s does not start with a WAL segment's header", file)
+		return PageHeader{}, fmt.Errorf("%s does not start with a WAL segment header", file)
 	}
 	return h, nil
 }
@@ -141,7 +141,7 @@ func OpenDir(path string, size SegmentSize, history History) (*Dir, error) {
 		}
 	}
 	if len(d.files) == 0 {
-		return nil, fmt.Errorf("directory %s holds no WAL segments of timeline %d", path, history.Timeline)
+		return nil, fmt.Errorf("directory %s contains no WAL segments of timeline %d", path, history.Timeline)
 	}
 	return d, nil
 }
@@ -154,7 +154,7 @@ func OpenFile(file string) (*Dir, error) {
 	}
 	number := h.SegmentSize.Number(h.Address)
 	if g, err := ParseSegmentName(filepath.Base(file), h.SegmentSize); err == nil && g.Number != number {
-		return nil, fmt.Errorf("segment file %s holds the WAL at %s still: it was recycled and not yet written", file, h.Address)
+		return nil, fmt.Errorf("segment file %s still contains the WAL at %s: it was recycled and has not been written yet", file, h.Address)
 	}
 	return &Dir{
 		path: filepath.Dir(file), size: h.SegmentSize, history: History{Timeline: max(h.Timeline, 1)}, files: map[uint64]string{number: file},
@@ -210,7 +210,7 @@ func (d *Dir) openSegment(at pg.LSN) error {
 	path, ok := d.files[number]
 	if !ok {
 		name := Segment{Timeline: d.history.TimelineAt(d.size.Start(number)), Number: number}.Name(d.size)
-		return &EndError{LSN: at, Reason: fmt.Sprintf("there is no segment file %s in %s", name, d.path)}
+		return &EndError{LSN: at, Reason: fmt.Sprintf("segment file %s does not exist in %s", name, d.path)}
 	}
 	f, err := os.Open(path)
 	if err != nil {

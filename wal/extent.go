@@ -43,7 +43,7 @@ type oneSegment struct {
 func (s *oneSegment) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	if at < s.start || at-s.start >= pg.LSN(len(s.content)) {
 		s.exhausted = s.exhausted || at > s.start
-		return 0, &EndError{LSN: at, Reason: "it lies outside of the segment"}
+		return 0, &EndError{LSN: at, Reason: "it is outside the segment"}
 	}
 	return copy(p, s.content[at-s.start:]), nil
 }

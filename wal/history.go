@@ -48,11 +48,11 @@ func ParseHistory(tli pg.TimelineID, data []byte) (History, error) {
 		}
 		first, rest, ok := cutBlank(text)
 		if !ok {
-			return bad("want a timeline, a switch point and a reason")
+			return bad("expected a timeline, a switch point and a reason")
 		}
 		id, err := strconv.ParseUint(first, 10, 32)
 		if err != nil || id == 0 {
-			return bad(fmt.Sprintf("%q is not a timeline", first))
+			return bad(fmt.Sprintf("invalid timeline %q", first))
 		}
 		second, reason, _ := cutBlank(rest)
 		at, err := pg.ParseLSN(second)
@@ -84,7 +84,7 @@ func (h History) Check() error {
 			return fmt.Errorf("history of timeline %d: timeline %d is out of order", h.Timeline, e.Timeline)
 		}
 		if e.Switch < last.Switch {
-			return fmt.Errorf("history of timeline %d: timeline %d was left at %s, before its parent at %s", h.Timeline, e.Timeline, e.Switch, last.Switch)
+			return fmt.Errorf("history of timeline %d: timeline %d ends at %s, before its parent ends at %s", h.Timeline, e.Timeline, e.Switch, last.Switch)
 		}
 		last = e
 	}

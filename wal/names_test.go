@@ -91,13 +91,13 @@ func TestHistory(t *testing.T) {
 	}
 	for bad, want := range map[string]string{
 		"1":                            "line 1",
-		"x\t0/1\tno":                   "not a timeline",
+		"x\t0/1\tno":                   "invalid timeline",
 		"1\t01\tno":                    "invalid LSN",
 		"2\t0/1\ta\n1\t0/2\tb":         "out of order",
 		"1\t0/2\ta\n2\t0/1\tb":         "before its parent",
 		"7\t0/2\tits own":              "out of order",
-		"0\t0/2\tzero":                 "not a timeline",
-		"99999999999\t0/2\ttoo big":    "not a timeline",
+		"0\t0/2\tzero":                 "invalid timeline",
+		"99999999999\t0/2\ttoo big":    "invalid timeline",
 		"1\t0/2\ta\n1\t0/3\tthe same.": "out of order",
 	} {
 		if _, err := wal.ParseHistory(7, []byte(bad)); err == nil || !strings.Contains(err.Error(), want) {

@@ -55,12 +55,12 @@ func (h *PageHeader) Size() int {
 // ParsePageHeader reads a page's header without judging it. b holds at least 24 bytes, 40 if the header is long.
 func ParsePageHeader(b []byte) (PageHeader, error) {
 	if len(b) < ShortPageHeaderSize {
-		return PageHeader{}, fmt.Errorf("%d bytes are too few for a WAL page header", len(b))
+		return PageHeader{}, fmt.Errorf("%d bytes are too short for a WAL page header", len(b))
 	}
 	h := parseShort(b)
 	if h.Long() {
 		if len(b) < LongPageHeaderSize {
-			return PageHeader{}, fmt.Errorf("%d bytes are too few for a long WAL page header", len(b))
+			return PageHeader{}, fmt.Errorf("%d bytes are too short for a long WAL page header", len(b))
 		}
 		h.parseLong(b)
 	}

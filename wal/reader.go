@@ -95,7 +95,7 @@ func NewReader(src Source, opts ReaderOptions) (*Reader, error) {
 	opts.BufferSize = max(opts.BufferSize, minReadBuffer)
 	r := &Reader{src: src, opts: opts, window: make([]byte, opts.BufferSize)}
 	if opts.Major != 0 && opts.Major.PageMagic() == 0 {
-		return nil, fmt.Errorf("PostgreSQL %d is not supported: want %s", opts.Major, pg.MajorRange())
+		return nil, fmt.Errorf("PostgreSQL %d is not supported: supported versions are %s", opts.Major, pg.MajorRange())
 	}
 	r.magic = opts.Major.PageMagic()
 	r.err = errors.New("WAL reader was not positioned: call Seek or Find first")
@@ -117,10 +117,10 @@ func (r *Reader) position(at, find pg.LSN) {
 	r.overwritten = 0
 	r.assembling = false
 	if at == 0 {
-		r.err = errors.New("WAL can't be read from LSN 0/0, which is invalid")
+		r.err = errors.New("cannot read WAL from the invalid LSN 0/0")
 	}
 	if find == 0 && at%8 != 0 {
-		r.err = fmt.Errorf("WAL can't be read from %s: records start at multiples of 8", at)
+		r.err = fmt.Errorf("cannot read WAL from %s: records start at multiples of 8", at)
 	}
 }
 
@@ -159,7 +159,7 @@ func (r *Reader) Next() (*Record, error) {
 		}
 		r.find = 0
 		if r.opts.End != 0 && rec.End > r.opts.End {
-			r.err = &EndError{LSN: rec.Start, Reason: fmt.Sprintf("the next record ends at %s, behind the end asked for, %s", rec.End, r.opts.End)}
+			r.err = &EndError{LSN: rec.Start, Reason: fmt.Sprintf("the next record ends at %s, after the requested end %s", rec.End, r.opts.End)}
 			return nil, r.err
 		}
 		return rec, nil
@@ -237,7 +237,7 @@ func (r *Reader) judge(err error) error {
 	valid, found, ferr := f.WALFollows(behind)
 	switch {
 	case ferr != nil:
-		return fmt.Errorf("looking for WAL behind %s: %w", at, ferr)
+		return fmt.Errorf("searching for WAL after %s: %w", at, ferr)
 	case found:
 		r.err = &CorruptError{LSN: at, Reason: fmt.Sprintf("%s, though valid WAL follows at %s", end.Reason, valid)}
 	default:
@@ -259,7 +259,7 @@ func (r *Reader) read() (*Record, error) {
 	}
 	pos := r.next
 	if r.opts.End != 0 && pos >= r.opts.End {
-		return nil, &EndError{LSN: pos, Reason: "the end asked for is reached"}
+		return nil, &EndError{LSN: pos, Reason: "reached the requested end"}
 	}
 	page := pos &^ (pg.BlockSize - 1)
 	if err := r.enterPage(page); err != nil {
@@ -270,13 +270,13 @@ func (r *Reader) read() (*Record, error) {
 		pos = first
 	}
 	if r.opts.End != 0 && pos >= r.opts.End {
-		return nil, &EndError{LSN: pos, Reason: "the end asked for is reached"}
+		return nil, &EndError{LSN: pos, Reason: "reached the requested end"}
 	}
 	if pos < first {
-		return nil, invalid(pos, "this is inside the page's header, where no record starts")
+		return nil, invalid(pos, "invalid record offset: it is inside the page header")
 	}
 	if pos == first && r.pageHeader.Info&PageFirstIsContrecord != 0 {
-		return nil, invalid(pos, "the page goes on with an earlier record, but a record should start here")
+		return nil, invalid(pos, "the page continues an earlier record, but a record should start here")
 	}
 	return r.readAt(pos, page)
 }
@@ -340,11 +340,11 @@ func (r *Reader) assemble() (*Record, error) {
 			return nil, nil
 		}
 		if h.Info&PageFirstIsContrecord == 0 {
-			return nil, invalid(r.nextPage, "the page does not go on with the record that starts at %s", r.start)
+			return nil, invalid(r.nextPage, "the page does not continue the record that starts at %s", r.start)
 		}
 		missing := uint64(r.total) - uint64(len(r.assembly))
 		if h.Remaining == 0 || uint64(h.Remaining) != missing {
-			return nil, invalid(r.nextPage, "the page says that %d bytes of the record at %s are left, but %d are", h.Remaining, r.start, missing)
+			return nil, invalid(r.nextPage, "invalid contrecord length %d for the record at %s, expected %d", h.Remaining, r.start, missing)
 		}
 		take := min(h.Remaining, uint32(pg.BlockSize-h.Size()))
 		from := r.nextPage + pg.LSN(h.Size())
@@ -371,7 +371,7 @@ func (r *Reader) assemble() (*Record, error) {
 // finish checks and decodes a record that is all there, and moves on behind it.
 func (r *Reader) finish(start, end pg.LSN, tli pg.TimelineID, raw []byte) (*Record, error) {
 	if crc := RecordCRC(raw); crc != binary.LittleEndian.Uint32(raw[offCRC:]) {
-		return nil, invalid(start, "the record's CRC is %08X, but its bytes give %08X", binary.LittleEndian.Uint32(raw[offCRC:]), crc)
+		return nil, invalid(start, "the record's CRC is %08X, but the calculated CRC is %08X", binary.LittleEndian.Uint32(raw[offCRC:]), crc)
 	}
 	rec := r.decode(start, end, tli, raw)
 	isXLOG := rec.Rmgr == RmXLOG
@@ -426,7 +426,7 @@ const (
 // checkOverwrite holds the first record behind an aborted one against it (VerifyOverwriteContrecord).
 func checkOverwrite(rec *Record, aborted pg.LSN) error {
 	if rec.Rmgr != RmXLOG || rec.Op() != opOverwriteContrecord || len(rec.Main) < 8 {
-		return invalid(rec.Start, "the record at %s was abandoned, but what follows is not XLOG_OVERWRITE_CONTRECORD", aborted)
+		return invalid(rec.Start, "the record at %s was abandoned, but the next record is not XLOG_OVERWRITE_CONTRECORD", aborted)
 	}
 	if at := pg.LSN(binary.LittleEndian.Uint64(rec.Main)); at != aborted {
 		return invalid(rec.Start, "XLOG_OVERWRITE_CONTRECORD abandons the record at %s, but the unfinished one is at %s", at, aborted)
@@ -451,7 +451,7 @@ func checkLength(pos pg.LSN, total uint32) error {
 	case total < RecordHeaderSize:
 		return invalid(pos, "record length %d is less than a record header", total)
 	case total > MaxRecordLength:
-		return invalid(pos, "record length %d is more than the longest possible, %d", total, MaxRecordLength)
+		return invalid(pos, "record length %d exceeds the maximum of %d", total, MaxRecordLength)
 	}
 	return nil
 }
@@ -463,10 +463,10 @@ func (r *Reader) checkHeader(pos pg.LSN, b []byte) error {
 	}
 	prev := pg.LSN(binary.LittleEndian.Uint64(b[offPrev:]))
 	if r.prev == 0 && prev >= pos {
-		return invalid(pos, "the record says that the one before starts at %s, behind it", prev)
+		return invalid(pos, "the record has incorrect prev-link %s, which does not precede it", prev)
 	}
 	if r.prev != 0 && prev != r.prev {
-		return invalid(pos, "the record says that the one before starts at %s, but that is at %s", prev, r.prev)
+		return invalid(pos, "the record has incorrect prev-link %s, expected %s", prev, r.prev)
 	}
 	return nil
 }

@@ -52,7 +52,7 @@ func (r *Reader) checkSegmentStart(start pg.LSN) error {
 			return err
 		}
 		if m <= 0 || m > len(b)-n {
-			return invalid(start, "the segment's header can't be read")
+			return invalid(start, "could not read the segment header")
 		}
 		n += m
 	}
@@ -88,7 +88,7 @@ func (r *Reader) checkPage(page pg.LSN, h *PageHeader) error {
 			return invalid(page, "%v", err)
 		}
 		if r.magic != 0 {
-			return invalid(page, "the page is of PostgreSQL %d, not %d", major, r.opts.Major)
+			return invalid(page, "the page is from PostgreSQL %d, not %d", major, r.opts.Major)
 		}
 	}
 	if !knownPageFlags(major, h.Info) {
@@ -98,28 +98,28 @@ func (r *Reader) checkPage(page pg.LSN, h *PageHeader) error {
 		if atStart {
 			return invalid(page, "the segment's first page has no long header")
 		}
-		return invalid(page, "a page inside a segment of %d bytes has a segment's long header", r.opts.SegmentSize)
+		return invalid(page, "unexpected long header inside a segment of %d bytes", r.opts.SegmentSize)
 	}
 	if h.Long() {
 		if r.opts.SystemID != 0 && h.SystemID != r.opts.SystemID {
-			return invalid(page, "the segment is of another cluster: system identifier %d, want %d", h.SystemID, r.opts.SystemID)
+			return invalid(page, "the segment is from a different database system: system identifier %d, expected %d", h.SystemID, r.opts.SystemID)
 		}
 		if h.SegmentSize != r.opts.SegmentSize {
-			return invalid(page, "the segment says its size is %d, want %d", h.SegmentSize, r.opts.SegmentSize)
+			return invalid(page, "the segment header has segment size %d, expected %d", h.SegmentSize, r.opts.SegmentSize)
 		}
 		if h.BlockSize != pg.BlockSize {
-			return invalid(page, "the segment's pages are of %d bytes; only %d are supported", h.BlockSize, pg.BlockSize)
+			return invalid(page, "the segment has a page size of %d bytes, but only %d is supported", h.BlockSize, pg.BlockSize)
 		}
 	}
 	if h.Address != page {
-		return invalid(page, "the page says it is at %s, as a recycled segment does", h.Address)
+		return invalid(page, "unexpected page address %s, as in a recycled segment", h.Address)
 	}
 	if r.opts.History != nil {
 		if want := r.opts.History.TimelineAt(page); h.Timeline != want {
-			return invalid(page, "the page is of timeline %d, want %d", h.Timeline, want)
+			return invalid(page, "the page has timeline %d, expected %d", h.Timeline, want)
 		}
 	} else if r.pageKnown && h.Timeline < r.pageHeader.Timeline {
-		return invalid(page, "the page is of timeline %d, after one of timeline %d", h.Timeline, r.pageHeader.Timeline)
+		return invalid(page, "out-of-sequence timeline %d after timeline %d", h.Timeline, r.pageHeader.Timeline)
 	}
 	return nil
 }

@@ -60,11 +60,11 @@ func ParseSegmentName(name string, size SegmentSize) (Segment, error) {
 	}
 	base, partial := strings.CutSuffix(name, ".partial")
 	if !isSegmentName(base) {
-		return Segment{}, fmt.Errorf("%q is not the name of a WAL segment: want 24 hexadecimal digits", name)
+		return Segment{}, fmt.Errorf("%q is not the name of a WAL segment: expected 24 hexadecimal digits", name)
 	}
 	low := uint64(hex8(base[16:24]))
 	if low >= size.perXlogID() {
-		return Segment{}, fmt.Errorf("%q is not the name of a WAL segment of %d bytes: its last part is at most %X", name, size, size.perXlogID()-1)
+		return Segment{}, fmt.Errorf("%q is not the name of a WAL segment of %d bytes: its last part must be at most %X", name, size, size.perXlogID()-1)
 	}
 	g := Segment{Timeline: hex8(base[:8]), Number: uint64(hex8(base[8:16]))*size.perXlogID() + low, Partial: partial}
 	if g.Timeline == 0 {

@@ -86,16 +86,16 @@ type GapError struct {
 
 func (e *GapError) Error() string {
 	if e.Want == 0 {
-		return fmt.Sprintf("WAL offered to an empty spool starts at %s, not at the start of a segment", e.Got)
+		return fmt.Sprintf("WAL appended to an empty spool starts at %s, not at the start of a segment", e.Got)
 	}
-	return fmt.Sprintf("WAL offered to the spool starts at %s, but is held up to %s only", e.Got, e.Want)
+	return fmt.Sprintf("WAL appended to the spool starts at %s, but the spool ends at %s", e.Got, e.Want)
 }
 
 // DivergedError says that WAL was offered which differs from the same WAL held already: the sender's history is another one.
 type DivergedError struct{ LSN pg.LSN }
 
 func (e *DivergedError) Error() string {
-	return fmt.Sprintf("WAL offered to the spool differs at %s from what was received before", e.LSN)
+	return fmt.Sprintf("WAL appended to the spool differs at %s from the WAL received before", e.LSN)
 }
 
 // ErrSpoolClosed is what calls of a closed spool return.
@@ -179,7 +179,7 @@ func (s *Spool) compare(at pg.LSN, p []byte) error {
 	for len(p) > 0 {
 		n, err := s.ReadWAL(b[:min(len(p), len(b))], at)
 		if err != nil {
-			return fmt.Errorf("comparing WAL received again: %w", err)
+			return fmt.Errorf("comparing retransmitted WAL: %w", err)
 		}
 		for i := range n {
 			if b[i] != p[i] {
@@ -241,7 +241,7 @@ func (s *Spool) Sync() (pg.LSN, error) {
 		tail := s.tail // holds all that is not fsynced: startSegment has synced what came before
 		s.mu.RUnlock()
 		if err := tail.SyncData(); err != nil {
-			return 0, s.fail(fmt.Errorf("fsync of WAL up to %s in %s failed, nothing more can be acknowledged until the node restarts: %w", end, s.opts.Dir, err))
+			return 0, s.fail(fmt.Errorf("fsync of WAL up to %s in %s failed; no more WAL can be acknowledged until the node restarts: %w", end, s.opts.Dir, err))
 		}
 		s.synced.Store(uint64(end))
 	}

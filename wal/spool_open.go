@@ -23,9 +23,9 @@ func OpenSpool(opts SpoolOptions) (*Spool, error) {
 	case !opts.SegmentSize.Valid():
 		return nil, fmt.Errorf("WAL segment size %d is not a power of 2 from 1 MB to 1 GB", opts.SegmentSize)
 	case opts.Major.PageMagic() == 0:
-		return nil, fmt.Errorf("PostgreSQL %d is not supported: want %s", opts.Major, pg.MajorRange())
+		return nil, fmt.Errorf("PostgreSQL %d is not supported: supported versions are %s", opts.Major, pg.MajorRange())
 	case opts.SystemID == 0 || opts.Dir == "":
-		return nil, errors.New("a spool needs a directory and a system identifier")
+		return nil, errors.New("a WAL spool requires a directory and a system identifier")
 	}
 	if err := opts.History.Check(); err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (s *Spool) makeDir() error {
 		dir = parent
 	}
 	if err := s.fs.MkdirAll(s.opts.Dir, 0o700); err != nil {
-		return fmt.Errorf("making spool directory: %w", err)
+		return fmt.Errorf("creating the spool directory: %w", err)
 	}
 	for _, dir := range parents {
 		if err := syncDir(s.fs, dir); err != nil {
@@ -94,10 +94,10 @@ func (s *Spool) recover() error {
 			return err
 		}
 	} else if s.opts.From != 0 {
-		return &CorruptError{LSN: s.opts.From, Reason: "the spool is empty, but its WAL was known up to here"}
+		return &CorruptError{LSN: s.opts.From, Reason: "the spool is empty, but is known to have had WAL up to this LSN"}
 	}
 	if end < s.opts.AtLeast {
-		return &CorruptError{LSN: end, Reason: fmt.Sprintf("the spool's WAL ends here, but was relied on up to %s", s.opts.AtLeast)}
+		return &CorruptError{LSN: end, Reason: fmt.Sprintf("the spool's WAL ends here, but is known to have extended to %s", s.opts.AtLeast)}
 	}
 	if end == 0 {
 		// Not one whole record: nothing was acknowledged, so nothing is lost.
@@ -144,7 +144,7 @@ func (s *Spool) rewrite(number uint64) (err error) {
 			return fmt.Errorf("reading WAL segment %s at %d: %w", path, at, err)
 		}
 		if _, err := f.WriteAt(b, at); err != nil {
-			return fmt.Errorf("writing WAL segment %s again: %w", path, err)
+			return fmt.Errorf("rewriting WAL segment %s: %w", path, err)
 		}
 		at += int64(len(b))
 	}
@@ -202,7 +202,7 @@ func (s *Spool) findEnd(numbers []uint64) (end, prev pg.LSN, err error) {
 		// The byte before the boundary must be there. That it is valid is what giving From says.
 		var last [1]byte
 		if _, err := src.ReadWAL(last[:], s.opts.From-1); err != nil {
-			return 0, 0, &CorruptError{LSN: s.opts.From, Reason: fmt.Sprintf("the spool's WAL was known up to here, but ends before: %v", err)}
+			return 0, 0, &CorruptError{LSN: s.opts.From, Reason: fmt.Sprintf("the spool is known to have had WAL up to this LSN, but ends earlier: %v", err)}
 		}
 		r.Seek(s.opts.From)
 	} else {
@@ -254,7 +254,7 @@ func (s *Spool) removeSegments(numbers []uint64) error {
 	}
 	for _, n := range slices.Backward(numbers) { // newest first, so that what is left joins
 		if err := s.fs.Remove(s.path(n)); err != nil {
-			return fmt.Errorf("removing a segment behind the end: %w", err)
+			return fmt.Errorf("removing a segment beyond the end of WAL: %w", err)
 		}
 	}
 	return syncDir(s.fs, s.opts.Dir)
@@ -280,7 +280,7 @@ func (c *recoverySource) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	if c.open == nil || c.number != number {
 		c.close()
 		if _, ok := slices.BinarySearch(c.numbers, number); !ok {
-			return 0, &EndError{LSN: at, Reason: "the spool has no segment there"}
+			return 0, &EndError{LSN: at, Reason: "the spool has no segment at this LSN"}
 		}
 		f, err := c.s.fs.Open(c.s.path(number))
 		if err != nil {
@@ -295,7 +295,7 @@ func (c *recoverySource) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	case n > 0:
 		return n, nil
 	case errors.Is(err, io.EOF):
-		return 0, &EndError{LSN: at, Reason: "the segment file ends"}
+		return 0, &EndError{LSN: at, Reason: "end of the segment file"}
 	}
 	return 0, fmt.Errorf("reading WAL at %s from %s: %w", at, c.s.path(number), err)
 }

@@ -521,7 +521,7 @@ func TestSpoolFindsDamage(t *testing.T) {
 	t.Run("of another cluster", func(t *testing.T) {
 		_, opts := build(t)
 		opts.SystemID++
-		if _, err := wal.OpenSpool(opts); !errors.As(err, &corrupt) || !strings.Contains(err.Error(), "another cluster") {
+		if _, err := wal.OpenSpool(opts); !errors.As(err, &corrupt) || !strings.Contains(err.Error(), "different database system") {
 			t.Fatalf("got %v", err)
 		}
 	})

@@ -39,7 +39,7 @@ type Options struct {
 }
 
 // ErrNowhere says that WAL which is missing is lost.
-var ErrNowhere = errors.New("no other node could have the WAL")
+var ErrNowhere = errors.New("no other node can have the WAL")
 
 // gapPatience is how long others are asked for WAL until it is given up for lost and archiving goes on behind it.
 const gapPatience = 10 * time.Minute
@@ -161,7 +161,7 @@ func (a *Archiver) persist(ctx context.Context, fn func() error) error {
 			return err
 		}
 		wait := backoff.After(failures)
-		a.opt.Log.Warn("WAL is not archived", "error", err, "retry_in", wait)
+		a.opt.Log.Warn("could not archive WAL", "error", err, "retry_in", wait)
 		if err := retry.Sleep(ctx, wait); err != nil {
 			return err
 		}
@@ -356,7 +356,7 @@ func (a *Archiver) upload(ctx context.Context, spool Spool, due bool) error {
 func (a *Archiver) moved(ctx context.Context, end pg.LSN) error {
 	a.update(func(s *Status) { s.End, s.Moved = end, time.Now() })
 	if err := a.opt.Advance(ctx, end); err != nil {
-		a.opt.Log.Warn("WAL is archived, but the server was not told: it still keeps the WAL", "to", end, "error", err)
+		a.opt.Log.Warn("archived WAL, but could not advance the replication slot; the primary still retains that WAL", "to", end, "error", err)
 	}
 	return nil
 }
@@ -412,7 +412,7 @@ func (a *Archiver) same(ctx context.Context, name string, want head) error {
 		return err
 	}
 	if h != want {
-		return fmt.Errorf("%w: %s; give this cluster another --store", ErrDiverged, name)
+		return fmt.Errorf("%w: %s; use another --store for this cluster", ErrDiverged, name)
 	}
 	return nil
 }

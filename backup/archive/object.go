@@ -29,7 +29,7 @@ type ID struct {
 }
 
 // ErrDiverged means that the store holds other WAL under the same name: another server of the same system identifier and timeline was archived there.
-var ErrDiverged = errors.New("the object store has different WAL of the same timeline")
+var ErrDiverged = errors.New("the object store has different WAL for the same timeline")
 
 // Every object is a head and a zstd frame. The head: magic, system identifier, timeline, segment size, first LSN, length, CRC-32C of the WAL and of the head.
 const (
@@ -64,10 +64,10 @@ func decodeHead(name string, b []byte) (h head, err error) {
 		return head{}, &store.Error{Op: "get", Name: name, Kind: store.ErrCorrupt, Err: errors.New(why)}
 	}
 	if len(b) < headSize || string(b[:8]) != magic {
-		return bad("it is no archived WAL")
+		return bad("it is not an archived WAL object")
 	}
 	if crc32.Checksum(b[:headSize-4], castagnoli) != binary.LittleEndian.Uint32(b[headSize-4:]) {
-		return bad("its head has a wrong checksum")
+		return bad("its header has a wrong checksum")
 	}
 	return head{
 		id:       ID{SystemID: binary.LittleEndian.Uint64(b[8:]), SegmentSize: wal.SegmentSize(binary.LittleEndian.Uint32(b[20:]))},
@@ -226,7 +226,7 @@ func decompress(w io.Writer, id ID, o object, r io.Reader) error {
 	var first [headSize]byte
 	if _, err := io.ReadFull(r, first[:]); err != nil {
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
-			return bad(errors.New("it is no archived WAL"))
+			return bad(errors.New("it is not an archived WAL object"))
 		}
 		return err
 	}

@@ -62,7 +62,7 @@ func (s *Source) Close() {
 func (s *Source) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	tli, end := s.inv.best(s.history, at)
 	if tli == 0 {
-		return 0, &wal.EndError{LSN: at, Reason: fmt.Sprintf("the archive in %s has no WAL there", s.store)}
+		return 0, &wal.EndError{LSN: at, Reason: fmt.Sprintf("the archive in %s has no WAL at that position", s.store)}
 	}
 	k := key{tli, s.inv.ID.SegmentSize.Number(at)}
 	if s.open.file == nil || s.open.key != k {

@@ -34,9 +34,10 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 	}
 	expires := slices.ContainsFunc(rules, func(r types.LifecycleRule) bool { return r.NoncurrentVersionExpiration != nil })
 	if !expires && s.versioned(ctx) {
-		what := "the bucket keeps versions of deleted objects and no lifecycle rule expires them, so gc frees no space"
+		what := "the bucket keeps versions of deleted objects and no lifecycle rule expires them, so garbage collection frees no space"
 		if !rulesKnown {
-			what = "the bucket keeps versions of deleted objects, so gc frees space only if a lifecycle rule expires them; the rules could not be read"
+			what = "the bucket keeps versions of deleted objects, so garbage collection frees space only if a lifecycle rule expires them; " +
+				"the rules could not be read"
 		}
 		problems = append(problems, Problem{What: what, Remedy: "add a rule that expires noncurrent versions (NoncurrentVersionExpiration)", Warning: true})
 	}
@@ -47,7 +48,8 @@ func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Proble
 	}
 	if !aborts && errors.Is(s3Error("list uploads", dirs[0], err), ErrAuth) {
 		problems = append(problems, Problem{
-			What:   "the node may not list multipart uploads or their parts, so those that a killed node left behind are aborted late or never",
+			What: "the node is not permitted to list multipart uploads or their parts, " +
+				"so uploads left by a killed node are aborted late or never",
 			Remedy: "allow s3:ListBucketMultipartUploads, s3:ListMultipartUploadParts and s3:AbortMultipartUpload", Warning: true,
 		})
 	}

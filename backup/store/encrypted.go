@@ -38,7 +38,7 @@ type Encrypted struct {
 }
 
 // ErrKey means that a key is missing or is another one.
-var ErrKey = errors.New("wrong or missing key of the object store")
+var ErrKey = errors.New("wrong or missing encryption key for the object store")
 
 const (
 	cryptMagic = "EPCRYPT1"
@@ -105,7 +105,7 @@ func (e *Encrypted) parseHead(name string, b []byte) (head, error) {
 		return head{}, &Error{Op: "get", Name: name, Err: err}
 	}
 	if subtle.ConstantTimeCompare(check, b[checkAt:cryptHead]) != 1 {
-		return head{}, &Error{Op: "get", Name: name, Kind: ErrCorrupt, Err: fmt.Errorf("it was not written under this name with the key %s", keyName)}
+		return head{}, &Error{Op: "get", Name: name, Kind: ErrCorrupt, Err: fmt.Errorf("it was not written under this name with key %s", keyName)}
 	}
 	return head{size: int64(binary.BigEndian.Uint64(b[saltAt-8:])), key: key}, nil
 }
@@ -113,9 +113,9 @@ func (e *Encrypted) parseHead(name string, b []byte) (head, error) {
 // missing says what to do about keys that are not here.
 func (e *Encrypted) missing(names ...string) error {
 	if e.keys.file == "" {
-		return fmt.Errorf("objects in %s are encrypted with the key %s: name the file that has it with --store-key-file", e.Store, strings.Join(names, ", "))
+		return fmt.Errorf("objects in %s are encrypted with the key %s; specify the file that contains it with --store-key-file", e.Store, strings.Join(names, ", "))
 	}
-	return fmt.Errorf("objects in %s are encrypted with the key %s, which %s lacks: add it there", e.Store, strings.Join(names, ", "), e.keys.file)
+	return fmt.Errorf("objects in %s are encrypted with the key %s, which is not in %s; add it to that file", e.Store, strings.Join(names, ", "), e.keys.file)
 }
 
 // Check finds out whether all keys in use are here. It costs requests only until they are, and for whoever has no keys one a minute.
@@ -160,7 +160,7 @@ func (e *Encrypted) prove(ctx context.Context, key string) error {
 		return err
 	}
 	if h, err := e.parseHead(name, b); err != nil || h.plain {
-		return &Error{Op: "open", Name: name, Kind: ErrKey, Err: fmt.Errorf("the key %s in %s is not the one of that name that objects in %s are encrypted with", key, e.keys.file, e.Store)}
+		return &Error{Op: "open", Name: name, Kind: ErrKey, Err: fmt.Errorf("the key %s in %s differs from the key of that name that encrypted the objects in %s", key, e.keys.file, e.Store)}
 	}
 	return nil
 }
@@ -387,7 +387,7 @@ func (e *Encrypted) Stat(ctx context.Context, name string) (Info, error) {
 		return i, err
 	}
 	if want := int64(cryptHead) + encryptedSize(h.size); i.Size != want {
-		return i, &Error{Op: "stat", Name: name, Kind: ErrCorrupt, Err: fmt.Errorf("it has %d bytes, of %d", i.Size, want)}
+		return i, &Error{Op: "stat", Name: name, Kind: ErrCorrupt, Err: fmt.Errorf("it has %d bytes, expected %d", i.Size, want)}
 	}
 	i.Size = h.size
 	return i, nil

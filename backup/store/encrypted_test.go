@@ -224,7 +224,7 @@ func TestKeysOfAStore(t *testing.T) {
 		"no key":                   {store.Keys{}, "--store-key-file"},
 		"the old key only":         {keyFile(t, line("a", 1)), "key b, which"},
 		"the new key only":         {keyFile(t, line("b", 2)), "key a, which"},
-		"another key of that name": {keyFile(t, line("b", 3), line("a", 1)), "is not the one"},
+		"another key of that name": {keyFile(t, line("b", 3), line("a", 1)), "differs from the key"},
 		"plain, and one missing":   {keyFile(t, "plain\n", line("a", 1)), "key b, which"},
 	} {
 		s := store.Encrypt(m, c.keys)
@@ -337,8 +337,8 @@ func TestKeyFiles(t *testing.T) {
 		"nothing":     {"# a comment\n\n", "no key"},
 		"only plain":  {"plain\n", "no key"},
 		"plain later": {line("a", 1) + "plain\n", "line 2"},
-		"short":       {"a " + base64.StdEncoding.EncodeToString(make([]byte, 31)) + "\n", "not 32 bytes"},
-		"no name":     {base64.StdEncoding.EncodeToString(make([]byte, 32)) + "\n", "want a name and a key"},
+		"short":       {"a " + base64.StdEncoding.EncodeToString(make([]byte, 31)) + "\n", "must be 32 bytes"},
+		"no name":     {base64.StdEncoding.EncodeToString(make([]byte, 32)) + "\n", "expected a name and a key"},
 		"bad name":    {line("A/b", 1), "line 1"},
 		"twice":       {line("a", 1) + line("a", 2), "line 2"},
 	} {

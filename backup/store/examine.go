@@ -41,7 +41,7 @@ func Examine(ctx context.Context, s Store, dir string) ([]Problem, error) {
 	if bucket, ok := s.(*S3); ok {
 		bucket.unconditional.Store(e.unconditional)
 		if isArchiveClass(bucket.opt.StorageClass) {
-			e.lack("remove the option, or choose a class that can be read at once, such as STANDARD_IA or GLACIER_IR",
+			e.lack("remove the option, or choose a storage class with immediate access, such as STANDARD_IA or GLACIER_IR",
 				"objects of storage-class=%s cannot be read without being restored first, so that class is not used", bucket.opt.StorageClass)
 		}
 	}
@@ -71,7 +71,7 @@ func (e *examination) refused(action string, err error) error {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, ErrThrottled):
 		return err
 	case errors.Is(err, ErrAuth):
-		e.lack("allow the node to list, read, write and delete there", "it denies the right to %s (%v)", action, err)
+		e.lack("allow the node to list, read, write and delete objects", "it denies permission to %s (%v)", action, err)
 	case !errors.Is(err, ErrUnavailable), errors.Is(err, errRangeIgnored), isFile, status >= 400 && status < 500 && status != 408 && status != 409:
 		e.lack("correct --store or the store's settings, or use another object store", "it cannot %s (%v)", action, err)
 	default:
@@ -117,7 +117,7 @@ func (e *examination) read(ctx context.Context) error {
 		return e.refused("read an object that was just written", err)
 	}
 	if !bytes.Equal(got, examineBody) {
-		e.lack(useAnotherStore, "it returns other bytes than were written")
+		e.lack(useAnotherStore, "it returns data that differs from what was written")
 		return nil
 	}
 	if got, err = ReadAll(ctx, e.store, e.name, 9, 5); err != nil {
@@ -143,7 +143,7 @@ func (e *examination) list(ctx context.Context) error {
 		return e.refused("list objects", err)
 	}
 	if !slices.ContainsFunc(all, func(i Info) bool { return i.Name == e.name && !i.Modified.IsZero() }) {
-		e.lack(useAnotherStore, "its listings do not show a new object and its modification time at once, so a recovery could miss the newest backup")
+		e.lack(useAnotherStore, "its listings do not show a new object and its modification time immediately, so a recovery could miss the newest backup")
 	}
 	return nil
 }
@@ -158,7 +158,7 @@ func (e *examination) overwrite(ctx context.Context) error {
 	case errors.Is(err, ErrUnsupported):
 		e.lackConditions("it rejects conditional writes (If-None-Match)")
 	case !errors.Is(err, ErrExists):
-		return e.refused("answer a conditional write (If-None-Match) of an existing object", err)
+		return e.refused("handle a conditional write (If-None-Match) of an existing object", err)
 	}
 	return nil
 }

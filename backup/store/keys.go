@@ -76,7 +76,7 @@ func checkMode(info fs.FileInfo) error {
 		allowed = 0o740
 	}
 	if mode&^allowed != 0 {
-		return fmt.Errorf("mode %04o lets others at the keys: chmod 600", mode)
+		return fmt.Errorf("mode %04o allows group or world access to the keys; run chmod 600", mode)
 	}
 	return nil
 }
@@ -98,11 +98,11 @@ func parseKeys(b []byte) (Keys, error) {
 		}
 		switch {
 		case len(fields) != 2:
-			return k, fmt.Errorf("line %d has %d words, want a name and a key", number, len(fields))
+			return k, fmt.Errorf("line %d has %d fields, expected a name and a key", number, len(fields))
 		case !keyNameRE.MatchString(name) || name == plainKey:
-			return k, fmt.Errorf("line %d: a key's name has 1 to %d of a-z, 0-9, _ and -, and is not %q", number, maxKeyName, plainKey)
+			return k, fmt.Errorf("line %d: a key name must have 1 to %d of the characters a-z, 0-9, _ and -, and must not be %q", number, maxKeyName, plainKey)
 		case k.secrets[name] != nil:
-			return k, fmt.Errorf("line %d: there is a key %s already", number, name)
+			return k, fmt.Errorf("line %d: duplicate key %s", number, name)
 		}
 		secret, err := decodeSecret(fields[1])
 		if err != nil {
@@ -113,7 +113,7 @@ func parseKeys(b []byte) (Keys, error) {
 		}
 	}
 	if len(k.secrets) == 0 {
-		return k, errors.New("there is no key in it: everpage store new-key makes one")
+		return k, errors.New(`the file contains no key; run "everpage store new-key" to create one`)
 	}
 	return k, nil
 }
@@ -125,7 +125,7 @@ func decodeSecret(text string) ([]byte, error) {
 			return b, nil
 		}
 	}
-	return nil, fmt.Errorf("it is not %d bytes in base64 or hex", secretSize)
+	return nil, fmt.Errorf("it must be %d bytes in base64 or hex", secretSize)
 }
 
 // AddKey makes a key and writes it behind those in a file, which is made where there is none. So a new file's key encrypts, and a further one only decrypts until
@@ -145,7 +145,7 @@ func AddKey(path, name string) error {
 			return fmt.Errorf("%s is encoded in UTF-16: save it as UTF-8 before adding a key", path)
 		}
 		if k.secrets[name] != nil {
-			return fmt.Errorf("%s has a key %s already: give the new one another name", path, name)
+			return fmt.Errorf("%s already has a key %s; choose another name for the new key", path, name)
 		}
 	}
 	var secret [secretSize]byte

@@ -15,23 +15,23 @@ func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil && strings.Contains(text, "@"), err == nil && u.User != nil:
-		return nil, fmt.Errorf("object store URL: %w", errKeysInURL)
+		return nil, fmt.Errorf("invalid object store URL: %w", errKeysInURL)
 	case err == nil && u.Scheme == "file":
 		if u.Host != "" || u.Path == "" || u.RawQuery != "" {
-			return nil, errors.New("object store URL: want file:///DIRECTORY")
+			return nil, errors.New("invalid object store URL: use the form file:///DIRECTORY")
 		}
 		return OpenFile(u.Path)
 	case err == nil && u.Scheme == "s3":
 		opt, err := s3Options(u)
 		if err != nil {
-			return nil, fmt.Errorf("object store URL: %w", err)
+			return nil, fmt.Errorf("invalid object store URL: %w", err)
 		}
 		return OpenS3(ctx, opt)
 	}
-	return nil, errors.New("object store URL: want s3://BUCKET/PREFIX or file:///DIRECTORY")
+	return nil, errors.New("invalid object store URL: use the form s3://BUCKET/PREFIX or file:///DIRECTORY")
 }
 
-var errKeysInURL = errors.New("keys don't belong in the URL: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile")
+var errKeysInURL = errors.New("credentials are not allowed in the URL; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or specify a profile")
 
 func s3Options(u *url.URL) (S3Options, error) {
 	opt := S3Options{Bucket: u.Host, Prefix: strings.Trim(u.Path, "/")}
@@ -61,7 +61,9 @@ func s3Options(u *url.URL) (S3Options, error) {
 		case key == "path-style" && (value == "true" || value == "false"):
 			opt.PathStyle = value == "true"
 		default:
-			return opt, fmt.Errorf("option %q is unknown or has an invalid value: known are endpoint, provider=s3|gcs|r2|b2, region, path-style=true|false, profile, ca, storage-class, sse, sse-key", key)
+			return opt, fmt.Errorf("option %q is unknown or has an invalid value: "+
+				"valid options are endpoint, provider=s3|gcs|r2|b2, region, path-style=true|false, profile, ca, storage-class, sse, "+
+				"sse-key", key)
 		}
 	}
 	if strings.Contains(opt.Endpoint, "@") {

@@ -69,13 +69,13 @@ func TestExamine(t *testing.T) {
 		}, "", ""},
 		{"rejects conditions", s3test.RejectsConditions, "", "rejects conditional writes (If-None-Match)"},
 		{"ignores conditions", s3test.IgnoresConditions, "", "ignores conditional writes (If-None-Match)"},
-		{"ignores ranges", func(_ http.ResponseWriter, r *http.Request) bool { r.Header.Del("Range"); return false }, "", "(Range)"},
+		{"ignores range requests", func(_ http.ResponseWriter, r *http.Request) bool { r.Header.Del("Range"); return false }, "", "(Range)"},
 		{"late listings", func(_ http.ResponseWriter, r *http.Request) bool {
 			r.URL.RawQuery = strings.Replace(r.URL.RawQuery, "prefix=", "prefix=none", 1)
 			return false
 		}, "", "listings"},
-		{"read-only", refuses(http.MethodPut, http.StatusForbidden, "AccessDenied"), "", "denies the right to write"},
-		{"no deletes", refuses(http.MethodDelete, http.StatusForbidden, "AccessDenied"), "", "denies the right to delete"},
+		{"read-only", refuses(http.MethodPut, http.StatusForbidden, "AccessDenied"), "", "denies permission to write"},
+		{"no deletes", refuses(http.MethodDelete, http.StatusForbidden, "AccessDenied"), "", "denies permission to delete"},
 		{"bad option", refuses(http.MethodPut, http.StatusBadRequest, "InvalidStorageClass"), "", "InvalidStorageClass"},
 		{"archives at once", refuses(http.MethodGet, http.StatusForbidden, "InvalidObjectState"), "", "archive storage class"},
 		{"archive class", func(w http.ResponseWriter, r *http.Request) bool {
@@ -190,7 +190,7 @@ func TestReviewBucket(t *testing.T) {
 		{"", "p/layers/1/", "<Expiration><Days>90</Days></Expiration>", "deletes objects by age"},
 		{"", "other/", glacier, ""},
 		{"", "", strings.Replace(glacier, "GLACIER", "GLACIER_IR", 1), ""},
-		{"Enabled", "other/", noncurrent, "gc frees no space"},
+		{"Enabled", "other/", noncurrent, "garbage collection frees no space"},
 		{"Enabled", "p", noncurrent + "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>", ""},
 	} {
 		_, s := openFake(t, func(w http.ResponseWriter, r *http.Request) bool {

@@ -46,7 +46,7 @@ func (p *Retrying) persist(ctx context.Context, fn func() error) error {
 }
 
 // errCut is a body that ended early.
-var errCut = errors.New("cut off")
+var errCut = errors.New("the transfer was interrupted")
 
 // passing tells whether it was the store that failed, for a reason that may pass. Denied access counts: keys are mended without us.
 func passing(err error) bool {

@@ -56,13 +56,13 @@ const minPart = 5 << 20 // what S3 takes
 // OpenS3 makes a client. It asks the service nothing yet.
 func OpenS3(ctx context.Context, opt S3Options) (*S3, error) {
 	if opt.Bucket == "" {
-		return nil, errors.New("store: the bucket is missing: want s3://BUCKET/PREFIX")
+		return nil, errors.New("store: the bucket is missing: use the form s3://BUCKET/PREFIX")
 	}
 	if opt.PartSize == 0 {
 		opt.PartSize = 32 << 20
 	}
 	if opt.PartSize < minPart {
-		return nil, fmt.Errorf("store: parts of %d bytes: S3 wants at least %d", opt.PartSize, minPart)
+		return nil, fmt.Errorf("store: invalid part size of %d bytes: S3 requires at least %d", opt.PartSize, minPart)
 	}
 	if opt.Attempts == 0 {
 		opt.Attempts = 5
@@ -118,7 +118,8 @@ func s3Error(op, name string, err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 	case code == "InvalidObjectState":
 		e.Kind = ErrArchived
-		e.Err = fmt.Errorf("%w; restore the objects, copy them back to a class that can be read at once, and exclude them from the bucket's lifecycle rules", err)
+		e.Err = fmt.Errorf("%w; restore the objects, copy them to a storage class with immediate access, "+
+			"and exclude them from the bucket's lifecycle rules", err)
 	case status == http.StatusNotImplemented || code == "NotImplemented":
 		e.Kind = ErrUnsupported
 	case code == "NoSuchKey" || code == "NotFound" || status == http.StatusNotFound && code != "NoSuchBucket" && code != "NoSuchUpload":
@@ -158,14 +159,14 @@ func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.Rea
 	if err != nil {
 		cancel(nil)
 		if code, _ := responseOf(err); code == "InvalidRange" {
-			return nil, &Error{Op: "get", Name: name, Kind: ErrTruncated, Err: fmt.Errorf("it has no byte %d", offset)}
+			return nil, &Error{Op: "get", Name: name, Kind: ErrTruncated, Err: fmt.Errorf("offset %d is beyond the end of the object", offset)}
 		}
 		return nil, s3Error("get", name, err)
 	}
 	if in.Range != nil && !strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", offset)) {
 		cancel(nil)
 		out.Body.Close()
-		return nil, &Error{Op: "get", Name: name, Kind: ErrUnavailable, Err: fmt.Errorf("%w: it answered %q with %q", errRangeIgnored, *in.Range, aws.ToString(out.ContentRange))}
+		return nil, &Error{Op: "get", Name: name, Kind: ErrUnavailable, Err: fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, *in.Range, aws.ToString(out.ContentRange))}
 	}
 	if length < 0 && out.ContentLength != nil {
 		length = *out.ContentLength
@@ -183,8 +184,8 @@ func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.Rea
 }
 
 var (
-	errStalled      = errors.New("the service sends nothing any more")
-	errRangeIgnored = errors.New("the service ignores ranges")
+	errStalled      = errors.New("the service stopped sending data")
+	errRangeIgnored = errors.New("the service ignores range requests")
 )
 
 // guarded is a body of which each read has a bounded time.

@@ -67,7 +67,7 @@ func loadConfig(ctx context.Context, opt S3Options) (aws.Config, error) {
 	}
 	cfg, err := config.LoadDefaultConfig(ctx, load...)
 	if err != nil {
-		return cfg, fmt.Errorf("store: configuration of S3: %w", err)
+		return cfg, fmt.Errorf("store: S3 configuration: %w", err)
 	}
 	return cfg, nil
 }
@@ -177,7 +177,7 @@ func readCA(path string) (*x509.CertPool, error) {
 		pool = x509.NewCertPool()
 	}
 	if !pool.AppendCertsFromPEM(disk.Text(pem)) {
-		return nil, fmt.Errorf("store: %s holds no certificate in PEM form", path)
+		return nil, fmt.Errorf("store: %s contains no PEM certificate", path)
 	}
 	return pool, nil
 }

@@ -52,12 +52,12 @@ type Info struct {
 // What a call can fail for.
 var (
 	ErrNotExist    = errors.New("object does not exist")
-	ErrExists      = errors.New("object exists already")
-	ErrThrottled   = errors.New("the object store asks for fewer requests")
+	ErrExists      = errors.New("object already exists")
+	ErrThrottled   = errors.New("the object store is throttling requests")
 	ErrAuth        = errors.New("the object store denies access")
 	ErrCorrupt     = errors.New("object is corrupt")
-	ErrTruncated   = errors.New("object ends early")
-	ErrUnavailable = errors.New("the object store can't be reached")
+	ErrTruncated   = errors.New("object is truncated")
+	ErrUnavailable = errors.New("the object store is unreachable")
 	ErrUnsupported = errors.New("the object store does not support the request")
 	ErrArchived    = errors.New("the object is in an archive storage class and cannot be read")
 	ErrName        = errors.New("invalid object name")

@@ -323,7 +323,7 @@ func TestServiceFaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := store.ReadAll(t.Context(), hasty, "x", 0, -1); !errors.Is(err, store.ErrUnavailable) || !strings.Contains(err.Error(), "sends nothing any more") {
+	if _, err := store.ReadAll(t.Context(), hasty, "x", 0, -1); !errors.Is(err, store.ErrUnavailable) || !strings.Contains(err.Error(), "stopped sending data") {
 		t.Errorf("a body that stops coming: %v", err)
 	}
 	answer = func(w http.ResponseWriter, r *http.Request) { w.Write(make([]byte, 100)) }

@@ -18,7 +18,7 @@ import (
 // Relations are in the order of their numbers. Their tablespace and database are 0, 0 where they are those of the relation before.
 const version = 1
 
-var errShape = errors.New("the counters of a minute are malformed")
+var errShape = errors.New("malformed activity counters")
 
 func (m *Minute) head(b []byte) []byte {
 	b = binary.AppendUvarint(b, version)

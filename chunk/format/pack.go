@@ -58,7 +58,7 @@ func (w *PairWriter) Add(p *Prefix, lsn pg.LSN, sealed []byte) error {
 		n = 0
 	}
 	if n > 0 && lsn >= w.lsns[n-1] {
-		return fmt.Errorf("%s: the version of %s comes after that of %s", p, lsn, w.lsns[n-1])
+		return fmt.Errorf("%s: version %s is out of order after version %s", p, lsn, w.lsns[n-1])
 	}
 	if len(sealed) > PackBytes/2 {
 		if err := w.Finish(); err != nil {

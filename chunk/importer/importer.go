@@ -55,10 +55,10 @@ var importOrigin = chunk.Origin{Rmgr: ingest.ImportOrigin}
 // New starts an import. The branch must be empty: one that an interrupted import left is dropped first (chunk.Store.DropBranch).
 func New(store *chunk.Store, opts Options) (*Importer, error) {
 	if _, ok := store.Progress(opts.Branch); ok {
-		return nil, fmt.Errorf("branch %d holds data already", opts.Branch)
+		return nil, fmt.Errorf("branch %d already contains data", opts.Branch)
 	}
 	if opts.Start == 0 {
-		return nil, errors.New("a base backup without a start LSN can't be imported")
+		return nil, errors.New("cannot import a base backup without a start LSN")
 	}
 	w, err := store.Writer(opts.Branch)
 	if err != nil {
@@ -162,7 +162,7 @@ func (im *Importer) file(f stream.BackupFile, kind pg.File) error {
 
 func small(f stream.BackupFile) ([]byte, error) {
 	if f.Size > maxSmallFile {
-		return nil, fmt.Errorf("%d bytes are more than such a file may have (%d)", f.Size, maxSmallFile)
+		return nil, fmt.Errorf("the file has %d bytes, more than the maximum for its type (%d)", f.Size, maxSmallFile)
 	}
 	b := make([]byte, f.Size)
 	_, err := io.ReadFull(f.Reader, b)
@@ -182,7 +182,7 @@ func (im *Importer) relation(f stream.BackupFile, kind pg.File) error {
 	first := kind.Segment * pg.SegmentBlocks
 	blocks := uint32(f.Size / pg.BlockSize)
 	if blocks > pg.SegmentBlocks {
-		return fmt.Errorf("%d blocks are more than a segment has: the server was built with another segment size", blocks)
+		return fmt.Errorf("%d blocks exceed the segment size: the server was built with a different segment size", blocks)
 	}
 	if err := im.w.Create(kind.Rel, im.opts.Start); err != nil {
 		return err
@@ -242,7 +242,7 @@ func (im *Importer) page(key pg.PageKey, page pg.Page) error {
 func (im *Importer) slru(f stream.BackupFile, kind pg.File) error {
 	pages := uint32(f.Size / pg.BlockSize)
 	if pages > pg.SLRUPagesPerSegment {
-		return fmt.Errorf("%d pages are more than a segment has", pages)
+		return fmt.Errorf("%d pages exceed the segment size", pages)
 	}
 	return im.pages(f.Reader, pages, func(i uint32, page pg.Page) error {
 		return im.w.Image(pg.SLRUPage(kind.SLRU, kind.Segment*pg.SLRUPagesPerSegment+i), im.opts.Start, importOrigin, page)
@@ -267,7 +267,7 @@ func (im *Importer) Finish(checkpoint pg.LSN, body pg.CheckPoint, end pg.LSN) er
 		return err
 	}
 	if body.Redo != im.opts.Start {
-		return fmt.Errorf("the checkpoint record at %s redoes from %s, the backup starts at %s", checkpoint, body.Redo, im.opts.Start)
+		return fmt.Errorf("the checkpoint record at %s has redo LSN %s, but the backup starts at %s", checkpoint, body.Redo, im.opts.Start)
 	}
 	if err := im.inPlace(); err != nil {
 		return err

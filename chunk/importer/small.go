@@ -37,11 +37,11 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func ReadOrigins(b []byte) (map[uint32]pg.LSN, error) {
 	le := binary.LittleEndian
 	if len(b) < 8 || (len(b)-8)%originsEntrySize != 0 || le.Uint32(b) != originsMagic {
-		return nil, fmt.Errorf("%d bytes are not a replication origin checkpoint", len(b))
+		return nil, fmt.Errorf("invalid replication origin checkpoint of %d bytes", len(b))
 	}
 	entries, crc := b[4:len(b)-4], le.Uint32(b[len(b)-4:])
 	if got := crc32.Checksum(b[:len(b)-4], castagnoli); got != crc {
-		return nil, fmt.Errorf("replication origin checkpoint has CRC %08X, its content %08X", crc, got)
+		return nil, fmt.Errorf("replication origin checkpoint has CRC %08X, but the calculated CRC is %08X", crc, got)
 	}
 	origins := map[uint32]pg.LSN{}
 	for e := entries; len(e) > 0; e = e[originsEntrySize:] {

@@ -47,7 +47,7 @@ type Options struct {
 
 // ErrRestartImport says that the base import can't become consistent: a database was copied while the backup ran, and the copy's source is torn.
 // A new backup is needed.
-var ErrRestartImport = errors.New("a database directory was copied while the base backup ran: the import must start again")
+var ErrRestartImport = errors.New("a database directory was copied during the base backup, so the import must be restarted")
 
 // Pipeline writes one branch. Its methods are for one goroutine.
 type Pipeline struct {
@@ -93,7 +93,7 @@ func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
 		opts.From = progress.Resume
 	}
 	if opts.From < progress.Start || opts.From > progress.Resume {
-		return nil, fmt.Errorf("branch %d can't be ingested from %s on: its import starts at %s, and its WAL was read up to %s", opts.Branch, opts.From,
+		return nil, fmt.Errorf("cannot ingest branch %d from %s: its import starts at %s, and its WAL was read up to %s", opts.Branch, opts.From,
 			progress.Start, progress.Resume)
 	}
 	n, err := decodeNote(progress.Note)
@@ -222,7 +222,7 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 func (p *Pipeline) Record(rec *wal.Record) error {
 	p.Records++
 	if rec.Major != p.opts.Major {
-		return fmt.Errorf("record at %s is of PostgreSQL %d, this branch is of %d", rec.Start, rec.Major, p.opts.Major)
+		return fmt.Errorf("record at %s is from PostgreSQL %d, but this branch is PostgreSQL %d", rec.Start, rec.Major, p.opts.Major)
 	}
 	p.end = rec.End
 	extract := p.opts.Extract

@@ -30,7 +30,7 @@ func (n Note) Encode() []byte {
 func decodeNote(b []byte) (Note, error) {
 	var n Note
 	if err := json.Unmarshal(b, &n); err != nil {
-		return n, fmt.Errorf("the note of its import can't be read: %w", err)
+		return n, fmt.Errorf("could not read its import metadata: %w", err)
 	}
 	return n, nil
 }

@@ -49,7 +49,7 @@ func Open(base, walDir string) (*Source, error) {
 		}
 		s.Redo, s.Checkpoint, timeline = l.Start, l.Checkpoint, l.Timeline
 	} else if control.State != pg.DBShutdowned && control.State != pg.DBShutdownedInRecovery {
-		return nil, fmt.Errorf("base %s was not stopped cleanly and has no backup_label: its pages are of no one moment", base)
+		return nil, fmt.Errorf("base %s was not shut down cleanly and has no backup_label, so its pages are not consistent", base)
 	}
 	if s.History, err = newestHistory(walDir, s.size, timeline); err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func Open(base, walDir string) (*Source, error) {
 func ReadControl(dir string) (pg.ControlFile, error) {
 	b, err := os.ReadFile(filepath.Join(dir, "global", "pg_control"))
 	if err != nil {
-		return pg.ControlFile{}, fmt.Errorf("no data directory: %w", err)
+		return pg.ControlFile{}, fmt.Errorf("not a data directory: %w", err)
 	}
 	c, err := pg.ReadControl(b)
 	if err != nil {
@@ -124,7 +124,7 @@ func (s *Source) findBackupEnd() (pg.LSN, error) {
 	for {
 		rec, err := reader.Next()
 		if err != nil {
-			return 0, fmt.Errorf("the WAL has no end of the base backup that started at %s: %w", s.Redo, err)
+			return 0, fmt.Errorf("the WAL does not contain the end of the base backup that started at %s: %w", s.Redo, err)
 		}
 		if rec.Rmgr == wal.RmXLOG && rec.Op() == xlogBackupEnd && backupStart(rec.Main) == s.Redo {
 			return rec.End, nil

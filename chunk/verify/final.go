@@ -102,10 +102,10 @@ func (f *final) compare() error {
 		return err
 	}
 	if f.control.SystemID != f.ourCtl.SystemID {
-		return fmt.Errorf("final %s is of system %d, the base is of %d", f.dir, f.control.SystemID, f.ourCtl.SystemID)
+		return fmt.Errorf("final %s has system identifier %d, but the base has %d", f.dir, f.control.SystemID, f.ourCtl.SystemID)
 	}
 	if f.control.State != pg.DBShutdowned {
-		return fmt.Errorf("final %s was not stopped cleanly", f.dir)
+		return fmt.Errorf("final %s was not shut down cleanly", f.dir)
 	}
 	if err := f.load(); err != nil {
 		return err
@@ -263,7 +263,7 @@ func (f *final) block(key pg.PageKey, size uint32, theirs pg.Page) error {
 	}
 	kind := kindOf(theirs)
 	if kind == pageHeap && ours.Flags()&^theirs.Flags()&pg.PageAllVisible != 0 {
-		f.differs(key.String(), "ours is marked all-visible, the primary's is not")
+		f.differs(key.String(), "the page is marked all-visible in Everpage, but not on the primary")
 		return nil
 	}
 	image := append(pg.Page{}, theirs...)
@@ -320,7 +320,7 @@ func (f *final) visibilityMap(key pg.PageKey, ours, theirs pg.Page) error {
 	bits := redo.CompareVM(key.Block, ours, theirs, &f.scratch)
 	m := Mismatch{LSN: f.at, Record: "final", Page: key.String(), Offset: at, Ours: firstBytes(ours, at), Theirs: firstBytes(theirs, at)}
 	if len(bits.Extra) > 0 {
-		m.Text = fmt.Sprintf("visibility bits that the primary does not have, of heap block %d", bits.Extra[0].Heap)
+		m.Text = fmt.Sprintf("heap block %d has visibility bits that the primary does not have", bits.Extra[0].Heap)
 		f.report.mismatch(m)
 		return nil
 	}
@@ -329,7 +329,7 @@ func (f *final) visibilityMap(key pg.PageKey, ours, theirs pg.Page) error {
 		return err
 	}
 	if !ok {
-		m.Text = fmt.Sprintf("visibility bits that only the primary has, of heap block %d, and no record of a database copy explains it", bits.Missing[0].Heap)
+		m.Text = fmt.Sprintf("heap block %d has visibility bits only on the primary, and no database copy record explains them", bits.Missing[0].Heap)
 		f.report.mismatch(m)
 		return nil
 	}
@@ -386,7 +386,7 @@ func (f *final) surplus(fork pg.RelFork, theirs, ours uint32) error {
 		case fork.Fork == pg.VMFork && emptyMap(page):
 			f.rep.Tolerated[tolVMEmpty]++
 		default:
-			f.differs(key.String(), fmt.Sprintf("only we have it: the primary's fork has %d blocks", theirs))
+			f.differs(key.String(), fmt.Sprintf("only Everpage has it: the primary's fork has %d blocks", theirs))
 			return nil
 		}
 	}

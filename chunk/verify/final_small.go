@@ -41,7 +41,7 @@ func (f *final) object(b stream.BackupFile, kind redo.MetaKind, id [2]uint32) er
 	if !ok {
 		f.differs(objectName(kind, id), "only the primary has it")
 	} else if at := firstDiff(ours[:min(len(ours), len(theirs))], theirs); len(ours) != len(theirs) || at >= 0 {
-		f.differs(objectName(kind, id), fmt.Sprintf("%d bytes of ours differ from the primary's %d at offset %d", len(ours), len(theirs), at))
+		f.differs(objectName(kind, id), fmt.Sprintf("Everpage's %d bytes differ from the primary's %d at offset %d", len(ours), len(theirs), at))
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (f *final) controlState() error {
 		{"wal_level", uint64(ours.WALLevel), uint64(f.control.WALLevel)},
 	} {
 		if v.ours != v.theirs {
-			f.differs("pg_control", fmt.Sprintf("%s: ours %d, the primary's %d", v.name, v.ours, v.theirs))
+			f.differs("pg_control", fmt.Sprintf("%s: %d in Everpage, %d on the primary", v.name, v.ours, v.theirs))
 		}
 	}
 	return nil
@@ -178,9 +178,9 @@ func (f *final) origins(b stream.BackupFile) error {
 		case !ok:
 			f.differs(objectName(key.kind, key.id), fmt.Sprintf("only the primary has it, at %s", remote))
 		case len(value) != 8:
-			f.differs(objectName(key.kind, key.id), fmt.Sprintf("ours has %d bytes", len(value)))
+			f.differs(objectName(key.kind, key.id), fmt.Sprintf("Everpage's has %d bytes", len(value)))
 		case pg.LSN(binary.LittleEndian.Uint64(value)) != remote:
-			f.differs(objectName(key.kind, key.id), fmt.Sprintf("ours is at %s, the primary's at %s", pg.LSN(binary.LittleEndian.Uint64(value)), remote))
+			f.differs(objectName(key.kind, key.id), fmt.Sprintf("it is at %s in Everpage, at %s on the primary", pg.LSN(binary.LittleEndian.Uint64(value)), remote))
 		}
 	}
 	return nil
@@ -197,7 +197,7 @@ func (f *final) tablespaces(theirs []stream.Tablespace) {
 		case !ok:
 			f.differs(objectName(key.kind, key.id), fmt.Sprintf("only the primary has it, in %q", t.Location))
 		case (len(location) == 0) != (t.Location == ""):
-			f.differs(objectName(key.kind, key.id), fmt.Sprintf("ours lies in %q, the primary's in %q", location, t.Location))
+			f.differs(objectName(key.kind, key.id), fmt.Sprintf("its location is %q in Everpage, %q on the primary", location, t.Location))
 		case string(location) != t.Location:
 			f.rep.Tolerated[tolMoved]++
 		}

@@ -80,7 +80,7 @@ const (
 func maskKind(kind pageKind, p pg.Page, key pg.PageKey) error {
 	rmgr, ok := kindRmgrs[kind]
 	if !ok {
-		return fmt.Errorf("a page of a kind that is not known (special area at %d)", p.Special())
+		return fmt.Errorf("unknown page type (special space at %d)", p.Special())
 	}
 	sp := int(p.Special())
 	switch kind {

@@ -29,7 +29,7 @@ const (
 )
 
 // ErrMalformed says that bytes are no entries.
-var ErrMalformed = errors.New("catalog: not a list of chunks")
+var ErrMalformed = errors.New("catalog: malformed chunk list")
 
 // appendRecord writes a record after the one before it.
 func appendRecord(b []byte, before, r *record) []byte {
@@ -85,7 +85,7 @@ func readRecord(in io.ByteReader, before *record) (r record, err error) {
 	unsigned := func(limit uint64) (n uint64) {
 		if err == nil {
 			if n, err = binary.ReadUvarint(in); err == nil && n > limit {
-				err = fmt.Errorf("%w: %d, at most %d is possible", ErrMalformed, n, limit)
+				err = fmt.Errorf("%w: %d exceeds the maximum of %d", ErrMalformed, n, limit)
 			}
 		}
 		return n
@@ -194,7 +194,7 @@ func decode(in io.ByteReader, each func(record)) error {
 		return fmt.Errorf("%w: version 0", ErrMalformed)
 	}
 	if version != encodingVersion {
-		return fmt.Errorf("catalog: list of chunks has version %d, this release knows %d: run the newer release on this node", version, encodingVersion)
+		return fmt.Errorf("catalog: the chunk list has version %d, but this release supports only version %d; run the newer release on this node", version, encodingVersion)
 	}
 	n, err := binary.ReadUvarint(in)
 	if err != nil {

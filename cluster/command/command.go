@@ -33,9 +33,9 @@ type UnknownError struct {
 
 func (e *UnknownError) Error() string {
 	if e.Known == 0 {
-		return fmt.Sprintf("the cluster's log has a command with an unknown %s %d: a newer release wrote it; run that release on this node", e.What, e.Got)
+		return fmt.Sprintf("the cluster's Raft log has a command with an unknown %s %d, written by a newer release; run that release on this node", e.What, e.Got)
 	}
-	return fmt.Sprintf("the cluster's log has a command with %s %d, this release knows up to %d: run the newer release on this node", e.What, e.Got, e.Known)
+	return fmt.Sprintf("the cluster's Raft log has a command with %s %d, but this release supports up to %d; run the newer release on this node", e.What, e.Got, e.Known)
 }
 
 // ErrMalformed says that an entry is not a command at all.

@@ -13,16 +13,17 @@ func (s *State) Alone(node, id string, slot func(name string) (string, error)) (
 	me := s.Node(node)
 	switch {
 	case s.ID == "":
-		return nil, refuse("this node has no state of a cluster: let it join one")
+		return nil, refuse("this node has no cluster state; join it to a cluster")
 	case me == nil:
-		return nil, refuse("this node is no member of cluster %s", s.Name)
+		return nil, refuse("this node is not a member of cluster %s", s.Name)
 	case id == "" || id == s.ID:
-		return nil, refuse("the cluster needs a new id")
+		return nil, refuse("a new cluster ID is required")
 	}
 	next.Map = make([]Assignment, len(s.Map))
 	for i, a := range s.Map {
 		if r := a.Replica(node); len(s.Branches) > 0 && (r == nil || r.Role == joining) {
-			return nil, refuse("node %s has no whole replica of shard %d: choose a node that has all shards, or make a new cluster out of the object store with everpage serve --recover", me.Name, i)
+			return nil, refuse("node %s has no complete replica of shard %d; "+
+				`choose a node that has all shards, or recover the cluster from the object store with "everpage serve --recover"`, me.Name, i)
 		}
 		next.Map[i] = Assignment{Epoch: a.Epoch + 1, Replicas: []Replica{{Node: node, Role: full, Since: a.Epoch + 1}}}
 	}

@@ -56,7 +56,7 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, s.makeCluster(made)
 	}
 	if s.ID == "" {
-		return nil, refuse("there is no cluster yet")
+		return nil, refuse("the cluster has not been created yet")
 	}
 	switch c := c.(type) {
 	case *command.PutNode:
@@ -153,17 +153,17 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.Sync, *command.SetStore:
 		return nil, nil
 	}
-	return nil, fmt.Errorf("command %s is known, but not how to carry it out", command.Name(c))
+	return nil, fmt.Errorf("command %s is not implemented", command.Name(c))
 }
 
 func (s *State) makeCluster(c *command.MakeCluster) error {
 	switch {
 	case s.ID != "":
-		return refuse("cluster %s is made already", s.Name)
+		return refuse("cluster %s already exists", s.Name)
 	case c.ID == "" || c.Name == "" || c.SegmentBlocks == 0:
-		return refuse("a cluster needs an id, a name and a segment size")
+		return refuse("a cluster requires an ID, a name and a segment size")
 	case c.Shards == 0 || c.Shards > 1<<16:
-		return refuse("%d shards: want 1 to %d", c.Shards, 1<<16)
+		return refuse("invalid number of shards %d: must be between 1 and %d", c.Shards, 1<<16)
 	}
 	s.ID, s.Name, s.Format, s.Shards, s.SegmentBlocks, s.Replicas = c.ID, c.Name, c.Format, c.Shards, c.SegmentBlocks, c.Replicas
 	s.Map = make([]Assignment, c.Shards)
@@ -176,7 +176,7 @@ func (s *State) makeCluster(c *command.MakeCluster) error {
 
 func (s *State) raiseFormat(c *command.RaiseFormat) error {
 	if !s.AllKnow(c.Format) {
-		return refuse("not all nodes know format %d", c.Format)
+		return refuse("not all nodes support format %d", c.Format)
 	}
 	s.Format = max(s.Format, c.Format)
 	return nil
@@ -185,15 +185,15 @@ func (s *State) raiseFormat(c *command.RaiseFormat) error {
 // putNode adds a member or moves one. The first member gets all shards.
 func (s *State) putNode(c *command.PutNode) error {
 	if c.ID == "" || c.Name == "" || c.PageAddress == "" {
-		return refuse("a node needs an id, a name and an address")
+		return refuse("a node requires an ID, a name and an address")
 	}
 	if c.Format < s.LeastFormat() {
-		return refuse("node %s knows formats up to %d, the cluster has %d: run the newer release on it", c.Name, c.Format, s.LeastFormat())
+		return refuse("node %s supports formats up to %d, but the cluster uses %d; run the newer release on it", c.Name, c.Format, s.LeastFormat())
 	}
 	other := s.NodeNamed(c.Name)
 	if other != nil && other.ID != c.ID {
 		if !c.ReplacesDeadNodeOfSameName {
-			return refuse("a node named %s is a member already (id %s, %s): give this one another name with --node, or remove the other one with everpage node remove %s",
+			return refuse(`a node named %s is already a member (ID %s, %s); choose another name with --node, or run "everpage node remove %s"`,
 				c.Name, other.ID, other.PageAddress, c.Name)
 		}
 		if err := s.removeNode(&command.RemoveNode{ID: other.ID, Force: false}); err != nil {
@@ -203,11 +203,12 @@ func (s *State) putNode(c *command.PutNode) error {
 	n := Node{ID: c.ID, Name: c.Name, Zone: c.Zone, PageAddress: c.PageAddress, RaftAddress: c.RaftAddress, GossipAddress: c.GossipAddress, Format: c.Format,
 		State: command.Active, Secrets: c.Secrets}
 	if s.Security.Required && c.Secrets == 0 {
-		return refuse("node %s has no certificate, and the cluster requires one: run everpage node token where a member runs, and start this node with --token-file", c.Name)
+		return refuse("node %s has no certificate, but the cluster requires one; "+
+			`run "everpage node token" on a member's machine, and start this node with --token-file`, c.Name)
 	}
 	if old := s.Node(c.ID); old != nil {
 		if old.Name != c.Name {
-			return refuse("node %s can't be renamed to %s", old.Name, c.Name)
+			return refuse("node %s cannot be renamed to %s", old.Name, c.Name)
 		}
 		n.State = old.State
 	}
@@ -255,12 +256,12 @@ func (s *State) setNodeState(c *command.SetNodeState) error {
 		return refuse("node %s is not a member", c.ID)
 	}
 	if c.State != command.Active && c.State != command.Draining {
-		return refuse("node state %q is not known", c.State)
+		return refuse("unknown node state %q", c.State)
 	}
 	s.Nodes = slices.Clone(s.Nodes)
 	s.Node(c.ID).State = c.State
 	if c.State == command.Draining && !slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == command.Active }) {
-		return refuse("node %s is the last one that is not drained: its shards have nowhere to go", s.Node(c.ID).Name)
+		return refuse("cannot drain node %s: no other node could take its shards", s.Node(c.ID).Name)
 	}
 	return nil
 }
@@ -272,12 +273,13 @@ func (s *State) removeNode(c *command.RemoveNode) error {
 	}
 	name := n.Name
 	if len(s.Nodes) == 1 {
-		return refuse("node %s is the last node of the cluster: it can't be removed", name)
+		return refuse("cannot remove node %s: it is the last node of the cluster", name)
 	}
 	if !c.Force && len(s.Branches) > 0 {
 		for shard, a := range s.Map {
 			if has := a.Serving(); len(has) == 1 && has[0] == c.ID {
-				return refuse("node %s has the only full replica of shard %d: drain it first (everpage node drain %s), or bring back a node that has another", name, shard, name)
+				return refuse("node %s has the only full replica of shard %d; "+
+					`run "everpage node drain %s" first, or restart a node that has another replica`, name, shard, name)
 			}
 		}
 	}
@@ -327,10 +329,10 @@ func withdraw(a *Assignment, node string) {
 
 func (s *State) setReplicas(c *command.SetReplicas) error {
 	if c.Replicas < 0 {
-		return refuse("%d replicas: want 1 or more, or 0 for as many as there are nodes, at most %d", c.Replicas, MaxReplicas)
+		return refuse("invalid number of replicas %d: use 1 or more, or 0 for one replica per node up to %d", c.Replicas, MaxReplicas)
 	}
 	if c.Replicas > len(s.Nodes) {
-		return refuse("%d replicas need as many nodes, the cluster has %d", c.Replicas, len(s.Nodes))
+		return refuse("%d replicas require as many nodes, but the cluster has %d", c.Replicas, len(s.Nodes))
 	}
 	s.Replicas = c.Replicas
 	return nil

@@ -54,8 +54,8 @@ func TestForkBranch(t *testing.T) {
 	fork := command.ForkBranch{Parent: 1, Fork: 500, Timeline: 2, History: []byte("1\t0/1F4\tx\n")}
 	l.refused(&fork, "base backup of branch 1 is not complete")
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
-	l.refused(&command.ForkBranch{Parent: 7, Fork: 500, Timeline: 2, History: fork.History}, "branch 7 is not there")
-	l.refused(&command.ForkBranch{Parent: 1, Fork: 99, Timeline: 2, History: fork.History}, "before branch 1 begins")
+	l.refused(&command.ForkBranch{Parent: 7, Fork: 500, Timeline: 2, History: fork.History}, "branch 7 does not exist")
+	l.refused(&command.ForkBranch{Parent: 1, Fork: 99, Timeline: 2, History: fork.History}, "before branch 1 starts")
 	l.refused(&command.ForkBranch{Parent: 1, Fork: 500, Timeline: 1, History: fork.History}, "does not follow timeline 1")
 	l.refused(&command.ForkBranch{Parent: 1, Fork: 500, Timeline: 2}, "no history")
 	l.must(&command.PlanHorizon{Branch: 1, LSN: 300})
@@ -66,12 +66,12 @@ func TestForkBranch(t *testing.T) {
 	if n := l.must(&fork); n != uint32(2) || len(l.s.Branches) != 2 { // by another node
 		t.Fatalf("branch %v of %+v", n, l.s.Branches)
 	}
-	l.refused(&command.ForkBranch{Parent: 1, Fork: 510, Timeline: 3, History: fork.History}, "main is branch 2 by now")
+	l.refused(&command.ForkBranch{Parent: 1, Fork: 510, Timeline: 3, History: fork.History}, "main is now branch 2")
 	b := l.s.Branch(0)
 	if b.Number != 2 || b.Parent != 1 || b.Fork != 500 || b.Start != 100 || !b.Imported || string(b.History) != string(fork.History) {
 		t.Fatalf("main is %+v", b)
 	}
-	l.refused(&command.ForkBranch{Parent: 2, Fork: 499, Timeline: 3, History: fork.History}, "before branch 2 begins")
+	l.refused(&command.ForkBranch{Parent: 2, Fork: 499, Timeline: 3, History: fork.History}, "before branch 2 starts")
 	if n := l.must(&command.ForkBranch{Parent: 2, Fork: 900, Timeline: 4, History: fork.History}); n != uint32(3) {
 		t.Fatalf("branch %v", n)
 	}
@@ -91,7 +91,7 @@ func TestHoleIsImportedAnew(t *testing.T) {
 	l.refused(&command.SetHole{Hole: "x", Branch: 2, Importer: "b"}, "main is no longer branch 2")
 	l.refused(&command.SetHole{Hole: "x", Branch: 1, Importer: "z"}, "not a member")
 	l.must(&hole)
-	l.refused(&hole, "being taken already")
+	l.refused(&hole, "already in progress")
 	for i, a := range l.s.Map {
 		if first := a.Replicas[0]; first.Node != "b" || first.Role != full {
 			t.Fatalf("shard %d: %+v", i, a)
@@ -136,7 +136,7 @@ func TestManifestsOfCollectedObjects(t *testing.T) {
 	l.must(&command.CollectObjects{BeforeUS: 1000})
 	l.must(&command.CollectObjects{BeforeUS: 900}) // said late
 	l.must(set("", "m1", 100, 500))                // said twice
-	l.refused(set("m1", "m2", 200, 999), "taken its objects for garbage")
+	l.refused(set("m1", "m2", 200, 999), "may have deleted its objects")
 	l.must(set("m1", "m2", 200, 1000))
 	l.must(set("m2", "m3", 200, 0)) // all of its objects are those of m2
 	var b bytes.Buffer
@@ -148,13 +148,13 @@ func TestManifestsOfCollectedObjects(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.s = s
-	l.refused(set("m3", "m4", 200, 999), "taken its objects for garbage")
+	l.refused(set("m3", "m4", 200, 999), "may have deleted its objects")
 }
 
 func TestRaiseFormat(t *testing.T) {
 	l := followed(t)
 	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: Format})
-	l.refused(&command.RaiseFormat{Format: Format}, "not all nodes know")
+	l.refused(&command.RaiseFormat{Format: Format}, "not all nodes support")
 	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: Format})
 	l.must(&command.RaiseFormat{Format: Format})
 	l.must(&command.RaiseFormat{Format: 1})

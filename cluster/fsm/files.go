@@ -28,7 +28,7 @@ func (s *State) keepFiles(c *command.KeepFiles) error {
 	case filesBytes(c.Files) > MaxFilesVersion:
 		return never("configuration files of %d bytes, %d are allowed", filesBytes(c.Files), MaxFilesVersion)
 	case b == nil:
-		return refuse("branch %d is not there", c.Branch)
+		return refuse("branch %d does not exist", c.Branch)
 	}
 	for _, f := range c.Files {
 		if !filepath.IsLocal(string(f.Path)) {

@@ -211,18 +211,18 @@ func Read(in io.Reader) (*State, error) {
 	r := bufio.NewReaderSize(in, 1<<16)
 	head, err := r.ReadString('\n')
 	if err != nil {
-		return nil, fmt.Errorf("not a state of a cluster: %w", err)
+		return nil, fmt.Errorf("invalid cluster state snapshot: %w", err)
 	}
 	var version int
 	if _, err := fmt.Sscanf(head, "everpage cluster state %d", &version); err != nil {
-		return nil, errors.New("not a state of a cluster")
+		return nil, errors.New("invalid cluster state snapshot")
 	}
 	if version > snapshotVersion {
 		return nil, &command.UnknownError{What: "snapshot version", Got: uint64(version), Known: snapshotVersion}
 	}
 	body, err := r.ReadBytes('\n')
 	if err != nil && (version > 1 || !errors.Is(err, io.EOF)) {
-		return nil, fmt.Errorf("state of a cluster: %w", err)
+		return nil, fmt.Errorf("cluster state snapshot: %w", err)
 	}
 	s := &State{}
 	newer, err := command.DecodeJSON(body, s)
@@ -230,13 +230,13 @@ func Read(in io.Reader) (*State, error) {
 		return nil, &command.UnknownError{What: fmt.Sprintf("field (%v) in a snapshot of version", err), Got: uint64(version)}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("state of a cluster: %w", err)
+		return nil, fmt.Errorf("cluster state snapshot: %w", err)
 	}
 	if version == 1 {
 		return s, nil
 	}
 	if s.Inventory, err = catalog.Read(r); err != nil {
-		return nil, fmt.Errorf("state of a cluster: %w", err)
+		return nil, fmt.Errorf("cluster state snapshot: %w", err)
 	}
 	return s, nil
 }

@@ -280,20 +280,20 @@ func TestShardsMoveWithoutALastReplicaLost(t *testing.T) {
 	must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: 1})
 	must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
 	must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
-	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster has 2")
+	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster uses 2")
 	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "z"}, "no such node")
 	refused(&command.RemoveNode{ID: "a"}, "only full replica")
-	refused(&command.SetReplicas{Replicas: 3}, "need as many nodes")
+	refused(&command.SetReplicas{Replicas: 3}, "require as many nodes")
 	epoch := s.Map[0].Epoch
 	must(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch})
-	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch}, "older map")
-	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: s.Map[0].Epoch + 1}, "newer map than this one")
+	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch}, "older shard map")
+	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: s.Map[0].Epoch + 1}, "newer shard map")
 	refused(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a"}, "last complete replica")
 	if full := s.ClientMap().Replicas[0]; len(full) != 1 {
 		t.Fatalf("clients are sent to a replica that is joining: %v", full)
 	}
 	since := s.Map[0].Replica("b").Since
-	refused(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since - 1}, "what it has may be dropped")
+	refused(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since - 1}, "its local data may be dropped")
 	must(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since})
 	must(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a", Epoch: s.Map[0].Epoch})
 	must(&command.PlanHorizon{Branch: 1, LSN: 100})
@@ -334,9 +334,9 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 	refused(&command.SetRetention{Retention: time.Hour, Bytes: 1}, "positive")
 	must(&command.SetRetention{Bytes: 1 << 30})
 	must(&command.PlanHorizon{Branch: 1, LSN: 100})
-	refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "can't be forked at")
+	refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "cannot fork branch")
 	must(&command.SetBranch{Number: 2, Parent: 1, Fork: 150, Timeline: 2, Imported: true, Main: true})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "forked off")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "a branch forked from")
 	// What the second branch has at 120 is the first one's.
 	refused(&command.Lease{Branch: 2, LSN: 99, Seconds: 9}, "below the horizon")
 	must(&command.Lease{Branch: 2, LSN: 120, Seconds: 9})
@@ -345,7 +345,7 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 	must(&command.ApplyHorizon{Branch: 1, LSN: 120})
 	must(&command.PlanHorizon{Branch: 2, LSN: 300})
 	must(&command.ApplyHorizon{Branch: 2, LSN: 300})
-	refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "can't be forked at")
+	refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "cannot fork branch")
 	must(&command.SetBranch{Number: 3, Parent: 2, Fork: 150, Timeline: 3, Imported: true})
 	if at := s.OldestFork(1); at != 150 {
 		t.Fatalf("oldest fork %s", at)
@@ -354,9 +354,9 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 		t.Fatalf("oldest fork %s", at)
 	}
 	// Once the history of all that forked off begins later, what the first branch got beyond goes, too.
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "forked off")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a branch forked from")
 	must(&command.PlanHorizon{Branch: 3, LSN: 200})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "forked off")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a branch forked from")
 	must(&command.ApplyHorizon{Branch: 3, LSN: 200})
 	// A retention that is set withdraws what is not yet final, and what was worked out for the one before comes too late.
 	must(&command.PlanHorizon{Branch: 1, LSN: 400, For: s.Kept()})
@@ -366,7 +366,7 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 		t.Fatalf("after a retention was set the horizon is planned at %s and is at %s", h.Planned, h.Applied)
 	}
 	refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "not 0/190")
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400, For: before}, "has been changed")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 400, For: before}, "retention policy has changed")
 	must(&command.PlanHorizon{Branch: 1, LSN: 400, For: s.Kept()})
 	refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "a lease pins") // at 120, by way of the second branch
 	must(&command.EndLeases{Leases: []uint64{1}})

@@ -89,15 +89,15 @@ func (s *State) takeShards(node string) {
 func (s *State) beginHistory(c *command.BeginHistory) error {
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:
-		return refuse("a primary needs a connection string, a system identifier, a major version and a segment size")
+		return refuse("a primary requires a connection string, a system identifier, a major version and a segment size")
 	case c.Reason == "":
-		return refuse("a new history needs a reason")
+		return refuse("a new history requires a reason")
 	case c.Epoch != s.Follow.Epoch:
-		return refuse("what is followed has changed meanwhile")
+		return refuse("the attached primary or branch was changed concurrently")
 	case c.Importer == "" && s.AllKnow(ReturnFormat):
 		return s.returnTo(c)
 	case s.Node(c.Importer) == nil:
-		return refuse("node %s, which is to take the base backup, is not a member", c.Importer)
+		return refuse("node %s cannot take the base backup: it is not a member", c.Importer)
 	}
 	s.several()
 	f := &s.Follow
@@ -131,7 +131,7 @@ func (s *State) Earlier(system uint64, major pg.Major, timeline pg.TimelineID) *
 func (s *State) returnTo(c *command.BeginHistory) error {
 	b := s.Earlier(c.SystemIdentifier, c.Major, c.Timeline)
 	if b == nil {
-		return refuse("there is no history of system %d on timeline %d that could go on", c.SystemIdentifier, c.Timeline)
+		return refuse("no history of system %d on timeline %d can be resumed", c.SystemIdentifier, c.Timeline)
 	}
 	s.several()
 	if main := s.Branch(0); main != nil {
@@ -160,7 +160,7 @@ func (s *State) endBeginning() {
 func (s *State) dropHistory(c *command.DropHistory) error {
 	b := s.Branch(c.Branch)
 	if c.Branch == 0 || b == nil {
-		return refuse("branch %d is not there", c.Branch)
+		return refuse("branch %d does not exist", c.Branch)
 	}
 	marked := s.Offspring(c.Branch)
 	if c.Undo { // with what it forked off: it is nothing without that
@@ -168,7 +168,7 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 			marked = append(marked, x.Number)
 		}
 	} else if s.Follow.Conninfo != "" && slices.Contains(marked, s.Main) {
-		return refuse("branch %d is what is followed, or what that forked off: everpage detach stops following it", c.Branch)
+		return refuse(`branch %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
 	}
 	s.several()
 	for i := range s.Branches {

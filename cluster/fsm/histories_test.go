@@ -21,7 +21,7 @@ func TestSeveralHistories(t *testing.T) {
 	l.must(&command.SetBranch{Number: 1, Timeline: 3, History: []byte("1\t0/1F4\tx\n"), Start: 100, Imported: true, Main: true})
 	old := begin(l, 6, "b")
 	old.Epoch--
-	l.refused(old, "changed meanwhile")
+	l.refused(old, "changed concurrently")
 	l.must(begin(l, 6, "b"))
 	if !l.s.Beginning() || l.s.FollowedTimeline() != 1 || l.s.Follow.Major != 18 {
 		t.Fatalf("following %+v", l.s.Follow)
@@ -56,7 +56,7 @@ func TestSeveralHistories(t *testing.T) {
 	for i := range l.s.Nodes {
 		l.s.Nodes[i].Format = ReturnFormat
 	}
-	l.refused(back, "could go on")
+	l.refused(back, "can be resumed")
 	back.Timeline = 3
 	l.must(back)
 	if l.s.Main != 1 || l.s.Branch(1).Hole != "" || l.s.Branch(2).Hole == "" || l.s.Beginning() || l.s.Follow.SystemIdentifier != 5 || l.s.SystemOf(0) != first {
@@ -76,7 +76,7 @@ func TestDropHistory(t *testing.T) {
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
 	l.must(&command.ForkBranch{Parent: 1, Fork: 500, Timeline: 2, History: []byte("1\t0/1F4\tx\n")})
 	l.refused(&command.DropHistory{Branch: 1}, "everpage detach")
-	l.refused(&command.DropHistory{Branch: 7}, "not there")
+	l.refused(&command.DropHistory{Branch: 7}, "does not exist")
 	l.must(begin(l, 6, "a"))
 	l.must(&command.SetBranch{Timeline: 1, Start: 50, Importer: "a"})
 	l.must(&command.SetBranch{Number: 3, Timeline: 1, Start: 50, Importer: "a", Imported: true, Main: true})
@@ -105,7 +105,7 @@ func TestDropHistory(t *testing.T) {
 	// What is no longer followed can be deleted, too. Nothing goes on with it then.
 	l.must(&command.Detach{})
 	l.must(&command.DropHistory{Branch: 3})
-	l.refused(&command.Attach{Conninfo: "c", SystemIdentifier: 6, Major: 18, WALSegmentSize: 1 << 20, Importer: "a"}, "deleted")
+	l.refused(&command.Attach{Conninfo: "c", SystemIdentifier: 6, Major: 18, WALSegmentSize: 1 << 20, Importer: "a"}, "was dropped")
 	day()
 	l.must(&command.AgeDropped{})
 	if len(l.s.Branches) != 0 || l.s.Main != 0 || l.s.Follow.SystemIdentifier != 0 {

@@ -15,14 +15,15 @@ func (s *State) attach(c *command.Attach) error {
 	f := s.Follow
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:
-		return refuse("a primary needs a connection string, a system identifier, a major version and a segment size")
+		return refuse("a primary requires a connection string, a system identifier, a major version and a segment size")
 	case f.SystemIdentifier != 0 && f.SystemIdentifier != c.SystemIdentifier:
-		return refuse("the server is another database system than the one attached before: this cluster holds the history of system %d, the server is %d; everpage detach removes it",
+		return refuse("the server is not the database system that was attached before: "+
+			`this cluster holds the history of system %d, but the server is system %d; "everpage detach" removes it`,
 			f.SystemIdentifier, c.SystemIdentifier)
 	case f.Major != 0 && f.Major != c.Major:
-		return refuse("this cluster holds the history of PostgreSQL %d, the server is %d", f.Major, c.Major)
+		return refuse("this cluster holds the history of PostgreSQL %d, but the server is PostgreSQL %d", f.Major, c.Major)
 	case s.Branch(0) != nil && s.Branch(0).Dropped > 0:
-		return refuse("branch %d is deleted: everpage history undrop %d brings it back", s.Main, s.Main)
+		return refuse(`branch %d was dropped; run "everpage history undrop %d" to restore it`, s.Main, s.Main)
 	case f.Conninfo == c.Conninfo:
 		return nil // the same words may be said twice
 	}
@@ -30,7 +31,7 @@ func (s *State) attach(c *command.Attach) error {
 	f.Conninfo, f.Primary, f.SystemIdentifier, f.Major, f.WALSegmentSize = c.Conninfo, c.Primary, c.SystemIdentifier, c.Major, c.WALSegmentSize
 	if s.Branch(0) == nil || !s.Branch(0).Imported {
 		if s.Node(c.Importer) == nil {
-			return refuse("node %s, which is to take the base backup, is not a member", c.Importer)
+			return refuse("node %s cannot take the base backup: it is not a member", c.Importer)
 		}
 		f.Importer = c.Importer
 		s.takeShards(c.Importer)
@@ -67,9 +68,9 @@ func (s *State) takeImport(c *command.TakeImport) error {
 	case s.Follow.Conninfo == "":
 		return refuse("no primary is attached")
 	case s.Follow.Importer != c.From:
-		return refuse("the import is no longer that node's")
+		return refuse("the import is no longer assigned to that node")
 	case s.Branch(0) != nil && s.Branch(0).Imported && c.From == "" && s.Follow.Hole == "":
-		return refuse("the import is complete")
+		return refuse("the import is already complete")
 	case s.Node(c.Importer) == nil:
 		return refuse("node %s is not a member", c.Importer)
 	}
@@ -90,11 +91,11 @@ func (s *State) setHole(c *command.SetHole) error {
 	case s.Follow.Conninfo == "":
 		return refuse("no primary is attached")
 	case c.Hole == "":
-		return refuse("a new import needs a reason")
+		return refuse("a new import requires a reason")
 	case main == nil || main.Number != c.Branch || !main.Imported:
 		return refuse("main is no longer branch %d, or its base backup is not complete", c.Branch)
 	case s.Follow.Importer != "":
-		return refuse("a base backup is being taken already")
+		return refuse("a base backup is already in progress")
 	case s.Node(c.Importer) == nil:
 		return refuse("node %s is not a member", c.Importer)
 	}
@@ -107,7 +108,7 @@ func (s *State) setHole(c *command.SetHole) error {
 // setBranch answers the branch's number.
 func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	if c.Timeline == 0 {
-		return nil, refuse("a branch needs a timeline")
+		return nil, refuse("a branch requires a timeline")
 	}
 	number := c.Number
 	if number == 0 {
@@ -120,13 +121,13 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 			s.NextBranch = number // history that is recovered keeps its numbers
 		}
 		if number != s.NextBranch {
-			return nil, refuse("branch %d: the next one is %d", number, s.NextBranch)
+			return nil, refuse("invalid branch number %d: the next number is %d", number, s.NextBranch)
 		}
 		if number == math.MaxUint32 {
-			return nil, refuse("there are no branch numbers left")
+			return nil, refuse("branch numbers are exhausted")
 		}
 		if c.Parent != 0 && s.Branch(c.Parent) == nil {
-			return nil, refuse("branch %d has no parent %d", c.Number, c.Parent)
+			return nil, refuse("the parent of branch %d, branch %d, does not exist", c.Number, c.Parent)
 		}
 		if err := s.forkable(c.Parent, c.Fork); err != nil {
 			return nil, err
@@ -135,14 +136,14 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 		s.NextBranch++
 		i = len(s.Branches) - 1
 	} else if s.Branches[i].Parent != c.Parent || s.Branches[i].Fork != c.Fork {
-		return nil, refuse("branch %d is there already, with another parent or fork", number)
+		return nil, refuse("branch %d already exists with a different parent or fork point", number)
 	}
 	if err := parses(c.Timeline, c.History); err != nil {
 		return nil, err
 	}
 	b := &s.Branches[i]
 	if c.Importer != "" && !b.Imported && s.Follow.Importer != c.Importer {
-		return nil, refuse("the import is no longer that node's")
+		return nil, refuse("the import is no longer assigned to that node")
 	}
 	b.Timeline, b.History, b.Start, b.Imported, b.Importer = c.Timeline, c.History, c.Start, c.Imported, c.Importer
 	b.Begin = c.Begin
@@ -167,7 +168,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	parent := s.Branch(c.Parent)
 	if c.Parent == 0 || parent == nil {
-		return nil, refuse("branch %d is not there", c.Parent)
+		return nil, refuse("branch %d does not exist", c.Parent)
 	}
 	for _, b := range s.Branches {
 		if b.Parent == c.Parent && b.Fork == c.Fork && b.Timeline == c.Timeline {
@@ -177,22 +178,22 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	restored, isCopy := s.Copy(c.Timeline, c.Parent, c.Fork)
 	switch {
 	case s.Main != c.Parent && s.Keeper(s.Main, c.Fork) != c.Parent && !isCopy:
-		return nil, refuse("main is branch %d by now, not %d", s.Main, c.Parent)
+		return nil, refuse("main is now branch %d, not %d", s.Main, c.Parent)
 	case isCopy && restored.Changed:
-		return nil, refuse("the server was restored with relations left out: it needs a new base backup")
+		return nil, refuse("the server was restored with relations left out, so it requires a new base backup")
 	case !parent.Imported:
 		return nil, refuse("the base backup of branch %d is not complete", c.Parent)
 	case c.Timeline < parent.Timeline || c.Timeline == parent.Timeline && !slices.Equal(c.History, parent.History):
 		return nil, refuse("timeline %d does not follow timeline %d of branch %d", c.Timeline, parent.Timeline, c.Parent)
 	case c.Fork < parent.Start || c.Fork < parent.Fork:
-		return nil, refuse("timeline %d was left at %s, before branch %d begins at %s", parent.Timeline, c.Fork, c.Parent, max(parent.Start, parent.Fork))
+		return nil, refuse("timeline %d ended at %s, before branch %d starts at %s", parent.Timeline, c.Fork, c.Parent, max(parent.Start, parent.Fork))
 	case s.NextBranch == math.MaxUint32:
-		return nil, refuse("there are no branch numbers left")
+		return nil, refuse("branch numbers are exhausted")
 	case len(c.History) == 0 && c.Timeline > parent.Timeline:
 		return nil, refuse("timeline %d has no history", c.Timeline)
 	}
 	if h := s.Horizon(c.Parent); c.Fork < h.Planned {
-		return nil, refuse("timeline %d was left at %s, below the horizon of branch %d, which is planned at %s", parent.Timeline, c.Fork, c.Parent, h.Planned)
+		return nil, refuse("timeline %d ended at %s, below the horizon of branch %d, which is planned at %s", parent.Timeline, c.Fork, c.Parent, h.Planned)
 	}
 	if err := parses(c.Timeline, c.History); err != nil {
 		return nil, err
@@ -224,7 +225,7 @@ func parses(tli pg.TimelineID, history []byte) error {
 // dropBranches keeps timeline and branch numbers: they are never given again.
 func (s *State) dropBranches() error {
 	if s.Follow.Conninfo != "" {
-		return refuse("a primary is attached")
+		return refuse("a primary is still attached")
 	}
 	s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files = nil, 0, nil, nil, nil, nil, nil, nil
 	s.Follow = Follow{Epoch: s.Follow.Epoch + 1, Several: s.Follow.Several}
@@ -245,11 +246,11 @@ func (s *State) dropBranches() error {
 
 func (s *State) setManifest(c *command.SetManifest) error {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return refuse("branch %d is not there", c.Branch)
+		return refuse("branch %d does not exist", c.Branch)
 	}
 	if int(c.Shard) < len(s.Map) {
 		if have := s.Map[c.Shard].Epoch; have != c.Epoch {
-			return refuse("shard %d has epoch %d, the manifest was written under %d", c.Shard, have, c.Epoch)
+			return refuse("shard %d has epoch %d, but the manifest was written in epoch %d", c.Shard, have, c.Epoch)
 		}
 	}
 	old, _ := s.Manifest(c.Branch, c.Shard)
@@ -260,10 +261,11 @@ func (s *State) setManifest(c *command.SetManifest) error {
 		return refuse("the manifest of shard %d is %q, not %q", c.Shard, old.Name, c.Old)
 	}
 	if c.LSN < old.LSN {
-		return refuse("the manifest of shard %d reaches %s already, the new one %s only", c.Shard, old.LSN, c.LSN)
+		return refuse("the manifest of shard %d already extends to %s, the new one only to %s", c.Shard, old.LSN, c.LSN)
 	}
 	if c.OldestUS != 0 && c.OldestUS < s.CollectedUS {
-		return refuse("the upload of shard %d took so long that gc may have taken its objects for garbage: the first was written at %s, older ones than %s are collected",
+		return refuse("the upload of shard %d took so long that garbage collection may have deleted its objects: "+
+			"the first was written at %s, and objects older than %s are eligible for deletion",
 			c.Shard, time.UnixMicro(c.OldestUS).UTC().Format(time.RFC3339), time.UnixMicro(s.CollectedUS).UTC().Format(time.RFC3339))
 	}
 	s.Manifests = slices.DeleteFunc(slices.Clone(s.Manifests), func(m Manifest) bool { return m.Branch == c.Branch && m.Shard == c.Shard })

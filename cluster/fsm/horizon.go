@@ -15,7 +15,7 @@ const LeaseFormat = 6
 
 func (s *State) setRetention(c *command.SetRetention) error {
 	if c.Retention < 0 || c.Retention > 0 && c.Bytes > 0 {
-		return refuse("retention of %s and %d bytes: want a positive time, or bytes of WAL, or neither to keep all", c.Retention, c.Bytes)
+		return refuse("invalid retention of %s and %d bytes: specify a positive duration, a WAL size, or neither to retain all history", c.Retention, c.Bytes)
 	}
 	s.Retention, s.RetentionBytes = c.Retention, c.Bytes
 	s.Horizons = slices.Clone(s.Horizons)
@@ -48,7 +48,7 @@ func (s *State) forkable(parent uint32, at pg.LSN) error {
 		return nil
 	}
 	if h := s.Horizon(s.Keeper(parent, at)); at < h.Planned {
-		return refuse("branch %d can't be forked at %s: its horizon is planned at %s", parent, at, h.Planned)
+		return refuse("cannot fork branch %d at %s: its horizon is planned at %s", parent, at, h.Planned)
 	}
 	return nil
 }
@@ -82,16 +82,16 @@ func (s *State) setHorizon(branch uint32, change func(*Horizon)) {
 
 func (s *State) planHorizon(c *command.PlanHorizon) error {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return refuse("branch %d is not there", c.Branch)
+		return refuse("branch %d does not exist", c.Branch)
 	}
 	if c.For != nil && *c.For != *s.Kept() {
-		return refuse("the retention has been changed since the horizon of branch %d was worked out", c.Branch)
+		return refuse("the retention policy has changed since the horizon of branch %d was computed", c.Branch)
 	}
 	if have := s.Horizon(c.Branch).Planned; c.LSN < have {
-		return refuse("the horizon of branch %d is planned at %s already", c.Branch, have)
+		return refuse("the horizon of branch %d is already planned at %s", c.Branch, have)
 	}
 	if at := s.OldestFork(c.Branch); at != 0 && c.LSN > at {
-		return refuse("a branch forked off branch %d at %s", c.Branch, at)
+		return refuse("a branch forked from branch %d at %s", c.Branch, at)
 	}
 	s.setHorizon(c.Branch, func(h *Horizon) { h.Planned = c.LSN })
 	return nil
@@ -103,7 +103,7 @@ func (s *State) applyHorizon(c *command.ApplyHorizon) error {
 		return refuse("the horizon of branch %d is planned at %s, not %s", c.Branch, h.Planned, c.LSN)
 	}
 	if c.LSN < h.Applied {
-		return refuse("the horizon of branch %d is at %s already", c.Branch, h.Applied)
+		return refuse("the horizon of branch %d is already at %s", c.Branch, h.Applied)
 	}
 	if pin := s.OldestLease(c.Branch); pin != 0 && c.LSN > pin {
 		return refuse("a lease pins %s of branch %d", pin, c.Branch)
@@ -169,16 +169,16 @@ func (s *State) lease(c *command.Lease) (any, error) {
 			l.Seconds, l.Renewed, l.Moment, l.ExpiresUS = c.Seconds, s.Index, l.Moment || c.Moment, c.ExpiresUS
 			return l.Number, nil
 		}
-		return nil, refuse("lease %d has ended", c.Renew)
+		return nil, refuse("lease %d has expired or was released", c.Renew)
 	}
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return nil, refuse("branch %d is not there", c.Branch)
+		return nil, refuse("branch %d does not exist", c.Branch)
 	}
 	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned {
 		return nil, refuse("%s is below the horizon of branch %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
 	if s.Lease(c.Number) != nil {
-		return nil, refuse("lease %d is there already", c.Number)
+		return nil, refuse("lease %d already exists", c.Number)
 	}
 	l := Lease{cmp.Or(c.Number, s.NextLease), c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS}
 	s.NextLease = max(s.NextLease, l.Number+1)

@@ -14,12 +14,12 @@ const maxRestored = 1000
 // reserveTimeline answers the timeline's id.
 func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 	if len(s.Branches) == 0 {
-		return nil, refuse("there is no history yet")
+		return nil, refuse("the cluster has no history yet")
 	}
 	r := Restored{Branch: s.Keeper(c.Branch, c.Fork), Fork: c.Fork, Begin: c.Begin, Changed: c.Changed}
 	if c.Branch != 0 {
 		if s.Branch(c.Branch) == nil {
-			return nil, refuse("branch %d is not there", c.Branch)
+			return nil, refuse("branch %d does not exist", c.Branch)
 		}
 	}
 	if c.Branch != 0 && c.Seconds != 0 {
@@ -34,7 +34,7 @@ func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 		r.Timeline = max(r.Timeline, b.Timeline+1)
 	}
 	if r.Timeline == math.MaxUint32 {
-		return nil, refuse("there are no timeline ids left")
+		return nil, refuse("timeline IDs are exhausted")
 	}
 	s.Restored = slices.Clone(s.Restored)
 	if c.Reclaim && r.inPlace() {

@@ -57,7 +57,7 @@ func (s *State) NextExpiry(now time.Time) (next time.Time) {
 // secured refuses what nodes of older releases could not follow.
 func (s *State) secured() error {
 	if !s.AllKnow(SecureFormat) {
-		return refuse("certificates can be used once all nodes run a release that knows them")
+		return refuse("cannot use certificates until all nodes run a release that supports them")
 	}
 	return nil
 }
@@ -68,7 +68,7 @@ func (s *State) requireTLS(c *command.RequireTLS) error {
 	}
 	for _, n := range s.Nodes {
 		if c.Required && n.Secrets == 0 {
-			return refuse("node %s has no certificate yet: start it with --token-file, and a token of everpage node token", n.Name)
+			return refuse(`node %s has no certificate yet; run "everpage node token", and start the node with --token-file`, n.Name)
 		}
 	}
 	s.Security.Required = c.Required
@@ -83,7 +83,7 @@ func (s *State) keepSecrets(c *command.KeepSecrets) error {
 		return nil // said twice
 	}
 	if c.Version != s.Security.Secrets+1 || c.Digest == "" {
-		return refuse("the cluster has version %d of its secrets now: somebody else changed them at the same time", s.Security.Secrets)
+		return refuse("the cluster's secrets were changed concurrently and are now at version %d", s.Security.Secrets)
 	}
 	s.Security.Secrets, s.Security.Digest = c.Version, c.Digest
 	return nil
@@ -108,16 +108,16 @@ func (s *State) KnowsToken(hash string) bool { return s.token(hash) >= 0 }
 func (s *State) useToken(c *command.UseToken) error {
 	i := s.token(c.Hash)
 	if i < 0 {
-		return refuse("this cluster did not make the token: everpage node token makes one")
+		return refuse(`the join token was not issued by this cluster; run "everpage node token" to create one`)
 	}
 	t := s.Security.Tokens[i]
 	switch {
 	case c.Now > t.Expires:
-		return refuse("the token has expired: everpage node token makes another one")
+		return refuse(`the join token has expired; run "everpage node token" to create another`)
 	case slices.Contains(t.By, c.By):
 		return nil
 	case len(t.By) >= t.Nodes:
-		return refuse("the token was used already: everpage node token makes another one")
+		return refuse(`the join token has already been used; run "everpage node token" to create another`)
 	}
 	t.By = append(slices.Clone(t.By), c.By)
 	s.Security.Tokens = slices.Clone(s.Security.Tokens)
@@ -132,7 +132,7 @@ func (s *State) putCertificate(c *command.PutCertificate) error {
 	}
 	list := slices.DeleteFunc(slices.Clone(s.Security.Certificates), func(old command.Certificate) bool { return old.Expires < c.Now })
 	if len(list) >= maxCertificates {
-		return refuse("%d certificates are valid still, and no more can be listed: use fewer and shorter ones", maxCertificates)
+		return refuse("the limit of %d valid certificates has been reached; issue fewer certificates, with shorter lifetimes", maxCertificates)
 	}
 	s.Security.Certificates = append(list, c.Certificate)
 	return nil
@@ -146,7 +146,7 @@ func (s *State) revokeCertificate(c *command.RevokeCertificate) error {
 		}
 	}
 	if !found {
-		return refuse("there is no such certificate: everpage cert list shows them")
+		return refuse(`the certificate does not exist; run "everpage cert list" to see the certificates`)
 	}
 	s.Security.Certificates = list
 	return nil
@@ -154,7 +154,7 @@ func (s *State) revokeCertificate(c *command.RevokeCertificate) error {
 
 func (s *State) sealConninfo(c *command.SealConninfo) error {
 	if c.Epoch != s.Follow.Epoch || c.Conninfo == "" || s.Follow.Conninfo == "" {
-		return refuse("another primary was attached meanwhile")
+		return refuse("another primary was attached concurrently")
 	}
 	s.Left = slices.Clone(s.Left)
 	for i := range s.Left {

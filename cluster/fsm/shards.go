@@ -101,7 +101,7 @@ func (s *State) unsplitChunk(c *command.UnsplitChunk) error {
 	case o == nil:
 		return refuse("chunk %s has no replicas of its own", c.Chunk)
 	case c.Epoch != 0 && c.Epoch != o.Epoch:
-		return refuse("chunk %s has epoch %d, the command was meant for %d", c.Chunk, o.Epoch, c.Epoch)
+		return refuse("chunk %s has epoch %d, but the command is for epoch %d", c.Chunk, o.Epoch, c.Epoch)
 	}
 	s.unsplit(c.Chunk)
 	return nil

@@ -10,15 +10,15 @@ import (
 var (
 	ErrNoPlace         = errors.New("no such shard or chunk")
 	ErrNoNode          = errors.New("no such node")
-	ErrNodeState       = errors.New("the node takes no replicas")
-	ErrPast            = errors.New("meant for an older map")
-	ErrFuture          = errors.New("meant for a newer map than this one")
-	ErrHasReplica      = errors.New("the node has a replica already")
+	ErrNodeState       = errors.New("the node does not accept replicas")
+	ErrPast            = errors.New("the change is for an older shard map")
+	ErrFuture          = errors.New("the change is for a newer shard map")
+	ErrHasReplica      = errors.New("the node already has a replica")
 	ErrNoReplica       = errors.New("the node has no such replica")
 	ErrLastReplica     = errors.New("it is the last complete replica")
 	ErrTooManyReplicas = errors.New("more replicas than nodes")
-	ErrHasOverride     = errors.New("the chunk has replicas of its own already")
-	ErrStillApart      = errors.New("the chunk's replicas are not its shard's")
+	ErrHasOverride     = errors.New("the chunk already has replicas of its own")
+	ErrStillApart      = errors.New("the chunk's replicas differ from its shard's")
 )
 
 func (p Place) String() string {
@@ -33,13 +33,13 @@ func (l *Layout) change(p Place, epoch uint64, do func(*Assignment) error) (*Lay
 	have := l.Assignment(p)
 	switch {
 	case have == nil && p.Chunk != (Chunk{}):
-		return nil, fmt.Errorf("%s: %w: it has no replicas of its own; its shard has them", p, ErrNoPlace)
+		return nil, fmt.Errorf("%s: %w: it has no replicas of its own and uses those of its shard", p, ErrNoPlace)
 	case have == nil:
 		return nil, fmt.Errorf("%s: %w: the cluster has %d", p, ErrNoPlace, len(l.Shards))
 	case epoch != 0 && epoch < have.Epoch:
-		return nil, fmt.Errorf("%s: %w: epoch %d, it has %d by now; look again and repeat", p, ErrPast, epoch, have.Epoch)
+		return nil, fmt.Errorf("%s: %w: epoch %d, but the current epoch is %d; check the placement and try again", p, ErrPast, epoch, have.Epoch)
 	case epoch > have.Epoch:
-		return nil, fmt.Errorf("%s: %w: epoch %d, it has %d here; another cluster, or a node that is behind", p, ErrFuture, epoch, have.Epoch)
+		return nil, fmt.Errorf("%s: %w: epoch %d, but this node has %d; the change is for another cluster, or this node is behind", p, ErrFuture, epoch, have.Epoch)
 	}
 	next := *l
 	a := Assignment{have.Epoch + 1, slices.Clone(have.Replicas)}
@@ -70,10 +70,10 @@ func (l *Layout) name(id string) string {
 func (l *Layout) Add(p Place, epoch uint64, node, replaces string, role Role) (*Layout, error) {
 	m := l.Member(node)
 	if m == nil {
-		return nil, fmt.Errorf("%s: node %s: %w in this cluster; everpage node list shows them", p, node, ErrNoNode)
+		return nil, fmt.Errorf(`%s: node %s: %w in this cluster; run "everpage node list" to see the members`, p, node, ErrNoNode)
 	}
 	if m.State != Active {
-		return nil, fmt.Errorf("%s: node %s is %s: %w; name an active one", p, l.name(node), m.State, ErrNodeState)
+		return nil, fmt.Errorf("%s: node %s is %s: %w; specify an active node", p, l.name(node), m.State, ErrNodeState)
 	}
 	return l.change(p, epoch, func(a *Assignment) error {
 		if r := a.Replica(node); r != nil {
@@ -98,7 +98,7 @@ func (l *Layout) Promote(p Place, node string, since uint64) (*Layout, error) {
 	return l.change(p, 0, func(a *Assignment) error {
 		r := a.Replica(node)
 		if r == nil || r.Since != since {
-			return fmt.Errorf("node %s since epoch %d: %w any more; what it has may be dropped", l.name(node), since, ErrNoReplica)
+			return fmt.Errorf("node %s since epoch %d: %w any more; its local data may be dropped", l.name(node), since, ErrNoReplica)
 		}
 		if r.Role == Joining {
 			r.Role = Full
@@ -115,7 +115,7 @@ func (l *Layout) Lose(p Place, node string) (*Layout, error) {
 			return fmt.Errorf("node %s: %w", l.name(node), ErrNoReplica)
 		}
 		if r.Role.Complete() && len(a.Serving()) == 1 {
-			return fmt.Errorf("node %s: %w; nobody could give it back", l.name(node), ErrLastReplica)
+			return fmt.Errorf("node %s: %w; it could not be rebuilt from another node", l.name(node), ErrLastReplica)
 		}
 		r.Role, r.Since = Joining, a.Epoch
 		return nil
@@ -194,7 +194,7 @@ func (l *Layout) Unsplit(c Chunk, epoch uint64) (*Layout, error) {
 	s := ShardOf(c, uint32(len(l.Shards)))
 	for _, r := range l.Shards[s].Replicas {
 		if mine := own.Replica(r.Node); !r.Role.Complete() || mine == nil || !mine.Role.Complete() {
-			return nil, fmt.Errorf("chunk %s: %w: node %s has not both it and the rest of shard %d; move it there first", c, ErrStillApart, l.name(r.Node), s)
+			return nil, fmt.Errorf("chunk %s: %w: node %s does not have both the chunk and the rest of shard %d; move the chunk there first", c, ErrStillApart, l.name(r.Node), s)
 		}
 	}
 	next, err := l.change(Place{Chunk: c}, epoch, func(*Assignment) error { return nil })
@@ -217,7 +217,7 @@ func (l *Layout) SetReplicas(n int) (*Layout, error) {
 		}
 	}
 	if n < 0 || n > active {
-		return nil, fmt.Errorf("%d replicas with %d active nodes: %w; add nodes first, or ask for 1 to %d", n, active, ErrTooManyReplicas, active)
+		return nil, fmt.Errorf("%d replicas with %d active nodes: %w; add nodes first, or specify 1 to %d", n, active, ErrTooManyReplicas, active)
 	}
 	next := *l
 	next.Epoch++
@@ -229,7 +229,7 @@ func (l *Layout) SetReplicas(n int) (*Layout, error) {
 func (l *Layout) With(node string, state NodeState, force bool) (*Layout, error) {
 	m := l.Member(node)
 	if m == nil {
-		return nil, fmt.Errorf("node %s: %w in this cluster; everpage node list shows them", node, ErrNoNode)
+		return nil, fmt.Errorf(`node %s: %w in this cluster; run "everpage node list" to see the members`, node, ErrNoNode)
 	}
 	next := *l
 	next.Epoch++

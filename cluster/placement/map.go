@@ -87,7 +87,7 @@ func (m *Map) Valid() error {
 	for shard, replicas := range m.Replicas {
 		for _, n := range replicas {
 			if n < 0 || n >= len(m.Nodes) {
-				return fmt.Errorf("shard map of epoch %d: shard %d names node %d of %d", m.Epoch, shard, n, len(m.Nodes))
+				return fmt.Errorf("shard map of epoch %d: shard %d refers to node %d of %d", m.Epoch, shard, n, len(m.Nodes))
 			}
 		}
 	}
@@ -97,7 +97,7 @@ func (m *Map) Valid() error {
 		}
 		for _, n := range o.Replicas {
 			if n < 0 || n >= len(m.Nodes) {
-				return fmt.Errorf("shard map of epoch %d: chunk %s names node %d of %d", m.Epoch, o.Chunk, n, len(m.Nodes))
+				return fmt.Errorf("shard map of epoch %d: chunk %s refers to node %d of %d", m.Epoch, o.Chunk, n, len(m.Nodes))
 			}
 		}
 	}

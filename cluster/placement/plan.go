@@ -83,7 +83,7 @@ func (m Move) Apply(l *Layout) (*Layout, error) {
 	case MoveUnsplit:
 		return l.Unsplit(m.Place.Chunk, m.Epoch)
 	}
-	return nil, fmt.Errorf("move of kind %q: no such kind", m.Kind)
+	return nil, fmt.Errorf("unknown kind of move %q", m.Kind)
 }
 
 // Plan says which changes bring a layout nearer to what it should be: every place with as many replicas as wanted, on active nodes, in as many zones as there

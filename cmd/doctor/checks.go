@@ -31,15 +31,16 @@ func nodes(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
 		if !n.Alive {
 			list = append(list, Fault{
-				Node: n.Name, Fault: "the node does not answer", Cause: "it is down, or " + n.Address + " can't be reached",
-				Cure: "start it again: everpage serve; or, if it is gone for good: everpage node remove " + n.Name,
+				Node: n.Name, Fault: "the node does not respond", Cause: "it is down, or " + n.Address + " is unreachable",
+				Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name,
 			})
 		}
 	}
 	if r.Status.GetLeader() == "" {
 		list = append(list, Fault{
-			Fault: "the cluster has no leader", Cause: "most voters are down, or can't reach each other",
-			Cure: "start the nodes that are down; if they are lost, stop one that has all shards and run: everpage node force-new-cluster --data DIR --node NAME",
+			Fault: "the cluster has no leader", Cause: "no quorum: a majority of the voters are down or cannot reach each other",
+			Cure: "start the nodes that are down; if they are lost, stop a node that has all shards and run: " +
+				"everpage node force-new-cluster --data DIR --node NAME",
 		})
 	}
 	return list
@@ -49,7 +50,11 @@ func nodes(r *Report) (list []Fault) {
 func primary(r *Report) (list []Fault) {
 	f := r.Status.GetFollow()
 	if f.GetState() == "detached" {
-		return []Fault{{Fault: "no primary is followed", Cause: "none was attached, or it was detached", Cure: "everpage attach CONNINFO --wait"}}
+		return []Fault{{
+			Fault: "no primary is attached",
+			Cause: "everpage attach has not been run, or the primary was detached",
+			Cure:  "everpage attach CONNINFO --wait",
+		}}
 	}
 	for _, c := range r.Primary {
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
@@ -60,16 +65,28 @@ func primary(r *Report) (list []Fault) {
 			if c.Name == "wal_level" {
 				cure += " Then restart the server"
 			}
-			list = append(list, Fault{Fault: c.Name + " is wrong on the primary", Cause: c.Message, Cure: cmp.Or(cure, "mend that, then run: everpage attach CONNINFO")})
+			list = append(list, Fault{
+				Fault: c.Name + " is misconfigured on the primary",
+				Cause: c.Message,
+				Cure:  cmp.Or(cure, "correct that, then run: everpage attach CONNINFO"),
+			})
 		}
 	}
 	if r.PrimaryError != "" {
-		list = append(list, Fault{Fault: "the node cannot connect to the primary", Cause: r.PrimaryError, Cure: "start it if it is down; if its address or the password has changed: everpage attach CONNINFO"})
+		list = append(list, Fault{
+			Fault: "the node cannot connect to the primary",
+			Cause: r.PrimaryError,
+			Cure:  "start the primary if it is down; if its address or the password has changed, run: everpage attach CONNINFO",
+		})
 	}
 	// The others wait while one node takes the base backup.
 	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" || n.FollowState == "catching up" })
 	if len(list) == 0 && (f.GetState() == "stopped" || f.GetState() == "waiting" && !(importing && f.GetConsistentLsn() == 0)) {
-		list = append(list, Fault{Fault: "no WAL comes from the primary", Cause: f.Message, Cure: "mend that, then run: everpage attach CONNINFO"})
+		list = append(list, Fault{
+			Fault: "no WAL is being received from the primary",
+			Cause: f.Message,
+			Cure:  "correct that, then run: everpage attach CONNINFO",
+		})
 	}
 	return list
 }
@@ -83,25 +100,32 @@ func slots(r *Report) []Fault {
 			switch {
 			case s.Missing:
 				list = append(list, Fault{
-					Node: n.Name, Fault: "slot " + s.Name + " is missing on the primary", Cause: "it was dropped, and the node could not make it again. The primary may now remove WAL that is still needed",
-					Cure: "see that max_replication_slots has room for it, then on the primary: " + stream.CreateSlotSQL(s.Name),
+					Node:  n.Name,
+					Fault: "slot " + s.Name + " is missing on the primary",
+					Cause: "it was dropped, and the node could not recreate it. The primary may now remove WAL that is still needed",
+					Cure:  "make sure that max_replication_slots allows another slot, then on the primary: " + stream.CreateSlotSQL(s.Name),
 				})
 			case s.Lost:
 				list = append(list, Fault{
-					Node: n.Name, Fault: "the primary gave slot " + s.Name + " up", Cause: "the node was behind by more than max_slot_wal_keep_size",
-					Cure: "on the primary: " + stream.DropSlotSQL(s.Name) + " " + stream.CreateSlotSQL(s.Name) + " Then look for holes: everpage info",
+					Node:  n.Name,
+					Fault: "the primary invalidated slot " + s.Name,
+					Cause: "the node fell behind by more than max_slot_wal_keep_size",
+					Cure:  "on the primary: " + stream.DropSlotSQL(s.Name) + " " + stream.CreateSlotSQL(s.Name) + " Then check the history for gaps: everpage info",
 				})
 			case s.SafeBytes != nil && s.GetSafeBytes()*100 < total*leastSafe:
 				list = append(list, Fault{
-					Node: n.Name, Fault: "slot " + s.Name + " is about to be lost",
-					Cause: fmt.Sprintf("the primary keeps %s of WAL for it, and will keep only %s more", size(s.RetainedBytes), size(s.GetSafeBytes())),
+					Node:  n.Name,
+					Fault: "slot " + s.Name + " is about to be invalidated",
+					Cause: fmt.Sprintf("the primary retains %s of WAL for it, and will retain only %s more", size(s.RetainedBytes), size(s.GetSafeBytes())),
 					Cure:  "on the primary: ALTER SYSTEM SET max_slot_wal_keep_size = '" + size(2*total) + "'; SELECT pg_reload_conf();",
 				})
 			case s.SafeBytes == nil && s.RetainedBytes > maxLag:
 				list = append(list, Fault{
-					Node: n.Name, Fault: fmt.Sprintf("the primary keeps %s of WAL for slot %s, without a limit", size(s.RetainedBytes), s.Name), warning: importing,
-					Cause: "the node or the object store takes WAL more slowly than it is written; the primary's disk may fill",
-					Cure:  "see what is behind: everpage status; and on the primary: " + limitSlots,
+					Node:    n.Name,
+					Fault:   fmt.Sprintf("the primary retains %s of WAL for slot %s, without a limit", size(s.RetainedBytes), s.Name),
+					warning: importing,
+					Cause:   "the node or the object store consumes WAL more slowly than it is written; the primary's disk may fill",
+					Cure:    "find what is lagging: everpage status; and on the primary: " + limitSlots,
 				})
 			case s.SafeBytes == nil:
 				unbounded = true
@@ -110,32 +134,44 @@ func slots(r *Report) []Fault {
 	}
 	if unbounded && len(list) == 0 {
 		list = append(list, Fault{
-			Fault: "nothing limits the WAL that the primary keeps for Everpage", warning: true,
-			Cause: "max_slot_wal_keep_size is -1: while a node or the object store is away, WAL accumulates until the primary's disk is full",
-			Cure:  "on the primary: " + limitSlots,
+			Fault: "the WAL that the primary retains for Everpage is unlimited", warning: true,
+			Cause: "max_slot_wal_keep_size is -1: while a node or the object store is unavailable, " +
+				"WAL accumulates until the primary's disk is full",
+			Cure: "on the primary: " + limitSlots,
 		})
 	}
 	return list
 }
 
-const limitSlots = "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); with the size that pg_wal may take"
+const limitSlots = "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); " +
+	"(adjust the size to the space available for pg_wal)"
 
 func disks(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
 		h := n.GetHealth()
 		switch {
 		case h.GetWriteError() != "":
-			list = append(list, Fault{Node: n.Name, Fault: "the page store can't write", Cause: h.WriteError, Cure: "make room, or replace the disk, and restart the node"})
+			list = append(list, Fault{
+				Node:  n.Name,
+				Fault: "could not write to the page store",
+				Cause: h.WriteError,
+				Cure:  "free disk space or replace the disk, then restart the node",
+			})
 		case h.GetDiskBytes() > 0 && n.DiskFreeBytes*100 < h.DiskBytes*fullPercent && n.DiskFreeBytes < max(ampleFree, n.StoreBytes+n.SpoolBytes):
 			list = append(list, Fault{
-				Node: n.Name, Fault: "the disk is nearly full", Cause: fmt.Sprintf("%s of %s are free; the page store takes %s, its WAL %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
-				Cure: "keep less history: everpage retention set 7d; or evict what the object store has: everpage serve --disk-budget SIZE",
+				Node:  n.Name,
+				Fault: "the disk is nearly full",
+				Cause: fmt.Sprintf("%s of %s free; the page store uses %s, the WAL spool %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
+				Cure: "retain less history: everpage retention set 7d; or evict pages that are in the object store: " +
+					"everpage serve --disk-budget SIZE",
 			})
 		}
 		if h.GetCorruptShards() > 0 {
 			list = append(list, Fault{
-				Node: n.Name, Fault: fmt.Sprintf("%d shards are corrupt on the disk", h.CorruptShards), Cause: "the disk or the memory gave back other bytes than were written. The shards are fetched again",
-				Cure: "check the hardware, then the page store: everpage check --server " + n.Address,
+				Node:  n.Name,
+				Fault: fmt.Sprintf("%d shards are corrupt on disk", h.CorruptShards),
+				Cause: "the disk or the memory returned data that differs from what was written. The shards are being fetched again",
+				Cure:  "check the hardware, then the page store: everpage check --server " + n.Address,
 			})
 		}
 	}
@@ -158,8 +194,11 @@ func storeKey(r *Report) (list []Fault) {
 		if h := n.GetHealth(); h.GetStoreKey() != "" && !copied[h.StoreKey] {
 			copied[h.StoreKey] = true // said once
 			list = append(list, Fault{
-				Node: n.Name, Fault: "nobody has shown a copy of the keys that encrypt the object store", Cause: "if the nodes are lost, nothing can read the backup without them: all of the history would be gone",
-				Cure: "copy the file of --store-key-file to a place far from the nodes and the bucket, then run there: everpage store confirm-copy FILE",
+				Node:  n.Name,
+				Fault: "no copy of the object store's encryption keys has been confirmed",
+				Cause: "if the nodes are lost, the backup cannot be decrypted without the keys, and all history is lost",
+				Cure: "copy the --store-key-file to a location separate from the nodes and the bucket, then run there: " +
+					"everpage store confirm-copy FILE",
 			})
 		}
 	}
@@ -170,16 +209,20 @@ func archive(r *Report) (list []Fault) {
 	for _, s := range r.Stores {
 		for _, g := range s.Backups.GetArchive().GetGaps() {
 			list = append(list, Fault{
-				Node: s.Node, Fault: "WAL is missing in the object store: " + g, Cause: "it was deleted there, or no node had it any more when the object store came back",
-				Cure: "bring the pages past the hole, so that a recovery does not need it: everpage backup now && everpage verify",
+				Node:  s.Node,
+				Fault: "WAL is missing in the object store: " + g,
+				Cause: "it was deleted from the object store, or no node still had it when the object store became available again",
+				Cure:  "back up the pages beyond the gap, so that a recovery does not need that WAL: everpage backup now && everpage verify",
 			})
 		}
 	}
 	for _, b := range r.Info.GetBranches() {
 		for _, h := range b.Holes {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("branch %d has a hole: %s", b.Number, h), Cause: "the primary removed WAL before any node had it",
-				Cure: "nothing brings that time back. To keep it from happening again, see what max_slot_wal_keep_size should be: everpage attach CONNINFO --dry-run",
+				Fault: fmt.Sprintf("branch %d has a gap: %s", b.Number, h),
+				Cause: "the primary removed WAL before any node had received it",
+				Cure: "that period cannot be recovered. To prevent another gap, check max_slot_wal_keep_size: " +
+					"everpage attach CONNINFO --dry-run",
 			})
 		}
 	}
@@ -191,8 +234,10 @@ func lag(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
 		if at := n.ReadableLsn; n.Alive && at != 0 && f.GetPrimaryLsn() > at+maxLag {
 			list = append(list, Fault{
-				Node: n.Name, Fault: fmt.Sprintf("reads are %s of WAL behind the primary", size(f.PrimaryLsn-at)), Cause: cmp.Or(n.FollowMessage, "the node or its disk is too slow for this load, or it was away"),
-				Cure: "see whether it catches up: everpage status --watch; if not, give it more CPU or a faster disk",
+				Node:  n.Name,
+				Fault: fmt.Sprintf("reads are %s of WAL behind the primary", size(f.PrimaryLsn-at)),
+				Cause: cmp.Or(n.FollowMessage, "the node or its disk is too slow for this load, or the node was down"),
+				Cure:  "check whether it catches up: everpage status --watch; if not, add CPU or use a faster disk",
 			})
 		}
 	}
@@ -205,12 +250,13 @@ func replicas(r *Report) []Fault {
 		return nil
 	}
 	f := Fault{
-		Fault: fmt.Sprintf("%d replicas of shards are missing", s.MissingReplicas), Cause: "a node is away or was removed, or there are fewer nodes than replicas",
-		Cure: "start the missing node, or add one: everpage serve --join HOST:PORT",
+		Fault: fmt.Sprintf("%d shard replicas are missing", s.MissingReplicas),
+		Cause: "a node is down or was removed, or there are fewer nodes than replicas",
+		Cure:  "start the missing node, or add one: everpage serve --join HOST:PORT",
 	}
 	if s.JoiningReplicas > 0 {
 		f.Cause = fmt.Sprintf("%d of them are being copied", s.JoiningReplicas)
-		f.Cure = "wait for them: everpage shard list"
+		f.Cure = "wait for the copies to finish: everpage shard list"
 	}
 	return []Fault{f}
 }
@@ -218,10 +264,18 @@ func replicas(r *Report) []Fault {
 func damage(r *Report) (list []Fault) {
 	for _, b := range r.Info.GetBranches() {
 		for _, d := range b.Damaged {
-			list = append(list, Fault{Fault: fmt.Sprintf("%d pages of %s can't be read", d.Pages, cmp.Or(d.Name, d.Path)), Cause: d.Reason, Cure: "install a newer release on all nodes, then run: everpage repair"})
+			list = append(list, Fault{
+				Fault: fmt.Sprintf("%d pages of %s cannot be read", d.Pages, cmp.Or(d.Name, d.Path)),
+				Cause: d.Reason,
+				Cure:  "install a newer release on all nodes, then run: everpage repair",
+			})
 		}
 		for _, u := range b.Unproven {
-			list = append(list, Fault{Fault: fmt.Sprintf("a part of branch %d can't be restored: %s", b.Number, u), Cause: "this release could not redo a record of the WAL", Cure: "install a newer release on all nodes, then run: everpage repair"})
+			list = append(list, Fault{
+				Fault: fmt.Sprintf("part of branch %d cannot be restored: %s", b.Number, u),
+				Cause: "this release could not redo a WAL record",
+				Cure:  "install a newer release on all nodes, then run: everpage repair",
+			})
 		}
 	}
 	return list
@@ -233,16 +287,18 @@ func leases(r *Report) (list []Fault) {
 		begins := max(b.PlannedLsn, b.AppliedLsn)
 		if b.OldestLeaseLsn != 0 && b.OldestLeaseLsn < begins {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("history of branch %d is to begin at %s, and a lease needs it from %s on", b.Branch, pg.LSN(begins), pg.LSN(b.OldestLeaseLsn)),
-				Cause: "the lease was taken while the horizon moved. Its pages stay until it ends", Cure: "see who has it: everpage retention show",
+				Fault: fmt.Sprintf("history of branch %d before %s is due for garbage collection, but a lease requires it from %s on", b.Branch, pg.LSN(begins), pg.LSN(b.OldestLeaseLsn)),
+				Cause: "the lease was acquired while the horizon was advancing. Its pages are retained until it ends",
+				Cure:  "find its holder: everpage retention show",
 			})
 		}
 		for _, c := range r.Clones {
 			leased := slices.ContainsFunc(r.Status.GetLeases(), func(l *pb.LeaseStatus) bool { return l.Branch == c.Branch && l.Lsn == uint64(c.LSN) })
 			if c.Branch == b.Branch && uint64(c.LSN) < b.AppliedLsn && !leased {
 				list = append(list, Fault{
-					Fault: fmt.Sprintf("clone %s is as of %s, and history begins at %s: pages that it has not read yet are gone", c.Name, c.LSN, pg.LSN(b.AppliedLsn)),
-					Cause: "its lease ended while no supervisor ran", Cure: "everpage clone rm " + c.Name + "; and for the next ones, let this always run: everpage clone supervise",
+					Fault: fmt.Sprintf("clone %s is based on %s, but history now starts at %s: pages that it has not yet read were garbage-collected", c.Name, c.LSN, pg.LSN(b.AppliedLsn)),
+					Cause: "its lease expired while no supervisor was running",
+					Cure:  "everpage clone rm " + c.Name + "; to protect future clones, keep a supervisor running: everpage clone supervise",
 				})
 			}
 		}
@@ -263,13 +319,16 @@ func proof(r *Report) (list []Fault) {
 	switch age := r.Ended.Sub(at); {
 	case p.Failure != "":
 		list = append(list, Fault{
-			Fault: fmt.Sprintf("a server as of %s on branch %d is not right", pg.LSN(p.Lsn), p.Branch), Cause: strings.ReplaceAll(p.Failure, "\n", "; "),
-			Cure: fmt.Sprintf("see whether the primary has the same fault: pg_amcheck. Then check that moment again: everpage prove --lsn %s --branch %d", pg.LSN(p.Lsn), p.Branch),
+			Fault: fmt.Sprintf("everpage prove failed at %s on branch %d", pg.LSN(p.Lsn), p.Branch),
+			Cause: strings.ReplaceAll(p.Failure, "\n", "; "),
+			Cure: fmt.Sprintf("use pg_amcheck to check whether the primary has the same problem. Then check that target again: "+
+				"everpage prove --lsn %s --branch %d", pg.LSN(p.Lsn), p.Branch),
 		})
 	case age >= cloneAge:
 		list = append(list, Fault{
-			Fault: "the last server of the past was checked " + seconds(age.Seconds()) + " ago", Cause: "everpage prove has not run since",
-			Cure: "everpage prove; and for the next ones: systemctl enable --now everpage-prove.timer",
+			Fault: "recoverability was last checked " + seconds(age.Seconds()) + " ago",
+			Cause: "everpage prove has not run since then",
+			Cure:  "everpage prove; to run it regularly: systemctl enable --now everpage-prove.timer",
 		})
 	}
 	return list
@@ -281,7 +340,11 @@ func verified(r *Report) []Fault {
 	for _, n := range r.Status.GetNodes() {
 		last = max(last, n.GetHealth().GetVerifiedUs())
 	}
-	f := Fault{Fault: "the backup was never verified", Cause: "everpage verify has not run yet without finding something wrong", Cure: "everpage verify"}
+	f := Fault{
+		Fault: "the backup was never verified",
+		Cause: "everpage verify has never completed successfully",
+		Cure:  "everpage verify",
+	}
 	if last == 0 {
 		return []Fault{f}
 	}
@@ -289,7 +352,7 @@ func verified(r *Report) []Fault {
 	if age < proofAge {
 		return nil
 	}
-	f.Fault, f.Cause = "the backup was last verified "+seconds(age.Seconds())+" ago", "everpage verify has not run since, or found something wrong"
+	f.Fault, f.Cause = "the backup was last verified "+seconds(age.Seconds())+" ago", "everpage verify has not run since then, or has failed"
 	return []Fault{f}
 }
 
@@ -298,14 +361,18 @@ func versions(r *Report) (list []Fault) {
 	for _, n := range nodes {
 		if n.Version != nodes[0].Version {
 			list = append(list, Fault{
-				Node: n.Name, Fault: fmt.Sprintf("the node runs release %s, %s runs %s", n.Version, nodes[0].Name, nodes[0].Version), Cause: "an upgrade is not finished",
-				Cure: "install one release on both, and restart the older one: systemctl restart everpage",
+				Node:  n.Name,
+				Fault: fmt.Sprintf("the node runs release %s, but %s runs %s", n.Version, nodes[0].Name, nodes[0].Version),
+				Cause: "an upgrade is incomplete",
+				Cure:  "install the same release on both, and restart the older one: systemctl restart everpage",
 			})
 		}
 	}
 	if len(list) == 0 && len(nodes) > 0 && nodes[0].Version != r.Version {
 		list = append(list, Fault{
-			Fault: fmt.Sprintf("this command is of release %s, the nodes run %s", r.Version, nodes[0].Version), Cause: "only one of them was upgraded", Cure: "install the nodes' release here, too",
+			Fault: fmt.Sprintf("this command is from release %s, but the nodes run %s", r.Version, nodes[0].Version),
+			Cause: "only one of them was upgraded",
+			Cure:  "install the nodes' release on this machine",
 		})
 	}
 	return list
@@ -321,12 +388,16 @@ func certificates(r *Report) (list []Fault) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(newest)) {
 		c := newest[name]
-		cause := "nobody has made a newer one for that client. If it needs none: everpage cert revoke " + c.Name
+		cause := "it has not been renewed. If the client no longer needs one, run: everpage cert revoke " + c.Name
 		switch left := c.Ends.Sub(r.Ended); {
 		case left <= 0:
 			list = append(list, Fault{Fault: "certificate " + c.Name + " has expired", Cause: cause, Cure: c.Renew})
 		case left < certificateIn:
-			list = append(list, Fault{Fault: "certificate " + c.Name + " expires in " + seconds(left.Seconds()), Cause: cause, Cure: c.Renew})
+			list = append(list, Fault{
+				Fault: "certificate " + c.Name + " expires in " + seconds(left.Seconds()),
+				Cause: cause,
+				Cure:  c.Renew,
+			})
 		}
 	}
 	return list
@@ -350,11 +421,18 @@ func clocks(r *Report) (list []Fault) {
 			way = "behind"
 		}
 		list = append(list, Fault{
-			Node: n.Name, Fault: fmt.Sprintf("the clock is %s %s this machine's", seconds(off.Seconds()), way), Cause: "time synchronisation does not run", Cure: "timedatectl set-ntp true",
+			Node:  n.Name,
+			Fault: fmt.Sprintf("the clock is %s %s this machine's", seconds(off.Seconds()), way),
+			Cause: "time synchronization is not running",
+			Cure:  "timedatectl set-ntp true",
 		})
 	}
 	if seen > 1 && len(list) == seen {
-		return []Fault{{Fault: "the clock of this machine differs from those of all nodes: " + list[0].Fault, Cause: "time synchronisation does not run here", Cure: "timedatectl set-ntp true"}}
+		return []Fault{{
+			Fault: "the clock of this machine differs from those of all nodes: " + list[0].Fault,
+			Cause: "time synchronization is not running on this machine",
+			Cure:  "timedatectl set-ntp true",
+		}}
 	}
 	return list
 }

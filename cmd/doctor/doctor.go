@@ -81,26 +81,26 @@ func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
 
 // checks lists them in the order in which their faults should be corrected.
 func checks(r *Report) []check {
-	lagWhat, proofWhat := "reads are not behind", "everpage prove passed recently"
+	lagWhat, proofWhat := "reads are not lagging", "everpage prove passed recently"
 	if hasStore(r) {
-		lagWhat, proofWhat = "reads and backups are not behind", "everpage verify and everpage prove passed recently"
+		lagWhat, proofWhat = "reads and backups are not lagging", "everpage verify and everpage prove passed recently"
 	}
 	return []check{
-		{"nodes", "all nodes answer", nodes, silentNodes, nil},
-		{"primary", "the primary is followed, and is set up for it", primary, primaryUnchecked, nil},
-		{"slots", "the primary keeps WAL for the nodes, within a limit", slots, slotsUnchecked, nil},
-		{"disk", "there is room on the nodes' disks", disks, disksUnchecked, nil},
-		{"object store", "all nodes reach the object store, and it supports what they need", objectStore, storeUnchecked, nil},
+		{"nodes", "all nodes respond", nodes, silentNodes, nil},
+		{"primary", "the primary is attached and correctly configured", primary, primaryUnchecked, nil},
+		{"slots", "the primary retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil},
+		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil},
+		{"object store", "all nodes reach the object store, and it has the required capabilities", objectStore, storeUnchecked, nil},
 		{"secrets", "no password is known to be exposed", exposedSecrets, nil, hasExposedSecret},
-		{"store key", "a copy of the object store's keys was shown", storeKey, silentNodes, hasStoreKey},
+		{"store key", "a copy of the object store's keys has been confirmed", storeKey, silentNodes, hasStoreKey},
 		{"archive", "no WAL is known to be lost", archive, archiveUnchecked, nil},
 		{"lag", lagWhat, lag, lagUnchecked, nil},
 		{"replicas", "every shard has its replicas", replicas, nil, nil},
 		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil},
-		{"leases", "the pages of all leases, and of this account's clones, are kept", leases, historyUnchecked, nil},
+		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil},
 		{"proof", proofWhat, proof, proofUnchecked, nil},
-		{"versions", "all nodes run one release", versions, silentNodes, nil},
-		{"certificates", "no client's certificate is about to expire", certificates, nil, hasCertificates},
+		{"versions", "all nodes run the same release", versions, silentNodes, nil},
+		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates},
 		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil},
 	}
 }

@@ -24,16 +24,33 @@ func objectStore(r *Report) (list []Fault) {
 	for _, s := range r.Stores {
 		switch {
 		case s.Absent && hasStore(r):
-			list = append(list, Fault{Node: s.Node, Fault: "the node has no object store, others have one", Cause: "it was started without --store", Cure: "everpage serve --store URL, the same URL on all nodes"})
+			list = append(list, Fault{
+				Node:  s.Node,
+				Fault: "the node has no object store, but other nodes have one",
+				Cause: "it was started without --store",
+				Cure:  "everpage serve --store URL, with the same URL on all nodes",
+			})
 		case s.Denied:
 			list = append(list, Fault{
 				Node: s.Node, Fault: "the object store denies access", Cause: s.Error,
-				Cure: "give the node keys that may list, read, write and delete there: a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, which need a restart. Then run: everpage backup now",
+				Cure: "provide the node with credentials that can list, read, write and delete objects: " +
+					"a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (these require a restart). " +
+					"Then run: everpage backup now",
 			})
 		case s.Error != "":
-			list = append(list, Fault{Node: s.Node, Fault: "the node can't use the object store", Cause: s.Error, Cure: "correct that, then run: everpage backup now"})
+			list = append(list, Fault{
+				Node:  s.Node,
+				Fault: "the node cannot use the object store",
+				Cause: s.Error,
+				Cure:  "correct that, then run: everpage backup now",
+			})
 		case s.Backups.GetRestoreError() != "":
-			list = append(list, Fault{Node: s.Node, Fault: "the node cannot fetch its shards from the object store", Cause: s.Backups.RestoreError, Cure: "correct that; the node retries"})
+			list = append(list, Fault{
+				Node:  s.Node,
+				Fault: "the node cannot fetch its shards from the object store",
+				Cause: s.Backups.RestoreError,
+				Cure:  "correct that; the node retries",
+			})
 		}
 		for _, p := range s.Problems {
 			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning}
@@ -53,7 +70,12 @@ func hasExposedSecret(r *Report) bool { return len(exposedSecrets(r)) > 0 }
 func exposedSecrets(r *Report) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
 		if p := n.GetHealth().GetStore().GetExposedSecret(); p != nil {
-			list = append(list, Fault{Node: n.Name, Fault: "a password was exposed in the object store", Cause: p.What, Cure: p.Remedy})
+			list = append(list, Fault{
+				Node:  n.Name,
+				Fault: "a password was exposed in the object store",
+				Cause: p.What,
+				Cure:  p.Remedy,
+			})
 		}
 	}
 	return list
@@ -66,9 +88,16 @@ func stalled(r *Report, stages ...string) (list []Fault) {
 			if !slices.Contains(stages, s.Stage) {
 				continue
 			}
-			f := Fault{Node: n.Name, Fault: s.What + " (for " + seconds(s.Seconds) + ")", Cause: s.Cause, Cure: "correct that, then run: everpage backup now", warning: !s.Overdue}
+			f := Fault{
+				Node:    n.Name,
+				Fault:   s.What + " (for " + seconds(s.Seconds) + ")",
+				Cause:   s.Cause,
+				Cure:    "correct that, then run: everpage backup now",
+				warning: !s.Overdue,
+			}
 			if s.Stage == "slot" {
-				f.Cure = "let the role of everpage attach open an SQL connection to the primary: check pg_hba.conf, dbname and the CONNECT privilege"
+				f.Cure = "allow the role used by everpage attach to open an SQL connection to the primary: " +
+					"check pg_hba.conf, dbname and the CONNECT privilege"
 			}
 			list = append(list, f)
 		}
@@ -90,15 +119,19 @@ func backupLag(r *Report) []Fault {
 	exceeds := func(lag, every float64, limit time.Duration) bool { return lag > every+limit.Seconds() }
 	if a := leaderArchive(r); exceeds(a.GetLagSeconds(), archiveEvery, maxArchiveLag) {
 		list = append(list, Fault{
-			Node: r.Status.GetLeader(), Fault: "the object store lacks the commits of the last " + seconds(a.LagSeconds), Cause: cmp.Or(a.Error, "uploads are slower than the WAL grows"),
-			Cure: "correct that, then run: everpage backup now",
+			Node:  r.Status.GetLeader(),
+			Fault: "commits of the last " + seconds(a.LagSeconds) + " are not in the object store",
+			Cause: cmp.Or(a.Error, "uploads are slower than WAL is written"),
+			Cure:  "correct that, then run: everpage backup now",
 		})
 	}
 	for _, s := range r.Stores {
 		if b := s.Backups; exceeds(b.GetLagSeconds(), backupEvery, maxBackupLag) {
 			list = append(list, Fault{
-				Node: s.Node, Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old", Cause: cmp.Or(b.Error, "uploads are slower than pages change, or --backup-rate is too low"),
-				Cure: "everpage backup now",
+				Node:  s.Node,
+				Fault: "the pages in the object store are " + seconds(b.LagSeconds) + " old",
+				Cause: cmp.Or(b.Error, "uploads cannot keep up with page changes, or --backup-rate is too low"),
+				Cure:  "everpage backup now",
 			})
 		}
 	}

@@ -43,7 +43,7 @@ func slotsUnchecked(r *Report) []string {
 		seen = seen || len(n.GetHealth().GetSlots()) > 0
 	}
 	if !seen && len(reasons) == 0 {
-		return []string{"no node has looked at its slot yet"}
+		return []string{"no node has checked its replication slot yet"}
 	}
 	return reasons
 }
@@ -64,13 +64,13 @@ func storeUnchecked(r *Report) (reasons []string) {
 		case i < 0:
 			reasons = append(reasons, "node "+n.Name+" did not report")
 		case r.Stores[i].NodeError != "":
-			reasons = append(reasons, "node "+n.Name+" could not be asked from this machine: "+r.Stores[i].NodeError)
+			reasons = append(reasons, "node "+n.Name+" could not be queried from this machine: "+r.Stores[i].NodeError)
 		case !r.Stores[i].Absent && !r.Stores[i].Examined:
 			reasons = append(reasons, "node "+n.Name+" runs a release that does not test the object store's capabilities")
 		}
 	}
 	if !hasStore(r) && len(reasons) == 0 {
-		return []string{"no node has one (--store), so there is no backup: the history exists only on the nodes' disks"}
+		return []string{"no node has an object store (--store), so there is no backup: the history exists only on the nodes' disks"}
 	}
 	return reasons
 }
@@ -107,7 +107,7 @@ func lagUnchecked(r *Report) []string {
 	case f.GetState() == "importing":
 		return []string{"the base backup is not finished"}
 	case f.GetPrimaryLsn() == 0 || f.GetState() != "streaming" && f.GetState() != "catching up":
-		return []string{"the primary's position is not known"}
+		return []string{"the primary's WAL position is unknown"}
 	}
 	reasons := silentNodes(r)
 	for _, n := range r.Status.GetNodes() {
@@ -136,7 +136,7 @@ func proofUnchecked(r *Report) (reasons []string) {
 		reasons = append(reasons, whyNoBackup(r))
 	}
 	if r.Info.GetProof() == nil {
-		reasons = append(reasons, "everpage prove has never run, so no server of the past was checked")
+		reasons = append(reasons, "everpage prove has never run, so recoverability has not been checked")
 	}
 	return reasons
 }

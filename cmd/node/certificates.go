@@ -41,7 +41,8 @@ func (n *node) openKeys(ctx context.Context) (err error) {
 		err = n.receiveKeys(ctx, others, false)
 	default:
 		if cfg.Recover {
-			cfg.Logger.Warn("the recovered cluster has a new authority: make new certificates for clients on other machines, with everpage cert issue")
+			cfg.Logger.Warn("the recovered cluster has a new certificate authority; " +
+				"issue new certificates for remote clients with everpage cert issue")
 		}
 		err = n.keys.Make(cfg.Cluster)
 	}
@@ -81,7 +82,7 @@ func (n *node) watchOutside(ctx context.Context) error {
 			text = err.Error()
 		}
 		if text != "" && text != told {
-			n.cfg.Logger.Error("the certificates of --tls-cert can't be read; the node goes on with those that it has", "error", text)
+			n.cfg.Logger.Error("could not reload the certificates of --tls-cert; continuing with the previous ones", "error", text)
 		}
 		told = text
 	}
@@ -119,18 +120,18 @@ func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool)
 			errs = append(errs, err)
 		}
 		if silent < len(members) && secret != "" {
-			return fmt.Errorf("no member gave this node a certificate for its token: %w", errors.Join(errs...))
+			return fmt.Errorf("could not obtain a certificate from any member with the join token: %w", errors.Join(errs...))
 		}
 		if silent < len(members) {
 			answered++ // a member that just starts listens at its port before it has a socket
 		}
 		if secret == "" && (answered > 2 || !newcomer) {
-			n.cfg.Logger.Debug("no member on this machine has certificates to give", "reason", errors.Join(errs...))
+			n.cfg.Logger.Debug("no member on this machine can issue a certificate", "reason", errors.Join(errs...))
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("no member answers that could give this node a certificate: %w", errors.Join(errs...))
+			return fmt.Errorf("could not reach a member that can issue a certificate to this node: %w", errors.Join(errs...))
 		case <-time.After(keysRetry):
 		}
 	}
@@ -157,9 +158,10 @@ func (c *Config) onlyLoopback() error {
 			return &ConfigError{fmt.Errorf("--%s %s: %w", flag, address, err)}
 		}
 		if ip := net.ParseIP(host); host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-			return &ConfigError{fmt.Errorf(`--%s %s can be reached from other machines, and this node has no certificate.
-Run "everpage node token" where a member runs, and start this node with --token-file.
-If the cluster has no certificates yet, start all nodes with --insecure, and run "everpage cert init" where one of them runs`, flag, address)}
+			return &ConfigError{fmt.Errorf("--%s %s is reachable from other machines, but this node has no certificate.\n"+
+				"Run \"everpage node token\" on a member's machine, and start this node with --token-file.\n"+
+				"If the cluster has no certificates yet, start all nodes with --insecure, "+
+				`and run "everpage cert init" on one of their machines`, flag, address)}
 		}
 	}
 	return nil
@@ -181,7 +183,7 @@ func (n *node) listenLocal() []net.Listener {
 	}
 	list, err := link.ListenLocal(addresses...)
 	if err != nil {
-		n.cfg.Logger.Warn("another process has a socket by which commands on this machine find the node; they may need a certificate", "error", err)
+		n.cfg.Logger.Warn("another process holds this node's local socket; commands on this machine may need a certificate", "error", err)
 	}
 	return list
 }
@@ -227,7 +229,7 @@ func (n *node) agreeKeys(ctx context.Context) error {
 		return err
 	}
 	if pki.IsSealed(s.Follow.Conninfo) {
-		n.cfg.Logger.Error("the key is lost by which the primary's password was encrypted: run everpage attach again")
+		n.cfg.Logger.Error("cannot decrypt the primary's password because the key is lost; run everpage attach again")
 	}
 	next := *n.keys.Secrets()
 	next.Version = s.Security.Secrets + 1

@@ -99,7 +99,7 @@ func (e *ConfigError) Unwrap() error { return e.Err }
 // fillIn is complete with plain errors.
 func (c *Config) fillIn() error {
 	if c.Data == "" {
-		return fmt.Errorf("--data is missing: the directory that keeps this node's history")
+		return fmt.Errorf("--data is required: specify the directory in which this node stores history")
 	}
 	d := Defaults()
 	c.Listen, c.Node, c.Cluster = cmp.Or(c.Listen, d.Listen), cmp.Or(c.Node, d.Node), cmp.Or(c.Cluster, d.Cluster)
@@ -112,14 +112,14 @@ func (c *Config) fillIn() error {
 	c.Logger = cmp.Or(c.Logger, slog.Default())
 	for _, n := range []struct{ what, name string }{{"node", c.Node}, {"cluster", c.Cluster}} {
 		if !nameRE.MatchString(n.name) {
-			return fmt.Errorf("%s name %q: want 1 to 24 of a-z, 0-9 and _, since it is part of a replication slot's name", n.what, n.name)
+			return fmt.Errorf("invalid %s name %q: use 1 to 24 of the characters a-z, 0-9 and _, because it becomes part of a replication slot name", n.what, n.name)
 		}
 	}
 	if n := len(c.GossipKey); n != 0 && n != 16 && n != 24 && n != 32 {
-		return fmt.Errorf("the gossip key has %d bytes, want 16, 24 or 32", n)
+		return fmt.Errorf("the gossip key has %d bytes, but must have 16, 24 or 32", n)
 	}
 	if c.Replicas < 0 {
-		return fmt.Errorf("--replicas %d: want 1 or more, or 0 for as many as there are nodes, at most 3", c.Replicas)
+		return fmt.Errorf("invalid --replicas %d: use 1 or more, or 0 for one replica per node up to 3", c.Replicas)
 	}
 	if err := c.addresses(); err != nil {
 		return err

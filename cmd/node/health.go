@@ -39,7 +39,7 @@ func (r Running) Health() string {
 		text += ", " + values.Size(uint64(s.PrimaryEnd-s.Readable)) + " behind"
 	}
 	if stats.WriteErr != nil {
-		text += "; the page store can't write: " + stats.WriteErr.Error()
+		text += "; could not write to the page store: " + stats.WriteErr.Error()
 	}
 	return text
 }

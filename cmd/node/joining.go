@@ -93,23 +93,23 @@ func (n *node) watchCluster(ctx context.Context, follower *follow.Follower, serv
 	for {
 		s, changed := n.cluster.Watch()
 		if err := follower.Refresh(s); err != nil {
-			follower.Warn("can't follow the cluster's state: " + err.Error())
+			follower.Warn("could not apply the cluster state: " + err.Error())
 		}
 		services.Refresh(s)
 		if s.Format >= fsm.CompressedFormat {
 			if err := n.store.Upgrade(); err != nil {
-				n.cfg.Logger.Warn("the page store keeps its old format for now", "error", err)
+				n.cfg.Logger.Warn("the page store format upgrade is deferred", "error", err)
 			}
 		}
 		if now := n.cluster.Skipped(); now.Commands != skipped {
 			skipped = now.Commands
-			n.cfg.Logger.Error("no node can carry out a command in the cluster's Raft log; all skip it", "reason", now.Last)
+			n.cfg.Logger.Error("a command in the cluster's Raft log cannot be applied; all nodes skip it", "reason", now.Last)
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-failed:
-			n.cfg.Logger.Error("this node can't follow the cluster's Raft log any more; it goes on with the state that it had", "reason", n.cluster.Err())
+			n.cfg.Logger.Error("this node can no longer apply the cluster's Raft log; continuing with its last known state", "reason", n.cluster.Err())
 			failed = nil
 		case <-changed:
 		}

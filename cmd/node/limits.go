@@ -19,9 +19,9 @@ func (c *Config) completeBudget() error {
 	case c.DiskBudget == 0:
 		return nil
 	case c.Store == "":
-		return errors.New("--disk-budget needs --store: what leaves the disk must be somewhere else")
+		return errors.New("--disk-budget requires --store: evicted pages are read from the object store")
 	case c.DiskBudget < leastBudget:
-		return fmt.Errorf("--disk-budget %s: want at least %s", pg.FormatSize(c.DiskBudget), pg.FormatSize(leastBudget))
+		return fmt.Errorf("invalid --disk-budget %s: must be at least %s", pg.FormatSize(c.DiskBudget), pg.FormatSize(leastBudget))
 	}
 	// Tables lie over each other before they are merged, and none of that can be evicted piece by piece.
 	c.RunBytes = min(c.RunBytes, max(int64(c.DiskBudget/64), 512<<10))

@@ -122,7 +122,7 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 		}
 	}
 	if err := n.agreeKeys(ctx); err != nil {
-		return fmt.Errorf("give this cluster certificates: %w", err)
+		return fmt.Errorf("could not create the cluster's certificates: %w", err)
 	}
 	n.redoers.state = n.cluster.State
 	if n.store, err = n.openStore(); err != nil {
@@ -174,11 +174,11 @@ func (n *node) admitObjects(ctx context.Context, recovering, clusterExists bool)
 func (n *node) recovery(ctx context.Context) (r *recovery.Recovery, root *backup.Root, err error) {
 	switch {
 	case !n.cfg.Recover && recovery.Half(n.cfg.Data):
-		return nil, nil, fmt.Errorf("%s is half recovered: start with --recover again", n.cfg.Data)
+		return nil, nil, fmt.Errorf("the recovery of %s is incomplete; start the node with --recover again", n.cfg.Data)
 	case !n.cfg.Recover:
 		return nil, nil, nil
 	case n.objects == nil:
-		return nil, nil, &ConfigError{errors.New("--recover needs --store: the place to recover from")}
+		return nil, nil, &ConfigError{errors.New("--recover requires --store: specify the object store to recover from")}
 	}
 	r = &recovery.Recovery{
 		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), Spool: n.path(spoolDir), SpoolReserve: n.cfg.spoolReserve(), Pack: n.path(packDir),
@@ -200,7 +200,8 @@ func (n *node) openStore() (*chunk.Store, error) {
 		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(), PlainImages: n.cluster.State().Format < fsm.CompressedFormat,
 		SegmentBlocks: cfg.SegmentBlocks, Shards: cfg.Shards, Checksum: pg.Checksum, Took: n.reads.Took,
 		Fatal: func(msg string) {
-			cfg.Logger.Error("the page store has failed and the node stops; nothing acknowledged is lost, the next start reads it from the spool", "reason", msg)
+			cfg.Logger.Error("shutting down after a page store failure; "+
+				"no acknowledged WAL is lost, it is replayed from the WAL spool at the next start", "reason", msg)
 			os.Exit(1)
 		},
 	})

@@ -15,11 +15,13 @@ const clusterDir = "cluster"
 func refuseOld(dir string) error {
 	old, path := filepath.Join(dir, "node.json"), filepath.Join(dir, clusterDir)
 	if _, err := os.Stat(old); err == nil {
-		return fmt.Errorf("%s was made by a release that kept its state in node.json and its versions in another way: take an empty --data and attach anew", dir)
+		return fmt.Errorf("%s was created by an early release with an unsupported format (node.json); "+
+			"use an empty --data directory and attach again", dir)
 	}
 	_, storeErr := os.Stat(filepath.Join(dir, storeDir, "FORMAT"))
 	if _, err := os.Stat(path); storeErr == nil && errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s is missing, so nothing says what the history in %s is of: put it back, or take an empty --data and attach anew", path, dir)
+		return fmt.Errorf("%s is missing, so the history in %s cannot be identified; "+
+			"restore the file, or use an empty --data directory and attach again", path, dir)
 	}
 	return nil
 }

@@ -34,5 +34,6 @@ func (r *redoers) of(branch uint32) chunk.Redoer {
 type unknown struct{}
 
 func (unknown) Redo(pg.Page, pg.PageKey, pg.LSN, bool, []byte) (bool, error) {
-	return false, errors.New("the PostgreSQL major of this history is not known: what the cluster agreed on, in the folder cluster of the data directory, is missing or was replaced")
+	return false, errors.New("the PostgreSQL major version of this history is unknown: " +
+		`the cluster state (subdirectory "cluster" of the data directory) is missing or was replaced`)
 }

@@ -80,11 +80,11 @@ type CheckPoint struct {
 // DecodeCheckPoint reads the CheckPoint struct at the start of b. What follows it is not looked at.
 func DecodeCheckPoint(major Major, b []byte) (CheckPoint, error) {
 	if major < MajorFirst || major > MajorLast {
-		return CheckPoint{}, fmt.Errorf("checkpoint of PostgreSQL %d: supported are %s", major, MajorRange())
+		return CheckPoint{}, fmt.Errorf("checkpoint of unsupported PostgreSQL %d: supported versions are %s", major, MajorRange())
 	}
 	at := major.checkPoint()
 	if len(b) < at.size {
-		return CheckPoint{}, fmt.Errorf("checkpoint has %d bytes, want %d: the record or pg_control is cut off", len(b), at.size)
+		return CheckPoint{}, fmt.Errorf("checkpoint has %d bytes, expected %d: the record or pg_control is truncated", len(b), at.size)
 	}
 	le := binary.LittleEndian
 	next, oldest, times := b[at.next:], b[at.oldest:], b[at.time:]

@@ -60,7 +60,7 @@ type File struct {
 // with it is the caller's choice.
 func Classify(p string) (File, error) {
 	if p == "" || path.IsAbs(p) || path.Clean(p) != p || p == "." || p == ".." || strings.HasPrefix(p, "../") {
-		return File{}, fmt.Errorf("%q is not the path of a file below a data directory", p)
+		return File{}, fmt.Errorf("%q is not the path of a file in a data directory", p)
 	}
 	dir, rest, deep := strings.Cut(p, "/")
 	if !deep {

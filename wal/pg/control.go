@@ -144,7 +144,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Bytes behind the struct don't count, so a backup's short copy is read too.
 func ReadControl(b []byte) (ControlFile, error) {
 	if len(b) < offCtlNonce {
-		return ControlFile{}, fmt.Errorf("pg_control has %d bytes, want %d: the file is cut off", len(b), ControlFileSize)
+		return ControlFile{}, fmt.Errorf("pg_control has %d bytes, expected %d: the file is truncated", len(b), ControlFileSize)
 	}
 	le := binary.LittleEndian
 	major, err := MajorOfCatalog(le.Uint32(b[offCtlCatalogVersion:]))
@@ -152,23 +152,23 @@ func ReadControl(b []byte) (ControlFile, error) {
 		return ControlFile{}, fmt.Errorf("pg_control: %w", err)
 	}
 	if v := le.Uint32(b[offCtlVersion:]); v != major.ControlVersion() {
-		return ControlFile{}, fmt.Errorf("pg_control has version %d, want %d for PostgreSQL %d", v, major.ControlVersion(), major)
+		return ControlFile{}, fmt.Errorf("pg_control has version %d, expected %d for PostgreSQL %d", v, major.ControlVersion(), major)
 	}
 	end := major.crcOffset()
 	if len(b) < end+4 {
-		return ControlFile{}, fmt.Errorf("pg_control has %d bytes, want %d: the file is cut off", len(b), ControlFileSize)
+		return ControlFile{}, fmt.Errorf("pg_control has %d bytes, expected %d: the file is truncated", len(b), ControlFileSize)
 	}
 	if want, got := le.Uint32(b[end:]), crc32.Checksum(b[:end], castagnoli); got != want {
-		return ControlFile{}, fmt.Errorf("pg_control's CRC is %08X, its content's %08X: the file is damaged", want, got)
+		return ControlFile{}, fmt.Errorf("pg_control has CRC %08X, but the calculated CRC is %08X: the file is corrupt", want, got)
 	}
 	at := major.ctl
 	for _, f := range controlBuild {
 		if v := le.Uint32(b[at(f.offset):]); v != f.value {
-			return ControlFile{}, fmt.Errorf("pg_control: the server was built with a %s of %d, supported is %d", f.name, v, f.value)
+			return ControlFile{}, fmt.Errorf("pg_control: the server was built with a %s of %d, but only %d is supported", f.name, v, f.value)
 		}
 	}
 	if math.Float64frombits(le.Uint64(b[at(offCtlFloatFormat):])) != controlFloat || b[at(offCtlFloat8ByVal)] != 1 {
-		return ControlFile{}, fmt.Errorf("pg_control: the server keeps floating-point numbers otherwise than a 64-bit little-endian machine does")
+		return ControlFile{}, fmt.Errorf("pg_control: the server's floating-point format differs from that of a 64-bit little-endian machine")
 	}
 	c := ControlFile{
 		Major:                major,
@@ -196,7 +196,7 @@ func ReadControl(b []byte) (ControlFile, error) {
 	if major >= 19 {
 		c.InitialChecksums = le.Uint32(b[offCtlInitialChecksums:])
 		if v := le.Uint32(b[offCtlSLRUPages:]); v != SLRUPagesPerSegment {
-			return ControlFile{}, fmt.Errorf("pg_control: the server was built with %d pages per SLRU segment, supported is %d", v, SLRUPagesPerSegment)
+			return ControlFile{}, fmt.Errorf("pg_control: the server was built with %d pages per SLRU segment, but only %d is supported", v, SLRUPagesPerSegment)
 		}
 	}
 	nonce := b[at(offCtlNonce):]
@@ -217,13 +217,13 @@ func ReadControl(b []byte) (ControlFile, error) {
 // validate checks what both reading and writing must be sure of.
 func (c *ControlFile) validate() error {
 	if c.Major < MajorFirst || c.Major > MajorLast {
-		return fmt.Errorf("pg_control of PostgreSQL %d: supported are %s", c.Major, MajorRange())
+		return fmt.Errorf("pg_control of unsupported PostgreSQL %d: supported versions are %s", c.Major, MajorRange())
 	}
 	if s := c.WALSegmentSize; s < 1<<20 || s > 1<<30 || s&(s-1) != 0 {
-		return fmt.Errorf("pg_control: WAL segment size %d is no power of two from 1 MiB to 1 GiB", s)
+		return fmt.Errorf("pg_control: WAL segment size %d is not a power of two from 1 MiB to 1 GiB", s)
 	}
 	if c.DataChecksumVersion > ChecksumVersion {
-		return fmt.Errorf("pg_control: data checksum version %d is not known", c.DataChecksumVersion)
+		return fmt.Errorf("pg_control: unknown data checksum version %d", c.DataChecksumVersion)
 	}
 	return nil
 }

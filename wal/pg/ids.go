@@ -91,7 +91,7 @@ func MajorOfMagic(magic uint16) (Major, error) {
 			return m, nil
 		}
 	}
-	return 0, fmt.Errorf("WAL page magic %04X is none of PostgreSQL %s", magic, MajorRange())
+	return 0, fmt.Errorf("WAL page magic %04X does not match any of PostgreSQL %s", magic, MajorRange())
 }
 
 // MajorOfCatalog tells the major whose releases bear this catalog version.
@@ -101,5 +101,5 @@ func MajorOfCatalog(version uint32) (Major, error) {
 			return m, nil
 		}
 	}
-	return 0, fmt.Errorf("catalog version %d is of no release of PostgreSQL %s", version, MajorRange())
+	return 0, fmt.Errorf("catalog version %d does not match any release of PostgreSQL %s", version, MajorRange())
 }

@@ -41,7 +41,7 @@ func ParseFork(s string) (ForkNumber, error) {
 			return f, nil
 		}
 	}
-	return 0, fmt.Errorf("unknown fork %q: want main, fsm, vm or init", s)
+	return 0, fmt.Errorf("unknown fork %q: use main, fsm, vm or init", s)
 }
 
 // RelFileLocator names a relation's storage: tablespace, database (0 for shared catalogs) and relation number.

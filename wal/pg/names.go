@@ -52,30 +52,30 @@ func (m Major) TwoPhaseName(xid FullTransactionID) string {
 func ParseRel(s string) (RelFileLocator, error) {
 	parts := strings.Split(strings.TrimPrefix(s, "./"), "/")
 	bad := func(why string) (RelFileLocator, error) {
-		return RelFileLocator{}, fmt.Errorf("invalid relation %q: %s: want base/DB/REL, global/REL, pg_tblspc/OID/PG_15_202209061/DB/REL or SPC/DB/REL", s, why)
+		return RelFileLocator{}, fmt.Errorf("invalid relation %q: %s; use base/DB/REL, global/REL, pg_tblspc/OID/PG_15_202209061/DB/REL or SPC/DB/REL", s, why)
 	}
 	name := parts[len(parts)-1]
 	if isTemporaryRelation(name) {
-		return bad("a temporary relation is not in the WAL, so it is not kept")
+		return bad("temporary relations are not WAL-logged, so they have no history")
 	}
 	if strings.ContainsAny(name, "_.") {
-		return bad("name the relation without fork and segment")
+		return bad("specify the relation without fork and segment")
 	}
 	if len(parts) == 3 && parts[0] != "base" {
 		spc, ok1 := parseOid(parts[0])
 		db, ok2 := parseNumber(parts[1])
 		rel, ok3 := parseOid(parts[2])
 		if !ok1 || !ok2 || !ok3 {
-			return bad("not three OIDs")
+			return bad("expected three OIDs")
 		}
 		if (spc == GlobalTablespace) != (db == 0) {
-			return bad("database 0 goes with tablespace 1664 and with no other")
+			return bad("database 0 and tablespace 1664 are valid only together")
 		}
 		return RelFileLocator{Spc: spc, DB: db, Rel: rel}, nil
 	}
 	f, err := Classify(strings.TrimPrefix(s, "./"))
 	if err != nil || f.Kind != FileRelation {
-		return bad("not a relation's path")
+		return bad("not a relation path")
 	}
 	return f.Rel.RelFileLocator, nil
 }

@@ -36,7 +36,7 @@ func ParseSize(text string) (int64, error) {
 			return bytes.Int64(), nil
 		}
 	}
-	return 0, fmt.Errorf("invalid size %q: use a number of bytes, or a unit as in 50GB or 512MiB", text)
+	return 0, fmt.Errorf("invalid size %q: use a number of bytes, or a unit such as 50GB or 512MiB", text)
 }
 
 // PrettySize prints a size for people, rounded as pg_size_pretty does: at most five digits.

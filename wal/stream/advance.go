@@ -23,7 +23,7 @@ func AdvanceSlot(ctx context.Context, c *Conn, name string, to pg.LSN) error {
 	case !slots[0].Physical:
 		return fmt.Errorf("%s: slot %s: %w", c.where, name, ErrSlotLogical)
 	case slots[0].Lost() || slots[0].RestartLSN == 0:
-		return fmt.Errorf("%s: slot %s: %w (it keeps no WAL)", c.where, name, ErrSlotLost)
+		return fmt.Errorf("%s: slot %s: %w (it retains no WAL)", c.where, name, ErrSlotLost)
 	case slots[0].RestartLSN >= to:
 		return nil
 	}

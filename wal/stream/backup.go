@@ -65,7 +65,8 @@ func Backup(ctx context.Context, c *Conn, o BackupOptions, fn func(BackupFile) e
 	b.result.Server = server
 	if err := b.run(); err != nil {
 		if sqlState(err) == codeInsufficient { // OpenTransientFile, AllocateDir
-			err = fmt.Errorf("%w; the server can't read a file in its own data directory: give the file to the server's user, or move it away", err)
+			err = fmt.Errorf("%w; the server cannot read a file in its own data directory: "+
+				"make the server's user the owner of the file, or move the file elsewhere", err)
 		}
 		return BackupResult{}, fmt.Errorf("base backup of %s: %w", w.where, err)
 	}
@@ -148,7 +149,7 @@ func (b *backup) run() error {
 		case n >= len(order):
 			err = fmt.Errorf("%w: more archives than tablespaces", errProtocol)
 		case major >= 15 && s.name != archiveName(order[n]):
-			err = fmt.Errorf("%w: archive %s where %s is due", errProtocol, s.name, archiveName(order[n]))
+			err = fmt.Errorf("%w: archive %s, expected %s", errProtocol, s.name, archiveName(order[n]))
 		default:
 			err = b.archive(order[n])
 		}
@@ -199,12 +200,12 @@ func (b *backup) header() ([]pg.Oid, error) {
 		var oid, size uint64
 		if row[0] != "" {
 			if oid, err = strconv.ParseUint(row[0], 10, 32); err != nil || oid == 0 {
-				return nil, fmt.Errorf("tablespace %q: not an OID", row[0])
+				return nil, fmt.Errorf("invalid tablespace OID %q", row[0])
 			}
 		}
 		if row[2] != "" {
 			if size, err = strconv.ParseUint(row[2], 10, 50); err != nil {
-				return nil, fmt.Errorf("tablespace %d: size %q", oid, row[2])
+				return nil, fmt.Errorf("tablespace %d: invalid size %q", oid, row[2])
 			}
 			size <<= 10 // kB
 		}
@@ -247,7 +248,7 @@ func (b *backup) file(f BackupFile) error {
 		return fmt.Errorf("%s: %w", f.Name, err)
 	}
 	if sum.n != f.Size {
-		return fmt.Errorf("%s: %d bytes, the archive says %d", f.Name, sum.n, f.Size)
+		return fmt.Errorf("%s: read %d bytes, but the archive header specifies %d", f.Name, sum.n, f.Size)
 	}
 	b.sums.add(f.Name, sum.n, sum.crc)
 	b.result.Files++
@@ -267,7 +268,7 @@ func (b *backup) readLabel(f *BackupFile) error {
 		return err
 	}
 	if l.Start != b.result.Start || l.Timeline != b.result.Timeline {
-		return fmt.Errorf("backup_label says start %s on timeline %d, the server said %s on %d", l.Start, l.Timeline, b.result.Start, b.result.Timeline)
+		return fmt.Errorf("backup_label has start %s on timeline %d, but the server reported %s on timeline %d", l.Start, l.Timeline, b.result.Start, b.result.Timeline)
 	}
 	b.result.Label, b.label = l, true
 	f.Reader = strings.NewReader(string(content))
@@ -290,13 +291,13 @@ func (b *backup) finish() error {
 	msg := b.out.tail
 	if msg != nil {
 		if _, ok := msg.(*pgproto3.RowDescription); !ok {
-			return fmt.Errorf("%w %T behind the last archive", errProtocol, msg)
+			return fmt.Errorf("%w %T after the last archive", errProtocol, msg)
 		}
 	}
 	rows, msg, err := b.w.result(2)
 	if err != nil {
 		if sqlState(err) == "XX001" {
-			return fmt.Errorf("%w; the primary has damaged pages (its log names them): repair them, or import without checksum verification", err)
+			return fmt.Errorf("%w; the primary has corrupt pages (see its log): repair them, or import without checksum verification", err)
 		}
 		return err
 	}
@@ -315,7 +316,7 @@ func (b *backup) finish() error {
 		msg, err := b.w.receive()
 		if err != nil {
 			if sqlState(err) == "XX001" {
-				return fmt.Errorf("%w; the primary has damaged pages (its log names them): repair them, or import without checksum verification", err)
+				return fmt.Errorf("%w; the primary has corrupt pages (see its log): repair them, or import without checksum verification", err)
 			}
 			return err
 		}

@@ -183,7 +183,7 @@ func TestBackupOfDamagedPageFails(t *testing.T) {
 	warnings := []string{}
 	o := stream.BackupOptions{Warn: func(w string) { warnings = append(warnings, w) }}
 	_, err = stream.Backup(t.Context(), connect(t, s.ConnString("postgres"), stream.Replication), o, func(stream.BackupFile) error { return nil })
-	if err == nil || !strings.Contains(err.Error(), "damaged pages") || len(warnings) == 0 || !strings.Contains(warnings[0], path) {
+	if err == nil || !strings.Contains(err.Error(), "corrupt pages") || len(warnings) == 0 || !strings.Contains(warnings[0], path) {
 		t.Fatalf("error %v, warnings %q", err, warnings)
 	}
 	o.SkipChecksums = true

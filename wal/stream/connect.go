@@ -43,7 +43,7 @@ func connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) 
 	c := &Conn{pgc: pgc, where: describe(cfg), user: cfg.User, mode: mode}
 	if c.major, err = parseMajor(pgc.ParameterStatus("server_version")); err != nil {
 		c.Close()
-		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("follow a PostgreSQL %s", pg.MajorRange())}
+		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("use PostgreSQL %s", pg.MajorRange())}
 	}
 	return c, nil
 }
@@ -58,9 +58,10 @@ type ServerIdentity struct {
 func (l ServerIdentity) check(systemID uint64, timeline pg.TimelineID) error {
 	switch {
 	case systemID != l.SystemID:
-		return fmt.Errorf("%w: its system identifier is %d, ours %d", ErrSystem, systemID, l.SystemID)
+		return fmt.Errorf("%w: its system identifier is %d, expected %d", ErrSystem, systemID, l.SystemID)
 	case timeline < l.Timeline:
-		return fmt.Errorf("%w: it is on timeline %d, we follow %d: it is a copy from before the last promotion, or the old primary", ErrTimeline, timeline, l.Timeline)
+		return fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
+			"the server is the old primary or a copy from before the last promotion", ErrTimeline, timeline, l.Timeline)
 	}
 	return nil
 }
@@ -117,7 +118,7 @@ func (l ServerIdentity) validate(ctx context.Context, c *pgconn.PgConn, mode Mod
 		return err
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 || len(results[0].Rows[0]) != 2 {
-		return errors.New("the server does not tell its system identifier")
+		return errors.New("the server did not report its system identifier")
 	}
 	row := results[0].Rows[0]
 	if len(row[1]) < 8 {
@@ -204,7 +205,7 @@ func (c *Conn) row(ctx context.Context, command string, n int) ([][]byte, error)
 		return nil, err
 	}
 	if len(rows) != 1 || len(rows[0]) < n {
-		return nil, fmt.Errorf("%s: answer of %d rows, want one with %d columns", command, len(rows), n)
+		return nil, fmt.Errorf("%s: received %d rows, expected one with %d columns", command, len(rows), n)
 	}
 	return rows[0], nil
 }

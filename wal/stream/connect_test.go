@@ -60,9 +60,9 @@ func TestConnectErrors(t *testing.T) {
 		{"no privilege", base + "user=plain password=p", stream.Replication, stream.ErrNoPrivilege, `ALTER ROLE "plain" REPLICATION`},
 		{"no pg_hba.conf line", base + "user=barred", stream.Replication, stream.ErrNoHBA, "host replication barred"},
 		{"no such database", base + "user=postgres dbname=absent", stream.SQL, stream.ErrNoDatabase, "existing database"},
-		{"nobody listens", "host=127.0.0.1 port=1 user=postgres", stream.Replication, stream.ErrUnreachable, "check host and port"},
+		{"nobody listens", "host=127.0.0.1 port=1 user=postgres", stream.Replication, stream.ErrUnreachable, "check the host and port"},
 		{"no conninfo", "host=a port=x", stream.SQL, stream.ErrConninfo, "URI or keywords"},
-		{"trust that can't be kept", base + "user=postgres requirepeer=postgres", stream.SQL, stream.ErrConninfo, "leave it out"},
+		{"trust that can't be kept", base + "user=postgres requirepeer=postgres", stream.SQL, stream.ErrConninfo, "omit it"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			conn, err := stream.Connect(t.Context(), c.conninfo, c.mode, "test")

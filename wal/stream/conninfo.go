@@ -60,7 +60,7 @@ func parseConninfo(conninfo string, mode Mode, applicationName string) (*pgconn.
 	}
 	for _, k := range libpqRefused {
 		if v, ok := cfg.RuntimeParams[k]; ok && v != "" {
-			return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: fmt.Errorf("parameter %q is not supported", k), Hint: "leave it out if the connection is safe without it"}
+			return nil, &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: fmt.Errorf("parameter %q is not supported", k), Hint: "omit it if the connection is safe without it"}
 		}
 		delete(cfg.RuntimeParams, k)
 	}
@@ -111,7 +111,7 @@ func (s connSettings) config() (*pgconn.Config, error) {
 }
 
 func malformedConninfo(err error) error {
-	return &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "give a libpq URI or keywords, as in postgres://user@host/db or 'host=… user=…'"}
+	return &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "use a libpq URI or keywords, such as postgres://user@host/db or 'host=… user=…'"}
 }
 
 // choosePrimary makes target_session_attrs work with a walsender, which takes no SQL: the server reports in_hot_standby by itself.
@@ -123,7 +123,7 @@ func choosePrimary(cfg *pgconn.Config) error {
 		return reflect.ValueOf(f).Pointer() == reflect.ValueOf(cfg.ValidateConnect).Pointer()
 	}
 	if same(pgconn.ValidateConnectTargetSessionAttrsReadOnly) || same(pgconn.ValidateConnectTargetSessionAttrsStandby) || same(pgconn.ValidateConnectTargetSessionAttrsPreferStandby) {
-		return &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: errors.New("target_session_attrs asks for a standby"), Hint: "WAL is streamed from the primary: use read-write or primary"}
+		return &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: errors.New("target_session_attrs selects a standby"), Hint: "WAL is streamed from the primary: use read-write or primary"}
 	}
 	cfg.ValidateConnect = func(_ context.Context, c *pgconn.PgConn) error {
 		if c.ParameterStatus("in_hot_standby") != "off" {
@@ -178,7 +178,7 @@ var filesOf = []string{"service", "servicefile", "passfile", "sslcert", "sslkey"
 // they would be sent to any server that a stranger names.
 func FromElsewhere(conninfo string) (string, error) {
 	refuse := func(err error) (string, error) {
-		return "", &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: "run everpage attach on the node's own machine"}
+		return "", &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: `run "everpage attach" on the node's own machine`}
 	}
 	settings, err := parseSettings(conninfo)
 	if err != nil {
@@ -186,12 +186,12 @@ func FromElsewhere(conninfo string) (string, error) {
 	}
 	for _, k := range filesOf {
 		if v := settings[k]; v != "" && !(k == "sslrootcert" && v == "system") {
-			return refuse(fmt.Errorf("%s names something on the node's machine, and this came from another one", k))
+			return refuse(fmt.Errorf("%s refers to the node's machine, but the request came from another machine", k))
 		}
 	}
 	for host := range strings.SplitSeq(settings["host"]+","+settings["hostaddr"], ",") {
 		if strings.HasPrefix(host, "/") || strings.HasPrefix(host, "@") {
-			return refuse(errors.New("the host is a socket on the node's machine, and this came from another one"))
+			return refuse(errors.New("the host is a Unix-domain socket on the node's machine, but the request came from another machine"))
 		}
 	}
 	settings["passfile"] = "/dev/null"

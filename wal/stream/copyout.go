@@ -41,7 +41,7 @@ func (c *copyOut) nextSection() (section, bool, error) {
 	}
 	if !c.inCopy && !c.done {
 		if _, ok, err := c.nextCopy(); err != nil || !ok {
-			return section{}, false, fmt.Errorf("no copy: %w", errors.Join(err, errProtocol))
+			return section{}, false, fmt.Errorf("the server did not start COPY: %w", errors.Join(err, errProtocol))
 		}
 		if _, err := io.Copy(io.Discard, c); err != nil { // up to the first header
 			return section{}, false, err
@@ -115,14 +115,14 @@ func (c *copyOut) fill() error {
 	case *pgproto3.NoticeResponse:
 		c.notice(msg)
 	default:
-		return fmt.Errorf("%w %T in a base backup's copy", errProtocol, msg)
+		return fmt.Errorf("%w %T in the base backup's COPY stream", errProtocol, msg)
 	}
 	return nil
 }
 
 func (c *copyOut) typedMessage(b []byte) error {
 	if len(b) == 0 {
-		return fmt.Errorf("%w: empty in a base backup's copy", errProtocol)
+		return fmt.Errorf("%w: empty message in the base backup's COPY stream", errProtocol)
 	}
 	switch b[0] {
 	case 'd':
@@ -138,7 +138,7 @@ func (c *copyOut) typedMessage(b []byte) error {
 		c.ahead, c.next = true, section{manifest: true}
 	case 'p': // the server's progress; we count ourselves
 	default:
-		return fmt.Errorf("%w of type %q in a base backup's copy", errProtocol, b[0])
+		return fmt.Errorf("%w of type %q in the base backup's COPY stream", errProtocol, b[0])
 	}
 	return nil
 }

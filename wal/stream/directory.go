@@ -175,7 +175,7 @@ func (d *directory) walk(name, dir string) error {
 		case e.Type()&fs.ModeSymlink != 0:
 			top, _, _ := strings.Cut(below, "/")
 			if dataDirs[top] || top == "pg_tblspc" {
-				return fmt.Errorf("%s is a symbolic link, which PostgreSQL does not make and a base backup leaves out", below)
+				return fmt.Errorf("%s is a symbolic link, which PostgreSQL does not create and a base backup omits", below)
 			}
 		case !e.Type().IsRegular(), skippedFiles[e.Name()], strings.HasPrefix(e.Name(), "pg_internal.init"), below == "global/pg_control", unlogged(e.Name()):
 		default:
@@ -255,7 +255,7 @@ func (f *fullReader) Read(p []byte) (int, error) {
 	n, err := f.r.Read(p[:min(int64(len(p)), f.left)])
 	f.left -= int64(n)
 	if errors.Is(err, io.EOF) && f.left > 0 {
-		return n, fmt.Errorf("file became shorter: is a server running on it? %w", io.ErrUnexpectedEOF)
+		return n, fmt.Errorf("file was truncated while being read (is a server running on this directory?): %w", io.ErrUnexpectedEOF)
 	}
 	if errors.Is(err, io.EOF) {
 		err = nil

@@ -12,16 +12,16 @@ import (
 
 // Why a connection failed. Each is the Kind of a *ConnectError, found by errors.Is.
 var (
-	ErrConninfo     = errors.New("bad connection string")
+	ErrConninfo     = errors.New("invalid connection string")
 	ErrUnreachable  = errors.New("server unreachable")
 	ErrPassword     = errors.New("password refused")
 	ErrCertificate  = errors.New("client certificate missing or not accepted")
 	ErrNoHBA        = errors.New("no pg_hba.conf entry")
-	ErrRole         = errors.New("role may not log in")
+	ErrRole         = errors.New("role is not permitted to log in")
 	ErrNoPrivilege  = errors.New("role lacks REPLICATION")
 	ErrTooMany      = errors.New("no free connection")
 	ErrStarting     = errors.New("server is starting or stopping")
-	ErrNoDatabase   = errors.New("no such database")
+	ErrNoDatabase   = errors.New("database does not exist")
 	ErrPooler       = errors.New("not a PostgreSQL server but a pooler or proxy")
 	ErrUnsupported  = errors.New("server not supported")
 	ErrConnectOther = errors.New("connection failed")
@@ -122,7 +122,8 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	}
 	if refusal := certificateRefusal(err); refusal != nil {
 		e.Kind, e.Err = ErrCertificate, refusal
-		e.Hint = "set sslcert and sslkey in the conninfo to a certificate that the server trusts; the files must be on every node, readable by its account"
+		e.Hint = "set sslcert and sslkey in the connection string to a certificate that the server trusts; " +
+			"the files must be on every node, readable by its account"
 		return e
 	}
 	var pe *pgconn.PgError
@@ -130,7 +131,7 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 		var ne net.Error
 		var oe *net.OpError
 		if errors.As(err, &oe) || errors.As(err, &ne) || pgconn.Timeout(err) {
-			e.Kind, e.Hint = ErrUnreachable, "check host and port, that the server runs, and its listen_addresses"
+			e.Kind, e.Hint = ErrUnreachable, "check the host and port, that the server is running, and its listen_addresses"
 		}
 		return e
 	}
@@ -141,28 +142,28 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	}
 	switch pe.Code {
 	case codeInvalidPassword:
-		e.Kind, e.Hint = ErrPassword, "give the role's password in the conninfo, or in PGPASSWORD or .pgpass of every node (everpage serve); "+
-			"the environment of everpage attach is not used, nor the node's if attach ran on another machine"
+		e.Kind, e.Hint = ErrPassword, `specify the role's password in the connection string, or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
+			`the environment of "everpage attach" is not used, nor is the node's if attach ran on another machine`
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":
 			e.Kind = ErrNoHBA
 			e.Hint = fmt.Sprintf("add a line like 'host %s %s <this node's address>/32 scram-sha-256' to pg_hba.conf and reload the server", database, cfg.User)
 		case "auth_failed":
-			e.Kind, e.Hint = ErrPassword, "see the server's log for the method that refused"
+			e.Kind, e.Hint = ErrPassword, "see the server's log for the authentication method that failed"
 		default:
 			e.Kind, e.Hint = ErrRole, fmt.Sprintf("create it: CREATE ROLE %s REPLICATION LOGIN PASSWORD '…'", quoteIdent(cfg.User))
 		}
 	case codeInsufficient:
 		e.Kind, e.Hint = ErrNoPrivilege, fmt.Sprintf("grant it: ALTER ROLE %s REPLICATION", quoteIdent(cfg.User))
 	case codeTooManyConnections:
-		e.Kind, e.Hint = ErrTooMany, "raise max_wal_senders (replication) or max_connections, or end idle ones"
+		e.Kind, e.Hint = ErrTooMany, "increase max_wal_senders (replication) or max_connections, or close idle connections"
 	case codeCannotConnectNow, codeAdminShutdown, codeCrashShutdown:
 		e.Kind, e.Hint = ErrStarting, "try again when it accepts connections"
 	case codeNoDatabase:
-		e.Kind, e.Hint = ErrNoDatabase, "name an existing database in the conninfo"
+		e.Kind, e.Hint = ErrNoDatabase, "specify an existing database in the connection string"
 	case codeProtocolViolation, codeFeatureNotSupported:
-		e.Kind, e.Hint = ErrPooler, "connect to PostgreSQL itself: replication does not go through poolers such as pgbouncer"
+		e.Kind, e.Hint = ErrPooler, "connect directly to PostgreSQL: poolers such as pgbouncer do not support replication connections"
 	}
 	return e
 }

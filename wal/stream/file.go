@@ -68,11 +68,11 @@ func readArchive(r io.Reader, prefix string, major pg.Major, fn func(BackupFile)
 			continue // made anew on restore; tablespaces are named in the backup's header and in tablespace_map
 		case tar.TypeReg:
 		default:
-			return fmt.Errorf("archive: %s: entry of type %q", h.Name, h.Typeflag)
+			return fmt.Errorf("archive: %s: unexpected entry of type %q", h.Name, h.Typeflag)
 		}
 		name := path.Clean(h.Name)
 		if !filepath.IsLocal(name) || name == "." {
-			return fmt.Errorf("archive: %q is not a path below the data directory", h.Name)
+			return fmt.Errorf("archive: %q is not a path in the data directory", h.Name)
 		}
 		f := BackupFile{Name: prefix + name, Mode: h.FileInfo().Mode(), Size: h.Size, Reader: tr}
 		if err := f.locate(major); err != nil {

@@ -41,7 +41,7 @@ func identity(ctx context.Context, c *Conn) (Server, error) {
 	if err != nil {
 		switch sqlState(err) {
 		case codeSyntax, codeProtocolViolation, codeFeatureNotSupported:
-			return s, &ConnectError{Kind: ErrPooler, Where: c.where, Err: fmt.Errorf("IDENTIFY_SYSTEM: %w", err), Hint: "connect to PostgreSQL itself: replication does not go through poolers such as pgbouncer"}
+			return s, &ConnectError{Kind: ErrPooler, Where: c.where, Err: fmt.Errorf("IDENTIFY_SYSTEM: %w", err), Hint: "connect directly to PostgreSQL: poolers such as pgbouncer do not support replication connections"}
 		}
 		return s, fmt.Errorf("%s: IDENTIFY_SYSTEM: %w", c.where, err)
 	}
@@ -62,7 +62,7 @@ func (s *Server) readBasics(ctx context.Context, c *Conn) error {
 		return fmt.Errorf("%s: %w", c.where, r.err)
 	}
 	if s.SegmentSize = wal.SegmentSize(segment); int64(s.SegmentSize) != segment || !s.SegmentSize.Valid() {
-		return fmt.Errorf("%s: wal_segment_size of %d bytes is no power of two from 1 MB to 1 GB", c.where, segment)
+		return fmt.Errorf("%s: wal_segment_size of %d bytes is not a power of two from 1 MB to 1 GB", c.where, segment)
 	}
 	return nil
 }
@@ -111,10 +111,10 @@ var (
 // CheckSource refuses a server that cannot be imported from or followed.
 func (s Server) CheckSource() error {
 	if s.InRecovery {
-		return fmt.Errorf("%w: it cannot be imported from or followed; name the primary, or list all hosts with target_session_attrs=read-write", ErrStandby)
+		return fmt.Errorf("%w: a standby cannot be attached; specify the primary, or list all hosts with target_session_attrs=read-write", ErrStandby)
 	}
 	if s.WALLevel == "minimal" {
-		return fmt.Errorf("%w: it leaves changes out of the WAL; set wal_level = replica and restart the server", ErrWALLevel)
+		return fmt.Errorf("%w: some changes are not written to the WAL; set wal_level = replica and restart the server", ErrWALLevel)
 	}
 	return nil
 }

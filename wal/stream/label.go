@@ -66,15 +66,15 @@ func ParseBackupLabel(b []byte) (BackupLabel, error) {
 	}
 	for _, key := range []string{"START WAL LOCATION", "CHECKPOINT LOCATION", "START TIMELINE"} {
 		if !seen[key] {
-			return BackupLabel{}, fmt.Errorf("backup_label: no %s: not of PostgreSQL %s, or cut off", key, pg.MajorRange())
+			return BackupLabel{}, fmt.Errorf("backup_label: %s is missing: the file is truncated, or not from PostgreSQL %s", key, pg.MajorRange())
 		}
 	}
 	if l.Start == 0 || l.Timeline == 0 || l.Checkpoint < l.Start {
-		return BackupLabel{}, fmt.Errorf("backup_label: start %s, checkpoint %s and timeline %d do not go together", l.Start, l.Checkpoint, l.Timeline)
+		return BackupLabel{}, fmt.Errorf("backup_label: start %s, checkpoint %s and timeline %d are inconsistent", l.Start, l.Checkpoint, l.Timeline)
 	}
 	if len(l.StartFile) >= 8 {
 		if tli, err := strconv.ParseUint(l.StartFile[:8], 16, 32); err != nil || pg.TimelineID(tli) != l.Timeline {
-			return BackupLabel{}, fmt.Errorf("backup_label: start file %s is not of timeline %d", l.StartFile, l.Timeline)
+			return BackupLabel{}, fmt.Errorf("backup_label: start file %s does not belong to timeline %d", l.StartFile, l.Timeline)
 		}
 	}
 	return l, nil
@@ -93,7 +93,7 @@ func ParseTablespaceMap(b []byte) ([]Tablespace, error) {
 		oid, location, ok := strings.Cut(line.String(), " ")
 		n, err := strconv.ParseUint(oid, 10, 32)
 		if !ok || err != nil || n == 0 || location == "" {
-			return fmt.Errorf("tablespace_map: line %q: want an OID and a location", line.String())
+			return fmt.Errorf("tablespace_map: line %q: expected an OID and a location", line.String())
 		}
 		spaces = append(spaces, Tablespace{Oid: pg.Oid(n), Location: location})
 		return nil
@@ -102,7 +102,7 @@ func ParseTablespaceMap(b []byte) ([]Tablespace, error) {
 		switch c := b[i]; c {
 		case '\\':
 			if i++; i == len(b) {
-				return nil, errors.New("tablespace_map: cut off behind a backslash")
+				return nil, errors.New("tablespace_map: truncated after a backslash")
 			}
 			line.WriteByte(b[i])
 		case '\n', '\r':
@@ -122,7 +122,7 @@ func ParseTablespaceMap(b []byte) ([]Tablespace, error) {
 // readSmall reads a file that must be small.
 func readSmall(f BackupFile) ([]byte, error) {
 	if f.Size > labelLimit {
-		return nil, fmt.Errorf("%s has %d bytes, want at most %d", f.Name, f.Size, labelLimit)
+		return nil, fmt.Errorf("%s has %d bytes, more than the maximum of %d", f.Name, f.Size, labelLimit)
 	}
 	b := make([]byte, f.Size)
 	if _, err := io.ReadFull(f.Reader, b); err != nil {

@@ -45,12 +45,12 @@ func (m manifestSums) verify(r io.Reader) error {
 	for {
 		line, err := in.ReadBytes('\n')
 		if err != nil {
-			return fmt.Errorf("manifest: cut off: %w", err)
+			return fmt.Errorf("manifest: truncated: %w", err)
 		}
 		if rest, ok := bytes.CutPrefix(line, []byte(`"Manifest-Checksum": "`)); ok {
 			want, _, _ := bytes.Cut(rest, []byte(`"`))
 			if got := hex.EncodeToString(sum.Sum(nil)); got != string(want) {
-				return fmt.Errorf("manifest: checksum %s, it says %s", got, want)
+				return fmt.Errorf("manifest: calculated checksum %s, expected %s", got, want)
 			}
 			break
 		}
@@ -64,7 +64,7 @@ func (m manifestSums) verify(r io.Reader) error {
 		files++
 	}
 	if files != len(m) {
-		return fmt.Errorf("manifest: it lists %d files, %d were received", files, len(m))
+		return fmt.Errorf("manifest: it lists %d files, but %d were received", files, len(m))
 	}
 	if _, err := io.Copy(io.Discard, in); err != nil {
 		return fmt.Errorf("manifest: %w", err)
@@ -92,14 +92,14 @@ func (m manifestSums) check(line []byte) error {
 	}
 	crc, err := hex.DecodeString(e.Checksum)
 	if err != nil || len(crc) != 4 || e.Algorithm != "CRC32C" {
-		return fmt.Errorf("file %s: checksum %q of algorithm %q, want CRC32C", name, e.Checksum, e.Algorithm)
+		return fmt.Errorf("file %s: checksum %q of algorithm %q, expected CRC32C", name, e.Checksum, e.Algorithm)
 	}
 	got, ok := m[maphash.String(manifestSeed, name)]
 	if !ok {
 		return fmt.Errorf("file %s was not received", name)
 	}
 	if got.size != e.Size || got.crc != binary.LittleEndian.Uint32(crc) {
-		return fmt.Errorf("file %s was damaged on its way: %d bytes with CRC-32C %08x received, %d with %08x sent", name, got.size, got.crc, e.Size, binary.LittleEndian.Uint32(crc))
+		return fmt.Errorf("file %s was corrupted in transit: %d bytes with CRC-32C %08x received, %d with %08x sent", name, got.size, got.crc, e.Size, binary.LittleEndian.Uint32(crc))
 	}
 	return nil
 }

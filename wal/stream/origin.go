@@ -17,13 +17,13 @@ type expect struct {
 // check refuses a server that is not of the cluster or cannot be followed.
 func (e expect) check(s Server) error {
 	if s.Major != e.major {
-		return fmt.Errorf("%w: %d, we follow %d", ErrMajor, s.Major, e.major)
+		return fmt.Errorf("%w: %d, expected %d", ErrMajor, s.Major, e.major)
 	}
 	if s.SystemID != e.systemID {
-		return fmt.Errorf("%w: its system identifier is %d, ours %d; correct the conninfo if it isn't the right one", ErrSystem, s.SystemID, e.systemID)
+		return fmt.Errorf("%w: its system identifier is %d, expected %d; correct the connection string if this is the wrong server", ErrSystem, s.SystemID, e.systemID)
 	}
 	if s.SegmentSize != e.segment {
-		return fmt.Errorf("%w: %d bytes, ours has %d", ErrSegment, s.SegmentSize, e.segment)
+		return fmt.Errorf("%w: %d bytes, expected %d", ErrSegment, s.SegmentSize, e.segment)
 	}
 	return s.CheckSource()
 }
@@ -43,7 +43,7 @@ type origin struct {
 // or one that lost its last WAL has other bytes there. Where nothing is held it starts with a segment, as walreceiver always does.
 func locate(pos Position, s Server, h wal.History, segment wal.SegmentSize) (origin, error) {
 	if segment.Offset(pos.First) != 0 || pos.Next < pos.First || pos.First == 0 || pos.History.Timeline != pos.Timeline {
-		return origin{}, fmt.Errorf("position %s to %s on timeline %d (history of %d) does not begin with a segment", pos.First, pos.Next, pos.Timeline, pos.History.Timeline)
+		return origin{}, fmt.Errorf("position %s to %s on timeline %d (history of %d) does not start at a segment boundary", pos.First, pos.Next, pos.Timeline, pos.History.Timeline)
 	}
 	if err := descends(pos.History, h); err != nil {
 		return origin{}, &ElsewhereError{h, err}
@@ -54,7 +54,7 @@ func locate(pos Position, s Server, h wal.History, segment wal.SegmentSize) (ori
 	case o.switched:
 		o.limit = min(pos.Next, o.at)
 	case s.Position < pos.Next:
-		return origin{}, fmt.Errorf("%w: it ends at %s, ours at %s: the server was rolled back or restored from a copy", ErrBehind, s.Position, pos.Next)
+		return origin{}, fmt.Errorf("%w: it ends at %s, but was received up to %s; the server was rolled back or restored from a copy", ErrBehind, s.Position, pos.Next)
 	}
 	o.start = o.limit
 	if pos.First < o.limit {
@@ -75,18 +75,19 @@ func (e *ElsewhereError) Unwrap() error { return e.Err }
 // descends sees that a server's history goes through all of ours.
 func descends(ours, server wal.History) error {
 	if server.Timeline < ours.Timeline {
-		return fmt.Errorf("%w: it is on timeline %d, we follow %d: it is a copy from before the last promotion, or the old primary", ErrTimeline, server.Timeline, ours.Timeline)
+		return fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
+			"the server is the old primary or a copy from before the last promotion", ErrTimeline, server.Timeline, ours.Timeline)
 	}
 	for i, e := range ours.Parents {
 		if i >= len(server.Parents) || server.Parents[i].Timeline != e.Timeline || server.Parents[i].Switch != e.Switch {
-			return fmt.Errorf("%w: we left timeline %d at %s, its history (%v) does not", ErrTimeline, e.Timeline, e.Switch, server.Parents)
+			return fmt.Errorf("%w: timeline %d ended at %s, but not in the server's timeline history (%v)", ErrTimeline, e.Timeline, e.Switch, server.Parents)
 		}
 	}
 	if server.Timeline == ours.Timeline && len(server.Parents) != len(ours.Parents) || !server.Member(ours.Timeline) {
-		return fmt.Errorf("%w: our timeline %d is not in the history of its timeline %d (%v)", ErrTimeline, ours.Timeline, server.Timeline, server.Parents)
+		return fmt.Errorf("%w: timeline %d is not in the history of the server's timeline %d (%v)", ErrTimeline, ours.Timeline, server.Timeline, server.Parents)
 	}
 	if server.Timeline > ours.Timeline && server.Parents[len(ours.Parents)].Timeline != ours.Timeline {
-		return fmt.Errorf("%w: its history (%v) comes to timeline %d another way than ours", ErrTimeline, server.Parents, ours.Timeline)
+		return fmt.Errorf("%w: the server's timeline history (%v) reaches timeline %d by a different path", ErrTimeline, server.Parents, ours.Timeline)
 	}
 	return nil
 }

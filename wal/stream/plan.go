@@ -106,7 +106,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	p.access(seen, replErr)
 	p.source()
 	if sqlErr != nil && o.Archives {
-		p.add(Need{What: "SQL connection", State: Advised, Why: "without it the slot that keeps WAL for the object store never advances, and the primary's disk fills: " + sqlErr.Error()})
+		p.add(Need{What: "SQL connection", State: Advised, Why: "without it, the slot that retains WAL for the object store never advances, and the primary's disk fills: " + sqlErr.Error()})
 	}
 	if err := p.room(ctx, sql, sqlErr, otherSlots); err != nil {
 		return Plan{}, err
@@ -155,17 +155,18 @@ func (p *Plan) access(c *Conn, replErr error) {
 func (p *Plan) source() {
 	n := Need{What: "a primary", State: Met, Have: "PostgreSQL " + p.Server.Version}
 	if p.Server.InRecovery {
-		n.State, n.Why = Missing, "the server is a standby: name the primary, or all hosts with target_session_attrs=read-write"
+		n.State, n.Why = Missing, "the server is a standby: specify the primary, or list all hosts with target_session_attrs=read-write"
 	}
 	p.add(n)
 	n = Need{What: "wal_level", State: Met, Have: p.Server.WALLevel, Want: "replica or logical"}
 	if p.Server.WALLevel == "minimal" {
-		n.State, n.Why, n.Fix = Missing, "changes are left out of the WAL; takes a restart of the server", []string{"ALTER SYSTEM SET wal_level = replica;"}
+		n.State, n.Why, n.Fix = Missing, "some changes are not written to the WAL; changing it requires a server restart", []string{"ALTER SYSTEM SET wal_level = replica;"}
 	}
 	p.add(n)
 	n = Need{What: "full_page_writes", State: Met, Have: onOff(p.Server.FullPageWrites)}
 	if !p.Server.FullPageWrites {
-		n.State, n.Why = Advised, "base backups force full page images while they run, so import works; a crash of this server itself may tear pages"
+		n.State, n.Why = Advised, "base backups force full-page images while they run, so the import works; "+
+			"a crash of this server itself may cause torn pages"
 	}
 	p.add(n)
 }
@@ -205,7 +206,7 @@ func (p *Plan) room(ctx context.Context, sql *Conn, sqlErr error, otherSlots []s
 func enough(n *Need, have, want int, fix string) {
 	n.State, n.Want = Met, strconv.Itoa(want)
 	if have < want {
-		n.State, n.Why, n.Fix = Missing, "too few are free; takes a restart of the server", []string{fix + strconv.Itoa(max(want, 10)) + ";"}
+		n.State, n.Why, n.Fix = Missing, "too few are free; changing it requires a server restart", []string{fix + strconv.Itoa(max(want, 10)) + ";"}
 	}
 }
 
@@ -213,14 +214,15 @@ func enough(n *Need, have, want int, fix string) {
 func (p *Plan) retention() {
 	n := Need{What: "max_slot_wal_keep_size", State: Met, Have: pg.PrettySize(p.Server.MaxSlotWALKeepSize)}
 	if p.Server.MaxSlotWALKeepSize < 0 {
-		n.Have, n.State, n.Why = "-1 (no limit)", Advised, "while a node is away, its slot keeps WAL until the server's disk is full. Limit it to what pg_wal may take"
+		n.Have, n.State, n.Why = "-1 (no limit)", Advised, "while a node is down, its slot retains WAL until the server's disk is full. Limit it to the space available for pg_wal"
 		n.Fix = []string{"ALTER SYSTEM SET max_slot_wal_keep_size = '64GB';", "SELECT pg_reload_conf();"}
 	} else if p.Server.MaxSlotWALKeepSize < 1<<30 {
-		n.State, n.Why = Advised, "a node that falls behind by more loses its slot, and its WAL has a hole unless another node or the object store has it"
+		n.State, n.Why = Advised, "a node that falls further behind loses its slot, "+
+			"and its WAL has a gap unless another node or the object store has that WAL"
 	}
 	p.add(n)
 	if t := p.Server.IdleSlotTimeout; t != "" && t != "0" {
-		p.add(Need{What: "idle_replication_slot_timeout", State: Advised, Have: t, Want: "0", Why: "a node that is away for longer loses its slot"})
+		p.add(Need{What: "idle_replication_slot_timeout", State: Advised, Have: t, Want: "0", Why: "a node that is down for longer loses its slot"})
 	}
 }
 
@@ -228,7 +230,8 @@ func (p *Plan) retention() {
 func (p *Plan) durability(node string) {
 	n := Need{What: "synchronous_standby_names", State: Met, Have: p.Server.SynchronousNames}
 	if p.Server.SynchronousNames == "" {
-		n.Have, n.State, n.Why = "empty", Advised, "commits wait for no node. If the primary's disk is lost, so are the commits of the last moment. If commits wait, they also wait while the node is away"
+		n.Have, n.State, n.Why = "empty", Advised, "commits do not wait for a node, so the most recent ones are lost if the primary's disk is lost. "+
+			"With synchronous replication, commits block while the node is down"
 		n.Fix = []string{"ALTER SYSTEM SET synchronous_standby_names = " + quoteLiteral("ANY 1 ("+quoteIdent(node)+")") + ";", "SELECT pg_reload_conf();"}
 	}
 	p.add(n)
@@ -250,7 +253,7 @@ func (p *Plan) size(ctx context.Context, sql *Conn) error {
 			if p.DatabaseBytes, err = strconv.ParseInt(string(row[2]), 10, 64); err != nil {
 				return fmt.Errorf("%s: database sizes: %w", sql.where, err)
 			}
-			n = Need{What: n.What, State: Met, Want: pg.PrettySize(p.DatabaseBytes), Why: "beside the WAL of the retention window"}
+			n = Need{What: n.What, State: Met, Want: pg.PrettySize(p.DatabaseBytes), Why: "in addition to the WAL of the retention period"}
 		}
 		rows, err := sql.rows(ctx, `SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global') ORDER BY oid`)
 		if err != nil {

@@ -101,7 +101,7 @@ func NewReceiver(o ReceiverOptions, sink Sink) (*Receiver, error) {
 		return nil, err
 	}
 	if o.Name == "" || o.SystemID == 0 || o.Major < pg.MajorFirst || o.Major > pg.MajorLast || !o.SegmentSize.Valid() {
-		return nil, fmt.Errorf("receiver: name %q, system identifier %d, major %d and segment size %d: all are needed", o.Name, o.SystemID, o.Major, o.SegmentSize)
+		return nil, fmt.Errorf("receiver: name %q, system identifier %d, major %d and segment size %d: all are required", o.Name, o.SystemID, o.Major, o.SegmentSize)
 	}
 	return &Receiver{o: o, expect: expect{o.SystemID, o.Major, o.SegmentSize}, sink: sink, kick: make(chan struct{}, 1), status: Status{State: Stopped}}, nil
 }
@@ -194,7 +194,7 @@ func (r *Receiver) stream(ctx context.Context, failures *int) error {
 
 // connect makes a connection, checks the server and takes the connection over.
 func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) {
-	setup, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("%w: no answer within %v", ErrSilent, setupTimeout))
+	setup, cancel := context.WithTimeoutCause(ctx, setupTimeout, fmt.Errorf("%w: no response within %v", ErrSilent, setupTimeout))
 	defer cancel()
 	c, err := ConnectOne(setup, r.o.Conninfo, Replication, r.o.Name, ServerIdentity{r.o.SystemID, max(pos.Timeline, r.o.Newest)})
 	if err != nil {

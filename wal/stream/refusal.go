@@ -12,16 +12,16 @@ import (
 
 // Why a server is not streamed from, or no longer. ErrStandby and ErrWALLevel are of this list too.
 var (
-	ErrSystem     = errors.New("another database cluster answers at the address")
-	ErrMajor      = errors.New("server has another major version")
-	ErrSegment    = errors.New("server has another WAL segment size")
-	ErrTimeline   = errors.New("server is not on a descendant of our timeline")
-	ErrBehind     = errors.New("server's WAL ends before ours")
-	ErrDiverged   = errors.New("server's WAL differs from ours")
-	ErrWALRemoved = errors.New("server has removed WAL that we need")
+	ErrSystem     = errors.New("the server is a different database cluster")
+	ErrMajor      = errors.New("server has a different major version")
+	ErrSegment    = errors.New("server has a different WAL segment size")
+	ErrTimeline   = errors.New("server is not on a descendant of the history's timeline")
+	ErrBehind     = errors.New("server's WAL ends before the WAL already received")
+	ErrDiverged   = errors.New("server's WAL differs from the WAL already received")
+	ErrWALRemoved = errors.New("server has removed required WAL")
 	ErrShutdown   = errors.New("server shut down")
-	ErrSilent     = errors.New("server is silent")
-	ErrStalled    = errors.New("received WAL was not taken in time")
+	ErrSilent     = errors.New("server does not respond")
+	ErrStalled    = errors.New("timed out storing received WAL")
 )
 
 // refusals end Run: no retry mends them without someone's decision.
@@ -67,9 +67,9 @@ func (e *EndOfTimeline) NextHistory() (wal.History, bool) {
 }
 
 func (e *EndOfTimeline) Error() string {
-	s := fmt.Sprintf("timeline %d was left at %s for timeline %d", e.Timeline, e.Switch, e.Next)
+	s := fmt.Sprintf("timeline %d ended at %s with a switch to timeline %d", e.Timeline, e.Switch, e.Next)
 	if e.End > e.Switch {
-		s += fmt.Sprintf("; the WAL held from there to %s is on no other timeline", e.End)
+		s += fmt.Sprintf("; the WAL received from there to %s is on no other timeline", e.End)
 	}
 	return s
 }
@@ -90,7 +90,7 @@ func adviseSlot(slot string, from pg.LSN, err error) error {
 	if !errors.Is(err, ErrSlotMissing) {
 		return err
 	}
-	return fmt.Errorf("%w; WAL may be missing from %s on: make the slot again with %s and see whether the server still has it", err, from, CreateSlotSQL(slot))
+	return fmt.Errorf("%w; WAL may be missing from %s on: recreate the slot with %s and check whether the server still has that WAL", err, from, CreateSlotSQL(slot))
 }
 
 // explainStream finds out why the server ended or refused the stream.

@@ -91,7 +91,7 @@ func (s *session) start(from pg.LSN) error {
 		case *pgproto3.RowDescription:
 			return s.endOfTimeline()
 		default:
-			return fmt.Errorf("%s: %w %T in answer to START_REPLICATION", s.w.where, errProtocol, msg)
+			return fmt.Errorf("%s: %w %T in response to START_REPLICATION", s.w.where, errProtocol, msg)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func (s *session) message(b []byte) error {
 // data takes WAL: it compares what is held already and appends the rest.
 func (s *session) data(at pg.LSN, p []byte) error {
 	if at != s.next {
-		return fmt.Errorf("%s: %w: WAL at %s where %s is due", s.w.where, errProtocol, at, s.next)
+		return fmt.Errorf("%s: %w: WAL at %s, expected %s", s.w.where, errProtocol, at, s.next)
 	}
 	if at < s.from.limit {
 		n := min(len(p), int(s.from.limit-at))
@@ -243,7 +243,8 @@ func (s *session) compare(at pg.LSN, p []byte) error {
 	for held[i] == p[i] {
 		i++
 	}
-	return fmt.Errorf("%s: %w: at %s on timeline %d it has %02X, we have %02X: it is a restored copy or was rolled back; correct the conninfo if it isn't the right one",
+	return fmt.Errorf("%s: %w: at %s on timeline %d it has %02X, expected %02X: the server is a restored copy or was rolled back; "+
+		"correct the connection string if this is the wrong server",
 		s.w.where, ErrDiverged, at+pg.LSN(i), s.pos.Timeline, p[i], held[i])
 }
 
@@ -302,7 +303,7 @@ func (s *session) ended(at pg.LSN, next pg.TimelineID) error {
 	}
 	end := pg.LSN(s.written.Load())
 	if durable := pg.LSN(s.flushed.Load()); durable < min(at, end) {
-		return &SinkError{"flush", fmt.Errorf("durable up to %s, the timeline ends at %s", durable, at)}
+		return &SinkError{"flush", fmt.Errorf("durable only up to %s, but the timeline ends at %s", durable, at)}
 	}
 	if end < at {
 		return fmt.Errorf("%s: %w: timeline %d ended at %s, before its switch point %s", s.w.where, errProtocol, s.pos.Timeline, end, at)

@@ -33,10 +33,10 @@ const holdNode = "hold"
 // long is cut and ends with a hash of the whole.
 func NodeSlot(cluster, node string) (string, error) {
 	if cluster == "" || node == "" {
-		return "", errors.New("a slot's name needs a cluster and a node")
+		return "", errors.New("a slot name requires a cluster name and a node name")
 	}
 	if slotPart(node) == holdNode {
-		return "", fmt.Errorf("no node can be called %q: that slot is the cluster's own; choose another name", node)
+		return "", fmt.Errorf("node name %q is reserved for the cluster's own slot; choose another name", node)
 	}
 	return slotName(cluster, node), nil
 }
@@ -44,7 +44,7 @@ func NodeSlot(cluster, node string) (string, error) {
 // HoldSlot names the slot with which a cluster holds WAL until its store has it.
 func HoldSlot(cluster string) (string, error) {
 	if cluster == "" {
-		return "", errors.New("a slot's name needs a cluster")
+		return "", errors.New("a slot name requires a cluster name")
 	}
 	return slotName(cluster, holdNode), nil
 }
@@ -74,7 +74,7 @@ func slotPart(s string) string {
 
 func checkSlotName(name string) error {
 	if name == "" || len(name) > maxSlotName || slotPart(name) != name {
-		return fmt.Errorf("slot name %q: want 1 to %d of a-z, 0-9 and _", name, maxSlotName)
+		return fmt.Errorf("invalid slot name %q: use 1 to %d of the characters a-z, 0-9 and _", name, maxSlotName)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func EnsureSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	case sqlState(err) == codeDuplicateObject && c.major < 15:
 		return Slot{Name: name}, nil
 	case sqlState(err) == "53400":
-		return Slot{}, fmt.Errorf("%s: slot %s: %w; raise max_replication_slots and restart the server, or drop unused slots", c.where, name, serverError(err))
+		return Slot{}, fmt.Errorf("%s: slot %s: %w; increase max_replication_slots and restart the server, or drop unused slots", c.where, name, serverError(err))
 	case err != nil:
 		return Slot{}, fmt.Errorf("%s: slot %s: %w", c.where, name, serverError(err))
 	}
@@ -133,7 +133,7 @@ func ReadSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	}
 	row, err := c.row(ctx, "READ_REPLICATION_SLOT "+name, 3)
 	if sqlState(err) == codeFeatureNotSupported {
-		return Slot{}, fmt.Errorf("%s: slot %s: %w; drop it or give the node another name", c.where, name, ErrSlotLogical)
+		return Slot{}, fmt.Errorf("%s: slot %s: %w; drop it, or choose another node name", c.where, name, ErrSlotLogical)
 	}
 	if err != nil {
 		return Slot{}, fmt.Errorf("%s: slot %s: %w", c.where, name, err)
@@ -142,7 +142,7 @@ func ReadSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 		return Slot{}, fmt.Errorf("%s: slot %s: %w", c.where, name, ErrSlotMissing)
 	}
 	if row[1] == nil || row[2] == nil {
-		return Slot{}, fmt.Errorf("%s: slot %s: %w (it keeps no WAL)", c.where, name, ErrSlotLost)
+		return Slot{}, fmt.Errorf("%s: slot %s: %w (it retains no WAL)", c.where, name, ErrSlotLost)
 	}
 	s := Slot{Name: name}
 	if s.RestartLSN, err = pg.ParseLSN(string(row[1])); err != nil {
@@ -150,7 +150,7 @@ func ReadSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	}
 	tli, err := strconv.ParseUint(string(row[2]), 10, 32)
 	if err != nil {
-		return Slot{}, fmt.Errorf("%s: slot %s: timeline %q", c.where, name, row[2])
+		return Slot{}, fmt.Errorf("%s: slot %s: invalid timeline %q", c.where, name, row[2])
 	}
 	s.Timeline = pg.TimelineID(tli)
 	return s, nil

@@ -100,7 +100,7 @@ func TestManifest(t *testing.T) {
 	sums.add("\xff", 0, 0)
 	// The files are right, the manifest's own sum is not.
 	err := sums.verify(strings.NewReader(text + "\"Manifest-Checksum\": \"" + sum + "\"}\n"))
-	if err == nil || !strings.Contains(err.Error(), "manifest: checksum ") {
+	if err == nil || !strings.Contains(err.Error(), "manifest: calculated checksum ") {
 		t.Fatalf("error %v", err)
 	}
 	sum = strings.Fields(err.Error())[2]
@@ -122,7 +122,7 @@ func TestManifest(t *testing.T) {
 	damaged := manifestSums{}
 	damaged.add("a", 3, s.crc^1)
 	damaged.add("\xff", 0, 0)
-	if err := damaged.verify(strings.NewReader(whole)); err == nil || !strings.Contains(err.Error(), "damaged on its way") {
+	if err := damaged.verify(strings.NewReader(whole)); err == nil || !strings.Contains(err.Error(), "corrupted in transit") {
 		t.Fatalf("a damaged file: %v", err)
 	}
 }

@@ -144,11 +144,11 @@ func (w *wire) result(columns int) ([]textRow, pgproto3.BackendMessage, error) {
 		switch msg := msg.(type) {
 		case *pgproto3.RowDescription:
 			if len(msg.Fields) < columns {
-				return nil, nil, fmt.Errorf("%s: result has %d columns, want %d", w.where, len(msg.Fields), columns)
+				return nil, nil, fmt.Errorf("%s: result has %d columns, expected %d", w.where, len(msg.Fields), columns)
 			}
 		case *pgproto3.DataRow:
 			if len(msg.Values) < columns {
-				return nil, nil, fmt.Errorf("%s: row has %d columns, want %d", w.where, len(msg.Values), columns)
+				return nil, nil, fmt.Errorf("%s: row has %d columns, expected %d", w.where, len(msg.Values), columns)
 			}
 			row := make(textRow, len(msg.Values))
 			for i, v := range msg.Values {
@@ -167,7 +167,7 @@ func (w *wire) result(columns int) ([]textRow, pgproto3.BackendMessage, error) {
 // position reads a row of LSN and timeline.
 func position(rows []textRow) (pg.LSN, pg.TimelineID, error) {
 	if len(rows) != 1 {
-		return 0, 0, fmt.Errorf("%d rows, want one of LSN and timeline", len(rows))
+		return 0, 0, fmt.Errorf("received %d rows, expected one with an LSN and a timeline", len(rows))
 	}
 	lsn, err := pg.ParseLSN(rows[0][0])
 	if err != nil {
@@ -175,7 +175,7 @@ func position(rows []textRow) (pg.LSN, pg.TimelineID, error) {
 	}
 	tli, err := strconv.ParseUint(rows[0][1], 10, 32)
 	if err != nil || tli == 0 {
-		return 0, 0, fmt.Errorf("%q is not a timeline", rows[0][1])
+		return 0, 0, fmt.Errorf("invalid timeline %q", rows[0][1])
 	}
 	return lsn, pg.TimelineID(tli), nil
 }

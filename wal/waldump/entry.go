@@ -92,7 +92,7 @@ func (e *Entry) AppendText(b []byte) []byte {
 		b = fmt.Appendf(b, ", toplevel tx %d", e.TopLevelXID)
 	}
 	if e.Undecoded != "" {
-		b = fmt.Appendf(b, ", which can't be taken apart: %s", e.Undecoded)
+		b = fmt.Appendf(b, ", which cannot be decoded: %s", e.Undecoded)
 	}
 	for i := range e.Blocks {
 		r := &e.Blocks[i]

@@ -68,7 +68,7 @@ func (e *Entry) Diff(theirs *Entry) string {
 	var d []string
 	differ := func(what string, ours, theirs any) {
 		if ours != theirs {
-			d = append(d, fmt.Sprintf("%s %v, want %v", what, ours, theirs))
+			d = append(d, fmt.Sprintf("%s %v, expected %v", what, ours, theirs))
 		}
 	}
 	differ("rmgr", e.Rmgr, theirs.Rmgr)

@@ -48,7 +48,7 @@ func (r Relation) String() string {
 	if r.Name != "" {
 		name = r.Name + " (" + r.Path + ")"
 	}
-	return fmt.Sprintf("%s: %d pages can't be read since %s: %s", name, r.Pages, r.Since, r.Reason)
+	return fmt.Sprintf("%s: %d pages cannot be read since %s: %s", name, r.Pages, r.Since, r.Reason)
 }
 
 // Inspector looks for damage from time to time.
@@ -84,7 +84,7 @@ func (i *Inspector) Run(ctx context.Context) error {
 		began := time.Now()
 		if i.opt.Cluster.IsLeader() {
 			if _, err := i.Repair(ctx, false); err != nil && ctx.Err() == nil {
-				i.opt.Log.Warn("could not repair what an older release could not redo; it is tried again", "error", err)
+				i.opt.Log.Warn("could not repair pages that an older release could not redo; retrying", "error", err)
 			}
 		}
 		list, err := i.Look(ctx)
@@ -94,7 +94,7 @@ func (i *Inspector) Run(ctx context.Context) error {
 		for _, r := range list {
 			if told[r.RelFork] != r.Since {
 				told[r.RelFork] = r.Since
-				i.opt.Log.Warn("some pages of a relation can't be read", "relation", r.Path, "name", r.Name, "pages", r.Pages, "since", r.Since, "reason", r.Reason)
+				i.opt.Log.Warn("some pages of a relation cannot be read", "relation", r.Path, "name", r.Name, "pages", r.Pages, "since", r.Since, "reason", r.Reason)
 			}
 		}
 		wait = max(lookEvery, lookShare*time.Since(began))
@@ -228,7 +228,8 @@ func (i *Inspector) Repair(ctx context.Context, dryRun bool) (from pg.LSN, err e
 		return from, nil
 	}
 	if len(waiting) > 0 {
-		return from, fmt.Errorf("%w: records from %s on can be redone now, but node %s is away or runs an older release: start all nodes with this one", follow.ErrState, from, waiting[0])
+		return from, follow.StateErrorf("records from %s on can now be redone, but node %s is unreachable or runs an older release; "+
+			"start all nodes with this release", from, waiting[0])
 	}
 	return from, i.opt.Follower.Reread(ctx, from)
 }

@@ -198,9 +198,9 @@ func (b *Cache) say(err error) {
 	b.mu.Unlock()
 	switch {
 	case loud:
-		b.opt.Log.Error("the node takes more than its disk budget, and goes on", "error", text)
+		b.opt.Log.Error("disk usage exceeds the disk budget; the node continues to run", "error", text)
 	case text == "" && before != "":
-		b.opt.Log.Info("the node is within its disk budget again", "used", b.stays(), "budget", b.opt.Bytes)
+		b.opt.Log.Info("disk usage is within the disk budget again", "used", b.stays(), "budget", b.opt.Bytes)
 	}
 }
 
@@ -216,7 +216,8 @@ func (b *Cache) evicted() (n uint64) {
 func (b *Cache) why(used uint64) error {
 	spool := uint64(disk.Used(b.opt.Spool))
 	lag, at := b.objects.Lag()
-	return fmt.Errorf("%d bytes are taken, of these %d of WAL, and a budget of %d leaves %d for what stays: what is here is newer than the backup, which is %d bytes behind at %s, or is small, or is being written",
+	return fmt.Errorf("%d bytes are in use, including %d of WAL, but a budget of %d allows %d for resident data; nothing more can be evicted: "+
+		"the remaining data is newer than the backup (%d bytes behind, at %s), too small, or being written",
 		used, spool, b.opt.Bytes, b.high, lag, at)
 }
 

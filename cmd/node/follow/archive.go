@@ -138,7 +138,7 @@ func (f *feed) archive(ctx context.Context) error {
 		return a.Run(ctx, f.spool)
 	})
 	if errors.Is(err, archive.ErrDiverged) {
-		f.Warn("nothing is backed up: " + err.Error())
+		f.Warn("no backup is being made: " + err.Error())
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}

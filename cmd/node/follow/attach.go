@@ -88,7 +88,7 @@ func planAttach(s *cluster.State, st target, server stream.Server, conninfo, whe
 	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
 	switch {
 	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
-		return step, fmt.Errorf("%w: %s is followed, and %s is another server: everpage detach stops following the one and keeps its history; then attach the other", ErrState, st.Primary, where)
+		return step, StateErrorf(`already attached to %s, and %s is another server; run "everpage detach" first, which keeps the existing history`, st.Primary, where)
 	case anew && st.SystemIdentifier != 0:
 		step = attachAnew
 	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:
@@ -96,12 +96,13 @@ func planAttach(s *cluster.State, st target, server stream.Server, conninfo, whe
 	case st.Conninfo == conninfo:
 		return attachAgain, nil
 	case st.Imported && server.Timeline < st.Timeline:
-		return step, nextStep(fmt.Errorf("%w: it is on timeline %d, we follow %d: it is a copy from before the last promotion, or the old primary", stream.ErrTimeline, server.Timeline, st.Timeline))
+		return step, nextStep(fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
+			"the server is the old primary or a copy from before the last promotion", stream.ErrTimeline, server.Timeline, st.Timeline))
 	default:
 		return attachContinue, nil
 	}
 	if !s.AllKnow(fsm.SeveralFormat) {
-		return step, fmt.Errorf("%w: a new history can begin beside the present one once all nodes run a release that knows several", ErrState)
+		return step, StateErrorf("cannot start another history until all nodes run a release that supports multiple histories")
 	}
 	return step, nil
 }
@@ -121,16 +122,17 @@ func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []C
 	case err != nil:
 		c.Level, c.Message = LevelError, err.Error()
 	case step == attachAnew:
-		c.Message = "a new history begins with a base backup; the present one stays"
+		c.Message = "a new history will start with a base backup; the current history is kept"
 	case step == attachOther:
-		c.Message = "this server gets a history of its own; the present one stays"
+		c.Message = "this server will get a separate history; the current history is kept"
 	case !st.Imported:
-		c.Message = "it begins with a base backup"
+		c.Message = "the history will start with a base backup"
 	case server.Timeline == st.Timeline && server.Position < applied:
-		c.Level, c.Remedy = LevelError, "attach the right server, or begin anew with --new-history"
-		c.Message = fmt.Sprintf("the server is at %s, but the history goes up to %s on the same timeline: it is a restored copy or was rolled back", server.Position, applied)
+		c.Level, c.Remedy = LevelError, "attach the correct server, or start a new history with --new-history"
+		c.Message = fmt.Sprintf("the server is at %s, but the history extends to %s on the same timeline: "+
+			"the server is a restored copy or was rolled back", server.Position, applied)
 	default:
-		c.Message = "the present history goes on, if the server still has the WAL in between"
+		c.Message = "the current history will continue if the server still has the intervening WAL"
 	}
 	return []Check{c}
 }
@@ -161,7 +163,7 @@ func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
 	}
 	s := f.cluster.State()
 	if s.Follow.Conninfo == "" && len(s.Left) == 0 {
-		return nil, fmt.Errorf("%w: no primary is attached", ErrState)
+		return nil, StateErrorf("no primary is attached")
 	}
 	followed := f.view().identity()
 	line := func(l fsm.LeftSlot) stream.ServerIdentity {
@@ -199,7 +201,7 @@ func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
 		out.Dropped = append(out.Dropped, l.Slot)
 	}
 	if len(failed) > 0 {
-		out.Message, out.SQL = "the slot could not be dropped: "+reasons[0].Error(), stream.DropSlotSQL(failed...)
+		out.Message, out.SQL = "could not drop the replication slot: "+reasons[0].Error(), stream.DropSlotSQL(failed...)
 	}
 	return out, nil
 }
@@ -278,7 +280,7 @@ func describeNeed(n stream.Need) string {
 		text = string(n.State)
 	}
 	if n.Want != "" && n.State != stream.Met {
-		text += ", want " + n.Want
+		text += ", requires " + n.Want
 	}
 	if n.Why != "" && n.State != stream.Met {
 		text += ": " + n.Why
@@ -298,15 +300,15 @@ func (f *Follower) diskCheck(database int64) Check {
 	c := Check{Name: "disk", Level: levelWarning}
 	space, err := disk.Free(f.opt.Data)
 	if err != nil || database < 0 {
-		c.Message = "what the import needs is not known"
+		c.Message = "the disk space required for the import is unknown"
 		return c
 	}
 	free, need := int64(space), database+int64(f.opt.SpoolKeep)
-	c.Message = fmt.Sprintf("the base backup has %s, the spool keeps up to %s of WAL, %s are free in %s; history grows with the WAL",
+	c.Message = fmt.Sprintf("the base backup is %s and the WAL spool holds up to %s; %s free in %s; history grows with the WAL",
 		pg.PrettySize(database), pg.PrettySize(f.opt.SpoolKeep), pg.PrettySize(free), f.opt.Data)
 	c.Level = levelOK
 	if free < need { // an estimate: pages are compressed, and WAL comes slowly or fast
-		c.Level, c.Remedy = levelWarning, fmt.Sprintf("make at least %s free, or give the node another --data", pg.PrettySize(need-free))
+		c.Level, c.Remedy = levelWarning, fmt.Sprintf("free at least %s, or start the node with another --data directory", pg.PrettySize(need-free))
 	}
 	return c
 }

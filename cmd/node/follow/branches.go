@@ -30,7 +30,7 @@ func (f *Follower) lineage(st target) ([]target, error) {
 		line = append(line, x)
 	}
 	if len(line) == 0 {
-		return nil, fmt.Errorf("branch %d is not there", st.Branch)
+		return nil, fmt.Errorf("branch %d does not exist", st.Branch)
 	}
 	return line, nil
 }
@@ -55,7 +55,8 @@ func (f *Follower) ensureBranch(ctx context.Context, st target) error {
 		if errors.Is(err, errCopyInstead) {
 			err := f.copyMetadata(ctx, line[at+1:])
 			if errors.Is(err, chunk.ErrNoBranch) {
-				err = fmt.Errorf("%w; WAL of timeline %d from %s to %s is nowhere any more: remove this node (everpage node remove %s) and let it join anew with an empty data directory",
+				err = fmt.Errorf("%w; WAL of timeline %d from %s to %s is no longer available: "+
+					`remove this node with "everpage node remove %s", then rejoin it with an empty data directory`,
 					err, line[at].Timeline, f.applied(line[at].Branch), line[at+1].Fork, f.opt.Node)
 			}
 			return err
@@ -82,7 +83,7 @@ func (f *Follower) fork(ctx context.Context, parent, child target) error {
 	if child.Timeline == parent.Timeline {
 		if err := (&feed{Follower: f, st: child}).fetchSegments(ctx); err != nil {
 			// Never by a copy from elsewhere: that would take away WAL that was acknowledged.
-			return fmt.Errorf("WAL from %s on is to be read again, but is not here: %w", child.Fork, err)
+			return fmt.Errorf("could not replay WAL from %s on, because this node does not have it: %w", child.Fork, err)
 		}
 	}
 	if err := MarkCopy(f.opt.Data, child.Branch, child.Fork); err != nil {
@@ -92,7 +93,7 @@ func (f *Follower) fork(ctx context.Context, parent, child target) error {
 		return err
 	}
 	if child.Timeline == parent.Timeline {
-		f.log.Info("reading WAL again", "branch", child.Branch, "from", child.Fork, "timeline", child.Timeline)
+		f.log.Info("replaying WAL", "branch", child.Branch, "from", child.Fork, "timeline", child.Timeline)
 		return nil
 	}
 	f.log.Info("following a new timeline", "timeline", child.Timeline, "branch", child.Branch, "from", child.Fork, "beyond_on_old", f.applied(parent.Branch)-child.Fork)
@@ -103,14 +104,15 @@ func (f *Follower) fork(ctx context.Context, parent, child target) error {
 func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimeline) error {
 	history, ok := end.NextHistory()
 	if !ok {
-		return fmt.Errorf("%w; its history %v is not one of timeline %d", end, end.History.Parents, end.Next)
+		return fmt.Errorf("%w; the server's timeline history %v does not belong to timeline %d", end, end.History.Parents, end.Next)
 	}
 	p, _ := f.store.Progress(st.Branch)
 	switch {
 	case p.Consistent == 0 && f.applied(st.Branch) < end.Switch:
-		return fmt.Errorf("%w; the base backup is not complete without WAL of the old timeline, which is ingested up to %s", end, p.Readable)
+		return fmt.Errorf("%w; the base backup requires WAL of the old timeline, which has been ingested only up to %s", end, p.Readable)
 	case end.Switch < p.Consistent || end.Switch < p.Horizon || p.Consistent == 0:
-		return fmt.Errorf("%w; that is before the oldest LSN that can be read here, %s: everpage attach CONNINFO --new-history begins a new history with it, and keeps this one",
+		return fmt.Errorf("%w; that is before the oldest readable LSN, %s: "+
+			`run "everpage attach CONNINFO --new-history" to start a new history and keep the current one`,
 			end, max(p.Consistent, p.Horizon))
 	}
 	if err := checkTimelineFree(f.cluster.State(), st.Branch, history); err != nil {
@@ -126,7 +128,7 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	if err != nil {
 		return err
 	}
-	f.Warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is branch %[4]d; main is that branch now", st.Timeline, end.Switch, end.Next, number))
+	f.Warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is branch %[4]d; that branch is now main", st.Timeline, end.Switch, end.Next, number))
 	return f.Refresh(f.cluster.State())
 }
 
@@ -154,10 +156,11 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 		if err != nil {
 			return errors.Join(elsewhere, err)
 		}
-		f.Warn(fmt.Sprintf("the primary was restored to %s of branch %d: it goes on as branch %d, main from now on", h.Parents[i].Switch, parent, number))
+		f.Warn(fmt.Sprintf("the primary was restored to %s of branch %d; it continues as branch %d, which is now main", h.Parents[i].Switch, parent, number))
 		if next < f.st.Timeline {
-			f.Warn(fmt.Sprintf("the new primary's timeline %d is lower than that of the old one, %d: a recovery from your own archive needs recovery_target_timeline = %[1]d, "+
-				"and the next failover may reuse a number; restore in place once more to get a new one", next, f.st.Timeline))
+			f.Warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
+				"a recovery from your own archive requires recovery_target_timeline = %[1]d, "+
+				"and the next failover may reuse a timeline ID; restore in place again to get a new timeline", next, f.st.Timeline))
 		}
 		return f.Refresh(f.cluster.State())
 	}

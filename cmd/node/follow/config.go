@@ -104,7 +104,7 @@ func (c *Config) Ask(ctx context.Context, branch uint32, at pg.LSN) (current boo
 	}
 	err := c.ask(ctx, false)
 	if err != nil && ctx.Err() == nil {
-		f.log.Info("could not ask the primary for its configuration files", "error", err)
+		f.log.Info("could not read the primary's configuration files", "error", err)
 	}
 	return err == nil
 }
@@ -177,7 +177,7 @@ func (c *Config) ask(ctx context.Context, all bool) (err error) {
 		return err
 	}
 	if !known {
-		f.log.Info("the cluster keeps the primary's configuration files", "since", v.LSN, "only_settings", v.Partly)
+		f.log.Info("stored the primary's configuration files", "since", v.LSN, "only_settings", v.Partly)
 	}
 	if _, err = f.cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); err == nil {
 		c.seen = seen
@@ -233,7 +233,7 @@ func (c *Config) watch(ctx context.Context, receiver *stream.Receiver) error {
 			err := c.ask(ctx, true)
 			if ctx.Err() == nil && err != nil && err.Error() != told {
 				told = err.Error()
-				c.f.log.Warn("the primary's configuration files are not known; restored copies have older ones", "error", err)
+				c.f.log.Warn("could not capture the primary's configuration files; restores will use older versions", "error", err)
 			}
 		}
 		select {

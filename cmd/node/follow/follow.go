@@ -35,8 +35,16 @@ const (
 	StateStopped    = "stopped" // until someone decides; the message says what. Reads go on
 )
 
-// ErrState says that a command doesn't fit the state that the node is in.
-var ErrState = errors.New("not possible now")
+// ErrState reports that a command is not allowed in the node's current state.
+var ErrState = errors.New("not allowed in the current state")
+
+// StateErrorf formats an error that matches ErrState without including its text.
+func StateErrorf(format string, args ...any) error { return stateError(fmt.Sprintf(format, args...)) }
+
+type stateError string
+
+func (e stateError) Error() string { return string(e) }
+func (stateError) Unwrap() error   { return ErrState }
 
 // Options say what a follower works with.
 type Options struct {
@@ -117,7 +125,7 @@ func New(opt Options) (*Follower, error) {
 		return nil, err
 	}
 	if err := f.Refresh(f.cluster.State()); err != nil { // a release before this one let it in
-		f.Warn("can't follow the cluster's state: " + err.Error())
+		f.Warn("could not apply the cluster state: " + err.Error())
 	}
 	return f, nil
 }
@@ -255,9 +263,9 @@ func (f *Follower) followUntil(ctx context.Context) {
 		f.set(next.state, next.message)
 		switch {
 		case next.wait == never:
-			f.log.Error("no more base backups are tried until everpage attach is run again with the same CONNINFO")
+			f.log.Error("base backup retries are suspended until everpage attach is run again with the same CONNINFO")
 		case t.told != err.Error():
-			f.log.Error("following the primary was interrupted", "error", next.message, "retry_in", next.wait)
+			f.log.Error("streaming from the primary was interrupted", "error", next.message, "retry_in", next.wait)
 		}
 		t.told = err.Error()
 		t.pause(ctx, next.wait)
@@ -411,11 +419,12 @@ func (f *Follower) Status() Status {
 	}
 	for _, l := range f.cluster.State().Left {
 		if l.Former {
-			s.Warnings = append(s.Warnings, fmt.Sprintf("slot %s of the cluster that this one was recovered from is still on %s, which keeps WAL for it: once nobody has used it for %s it is dropped, or by %s there",
+			s.Warnings = append(s.Warnings, fmt.Sprintf("replication slot %s, from before this cluster was recovered, still retains WAL on %s; "+
+				"it is dropped after %s without use, or you can drop it there: %s",
 				l.Slot, l.Primary, f.opt.SlotGrace, stream.DropSlotSQL(l.Slot)))
 			continue
 		}
-		s.Warnings = append(s.Warnings, fmt.Sprintf("slot %s is still on %s, which keeps WAL for it: everpage detach drops it, or %s there", l.Slot, l.Primary, stream.DropSlotSQL(l.Slot)))
+		s.Warnings = append(s.Warnings, fmt.Sprintf(`replication slot %s still retains WAL on %s; run "everpage detach", or drop it there: %s`, l.Slot, l.Primary, stream.DropSlotSQL(l.Slot)))
 	}
 	branch := f.target.Branch
 	if f.target.Beginning { // what can be read of main says nothing of what is followed now
@@ -437,7 +446,7 @@ func (f *Follower) Status() Status {
 		s.Received, s.Durable, s.PrimaryEnd = w.spool.Written(), w.spool.Durable(), w.receiver.Status().ServerEnd
 	}
 	if err := f.store.Stats().WriteErr; err != nil {
-		s.Warnings = append(s.Warnings, "the page store can't write: "+err.Error())
+		s.Warnings = append(s.Warnings, "could not write to the page store: "+err.Error())
 	}
 	return s
 }
@@ -445,25 +454,25 @@ func (f *Follower) Status() Status {
 // Behind says which link keeps an LSN from being readable; lsn 0 asks about the consistency point.
 func (f *Follower) Behind(branch uint32, lsn pg.LSN) string {
 	if at, left := f.cluster.State().MainLeft(branch); left {
-		return fmt.Sprintf("the primary left branch %d at %s, and of what lies beyond nothing was received behind %s", branch, at, f.applied(branch))
+		return fmt.Sprintf("the primary left branch %d at %s, and the branch's WAL was received only up to %s", branch, at, f.applied(branch))
 	}
 	s := f.Status()
 	primary, received, readable := s.PrimaryEnd, s.Received, s.Readable
 	switch {
 	case s.State == StateDetached:
-		return fmt.Sprintf("no primary is followed, and the history ends at %s", readable)
+		return fmt.Sprintf("no primary is attached, and the history ends at %s", readable)
 	case s.State == stateImporting:
 		return "the base backup is still being imported"
 	case lsn == 0:
-		return fmt.Sprintf("WAL is ingested up to %s only, the base backup needs more (%s)", readable, s.State)
+		return fmt.Sprintf("WAL has been ingested only up to %s, and the base backup is not yet consistent (%s)", readable, s.State)
 	case received >= lsn:
-		return fmt.Sprintf("it was received, but is ingested up to %s only", readable)
+		return fmt.Sprintf("the WAL was received, but has been ingested only up to %s", readable)
 	case s.State == StateStreaming && primary < lsn:
-		return fmt.Sprintf("the primary itself has written WAL up to %s only", primary)
+		return fmt.Sprintf("the primary itself has written WAL only up to %s", primary)
 	case s.State == StateStreaming:
-		return fmt.Sprintf("the primary has it, but it is received up to %s only", received)
+		return fmt.Sprintf("the primary has written the WAL, but it has been received only up to %s", received)
 	}
-	return fmt.Sprintf("the primary is not streaming (%s), WAL is received up to %s", s.Message, received)
+	return fmt.Sprintf("the primary is not streaming (%s), and WAL has been received up to %s", s.Message, received)
 }
 
 // meter measures bytes a second over a short while.
@@ -509,5 +518,6 @@ func withoutPassword(recovered bool, err error) string {
 	if !recovered || !errors.Is(err, stream.ErrPassword) {
 		return ""
 	}
-	return "; this cluster was recovered from the object store, which keeps no passwords: attach again with one, or give the node PGPASSWORD or a .pgpass file"
+	return "; this cluster was recovered from the object store, which stores no passwords: " +
+		"attach again with a password, or provide it to the node in PGPASSWORD or a .pgpass file"
 }

@@ -26,7 +26,7 @@ import (
 func (f *Follower) begin(ctx context.Context, to command.Attach, server stream.Server, reason string) error {
 	s := f.cluster.State()
 	if !s.AllKnow(fsm.SeveralFormat) {
-		return fmt.Errorf("%w: %s: a new history can begin beside it once all nodes run a release that knows several", ErrState, reason)
+		return StateErrorf("%s: cannot start another history until all nodes run a release that supports multiple histories", reason)
 	}
 	f.mu.Lock()
 	idle := f.idle
@@ -59,7 +59,7 @@ func returns(ctx context.Context, f *Follower, conninfo string, server stream.Se
 		return false, nil
 	}
 	if have := f.applied(b.Number); server.Position < have {
-		f.Warn(fmt.Sprintf("a new history begins: the server is at %s, and branch %d, which it had before, goes up to %s", server.Position, b.Number, have))
+		f.Warn(fmt.Sprintf("starting a new history: the server is at %s, but its previous branch %d extends to %s", server.Position, b.Number, have))
 		return false, nil
 	}
 	st, err := (target{Conninfo: conninfo, Newest: b.Timeline}).of(s, b)
@@ -100,7 +100,8 @@ func (a *automatic) began(now time.Time) {
 func (f *feed) beginAnew(ctx context.Context, hole string, reason error) error {
 	st := f.st
 	if wait := f.automatic.wait(time.Now()); wait > 0 {
-		return fmt.Errorf("%w; a new history began a short while ago, the next one begins in %s: raise max_slot_wal_keep_size on the primary, or give it less to do", reason, wait.Round(time.Second))
+		return fmt.Errorf("%w; a new history was started recently, so the next one starts in %s: "+
+			"increase max_slot_wal_keep_size on the primary, or reduce its write load", reason, wait.Round(time.Second))
 	}
 	server, where, err := identify(ctx, st.Conninfo, f.opt.Node)
 	if err != nil {
@@ -110,13 +111,13 @@ func (f *feed) beginAnew(ctx context.Context, hole string, reason error) error {
 		return nextStep(reason)
 	}
 	if err := f.room(ctx, st.Conninfo); err != nil {
-		return fmt.Errorf("%w; a new history can't begin beside this one: %w", reason, err)
+		return fmt.Errorf("%w; could not start a new history: %w", reason, err)
 	}
 	slots, err := f.slots.all()
 	if err != nil {
 		return err
 	}
-	f.Warn(hole + "; a new history begins with a base backup, and the old one stays")
+	f.Warn(hole + "; starting a new history with a base backup and keeping the old one")
 	// Its own time: this ends the context of whoever follows the old one.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
@@ -150,13 +151,15 @@ func (f *feed) room(ctx context.Context, conninfo string) error {
 		return err
 	}
 	if need += int64(f.opt.SpoolKeep); int64(free) < need {
-		return fmt.Errorf("%s are free in %s, it may need %s: make room, or delete an older history (everpage history list)", pg.PrettySize(free), f.opt.Data, pg.PrettySize(need))
+		return fmt.Errorf("only %s free in %s, but up to %s may be needed; "+
+			`free disk space, or delete an older history (see "everpage history list")`, pg.PrettySize(free), f.opt.Data, pg.PrettySize(need))
 	}
 	if f.opt.Room == nil {
 		return nil
 	}
 	if free, err = f.opt.Room(ctx); err == nil && int64(free) < need {
-		err = fmt.Errorf("--disk-budget leaves %s for it, it may need %s: start the node with a larger --disk-budget, or run everpage attach CONNINFO --new-history, which begins it all the same",
+		err = fmt.Errorf("--disk-budget leaves %s, but up to %s may be needed; "+
+			`start the node with a larger --disk-budget, or run "everpage attach CONNINFO --new-history" to start the history anyway`,
 			pg.PrettySize(free), pg.PrettySize(need))
 	}
 	return err
@@ -166,12 +169,13 @@ func (f *feed) room(ctx context.Context, conninfo string) error {
 func nextStep(err error) error {
 	for _, other := range []error{stream.ErrSystem, stream.ErrMajor, stream.ErrSegment} {
 		if errors.Is(err, other) {
-			return fmt.Errorf("%w\nIf this server is the right one: everpage attach CONNINFO begins a new history with it, and keeps the old one", err)
+			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
 		}
 	}
 	for _, older := range []error{stream.ErrTimeline, stream.ErrBehind, stream.ErrDiverged} {
 		if errors.Is(err, older) {
-			return fmt.Errorf("%w\nIf this server is the right one: everpage attach CONNINFO --new-history begins a new history with it, and keeps the old one", err)
+			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO --new-history\" to start a new history; "+
+				"the old one is kept", err)
 		}
 	}
 	return err

@@ -37,7 +37,7 @@ func (p *pendingImport) close() {
 const backupName = "everpage base backup"
 
 // errTooLate says that a base backup is of no use: it can't become consistent.
-var errTooLate = errors.New("the primary removed WAL that the base backup needs before it was received")
+var errTooLate = errors.New("the primary removed WAL required by the base backup before it was received")
 
 // needsImport tells whether the branch has no complete import.
 func needsImport(store *chunk.Store, branch uint32) bool {
@@ -94,7 +94,7 @@ func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingI
 			if err != nil {
 				return err
 			}
-			f.log.Info("base backup", "start", b.Start, "timeline", b.Timeline, "bytes", b.Total)
+			f.log.Info("starting base backup", "start", b.Start, "timeline", b.Timeline, "bytes", b.Total)
 			return im.Tablespaces(b.Tablespaces)
 		},
 	}, func(file stream.BackupFile) error { return im.File(file) })
@@ -105,7 +105,7 @@ func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingI
 		return nil, err
 	}
 	for _, d := range im.Damaged {
-		f.Warn(d + ": the primary's own page has a wrong checksum; it can't be read until WAL replaces it")
+		f.Warn(d + ": the page has a wrong checksum on the primary; it cannot be read until WAL replaces it")
 	}
 	f.log.Info("base backup imported", "start", result.Start, "end", result.End, "files", result.Files, "bytes", result.Bytes)
 	return &pendingImport{im: im, start: result.Start, end: result.End, checkpoint: result.Label.Checkpoint}, nil
@@ -125,10 +125,10 @@ func (f *Follower) adopt(ctx context.Context, st *target, b stream.BackupStart) 
 		}
 	}
 	if st.SystemIdentifier != b.Server.SystemID {
-		return fmt.Errorf("%w: its system identifier is %d, %d was attached", stream.ErrSystem, b.Server.SystemID, st.SystemIdentifier)
+		return fmt.Errorf("%w: its system identifier is %d, but %d was attached", stream.ErrSystem, b.Server.SystemID, st.SystemIdentifier)
 	}
 	if st.Major != b.Server.Major || st.WALSegmentSize != uint32(b.Server.SegmentSize) {
-		return fmt.Errorf("%w: it is PostgreSQL %d with segments of %d bytes, %d with %d was attached", stream.ErrMajor, b.Server.Major, b.Server.SegmentSize, st.Major, st.WALSegmentSize)
+		return fmt.Errorf("%w: it is PostgreSQL %d with %d-byte WAL segments, but PostgreSQL %d with %d-byte segments was attached", stream.ErrMajor, b.Server.Major, b.Server.SegmentSize, st.Major, st.WALSegmentSize)
 	}
 	// Every import has a branch of its own, so that nobody takes the remains of one for another.
 	// Behind a hole the old one is main until this one can be read.
@@ -175,7 +175,7 @@ func (f *Follower) awaitImport(ctx context.Context, st target) error {
 	if n := f.cluster.State().Node(st.Importer); n != nil {
 		who = "node " + n.Name
 	}
-	f.set(stateWaiting, who+" takes the base backup")
+	f.set(stateWaiting, who+" is taking the base backup")
 	<-ctx.Done() // the state changes when it has
 	return context.Cause(ctx)
 }
@@ -197,7 +197,7 @@ func (f *Follower) dropStale(ctx context.Context) error {
 	}
 	s := f.cluster.State()
 	for _, b := range slices.Backward(stale(s)) { // a branch after those that forked off it
-		f.log.Info("removed history that the cluster no longer has", "branch", b)
+		f.log.Info("removed history that was deleted from the cluster", "branch", b)
 		if err := f.store.DropBranch(b); err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // errIngest marks WAL that can't be ingested, whatever is tried.
-var errIngest = errors.New("WAL can't be ingested")
+var errIngest = errors.New("could not ingest WAL")
 
 // ingest feeds the store from the spool until ctx ends or something fails. A pending import is finished first, as soon as its checkpoint record is there.
 func (f *feed) ingest(ctx context.Context, pending *pendingImport) error {
@@ -28,7 +28,7 @@ func (f *feed) ingest(ctx context.Context, pending *pendingImport) error {
 			return err
 		}
 		// The disk is full or fails, which status tells as long as it lasts. What is stored is still read; the WAL waits in the spool.
-		f.log.Error("the page store can't write", "error", err)
+		f.log.Error("could not write to the page store", "error", err)
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -55,7 +55,7 @@ func (f *feed) ingestFrom(ctx context.Context) error {
 				return err
 			}
 			if errors.Is(err, ingest.ErrRestartImport) {
-				f.log.Warn("the base backup starts again", "reason", err)
+				f.log.Warn("restarting the base backup", "reason", err)
 				p.Close()
 				return errors.Join(err, f.store.DropBranch(f.st.Branch))
 			}
@@ -110,7 +110,7 @@ func (f *feed) flushAndTrim(ctx context.Context) error {
 		durable, _ := f.store.Durable(f.st.Branch)
 		if progress.Resume == seen && durable.Resume < seen {
 			if err := f.store.Flush(); err != nil {
-				f.log.Error("the page store can't write", "error", err) // status tells as long as it lasts
+				f.log.Error("could not write to the page store", "error", err) // status tells as long as it lasts
 				continue
 			}
 			durable, _ = f.store.Durable(f.st.Branch)

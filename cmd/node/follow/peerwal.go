@@ -21,12 +21,12 @@ func (f *feed) walFromPeers(ctx context.Context, from, to pg.LSN) (wal.Source, f
 	for _, address := range others {
 		src, done, err := f.peerWAL(ctx, address, from, to)
 		if err == nil {
-			f.log.Info("archiving WAL that comes from another node", "from", from, "to", to, "of", address)
+			f.log.Info("archiving WAL received from another node", "from", from, "to", to, "of", address)
 			return src, done, nil
 		}
 		errs = append(errs, err)
 	}
-	return nil, nil, fmt.Errorf("no other node gives it: %w", errors.Join(errs...))
+	return nil, nil, fmt.Errorf("could not fetch it from any other node: %w", errors.Join(errs...))
 }
 
 // peerWAL begins to read at one node, which must have all of it.
@@ -40,7 +40,7 @@ func (f *feed) peerWAL(ctx context.Context, address string, from, to pg.LSN) (wa
 	src := &peerSource{r: r, address: address, at: from}
 	err = src.more()
 	if err == nil && src.r.Durable < to {
-		err = fmt.Errorf("node %s has WAL up to %s only", address, src.r.Durable)
+		err = fmt.Errorf("node %s has WAL only up to %s", address, src.r.Durable)
 	}
 	if err != nil {
 		cancel()
@@ -65,7 +65,7 @@ func (p *peerSource) more() error {
 	case !more:
 		return fmt.Errorf("node %s: its WAL ends at %s", p.address, p.at)
 	case p.r.At != p.at:
-		return fmt.Errorf("node %s sends WAL from %s on, %s was asked for", p.address, p.r.At, p.at)
+		return fmt.Errorf("node %s sent WAL starting at %s, but %s was requested", p.address, p.r.At, p.at)
 	}
 	p.buf = p.r.Bytes
 	return nil
@@ -74,7 +74,7 @@ func (p *peerSource) more() error {
 // ReadWAL implements wal.Source.
 func (p *peerSource) ReadWAL(b []byte, at pg.LSN) (int, error) {
 	if at != p.at {
-		return 0, fmt.Errorf("WAL of node %s is read at %s behind %s", p.address, at, p.at)
+		return 0, fmt.Errorf("non-sequential read of WAL from node %s: requested %s, expected %s", p.address, at, p.at)
 	}
 	for len(p.buf) == 0 {
 		if err := p.more(); err != nil {

@@ -136,7 +136,7 @@ func (f *feed) fetchWhile(ctx context.Context) error {
 	// Whoever receives itself from now on needs a slot.
 	if ctx.Err() == nil && f.direct() {
 		if err := f.slots.ensure(ctx, f.st); err != nil {
-			f.Warn("could not create the slot: " + err.Error())
+			f.Warn("could not create the replication slot: " + err.Error())
 		}
 	}
 	return ctx.Err()
@@ -149,7 +149,7 @@ func (f *feed) giveUpSlot(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		f.log.Info("could not drop a slot that is not needed; it is tried again", "slot", f.st.Slot, "error", err)
+		f.log.Info("could not drop an unneeded replication slot; retrying", "slot", f.st.Slot, "error", err)
 		select {
 		case <-ctx.Done():
 			return
@@ -222,7 +222,7 @@ func (f *feed) receive(ctx context.Context) error {
 		}
 		if err != nil {
 			f.set(StateStopped, err.Error())
-			f.log.Error("the primary can't be followed", "error", err, "retry_in", wait)
+			f.log.Error("could not stream from the primary", "error", err, "retry_in", wait)
 		}
 		select {
 		case <-ctx.Done():
@@ -236,7 +236,7 @@ func (f *feed) receive(ctx context.Context) error {
 // WAL, and a node that was recovered under a name of its own has none yet. What the server has removed, if it has, is told when it is asked for: no WAL is passed over.
 func (f *feed) slotGone(ctx context.Context, reason error) (again bool, err error) {
 	promoted := f.receiver.Status().Server.Timeline > f.st.Timeline || f.copied(f.st.Branch, f.applied(f.st.Branch))
-	f.log.Warn("creating the slot again", "slot", f.st.Slot, "error", reason)
+	f.log.Warn("recreating the replication slot", "slot", f.st.Slot, "error", reason)
 	var errs []error
 	if !promoted { // what the primary no longer has, the others have; some of them may be gone
 		for _, address := range peer.Others(f.cluster) {
@@ -249,7 +249,7 @@ func (f *feed) slotGone(ctx context.Context, reason error) (again bool, err erro
 		}
 	}
 	if err := errors.Join(append(errs, f.slots.ensure(ctx, f.st))...); err != nil {
-		f.log.Warn("could not create the slot again", "error", err)
+		f.log.Warn("could not recreate the replication slot", "error", err)
 		return false, errors.Join(reason, err)
 	}
 	return true, reason
@@ -276,7 +276,7 @@ func (f *feed) walGone(ctx context.Context, reason error) error {
 	case !f.cluster.IsLeader():
 		return reason
 	case fillErr != nil || storeErr != nil:
-		return fmt.Errorf("%w; could not ask the other nodes or the object store for it: %w", reason, errors.Join(fillErr, storeErr))
+		return fmt.Errorf("%w; could not check the other nodes or the object store for it: %w", reason, errors.Join(fillErr, storeErr))
 	case f.applied(f.st.Branch) < now:
 		return reason // what is here is ingested first
 	}

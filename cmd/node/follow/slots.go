@@ -73,7 +73,7 @@ func (s slots) dropHold(ctx context.Context, left fsm.LeftSlot, line stream.Serv
 		err = errors.Join(err, DropSlot(ctx, fsm.LeftSlot{Conninfo: left.Conninfo, Slot: slot}, line))
 	}
 	if err != nil {
-		return fmt.Errorf("could not drop the slot that holds WAL for the archive: %w", err)
+		return fmt.Errorf("could not drop the replication slot that retains WAL for the archive: %w", err)
 	}
 	return nil
 }

@@ -92,7 +92,7 @@ func (f *feed) seed() error {
 	}
 	b := f.cluster.State().Branch(f.st.Parent)
 	if b == nil {
-		return fmt.Errorf("branch %d is not there", f.st.Parent)
+		return fmt.Errorf("branch %d does not exist", f.st.Parent)
 	}
 	history, err := HistoryOf(b)
 	if err != nil {
@@ -117,7 +117,7 @@ func (f *feed) seed() error {
 	durable, err := f.spool.Sync()
 	if err == nil && durable != f.st.Fork {
 		// A switch point is where a record ends, so all up to it is whole.
-		err = fmt.Errorf("the WAL before the switch point %s is whole up to %s only", f.st.Fork, durable)
+		err = fmt.Errorf("the WAL before the switch point %s is complete only up to %s", f.st.Fork, durable)
 	}
 	return err
 }
@@ -290,7 +290,7 @@ func (f *feed) archiveTail(ctx context.Context) (archived func() pg.LSN, end fun
 		defer close(done)
 		defer known()
 		if err := whileLeading(ctx, f.cluster, func(ctx context.Context) error { return a.Run(ctx, f.spool) }); err != nil && ctx.Err() == nil {
-			f.Warn("the WAL of an old timeline is not archived: " + err.Error())
+			f.Warn("could not archive the WAL of an old timeline: " + err.Error())
 		}
 	}()
 	archived = func() pg.LSN {

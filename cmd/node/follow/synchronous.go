@@ -2,7 +2,6 @@ package follow
 
 import (
 	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -56,7 +55,8 @@ func refuseWaiting(ctx context.Context, s *cluster.State, conninfo string) error
 		ours = append(ours, n.Name)
 	}
 	if waitsForUs(server.SynchronousNames, ours) {
-		return fmt.Errorf("%w: commits on %s wait for our nodes (synchronous_standby_names = '%s') and would hang: take them out there first, or use --force", ErrState, where, server.SynchronousNames)
+		return StateErrorf("commits on %s wait for Everpage nodes (synchronous_standby_names = '%s') and would hang; "+
+			"remove the nodes from that setting first, or use --force", where, server.SynchronousNames)
 	}
 	return nil
 }

@@ -75,14 +75,15 @@ func (t *tries) again(err error, took time.Duration) next {
 	switch costly := errors.As(err, &backup); {
 	case costly && t.lasting > len(backupWaits):
 		n.wait = never
-		n.message = fmt.Sprintf("%v\nThis was base backup %d in a row that failed, and none is tried any more. Mend the cause, then run everpage attach again with the same CONNINFO", err, t.lasting)
+		n.message = fmt.Sprintf("%v\nThe base backup has failed %d times in a row and will not be retried. "+
+			`Correct the problem, then run "everpage attach" again with the same CONNINFO`, err, t.lasting)
 		return n
 	case costly:
 		n.wait = max(took, backupWaits[t.lasting-1]) // the primary gets a rest, however large it is
 	default:
 		n.wait = min(t.wait<<min(t.lasting, 10), slowWait)
 	}
-	n.message = fmt.Sprintf("%v\nIt is tried again in %s. Once the cause is mended, everpage attach with the same CONNINFO tries at once", err, n.wait.Round(100*time.Millisecond))
+	n.message = fmt.Sprintf("%v\nRetrying in %s. To retry immediately after correcting the problem, run \"everpage attach\" with the same CONNINFO", err, n.wait.Round(100*time.Millisecond))
 	return n
 }
 
@@ -94,7 +95,8 @@ func (t *tries) afterRestart(err error) next {
 	}
 	wait := restartWait(n)
 	return next{state: StateStopped, wait: wait, message: fmt.Sprintf(
-		"%v; that happened %d times in a row, the next base backup begins in %s: create no databases by file copy (STRATEGY = FILE_COPY; always before PostgreSQL 15) until it is complete", err, n, wait)}
+		"%v; this happened %d times in a row, and the next base backup starts in %s: "+
+			"do not create databases by file copy (STRATEGY = FILE_COPY; always before PostgreSQL 15) until it is complete", err, n, wait)}
 }
 
 // afterTooLate gives up a base backup that can't become consistent, and spaces out the next ones.
@@ -106,7 +108,8 @@ func (t *tries) afterTooLate(err error) next {
 		err = errors.Join(err, t.store.DropBranch(branch))
 	}
 	wait := restartWait(manyRestarts + int(t.restarts.Add(1)) - 1)
-	return next{state: StateStopped, wait: wait, message: fmt.Sprintf("%v; the next base backup begins in %s: raise max_slot_wal_keep_size on the primary, or give it less to do meanwhile", err, wait)}
+	return next{state: StateStopped, wait: wait, message: fmt.Sprintf("%v; the next base backup starts in %s: "+
+		"increase max_slot_wal_keep_size on the primary, or reduce its write load during the backup", err, wait)}
 }
 
 // manyRestarts is from how many base backups on that were in vain the next ones are taken at longer and longer intervals.

@@ -67,9 +67,11 @@ func (u *unredone) told(first UnredoneType) {
 // String says what it means, and what to do.
 func (t *UnredoneType) String() string {
 	if t.Custom {
-		return fmt.Sprintf("records of type %s belong to an extension, the first is at %s. Pages that they changed can't be read until another record replaces them; all else goes on", t.Name, t.First)
+		return fmt.Sprintf("records of type %s belong to an extension; the first is at %s. "+
+			"Pages that they changed cannot be read until another record replaces them; other pages are not affected", t.Name, t.First)
 	}
-	return fmt.Sprintf("records of type %s can't be redone, the first is at %s: %s. What they changed can't be read until a newer release of Everpage repairs it; all else goes on", t.Name, t.First, t.Reason)
+	return fmt.Sprintf("records of type %s cannot be redone; the first is at %s: %s. "+
+		"Data that they changed cannot be read until a newer release of Everpage repairs it; other data is not affected", t.Name, t.First, t.Reason)
 }
 
 // Unredone lists the types of record that could not be redone since the node was started.
@@ -87,7 +89,7 @@ func (u *unredone) list() (list []UnredoneType) {
 // unredoneWarnings tell what can't be read of main because of such records, those of before the start included.
 func (u *unredone) warnings(p *chunk.Progress) (list []string) {
 	if p.Unproven != 0 {
-		list = append(list, fmt.Sprintf("nothing can be read from %s on: %s", p.Unproven, p.UnprovenReason))
+		list = append(list, fmt.Sprintf("history cannot be read from %s on: %s", p.Unproven, p.UnprovenReason))
 	}
 	for _, t := range u.list() {
 		list = append(list, t.String())
@@ -96,14 +98,15 @@ func (u *unredone) warnings(p *chunk.Progress) (list []string) {
 	if first == nil {
 		return list
 	}
-	text := fmt.Sprintf("what records changed beside pages is not known from %s on, so that nothing can be restored there: %s", first.Metadata, first.Reason)
+	text := fmt.Sprintf("changes to data other than pages are unknown from %s on, so history cannot be restored from there on: %s", first.Metadata, first.Reason)
 	if first.Metadata == 0 {
-		text = fmt.Sprintf("the sizes of some relations are not known from %s on: %s", first.Start, first.Reason)
+		text = fmt.Sprintf("the sizes of some relations are unknown from %s on: %s", first.Start, first.Reason)
 	}
 	if _, held := p.RereadFrom(); held {
-		return append(list, text+". A newer release of Everpage repairs it; WAL and history from there on are kept for it")
+		return append(list, text+". A newer release of Everpage can repair this; WAL and history from that LSN on are retained until then")
 	}
-	return append(list, text+". It is too long ago to be repaired: everpage attach CONNINFO --new-history begins anew with a base backup, and keeps what there is")
+	return append(list, text+". The record is too old to be repaired: "+
+		`run "everpage attach CONNINFO --new-history" to start a new history with a base backup; the current history is kept`)
 }
 
 // sample reads a few pages of each new type of record, beside ingestion: that redo fails on them shows only when they are made.
@@ -126,7 +129,7 @@ func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
 	s := f.cluster.State()
 	main := s.Branch(0)
 	if main == nil {
-		return fmt.Errorf("%w: there is no history", ErrState)
+		return StateErrorf("the cluster has no history")
 	}
 	st, err := f.view().of(s, main)
 	if err != nil {
@@ -134,13 +137,13 @@ func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
 	}
 	st.Fork = from
 	if err := (&feed{Follower: f, st: st}).fetchSegments(ctx); err != nil {
-		return fmt.Errorf("WAL from %s on can't be read again: %w", from, err)
+		return fmt.Errorf("could not replay WAL from %s on: %w", from, err)
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{Parent: main.Number, Fork: from, Timeline: main.Timeline, History: main.History})
 	if err != nil {
 		return err
 	}
-	f.log.Info("reading WAL again: this release can redo records that were left out", "from", from, "branch", number)
+	f.log.Info("replaying WAL: this release can redo records that were skipped", "from", from, "branch", number)
 	return f.Refresh(f.cluster.State())
 }
 
@@ -157,7 +160,7 @@ func (f *feed) fetchSegments(ctx context.Context) error {
 	}
 	have = slices.DeleteFunc(have, func(g wal.Segment) bool { return g.Timeline != st.Timeline || g.Partial })
 	if len(have) == 0 {
-		return errors.New("the spool is empty")
+		return errors.New("the WAL spool is empty")
 	}
 	from := size.Number(st.Fork)
 	end := slices.MinFunc(have, func(a, b wal.Segment) int { return int(int64(a.Number) - int64(b.Number)) }).Number
@@ -202,7 +205,7 @@ func (f *feed) oldWAL(ctx context.Context, from, to pg.LSN) (wal.Source, func(),
 			src := archive.NewSource(ctx, f.opt.Objects, inv, f.st.History, f.opt.Pack)
 			return src, src.Close, nil
 		}
-		errs = append(errs, err, errors.New("the object store does not have all of it"))
+		errs = append(errs, err, errors.New("the copy in the object store is incomplete"))
 	}
 	for _, address := range peer.Others(f.cluster) {
 		src, done, err := f.peerWAL(ctx, address, from, to)

@@ -14,10 +14,10 @@ import (
 )
 
 // ErrNoWAL says that nobody has written such WAL yet.
-var ErrNoWAL = errors.New("there is no such WAL yet")
+var ErrNoWAL = errors.New("the requested WAL does not exist yet")
 
 // ErrNotHeard says the same as far as a node knows that does not hear from the primary now: another one may have more.
-var ErrNotHeard = errors.New("this node has heard of no such WAL, and does not hear from the primary now")
+var ErrNotHeard = errors.New("the requested WAL is unknown to this node, which is not streaming from the primary")
 
 // ErrNotHere says that a timeline has begun, and that this node has not reached it yet.
 var ErrNotHere = errors.New("this node is still switching to that timeline")
@@ -119,7 +119,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	if b == nil {
 		if asked := s.Branch(branch); asked != nil {
 			if h, err := HistoryOf(asked); err == nil && h.Member(g.Timeline) {
-				return fmt.Errorf("segment %s is from before the cluster's base backup", name)
+				return fmt.Errorf("segment %s predates the cluster's base backup", name)
 			}
 		}
 		return f.notYet("timeline %d", g.Timeline)
@@ -127,7 +127,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	c := segmentCopy{start: size.Start(g.Number), end: size.Start(g.Number + 1), size: size, send: send}
 	if from != 0 {
 		if from < c.start || from >= c.end {
-			return fmt.Errorf("%s does not lie in segment %s", from, name)
+			return fmt.Errorf("%s is not in segment %s", from, name)
 		}
 		c.start, c.part = from, true
 	}
@@ -170,7 +170,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	case !here && c.start >= b.Fork && !wasLeft:
 		return fmt.Errorf("%w: it does not have branch %d", ErrNotHere, b.Number)
 	case wasLeft && !here && c.start >= left:
-		return fmt.Errorf("%w: timeline %d was left at %s", ErrNotHeard, g.Timeline, left)
+		return fmt.Errorf("%w: timeline %d ended at %s", ErrNotHeard, g.Timeline, left)
 	}
 	return fmt.Errorf("segment %s has been removed from the node, and the object store does not have it", name)
 }
@@ -193,7 +193,7 @@ func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.
 		}
 	}
 	if f.opt.Objects == nil {
-		return &wal.EndError{LSN: c.start, Reason: "there is no object store"}
+		return &wal.EndError{LSN: c.start, Reason: "no object store is configured"}
 	}
 	inv, err := archive.List(ctx, f.opt.Objects, archive.ID{SystemID: system.SystemIdentifier, SegmentSize: c.size, Place: system.Place})
 	if err != nil {

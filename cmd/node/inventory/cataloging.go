@@ -54,7 +54,7 @@ func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, log *sl
 				branches[branch] = x
 			}
 			if err := x.look(ctx, s, speaks, &batch); err != nil && ctx.Err() == nil {
-				log.Warn("could not compare the list of chunks with the page store; it is tried again", "branch", branch, "error", err)
+				log.Warn("could not compare the chunk catalog with the page store; retrying", "branch", branch, "error", err)
 			}
 		}
 		wait = max(catalogEvery, catalogShare*time.Since(began))

@@ -62,7 +62,7 @@ func read(path string) (*pki.Secrets, error) {
 	}
 	s, err := pki.DecodeSecrets(b)
 	if err != nil {
-		return nil, fmt.Errorf("%s is damaged: %w; remove the file, and start the node with --token-file to get the cluster's secrets again", path, err)
+		return nil, fmt.Errorf("%s is corrupt: %w; remove the file, and start the node with --token-file to fetch the cluster's secrets again", path, err)
 	}
 	return s, nil
 }
@@ -233,7 +233,7 @@ func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers) error {
 					last, times = err.Error(), 1
 				}
 				if times == 2 { // the first time others may just not have them either
-					k.log.Warn("this node does not have the cluster's newest certificates yet; it tries again", "reason", err)
+					k.log.Warn("could not fetch the cluster's latest certificates; retrying", "reason", err)
 				}
 			}
 		}
@@ -243,7 +243,7 @@ func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers) error {
 			k.mu.Unlock()
 			if due <= 0 {
 				if err := k.use(secrets); err != nil {
-					k.log.Error("this node could not renew its certificate; it tries again", "error", err)
+					k.log.Error("could not renew this node's certificate; retrying", "error", err)
 					due = time.Minute
 				} else {
 					continue
@@ -276,10 +276,10 @@ func (k *Keys) catchUp(ctx context.Context, s *cluster.State, self string, peers
 			continue
 		}
 		if d, err := got.Digest(); err != nil || d != s.Security.Digest {
-			errs = append(errs, fmt.Errorf("node %s has other secrets than the cluster agreed on", n.Name))
+			errs = append(errs, fmt.Errorf("the secrets of node %s do not match those recorded by the cluster", n.Name))
 			continue
 		}
-		k.log.Info("this node has the cluster's newest certificates", "version", got.Version, "from", n.Name)
+		k.log.Info("installed the cluster's latest certificates", "version", got.Version, "from", n.Name)
 		return k.Take(got)
 	}
 	return errors.Join(errs...)
@@ -299,7 +299,7 @@ func (k *Keys) Unseal(text string) (string, error) {
 		return s.OpenText(text)
 	}
 	if pki.IsSealed(text) {
-		return "", errors.New("this needs the cluster's secrets, which this node does not have: start it with --token-file")
+		return "", errors.New("this operation requires the cluster's secrets, which this node does not have; start it with --token-file")
 	}
 	return text, nil
 }

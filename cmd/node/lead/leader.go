@@ -92,7 +92,7 @@ func Run(ctx context.Context, opt Options) error {
 				l = &leader{opt: opt, cluster: c, log: opt.Log, since: time.Now(), aged: time.Now(), leases: map[uint64]leaseSeen{}, told: map[string]bool{}, active: map[string]time.Time{}, planned: map[uint32]plannedHorizon{}}
 			}
 			if err := l.duties(ctx); err != nil && ctx.Err() == nil {
-				l.log.Warn("a task of the leader failed; it is tried again", "error", err)
+				l.log.Warn("a leader task failed; retrying", "error", err)
 			}
 		}
 		select {
@@ -130,7 +130,7 @@ func (l *leader) propose(ctx context.Context, c command.Command) error {
 	_, err := l.cluster.Propose(ctx, c)
 	var refused *cluster.RejectedError
 	if errors.As(err, &refused) {
-		l.log.Debug("a command no longer fits", "command", command.Name(c), "reason", err)
+		l.log.Debug("a command was rejected because the state has changed", "command", command.Name(c), "reason", err)
 		return nil
 	}
 	return err
@@ -146,7 +146,7 @@ func (l *leader) importer(ctx context.Context, s *cluster.State) error {
 	if f.Importer != "" && l.downFor(f.Importer) < importerGone {
 		return nil
 	}
-	l.log.Warn("the node that took the base backup is gone; this node takes a new one", "was", f.Importer)
+	l.log.Warn("the node that was taking the base backup is unreachable; this node takes a new one", "was", f.Importer)
 	return l.propose(ctx, &command.TakeImport{From: f.Importer, Importer: l.cluster.ID()})
 }
 
@@ -172,7 +172,7 @@ func (l *leader) raiseFormat(ctx context.Context, s *cluster.State) error {
 		l.alike = time.Time{}
 	case l.alike.IsZero():
 		l.alike = time.Now()
-		l.log.Info("all nodes know a newer format; the cluster takes it in a day, and no node can go back then", "format", fsm.Format)
+		l.log.Info("all nodes support a newer format; the cluster upgrades to it in 24 hours, after which no node can be downgraded", "format", fsm.Format)
 	case time.Since(l.alike) >= trialHours*l.opt.DroppedHour:
 		return l.propose(ctx, &command.RaiseFormat{Format: fsm.Format})
 	}
@@ -232,14 +232,14 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 		if left.Former && errors.Is(err, stream.ErrSlotActive) {
 			// Its node is there, though nobody writes to the store with it any more. It may lose its connection for a moment: that is not to be the end of its slot.
 			l.active[left.Slot] = time.Now()
-			l.log.Warn("a node of the old cluster, from which this one was recovered, still follows the primary: stop it", "slot", left.Slot)
+			l.log.Warn("a node from before this cluster was recovered is still streaming from the primary; stop that node", "slot", left.Slot)
 			continue
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("slot %s of a node that is not of the cluster any more: %w", left.Slot, err))
+			errs = append(errs, fmt.Errorf("replication slot %s of a removed node: %w", left.Slot, err))
 			continue
 		}
-		l.log.Info("dropped the slot of a node that has left the cluster", "slot", left.Slot)
+		l.log.Info("dropped the replication slot of a removed node", "slot", left.Slot)
 		errs = append(errs, l.propose(ctx, &command.ForgetSlot{Slot: left.Slot}))
 	}
 	for _, x := range s.Nodes {
@@ -257,17 +257,18 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 		case gone < l.opt.SlotGrace:
 			if !l.told[early] {
 				l.told[early] = true
-				l.log.Warn(fmt.Sprintf("node %s is gone for %s: the primary keeps WAL for its slot %s, which is dropped after %s", x.Name, gone.Round(time.Second), slot,
+				l.log.Warn(fmt.Sprintf("node %s has been unreachable for %s: the primary retains WAL for its slot %s, which is dropped after %s", x.Name, gone.Round(time.Second), slot,
 					l.opt.SlotGrace))
 			}
 			continue
 		case l.told[slot]:
 			continue
 		}
-		l.opt.Follower.Warn(fmt.Sprintf("node %s is gone for %s: its slot %s was dropped, so that the primary does not keep WAL for it; when it returns it gets the WAL from other nodes",
+		l.opt.Follower.Warn(fmt.Sprintf("node %s has been unreachable for %s: its slot %s was dropped so that the primary does not retain WAL for it; "+
+			"when the node returns, it fetches the WAL from other nodes",
 			x.Name, gone.Round(time.Second), slot))
 		if err := follow.DropSlot(ctx, fsm.LeftSlot{Slot: slot, Conninfo: s.Follow.Conninfo}, line); err != nil {
-			errs = append(errs, fmt.Errorf("slot %s of node %s, which is gone: %w", slot, x.Name, err))
+			errs = append(errs, fmt.Errorf("replication slot %s of unreachable node %s: %w", slot, x.Name, err))
 			continue
 		}
 		l.told[slot] = true
@@ -286,7 +287,8 @@ func (l *leader) unused(slot string) bool {
 	}
 	if told := slot + " former"; !l.told[told] {
 		l.told[told] = true
-		l.log.Warn("the primary keeps WAL for a slot of the old cluster, from which this one was recovered; the slot is dropped after --slot-grace without use", "slot", slot, "after", l.opt.SlotGrace)
+		l.log.Warn("the primary retains WAL for a slot from before this cluster was recovered; "+
+			"the slot is dropped after --slot-grace without use", "slot", slot, "after", l.opt.SlotGrace)
 	}
 	return false
 }

@@ -46,9 +46,9 @@ func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) erro
 	l.stuck = stuck{} // whoever is asked now is asked again after as long
 	to, err := l.reaches(ctx, s)
 	if err != nil {
-		return fmt.Errorf("neither this node nor another one that could lead reaches the object store; WAL from %s on is not archived: %w", st.End, err)
+		return fmt.Errorf("no node that can become the leader can reach the object store; WAL from %s on is not archived: %w", st.End, err)
 	}
-	l.log.Warn("this node can't reach the object store: another one that can becomes the leader, and archives", "archived_up_to", st.End, "error", st.Err, "to", to)
+	l.log.Warn("this node cannot reach the object store; transferring leadership to a node that can archive WAL", "archived_up_to", st.End, "error", st.Err, "to", to)
 	return l.cluster.TransferLeadership(ctx, to)
 }
 
@@ -63,7 +63,7 @@ func (l *leader) reaches(ctx context.Context, s *cluster.State) (id string, err 
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var most pg.LSN
-	err = errors.New("there is none")
+	err = errors.New("no other node is available")
 	for _, x := range servers {
 		node := s.Node(x.ID)
 		if alive, _ := l.cluster.Alive(x.ID); !x.Voter || !alive || node == nil || x.ID == l.cluster.ID() {

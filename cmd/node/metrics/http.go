@@ -68,9 +68,9 @@ func handler(opt Options) http.Handler {
 func unready(f follow.Status, cluster error) string {
 	switch {
 	case cluster != nil:
-		return "can't follow the cluster: " + cluster.Error()
+		return "could not apply the cluster's Raft log: " + cluster.Error()
 	case f.Consistent == 0 && f.State != follow.StateDetached:
-		return "no LSN can be read yet: " + f.State
+		return "no LSN is readable yet: " + f.State
 	}
 	return ""
 }

@@ -21,7 +21,7 @@ const readSeconds = "everpage_page_read_seconds"
 func NewReads() *Reads {
 	v := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    readSeconds,
-		Help:    "Time that a node took for a page that it keeps, by where its versions were: memory, disk, replica (another node), object_store.",
+		Help:    "Time to read a page of one of this node's shards, by source: memory, disk, replica (another node) or object_store.",
 		Buckets: prometheus.ExponentialBuckets(1e-6, 4, 13), // 1 µs to 17 s
 	}, []string{"source"})
 	return &Reads{v, v.WithLabelValues("memory"), v.WithLabelValues("disk"), v.WithLabelValues("replica"), v.WithLabelValues("object_store")}

@@ -115,9 +115,9 @@ func (b *Backend) Admit(ctx context.Context, start Start) error {
 	}
 	switch {
 	case err != nil:
-		b.opt.Log.Warn("the object store is unavailable and could not be tested; nothing is backed up until it answers", "store", b.guard.String(), "error", err)
+		b.opt.Log.Warn("the object store is unavailable and could not be tested; nothing is backed up until it responds", "store", b.guard.String(), "error", err)
 	case len(lacks) > 0 && !inUse:
-		return fmt.Errorf("--store is refused: %w", backup.Unfit(b.guard, lacks))
+		return fmt.Errorf("cannot use --store: %w", backup.Unfit(b.guard, lacks))
 	}
 	b.record(lacks)
 	return nil

@@ -247,7 +247,7 @@ func (o *Objects) collect(ctx context.Context) error {
 		}
 		removed, err := o.Collector().Collect(ctx, false)
 		if err != nil && !errors.Is(err, backup.ErrNotLeader) && ctx.Err() == nil {
-			o.opt.Log.Warn("garbage could not be removed from the object store; it is tried again", "error", err)
+			o.opt.Log.Warn("could not remove garbage from the object store; retrying", "error", err)
 		}
 		if len(removed) > 0 {
 			o.opt.Log.Info("removed garbage from the object store", "objects", len(removed))

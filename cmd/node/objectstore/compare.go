@@ -64,7 +64,7 @@ func (o *Objects) comparePage(ctx context.Context, key pg.PageKey, at pg.LSN, re
 		if ctx.Err() != nil {
 			return err
 		}
-		report(fmt.Sprintf("page %s at %s: here: %v", key, at, err))
+		report(fmt.Sprintf("page %s at %s: on this node: %v", key, at, err))
 		return nil
 	}
 	read := o.Source.VersionsFromBase
@@ -87,7 +87,7 @@ func (o *Objects) comparePage(ctx context.Context, key pg.PageKey, at pg.LSN, re
 		return err
 	}
 	if !same {
-		text := fmt.Sprintf("page %s at %s: %d versions here and %d in the object store differ", key, at, len(here), len(there))
+		text := fmt.Sprintf("page %s at %s: the %d versions on this node differ from the %d in the object store", key, at, len(here), len(there))
 		if unlike != nil {
 			text += ": " + unlike.Error()
 		}

@@ -131,7 +131,7 @@ func (a *Registry) isAway(id string, now time.Time) bool {
 	defer cancel()
 	_, err := a.peers.ProbeStore(ctx, a.cluster.PageAddress(id))
 	if err != nil {
-		a.log.Warn("another node can't upload its layers; this node uploads the shards that both have", "of", id, "error", err)
+		a.log.Warn("another node cannot upload its layers; this node uploads the shards that they share", "of", id, "error", err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

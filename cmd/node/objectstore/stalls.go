@@ -27,9 +27,9 @@ var Stages = []Stage{StageWAL, StageSlot, StagePages}
 func (s Stage) What() string {
 	switch s {
 	case StageWAL:
-		return "WAL is not being archived, so the primary keeps it and its disk fills"
+		return "WAL is not being archived, so the primary retains it and its disk fills"
 	case StageSlot:
-		return "the slot that holds WAL for the archive is not advancing, so the primary's disk fills"
+		return "the slot that retains WAL for the archive is not advancing, so the primary's disk fills"
 	}
 	return "pages are not being uploaded to the object store"
 }
@@ -49,7 +49,7 @@ const (
 	silentLimit = 2 * time.Minute
 )
 
-var errNoAnswer = errors.New("a request to the object store hangs")
+var errNoAnswer = errors.New("a request to the object store is not completing")
 
 // observation is the state of a stage at one moment.
 type observation struct {

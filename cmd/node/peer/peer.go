@@ -63,7 +63,7 @@ func (p *Peers) conn(address string) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, errors.New("the node stops")
+		return nil, errors.New("the node is shutting down")
 	}
 	c := p.conns[address]
 	if c == nil {

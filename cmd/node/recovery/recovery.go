@@ -62,13 +62,13 @@ type Recovery struct {
 // to recover, since the data directory is whole.
 func (n *Recovery) Root(ctx context.Context) (*backup.Root, error) {
 	if _, err := os.Stat(n.ClusterDir); err == nil && !Half(n.Data) {
-		n.Log.Info("nothing to recover: the data directory exists", "data", n.Data)
+		n.Log.Info("skipping recovery: the data directory already exists", "data", n.Data)
 		return nil, nil
 	}
 	// Whoever gave a wrong address or keys is to learn it soon; a store that is away for a moment is waited for.
 	root, err := backup.ReadRoot(ctx, n.patient(recoverPatience))
 	if err != nil {
-		return nil, fmt.Errorf("nothing is recovered: %w", err)
+		return nil, fmt.Errorf("could not recover the cluster: %w", err)
 	}
 	// What is made from here on must not be taken for whole after a power loss.
 	return root, errors.Join(os.WriteFile(filepath.Join(n.Data, recoveringFile), nil, 0o600), disk.Sync(n.Data))
@@ -80,7 +80,7 @@ const recoverPatience = time.Minute
 // patient is the store for what a recovery can't do without.
 func (n *Recovery) patient(bound time.Duration) store.Store {
 	return &store.Retrying{Store: n.Objects, For: bound, Told: func(err error, wait time.Duration) {
-		n.Log.Warn("recovery waits for the object store", "error", err, "retry_in", wait)
+		n.Log.Warn("recovery is waiting for the object store", "error", err, "retry_in", wait)
 	}}
 }
 
@@ -266,7 +266,7 @@ func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main u
 		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
 			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro()})
 		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
-			n.Log.Warn("a lease is not recovered", "holder", l.Holder, "lsn", l.LSN, "reason", err)
+			n.Log.Warn("could not recover a lease", "holder", l.Holder, "lsn", l.LSN, "reason", err)
 		} else if err != nil {
 			return err
 		}
@@ -312,7 +312,7 @@ func (n *Recovery) recoverFiles(ctx context.Context, root *backup.Root) error {
 	for _, v := range versions {
 		var refused *cluster.RejectedError
 		if _, err := n.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); errors.As(err, &refused) { // of a branch that is not there any more
-			n.Log.Warn("a version of the configuration files is not recovered", "branch", v.Branch, "lsn", v.LSN, "reason", err)
+			n.Log.Warn("could not recover a version of the configuration files", "branch", v.Branch, "lsn", v.LSN, "reason", err)
 		} else if err != nil {
 			return err
 		}
@@ -343,7 +343,7 @@ func (n *Recovery) recoverSpool(ctx context.Context, root *backup.Root, branch u
 	}
 	end = inv.End(history, from)
 	if end < resume {
-		return 0, fmt.Errorf("the archived WAL ends at %s, before the pages' end at %s: WAL is missing", end, resume)
+		return 0, fmt.Errorf("WAL is missing: the archived WAL ends at %s, before the end of the page backup at %s", end, resume)
 	}
 	spool, err := wal.OpenSpool(wal.SpoolOptions{
 		Dir: follow.SpoolDir(n.Spool, id.Place), SegmentSize: id.SegmentSize, Major: of.Major, SystemID: id.SystemID, History: history,
@@ -374,7 +374,7 @@ func (n *Recovery) recoverSpool(ctx context.Context, root *backup.Root, branch u
 		return resume, nil // nothing came behind
 	}
 	if durable < resume {
-		return 0, fmt.Errorf("the archived WAL is complete up to %s only, but the pages need it up to %s", durable, resume)
+		return 0, fmt.Errorf("the archived WAL is complete only up to %s, but the page backup requires it up to %s", durable, resume)
 	}
 	return durable, nil
 }

@@ -50,12 +50,12 @@ func (n *Replicas) repairShards(ctx context.Context, s *cluster.State, branches 
 				errs = append(errs, err)
 				continue
 			}
-			n.log.Info("removed a corrupt shard; it is fetched again from another node or the object store", "branch", branch, "first_shard", span.First, "last_shard", span.Last)
+			n.log.Info("removed a corrupt shard; fetching it again from another node or the object store", "branch", branch, "first_shard", span.First, "last_shard", span.Last)
 		}
 	}
 	if err := errors.Join(errs...); err != nil && ctx.Err() == nil && time.Since(n.said) >= saidEvery {
 		n.said = time.Now()
-		n.log.Error("could not repair a corrupt shard; it is tried again", "error", err)
+		n.log.Error("could not repair a corrupt shard; retrying", "error", err)
 	}
 }
 
@@ -90,7 +90,7 @@ func (n *Replicas) recoverableUpTo(ctx context.Context, s *cluster.State, branch
 			}
 		}
 		if at == 0 || at < from {
-			return nil, fmt.Errorf("shard %d of branch %d has corrupt versions, and no other place has all of it", shard, branch)
+			return nil, fmt.Errorf("shard %d of branch %d has corrupt versions, and no complete copy of it exists elsewhere", shard, branch)
 		}
 		upTo = append(upTo, at)
 	}

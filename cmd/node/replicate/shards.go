@@ -74,7 +74,7 @@ func (n *Replicas) Run(ctx context.Context) error {
 	for {
 		s, changed := n.cluster.Watch()
 		if err := n.matchShards(ctx, s, unwanted); err != nil && ctx.Err() == nil {
-			n.log.Warn("this node does not have all of its shards yet; it is tried again", "error", err)
+			n.log.Warn("could not fetch all of this node's shards; retrying", "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -260,7 +260,7 @@ func (n *Replicas) ownAnew(branch uint32, p placement.Place) (pg.LSN, error) {
 }
 
 // errCollected says that a replica has a shard from a later LSN on only than this node has what WAL brought.
-var errCollected = errors.New("what lies between was collected")
+var errCollected = errors.New("the intervening versions were garbage-collected")
 
 // errFromStore says that nobody but the backup has a shard, which is brought from there by itself.
 var errFromStore = errors.New("the shard comes from the backup")
@@ -291,7 +291,7 @@ func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, f
 		return errFromStore
 	}
 	if len(errs) == 0 {
-		return errors.New("no other node has all of it")
+		return errors.New("no other node has a complete replica")
 	}
 	return errors.Join(errs...)
 }

@@ -77,7 +77,7 @@ func (r *Retention) Run(ctx context.Context) error {
 	g.Go(func() error {
 		return r.eachHorizon(ctx, func(s *cluster.State, branch uint32) {
 			if err := r.take(s, branch); err != nil {
-				r.opt.Log.Warn("could not move the horizon; it is tried again", "branch", branch, "error", err)
+				r.opt.Log.Warn("could not advance the horizon; retrying", "branch", branch, "error", err)
 			}
 		})
 	})
@@ -87,7 +87,7 @@ func (r *Retention) Run(ctx context.Context) error {
 				return
 			}
 			if _, err := r.pass(ctx, branch, r.opt.Rate); err != nil && ctx.Err() == nil {
-				r.opt.Log.Warn("could not remove versions below the horizon; it is tried again", "branch", branch, "error", err, "retry_in", collectRetry)
+				r.opt.Log.Warn("could not remove versions below the horizon; retrying", "branch", branch, "error", err, "retry_in", collectRetry)
 			}
 		})
 	})
@@ -193,7 +193,7 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 	default:
 		r.last.Passes++
 		r.done[branch] = p
-		r.opt.Log.Debug("versions below the horizon are collected", "branch", branch, "horizon", p.Horizon, "bytes", got.Bytes, "gone", got.GoneBytes, "in", time.Since(began))
+		r.opt.Log.Debug("garbage-collected versions below the horizon", "branch", branch, "horizon", p.Horizon, "bytes", got.Bytes, "gone", got.GoneBytes, "in", time.Since(began))
 	}
 	return got, err
 }

@@ -32,7 +32,7 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 		}
 		t := Target{Branch: b.Number}
 		if !s.SameHistory(b.Number, s.Main) { // its times and LSNs say nothing of that which is followed
-			t.HeldBy = "the history is no longer followed: only everpage history drop deletes it"
+			t.HeldBy = `the history is no longer attached: only "everpage history drop" deletes it`
 			out = append(out, t)
 			continue
 		}
@@ -111,30 +111,30 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 				who = "the lease of " + l.Holder
 			}
 		}
-		lower(pin, who+", which needs "+pin.String())
+		lower(pin, who+", which requires "+pin.String())
 	}
 	if p, ok := r.store.Progress(b.Number); ok && b.Number == s.Main {
 		if from, held := p.RereadFrom(); held {
-			lower(from, "a record at "+from.String()+" that can't be redone: a newer release repairs it (everpage repair)")
+			lower(from, "a record at "+from.String()+" that cannot be redone: a newer release can repair it (everpage repair)")
 		}
 	}
 	if fork := s.OldestFork(b.Number); fork != 0 {
-		lower(fork, "a branch that forked off at "+fork.String())
+		lower(fork, "a branch that forked at "+fork.String())
 	}
 	for _, x := range s.Nodes {
 		durable, answered := stored[x.ID]
 		if !answered {
 			if gone(x.ID) < r.opt.DeadAfter {
-				lower(0, "node "+x.Name+", which does not answer")
+				lower(0, "node "+x.Name+", which does not respond")
 			}
 			continue
 		}
 		if at, there := durable[b.Number]; there {
-			lower(at, fmt.Sprintf("node %s, which has made versions durable up to %s", x.Name, at))
+			lower(at, fmt.Sprintf("node %s, which has flushed versions only up to %s", x.Name, at))
 		}
 	}
 	if at, there := s.BackedUp(b.Number); there || r.opt.Objects {
-		lower(at, "the backup, which goes up to "+at.String())
+		lower(at, "the backup, which extends only to "+at.String())
 	}
 }
 

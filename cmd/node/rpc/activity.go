@@ -27,7 +27,8 @@ var errPast = errors.New("older than what was asked for")
 func (a *admin) Activity(ctx context.Context, r *pb.ActivityRequest) (*pb.ActivityResponse, error) {
 	from, to := activity.NumberOf(pg.Timestamp(r.FromUs)), activity.NumberOf(pg.Timestamp(r.ToUs))
 	if from > to || to-from > maxActivityMinutes || r.Steps == 0 || r.Steps > maxActivitySteps || r.Relations > maxActivityRelations {
-		return nil, status.Errorf(codes.InvalidArgument, "want a time that ends after it begins, at most 100 years, 1 to %d steps and at most %d relations", maxActivitySteps, maxActivityRelations)
+		return nil, status.Errorf(codes.InvalidArgument, "invalid request: the period must end after it starts and span at most 100 years, "+
+			"with 1 to %d steps and at most %d relations", maxActivitySteps, maxActivityRelations)
 	}
 	branch := a.n.pages.branch(r.Branch)
 	progress, ok := a.n.store.Progress(branch)

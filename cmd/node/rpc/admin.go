@@ -83,7 +83,7 @@ func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachRe
 // DropHistory marks history as deleted, or takes that back.
 func (a *admin) DropHistory(ctx context.Context, r *pb.DropHistoryRequest) (*pb.DropHistoryResponse, error) {
 	if !a.n.cluster.State().AllKnow(fsm.SeveralFormat) {
-		return nil, status.Error(codes.FailedPrecondition, "history can be deleted once all nodes run a release that knows how")
+		return nil, status.Error(codes.FailedPrecondition, "cannot delete history until all nodes run a release that supports it")
 	}
 	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo})
 	return &pb.DropHistoryResponse{}, adminError(err)
@@ -153,7 +153,7 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		info.Damaged = damagedToWire(n.opt.Damage.Found())
 	}
 	if u := p.Unredone; u != nil && u.Metadata != 0 {
-		info.Unproven = append(info.Unproven, "can't be restored from "+u.Metadata.String()+" on: "+u.Reason)
+		info.Unproven = append(info.Unproven, "cannot be restored from "+u.Metadata.String()+" on: "+u.Reason)
 	}
 	if p.Unproven != 0 {
 		info.Unproven = append(info.Unproven, "from "+p.Unproven.String()+" on: "+p.UnprovenReason)
@@ -294,7 +294,8 @@ func (a *admin) Check(_ *pb.CheckRequest, s pb.AdminService_CheckServer) error {
 		for _, branch := range a.n.store.Branches() {
 			if err := a.n.store.Scrub(s.Context(), branch, func(shard placement.Shard, err error) {
 				if sendErr == nil {
-					sendErr = s.Send(&pb.CheckResponse{Violation: fmt.Sprintf("shard %d of branch %d is corrupt: %v; it is fetched again from another replica or the object store, if one of them has it", shard, branch, err)})
+					sendErr = s.Send(&pb.CheckResponse{Violation: fmt.Sprintf("shard %d of branch %d is corrupt: %v; "+
+						"it will be fetched again from another replica or the object store, if one of them has it", shard, branch, err)})
 				}
 			}); err != nil {
 				return status.Error(codes.Internal, err.Error())

@@ -43,9 +43,9 @@ func (p *pages) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pageapi
 		return r, err
 	case 1:
 		x := found[0]
-		note := fmt.Sprintf("this is on branch %d, not on main", x.Branch)
+		note := fmt.Sprintf("the target is on branch %d, not on main", x.Branch)
 		if _, left := s.MainLeft(x.Branch); left && t.Time != nil {
-			note = fmt.Sprintf("the primary was on branch %d then; --branch main is the state that it was restored to", x.Branch)
+			note = fmt.Sprintf("the primary was on branch %d at that time; use --branch main for the state that it was restored to", x.Branch)
 		}
 		x.Note = strings.TrimSuffix(note+"; "+x.Note, "; ")
 		return x, nil
@@ -54,7 +54,7 @@ func (p *pages) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pageapi
 	for _, x := range found {
 		names = append(names, fmt.Sprintf("--branch %d (%s)", x.Branch, x.LSN))
 	}
-	return nil, pageapi.Errorf(pageapi.NotFound, "main does not have the target, but several other branches do: choose one by %s", strings.Join(names, " or "))
+	return nil, pageapi.Errorf(pageapi.NotFound, "the target is not on main, but is on several other branches; specify %s", strings.Join(names, " or "))
 }
 
 // ownFrom is the LSN beyond which a branch has what main and its own parent don't have.

@@ -26,7 +26,7 @@ type backupService struct {
 
 func (s *backupService) objects() (*objectstore.Objects, error) {
 	if s.n.objects == nil {
-		return nil, status.Error(codes.FailedPrecondition, "this node has no object store: start it with --store")
+		return nil, status.Error(codes.FailedPrecondition, "this node has no object store; start it with --store")
 	}
 	return s.n.objects, nil
 }
@@ -90,7 +90,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 	defer cancel()
 	list, err := b.Source.Manifests(listCtx, b.Branches(), s.n.store.Shards())
 	if err != nil {
-		resp.Error = joinText(resp.Error, "can't read what the object store has: "+err.Error())
+		resp.Error = joinText(resp.Error, "could not list the object store: "+err.Error())
 	}
 	for _, m := range backup.Summarize(list) {
 		resp.ObjectBytes += uint64(m.Bytes)
@@ -123,7 +123,7 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 		}
 		for _, n := range s.n.clusterStatus(ctx).Nodes {
 			if h := n.GetHealth().GetStore(); n.Alive && (h == nil || h.BackupSeen) {
-				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still count on the lost backup: restart it with this release and the same --store, then try again", n.Name)
+				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still rely on the lost backup; restart it with this release and the same --store, then try again", n.Name)
 			}
 		}
 	}
@@ -196,7 +196,8 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	}
 	for _, branch := range s.n.store.Branches() {
 		if err := s.n.store.Scrub(ctx, branch, func(shard placement.Shard, err error) {
-			report(fmt.Sprintf("corrupt: shard %d of branch %d on the disk of node %s: %v; it is fetched again from another replica or the object store", shard, branch, s.n.opt.Node, err))
+			report(fmt.Sprintf("corrupt: shard %d of branch %d on the disk of node %s: %v; "+
+				"it will be fetched again from another replica or the object store", shard, branch, s.n.opt.Node, err))
 		}); err != nil {
 			return storeStatus(err)
 		}

@@ -131,7 +131,7 @@ func (a *admin) MoveChunk(ctx context.Context, r *pb.MoveChunkRequest) (*pb.Move
 	s := a.n.cluster.State()
 	c := pageapi.ChunkFromWire(r.Chunk.GetRel(), r.Chunk.GetSegment())
 	if c == (placement.Chunk{}) || len(s.Map) == 0 {
-		return nil, status.Error(codes.InvalidArgument, "the request names no chunk")
+		return nil, status.Error(codes.InvalidArgument, "the request does not specify a chunk")
 	}
 	if r.To == "" {
 		_, err := a.n.cluster.Propose(ctx, &command.UnsplitChunk{Chunk: c})
@@ -144,7 +144,7 @@ func (a *admin) MoveChunk(ctx context.Context, r *pb.MoveChunkRequest) (*pb.Move
 	of := s.Layout().Of(c)
 	switch {
 	case of.Replica(to) != nil:
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s has chunk %s already", r.To, c))
+		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s already has chunk %s", r.To, c))
 	case from != "" && of.Replica(from) == nil:
 		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s has no replica of chunk %s", r.From, c))
 	}
@@ -164,7 +164,7 @@ func (a *admin) ends(s *cluster.State, toName, fromName string) (to, from string
 		return "", "", err
 	}
 	if alive, _ := a.n.cluster.Alive(to); !alive {
-		return "", "", status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s does not answer: nothing can be moved to it", toName))
+		return "", "", status.Error(codes.FailedPrecondition, fmt.Sprintf("cannot move a chunk to node %s: it does not respond", toName))
 	}
 	if fromName != "" {
 		if from, err = named(s, fromName); err != nil {

@@ -33,7 +33,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 	resp := &pb.StatusResponse{Cluster: n.opt.ClusterName, Follow: followToWire(n.follow.Status()), Shards: s.Shards, Replicas: uint32(s.WantReplicas())}
 	progress := n.nodesProgress(ctx)
 	if p := progress[s.Follow.Importer]; s.Follow.Importer != n.cluster.ID() && p.GetFollowState() == follow.StateStopped { // all wait for that node
-		resp.Follow.State, resp.Follow.Message = p.FollowState, fmt.Sprintf("node %s takes the base backup: %s", s.Node(s.Follow.Importer).Name, p.FollowMessage)
+		resp.Follow.State, resp.Follow.Message = p.FollowState, fmt.Sprintf("node %s is taking the base backup: %s", s.Node(s.Follow.Importer).Name, p.FollowMessage)
 	}
 	voters := map[string]bool{}
 	if servers, err := n.cluster.Servers(); err == nil {
@@ -100,7 +100,7 @@ func (n *Services) Replicas() ReplicaCount {
 func named(s *cluster.State, name string) (string, error) {
 	n := s.NodeNamed(name)
 	if n == nil {
-		return "", status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s is not a member of the cluster; everpage node list shows who is", name))
+		return "", status.Error(codes.FailedPrecondition, fmt.Sprintf(`node %s is not a member of the cluster; run "everpage node list" to see the members`, name))
 	}
 	return n.ID, nil
 }
@@ -125,11 +125,11 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 			return nil, adminError(err)
 		}
 		if err := a.n.cluster.MayRemove(id); err != nil {
-			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s can't be removed now: %v", r.Name, err))
+			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("could not remove node %s: %v", r.Name, err))
 		}
 		cmd = &command.RemoveNode{ID: id, Force: r.Force, Slot: slot}
 	default:
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("action %q is not known", r.Action))
+		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown action %q", r.Action))
 	}
 	_, err = a.n.cluster.Propose(ctx, cmd)
 	return &pb.SetNodeResponse{}, adminError(err)
@@ -156,10 +156,10 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 		return nil, err
 	}
 	if int(r.Shard) >= len(s.Map) {
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("shard %d: the cluster has %d, from 0 on", r.Shard, len(s.Map)))
+		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("shard %d does not exist: the cluster has %d shards, numbered from 0", r.Shard, len(s.Map)))
 	}
 	if alive, _ := a.n.cluster.Alive(to); !alive {
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s does not answer: no shard can be moved to it", r.To))
+		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("cannot move a shard to node %s: it does not respond", r.To))
 	}
 	from := ""
 	if r.From != "" {
@@ -179,11 +179,11 @@ var settings = []string{"replicas", "tls"}
 
 func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.SetClusterResponse, error) {
 	if !slices.Contains(settings, r.Key) {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("setting %q is not known; there is %q", r.Key, settings))
+		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown setting %q: valid settings are %q", r.Key, settings))
 	}
 	if r.Key == "tls" {
 		if r.Value != "required" && r.Value != "optional" {
-			return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("tls %q: want required or optional", r.Value))
+			return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid value %q for tls: must be required or optional", r.Value))
 		}
 		if r.Value == "required" {
 			a.awaitCertificates(ctx)
@@ -193,7 +193,7 @@ func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.Se
 	}
 	n, err := strconv.Atoi(r.Value)
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("%s %q: want a number", r.Key, r.Value))
+		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid value for %s: %q is not a number", r.Key, r.Value))
 	}
 	_, err = a.n.cluster.Propose(ctx, &command.SetReplicas{Replicas: n})
 	return &pb.SetClusterResponse{}, adminError(err)
@@ -221,9 +221,9 @@ func (n *Services) walNotes(ctx context.Context) []string {
 			}
 		}
 	}
-	notes := []string{fmt.Sprintf("the WAL that nodes have ends at %s, on %s", end, where)}
+	notes := []string{fmt.Sprintf("the WAL on the nodes ends at %s (on %s)", end, where)}
 	if len(silent) > 0 {
-		notes = append(notes, fmt.Sprintf("%d of %d nodes do not answer (%s): a commit that was acknowledged by these alone may lie behind that end", len(silent), len(s.Nodes),
+		notes = append(notes, fmt.Sprintf("%d of %d nodes do not respond (%s): commits that only they acknowledged may lie beyond that LSN", len(silent), len(s.Nodes),
 			strings.Join(silent, ", ")))
 	}
 	return notes

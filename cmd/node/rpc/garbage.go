@@ -28,7 +28,7 @@ func (s *backupService) CollectGarbage(ctx context.Context, r *pb.CollectGarbage
 	switch r.Part {
 	case partHorizon:
 		if !s.n.cluster.IsLeader() {
-			return nil, status.Error(codes.FailedPrecondition, "another node leads the cluster: it is the one that moves the horizon")
+			return nil, status.Error(codes.FailedPrecondition, "this node is not the leader: only the leader advances the horizon")
 		}
 		return &pb.CollectGarbageResponse{Done: true}, adminError(s.n.retention.Advance(ctx))
 	case partLocal:
@@ -38,7 +38,7 @@ func (s *backupService) CollectGarbage(ctx context.Context, r *pb.CollectGarbage
 	case "":
 		return s.collectAll(ctx, r.DryRun)
 	}
-	return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("part %q is not known", r.Part))
+	return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown part %q", r.Part))
 }
 
 func (s *backupService) collectAll(ctx context.Context, dryRun bool) (*pb.CollectGarbageResponse, error) {
@@ -88,7 +88,7 @@ func (s *backupService) collectAll(ctx context.Context, dryRun bool) (*pb.Collec
 	return resp, nil
 }
 
-var errAway = errors.New("it does not answer; it collects when it is back")
+var errAway = errors.New("the node does not respond; it runs garbage collection when it returns")
 
 // onLiving asks a node as long as it is there: nobody waits for one that is away, or goes while it is asked.
 func (s *backupService) onLiving(ctx context.Context, id string, r *pb.CollectGarbageRequest) (*pb.CollectGarbageResponse, error) {
@@ -126,7 +126,7 @@ func (s *backupService) on(ctx context.Context, id string, r *pb.CollectGarbageR
 	}
 	address := s.n.cluster.PageAddress(id)
 	if id == "" || address == "" {
-		return nil, status.Error(codes.Unavailable, "the cluster has no leader now")
+		return nil, status.Error(codes.Unavailable, "the cluster has no leader")
 	}
 	c, err := s.n.peers.Backup(address)
 	if err != nil {

@@ -22,7 +22,7 @@ func (s *backupService) ConfirmKeyCopy(_ context.Context, r *pb.ConfirmKeyCopyRe
 	case own == "":
 		return nil, status.Error(codes.FailedPrecondition, "this node does not encrypt the object store: it was started without --store-key-file")
 	case r.Fingerprint != own:
-		return nil, status.Error(codes.InvalidArgument, "the copy does not have the keys that this node has: copy the file of --store-key-file again")
+		return nil, status.Error(codes.InvalidArgument, "the copy does not contain this node's keys; copy the --store-key-file again")
 	}
 	return &pb.ConfirmKeyCopyResponse{}, disk.Replace(filepath.Join(s.n.opt.Data, keyCopyFile), []byte(r.Fingerprint+"\n"))
 }

@@ -37,7 +37,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 			if d <= 0 {
 				return lease, nil
 			}
-			return lease, pageapi.Errorf(pageapi.OutOfWindow, "lease %d has ended", lease.ID)
+			return lease, pageapi.Errorf(pageapi.OutOfWindow, "lease %d has expired or was released", lease.ID)
 		}
 		var err error
 		if d, lease.Moment, err = allowed(who, held, d, lease.Moment); err != nil {
@@ -95,7 +95,7 @@ func allowed(who pki.Identity, l *fsm.Lease, d time.Duration, moment bool) (time
 	case l.Owner == "", l.Owner == who.Name, who.Role == pki.Admin, who.Role == pki.Owner, who.Role == pki.Anybody:
 		return d, l.Moment || moment, nil
 	case d <= 0:
-		return 0, false, pageapi.Errorf(pageapi.Denied, "lease %d belongs to %s: only its owner or an admin ends it", l.Number, l.Owner)
+		return 0, false, pageapi.Errorf(pageapi.Denied, "lease %d belongs to %s: only its owner or an admin can release it", l.Number, l.Owner)
 	}
 	return max(d, time.Duration(l.Seconds)*time.Second), l.Moment, nil
 }
@@ -124,7 +124,7 @@ func addLeases(resp *pb.StatusResponse, s *fsm.State, now time.Time) {
 		x.ExpiresUs = int64(pg.TimestampOf(ends))
 		if left := ends.Sub(now); left < min(leaseWarning, time.Duration(l.Seconds)*time.Second/2) {
 			resp.Follow.Warnings = append(slices.Clip(resp.Follow.Warnings),
-				fmt.Sprintf("nobody has renewed lease %d (%s): its pages at %s may go in %s", l.Number, l.Holder, l.LSN, max(left, 0).Round(time.Second)))
+				fmt.Sprintf("lease %d (%s) has not been renewed: its pages at %s may be garbage-collected in %s", l.Number, l.Holder, l.LSN, max(left, 0).Round(time.Second)))
 		}
 	}
 }

@@ -28,7 +28,7 @@ func (p *pages) underWay(branch uint32, progress chunk.Progress, at pg.LSN) ([]r
 		r, ok := redo.DecodeRemoval(value)
 		switch {
 		case !ok:
-			return fmt.Errorf("removal %v of branch %d can't be read", id, branch)
+			return fmt.Errorf("could not decode removal record %v of branch %d", id, branch)
 		case id[0] == redo.RemovalMarked: // comes before the others
 			marked[id[1]] = r
 			return nil
@@ -68,7 +68,7 @@ func (p *pages) beforeRemovals(ctx context.Context, branch uint32, progress chun
 	}
 	first := list[0]
 	if explicit {
-		r.Note = strings.TrimSuffix(fmt.Sprintf("%s was being dropped at %s, and its files are gone there: --lsn %s is right before; %s", first.what, r.LSN, first.start, r.Note), "; ")
+		r.Note = strings.TrimSuffix(fmt.Sprintf("%s was being dropped at %s, and its files were already removed; use --lsn %s for the state just before the drop; %s", first.what, r.LSN, first.start, r.Note), "; ")
 		return nil
 	}
 	var between []string
@@ -87,12 +87,13 @@ func (p *pages) beforeRemovals(ctx context.Context, branch uint32, progress chun
 	if count > 0 {
 		slices.Reverse(between)
 		if count > maxListed {
-			between = append([]string{fmt.Sprintf("%d earlier ones", count-maxListed)}, between...)
+			between = append([]string{fmt.Sprintf("%d earlier transactions", count-maxListed)}, between...)
 		}
-		return pageapi.Errorf(pageapi.Invalid, "%s was being dropped at the target, and others committed meanwhile: choose --lsn %s, with its files but without %s; or --lsn %s, the other way round",
+		return pageapi.Errorf(pageapi.Invalid, "%s was being dropped at the target, and other transactions committed during the drop: "+
+			"use --lsn %s to get its files but not %s; or --lsn %s to get those transactions but not the files",
 			first.what, first.start, strings.Join(between, ", "), r.LSN)
 	}
-	r.Note = strings.TrimSuffix(fmt.Sprintf("this is right before %s was dropped; %s", first.what, r.Note), "; ")
+	r.Note = strings.TrimSuffix(fmt.Sprintf("this is just before %s was dropped; %s", first.what, r.Note), "; ")
 	r.LSN = first.start
 	return nil
 }

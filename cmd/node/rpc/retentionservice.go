@@ -17,7 +17,7 @@ import (
 func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequest) (*pb.SetRetentionResponse, error) {
 	const most = uint64(1<<63-1) / uint64(time.Second)
 	if r.Seconds > most {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("retention of %d seconds: want at most %d", r.Seconds, most))
+		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid retention of %d seconds: must be at most %d", r.Seconds, most))
 	}
 	c := &command.SetRetention{Retention: time.Duration(r.Seconds) * time.Second, Bytes: r.WalBytes}
 	if _, err := s.n.cluster.Propose(ctx, c); err != nil {

@@ -46,7 +46,7 @@ func (n *Services) secrets() (*pki.Secrets, error) {
 	if s := n.opt.Keys.Secrets(); s != nil {
 		return s, nil
 	}
-	return nil, status.Error(codes.FailedPrecondition, "this cluster runs without certificates: everpage cert init makes them")
+	return nil, status.Error(codes.FailedPrecondition, `this cluster has no certificates; run "everpage cert init" to create them`)
 }
 
 // FetchSecrets implements pb.NodeServiceServer.
@@ -57,11 +57,11 @@ func (s *nodeService) FetchSecrets(ctx context.Context, r *pb.FetchSecretsReques
 	}
 	who := pageapi.Caller(ctx)
 	if who.Role == pki.Node && s.n.cluster.State().NodeNamed(who.Name) == nil {
-		return nil, status.Error(codes.PermissionDenied, "node "+who.Name+" is no member of this cluster any more")
+		return nil, status.Error(codes.PermissionDenied, "node "+who.Name+" is no longer a member of this cluster")
 	}
 	if who.Role == pki.Nobody {
 		if r.Token == "" || r.By == "" {
-			return nil, status.Error(codes.PermissionDenied, "a new node needs a token: everpage node token makes one")
+			return nil, status.Error(codes.PermissionDenied, `a new node requires a join token; run "everpage node token" to create one`)
 		}
 		hash := pki.HashToken(r.Token)
 		if err := s.n.knowsToken(ctx, hash); err != nil {
@@ -81,7 +81,7 @@ func (n *Services) knowsToken(ctx context.Context, hash string) error {
 	ctx, cancel := context.WithTimeout(ctx, tokenWait)
 	defer cancel()
 	if _, err := n.cluster.Until(ctx, func(s *cluster.State) bool { return s.KnowsToken(hash) }); err != nil {
-		return status.Error(codes.PermissionDenied, "this cluster did not make the token: everpage node token makes one")
+		return status.Error(codes.PermissionDenied, `the join token was not issued by this cluster; run "everpage node token" to create one`)
 	}
 	return nil
 }
@@ -127,10 +127,10 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	lent := r.Name == "" && r.Role == ""
 	if !lent {
 		if !may {
-			return nil, status.Error(codes.PermissionDenied, who.String()+" may not issue certificates: it takes an administrator")
+			return nil, status.Error(codes.PermissionDenied, who.String()+" may not issue certificates: the admin role is required")
 		}
 		if r.Name == "" || len(r.Name) > 64 {
-			return nil, status.Error(codes.InvalidArgument, "a certificate needs a name of at most 64 bytes")
+			return nil, status.Error(codes.InvalidArgument, "a certificate requires a name of at most 64 bytes")
 		}
 		if role, err = pki.ParseRole(r.Role); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -138,7 +138,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	}
 	public, err := pki.RequestedKey(r.Request)
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("the request for a certificate: %v", err))
+		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid certificate request: %v", err))
 	}
 	now, life, name := time.Now(), ordinaryLife, r.Name
 	if r.Seconds > 0 {
@@ -186,9 +186,9 @@ func (a *admin) RotateSecrets(ctx context.Context, r *pb.RotateSecretsRequest) (
 	var err error
 	switch {
 	case r.First && a.n.cluster.State().Security.Secrets > 0:
-		return nil, status.Error(codes.FailedPrecondition, "this cluster has certificates already")
+		return nil, status.Error(codes.FailedPrecondition, "this cluster already has certificates")
 	case current == nil && a.n.cluster.State().Security.Secrets > 0:
-		return nil, status.Error(codes.FailedPrecondition, "this node does not have the cluster's certificates yet: ask another one")
+		return nil, status.Error(codes.FailedPrecondition, "this node does not have the cluster's certificates yet; try another node")
 	case current == nil:
 		next, err = pki.NewSecrets(name, now)
 	case r.Authority:

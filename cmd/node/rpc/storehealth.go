@@ -43,7 +43,7 @@ func problemsToWire(problems []store.Problem) (out []*pb.StoreProblem) {
 func storeWarnings(st *pb.StatusResponse) (warnings []string) {
 	hasStore := func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore() != nil }
 	if st.Leader == "" && st.Follow.GetState() == follow.StateStreaming && slices.ContainsFunc(st.Nodes, hasStore) {
-		warnings = append(warnings, "the backup is not advancing: the leader archives WAL, and the cluster has none")
+		warnings = append(warnings, "the backup is not advancing: only the leader archives WAL, and the cluster has no leader")
 	}
 	for _, n := range st.Nodes {
 		h := n.GetHealth().GetStore()
