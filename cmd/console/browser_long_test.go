@@ -216,7 +216,7 @@ func TestConsole(t *testing.T) {
 	link, stop := startConsole(t, node)
 	b := openBrowser(t)
 	b.do(chromedp.Navigate(link))
-	b.until(`document.querySelector('h1')?.textContent === 'History is whole' && !!document.querySelector('.faults, .sign.good + *, details') && document.querySelectorAll('tbody tr').length === 1`)
+	b.until(`document.querySelector('h1')?.textContent === 'History is intact' && !!document.querySelector('.faults, .sign.good + *, details') && document.querySelectorAll('tbody tr').length === 1`)
 	if strings.Contains(get[string](b, "location.href"), "token") {
 		t.Error("the link's token stays in the address")
 	}
@@ -308,17 +308,17 @@ func TestConsole(t *testing.T) {
 
 	// It says that the node is gone, and goes on once that is back.
 	b.do(chromedp.Click(`nav a[href="#overview"]`))
-	b.until(`document.querySelector('h1')?.textContent === 'History is whole'`)
+	b.until(`document.querySelector('h1')?.textContent === 'History is intact'`)
 	node.Kill9()
-	b.until(`document.querySelector('h1').textContent === 'No answer' && !document.getElementById('trouble').hidden`)
+	b.until(`document.querySelector('h1').textContent === 'No response' && !document.getElementById('trouble').hidden`)
 	b.picture("gone")
 	if err := node.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.until(`document.querySelector('h1').textContent === 'History is whole' && document.getElementById('trouble').hidden`)
+	b.until(`document.querySelector('h1').textContent === 'History is intact' && document.getElementById('trouble').hidden`)
 
 	stop()
-	b.until(`document.getElementById('trouble').textContent.includes('has ended')`)
+	b.until(`document.getElementById('trouble').textContent.includes('no longer running')`)
 	large(t, b, node, primary)
 }
 
@@ -379,8 +379,8 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 	}()
 	link := <-links
 	b.do(chromedp.Navigate(link))
-	b.until(`document.querySelector('h1')?.textContent === 'History has a hole' && document.querySelectorAll('tbody tr').length === 100`)
-	if row := text(b, "tbody tr"); !strings.Contains(row, "not reached") {
+	b.until(`document.querySelector('h1')?.textContent === 'History has a gap' && document.querySelectorAll('tbody tr').length === 100`)
+	if row := text(b, "tbody tr"); !strings.Contains(row, "unreachable") {
 		t.Errorf("nodes that can't be reached do not come first, but %s", row)
 	}
 	b.picture("large")
@@ -491,7 +491,7 @@ func TestConsoleBeforeAnAccident(t *testing.T) {
 	offers("before", before)
 	enter(accident)
 	offers("after", after)
-	b.do(chromedp.Click(fmt.Sprintf(`button[aria-label="Go to right before transaction %s"]`, accident)))
+	b.do(chromedp.Click(fmt.Sprintf(`button[aria-label="Go to just before transaction %s"]`, accident)))
 	offers("before", before)
 	b.picture("accident")
 	enter("1h")
@@ -522,14 +522,14 @@ func TestConsoleWithOtherRoles(t *testing.T) {
 	primary.MustSQL(t, "postgres", "create table orders as select 1 as id")
 	b := openBrowser(t)
 	for _, c := range []struct{ role, overview, others string }{
-		{"reader", "History is whole", ""},
-		{"status", "How nodes and links are", "Your certificate does not show this"},
+		{"reader", "History is intact", ""},
+		{"status", "Node and replication status", "Permission denied"},
 	} {
 		file := filepath.Join(t.TempDir(), c.role+".pem")
 		node.Must(t, "cert", "issue", "ann-"+c.role, "--role", c.role, "--out", file)
 		link, stop := startConsole(t, node, "--tls-cert", file)
 		b.do(chromedp.Navigate(link))
-		b.until(fmt.Sprintf(`document.querySelector('h1')?.textContent === %q && document.querySelector('.links .figure')?.textContent === 'streaming' && document.body.textContent.includes('Only an administrator’s certificate')`, c.overview))
+		b.until(fmt.Sprintf(`document.querySelector('h1')?.textContent === %q && document.querySelector('.links .figure')?.textContent === 'streaming' && document.body.textContent.includes('requires a certificate with the admin role')`, c.overview))
 		if !get[bool](b, `document.getElementById('trouble').hidden`) {
 			t.Errorf("%s: the overview is in trouble: %s", c.role, text(b, "#trouble"))
 		}

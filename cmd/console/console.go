@@ -22,7 +22,7 @@ import (
 type Ask func(ctx context.Context, w io.Writer, args ...string) error
 
 // ErrDenied says that the console's user has no certificate for what a view shows.
-var ErrDenied = errors.New("not allowed")
+var ErrDenied = errors.New("permission denied")
 
 const (
 	linkLife     = time.Minute
@@ -116,12 +116,12 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cache-Control", "no-store")
 	// A foreign page can have its own name lead here, but can't have the browser say that it is this one.
 	if r.Host != s.host {
-		refuse(w, http.StatusForbidden, "the console is at "+s.host+", not at "+r.Host)
+		refuse(w, http.StatusForbidden, "the console is served at "+s.host+", not at "+r.Host)
 		return
 	}
 	origin := r.Header.Get("Origin")
 	if origin != "" && origin != "http://"+s.host || origin == "" && r.Method != http.MethodGet && r.Method != http.MethodHead {
-		refuse(w, http.StatusForbidden, "the console answers its own page only")
+		refuse(w, http.StatusForbidden, "the console accepts requests only from its own page")
 		return
 	}
 	s.mux.ServeHTTP(w, r)
@@ -148,7 +148,7 @@ func (s *server) begin(w http.ResponseWriter, r *http.Request) {
 	session := s.session
 	s.mu.Unlock()
 	if !ok {
-		refuse(w, http.StatusUnauthorized, "this link was used before, or is older than a minute")
+		refuse(w, http.StatusUnauthorized, "this link has already been used, or is more than a minute old")
 		return
 	}
 	http.SetCookie(w, &http.Cookie{Name: s.cookie(), Value: session, Path: "/", HttpOnly: true, SameSite: http.SameSiteStrictMode})
@@ -169,11 +169,11 @@ func (s *server) inside(next http.HandlerFunc) http.HandlerFunc {
 		session, token := s.session, s.token
 		s.mu.Unlock()
 		if c, err := r.Cookie(s.cookie()); err != nil || !same(c.Value, session) {
-			refuse(w, http.StatusUnauthorized, "this browser has not opened the console's link")
+			refuse(w, http.StatusUnauthorized, "this browser is not signed in; open the link that the console printed")
 			return
 		}
 		if r.Method == http.MethodPost && !same(r.Header.Get(tokenHeader), token) {
-			refuse(w, http.StatusForbidden, "the call lacks the page's token")
+			refuse(w, http.StatusForbidden, "the request does not carry the page's token")
 			return
 		}
 		next(w, r)

@@ -51,7 +51,7 @@ func (v view) args(given url.Values) ([]string, error) {
 	args = append(args, "--")
 	for _, a := range v.arguments {
 		if given.Get(a) == "" {
-			return nil, fmt.Errorf("%s is missing", a)
+			return nil, fmt.Errorf("%s is required", a)
 		}
 		args = append(args, given.Get(a))
 	}

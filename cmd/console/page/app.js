@@ -20,7 +20,7 @@ function report(error, what) {
   const text = first ? sentence(first.message) : '';
   if (trouble.shows === text) return;
   trouble.shows = text;
-  trouble.replaceChildren(text, ...(first?.ended || first?.closed ? [' For a new link type:', command('everpage console')] : []));
+  trouble.replaceChildren(text, ...(first?.ended || first?.closed ? [' To get a new link, run:', command('everpage console')] : []));
 }
 
 // every repeats a job while its view is shown and the page can be seen.
@@ -48,8 +48,8 @@ function every(signal, period, job) {
 // refused shows that a whole view is not for the certificate of whoever started the console.
 function refused(e) {
   leave.abort();
-  view.replaceChildren(h('div', { class: 'refused' }, h('h1', {}, 'Your certificate does not show this'), h('p', {}, sentence(e.message)),
-    h('p', {}, 'The role reader sees all data. The role status sees how nodes, shards and links are: that is the ', h('a', { href: '#overview' }, 'overview'), '.')));
+  view.replaceChildren(h('div', { class: 'refused' }, h('h1', {}, 'Permission denied'), h('p', {}, sentence(e.message)),
+    h('p', {}, 'This view requires a certificate with the reader role. The status role can see only the state of nodes, shards and replication, in the ', h('a', { href: '#overview' }, 'overview'), '.')));
 }
 
 function show() {

@@ -105,7 +105,7 @@ async function call(name, fields, options) {
     response = await fetch(`/view/${name}?${query}`, options);
   } catch (e) {
     if (e.name === 'AbortError') throw e;
-    throw Object.assign(new Error('the console has ended'), { ended: true });
+    throw Object.assign(new Error('the console is no longer running'), { ended: true });
   }
   return read(response);
 }

@@ -5,7 +5,7 @@ const urgent = ['archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'repli
 const kept = 120; // seconds that the chart shows
 
 export default function overview(root, { every, signal }) {
-  const verdict = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Asking the cluster…'));
+  const verdict = h('div', { 'aria-live': 'polite' }, h('p', { class: 'quiet' }, 'Loading…'));
   const reach = h('p', { class: 'window' });
   const links = h('ol', { class: 'links' });
   const chart = h('div', { class: 'chart' });
@@ -16,7 +16,7 @@ export default function overview(root, { every, signal }) {
   root.append(
     h('section', { class: 'verdict' }, verdict, reach),
     h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Needs attention'), check), faults),
-    h('section', {}, h('h2', {}, 'From the primary to the object store'), links, chart),
+    h('section', {}, h('h2', {}, 'Replication and backup lag'), links, chart),
     h('section', {}, h('h2', {}, 'Nodes'), nodes),
     h('section', {}, h('h2', {}, 'Shards'), shards),
   );
@@ -29,7 +29,7 @@ export default function overview(root, { every, signal }) {
 
   const show = () => {
     if (!follow) return;
-    if (denied) put(verdict, 'denied', () => [h('h1', {}, sign('wait'), 'How nodes and links are'), h('p', {}, 'Your certificate does not show what history has: that takes the role reader.')]);
+    if (denied) put(verdict, 'denied', () => [h('h1', {}, sign('wait'), 'Node and replication status'), h('p', {}, 'Viewing the history requires a certificate with the reader role.')]);
     else showVerdict(verdict, reach, follow, main);
     showLinks(links, follow, main);
   };
@@ -39,7 +39,7 @@ export default function overview(root, { every, signal }) {
     } catch (e) { // nobody is to take old figures for new ones
       follow = null;
       root.classList.add('old');
-      put(verdict, 'old', () => [h('h1', {}, sign('bad'), 'No answer'), h('p', {}, 'What stands below may have changed since.')]);
+      put(verdict, 'old', () => [h('h1', {}, sign('bad'), 'No response'), h('p', {}, 'The figures below may be out of date.')]);
       throw e;
     }
     root.classList.remove('old');
@@ -73,7 +73,7 @@ export default function overview(root, { every, signal }) {
       const found = await act('doctor');
       if (!signal.aborted) showFaults(faults, found);
     } catch (e) {
-      if (!signal.aborted) put(faults, e.message, e.denied ? h('p', { class: 'quiet' }, 'Only an administrator’s certificate can have the deployment checked.') : h('p', { class: 'problem' }, 'This could not be checked. ', sentence(e.message)));
+      if (!signal.aborted) put(faults, e.message, e.denied ? h('p', { class: 'quiet' }, 'Running these checks requires a certificate with the admin role.') : h('p', { class: 'problem' }, 'Could not run the checks. ', sentence(e.message)));
       check.hidden = Boolean(e.denied);
     } finally {
       check.disabled = false;
@@ -85,18 +85,18 @@ export default function overview(root, { every, signal }) {
 
 // judge says in a word and a sentence how history is.
 function judge(follow, main) {
-  if (!main && follow.state === 'detached') return ['bad', 'There is no history yet', 'No primary is followed. This follows one:', 'everpage attach CONNINFO'];
+  if (!main && follow.state === 'detached') return ['bad', 'There is no history yet', 'No primary is attached. To attach one, run:', 'everpage attach CONNINFO'];
   if (!main || (lsn(follow.consistent_lsn) === 0 && ['importing', 'catching up'].includes(follow.state))) {
-    const done = follow.import_bytes_total ? `${size(follow.import_bytes_done)} of ${size(follow.import_bytes_total)} have arrived` : follow.message;
-    return ['wait', 'The first base backup is under way', done];
+    const done = follow.import_bytes_total ? `${size(follow.import_bytes_done)} of ${size(follow.import_bytes_total)} received` : follow.message;
+    return ['wait', 'The initial import is in progress', done];
   }
-  if (main.holes.length) return ['bad', 'History has a hole', main.holes.join('; ')];
-  if (main.damaged.length) return ['bad', 'Some pages can’t be read', `They are of ${count(main.damaged.length, 'relation')}: ${main.damaged.map((d) => d.name || d.path).slice(0, 3).join(', ')}${main.damaged.length > 3 ? '…' : ''}`];
+  if (main.holes.length) return ['bad', 'History has a gap', main.holes.join('; ')];
+  if (main.damaged.length) return ['bad', 'Some pages cannot be read', `They belong to ${count(main.damaged.length, 'relation')}: ${main.damaged.map((d) => d.name || d.path).slice(0, 3).join(', ')}${main.damaged.length > 3 ? '…' : ''}`];
   if (!['streaming', 'catching up', 'importing'].includes(follow.state)) {
-    return ['bad', 'The primary is not followed', `${follow.message ? `${sentence(follow.message)} ` : ''}History is whole, but does not grow.`];
+    return ['bad', 'WAL is not streaming from the primary', `${follow.message ? `${sentence(follow.message)} ` : ''}History is intact, but new changes are not being recorded.`];
   }
-  if (main.unproven.length) return ['wait', 'History is whole, but not all of it is proven', main.unproven.join('; ')];
-  return ['good', 'History is whole', ''];
+  if (main.unproven.length) return ['wait', 'History has no gaps, but part of it cannot be restored', main.unproven.join('; ')];
+  return ['good', 'History is intact', ''];
 }
 
 function showVerdict(el, reach, follow, main) {
@@ -105,7 +105,7 @@ function showVerdict(el, reach, follow, main) {
   const from = main?.oldest_time;
   const to = main?.newest_time;
   put(el, [state, title, text], () => [h('h1', {}, sign(state), title), text && h('p', {}, sentence(text)), line && command(line)]);
-  const what = main?.holes.length || main?.damaged.length ? 'History reaches from ' : 'Every moment can be restored from ';
+  const what = main?.holes.length || main?.damaged.length ? 'History extends from ' : 'Restorable to any point from ';
   put(reach, [from, to, what], () => from && to && [what, moment(from), ' to ', moment(to), h('span', { class: 'quiet' }, ` · ${span(seconds(to) - seconds(from))}`)]);
 }
 
@@ -120,19 +120,19 @@ function showLinks(el, follow, main) {
   const primary = lsn(follow.primary_lsn);
   const stage = (name, what, at) => ({ name, what, at, behind: Math.max(0, primary - lsn(at)) });
   const list = [
-    { ...stage('Primary', 'has written', follow.primary_lsn), first: true },
+    { ...stage('Primary', 'current WAL position', follow.primary_lsn), first: true },
     stage('Received', 'by a node', follow.received_lsn),
     stage('Durable', 'on disk, acknowledged', follow.durable_lsn),
     stage('Readable', 'pages can be read', follow.readable_lsn),
   ];
   const store = main?.backup;
   list.push(store
-    ? { name: 'Object store', what: store.lag_bytes > 0 ? `in WAL; pages ${size(store.lag_bytes)} behind` : 'has WAL and pages', behind: store.archive_lag_bytes, late: store.archive_lag_seconds }
-    : { name: 'Object store', what: 'a backup elsewhere', none: main === undefined ? 'Not shown' : 'Not set up' });
+    ? { name: 'Object store', what: store.lag_bytes > 0 ? `WAL archive; page backup ${size(store.lag_bytes)} behind` : 'WAL archive and page backup', behind: store.archive_lag_bytes, late: store.archive_lag_seconds }
+    : { name: 'Object store', what: 'backup outside the nodes', none: main === undefined ? 'Not shown' : 'Not configured' });
   put(el, list, () => list.map((x) => h('li', { class: x.none ? 'none' : x.behind > 0 ? 'behind' : 'level' },
     h('h3', {}, x.name),
     h('p', { class: 'figure' }, x.none ? x.none : x.first ? follow.state : x.behind > 0 ? `${size(x.behind)} behind` : 'Up to date'),
-    h('p', { class: 'quiet' }, x.what, x.late >= 1 ? `, ${span(x.late)} late` : ''),
+    h('p', { class: 'quiet' }, x.what, x.late >= 1 ? `, lag ${span(x.late)}` : ''),
     x.at && h('p', { class: 'lsn' }, x.at))));
 }
 
@@ -142,7 +142,7 @@ function showRate(el, rates) {
   const y = (v) => 58 - (v / top) * 54;
   const line = rates.map((v, i) => `${x(i).toFixed(1)},${y(v).toFixed(1)}`);
   put(el, rates.slice(-kept).concat(rates.length), () => [
-    h('p', {}, h('strong', {}, `${size(rates.at(-1))}/s`), h('span', { class: 'quiet' }, ` of WAL. Last two minutes, up to ${size(Math.max(...rates))}/s`)),
+    h('p', {}, h('strong', {}, `${size(rates.at(-1))}/s`), h('span', { class: 'quiet' }, ` of WAL. Peak in the last two minutes: ${size(Math.max(...rates))}/s`)),
     s('svg', { viewBox: '0 0 600 60', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
       s('polygon', { points: `${x(0)},60 ${line.join(' ')} 600,60` }), s('polyline', { points: line.join(' ') })),
   ]);
@@ -152,15 +152,15 @@ function showFaults(el, found) {
   const rank = (name) => (urgent.indexOf(name) + urgent.length + 1) % (urgent.length + 1); // what is new comes last
   const list = found.checks.flatMap((c) => c.faults.map((f) => ({ ...f, check: c.name }))).sort((a, b) => rank(a.check) - rank(b.check));
   const fine = found.checks.filter((c) => !c.faults.length);
+  const item = (state, prefix) => (f) => h('li', {},
+    h('h3', {}, sign(state), prefix, sentence(f.fault).replace(/\.$/, ''), f.node && h('span', { class: 'quiet' }, ` · ${f.node}`)),
+    h('p', {}, sentence(f.cause)),
+    cure(f.cure));
+  const items = [...list.map(item('bad', '')), ...(found.warnings || []).map(item('wait', 'Warning: '))];
   put(el, found, () => [
-    list.length ? h('ul', { class: 'faults' }, list.map((f) => h('li', {},
-      h('h3', {}, sign('bad'), sentence(f.fault).replace(/\.$/, ''), f.node && h('span', { class: 'quiet' }, ` · ${f.node}`)),
-      h('p', {}, sentence(f.cause)),
-      cure(f.cure)))) : h('p', {}, sign('good'), 'No fault was found.'),
-    h('ul', { class: 'quiet' },
-      (found.warnings || []).map((f) => h('li', {}, h('strong', {}, 'Warning'), `: ${sentence(f.fault)} ${sentence(f.cause)}`)),
-      (found.unchecked || []).map((c) => h('li', {}, h('strong', {}, 'Not checked'), `: ${c.name}: ${c.reasons.join('; ')}`))),
-    h('details', {}, h('summary', {}, `${count(fine.length, 'check')} found nothing wrong`), h('ul', {}, fine.map((c) => h('li', {}, h('strong', {}, c.name), `: ${c.what}`)))),
+    items.length ? h('ul', { class: 'faults' }, items) : h('p', {}, sign('good'), 'No problems found.'),
+    (found.unchecked || []).map((c) => h('p', { class: 'quiet' }, h('strong', {}, `Not checked (${c.name}): `), sentence(c.reasons.join('; ')))),
+    h('details', {}, h('summary', {}, `${count(fine.length, 'check')} passed`), h('ul', {}, fine.map((c) => h('li', {}, h('strong', {}, c.name), `: ${c.what}`)))),
   ]);
 }
 
@@ -176,10 +176,10 @@ function showNodes(el, nodes, primary) {
   put(el, list.map((n) => [n.name, n.alive, n.state, n.follow, size(behind(n)), size(n.disk_free_bytes), size(n.store_bytes), n.full_shards, n.joining_shards]), () => h('table', {},
     h('thead', {}, h('tr', {}, ['Node', 'State', 'Reads', 'Shards', 'Disk free', 'Page store', 'Release'].map((t) => h('th', { scope: 'col' }, t)))),
     h('tbody', {}, list.map((n) => h('tr', { class: n.alive ? '' : 'away' },
-      h('th', { scope: 'row' }, n.name, n.leader && h('span', { class: 'tag' }, 'leads')),
-      h('td', {}, sign(n.alive ? 'good' : 'bad'), n.alive ? (n.state === 'active' ? n.follow || 'up' : n.state) : 'not reached'),
+      h('th', { scope: 'row' }, n.name, n.leader && h('span', { class: 'tag' }, 'leader')),
+      h('td', {}, sign(n.alive ? 'good' : 'bad'), n.alive ? (n.state === 'active' ? n.follow || 'up' : n.state) : 'unreachable'),
       h('td', {}, !n.alive ? '–' : behind(n) ? `${size(behind(n))} behind` : 'up to date'),
-      h('td', {}, String(n.full_shards), n.joining_shards ? `, ${n.joining_shards} arriving` : ''),
+      h('td', {}, String(n.full_shards), n.joining_shards ? `, ${n.joining_shards} being copied` : ''),
       h('td', {}, n.alive ? size(n.disk_free_bytes) : '–'),
       h('td', {}, n.alive ? size(n.store_bytes) : '–'),
       h('td', {}, n.version || '–'))))));
@@ -191,9 +191,9 @@ function showShards(el, shards) {
   const moves = shards.filter((x) => (x.replicas || []).some((r) => r.role !== 'full'));
   const lost = shards.filter((x) => copies(x) === 0);
   put(el, shards, () => [
-    h('p', {}, shards.length ? `${count(shards.length, 'shard')}, each on at least ${count(least, 'node')} that can be reached.` : 'There are no shards yet.',
-      moves.length ? ` ${count(moves.length, 'shard')} on the move.` : ''),
-    lost.length > 0 && h('p', {}, sign('bad'), `No node that can be reached has shard ${lost.slice(0, 20).map((x) => x.shard || 0).join(', ')}.`),
+    h('p', {}, shards.length ? `${count(shards.length, 'shard')}, each on at least ${count(least, 'reachable node')}.` : 'There are no shards yet.',
+      moves.length ? ` ${count(moves.length, 'shard')} being moved.` : ''),
+    lost.length > 0 && h('p', {}, sign('bad'), `No reachable node has shard ${lost.slice(0, 20).map((x) => x.shard || 0).join(', ')}.`),
     moves.length > 0 && h('ul', { class: 'moves' }, moves.slice(0, 20).map((x) => h('li', {}, `Shard ${x.shard || 0}: `, x.replicas.map((r) => (r.role === 'joining' ? `to ${r.node}` : r.role === 'leaving' ? `from ${r.node}` : `on ${r.node}`)).join(', ')))),
   ]);
 }

@@ -13,10 +13,10 @@ export default function pages(root, { every, signal, fields, report }) {
   const branch = fields.get('branch') || '';
   const field = h('input', { id: 'relation', type: 'search', autocomplete: 'off', spellcheck: 'false', placeholder: 'orders', oninput: () => list() });
   const found = h('ul', { class: 'relations' });
-  const page = h('div', { class: 'page' }, h('p', { class: 'quiet' }, 'Choose a relation. You then see each version of a page, and which WAL record changed what.'));
+  const page = h('div', { class: 'page' }, h('p', { class: 'quiet' }, 'Choose a relation to see each version of a page and what each WAL record changed.'));
   root.append(
-    h('h1', {}, 'How a page changed'),
-    at && h('p', {}, 'Up to ', h('strong', { class: 'lsn' }, at), branch && ` on branch ${branch}`, '. ', h('a', { href: '#pages' }, 'Show all up to now')),
+    h('h1', {}, 'Page history'),
+    at && h('p', {}, 'Up to ', h('strong', { class: 'lsn' }, at), branch && ` on branch ${branch}`, '. ', h('a', { href: '#pages' }, 'Show up to the latest LSN')),
     h('div', { class: 'split' }, h('section', { class: 'choice' }, h('label', { for: 'relation' }, 'Relation'), field, found), page),
   );
 
@@ -34,8 +34,8 @@ export default function pages(root, { every, signal, fields, report }) {
     put(found, match.slice(0, shown).map((r) => r.name).concat(match.length), () => [
       match.slice(0, shown).map((r) => h('li', {}, h('button', { type: 'button', 'data-name': r.name, 'aria-pressed': String(r === opened), onclick: () => open(r, 0) },
         h('span', {}, breakable(r.title)), h('span', { class: 'quiet' }, size(r.blocks * pageSize))))),
-      match.length > shown && h('li', { class: 'quiet' }, `and ${(match.length - shown).toLocaleString('en')} more: type a part of the name`),
-      !match.length && h('li', { class: 'quiet' }, 'No relation with pages has this name.'),
+      match.length > shown && h('li', { class: 'quiet' }, `and ${(match.length - shown).toLocaleString('en')} more: type part of a name to filter`),
+      !match.length && h('li', { class: 'quiet' }, 'No non-empty relation matches this name.'),
     ]);
   };
   load().then(() => {
@@ -59,7 +59,7 @@ export default function pages(root, { every, signal, fields, report }) {
 
 function title(r) {
   const fork = r.name.match(/_(fsm|vm|init)$/)?.[1];
-  return (r.relation || r.name) + (fork && r.relation ? ` (${{ fsm: 'free space map', vm: 'visibility map', init: 'first page' }[fork]})` : '');
+  return (r.relation || r.name) + (fork && r.relation ? ` (${{ fsm: 'free space map', vm: 'visibility map', init: 'init fork' }[fork]})` : '');
 }
 
 function steps(r, block, open) {
@@ -104,10 +104,10 @@ function browse(el, r, block, branch, versions, open, report) {
       const changed = changes.reduce((n, [from, to]) => n + to - from, 0);
       const commits = beside.around.filter((e) => e.kind === 'commit');
       const past = commits.filter((e) => lsn(e.end_lsn) <= lsn(versions[i].lsn)).at(-1);
-      const when = past ? [' after the commit of ', moment(past.time)] : commits.length ? [' before the commit of ', moment(commits[0].time)] : '';
+      const when = past ? [' after the commit at ', moment(past.time)] : commits.length ? [' before the commit at ', moment(commits[0].time)] : '';
       about.replaceChildren(
         h('p', {}, h('strong', {}, versions[i].record === 'import' ? 'Base backup' : versions[i].record), h('span', { class: 'lsn' }, ` ${versions[i].lsn}`), h('span', { class: 'quiet' }, when)),
-        h('p', { class: 'quiet' }, `Version ${i + 1} of ${versions.length === most ? `the newest ${most}` : versions.length}. `, before ? `${count(changed, 'byte')} changed. ` : versions.length === most ? '' : 'The oldest that is kept. ',
+        h('p', { class: 'quiet' }, `Version ${i + 1} of ${versions.length === most ? `the newest ${most}` : versions.length}. `, before ? `${count(changed, 'byte')} changed. ` : versions.length === most ? '' : 'This is the oldest retained version. ',
           page.new ? 'The page is empty.' : `${count(page.items.length, 'line pointer')}, ${size(page.upper - page.lower)} free.`));
       picture.replaceChildren(draw(page, changes));
       items.replaceChildren(table(page, changes));
@@ -163,7 +163,7 @@ function draw(page, changes) {
 function table(page, changes) {
   const touched = (i) => changes.some(([from, to]) => (from < i.lp_off + i.lp_len && to > i.lp_off) || (from < 24 + 4 * i.lp && to > 20 + 4 * i.lp));
   if (!page.items.length) return h('p', { class: 'quiet' }, 'The page has no line pointers.');
-  return h('table', {}, h('thead', {}, h('tr', {}, ['Pointer', 'State', 'Byte', 'Length', 'Made by', 'Ended by', 'Next version', 'Locked by'].map((t) => h('th', { scope: 'col' }, t)))),
+  return h('table', {}, h('thead', {}, h('tr', {}, ['Pointer', 'State', 'Offset', 'Length', 'Inserted by', 'Updated or deleted by', 'Next version', 'Locked by'].map((t) => h('th', { scope: 'col' }, t)))),
     h('tbody', {}, page.items.map((i) => h('tr', { class: touched(i) ? 'touched' : '' },
       h('th', { scope: 'row' }, String(i.lp), touched(i) && h('span', { class: 'tag' }, 'changed')),
       [states[i.lp_flags], i.lp_off, i.lp_len, i.tuple?.t_xmin ?? '', endedBy(i.tuple), i.tuple?.state === 'updated' ? i.tuple.t_ctid : '', lockedBy(i.tuple)].map((v) => h('td', {}, String(v)))))));

@@ -11,15 +11,15 @@ const system = /(^|\.)(pg_catalog|information_schema|pg_toast)\./;
 export default function relations(root, { every, signal, report }) {
   const since = h('select', { id: 'since', onchange: () => { refresh().catch(report); compare(); } }, spans.map(([value, text]) => h('option', { value, selected: value === '1 hour ago' }, text)));
   const images = h('input', { type: 'checkbox', id: 'images', onchange: () => draw() });
-  const map = h('div', {}, h('p', { class: 'quiet' }, 'Asking the cluster…'));
-  const search = h('input', { type: 'search', 'aria-label': 'Part of a relation’s name', placeholder: 'Part of a name', autocomplete: 'off', spellcheck: 'false', oninput: () => { shown = rows; list(); } });
+  const map = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
+  const search = h('input', { type: 'search', 'aria-label': 'Filter by relation name', placeholder: 'Filter by name', autocomplete: 'off', spellcheck: 'false', oninput: () => { shown = rows; list(); } });
   const catalogs = h('input', { type: 'checkbox', id: 'catalogs', onchange: () => { draw(); list(); } });
   const note = h('p', { class: 'quiet', 'aria-live': 'polite' }, 'Reading the catalogs…');
   const table = h('div', { class: 'scroll sizes' });
   root.append(
-    h('section', {}, h('div', { class: 'title' }, h('h1', {}, 'Where writes go'), h('label', { for: 'since' }, 'In ', since)),
-      h('p', { class: 'choices' }, h('label', {}, images, ' Full-page images only'), h('label', {}, catalogs, ' PostgreSQL’s catalogs one by one')), map),
-    h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Sizes, and what history costs'), search), note, table),
+    h('section', {}, h('div', { class: 'title' }, h('h1', {}, 'WAL by relation'), h('label', { for: 'since' }, 'In ', since)),
+      h('p', { class: 'choices' }, h('label', {}, images, ' Full-page images only'), h('label', {}, catalogs, ' List system catalogs separately')), map),
+    h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Relation and history sizes'), search), note, table),
   );
 
   let stats;
@@ -35,7 +35,7 @@ export default function relations(root, { every, signal, report }) {
     const own = stats.relations.filter((r) => catalogs.checked || !system.test(r.relation ?? ''));
     const others = stats.relations.filter((r) => !own.includes(r));
     const rest = [{ ...stats.others }, ...own.slice(busiest)];
-    walChart(map, stats, [...own.slice(0, busiest).map(named), { ...total(stats, rest), title: 'All others' }, { ...total(stats, others), title: 'PostgreSQL’s catalogs' }], { images: images.checked });
+    walChart(map, stats, [...own.slice(0, busiest).map(named), { ...total(stats, rest), title: 'All others' }, { ...total(stats, others), title: 'System catalogs' }], { images: images.checked });
   };
   every(15000, refresh);
 
@@ -72,7 +72,7 @@ export default function relations(root, { every, signal, report }) {
     put(table, [order, then, match.slice(0, shown), match.length], () => {
       const head = (key, text) => h('th', { scope: 'col', 'aria-sort': order === key ? (key === 'title' ? 'ascending' : 'descending') : 'none' }, h('button', { type: 'button', 'data-order': key, onclick: () => { order = key; list(); table.querySelector(`[data-order=${key}]`).focus(); } }, text));
       return [
-        h('table', {}, h('thead', {}, h('tr', {}, head('title', 'Relation'), head('size', 'Size'), head('grown', 'Grown by'), head('width', 'Bytes a row'), head('history', 'History'))),
+        h('table', {}, h('thead', {}, h('tr', {}, head('title', 'Relation'), head('size', 'Size'), head('grown', 'Growth'), head('width', 'Bytes per row'), head('history', 'History'))),
           h('tbody', {}, match.slice(0, shown).map((r) => h('tr', {},
             h('th', { scope: 'row' }, r.size ? h('a', { href: `#pages?rel=${encodeURIComponent(r.relation)}` }, breakable(r.title)) : breakable(r.title), r.bloat && h('span', { class: 'tag warn' }, 'bloat')),
             h('td', {}, size(r.size)), h('td', {}, change(r.grown)), h('td', {}, r.width ? Math.round(r.width).toLocaleString('en') : '', r.bloat && h('span', { class: 'quiet' }, ` was ${Math.round(r.before).toLocaleString('en')}`)), h('td', {}, size(r.history)))))),
@@ -117,7 +117,7 @@ function join(current, past, usage) {
   });
   const here = new Set(out.map((r) => r.file));
   for (const u of usage.relations) { // dropped or rewritten: only its history is left
-    if (!here.has(u.name) && /^\d/.test(u.name)) out.push({ relation: u.name, title: `${u.name}, which is gone`, size: 0, history: u.history_bytes });
+    if (!here.has(u.name) && /^\d/.test(u.name)) out.push({ relation: u.name, title: `${u.name} (dropped or rewritten)`, size: 0, history: u.history_bytes });
   }
   return out;
 }

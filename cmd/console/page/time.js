@@ -9,22 +9,22 @@ export default function time(root, { every, signal, fields }) {
   const line = h('div', { class: 'line' });
   const field = h('input', { id: 'moment', name: 'moment', autocomplete: 'off', spellcheck: 'false', placeholder: '10 minutes ago', list: 'usual' });
   const answer = h('div', { 'aria-live': 'polite' });
-  const slider = h('input', { type: 'range', 'aria-label': 'Moment on the time line', min: 0, max: ticks, value: ticks });
+  const slider = h('input', { type: 'range', 'aria-label': 'Point in time', min: 0, max: ticks, value: ticks });
   const branches = h('div', { class: 'branches' });
   const branch = h('select', { 'aria-label': 'Branch', onchange: () => choose(field.value || 'latest') });
   const which = h('div', {});
   const axis = h('div', { class: 'axis', 'aria-hidden': 'true' });
   const marks = h('div', { class: 'marks' });
-  const kinds = h('div', {}, h('p', { class: 'quiet' }, 'Asking the cluster…'));
+  const kinds = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
   line.append(h('div', { class: 'track' }, branches, slider), axis, marks);
   root.append(
-    h('section', {}, h('h1', {}, 'What can be restored'), h('p', { class: 'quiet' }, 'Any moment on the line. Click it, move along with the arrow keys, or type a moment.'), line),
+    h('section', {}, h('h1', {}, 'Restorable history'), h('p', { class: 'quiet' }, 'Any point on the line can be restored. Click the line, use the arrow keys, or type a target.'), line),
     h('form', { class: 'ask', onsubmit: (e) => { e.preventDefault(); choose(field.value); } },
-      h('label', { for: 'moment' }, 'Moment'), field, h('button', {}, 'Show'), which,
+      h('label', { for: 'moment' }, 'Target'), field, h('button', {}, 'Show'), which,
       h('datalist', { id: 'usual' }, usual.map((value) => h('option', { value }))),
-      h('p', { class: 'quiet' }, 'A time, as in “yesterday 14:00” or as the server’s log prints it, an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point.')),
+      h('p', { class: 'quiet' }, 'A time (“yesterday 14:00”, or as in the server log), an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point.')),
     answer,
-    h('section', {}, h('h2', {}, 'WAL by kind of record'), kinds),
+    h('section', {}, h('h2', {}, 'WAL by record type'), kinds),
   );
 
   let known = [];
@@ -37,13 +37,13 @@ export default function time(root, { every, signal, fields }) {
     const info = await ask('info');
     known = info.branches.filter((b) => b.oldest_time && b.newest_time);
     if (!known.length) {
-      put(answer, 'none', h('p', {}, 'There is no history yet. The first base backup has to be complete.'));
+      put(answer, 'none', h('p', {}, 'There is no history yet. The initial import must complete first.'));
       return;
     }
     draw();
     stored(known.find((b) => b.alias === 'main')?.backup?.oldest_lsn);
     put(which, known.map((b) => [b.number, b.alias]), () => known.length > 1 && ['on ', branch]);
-    put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or where it is'), known.map((b) => h('option', { value: b.number }, `branch ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
+    put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or the branch that has the target'), known.map((b) => h('option', { value: b.number }, `branch ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
     if (!chosen) choose(fields.get('at') || 'latest');
     await showKinds();
   });
@@ -82,7 +82,7 @@ export default function time(root, { every, signal, fields }) {
     put(branches, known.map((b) => [b.number, b.alias, b.oldest_time, b.newest_time, b.holes]), () => known.map((b) => {
       const start = seconds(b.oldest_time);
       const bar = h('div', { class: b.alias === 'main' ? 'bar main' : 'bar', style: { marginLeft: share(start), width: share(from + Math.max(seconds(b.newest_time) - start, (to - from) / 200)) } });
-      const notes = [b.parent && `forked off branch ${b.parent}`, b.lost_count > 0 && `${count(b.lost_count, 'commit')} only here`, b.holes.length > 0 && `has a hole: ${b.holes[0]}`, b.horizon_lsn !== '0/0' && 'older history was removed'];
+      const notes = [b.parent && `forked from branch ${b.parent}`, b.lost_count > 0 && `${count(b.lost_count, 'commit')} only on this branch`, b.holes.length > 0 && `has a gap: ${b.holes[0]}`, b.horizon_lsn !== '0/0' && 'older history was removed'];
       return h('div', { class: 'branch' }, h('p', {}, h('strong', {}, b.alias === 'main' ? `Branch ${b.number}, main` : `Branch ${b.number}`), h('span', { class: 'quiet' }, ` ${notes.filter(Boolean).join(', ')}`)), bar);
     }));
     const main = known.find((b) => b.alias === 'main');
@@ -92,7 +92,7 @@ export default function time(root, { every, signal, fields }) {
     put(marks, [points, copies.map((c) => [c.name, c.state, c.uri]), safe && safe.map(Math.round), from, Math.round(to)], () => [
       (points.length > 0 || copies.length > 0) && h('div', { class: 'pins', 'aria-hidden': 'true' }, points.map((p) => h('i', { class: 'point', style: { left: share(seconds(p.time)) } })), copies.filter((c) => c.at >= from).map((c) => h('i', { class: 'clone', style: { left: share(c.at) } }))),
       safe && h('div', { class: 'safe', title: 'In the object store', style: { marginLeft: share(Math.min(to, safe[0])), width: `${Math.max(0.5, (100 * (safe[1] - safe[0])) / (to - from))}%` } }),
-      safe && h('p', { class: 'quiet' }, 'The thin line is what the object store alone gives back.'),
+      safe && h('p', { class: 'quiet' }, 'The thin line shows what can be recovered from the object store alone.'),
       points.length > 0 && h('p', { class: 'chips' }, h('span', { class: 'point' }, points.length === 1 ? 'Restore point' : 'Restore points'),
         points.slice(-12).reverse().map((p) => h('button', { type: 'button', title: p.time, onclick: () => choose(p.lsn, false, p.branch) }, p.name))),
       copies.length > 0 && h('p', { class: 'chips' }, h('span', { class: 'clone' }, copies.length === 1 ? 'Clone' : 'Clones'),
@@ -154,17 +154,17 @@ function show(found, before, elsewhere, side, choose, look) {
     h('td', {}, h('time', {}, e.time)),
     h('td', {}, e.name ? `${e.kind} “${e.name}”` : `${e.kind}${e.xid ? ` of transaction ${e.xid}` : ''}`),
     h('td', { class: 'lsn' }, e.end_lsn),
-    ['before', 'after'].map((to) => h('td', {}, h('button', { type: 'button', 'aria-label': `Go to right ${to} transaction ${e.xid}`, onclick: () => choose(`${to} transaction ${e.xid}`) }, `Right ${to} it`)))));
+    ['before', 'after'].map((to) => h('td', {}, h('button', { type: 'button', 'aria-label': `Go to just ${to} transaction ${e.xid}`, onclick: () => choose(`${to} transaction ${e.xid}`) }, `Just ${to}`)))));
   return [
-    h('section', {}, h('h2', {}, 'Commits around it'),
-      h('p', {}, 'The moment is ', h('strong', { class: 'lsn' }, found.lsn), elsewhere ? ` on branch ${found.branch}` : '', found.note ? `. ${sentence(found.note)}` : '. Nothing listed as “after” has happened yet.'),
+    h('section', {}, h('h2', {}, 'Commits around the target'),
+      h('p', {}, 'The target is ', h('strong', { class: 'lsn' }, found.lsn), elsewhere ? ` on branch ${found.branch}` : '', found.note ? `. ${sentence(found.note)}` : '. Transactions listed as “after” are not included.'),
       found.warning && h('p', { class: 'problem', role: 'alert' }, sentence(found.warning)),
-      rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'What', 'LSN', '', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'No commit is near.')),
-    h('section', {}, h('h2', {}, 'Go there'),
-      start(found, elsewhere, side, look), h('p', {}, 'The same in a terminal:'), command(`everpage clone create ${side} ${at}`),
-      !elsewhere && [h('p', {}, 'Any client, while ', h('code', {}, 'everpage sql'), ' runs:'), command(`psql "host=127.0.0.1 port=5433 dbname='postgres@${found.lsn}'"`)],
-      h('p', {}, 'A data directory:'), command(`everpage restore /srv/${side} ${at}`),
-      h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Look at the pages of this moment'))),
+      rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'Event', 'LSN', '', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'There are no commits near the target.')),
+    h('section', {}, h('h2', {}, 'Use this target'),
+      start(found, elsewhere, side, look), h('p', {}, 'From a terminal:'), command(`everpage clone create ${side} ${at}`),
+      !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql "host=127.0.0.1 port=5433 dbname='postgres@${found.lsn}'"`)],
+      h('p', {}, 'To restore a data directory:'), command(`everpage restore /srv/${side} ${at}`),
+      h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Inspect pages at this target'))),
   ];
 }
 
@@ -180,7 +180,7 @@ function start(found, elsewhere, side, look) {
     try {
       const made = await act('clone', { name: name.value, lsn: found.lsn, branch: elsewhere ? found.branch : '' });
       result.replaceChildren(h('p', {}, `The clone ${made.name} started in ${made.seconds.toFixed(1)} seconds. Connect with:`), command(`psql ${quote(made.uri)}`),
-        h('p', {}, 'It runs until it is removed:'), h('div', { class: 'command' }, h('code', {}, `everpage clone rm ${made.name}`)));
+        h('p', {}, 'It runs until you delete it:'), h('div', { class: 'command' }, h('code', {}, `everpage clone rm ${made.name}`)));
       look().catch(() => {}); // it is looked for again
     } catch (error) {
       result.replaceChildren(h('p', { class: 'problem', role: 'alert' }, sentence(error.message)));
@@ -188,7 +188,7 @@ function start(found, elsewhere, side, look) {
       button.disabled = false;
     }
   };
-  return [h('form', { class: 'start', onsubmit: submit }, h('label', { for: 'clone' }, 'A server of its own as of this moment, within a second, on the console’s machine. Name'), name, button), result];
+  return [h('form', { class: 'start', onsubmit: submit }, h('label', { for: 'clone' }, 'A clone is a writable server at this target. It starts within a second, on the console’s machine. Name'), name, button), result];
 }
 
 const quote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
