@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -51,7 +52,7 @@ func TestExtractCheckImage(t *testing.T) {
 	if ch.Pages[0].Kind != KindDelta {
 		t.Errorf("kind %d", ch.Pages[0].Kind)
 	}
-	wantTuple(t, p, 1, tuple(600, 650, 5, 1, 0x2000|2, 0x0102|heapXmaxExclLock, "row 1"), 0)
+	wantTuple(t, p, 1, tuple(600, 650, 5, 1, 0x2000|2, 0x0102|heap.XmaxExclLock, "row 1"), 0)
 }
 
 func TestExtractBrokenImage(t *testing.T) {

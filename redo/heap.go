@@ -7,6 +7,7 @@ import (
 
 	"everpage/redo/page"
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -181,11 +182,11 @@ func heapApplyInsert(p pg.Page, d *Delta) error {
 	}
 	off, flags := binary.LittleEndian.Uint16(d.Main), d.Main[2]
 	body := d.Data[heapHeaderSize:]
-	t, err := addHeapTuple(p, d, off, tupleHeader+len(body), d.Data)
+	t, err := addHeapTuple(p, d, off, heap.HeaderSize+len(body), d.Data)
 	if err != nil {
 		return err
 	}
-	copy(t[tupleHeader:], body)
+	copy(t[heap.HeaderSize:], body)
 	heapSetInserted(p, d, flags)
 	return nil
 }
@@ -212,27 +213,27 @@ func heapApplyDelete(p pg.Page, d *Delta) error {
 		return errHeapMain
 	}
 	off, infobits, flags := binary.LittleEndian.Uint16(d.Main[4:]), d.Main[6], d.Main[7]
-	t, err := heapTupleAt(p, off)
+	t, err := heap.TupleAt(p, off)
 	if err != nil {
 		return err
 	}
-	t.clearUpdate()
-	t.setHotUpdated(false)
-	t.setInfobits(infobits)
+	clearUpdate(t)
+	setHotUpdated(t, false)
+	setInfobits(t, infobits)
 	if flags&deleteIsSuper != 0 {
-		t.setXmin(0)
+		t.SetXmin(0)
 	} else {
-		t.setXmax(binary.LittleEndian.Uint32(d.Main))
+		t.SetXmax(binary.LittleEndian.Uint32(d.Main))
 	}
-	t.setFirstCmax()
+	setFirstCmax(t)
 	setPrunable(p, d.XID)
 	if flags&deleteAllVisibleCleared != 0 {
 		setAllVisible(p, false)
 	}
 	if flags&deletePartitionMove != 0 {
-		t.setCtid(pg.InvalidBlock, movedPartitionsOffset)
+		t.SetCtid(pg.InvalidBlock, heap.MovedPartitionsItem)
 	} else {
-		t.setCtid(d.Key.Block, off)
+		t.SetCtid(d.Key.Block, off)
 	}
 	return nil
 }
@@ -272,17 +273,17 @@ func heapApplyOldPage(p pg.Page, d *Delta) error {
 }
 
 // heapMarkUpdated changes the old version of an update, which points to the new one from then on.
-func heapMarkUpdated(p pg.Page, d *Delta, u heapUpdated, newBlock pg.BlockNumber) (heapTuple, error) {
-	t, err := heapTupleAt(p, u.oldOffset)
+func heapMarkUpdated(p pg.Page, d *Delta, u heapUpdated, newBlock pg.BlockNumber) (heap.Tuple, error) {
+	t, err := heap.TupleAt(p, u.oldOffset)
 	if err != nil {
 		return nil, err
 	}
-	t.clearUpdate()
-	t.setHotUpdated(d.Info&heapOpMask == heapHotUpdate)
-	t.setInfobits(u.oldInfobits)
-	t.setXmax(u.oldXmax)
-	t.setFirstCmax()
-	t.setCtid(newBlock, u.newOffset)
+	clearUpdate(t)
+	setHotUpdated(t, d.Info&heapOpMask == heapHotUpdate)
+	setInfobits(t, u.oldInfobits)
+	t.SetXmax(u.oldXmax)
+	setFirstCmax(t)
+	t.SetCtid(newBlock, u.newOffset)
 	setPrunable(p, d.XID)
 	if u.flags&updateOldAllVisibleCleared != 0 {
 		setAllVisible(p, false)
@@ -304,7 +305,7 @@ func heapApplyUpdate(p pg.Page, d *Delta) error {
 		}
 		p.Init(0)
 	}
-	var old heapTuple
+	var old heap.Tuple
 	if !otherPage {
 		if old, err = heapMarkUpdated(p, d, u, d.Key.Block); err != nil {
 			return err
@@ -323,7 +324,7 @@ func heapApplyUpdate(p pg.Page, d *Delta) error {
 }
 
 // heapAddUpdated puts the new version on the page, with the beginning and end that it shares with the old one.
-func heapAddUpdated(p pg.Page, d *Delta, u heapUpdated, old heapTuple) error {
+func heapAddUpdated(p pg.Page, d *Delta, u heapUpdated, old heap.Tuple) error {
 	data := d.Data
 	var prefix, suffix int
 	if u.flags&updatePrefixFromOld != 0 {
@@ -344,7 +345,7 @@ func heapAddUpdated(p pg.Page, d *Delta, u heapUpdated, old heapTuple) error {
 	header, rest := data[:heapHeaderSize], data[heapHeaderSize:]
 	bitmap := 0
 	if prefix > 0 {
-		if bitmap = int(header[4]) - tupleHeader; bitmap < 0 || bitmap > len(rest) {
+		if bitmap = int(header[4]) - heap.HeaderSize; bitmap < 0 || bitmap > len(rest) {
 			return errHeapData
 		}
 	}
@@ -354,20 +355,20 @@ func heapAddUpdated(p pg.Page, d *Delta, u heapUpdated, old heapTuple) error {
 			return errors.New("the new version shares bytes with an old one on another page")
 		}
 		var err error
-		if shared, err = old.body(); err != nil {
+		if shared, err = old.Data(); err != nil {
 			return err
 		}
-		if prefix > len(shared) || suffix > len(old)-tupleHeader {
+		if prefix > len(shared) || suffix > len(old)-heap.HeaderSize {
 			return fmt.Errorf("the new version shares %d and %d bytes with one of %d", prefix, suffix, len(shared))
 		}
 	}
 	// Reserve moves no item, so the old version stays where it is.
-	t, err := addHeapTuple(p, d, u.newOffset, tupleHeader+len(rest)+prefix+suffix, header)
+	t, err := addHeapTuple(p, d, u.newOffset, heap.HeaderSize+len(rest)+prefix+suffix, header)
 	if err != nil {
 		return err
 	}
-	t.setXmax(u.newXmax)
-	at := tupleHeader
+	t.SetXmax(u.newXmax)
+	at := heap.HeaderSize
 	if prefix > 0 {
 		at += copy(t[at:], rest[:bitmap])
 		at += copy(t[at:], shared[:prefix])
@@ -386,11 +387,11 @@ func heapApplyConfirm(p pg.Page, d *Delta) error {
 		return errHeapMain
 	}
 	off := binary.LittleEndian.Uint16(d.Main)
-	t, err := heapTupleAt(p, off)
+	t, err := heap.TupleAt(p, off)
 	if err != nil {
 		return err
 	}
-	t.setCtid(d.Key.Block, off)
+	t.SetCtid(d.Key.Block, off)
 	return nil
 }
 
@@ -400,18 +401,18 @@ func heapApplyLock(p pg.Page, d *Delta) error {
 		return errHeapMain
 	}
 	off := binary.LittleEndian.Uint16(d.Main[4:])
-	t, err := heapTupleAt(p, off)
+	t, err := heap.TupleAt(p, off)
 	if err != nil {
 		return err
 	}
-	t.clearUpdate()
-	t.setInfobits(d.Main[6])
-	if t.lockedOnly() {
-		t.setHotUpdated(false)
-		t.setCtid(d.Key.Block, off)
+	clearUpdate(t)
+	setInfobits(t, d.Main[6])
+	if t.LockedOnly() {
+		setHotUpdated(t, false)
+		t.SetCtid(d.Key.Block, off)
 	}
-	t.setXmax(binary.LittleEndian.Uint32(d.Main))
-	t.setFirstCmax()
+	t.SetXmax(binary.LittleEndian.Uint32(d.Main))
+	setFirstCmax(t)
 	return nil
 }
 
@@ -420,11 +421,11 @@ func heapApplyInplace(p pg.Page, d *Delta) error {
 	if len(d.Main) < heapOffsetSize {
 		return errHeapMain
 	}
-	t, err := heapTupleAt(p, binary.LittleEndian.Uint16(d.Main))
+	t, err := heap.TupleAt(p, binary.LittleEndian.Uint16(d.Main))
 	if err != nil {
 		return err
 	}
-	body, err := t.body()
+	body, err := t.Data()
 	if err != nil {
 		return err
 	}
@@ -446,7 +447,7 @@ func heapMask(p pg.Page, key pg.PageKey) {
 	for off, n := 1, p.ItemCount(); off <= n; off++ {
 		id := p.Item(pg.OffsetNumber(off))
 		if id.Flags() == pg.LPNormal {
-			if t, err := heapTupleAt(p, pg.OffsetNumber(off)); err == nil {
+			if t, err := heap.TupleAt(p, pg.OffsetNumber(off)); err == nil {
 				maskHeapTuple(t, key.Block, pg.OffsetNumber(off))
 			}
 		}
@@ -457,14 +458,14 @@ func heapMask(p pg.Page, key pg.PageKey) {
 }
 
 // maskHeapTuple clears hint bits, the command ID, and the token of a speculative insertion, which no record carries.
-func maskHeapTuple(t heapTuple, block pg.BlockNumber, off pg.OffsetNumber) {
-	if m := t.infomask(); m&heapXminFrozen == heapXminFrozen {
-		t.setInfomask(m &^ (heapXmaxInvalid | heapXmaxCommitted))
+func maskHeapTuple(t heap.Tuple, block pg.BlockNumber, off pg.OffsetNumber) {
+	if m := t.Infomask(); m&heap.XminFrozen == heap.XminFrozen {
+		t.SetInfomask(m &^ (heap.XmaxInvalid | heap.XmaxCommitted))
 	} else {
-		t.setInfomask(m &^ heapXactMask)
+		t.SetInfomask(m &^ heap.XactMask)
 	}
-	t.setXvac(0)
-	if t.ctidOffset() == specTokenOffset {
-		t.setCtid(block, off)
+	t.SetField3(0)
+	if t.Ctid().Item == heap.SpeculativeItem {
+		t.SetCtid(block, off)
 	}
 }

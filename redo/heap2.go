@@ -7,6 +7,7 @@ import (
 
 	"everpage/redo/page"
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -213,11 +214,11 @@ func heap2ApplyMultiInsert(p pg.Page, d *Delta) error {
 		if len(data)-at < size {
 			return errHeapData
 		}
-		t, err := addHeapTuple(p, d, off, tupleHeader+size, header)
+		t, err := addHeapTuple(p, d, off, heap.HeaderSize+size, header)
 		if err != nil {
 			return err
 		}
-		copy(t[tupleHeader:], data[at:at+size])
+		copy(t[heap.HeaderSize:], data[at:at+size])
 		at += size
 	}
 	if at != len(data) {
@@ -232,13 +233,13 @@ func heap2ApplyLockUpdated(p pg.Page, d *Delta) error {
 	if len(d.Main) < heapLockSize {
 		return errHeapMain
 	}
-	t, err := heapTupleAt(p, binary.LittleEndian.Uint16(d.Main[4:]))
+	t, err := heap.TupleAt(p, binary.LittleEndian.Uint16(d.Main[4:]))
 	if err != nil {
 		return err
 	}
-	t.clearUpdate()
-	t.setInfobits(d.Main[6])
-	t.setXmax(binary.LittleEndian.Uint32(d.Main))
+	clearUpdate(t)
+	setInfobits(t, d.Main[6])
+	t.SetXmax(binary.LittleEndian.Uint32(d.Main))
 	return nil
 }
 
@@ -438,19 +439,19 @@ func (f *pruneFreeze) freeze(p pg.Page) error {
 			if !one {
 				off = f.tuples.at(next + i)
 			}
-			t, err := heapTupleAt(p, off)
+			t, err := heap.TupleAt(p, off)
 			if err != nil {
 				return err
 			}
-			t.setXmax(xmax)
+			t.SetXmax(xmax)
 			if flags&0x02 != 0 { // XLH_FREEZE_XVAC
-				t.setXvac(pg.FrozenXID)
+				t.SetField3(pg.FrozenXID)
 			}
 			if flags&0x04 != 0 { // XLH_INVALID_XVAC
-				t.setXvac(0)
+				t.SetField3(0)
 			}
-			t.setInfomask(infomask)
-			t.setInfomask2(infomask2)
+			t.SetInfomask(infomask)
+			t.SetInfomask2(infomask2)
 		}
 		if !one {
 			next += n

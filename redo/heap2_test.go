@@ -7,6 +7,7 @@ import (
 
 	"everpage/redo/page"
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -346,11 +347,11 @@ func TestHeap2MultiInsert(t *testing.T) {
 }
 
 func TestHeap2LockUpdated(t *testing.T) {
-	p := heapPage(t, tuple(600, 0, 8, 2, heapHotUpdated|2, 0x0922, "row"))
+	p := heapPage(t, tuple(600, 0, 8, 2, heap.HotUpdated|2, 0x0922, "row"))
 	rec := heapRecord(15, wal.RmHeap2, 0x60, le(uint32(650), uint16(1), uint8(0x03), uint8(1)), heapBlockRef(0, heapKey(5), nil))
 	ch := redoAll(t, rec, ControlState{}, map[pg.PageKey]pg.Page{heapKey(5): p})
 	// Unlike LOCK it leaves ctid, HOT_UPDATED and the command ID.
-	wantTuple(t, p, 1, tuple(600, 650, 8, 2, heapHotUpdated|2, 0x0122|heapXmaxIsMulti|heapXmaxLockOnly, "row"), 9)
+	wantTuple(t, p, 1, tuple(600, 650, 8, 2, heap.HotUpdated|2, 0x0122|heap.XmaxIsMulti|heap.XmaxLockOnly, "row"), 9)
 	wantVM(t, ch, "0:5/2 ")
 }
 

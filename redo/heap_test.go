@@ -10,6 +10,7 @@ import (
 
 	"everpage/redo/page"
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -222,15 +223,15 @@ func TestHeapInsertErrors(t *testing.T) {
 
 func TestHeapDelete(t *testing.T) {
 	const self = 7
-	old := tuple(600, 0, self, 1, 0x4000|2, 0x0902|heapComboCid, "row")
+	old := tuple(600, 0, self, 1, 0x4000|2, 0x0902|heap.ComboCid, "row")
 	for name, c := range map[string]struct {
 		flags uint8
 		want  []byte
 	}{
-		"plain":          {0x00, tuple(600, 650, self, 1, 0x2000|2, 0x0102|heapXmaxExclLock, "row")},
-		"super":          {0x08, tuple(0, 0, self, 1, 0x2000|2, 0x0102|heapXmaxExclLock, "row")},
-		"partition move": {0x10, tuple(600, 650, pg.InvalidBlock, 0xFFFD, 0x2000|2, 0x0102|heapXmaxExclLock, "row")},
-		"was visible":    {0x01, tuple(600, 650, self, 1, 0x2000|2, 0x0102|heapXmaxExclLock, "row")},
+		"plain":          {0x00, tuple(600, 650, self, 1, 0x2000|2, 0x0102|heap.XmaxExclLock, "row")},
+		"super":          {0x08, tuple(0, 0, self, 1, 0x2000|2, 0x0102|heap.XmaxExclLock, "row")},
+		"partition move": {0x10, tuple(600, 650, pg.InvalidBlock, 0xFFFD, 0x2000|2, 0x0102|heap.XmaxExclLock, "row")},
+		"was visible":    {0x01, tuple(600, 650, self, 1, 0x2000|2, 0x0102|heap.XmaxExclLock, "row")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := heapPage(t, old)
@@ -288,9 +289,9 @@ func TestHeapUpdateSamePage(t *testing.T) {
 			ch := redoAll(t, rec, ControlState{}, map[pg.PageKey]pg.Page{heapKey(3): p})
 			mask2 := uint16(2)
 			if c.info == 0x40 {
-				mask2 |= heapHotUpdated
+				mask2 |= heap.HotUpdated
 			}
-			wantTuple(t, p, 1, tuple(600, heapTestXID, 3, 2, mask2, 0x0002|heapXmaxExclLock, "old row"), 0)
+			wantTuple(t, p, 1, tuple(600, heapTestXID, 3, 2, mask2, 0x0002|heap.XmaxExclLock, "old row"), 0)
 			wantTuple(t, p, 2, tuple(heapTestXID, 5, 3, 2, 2, 0x2802, c.body), 0)
 			wantLSN(t, p, heapTestLSN)
 			wantVM(t, ch, "")
@@ -362,7 +363,7 @@ func TestHeapUpdateOtherPage(t *testing.T) {
 			blk.WillInit = c.initialise
 			rec := heapRecord(15, wal.RmHeap, c.info, updateMain(c.flags, 0, 1), blk, heapBlockRef(1, heapKey(c.oldBlock), nil))
 			ch := redoAll(t, rec, ControlState{}, map[pg.PageKey]pg.Page{heapKey(c.oldBlock): o, heapKey(c.newBlock): n})
-			wantTuple(t, o, 1, tuple(600, heapTestXID, c.newBlock, 1, 2, 0x0002|heapXmaxExclLock, "old row"), 0)
+			wantTuple(t, o, 1, tuple(600, heapTestXID, c.newBlock, 1, 2, 0x0002|heap.XmaxExclLock, "old row"), 0)
 			wantTuple(t, n, 1, tuple(heapTestXID, 0, c.newBlock, 1, 2, 0x2802, "new row"), 0)
 			wantAllVisible(t, o, c.flags&1 == 0)
 			wantAllVisible(t, n, c.flags&2 == 0 && !c.initialise)
@@ -376,23 +377,23 @@ func TestHeapUpdateOtherPage(t *testing.T) {
 
 // A speculative insertion is confirmed by its own ctid.
 func TestHeapConfirm(t *testing.T) {
-	p := heapPage(t, tuple(600, 0, 0, specTokenOffset, 2, 0x0802, "row"))
+	p := heapPage(t, tuple(600, 0, 0, heap.SpeculativeItem, 2, 0x0802, "row"))
 	rec := heapRecord(15, wal.RmHeap, 0x50, le(uint16(1)), heapBlockRef(0, heapKey(0x12345), nil))
 	redoAll(t, rec, ControlState{}, map[pg.PageKey]pg.Page{heapKey(0x12345): p})
 	wantTuple(t, p, 1, tuple(600, 0, 0x12345, 1, 2, 0x0802, "row"), 9)
 }
 
 func TestHeapLock(t *testing.T) {
-	old := tuple(600, 0, 8, 2, heapHotUpdated|2, 0x0902, "row")
+	old := tuple(600, 0, 8, 2, heap.HotUpdated|2, 0x0902, "row")
 	for name, c := range map[string]struct {
 		infobits, flags uint8
 		want            []byte
 		vm              string
 	}{
-		"lock only":      {0x06, 0, tuple(600, 650, 5, 1, 2, 0x0102|heapXmaxExclLock|heapXmaxLockOnly, "row"), ""},
-		"upgraded lock":  {0x04, 0, tuple(600, 650, 5, 1, 2, 0x0102|heapXmaxExclLock, "row"), ""},
-		"multi, updated": {0x19, 0, tuple(600, 650, 8, 2, heapHotUpdated|heapKeysUpdated|2, 0x0102|heapXmaxIsMulti|heapXmaxKeyshrLock, "row"), ""},
-		"frozen cleared": {0x06, 1, tuple(600, 650, 5, 1, 2, 0x0102|heapXmaxExclLock|heapXmaxLockOnly, "row"), "0:5/2 "},
+		"lock only":      {0x06, 0, tuple(600, 650, 5, 1, 2, 0x0102|heap.XmaxExclLock|heap.XmaxLockOnly, "row"), ""},
+		"upgraded lock":  {0x04, 0, tuple(600, 650, 5, 1, 2, 0x0102|heap.XmaxExclLock, "row"), ""},
+		"multi, updated": {0x19, 0, tuple(600, 650, 8, 2, heap.HotUpdated|heap.KeysUpdated|2, 0x0102|heap.XmaxIsMulti|heap.XmaxKeyShareLock, "row"), ""},
+		"frozen cleared": {0x06, 1, tuple(600, 650, 5, 1, 2, 0x0102|heap.XmaxExclLock|heap.XmaxLockOnly, "row"), "0:5/2 "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := heapPage(t, old)
@@ -444,7 +445,7 @@ func TestHeapLogicalRecords(t *testing.T) {
 
 func TestHeapMask(t *testing.T) {
 	build := func(lsn pg.LSN, hints uint16, cid uint32, pad byte) pg.Page {
-		p := heapPage(t, tuple(600, 0, 5, specTokenOffset, 2, 0x0002|hints, "odd"), tuple(2, 0, 5, 2, 2, 0x0302|hints&heapXmaxInvalid, "frozen"))
+		p := heapPage(t, tuple(600, 0, 5, heap.SpeculativeItem, 2, 0x0002|hints, "odd"), tuple(2, 0, 5, 2, 2, 0x0302|hints&heap.XmaxInvalid, "frozen"))
 		p.SetLSN(lsn)
 		p.SetPruneXID(cid)
 		p.SetFlags(uint16(pad) & 7)
@@ -472,7 +473,7 @@ func TestHeapMask(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tup[tupleXmax] = 1
+	heap.Tuple(tup).SetXmax(1)
 	heapMask(c, heapKey(5))
 	if bytes.Equal(a, c) {
 		t.Error("masking hides another xmax")

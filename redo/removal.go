@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"everpage/wal"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -70,14 +71,10 @@ func tupleOf(rec *wal.Record, b *wal.Block, ch *Changes) []byte {
 	if err := b.Image.Restore(page, &ch.scratch); err != nil || len(rec.Main) < 2 {
 		return nil
 	}
-	offset := binary.LittleEndian.Uint16(rec.Main)
-	if offset == 0 || int(offset) > page.ItemCount() {
+	t, err := heap.TupleAt(page, binary.LittleEndian.Uint16(rec.Main))
+	if err != nil {
 		return nil
 	}
-	id := page.Item(offset)
-	from, to := id.Offset(), id.Offset()+id.Length()
-	if from+tupleHeader > to || to > len(page) || from+int(page[from+tupleHoff]) > to {
-		return nil
-	}
-	return page[from+int(page[from+tupleHoff]) : to]
+	data, _ := t.Data()
+	return data
 }

@@ -2,12 +2,12 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"strconv"
 
 	"everpage/pageapi"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -59,25 +59,16 @@ const (
 	tupleRolledBack tupleState = "rolled back" // it was updated or deleted by a transaction that aborted
 )
 
-// Bits of t_infomask (htup_details.h).
-const (
-	xmaxKeyShareLock  = 0x0010
-	xmaxExclusiveLock = 0x0040
-	xmaxLockOnly      = 0x0080
-	xmaxInvalid       = 0x0800
-	xmaxIsMulti       = 0x1000
-)
-
-// state tells a lock from a change as HEAP_XMAX_IS_LOCKED_ONLY does. self is the tuple's own position.
-func (t *tupleView) state(self string, aborted func(pg.TransactionID) bool) tupleState {
+// stateOf tells a lock from a change. self is the tuple's own position.
+func stateOf(t heap.Tuple, self heap.TID, aborted func(pg.TransactionID) bool) tupleState {
 	switch {
-	case t.Xmax == 0:
+	case t.Xmax() == 0:
 		return ""
-	case t.Infomask&xmaxLockOnly != 0, t.Infomask&(xmaxIsMulti|xmaxExclusiveLock|xmaxKeyShareLock) == xmaxExclusiveLock:
+	case t.LockedOnly():
 		return tupleLocked
-	case t.Infomask&xmaxInvalid != 0, t.Infomask&xmaxIsMulti == 0 && aborted(t.Xmax):
+	case t.Infomask()&heap.XmaxInvalid != 0, t.Infomask()&heap.XmaxIsMulti == 0 && aborted(t.Xmax()):
 		return tupleRolledBack
-	case t.CTID != self:
+	case t.Ctid() != self:
 		return tupleUpdated
 	}
 	return tupleDeleted
@@ -86,10 +77,9 @@ func (t *tupleView) state(self string, aborted func(pg.TransactionID) bool) tupl
 // abortedAt returns a function that looks a transaction up in pg_xact as of a position. One whose status cannot be
 // read is not known to have aborted.
 func abortedAt(ctx context.Context, c *pageapi.Client, at pageapi.Position) func(pg.TransactionID) bool {
-	const statusAborted = 2 // TRANSACTION_STATUS_ABORTED
 	past, pages := c.Past(at.Branch), map[uint32][]byte{}
 	return func(xid pg.TransactionID) bool {
-		number, i := xid/pg.XactsPerPage, xid%pg.XactsPerPage
+		number := xid / pg.XactsPerPage
 		page, known := pages[number]
 		if !known {
 			page = make([]byte, pg.BlockSize)
@@ -98,12 +88,9 @@ func abortedAt(ctx context.Context, c *pageapi.Client, at pageapi.Position) func
 			}
 			pages[number] = page
 		}
-		return page[i/4]>>(2*(i%4))&3 == statusAborted
+		return heap.StatusOf(page, xid) == heap.Aborted
 	}
 }
-
-// heapTupleHeaderSize is SizeofHeapTupleHeader.
-const heapTupleHeaderSize = 23
 
 func pageJSON(s shownPage) pageView {
 	key, p := s.key(), s.page
@@ -114,19 +101,16 @@ func pageJSON(s shownPage) pageView {
 	if v.New || !p.Valid() || key.Fork == pg.FSMFork || key.Fork == pg.VMFork {
 		return v
 	}
-	heap := p.Special() == pg.BlockSize
+	isHeap := p.Special() == pg.BlockSize
 	for i := range p.ItemCount() {
-		id := p.Item(pg.OffsetNumber(i + 1))
+		self := heap.TID{Block: s.block, Item: pg.OffsetNumber(i + 1)}
+		id := p.Item(self.Item)
 		item := itemView{LP: i + 1, Offset: id.Offset(), Flags: id.Flags(), Length: id.Length()}
-		if heap && id.Flags() == pg.LPNormal && id.Length() >= heapTupleHeaderSize && id.Offset()+id.Length() <= pg.BlockSize {
-			t := p[id.Offset():]
+		if t, err := heap.TupleAt(p, self.Item); isHeap && err == nil {
 			item.Tuple = &tupleView{
-				Xmin: binary.LittleEndian.Uint32(t), Xmax: binary.LittleEndian.Uint32(t[4:]), Field3: binary.LittleEndian.Uint32(t[8:]),
-				CTID: fmt.Sprintf("(%d,%d)", uint32(binary.LittleEndian.Uint16(t[12:]))<<16|uint32(binary.LittleEndian.Uint16(t[14:])),
-					binary.LittleEndian.Uint16(t[16:])),
-				Infomask2: binary.LittleEndian.Uint16(t[18:]), Infomask: binary.LittleEndian.Uint16(t[20:]), Hoff: t[22],
+				Xmin: t.Xmin(), Xmax: t.Xmax(), Field3: t.Field3(), CTID: t.Ctid().String(),
+				Infomask2: t.Infomask2(), Infomask: t.Infomask(), Hoff: t.Hoff(), State: stateOf(t, self, s.aborted),
 			}
-			item.Tuple.State = item.Tuple.state(fmt.Sprintf("(%d,%d)", s.block, item.LP), s.aborted)
 		}
 		v.Items = append(v.Items, item)
 	}
