@@ -3,30 +3,17 @@ package datadir
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
+	"maps"
 	"slices"
 
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
-// scanShared calls fn for each version of each row of a shared catalog. The rows must have at least least bytes.
-func scanShared(ctx context.Context, src Catalogs, at pg.LSN, catalog pg.Oid, least int, fn func(pg.Major, heapTuple)) error {
-	c, err := src.Cluster(ctx, at)
-	if err != nil {
-		return err
-	}
-	k, err := openShared(src, at, c)
-	if err != nil {
-		return err
-	}
-	return k.scan(ctx, k.mapped(catalog), least, func(t heapTuple) { fn(k.major, t) })
-}
-
 // MayHaveSubscriptions reports whether there is a subscription at an LSN, or whether pg_subscription cannot be read.
 func MayHaveSubscriptions(ctx context.Context, src Catalogs, at pg.LSN) bool {
-	found := false
-	err := scanShared(ctx, src, at, oidPgSubscription, 0, func(_ pg.Major, t heapTuple) { found = found || t.visible })
+	found, err := pgcatalog.HasSubscriptions(ctx, CatalogSource(src), at)
 	return found || err != nil
 }
 
@@ -62,45 +49,15 @@ func (m MissingLocale) String() string {
 
 // MissingLocales returns the databases whose locale does not exist, sorted by name.
 func MissingLocales(ctx context.Context, src Catalogs, at pg.LSN, exists func(string) bool) (missing []MissingLocale, err error) {
-	const name, least = 4, 96 // the offset of datname, and the size of the columns that precede datcollate from 15 on
-	err = scanShared(ctx, src, at, oidPgDatabase, least, func(major pg.Major, t heapTuple) {
-		database := nameAt(t.data[name:])
-		if !t.visible || database == "template0" {
-			return
-		}
-		locales := databaseLocales(major, t.data)
-		if i := slices.IndexFunc(locales, func(locale string) bool { return !exists(locale) }); i >= 0 {
-			missing = append(missing, MissingLocale{database, locales[i]})
-		}
-	})
+	locales, err := pgcatalog.Locales(ctx, CatalogSource(src), at)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the locales of the databases at %s: %w", at, err)
 	}
-	slices.SortFunc(missing, func(a, b MissingLocale) int { return cmp.Compare(a.Database, b.Database) })
+	for _, database := range slices.Sorted(maps.Keys(locales)) {
+		i := slices.IndexFunc(locales[database], func(locale string) bool { return !exists(locale) })
+		if i >= 0 && database != "template0" {
+			missing = append(missing, MissingLocale{database, locales[database][i]})
+		}
+	}
 	return missing, nil
-}
-
-// databaseLocales returns datcollate and datctype of a row of pg_database. They are of type name in 14 and text later.
-func databaseLocales(major pg.Major, row []byte) (locales []string) {
-	if major < 15 {
-		const collate, ctype = 76, 76 + 64
-		if len(row) < ctype+64 {
-			return nil
-		}
-		return []string{nameAt(row[collate:]), nameAt(row[ctype:])}
-	}
-	for at := 96; len(locales) < 2 && at < len(row); {
-		header, size := 1, int(row[at]>>1)
-		if row[at]&1 == 0 { // a four-byte header, which is aligned
-			if at = (at + 3) &^ 3; at+4 > len(row) {
-				break
-			}
-			header, size = 4, int(binary.LittleEndian.Uint32(row[at:])>>2)
-		}
-		if size < header || at+size > len(row) {
-			break
-		}
-		locales, at = append(locales, string(row[at+header:at+size])), at+size
-	}
-	return locales
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -64,26 +65,22 @@ func chunkByDB(all []DamagedRelation) func(func([]DamagedRelation) bool) {
 
 // judge names the damaged relations of one database and returns those that must not be left out. The others are noted in the tree.
 func (b *builder) judge(ctx context.Context, group []DamagedRelation) []DamagedRelation {
-	k, rows, names, err := b.names(ctx, group[0])
+	classes, err := b.classes(ctx, group[0].RelFileLocator)
 	if err != nil {
 		if b.o.AllowMissing {
 			for i := range group {
-				group[i].Err = fmt.Errorf("%w; whether it is an index cannot be told: %w", group[i].Err, err)
+				group[i].Err = fmt.Errorf("%w; could not determine whether it is an index: %w", group[i].Err, err)
 			}
 		}
 		return group
 	}
-	database, err := k.databaseName(ctx)
-	if err != nil {
-		database = "" // the schema and the path tell enough
-	}
 	var refused []DamagedRelation
 	for _, d := range group {
-		row := rowOf(rows, d.RelFileLocator)
-		if row != nil {
-			d.Name, d.Kind = RelName{database, names[row.namespace], row.name}.String(), kindName(row.kind)
+		class := classes.Of(d.RelFileLocator)
+		if class != nil {
+			d.Name, d.Kind = class.Name.String(), class.Kind
 		}
-		if err := b.leaveOut(ctx, k, rows, row, d.RelFileLocator); err != nil {
+		if err := b.leaveOut(ctx, classes, class, d.RelFileLocator); err != nil {
 			d.Err = fmt.Errorf("%w; %w", d.Err, err)
 			refused = append(refused, d)
 			continue
@@ -93,103 +90,49 @@ func (b *builder) judge(ctx context.Context, group []DamagedRelation) []DamagedR
 	return refused
 }
 
-// names reads pg_class and pg_namespace of a relation's database.
-func (b *builder) names(ctx context.Context, d DamagedRelation) (*catalog, []classRow, map[pg.Oid]string, error) {
-	if d.Spc == 0 || d.DB == 0 {
-		return nil, nil, nil, errors.New("it belongs to no database")
+// classes reads pg_class of the database that a file belongs to.
+func (b *builder) classes(ctx context.Context, file pg.RelFileLocator) (*pgcatalog.Classes, error) {
+	if file.Spc == 0 || file.DB == 0 {
+		return nil, errors.New("it belongs to no database")
 	}
-	sizes := map[pg.RelFileLocator]pg.BlockNumber{}
+	pages := listedPages{b.src, map[pg.RelFork]pg.BlockNumber{}}
 	err := b.src.Relations(ctx, b.o.At, func(r Relation) error {
-		if (r.DB == d.DB || r.Spc == pg.GlobalTablespace) && r.Fork == pg.MainFork {
-			sizes[r.RelFileLocator] = r.Blocks
+		if (r.DB == file.DB || r.Spc == pg.GlobalTablespace) && r.Fork == pg.MainFork {
+			pages.sizes[r.RelFork] = r.Blocks
 		}
 		return nil
 	})
 	if err != nil {
-		return nil, nil, nil, err
+		return nil, err
 	}
-	k, err := openCatalog(b.src, b.o.At, b.c, d.DB, listed(sizes))
-	if err != nil {
-		return nil, nil, nil, err
-	}
-	rows, err := k.classes(ctx)
-	if err != nil {
-		return nil, nil, nil, err
-	}
-	names, err := k.schemas(ctx, rows)
-	return k, rows, names, err
-}
-
-// databaseName looks up what the catalog's database is called.
-func (k *catalog) databaseName(ctx context.Context) (name string, err error) {
-	list := pg.RelFileLocator{Spc: pg.GlobalTablespace, Rel: k.shared[oidPgDatabase]}
-	err = k.scan(ctx, list, 68, func(t heapTuple) {
-		if t.visible && oidAt(t.data) == k.db.DB {
-			name = nameAt(t.data[4:])
-		}
-	})
-	return name, err
-}
-
-func rowOf(rows []classRow, loc pg.RelFileLocator) *classRow {
-	for i := range rows {
-		if rows[i].node == loc.Rel && rows[i].spc == loc.Spc {
-			return &rows[i]
-		}
-	}
-	return nil
+	return pgcatalog.ReadClasses(ctx, pages, b.o.At, b.c.catalogs(), file.DB)
 }
 
 // leaveOut leaves out an index that a server can do without until it is rebuilt, or tells why not.
-func (b *builder) leaveOut(ctx context.Context, k *catalog, rows []classRow, row *classRow, loc pg.RelFileLocator) error {
+func (b *builder) leaveOut(ctx context.Context, classes *pgcatalog.Classes, class *pgcatalog.Class, loc pg.RelFileLocator) error {
 	switch {
 	case !b.o.AllowMissing:
 		return errors.New("choose another LSN, or leave out such indexes by --allow-missing")
-	case row == nil && len(b.c.TwoPhase) > 0:
-		return errors.New("it is of no relation that is visible, but a prepared transaction may have made it")
-	case row == nil:
+	case class == nil && len(b.c.TwoPhase) > 0:
+		return errors.New("it belongs to no visible relation, but a prepared transaction may have created it")
+	case class == nil:
 		// A transaction that is not committed made it: nobody will ask for it.
 		b.missing[loc] = true
 		return nil
-	case row.kind != 'i':
+	case !class.Index:
 		return errors.New("it is no index, so it cannot be left out")
-	case row.oid < pg.FirstNormalOid || row.namespace == oidPgToast:
+	case class.System:
 		return errors.New("the server needs this index, so it cannot be left out")
 	case b.missing[loc]:
 		return nil
 	}
-	fork, patches, err := k.invalidate(ctx, rows, row.oid)
+	fork, flags, err := classes.IndexFlags(ctx, class.Oid)
 	if err != nil {
-		return fmt.Errorf("it cannot be marked invalid: %w", err)
+		return fmt.Errorf("could not mark it invalid: %w", err)
 	}
-	b.patches[fork] = append(b.patches[fork], patches...)
+	for _, f := range flags {
+		b.patches[fork] = append(b.patches[fork], patch{block: f.Block, offset: f.Offset})
+	}
 	b.missing[loc] = true
 	return nil
-}
-
-// kindName is what relkind means.
-func kindName(kind byte) string {
-	switch kind {
-	case 'r':
-		return "table"
-	case 'i':
-		return "index"
-	case 'I':
-		return "partitioned index"
-	case 'p':
-		return "partitioned table"
-	case 'v':
-		return "view"
-	case 'f':
-		return "foreign table"
-	case 'c':
-		return "composite type"
-	case 'S':
-		return "sequence"
-	case 't':
-		return "toast table"
-	case 'm':
-		return "materialized view"
-	}
-	return fmt.Sprintf("relation of kind %q", kind)
 }

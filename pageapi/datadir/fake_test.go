@@ -26,7 +26,7 @@ var errRead = errors.New("the source fails")
 
 func newFake(m pg.Major) *fake {
 	map0 := make([]byte, 512)
-	binary.LittleEndian.PutUint32(map0, mapMagic)
+	binary.LittleEndian.PutUint32(map0, 0x592717) // RELMAPPER_FILEMAGIC
 	return &fake{
 		lsn:       0x1000,
 		failBlock: pg.InvalidBlock,

@@ -2,9 +2,10 @@ package datadir
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -23,7 +24,7 @@ type Hinter struct {
 	src HintSource
 
 	mu      sync.Mutex
-	cluster *Cluster
+	cluster *pgcatalog.Cluster
 	heaps   map[pg.RelFileLocator]bool
 	clog    map[uint32][]byte // the segments of pg_xact that were needed, by number: 256 KiB for a million transactions
 }
@@ -33,13 +34,7 @@ func NewHinter(src HintSource) *Hinter {
 	return &Hinter{src: src, heaps: map[pg.RelFileLocator]bool{}, clog: map[uint32][]byte{}}
 }
 
-const (
-	oidHeapMethod pg.Oid = 2 // HEAP_TABLE_AM_OID
-
-	heapMoved = 0xC000 // HEAP_MOVED, by VACUUM FULL before 9.0
-
-	xactsPerSegment = pg.XactsPerPage * pg.SLRUPagesPerSegment
-)
+const xactsPerSegment = pg.XactsPerPage * pg.SLRUPagesPerSegment
 
 // ReadBlocks implements BlockReader. pd_checksum is stale afterwards: ReadPages computes it.
 func (h *Hinter) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
@@ -48,15 +43,15 @@ func (h *Hinter) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 	}
 	var number uint32
 	var segment []byte
-	status := func(xid pg.TransactionID) byte {
+	status := func(xid pg.TransactionID) heap.XactStatus {
 		if segment == nil && !h.isHeap(ctx, fork.RelFileLocator, at) {
-			return xactRunning
+			return heap.InProgress
 		}
 		if segment == nil || number != xid/xactsPerSegment {
 			number = xid / xactsPerSegment
 			segment = h.segment(ctx, number, at)
 		}
-		return xactStatus(segment, xid%xactsPerSegment)
+		return heap.StatusOf(segment, xid)
 	}
 	for ; len(dst) > 0 && ctx.Err() == nil; dst = dst[pg.BlockSize:] {
 		setHints(dst[:pg.BlockSize], status)
@@ -65,63 +60,45 @@ func (h *Hinter) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Block
 }
 
 // setHints sets the hint bits of a page that has the form of a heap's. It asks only for transactions that have no hint yet.
-func setHints(page pg.Page, status func(pg.TransactionID) byte) {
+func setHints(page pg.Page, status func(pg.TransactionID) heap.XactStatus) {
 	if page.IsNew() || !page.Valid() || page.Special() != pg.BlockSize {
 		return
 	}
-	hint := func(xid pg.TransactionID, committed, aborted uint16) uint16 {
-		if xid < pg.FirstNormalXID {
-			return 0
-		}
-		return [4]uint16{xactCommitted: committed, xactAborted: aborted}[status(xid)]
-	}
-	le := binary.LittleEndian
 	for i := range page.ItemCount() {
-		id := page.Item(pg.OffsetNumber(i + 1))
-		if id.Flags() != pg.LPNormal || id.Length() < heapHeaderSize || id.Offset()+id.Length() > pg.BlockSize {
-			continue
+		if item := pg.OffsetNumber(i + 1); page.Item(item).Flags() == pg.LPNormal {
+			if t, err := heap.TupleAt(page, item); err == nil {
+				t.SetHints(status)
+			}
 		}
-		tuple := page[id.Offset():]
-		mask := le.Uint16(tuple[20:])
-		if mask&(heapXminCommitted|heapXminInvalid|heapMoved) == 0 {
-			mask |= hint(le.Uint32(tuple), heapXminCommitted, heapXminInvalid)
-		}
-		if mask&heapXminCommitted != 0 && mask&(heapXmaxCommitted|heapXmaxInvalid|heapXmaxIsMulti) == 0 && !lockedOnly(mask) {
-			mask |= hint(le.Uint32(tuple[4:]), heapXmaxCommitted, heapXmaxInvalid)
-		}
-		le.PutUint16(tuple[20:], mask)
 	}
 }
 
 // isHeap tells whether pg_class says that a file is a heap. Pages of an extension's access method may look like a heap's and be something else. Among
 // the system catalogs only heaps have pages without special space.
 func (h *Hinter) isHeap(ctx context.Context, file pg.RelFileLocator, at pg.LSN) bool {
-	if file.Rel < firstNormal || file.Spc == pg.GlobalTablespace {
+	if file.Rel < pg.FirstNormalOid || file.Spc == pg.GlobalTablespace {
 		return true
 	}
 	h.mu.Lock()
-	heap, known := h.heaps[file]
+	isHeap, known := h.heaps[file]
 	cluster := h.cluster
 	h.mu.Unlock()
 	if known || ctx.Err() != nil {
-		return heap
+		return isHeap
 	}
-	var err error
+	// A damaged catalog costs the hints, not the page.
 	if cluster == nil {
-		cluster, err = h.src.Cluster(ctx, at)
+		if c, err := h.src.Cluster(ctx, at); err == nil {
+			cluster = c.catalogs()
+		}
 	}
-	var k *catalog
-	if err == nil {
-		k, err = openCatalog(h.src, at, cluster, file.DB, nil)
-	}
-	if err == nil {
-		row, ok, err := k.byFile(ctx, file)
-		heap = err == nil && ok && row.method == oidHeapMethod // a damaged catalog costs the hints, and not the page
+	if cluster != nil {
+		isHeap, _ = pgcatalog.IsHeap(ctx, listedPages{BlockReader: h.src}, at, cluster, file)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if _, known := h.heaps[file]; !known && ctx.Err() == nil {
-		h.cluster, h.heaps[file] = cluster, heap
+		h.cluster, h.heaps[file] = cluster, isHeap
 	}
 	return h.heaps[file]
 }

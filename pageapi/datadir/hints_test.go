@@ -6,6 +6,7 @@ import (
 	"errors"
 	"testing"
 
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -29,7 +30,7 @@ func (p hintPages) ReadBlocks(_ context.Context, fork pg.RelFork, _ pg.BlockNumb
 }
 
 func TestHints(t *testing.T) {
-	const frozen = heapXminCommitted | heapXminInvalid
+	const frozen = heap.XminCommitted | heap.XminInvalid
 	for _, c := range []struct {
 		name        string
 		rel         pg.Oid
@@ -37,19 +38,19 @@ func TestHints(t *testing.T) {
 		xmin, xmax  pg.TransactionID
 		mask, added uint16
 	}{
-		{name: "inserted", xmin: committed, added: heapXminCommitted},
-		{name: "insert aborted", xmin: aborted, xmax: aborted, added: heapXminInvalid},
+		{name: "inserted", xmin: committed, added: heap.XminCommitted},
+		{name: "insert aborted", xmin: aborted, xmax: aborted, added: heap.XminInvalid},
 		{name: "running or prepared", xmin: running},
 		{name: "sub-committed", xmin: subCommitted},
-		{name: "deleted", xmin: committed, xmax: committed, added: heapXminCommitted | heapXmaxCommitted},
-		{name: "frozen, delete aborted", xmin: aborted, xmax: aborted, mask: frozen, added: heapXmaxInvalid},
+		{name: "deleted", xmin: committed, xmax: committed, added: heap.XminCommitted | heap.XmaxCommitted},
+		{name: "frozen, delete aborted", xmin: aborted, xmax: aborted, mask: frozen, added: heap.XmaxInvalid},
 		{name: "delete running", xmax: running, mask: frozen},
-		{name: "locked", xmax: committed, mask: frozen | heapXmaxLockOnly},
-		{name: "locked before 9.3", xmax: committed, mask: frozen | heapXmaxExclusive},
-		{name: "multixact", xmax: committed, mask: frozen | heapXmaxIsMulti},
+		{name: "locked", xmax: committed, mask: frozen | heap.XmaxLockOnly},
+		{name: "locked before 9.3", xmax: committed, mask: frozen | heap.XmaxExclLock},
+		{name: "multixact", xmax: committed, mask: frozen | heap.XmaxIsMulti},
 		{name: "moved", xmin: committed, mask: 0x4000},
 		{name: "index", special: 16, xmin: committed},
-		{name: "unknown access method", rel: firstNormal, xmin: committed},
+		{name: "unknown access method", rel: pg.FirstNormalOid, xmin: committed},
 	} {
 		const at, length = 8000, 24
 		le, page := binary.LittleEndian, make(pg.Page, pg.BlockSize)
@@ -61,7 +62,7 @@ func TestHints(t *testing.T) {
 		le.PutUint32(page[at+4:], c.xmax)
 		le.PutUint16(page[at+20:], c.mask)
 		got := make(pg.Page, pg.BlockSize)
-		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: max(c.rel, oidPgClass)}}
+		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: max(c.rel, 1259)}}
 		err := NewHinter(hintPages{page}).ReadBlocks(t.Context(), fork, 0, 1, got)
 		le.PutUint16(page[at+20:], c.mask|c.added)
 		if err != nil || string(got) != string(page) {

@@ -287,7 +287,7 @@ func (b *builder) relations(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	subscriptions, err := b.sharedCatalog(oidPgSubscription)
+	subscriptions, err := b.c.catalogs().SubscriptionFile()
 	if err != nil {
 		return err
 	}
@@ -335,22 +335,6 @@ func (b *builder) relations(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// sharedCatalog finds the files of a catalog that all databases share, which are mapped.
-func (b *builder) sharedCatalog(oid pg.Oid) (pg.RelFileLocator, error) {
-	at := pg.RelFileLocator{Spc: pg.GlobalTablespace, Rel: oid}
-	for _, m := range b.c.RelMaps {
-		if m.Spc != pg.GlobalTablespace {
-			continue
-		}
-		rels, err := parseRelMap(m.Data)
-		if err != nil {
-			return at, err
-		}
-		at.Rel = cmp.Or(rels[oid], oid)
-	}
-	return at, nil
 }
 
 // checkTablespace refuses a relation whose files would lie in a tablespace that is not there.

@@ -1,4 +1,4 @@
-package datadir
+package pgcatalog
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package datadir
+package pgcatalog
 
 import (
 	"cmp"
@@ -11,35 +11,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// OIDs of what names are looked up in. The indexes of pg_class are in pg_filenode.map, as it is.
-const (
-	oidPgInherits pg.Oid = 2611
-
-	oidClassByOid       pg.Oid = 2662
-	oidClassByName      pg.Oid = 2663
-	oidClassByFile      pg.Oid = 3455
-	oidIndexByOid       pg.Oid = 2679
-	oidInheritsByMember pg.Oid = 2680
-)
-
 // What a lookup may fail with.
 var (
 	ErrNoRelation = errors.New("no such relation")
 	ErrAmbiguous  = errors.New("the name has several meanings")
 )
 
-// Relation names: what is committed at the LSN.
-
 // Named is a relation and its names.
 type Named struct {
-	RelName            // without a database where all databases share the relation
-	Oid         pg.Oid `json:"oid"`
-	Kind        string `json:"kind"`
-	Of          string `json:"of,omitempty"` // the table of an index or TOAST table; the partitioned table of a partition
-	File        pg.RelFileLocator
-	HasStorage  bool
-	Rows        float32 // as the last VACUUM or ANALYZE estimated; below 0: there was none
-	ofPartition bool
+	RelName           // without a database where all databases share the relation
+	Oid        pg.Oid `json:"oid"`
+	Kind       string `json:"kind"`
+	Of         string `json:"of,omitempty"` // the table of an index or TOAST table; the partitioned table of a partition
+	File       pg.RelFileLocator
+	HasStorage bool
+	Rows       float32 // as the last VACUUM or ANALYZE estimated; below 0: there was none
+	Partition  bool    // Of is its partitioned table
 }
 
 // Describe names the relation, and what it belongs to in the same database.
@@ -48,7 +35,7 @@ func (n Named) Describe() string {
 		return n.String()
 	}
 	what := n.Kind
-	if n.ofPartition {
+	if n.Partition {
 		what = "partition"
 	}
 	return n.String() + " (" + what + " of " + strings.TrimPrefix(n.Of, quoted(n.Database)+".") + ")"
@@ -56,7 +43,7 @@ func (n Named) Describe() string {
 
 // Names finds relations by name and names by relation, as a session that starts at the LSN would. It is for one goroutine.
 type Names struct {
-	src       Catalogs
+	src       Source
 	at        pg.LSN
 	cluster   *Cluster
 	databases map[pg.Oid]string
@@ -71,7 +58,7 @@ type namesOf struct {
 }
 
 // OpenNames reads which databases there are.
-func OpenNames(ctx context.Context, src Catalogs, at pg.LSN) (*Names, error) {
+func OpenNames(ctx context.Context, src Source, at pg.LSN) (*Names, error) {
 	n := &Names{src: src, at: at, databases: map[pg.Oid]string{}, open: map[pg.Oid]*namesOf{}}
 	var err error
 	if n.cluster, err = src.Cluster(ctx, at); err != nil {
@@ -83,8 +70,7 @@ func OpenNames(ctx context.Context, src Catalogs, at pg.LSN) (*Names, error) {
 	}
 	return n, k.scan(ctx, k.mapped(oidPgDatabase), 68, func(t heapTuple) {
 		db := oidAt(t.data)
-		hasFiles := func(d Database) bool { return d.DB == db } // until DROP DATABASE commits, its row is there without them
-		if t.visible && slices.ContainsFunc(n.cluster.Databases, hasFiles) {
+		if t.visible && n.cluster.hasDatabase(db) { // until DROP DATABASE commits, its row is there without the files
 			n.databases[db] = nameAt(t.data[4:])
 		}
 	})
@@ -103,7 +89,7 @@ func (n *Names) database(ctx context.Context, db pg.Oid) (*namesOf, error) {
 	if d := n.open[db]; d != nil {
 		return d, nil
 	}
-	k, err := openCatalog(n.src, n.at, n.cluster, db, sized(n.src, n.at))
+	k, err := openCatalog(n.src, n.at, n.cluster, db)
 	if err != nil {
 		return nil, err
 	}
@@ -294,7 +280,7 @@ func (d *namesOf) named(ctx context.Context, r classRow) (Named, error) {
 }
 
 func (d *namesOf) name(r, owner *classRow) Named {
-	n := Named{RelName: d.relName(r), Oid: r.oid, Kind: kindName(r.kind), File: r.file(d.db.DB), HasStorage: r.node != 0, Rows: r.rows, ofPartition: r.partition && r.kind != 'i' && r.kind != 'I'}
+	n := Named{RelName: d.relName(r), Oid: r.oid, Kind: kindName(r.kind), File: r.file(d.db.DB), HasStorage: r.node != 0, Rows: r.rows, Partition: r.partition && r.kind != 'i' && r.kind != 'I'}
 	if owner != nil {
 		n.Of = d.relName(owner).String()
 	}
@@ -319,7 +305,7 @@ func toastOwner(r *classRow) (owner pg.Oid) {
 
 // ownerIn reads the second column of a catalog's row about a relation.
 func (d *namesOf) ownerIn(ctx context.Context, catalog, index, rel pg.Oid) (owner pg.Oid, err error) {
-	heap, err := d.locate(ctx, catalog)
+	table, err := d.locate(ctx, catalog)
 	if err != nil {
 		return 0, err
 	}
@@ -327,63 +313,5 @@ func (d *namesOf) ownerIn(ctx context.Context, catalog, index, rel pg.Oid) (owne
 	if err != nil {
 		return 0, err
 	}
-	return owner, d.lookup(ctx, heap, loc, byOids(rel), 8, func(t heapTuple) { owner = oidAt(t.data[4:]) })
-}
-
-// byOid finds a row of pg_class.
-func (k *catalog) byOid(ctx context.Context, oid pg.Oid) (row classRow, ok bool, err error) {
-	err = k.lookup(ctx, k.mapped(oidPgClass), k.mapped(oidClassByOid), byOids(oid), k.classSize(), func(t heapTuple) {
-		if r := k.classOf(t); r.oid == oid {
-			row, ok = r, true
-		}
-	})
-	return row, ok, err
-}
-
-// byFile finds the row of the relation that has a file.
-func (k *catalog) byFile(ctx context.Context, file pg.RelFileLocator) (row classRow, ok bool, err error) {
-	maps, spc := k.maps, file.Spc
-	if spc == pg.GlobalTablespace {
-		maps = k.shared
-	}
-	for oid, node := range maps {
-		if node == file.Rel {
-			return k.byOid(ctx, oid)
-		}
-	}
-	if spc == k.db.Spc {
-		spc = 0
-	}
-	err = k.lookup(ctx, k.mapped(oidPgClass), k.mapped(oidClassByFile), byOids(spc, file.Rel), k.classSize(), func(t heapTuple) {
-		if r := k.classOf(t); r.file(k.db.DB) == file {
-			row, ok = r, true
-		}
-	})
-	return row, ok, err
-}
-
-// locate finds the file of a catalog.
-func (k *catalog) locate(ctx context.Context, oid pg.Oid) (pg.RelFileLocator, error) {
-	r, ok, err := k.byOid(ctx, oid)
-	if err == nil && (!ok || r.node == 0) {
-		err = fmt.Errorf("pg_class of database %d has no row for catalog %d", k.db.DB, oid)
-	}
-	return r.file(k.db.DB), err
-}
-
-// readSchemas reads the names of schemas, without all of pg_class.
-func (k *catalog) readSchemas(ctx context.Context) (map[pg.Oid]string, error) {
-	loc, err := k.locate(ctx, oidPgNamespace)
-	if err != nil {
-		return nil, err
-	}
-	return k.schemasIn(ctx, loc)
-}
-
-// byName orders pg_class_relname_nsp_index. Its first column is a string that ends with a zero byte (name_ops keeps names as cstring), compared byte by byte.
-func byName(name string) keyOrder {
-	return func(key []byte, _ int) int {
-		have, _, _ := strings.Cut(string(key[:min(len(key), maxName+1)]), "\x00")
-		return cmp.Compare(have, name)
-	}
+	return owner, d.lookup(ctx, table, loc, byOids(rel), 8, func(t heapTuple) { owner = oidAt(t.data[4:]) })
 }

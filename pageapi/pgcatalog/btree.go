@@ -1,21 +1,16 @@
-package datadir
+package pgcatalog
 
 import (
 	"context"
 	"encoding/binary"
 	"fmt"
 
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
 // This file looks rows of system catalogs up in their B-tree indexes (nbtree.h, _bt_search, _bt_moveright). A catalog of 100,000 relations has thousands of pages, a look-up
 // reads four.
-
-// tid is a tuple's place in its heap.
-type tid struct {
-	block pg.BlockNumber
-	item  pg.OffsetNumber
-}
 
 // keyOrder compares an index entry with what is sought: negative before it, positive behind it. A key above the leaves may lack its last columns: then only the first ones
 // count, and what is missing comes before everything.
@@ -52,45 +47,37 @@ func (p *btreePage) first() int {
 	return 2
 }
 
-// tidAt reads a place, of tidSize bytes.
-func tidAt(b []byte) tid {
-	le := binary.LittleEndian
-	return tid{block: uint32(le.Uint16(b))<<16 | uint32(le.Uint16(b[2:])), item: le.Uint16(b[4:])}
-}
-
-const tidSize = 6
-
 // entry returns an item's heap tuples or lower page, and its key. Equal keys may share an item, which then has a list of places behind the key (a posting list).
-func (p *btreePage) entry(item int) (at []tid, key []byte, columns int, err error) {
+func (p *btreePage) entry(item int) (at []heap.TID, key []byte, columns int, err error) {
 	id := p.Item(pg.OffsetNumber(item))
 	if id.Length() < indexTupleHeader || id.Offset()+id.Length() > pg.BlockSize {
 		return nil, nil, 0, fmt.Errorf("item %d is damaged", item)
 	}
 	d := p.Page[id.Offset() : id.Offset()+id.Length()]
-	place, info := tidAt(d), binary.LittleEndian.Uint16(d[6:])
+	place, info := heap.DecodeTID([heap.TIDSize]byte(d)), binary.LittleEndian.Uint16(d[6:])
 	end := int(info & indexSizeMask)
 	if info&indexHasNulls != 0 || end < indexTupleHeader || end > len(d) {
-		return nil, nil, 0, fmt.Errorf("item %d is of no system catalog", item)
+		return nil, nil, 0, fmt.Errorf("item %d is not a valid entry of a catalog index", item)
 	}
 	if info&indexAltTID == 0 {
-		return []tid{place}, d[indexTupleHeader:end], allColumns, nil
+		return []heap.TID{place}, d[indexTupleHeader:end], allColumns, nil
 	}
-	n := int(place.item & indexColumnsMask)
-	if place.item&indexPosting == 0 {
-		return []tid{place}, d[indexTupleHeader:end], n, nil
+	n := int(place.Item & indexColumnsMask)
+	if place.Item&indexPosting == 0 {
+		return []heap.TID{place}, d[indexTupleHeader:end], n, nil
 	}
-	list := int(place.block)
-	if n == 0 || list < indexTupleHeader || list+n*tidSize > end {
+	list := int(place.Block)
+	if n == 0 || list < indexTupleHeader || list+n*heap.TIDSize > end {
 		return nil, nil, 0, fmt.Errorf("item %d is damaged", item)
 	}
 	for i := range n {
-		at = append(at, tidAt(d[list+i*tidSize:]))
+		at = append(at, heap.DecodeTID([heap.TIDSize]byte(d[list+i*heap.TIDSize:])))
 	}
 	return at, d[indexTupleHeader:list], allColumns, nil
 }
 
 // compare is order for one of the page's items.
-func (p *btreePage) compare(item int, order keyOrder) (int, []tid, error) {
+func (p *btreePage) compare(item int, order keyOrder) (int, []heap.TID, error) {
 	if item > p.ItemCount() {
 		return 0, nil, fmt.Errorf("it has no item %d", item)
 	}
@@ -119,7 +106,7 @@ func (k *catalog) index(ctx context.Context, loc pg.RelFileLocator, block pg.Blo
 }
 
 // search finds the heap tuples whose keys order takes for equal, and the leaf pages on which such keys have their place.
-func (k *catalog) search(ctx context.Context, loc pg.RelFileLocator, order keyOrder) (found []tid, leaves []pg.BlockNumber, err error) {
+func (k *catalog) search(ctx context.Context, loc pg.RelFileLocator, order keyOrder) (found []heap.TID, leaves []pg.BlockNumber, err error) {
 	meta, err := k.index(ctx, loc, 0)
 	if err != nil {
 		return nil, nil, err
@@ -143,7 +130,7 @@ func (k *catalog) search(ctx context.Context, loc pg.RelFileLocator, order keyOr
 }
 
 // step returns what a leaf has, and the page to look at next: to the right while there may be more there, else below; 0: that was all.
-func (p *btreePage) step(order keyOrder) (next pg.BlockNumber, found []tid, err error) {
+func (p *btreePage) step(order keyOrder) (next pg.BlockNumber, found []heap.TID, err error) {
 	bound := 1 // of a page that is the last one
 	if p.next != 0 {
 		if bound, _, err = p.compare(1, order); err != nil {
@@ -159,7 +146,7 @@ func (p *btreePage) step(order keyOrder) (next pg.BlockNumber, found []tid, err 
 		case err != nil:
 			return 0, nil, err
 		case p.flags&btreeLeaf == 0 && c < 0:
-			next = at[0].block
+			next = at[0].Block
 		case p.flags&btreeLeaf == 0:
 			return next, nil, nil
 		case c > 0:
@@ -175,16 +162,15 @@ func (p *btreePage) step(order keyOrder) (next pg.BlockNumber, found []tid, err 
 }
 
 // fetch returns the visible tuple that an index entry leads to, if there is one (heap_hot_search_buffer).
-func (k *catalog) fetch(ctx context.Context, heap pg.RelFileLocator, at tid, least int) (t heapTuple, ok bool, err error) {
+func (k *catalog) fetch(ctx context.Context, table pg.RelFileLocator, at heap.TID, least int) (t heapTuple, ok bool, err error) {
 	page := make(pg.Page, pg.BlockSize)
-	if err := k.src.ReadBlocks(ctx, pg.RelFork{RelFileLocator: heap}, at.block, k.at, page); err != nil {
+	if err := k.src.ReadBlocks(ctx, pg.RelFork{RelFileLocator: table}, at.Block, k.at, page); err != nil {
 		return t, false, err
 	}
 	if !page.Valid() {
-		return t, false, fmt.Errorf("catalog %s block %d is damaged", heap, at.block)
+		return t, false, fmt.Errorf("catalog %s block %d is damaged", table, at.Block)
 	}
-	const hotUpdated = 0x4000 // HEAP_HOT_UPDATED in t_infomask2
-	item, replacedBy := at.item, pg.TransactionID(0)
+	item, replacedBy := at.Item, pg.TransactionID(0)
 	for range page.ItemCount() {
 		if item == 0 || int(item) > page.ItemCount() {
 			return t, false, nil
@@ -198,31 +184,31 @@ func (k *catalog) fetch(ctx context.Context, heap pg.RelFileLocator, at tid, lea
 			return t, false, nil
 		}
 		if t, err = k.tuple(ctx, page, item, least); err != nil {
-			return t, false, fmt.Errorf("catalog %s block %d item %d: %w", heap, at.block, item, err)
+			return t, false, fmt.Errorf("catalog %s block %d item %d: %w", table, at.Block, item, err)
 		}
-		t.block = at.block
-		switch header := page[id.Offset():]; {
-		case replacedBy != 0 && t.xmin != replacedBy: // of another row, which has taken the place
+		t.block = at.Block
+		switch {
+		case replacedBy != 0 && t.Xmin() != replacedBy: // of another row, which has taken the place
 			return t, false, nil
 		case t.visible:
 			return t, true, nil
-		case binary.LittleEndian.Uint16(header[18:])&hotUpdated == 0:
+		case t.Infomask2()&heap.HotUpdated == 0:
 			return t, false, nil
 		default:
-			item, replacedBy = binary.LittleEndian.Uint16(header[16:]), t.xmax
+			item, replacedBy = t.Ctid().Item, t.Xmax()
 		}
 	}
 	return t, false, nil
 }
 
 // lookup calls fn for the visible rows of a catalog that an index of it finds.
-func (k *catalog) lookup(ctx context.Context, heap, index pg.RelFileLocator, order keyOrder, least int, fn func(heapTuple)) error {
+func (k *catalog) lookup(ctx context.Context, table, index pg.RelFileLocator, order keyOrder, least int, fn func(heapTuple)) error {
 	found, _, err := k.search(ctx, index, order)
 	if err != nil {
 		return err
 	}
 	for _, at := range found {
-		t, ok, err := k.fetch(ctx, heap, at, least)
+		t, ok, err := k.fetch(ctx, table, at, least)
 		if err != nil {
 			return err
 		}

@@ -1,4 +1,4 @@
-package datadir
+package pgcatalog
 
 import (
 	"cmp"
@@ -8,21 +8,22 @@ import (
 	"slices"
 	"sort"
 
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
 // This file finds relations that had a name at any time. Nothing is stored for that: pg_class and its index by name are pages like others, and every version of them is
 // kept. Whatever VACUUM took out of a page was there right before the record that took it out.
 
-// What a Past answers where there is nothing to read.
+// Errors of a History.
 var (
 	ErrOutside = errors.New("it is not in the history that is kept")
 	ErrAbsent  = errors.New("it does not exist")
 )
 
-// Past reads a branch at any LSN. An LSN outside of its history is ErrOutside, a relation or page that does not exist at it ErrAbsent.
-type Past interface {
-	Catalogs
+// History reads a branch at any LSN. An LSN outside of its history is ErrOutside, a relation or page that does not exist at it ErrAbsent.
+type History interface {
+	Source
 	// Versions calls fn for the versions of a page at or below an LSN, the newest first, until fn returns false: with the end of the record that made it, and its name ("Heap/INSERT").
 	Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(end pg.LSN, record string) bool) error
 	// Ended finds the end of a transaction. ok is false if none of that number is in the history, or it is a subtransaction.
@@ -59,7 +60,7 @@ var keeps = map[string]bool{
 
 // finder looks for a name in one branch.
 type finder struct {
-	past  Past
+	past  History
 	until pg.LSN
 	name  RelName
 	begin pg.LSN // the oldest LSN that can be read
@@ -67,7 +68,7 @@ type finder struct {
 }
 
 // Find lists the relations that had a name at some time up to an LSN, the last one first. A database in the name may be any that it ever had.
-func Find(ctx context.Context, past Past, until pg.LSN, name RelName) ([]Life, error) {
+func Find(ctx context.Context, past History, until pg.LSN, name RelName) ([]Life, error) {
 	f := &finder{past: past, until: until, name: name, ends: map[pg.TransactionID]Moment{}}
 	if err := f.findBegin(ctx); err != nil {
 		return nil, err
@@ -133,11 +134,11 @@ func (f *finder) databases(ctx context.Context) ([]pastDatabase, error) {
 		if err != nil {
 			return nil, err
 		}
-		heap := pg.RelFork{RelFileLocator: k.mapped(oidPgDatabase)}
-		if err := f.databasesIn(ctx, k, heap, found); err != nil {
+		table := pg.RelFork{RelFileLocator: k.mapped(oidPgDatabase)}
+		if err := f.databasesIn(ctx, k, table, found); err != nil {
 			return nil, err
 		}
-		first, err := f.firstOf(ctx, heap, at)
+		first, err := f.firstOf(ctx, table, at)
 		if err != nil {
 			return nil, err
 		}
@@ -165,13 +166,13 @@ func (f *finder) firstOf(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.LS
 }
 
 // databasesIn adds what one file of pg_database tells.
-func (f *finder) databasesIn(ctx context.Context, k *catalog, heap pg.RelFork, found map[pg.Oid]pastDatabase) error {
-	blocks, err := f.past.Blocks(ctx, heap, k.at)
+func (f *finder) databasesIn(ctx context.Context, k *catalog, table pg.RelFork, found map[pg.Oid]pastDatabase) error {
+	blocks, err := f.past.Blocks(ctx, table, k.at)
 	if err != nil {
 		return err
 	}
 	copied := k.at != f.until // what is there at the end of this file is in a newer one, too
-	for page := (pg.PageKey{RelFork: heap}); ; page.Block++ {
+	for page := (pg.PageKey{RelFork: table}); ; page.Block++ {
 		at := k.at
 		if page.Block >= blocks { // VACUUM may have cut it off
 			at = 0
@@ -180,7 +181,7 @@ func (f *finder) databasesIn(ctx context.Context, k *catalog, heap pg.RelFork, f
 			}
 		}
 		if err := f.everOn(ctx, k, page, at, 68, func(k *catalog, t heapTuple) error {
-			made, err := k.made(ctx, t)
+			made, err := t.Inserted(k.committed(ctx))
 			if err != nil || !made {
 				return err
 			}
@@ -199,7 +200,7 @@ func (f *finder) databasesIn(ctx context.Context, k *catalog, heap pg.RelFork, f
 				if last, err = f.deleted(ctx, page, t, k.at); err != nil {
 					return err
 				}
-				if dropped, err = f.ended(ctx, t.xmax); err != nil {
+				if dropped, err = f.ended(ctx, t.Xmax()); err != nil {
 					return err
 				}
 			}
@@ -233,12 +234,12 @@ func (f *finder) deleted(ctx context.Context, page pg.PageKey, t heapTuple, at p
 		if errors.Is(err, ErrOutside) || errors.Is(err, ErrAbsent) {
 			return true
 		}
-		if err != nil || int(t.item) > buf.ItemCount() {
+		if err != nil {
 			failed = cmp.Or(failed, err)
 			return true
 		}
-		id := buf.Item(t.item)
-		return id.Flags() != pg.LPNormal || oidAt(buf[id.Offset()+4:]) != t.xmax
+		then, err := heap.TupleAt(buf, t.item)
+		return err != nil || then.Xmax() != t.Xmax()
 	})
 	if failed != nil || n == 0 {
 		return 0, failed
@@ -278,7 +279,7 @@ func (f *finder) everOn(ctx context.Context, k *catalog, page pg.PageKey, at pg.
 		then := k.as(at)
 		var failed error
 		if err := then.tuples(ctx, page.RelFileLocator, page.Block, buf, least, func(t heapTuple) {
-			id := identity{t.item, t.xmin, oidAt(t.data)}
+			id := identity{t.item, t.Xmin(), oidAt(t.data)}
 			if failed == nil && !seen[id] {
 				seen[id] = true
 				failed = fn(then, t)
@@ -306,10 +307,10 @@ func (f *finder) open(ctx context.Context, db pg.Oid, at pg.LSN) (*catalog, erro
 	if errors.Is(err, ErrOutside) {
 		return nil, nil
 	}
-	if err != nil || !slices.ContainsFunc(c.Databases, func(d Database) bool { return d.DB == db }) {
+	if err != nil || !c.hasDatabase(db) {
 		return nil, err
 	}
-	return openCatalog(f.past, at, c, db, sized(f.past, at))
+	return openCatalog(f.past, at, c, db)
 }
 
 // heapPage is a page of pg_class that an index entry led to, and the newest LSN at which it did.
@@ -349,7 +350,7 @@ func (f *finder) pages(ctx context.Context, d pastDatabase) ([]heapPage, error) 
 			return nil, err
 		}
 		for _, id := range found {
-			page := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: k.mapped(oidPgClass)}, Block: id.block}
+			page := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: k.mapped(oidPgClass)}, Block: id.Block}
 			if !known[page] {
 				known[page] = true
 				list = append(list, heapPage{page, k, at, page.RelFileLocator != newest})
@@ -386,15 +387,15 @@ func (f *finder) in(ctx context.Context, d pastDatabase) ([]Life, error) {
 			if r.name != f.name.Relation || t.visible && p.copied {
 				return nil
 			}
-			made, err := k.made(ctx, t)
+			made, err := t.Inserted(k.committed(ctx))
 			if err != nil || !made {
 				return err
 			}
-			if r.from, err = f.ended(ctx, t.xmin); err != nil {
+			if r.from, err = f.ended(ctx, t.Xmin()); err != nil {
 				return err
 			}
 			if !t.visible {
-				if r.to, err = f.ended(ctx, t.xmax); err != nil || r.to.End == 0 { // before the history begins
+				if r.to, err = f.ended(ctx, t.Xmax()); err != nil || r.to.End == 0 { // before the history begins
 					return err
 				}
 			}
@@ -512,7 +513,7 @@ func (f *finder) bisect(ctx context.Context, xid pg.TransactionID) (Moment, erro
 	var failed error
 	committed := func(at pg.LSN) bool {
 		k := catalog{src: f.past, at: at, clog: map[uint32]pg.Page{}}
-		ok, err := k.committed(ctx, xid)
+		ok, err := k.committed(ctx)(xid)
 		if err != nil && !errors.Is(err, ErrOutside) && !errors.Is(err, ErrAbsent) {
 			failed = err
 		}

@@ -1,0 +1,196 @@
+package pgcatalog
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// scanShared calls fn for each visible row of a shared catalog, until it fails. A row must have least(major) bytes.
+func scanShared(ctx context.Context, src Source, at pg.LSN, rel pg.Oid, least func(pg.Major) int, fn func(pg.Major, heapTuple) error) error {
+	c, err := src.Cluster(ctx, at)
+	if err != nil {
+		return err
+	}
+	k, err := openShared(src, at, c)
+	if err != nil {
+		return err
+	}
+	var failed error
+	err = k.scan(ctx, k.mapped(rel), least(k.major), func(t heapTuple) {
+		if t.visible && failed == nil {
+			failed = fn(k.major, t)
+		}
+	})
+	return cmp.Or(failed, err)
+}
+
+func always(n int) func(pg.Major) int { return func(pg.Major) int { return n } }
+
+// HasSubscriptions reports whether pg_subscription has a row.
+func HasSubscriptions(ctx context.Context, src Source, at pg.LSN) (found bool, err error) {
+	err = scanShared(ctx, src, at, oidPgSubscription, always(0), func(pg.Major, heapTuple) error {
+		found = true
+		return nil
+	})
+	return found, err
+}
+
+// Role is a row of pg_authid.
+type Role struct {
+	Oid         pg.Oid
+	Name        string
+	Superuser   bool
+	CanLogin    bool
+	Replication bool
+	Secret      string    // rolpassword: a SCRAM verifier or an md5 hash; empty without a password
+	ValidUntil  time.Time // of the password; zero: for ever
+}
+
+var (
+	boolColumn = heap.Column{Length: 1, Align: 1}
+	int4Column = heap.Column{Length: 4, Align: 4}
+	int8Column = heap.Column{Length: 8, Align: 8}
+	nameColumn = heap.Column{Length: maxName + 1, Align: 1}
+	textColumn = heap.Column{Length: heap.Variable, Align: 4}
+)
+
+// Roles reads pg_authid.
+func Roles(ctx context.Context, src Source, at pg.LSN) (roles []Role, err error) {
+	// oid, rolname, seven booleans and rolconnlimit have fixed offsets. rolpassword and rolvaliduntil may be null.
+	columns := slices.Concat([]heap.Column{int4Column, nameColumn}, slices.Repeat([]heap.Column{boolColumn}, 7),
+		[]heap.Column{int4Column, textColumn, int8Column})
+	values := make([][]byte, len(columns))
+	err = scanShared(ctx, src, at, oidPgAuthid, always(80), func(_ pg.Major, t heapTuple) error {
+		d := t.data
+		r := Role{Oid: oidAt(d), Name: nameAt(d[4:]), Superuser: d[68] != 0, CanLogin: d[72] != 0, Replication: d[73] != 0}
+		if err := t.Deform(columns, values); err != nil {
+			return fmt.Errorf("the row of role %q is damaged: %w", r.Name, err)
+		}
+		password, validUntil := values[10], values[11]
+		if password != nil {
+			secret, err := heap.Detoast(password, nil)
+			if err != nil {
+				return fmt.Errorf("could not read the password of role %q: %w", r.Name, err)
+			}
+			r.Secret = string(secret)
+		}
+		if validUntil != nil {
+			if v := int64(binary.LittleEndian.Uint64(validUntil)); v != math.MaxInt64 { // infinity
+				r.ValidUntil = pg.Timestamp(v).Time()
+			}
+		}
+		roles = append(roles, r)
+		return nil
+	})
+	return roles, err
+}
+
+// Database is a row of pg_database.
+type Database struct {
+	Oid      pg.Oid
+	Name     string
+	Template bool
+	// LoginTriggers tells that event triggers may run when a session begins. 17 has brought them.
+	LoginTriggers bool
+}
+
+// databaseOffsets returns those of datistemplate and datconnlimit in pg_database. After oid, datname, datdba and
+// encoding, 14 has the names datcollate and datctype, and later versions the byte datlocprovider.
+func databaseOffsets(major pg.Major) (template, limit int) {
+	if major < 15 {
+		return 204, 208
+	}
+	return 77, 80
+}
+
+func databaseSize(major pg.Major) int {
+	_, limit := databaseOffsets(major)
+	return limit + 4
+}
+
+// Databases returns the databases that accept connections.
+func Databases(ctx context.Context, src Source, at pg.LSN) (list []Database, err error) {
+	const invalid = -2 // datconnlimit after an interrupted DROP DATABASE (DATCONNLIMIT_INVALID_DB)
+	err = scanShared(ctx, src, at, oidPgDatabase, databaseSize, func(major pg.Major, t heapTuple) error {
+		d := t.data
+		if template, limit := databaseOffsets(major); d[template+1] != 0 && int32(binary.LittleEndian.Uint32(d[limit:])) != invalid {
+			list = append(list, Database{oidAt(d), nameAt(d[4:]), d[template] != 0, major >= 17 && d[template+2] != 0})
+		}
+		return nil
+	})
+	return list, err
+}
+
+// Locales returns datcollate and datctype of each database, by its name. A locale that cannot be read is left out.
+func Locales(ctx context.Context, src Source, at pg.LSN) (map[string][]string, error) {
+	locales := map[string][]string{}
+	return locales, scanShared(ctx, src, at, oidPgDatabase, databaseSize, func(major pg.Major, t heapTuple) error {
+		locales[nameAt(t.data[4:])] = databaseLocales(major, t.data)
+		return nil
+	})
+}
+
+func databaseLocales(major pg.Major, row []byte) (locales []string) {
+	if major < 15 {
+		return []string{nameAt(row[76:]), nameAt(row[76+64:])}
+	}
+	for offset := 96; len(locales) < 2; { // they follow the columns of fixed length
+		v, end, err := textColumn.Read(row, offset)
+		if err == nil {
+			v, err = heap.Detoast(v, nil)
+		}
+		if err != nil {
+			break
+		}
+		locales, offset = append(locales, string(v)), end
+	}
+	return locales
+}
+
+// WithExtension are the names of the databases in which an extension is installed.
+func WithExtension(ctx context.Context, src Source, at pg.LSN, extension string) ([]string, error) {
+	c, err := src.Cluster(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	databases, err := Databases(ctx, src, at)
+	if err != nil {
+		return nil, err
+	}
+	var found []string
+	for _, d := range databases {
+		if d.Template {
+			continue
+		}
+		k, err := openCatalog(src, at, c, d.Oid)
+		if err != nil {
+			return nil, err
+		}
+		rows, err := k.classes(ctx)
+		if err != nil {
+			return nil, err
+		}
+		loc, err := k.find(rows, oidPgExtension)
+		if err != nil {
+			return nil, err
+		}
+		err = k.scan(ctx, loc, 68, func(t heapTuple) {
+			if t.visible && nameAt(t.data[4:]) == extension {
+				found = append(found, d.Name)
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	slices.Sort(found)
+	return found, nil
+}
