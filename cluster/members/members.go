@@ -19,7 +19,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"everpage/pageapi/quota"
+	"everpage/cluster/ratelog"
 )
 
 // Meta is what a node tells of itself.
@@ -115,7 +115,7 @@ func Start(o Options) (*Members, error) {
 	cfg.Keyring = m.keys
 	cfg.DeadNodeReclaimTime = time.Millisecond // a node that comes back may have moved
 	cfg.Delegate, cfg.Events, cfg.Alive = delegate{m}, events{m}, alive{m}
-	m.out.log = quota.Log(o.Logger.With("part", "gossip")) // anybody can send packets
+	m.out.log = ratelog.New(o.Logger.With("part", "gossip")) // anybody can send packets
 	cfg.Logger = log.New(&m.out, "", 0)
 	cfg.LogOutput = nil
 	cfg.PushPullInterval = 10 * time.Second

@@ -17,7 +17,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"everpage/cluster/fsm"
-	"everpage/pageapi/quota"
+	"everpage/cluster/ratelog"
 )
 
 // Options say how a node takes part.
@@ -98,7 +98,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	stream := newStream(o.Listen, o.Advertise, o.Cluster, o.Security)
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: maxPool, MaxRPCsInFlight: requestsInFlight, Timeout: transportTimeout,
-		Logger:                &hclogger{log: quota.Log(log.log)}, // anybody can connect
+		Logger:                &hclogger{log: ratelog.New(log.log)}, // anybody can connect
 		ServerAddressProvider: addresses{o},
 	})
 	defer func() {

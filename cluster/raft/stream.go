@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -10,8 +11,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"everpage/pageapi/quota"
 )
 
 const (
@@ -27,11 +26,11 @@ type stream struct {
 	security Security
 	reached  net.Addr      // what others know as its address
 	cluster  func() string // "" while it is not known
-	taken    *quota.Quota
 	wait     time.Duration // for greetings
 	ended    chan struct{} // full when a connection that another node made has ended
 	mu       sync.Mutex
 	conns    map[*conn]struct{}
+	accepted list.List // of *conn, the least recently active first
 	closed   bool
 }
 
@@ -39,8 +38,8 @@ type conn struct {
 	net.Conn          // as it was accepted or made, which Close ends
 	wire     net.Conn // what is read and written: the same, or TLS over it
 	s        *stream
-	greets   bool        // the peer has yet to say who it is, and which cluster it is of
-	quota    *quota.Conn // nil: this node made it
+	greets   bool          // the peer has yet to say who it is, and which cluster it is of
+	place    *list.Element // in s.accepted, unless it was evicted or closed; nil if this node dialed
 }
 
 // Security makes and takes connections of nodes only.
@@ -66,7 +65,7 @@ func newStream(l net.Listener, advertise string, cluster func() string, security
 	if security == nil {
 		security = plain{}
 	}
-	s := &stream{Listener: l, security: security, reached: l.Addr(), cluster: cluster, conns: map[*conn]struct{}{}, taken: quota.New(quota.Limits{Conns: maxTaken}), wait: greetingWait,
+	s := &stream{Listener: l, security: security, reached: l.Addr(), cluster: cluster, conns: map[*conn]struct{}{}, wait: greetingWait,
 		ended: make(chan struct{}, 1)}
 	if _, port, err := net.SplitHostPort(l.Addr().String()); err == nil && advertise != "" {
 		s.reached = advertised(net.JoinHostPort(advertise, port))
@@ -108,8 +107,21 @@ func (s *stream) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	k.greets = true
-	k.quota = s.taken.Connect(func() { c.Close() })
+	if idle := s.track(k); idle != nil {
+		idle.Conn.Close()
+	}
 	return k, nil
+}
+
+// track adds an accepted connection. If that makes too many, it evicts and returns the least recently active one.
+func (s *stream) track(c *conn) (idle *conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.accepted.Len() >= maxTaken {
+		idle = s.accepted.Remove(s.accepted.Front()).(*conn)
+	}
+	c.place = s.accepted.PushBack(c)
+	return idle
 }
 
 // Read implements net.Conn. Only the goroutine that serves the connection reads.
@@ -139,8 +151,10 @@ func (c *conn) Read(p []byte) (int, error) {
 		c.greets = false
 	}
 	n, err := c.wire.Read(p)
-	if c.quota != nil {
-		c.quota.Active()
+	if c.place != nil {
+		c.s.mu.Lock()
+		c.s.accepted.MoveToBack(c.place) // does nothing once it was removed
+		c.s.mu.Unlock()
 	}
 	if errors.Is(err, net.ErrClosed) { // by this node, as when it stops: hashicorp's transport would log it as an error
 		err = io.EOF
@@ -188,9 +202,11 @@ func (s *stream) Close() error {
 func (c *conn) Close() error {
 	c.s.mu.Lock()
 	delete(c.s.conns, c)
+	if c.place != nil {
+		c.s.accepted.Remove(c.place)
+	}
 	c.s.mu.Unlock()
-	if c.quota != nil {
-		c.quota.End()
+	if c.place != nil {
 		select {
 		case c.s.ended <- struct{}{}:
 		default:

@@ -59,3 +59,38 @@ func TestSilentConnections(t *testing.T) {
 		t.Errorf("the newest one: %d bytes, %v", n, err)
 	}
 }
+
+// The oldest connection is not evicted if it is active.
+func TestActiveConnectionIsKept(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := newStream(l, "", func() string { return "one" }, nil)
+	defer s.Close()
+	connect := func() (client, served net.Conn) {
+		client, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { client.Close() })
+		if served, err = s.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		return client, served
+	}
+	client, served := connect()
+	for i := range 2 * maxTaken {
+		message := "X"
+		if i == 0 {
+			message = "\x03oneX"
+		}
+		if _, err := client.Write([]byte(message)); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := served.Read(make([]byte, 1)); n != 1 || err != nil {
+			t.Fatalf("after %d other connections: read %d bytes, %v", i, n, err)
+		}
+		connect()
+	}
+}

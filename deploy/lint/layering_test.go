@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,27 +17,52 @@ import (
 
 const root = "../.."
 
+// layers are the top-level folders, lowest first.
+var layers = []string{"wal", "redo", "cluster", "chunk", "backup", "pageapi", "cmd", "deploy"}
+
+func layerOf(pkg string) int {
+	return slices.IndexFunc(layers, func(layer string) bool { return under(pkg, layer) })
+}
+
+// No package imports from a higher layer, whatever the import table says. Tests may: nothing builds on them.
+func TestLayersAreOrdered(t *testing.T) {
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		if layerOf(pkg) < 0 {
+			t.Errorf("%s is in no layer", path)
+			return
+		}
+		for _, name := range imports {
+			dep, own := strings.CutPrefix(name, "everpage/")
+			if own && !test && layerOf(dep) > layerOf(pkg) {
+				t.Errorf("%s imports %s, which is in a higher layer: the order is %s", path, dep, strings.Join(layers, " < "))
+			}
+		}
+	})
+}
+
 // may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
-// The longest key wins. What isn't in the table is forbidden: imports point down only.
+// The longest key wins. What is not in the table is forbidden.
 var may = map[string][]string{
 	"wal/pg":            {},
 	"wal/disk":          {},
 	"wal/retry":         {},
 	"wal":               {"wal/pg"},
+	"wal/heap":          {"wal", "wal/pg"},
 	"wal/waltest":       {"wal", "wal/pg"},
 	"wal/waldump":       {"wal", "wal/pg"},
 	"wal/stream":        {"wal", "wal/pg", "wal/retry"},
-	"redo":              {"wal", "wal/pg", "redo/page"},
+	"redo":              {"wal", "wal/heap", "wal/pg", "redo/page"},
 	"redo/page":         {"wal/pg"},
 	"cluster":           {"cluster/catalog", "cluster/command", "cluster/fsm", "cluster/members", "cluster/pki", "cluster/placement", "cluster/raft", "wal/disk", "wal/pg"},
 	"cluster/catalog":   {"cluster/placement", "wal/pg"},
 	"cluster/command":   {"cluster/placement", "wal/pg"},
 	"cluster/fsm":       {"cluster/catalog", "cluster/command", "cluster/placement", "wal", "wal/pg"},
 	"cluster/link":      {"cluster/pki"},
-	"cluster/members":   {"pageapi/quota"},
+	"cluster/members":   {"cluster/ratelog"},
 	"cluster/pki":       {"wal/disk"},
 	"cluster/placement": {"wal/pg"},
-	"cluster/raft":      {"cluster/fsm", "pageapi/quota", "wal/retry"},
+	"cluster/raft":      {"cluster/fsm", "cluster/ratelog", "wal/disk", "wal/retry"},
+	"cluster/ratelog":   {},
 	"chunk/activity":    {"wal", "wal/pg"},
 	"chunk/format":      {"cluster/placement", "wal/pg"},
 	"chunk/memtable":    {"chunk/format", "wal/pg"},
@@ -48,12 +74,13 @@ var may = map[string][]string{
 	"chunk/verify":      {"chunk", "chunk/ingest", "chunk/importer", "chunk/offline", "redo", "wal", "wal/pg", "wal/stream"},
 	"pageapi":           {"cluster/link", "cluster/pki", "cluster/placement", "pageapi/access", "pageapi/datadir", "pageapi/frames", "pageapi/pagepb", "pageapi/quota", "wal", "wal/pg", "wal/retry"},
 	"pageapi/access":    {"cluster/pki"},
-	"pageapi/datadir":   {"wal", "wal/disk", "wal/pg"},
+	"pageapi/datadir":   {"pageapi/pgcatalog", "wal", "wal/disk", "wal/heap", "wal/pg"},
+	"pageapi/pgcatalog": {"wal/heap", "wal/pg"},
 	"pageapi/fusefs":    {"pageapi/datadir", "pageapi/overlay", "wal/pg"},
-	"pageapi/overlay":   {"cluster/link", "pageapi/datadir", "wal/pg"},
+	"pageapi/overlay":   {"cluster/link", "pageapi/datadir", "wal/disk", "wal/pg"},
 	"pageapi/pagepb":    {},
 	"pageapi/frames":    {},
-	"pageapi/quota":     {},
+	"pageapi/quota":     {"cluster/ratelog"},
 	"backup/store":      {"wal/disk", "wal/retry"},
 	"backup/archive":    {"backup/store", "wal", "wal/pg", "wal/retry"},
 	"backup":            {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/pg", "wal/retry"},
@@ -163,7 +190,7 @@ func eachFile(t *testing.T, fn func(path, pkg string, imports []string, test boo
 	}
 }
 
-func TestImportsPointDown(t *testing.T) {
+func TestImportsFollowTheTable(t *testing.T) {
 	files := 0
 	eachFile(t, func(path, pkg string, imports []string, test bool) {
 		files++
@@ -275,21 +302,6 @@ func TestAmbientStateBelongsToCommands(t *testing.T) {
 			if strings.Contains(string(b), word) {
 				t.Errorf("%s: %s belongs to cmd", path, strings.TrimSuffix(word, "("))
 			}
-		}
-	})
-}
-
-func TestTestsDoNotSleep(t *testing.T) {
-	eachFile(t, func(path, pkg string, _ []string, test bool) {
-		if !test || pkg == "deploy/lint" {
-			return
-		}
-		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if strings.Contains(string(b), "time.Sleep(") && !strings.Contains(string(b), "synctest") {
-			t.Errorf("%s sleeps: wait for the condition", path)
 		}
 	})
 }

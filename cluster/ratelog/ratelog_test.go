@@ -1,4 +1,4 @@
-package quota
+package ratelog
 
 import (
 	"bytes"
@@ -13,7 +13,7 @@ import (
 func TestLogIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		log := Log(slog.New(slog.NewTextHandler(&out, nil))).With("part", "audit")
+		log := New(slog.New(slog.NewTextHandler(&out, nil))).With("part", "audit")
 		const calls = 3600 * 10
 		for range calls {
 			log.With("from", "10.0.0.1").Warn("refused")
@@ -48,7 +48,7 @@ func TestLogIsBounded(t *testing.T) {
 func TestQuietLogIsWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
-		log := Log(slog.New(slog.NewTextHandler(&out, nil)))
+		log := New(slog.New(slog.NewTextHandler(&out, nil)))
 		for n := 1; n <= 100; n++ {
 			log.Warn("refused", "n", n)
 			if got := strings.Count(out.String(), "\n"); got != n {
