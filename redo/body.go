@@ -99,5 +99,5 @@ const tooShort = "the main data is too short for its type"
 
 // unknownType tells that a resource manager has no such record.
 func unknownType(rec *wal.Record) error {
-	return fmt.Errorf("%s record at %s has info %02X, which is of no type that PostgreSQL %d is known to write", rec.Rmgr, rec.Start, rec.Info, rec.Major)
+	return fmt.Errorf("%s record at %s has info %02X, which is not a known record type of PostgreSQL %d", rec.Rmgr, rec.Start, rec.Info, rec.Major)
 }

@@ -70,7 +70,7 @@ func brinInit(p pg.Page, typ uint16) {
 // brinCheck tells whether the page is a BRIN page of a type.
 func brinCheck(p pg.Page, typ uint16) error {
 	if !p.Valid() || p.Special() != brinSpecial || brinPageType(p) != typ {
-		return fmt.Errorf("the page is no BRIN page of type %04X: type %04X, lower %d, upper %d, special %d",
+		return fmt.Errorf("the page is not a BRIN page of type %04X: type %04X, lower %d, upper %d, special %d",
 			typ, brinPageType(p), p.Lower(), p.Upper(), p.Special())
 	}
 	return nil

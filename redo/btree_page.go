@@ -47,7 +47,7 @@ func (o btreeOpaque) firstDataKey() pg.OffsetNumber {
 // btreeOpaqueOf is BTPageGetOpaque of a page that must be a B-tree's.
 func btreeOpaqueOf(p pg.Page) (btreeOpaque, error) {
 	if !p.Valid() || p.Special() != btreeSpecial {
-		return nil, fmt.Errorf("the page is no B-tree page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
+		return nil, fmt.Errorf("the page is not a B-tree page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
 	}
 	return btreeOpaque(p[btreeSpecial:]), nil
 }

@@ -174,7 +174,7 @@ func appendRecord(b []byte, rec *wal.Record, own *wal.Block) []byte {
 	return append(b, rec.Main...)
 }
 
-var errKeptRecord = errors.New("the record that is kept is malformed, or was written by a later release")
+var errKeptRecord = errors.New("the stored record is malformed, or was written by a later release")
 
 // decodeRecord reads what appendRecord wrote. It borrows d.Main.
 func decodeRecord(d *Delta) (*wal.Record, error) {

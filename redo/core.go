@@ -35,7 +35,7 @@ func (e *UnknownRecordError) Error() string {
 		return fmt.Sprintf("record of custom resource manager %d with info %02X that ends at %s: only the extension that registered this ID knows its redo; "+
 			"what the record changes cannot be read any more", e.Rmgr, e.Info, e.LSN)
 	}
-	return fmt.Sprintf("record of resource manager %s with info %02X that ends at %s is of no known type", e.Rmgr, e.Info, e.LSN)
+	return fmt.Sprintf("record of resource manager %s with info %02X that ends at %s has an unknown type", e.Rmgr, e.Info, e.LSN)
 }
 
 // managerOf is the manager of r, nil if there is none.
@@ -76,7 +76,7 @@ var known = func() (k [pg.MajorLast - pg.MajorFirst + 1][len(managers)]uint16) {
 
 func extract(rec *wal.Record, st *ControlState, ch *Changes) error {
 	if rec.Undecoded != nil {
-		return fmt.Errorf("record of %s with info %02X at %s has a right CRC, but can't be taken apart: %w", rec.Rmgr, rec.Info, rec.Start, rec.Undecoded)
+		return fmt.Errorf("record of %s with info %02X at %s has a valid CRC, but could not be decoded: %w", rec.Rmgr, rec.Info, rec.Start, rec.Undecoded)
 	}
 	if err := refused(rec); err != nil {
 		return err

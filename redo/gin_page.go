@@ -41,7 +41,7 @@ func (o ginOpaque) setFlags(v uint16)             { binary.LittleEndian.PutUint1
 // ginOpaqueOf is GinPageGetOpaque of a page that must be a GIN index's.
 func ginOpaqueOf(p pg.Page) (ginOpaque, error) {
 	if !p.Valid() || p.Special() != ginSpecial {
-		return nil, fmt.Errorf("the page is no GIN page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
+		return nil, fmt.Errorf("the page is not a GIN page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
 	}
 	return ginOpaque(p[ginSpecial:]), nil
 }

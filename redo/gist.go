@@ -76,7 +76,7 @@ func (o gistOpaque) setNSN(l pg.LSN) {
 // gistOpaqueOf is GistPageGetOpaque of a page that must be a GiST index's.
 func gistOpaqueOf(p pg.Page) (gistOpaque, error) {
 	if !p.Valid() || p.Special() != gistSpecial {
-		return nil, fmt.Errorf("the page is no GiST page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
+		return nil, fmt.Errorf("the page is not a GiST page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
 	}
 	return gistOpaque(p[gistSpecial:]), nil
 }

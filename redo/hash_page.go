@@ -40,7 +40,7 @@ func (o hashOpaque) setFlags(v uint16)        { binary.LittleEndian.PutUint16(o[
 // hashOpaqueOf is HashPageGetOpaque of a page that must be a hash index's.
 func hashOpaqueOf(p pg.Page) (hashOpaque, error) {
 	if !p.Valid() || p.Special() != hashSpecial {
-		return nil, fmt.Errorf("the page is no hash index page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
+		return nil, fmt.Errorf("the page is not a hash index page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
 	}
 	return hashOpaque(p[hashSpecial:]), nil
 }
@@ -148,7 +148,7 @@ func hashMetaOf(p pg.Page) (hashMeta, error) {
 		return nil, err
 	}
 	if o.flags()&lhPageType != lhMetaPage {
-		return nil, fmt.Errorf("the page is no hash index's metapage: flags %04X", o.flags())
+		return nil, fmt.Errorf("the page is not a hash index metapage: flags %04X", o.flags())
 	}
 	return hashMeta(p[pg.PageHeaderSize : pg.PageHeaderSize+hashMetaSize]), nil
 }

@@ -76,7 +76,7 @@ func applySLRU(page pg.Page, d *Delta) error {
 }
 
 func badPayload(d *Delta) error {
-	return fmt.Errorf("%s delta of %s at %s: its %d bytes make no sense", d.Rmgr, d.Key, d.LSN, len(d.Main))
+	return fmt.Errorf("%s delta of %s at %s: its %d bytes are malformed", d.Rmgr, d.Key, d.LSN, len(d.Main))
 }
 
 // applyXact sets the status of transactions (TransactionIdSetStatusBit). Redo's intermediate sub-committed state leaves no trace.

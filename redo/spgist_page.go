@@ -60,7 +60,7 @@ func (o spgOpaque) count(state byte) {
 // spgOpaqueOf is SpGistPageGetOpaque of a page that must be an SP-GiST index's.
 func spgOpaqueOf(p pg.Page) (spgOpaque, error) {
 	if !p.Valid() || p.Special() != spgSpecial {
-		return nil, fmt.Errorf("the page is no SP-GiST page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
+		return nil, fmt.Errorf("the page is not an SP-GiST page: lower %d, upper %d, special %d", p.Lower(), p.Upper(), p.Special())
 	}
 	return spgOpaque(p[spgSpecial:]), nil
 }

@@ -93,7 +93,7 @@ func decodeXactEnd(rec *wal.Record) (e xactEnd, err error) {
 func (e *xactEnd) decodeInfo(r *bodyReader, major pg.Major, err *error, rec *wal.Record) {
 	info := r.u32()
 	if info&^uint32(xinfoKnown) != 0 || major < 15 && info&xinfoDroppedStats != 0 || e.prepared && info&xinfoTwophase == 0 {
-		*err = malformed(rec, "its xinfo has bits that make no sense")
+		*err = malformed(rec, "its xinfo has invalid bits")
 		return
 	}
 	if info&xinfoDBInfo != 0 {

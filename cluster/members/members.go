@@ -165,7 +165,7 @@ func fits(self Meta) error {
 		return err
 	}
 	if over := len(b) - memberlist.MetaMaxSize; over > 0 {
-		return fmt.Errorf("what this node tells the others of itself is %d bytes too long for gossip: shorten its zone (%d bytes) or its addresses (%s, %s)",
+		return fmt.Errorf("this node's gossip metadata is %d bytes too long: shorten its zone (%d bytes) or its addresses (%s, %s)",
 			over, len(self.Zone), self.Page, self.Raft)
 	}
 	return nil
@@ -249,7 +249,7 @@ func (m *Members) seen(n *memberlist.Node, isAlive bool) {
 func decode(n *memberlist.Node) (Meta, error) {
 	meta := Meta{ID: n.Name}
 	if err := json.Unmarshal(n.Meta, &meta); err != nil {
-		return meta, fmt.Errorf("node %s tells nothing of itself that is understood: %w", n.Name, err)
+		return meta, fmt.Errorf("invalid gossip metadata from node %s: %w", n.Name, err)
 	}
 	if meta.Gossip == "" {
 		meta.Gossip = net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)))
@@ -264,7 +264,7 @@ func (d delegate) NodeMeta(limit int) []byte {
 	defer d.m.mu.Unlock()
 	b, err := json.Marshal(d.m.self)
 	if err != nil || len(b) > limit {
-		d.m.opt.Logger.Error("this node's description is too long for gossip", "bytes", len(b), "limit", limit)
+		d.m.opt.Logger.Error("this node's gossip metadata is too long", "bytes", len(b), "limit", limit)
 		return nil
 	}
 	return b
@@ -289,7 +289,7 @@ func (a alive) NotifyAlive(n *memberlist.Node) error {
 		return err
 	}
 	if own := a.m.opt.Self.Cluster; meta.Cluster != own {
-		return fmt.Errorf("node %s at %s is of another cluster (%s, not %s)", meta.Name, meta.Gossip, meta.Cluster, own)
+		return fmt.Errorf("node %s at %s belongs to another cluster (%s, not %s)", meta.Name, meta.Gossip, meta.Cluster, own)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func (e entries) StoreLog(l *raft.Log) error { return e.StoreLogs([]*raft.Log{l}
 func (e entries) StoreLogs(list []*raft.Log) error {
 	for _, l := range list {
 		if !sound(l) {
-			return fmt.Errorf("entry %d of the log, of type %s, makes no sense: it is refused", l.Index, l.Type)
+			return fmt.Errorf("invalid Raft log entry %d of type %s was rejected", l.Index, l.Type)
 		}
 	}
 	return e.BoltStore.StoreLogs(list)

@@ -157,7 +157,7 @@ func (r *Raft) stand() {
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(id), Addr: r.transport.EncodePeer(id, address)},
 	}, &resp)
 	if err != nil {
-		r.opt.Logger.Debug("this node waits for an election by timeout", "error", err)
+		r.opt.Logger.Debug("waiting for the election timeout", "error", err)
 	}
 }
 
@@ -284,7 +284,7 @@ func (r *Raft) TransferTo(ctx context.Context, id string) error {
 	}
 	i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == id && s.Voter })
 	if i < 0 {
-		return fmt.Errorf("node %s has no vote: it can't lead", id)
+		return fmt.Errorf("node %s is not a voter and cannot become the leader", id)
 	}
 	return leadership(wait(ctx, r.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(servers[i].Address))))
 }
@@ -312,5 +312,5 @@ func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 			return raft.ServerAddress(address), nil
 		}
 	}
-	return "", fmt.Errorf("where node %s is is not known", id)
+	return "", fmt.Errorf("the address of node %s is unknown", id)
 }

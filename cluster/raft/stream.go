@@ -143,7 +143,7 @@ func (c *conn) Read(p []byte) (int, error) {
 			return 0, err
 		}
 		if ours := c.s.cluster(); ours != "" && ours != string(theirs) {
-			return 0, fmt.Errorf("%s is of another cluster (%s, not %s)", c.RemoteAddr(), theirs, ours)
+			return 0, fmt.Errorf("%s belongs to another cluster (%s, not %s)", c.RemoteAddr(), theirs, ours)
 		}
 		if err := c.SetDeadline(time.Time{}); err != nil {
 			return 0, err

@@ -31,7 +31,7 @@ func (r *Raft) succeed(ctx context.Context, ended <-chan struct{}) {
 			return
 		}
 		if now := r.Leader(); (now == "" || now == leader.ID) && r.raft.LastContact().Before(began) && refuses(ctx, leader.Address, r.opt.Timeout/5) {
-			r.opt.Logger.Info("the leader's process has ended: this node stands for election", "leader", leader.ID)
+			r.opt.Logger.Info("the leader's process has exited; starting an election", "leader", leader.ID)
 			r.stand()
 		}
 	}

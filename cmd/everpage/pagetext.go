@@ -126,7 +126,7 @@ func pageText(w io.Writer, s shownPage) error {
 	}
 	fmt.Fprintf(w, "%s at %s\n", v.Page, v.At)
 	if v.New {
-		_, err := fmt.Fprintln(w, "a new page: never written")
+		_, err := fmt.Fprintln(w, "new page: never initialized")
 		return err
 	}
 	fmt.Fprintf(w, "lsn %s  checksum %d  flags 0x%04X  lower %d  upper %d  special %d  pagesize %d  version %d  prune_xid %d\n\n",

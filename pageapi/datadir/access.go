@@ -19,7 +19,7 @@ func (r *confReader) access(p string, m pg.Major, certificates bool) {
 	var out strings.Builder
 	for _, line := range accessLines(string(f.Content)) {
 		if why := r.unreachable(p, m, certificates, accessTokens(line)); why != "" {
-			r.notes = append(r.notes, fmt.Sprintf("%s: the line %q is left out: %s; it is there as a comment", p, strings.TrimSpace(line), why))
+			r.notes = append(r.notes, fmt.Sprintf("%s: the line %q is commented out: %s", p, strings.TrimSpace(line), why))
 			for part := range strings.Lines(line) {
 				out.WriteString("# left out of this copy: " + part)
 			}
@@ -64,7 +64,7 @@ func (r *confReader) unreachable(file string, m pg.Major, certificates bool, tok
 				r.access(n, m, certificates)
 			}
 			if len(names) == 0 {
-				return "the directory holds no file of the source's data directory"
+				return "the directory contains no file from the source's data directory"
 			}
 			return ""
 		}

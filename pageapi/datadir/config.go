@@ -47,10 +47,10 @@ func (b *builder) config(ctx context.Context) error {
 			return err
 		}
 		if k.Kind != pg.FileConfig {
-			return fmt.Errorf("%s is not a configuration file, but a %v file: the source is at odds with itself", f.Path, k.Kind)
+			return fmt.Errorf("%s is not a configuration file, but a %v file: the stored metadata is inconsistent", f.Path, k.Kind)
 		}
 		if slices.ContainsFunc(b.c.Files[:i], func(other ConfigFile) bool { return other.Path == f.Path }) {
-			return fmt.Errorf("%s is there twice: the source is at odds with itself", f.Path)
+			return fmt.Errorf("%s is listed twice: the stored metadata is inconsistent", f.Path)
 		}
 	}
 	r := newConfReader(b.c.Files)
@@ -94,7 +94,7 @@ func (b *builder) config(ctx context.Context) error {
 func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []string) {
 	if file := r.report.ConfigFile; file != "" && file != path.Join(r.report.DataDirectory, mainConf) {
 		notes = append(notes, fmt.Sprintf("the source's config_file is %s; the copy has its settings, hba_file and ident_file in its own data_directory, "+
-			"but a server that is started with the source's file (as by pg_ctlcluster) gets what that file says then", file))
+			"but a server that is started with the source's file (as by pg_ctlcluster) uses the current settings of that file", file))
 	}
 	for _, t := range b.c.Tablespaces {
 		link := fmt.Sprintf("pg_tblspc/%d", t.Oid)
@@ -117,7 +117,7 @@ func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []
 	switch {
 	case b.o.Standby != nil && b.o.Standby.Backup:
 		notes = append(notes, "this directory is meant for a standby (pg_basebackup -R). Once promoted, or if started without standby.signal, it archives "+
-			"and runs subscriptions and jobs as the source does; for an independent copy, name a moment")
+			"and runs subscriptions and jobs as the source does; for an independent copy, specify a recovery target")
 	case b.o.Standby != nil:
 		notes = append(notes, "once promoted, the standby archives and runs subscriptions and jobs as the source does")
 	case !b.o.InPlace:
@@ -134,7 +134,7 @@ func (r *confReader) passwords() {
 	for _, p := range slices.Sorted(maps.Keys(r.files)) {
 		for line := range strings.Lines(string(r.files[p].Content)) {
 			if text := strings.TrimSpace(line); strings.Contains(text, pg.LeftOut) && text[0] != '#' {
-				r.notes = append(r.notes, fmt.Sprintf("%s: passwords are never taken from the source, so write yours in the place of %s: %s", p, pg.LeftOut, pg.Text(text)))
+				r.notes = append(r.notes, fmt.Sprintf("%s: passwords are never copied from the source, so replace %s with yours: %s", p, pg.LeftOut, pg.Text(text)))
 			}
 		}
 	}

@@ -68,7 +68,7 @@ func TestConfigWithoutPasswords(t *testing.T) {
 		o := s.options()
 		o.InPlace = inPlace
 		notes := strings.Join(plan(t, s, o).Notes, "\n")
-		for _, want := range []string{"postgresql.conf: passwords are never taken", "PGPASSWORD=left_out a %p", "pg_hba.conf: passwords are never taken"} {
+		for _, want := range []string{"postgresql.conf: passwords are never copied", "PGPASSWORD=left_out a %p", "pg_hba.conf: passwords are never copied"} {
 			if !strings.Contains(notes, want) {
 				t.Errorf("in place %v, the notes are\n%s", inPlace, notes)
 			}
@@ -192,7 +192,7 @@ func TestAccessOfTheSource(t *testing.T) {
 		"include_if_exists none.conf|include /there/x.conf|local include all trust"; got != want {
 		t.Errorf("15: %q, want %q", got, want)
 	}
-	if strings.Count(strings.Join(notes, "\n"), "is left out") != 3 || len(kept(identConf)) != 0 {
+	if strings.Count(strings.Join(notes, "\n"), "is commented out") != 3 || len(kept(identConf)) != 0 {
 		t.Errorf("15: %q, %q", notes, kept(identConf))
 	}
 	r := confReader{files: map[string]*ConfigFile{hbaConf: {Content: []byte(hba)}, "sub/more.conf": {Content: []byte("local @users all peer\nlocal all all peer\n")}},

@@ -140,7 +140,7 @@ func (r *confReader) lines(file, text string) string {
 		}
 		if why := r.unfit(file, name, value); why != "" {
 			out.WriteString("# left out of this copy: ")
-			r.notes = append(r.notes, fmt.Sprintf("%s: %s = '%s' is left out: %s; the line is there as a comment", file, name, value, why))
+			r.notes = append(r.notes, fmt.Sprintf("%s: %s = '%s' is commented out: %s", file, name, value, why))
 		} else if !include {
 			r.settings[name] = value
 		}
@@ -200,12 +200,12 @@ func (r *confReader) unfit(file, name, value string) string {
 	case "log_directory", "stats_temp_directory":
 		_, inData := r.belowData(value)
 		if !filepath.IsLocal(value) && !(r.inPlace && !inData && (relative || r.pathExists(value))) {
-			return "the source writes there"
+			return "the source writes to that location"
 		}
 	case "unix_socket_directories":
 		for d := range strings.SplitSeq(value, ",") {
 			if d = strings.Trim(strings.TrimSpace(d), `"`); path.IsAbs(d) && !r.pathExists(d) {
-				return "a directory is not known to exist where the copy runs"
+				return "a directory may not exist where the copy runs"
 			}
 		}
 	case "include", "include_if_exists":
@@ -231,7 +231,7 @@ func (r *confReader) notIncluded(what string) string {
 	if r.report.DataDirectory == "" {
 		return "the copy does not have that " + what
 	}
-	return "the copy does not have that " + what + ", so any settings that it gave are at the end of postgresql.conf"
+	return "the copy does not have that " + what + ", so any settings from it are at the end of postgresql.conf"
 }
 
 // confsIn are the files *.conf directly in a directory, in the order of their names.

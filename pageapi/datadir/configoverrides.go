@@ -48,7 +48,7 @@ func (r *confReader) apply(overrides []override) {
 		switch {
 		case SameSetting(was, o.value):
 		case o.name == "primary_conninfo" || o.name == "restore_command": // they may hold passwords
-			r.notes = append(r.notes, fmt.Sprintf("%s is not the source's: %s", o.name, o.why))
+			r.notes = append(r.notes, fmt.Sprintf("%s differs from the source: %s", o.name, o.why))
 		default:
 			r.notes = append(r.notes, fmt.Sprintf("%s is '%s' in postgresql.auto.conf: %s; to undo: %s", o.name, pg.Text(o.value), o.why, pg.Text(undo)))
 		}
@@ -128,7 +128,7 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 		origins = "max_active_replication_origins"
 	}
 	if n := int64(len(b.c.Origins)); n > number(r.settings, origins, 10) {
-		out = append(out, override{origins, fmt.Sprint(n), "the server does not start with fewer than it has replication origins"})
+		out = append(out, override{origins, fmt.Sprint(n), "the server does not start if this is less than the number of replication origins"})
 	}
 	return out
 }
@@ -137,14 +137,14 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFile) []override {
 	out := []override{
 		{"archive_mode", "off", "the copy must not write to its source's archive, so archive_command and archive_library are not used"},
-		{"synchronous_standby_names", "", "no commit would end, as the source's standbys don't follow the copy"},
-		{"primary_conninfo", "", "the copy is no standby"},
-		{"primary_slot_name", "", "the copy is no standby"},
-		{"listen_addresses", "localhost", "the source's clients must not come to the copy"},
-		{"max_logical_replication_workers", "0", "subscriptions would take changes from the source's publishers"},
+		{"synchronous_standby_names", "", "commits would wait forever, because the source's standbys do not connect to the copy"},
+		{"primary_conninfo", "", "the copy is not a standby"},
+		{"primary_slot_name", "", "the copy is not a standby"},
+		{"listen_addresses", "localhost", "the source's clients must not connect to the copy"},
+		{"max_logical_replication_workers", "0", "subscriptions would consume changes from the source's publishers"},
 	}
 	if !isOff(r.settings["bonjour"]) {
-		out = append(out, override{"bonjour", "off", "the source's clients must not come to the copy"})
+		out = append(out, override{"bonjour", "off", "the source's clients must not connect to the copy"})
 	}
 	if libraries := withWorkers(r.settings["shared_preload_libraries"]); len(libraries) > 0 && k.MaxWorkerProcesses > 0 {
 		out = append(out, override{"max_worker_processes", "0",
@@ -214,7 +214,7 @@ func (r *confReader) standbyIsolation(major pg.Major) (out []override) {
 // tls switches TLS off if the server would not start with it, and notes files that stay in the source's data directory.
 func (r *confReader) tls() []override {
 	if r.tlsIncomplete() {
-		return []override{{"ssl", "off", "a file that it needs is not here: private keys are never taken from the source, and neither is what lies outside of its data directory"}}
+		return []override{{"ssl", "off", "a required file is missing: private keys and files outside of the source's data directory are never copied"}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
 		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !isOff(r.settings["ssl"]) {
@@ -293,7 +293,7 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
 	}
 	for _, name := range needing {
 		if !isOff(r.settings[name]) {
-			out = append(out, override{name, "off", "it needs more than wal_level = minimal"})
+			out = append(out, override{name, "off", "it cannot be enabled with wal_level = minimal"})
 		}
 	}
 	return out

@@ -22,15 +22,15 @@ func (c *Cluster) ConfigurationGaps() (notes []string) {
 	report := reportOf(c.Files)
 	switch c.FilesKnown {
 	case FilesOfBackup:
-		return []string{"the configuration files are those of the base backup: what ALTER SYSTEM, an editor or pg_checksums changed later is not in the copy"}
+		return []string{"the configuration files are those of the base backup: later changes by ALTER SYSTEM, an editor or pg_checksums are not in the copy"}
 	case SettingsKnown:
-		notes = append(notes, "the role that follows the primary may not read all of its configuration, so pg_hba.conf, pg_ident.conf and settings that only "+
+		notes = append(notes, "the replication role may not read all of the primary's configuration, so pg_hba.conf, pg_ident.conf and settings that only "+
 			"superusers see may be older or missing: GRANT pg_read_all_settings to it, and EXECUTE ON FUNCTION pg_read_binary_file(text, bigint, bigint, boolean); "+
 			"files outside of the data directory also need pg_read_server_files")
 	}
 	if report.CustomUnknown {
 		notes = append(notes, "custom settings (such as app.tenant) are missing if they are set only in files that could not be read or found: GRANT SELECT ON "+
-			"pg_file_settings and EXECUTE ON FUNCTION pg_show_all_file_settings() to the role that follows the primary")
+			"pg_file_settings and EXECUTE ON FUNCTION pg_show_all_file_settings() to the replication role")
 	}
 	if len(report.PendingRestart) > 0 {
 		notes = append(notes, "the source was waiting for a restart to apply new values of these settings, which the copy may have already: "+

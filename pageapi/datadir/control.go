@@ -25,14 +25,14 @@ func (b *builder) control(context.Context) error {
 	c := b.c.Control
 	size := uint64(c.WALSegmentSize)
 	if size == 0 || b.o.At == 0 {
-		return fmt.Errorf("cannot craft a checkpoint at %s with WAL segments of %d bytes", b.o.At, size)
+		return fmt.Errorf("cannot create a checkpoint at %s with WAL segments of %d bytes", b.o.At, size)
 	}
 	parent := c.Copy.Timeline
 	if b.o.Timeline <= parent {
-		return fmt.Errorf("new timeline %d is not above timeline %d, which %s lies on", b.o.Timeline, parent, b.o.At)
+		return fmt.Errorf("new timeline %d must be greater than timeline %d, which contains %s", b.o.Timeline, parent, b.o.At)
 	}
 	if uint64(b.o.At)/size+1 > ^uint64(0)/size-1 {
-		return fmt.Errorf("no WAL segment is left behind %s", b.o.At)
+		return fmt.Errorf("no WAL segment can follow %s", b.o.At)
 	}
 	at, tail := b.o.At, wal.Tail{End: NextSegment(b.o.At, c.WALSegmentSize)}
 	if b.o.WAL != nil {
@@ -60,7 +60,7 @@ func (b *builder) control(context.Context) error {
 	c.MinRecoveryPoint, c.MinRecoveryTimeline = 0, 0
 	c.BackupStart, c.BackupEnd, c.BackupEndRequired = 0, 0, false
 	if c.Copy.NextXID.XID() < pg.FirstNormalXID {
-		return fmt.Errorf("next transaction ID %d at %s is not one that a server starts with", c.Copy.NextXID, b.o.At)
+		return fmt.Errorf("invalid next transaction ID %d at %s: a server cannot start with it", c.Copy.NextXID, b.o.At)
 	}
 	from, data := switchTo(&c, tail)
 	content, err := c.Encode()
@@ -103,12 +103,12 @@ func extendHistory(parents []byte, parent pg.TimelineID, at pg.LSN, reason strin
 		}
 		tli, err := strconv.ParseUint(fields[0], 10, 32)
 		if err != nil || tli <= last || tli >= uint64(parent) {
-			return nil, fmt.Errorf("history of timeline %d: bad line %q", parent, strings.TrimSpace(line))
+			return nil, fmt.Errorf("history of timeline %d: invalid line %q", parent, strings.TrimSpace(line))
 		}
 		last = tli
 	}
 	if parent > 1 && last == 0 {
-		return nil, fmt.Errorf("history of timeline %d is empty: a server started without it could not be followed", parent)
+		return nil, fmt.Errorf("history of timeline %d is empty: Everpage could not attach to a server that was started without it", parent)
 	}
 	h := append([]byte(nil), parents...)
 	if len(h) > 0 && !bytes.HasSuffix(h, []byte("\n")) {

@@ -17,7 +17,7 @@ func (b *builder) preflight(ctx context.Context) error {
 	err := b.src.Damaged(ctx, b.o.At, func(d Damage) error {
 		// The free space map is not part of the tree.
 		if d.Fork != pg.FSMFork && found[d.RelFork] == nil {
-			found[d.RelFork] = cmp.Or(d.Err, errors.New("its content is not known"))
+			found[d.RelFork] = cmp.Or(d.Err, errors.New("its content is unknown"))
 		}
 		return nil
 	})
@@ -112,7 +112,7 @@ func (b *builder) classes(ctx context.Context, file pg.RelFileLocator) (*pgcatal
 func (b *builder) leaveOut(ctx context.Context, classes *pgcatalog.Classes, class *pgcatalog.Class, loc pg.RelFileLocator) error {
 	switch {
 	case !b.o.AllowMissing:
-		return errors.New("choose another LSN, or leave out such indexes by --allow-missing")
+		return errors.New("choose another LSN, or use --allow-missing to leave out damaged indexes")
 	case class == nil && len(b.c.TwoPhase) > 0:
 		return errors.New("it belongs to no visible relation, but a prepared transaction may have created it")
 	case class == nil:
@@ -120,7 +120,7 @@ func (b *builder) leaveOut(ctx context.Context, classes *pgcatalog.Classes, clas
 		b.missing[loc] = true
 		return nil
 	case !class.Index:
-		return errors.New("it is no index, so it cannot be left out")
+		return errors.New("it is not an index, so it cannot be left out")
 	case class.System:
 		return errors.New("the server needs this index, so it cannot be left out")
 	case b.missing[loc]:

@@ -138,7 +138,7 @@ func finish(pages []byte, first pg.BlockNumber, at pg.LSN, checksums bool) error
 			continue
 		}
 		if page.LSN() > at {
-			return fmt.Errorf("block %d bears LSN %s, which is beyond %s: the page is not of this LSN", b, page.LSN(), at)
+			return fmt.Errorf("block %d has LSN %s, which is later than the requested LSN %s", b, page.LSN(), at)
 		}
 		if checksums {
 			page.SetChecksum(b)

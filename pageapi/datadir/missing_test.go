@@ -70,11 +70,11 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 		says    string
 	}{
 		{false, lost, "index postgres.s.lost): resource manager Hash is not redone; choose another LSN"},
-		{true, table, "table postgres.s.t): resource manager Hash is not redone; it is no index"},
+		{true, table, "table postgres.s.t): resource manager Hash is not redone; it is not an index"},
 		{true, pg.RelFork{RelFileLocator: table.RelFileLocator, Fork: pg.VMFork}, "table postgres.s.t"},
 		{true, class, "index postgres.pg_catalog.pg_class_oid_index): resource manager Hash is not redone; the server needs this index"},
 		{true, toastIndex, "the server needs this index"},
-		{true, relOf("global/1262"), "global/1262: resource manager Hash is not redone; whether it is an index cannot be told"},
+		{true, relOf("global/1262"), "global/1262: resource manager Hash is not redone; could not determine whether it is an index"},
 		{true, pg.SLRUPage(pg.Xact, 0).RelFork, "pg_xact"},
 	} {
 		if _, err := plan(c.allow, c.damaged); !strings.Contains(err, c.says) {

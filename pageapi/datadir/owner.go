@@ -27,7 +27,7 @@ func (o *Owner) as(fn func() error) error {
 	go func() {
 		runtime.LockOSThread() // for good: the thread ends with the goroutine, and nobody else gets its rights
 		if err := o.become(); err != nil {
-			done <- fmt.Errorf("files can't be written as user %d: %w", o.UID, err)
+			done <- fmt.Errorf("could not write files as user %d: %w", o.UID, err)
 			return
 		}
 		done <- fn()
@@ -92,7 +92,7 @@ func (o *Owner) handOver(dir string) error {
 			return err
 		}
 		if !rootsAlone(info) {
-			return fmt.Errorf("user %d may not write to %s, and root does not go there, since others may change it: make %s for that user first", o.UID, next, dir)
+			return fmt.Errorf("user %d may not write to %s, and it is not safe for root to do so, because other users may change it: create %s for that user first", o.UID, next, dir)
 		}
 		if info.Mode().Type() != fs.ModeSymlink {
 			path = next
@@ -100,7 +100,7 @@ func (o *Owner) handOver(dir string) error {
 		}
 		target, err := os.Readlink(next)
 		if links++; err != nil || links > maxLinks {
-			return cmp.Or(err, fmt.Errorf("%s: too many links", dir))
+			return cmp.Or(err, fmt.Errorf("%s: too many levels of symbolic links", dir))
 		}
 		if !filepath.IsAbs(target) {
 			target = filepath.Join(path, target)

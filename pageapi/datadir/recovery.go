@@ -10,11 +10,11 @@ func (b *builder) recoverySettings(source map[string]string) (out []override) {
 	}
 	for _, name := range recoveryTargets {
 		if source[name] != "" {
-			out = append(out, override{name, "", "it is left from a recovery, and would end that of the standby"})
+			out = append(out, override{name, "", "it is left over from an earlier recovery, and would end the standby's recovery"})
 		}
 	}
 	if was := source["recovery_target_timeline"]; was != "" && was != "latest" {
-		out = append(out, override{"recovery_target_timeline", "latest", "it is left from a recovery, and would keep the standby from following a failover"})
+		out = append(out, override{"recovery_target_timeline", "latest", "it is left over from an earlier recovery, and would keep the standby from following a failover"})
 	}
 	for _, s := range b.o.Standby.Settings {
 		out = append(out, override{s[0], s[1], "the standby needs it to get its WAL"})

@@ -177,7 +177,7 @@ func testNames(t *testing.T, major pg.Major) {
 		{"s1.same", "", datadir.ErrNoRelation, ""},
 		{"s2.same", "", nil, `"My Shop".s2.same`},
 		{"same", "", datadir.ErrAmbiguous, `"My Shop".s`},
-		{"gone.public.orders", "", datadir.ErrNoRelation, "no database gone"},
+		{"gone.public.orders", "", datadir.ErrNoRelation, "database gone does not exist"},
 		{"pg_database", "", nil, "pg_catalog.pg_database"},
 	} {
 		name, err := datadir.ParseRelName(c.name)

@@ -15,7 +15,7 @@ func (b *builder) small(context.Context) error {
 	version := fmt.Appendf(nil, "%d\n", b.major)
 	for _, d := range b.c.Databases {
 		if !bytes.Equal(d.Version, version) {
-			return fmt.Errorf("PG_VERSION of database %d says %q, the cluster is of PostgreSQL %d", d.DB, d.Version, b.major)
+			return fmt.Errorf("PG_VERSION of database %d contains %q, but the database cluster is PostgreSQL %d", d.DB, d.Version, b.major)
 		}
 		if err := b.static(b.major.DatabaseDir(d.Spc, d.DB)+"/PG_VERSION", d.Version); err != nil {
 			return err
@@ -43,14 +43,14 @@ func (b *builder) small(context.Context) error {
 func (b *builder) twoPhase(t TwoPhase) error {
 	n := len(t.State) - 4
 	if n < 0 || n%8 != 0 || binary.LittleEndian.Uint32(t.State[n:]) != crc32.Checksum(t.State[:n], castagnoli) {
-		return fmt.Errorf("state of prepared transaction %d is damaged: its CRC does not fit", t.XID)
+		return fmt.Errorf("state of prepared transaction %d is damaged: incorrect CRC", t.XID)
 	}
 	next := b.c.Control.Copy.NextXID
 	epoch := uint64(next.Epoch())
 	if t.XID >= next.XID() {
 		// It began before the counter wrapped around.
 		if epoch == 0 {
-			return fmt.Errorf("prepared transaction %d is not below the next transaction ID %d: the source is at odds with itself", t.XID, next.XID())
+			return fmt.Errorf("prepared transaction %d is not below the next transaction ID %d: the stored metadata is inconsistent", t.XID, next.XID())
 		}
 		epoch--
 	}

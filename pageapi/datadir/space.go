@@ -48,7 +48,7 @@ func enoughSpace(t *Tree, dir string) error {
 			return fmt.Errorf("%s: %w", where[dev], err)
 		}
 		if free := uint64(st.Bsize) * st.Bavail; uint64(bytes) > free {
-			return fmt.Errorf("%d MiB are needed below %s and %d MiB are free: nothing was written", bytes>>20, where[dev], free>>20)
+			return fmt.Errorf("not enough disk space: %d MiB are needed in %s and %d MiB are free; nothing was written", bytes>>20, where[dev], free>>20)
 		}
 	}
 	return nil

@@ -30,7 +30,7 @@ func (b *builder) standby() error {
 	c := b.c.Control
 	redo, tli := b.o.At, c.Copy.Timeline
 	if redo == 0 || b.o.Standby.CheckPoint < redo || c.WALSegmentSize == 0 {
-		return fmt.Errorf("a checkpoint at %s can't have its redo pointer at %s", b.o.Standby.CheckPoint, redo)
+		return fmt.Errorf("a checkpoint at %s cannot have its redo pointer at %s", b.o.Standby.CheckPoint, redo)
 	}
 	before, history := tli, b.o.Parents
 	if h := b.o.Standby.History; h.Timeline != 0 {

@@ -12,7 +12,7 @@ import (
 // checkTail refuses WAL that does not lead to an LSN.
 func checkTail(w *wal.Tail, at pg.LSN, segment uint64) error {
 	if w.Last == 0 || w.Last >= w.End || w.End > at || w.End%8 != 0 || uint64(len(w.Data)) != uint64(w.End)%segment {
-		return fmt.Errorf("%d bytes of WAL for a record from %s to %s don't lead to %s", len(w.Data), w.Last, w.End, at)
+		return fmt.Errorf("%d bytes of WAL for a record from %s to %s do not reach %s", len(w.Data), w.Last, w.End, at)
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ func CheckMapping(mapping map[string]string, spaces []Tablespace) error {
 		case len(have) == 0:
 			return fmt.Errorf("tablespace mapping: no tablespace is in %s: there are none at the target", from)
 		default:
-			return fmt.Errorf("tablespace mapping: no tablespace is in %s: they are in %s", from, strings.Join(have, ", "))
+			return fmt.Errorf("tablespace mapping: no tablespace is in %s: the tablespaces are in %s", from, strings.Join(have, ", "))
 		}
 	}
 	return nil
@@ -44,7 +44,7 @@ func TablespacesBeside(dir string, mapping map[string]string) func(Tablespace) (
 			return "", err
 		}
 		if source := filepath.Clean(t.Location); target == source && !mapped || strings.HasPrefix(target, source+"/") {
-			return "", fmt.Errorf("tablespace %d would go to %s, which is the source's: map it elsewhere, or to %s itself once that is empty", t.Oid, target, source)
+			return "", fmt.Errorf("tablespace %d would be written to %s, which belongs to the source: map it elsewhere, or to %s itself once that is empty", t.Oid, target, source)
 		}
 		return target, nil
 	}
@@ -62,14 +62,14 @@ func ParseTablespaceMapping(s string) (from, to string, err error) {
 		case s[i] == '=' && n == 0:
 			n = 1
 		case s[i] == '=':
-			return "", "", fmt.Errorf("tablespace mapping %q has several equals signs: write those of paths as \\=", s)
+			return "", "", fmt.Errorf("tablespace mapping %q has several equals signs: escape those in paths as \\=", s)
 		default:
 			parts[n].WriteByte(s[i])
 		}
 	}
 	from, to = parts[0].String(), parts[1].String()
 	if !filepath.IsAbs(from) || !filepath.IsAbs(to) {
-		return "", "", fmt.Errorf("tablespace mapping %q: want OLD=NEW, two absolute paths", s)
+		return "", "", fmt.Errorf("invalid tablespace mapping %q: use OLD=NEW with two absolute paths", s)
 	}
 	return filepath.Clean(from), filepath.Clean(to), nil
 }

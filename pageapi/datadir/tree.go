@@ -233,7 +233,7 @@ func (b *builder) file(p string, mode fs.FileMode, size int64, c content) error 
 }
 
 func twice(p string) error {
-	return fmt.Errorf("%s would be written twice: the source is at odds with itself", p)
+	return fmt.Errorf("%s would be written twice: the stored metadata is inconsistent", p)
 }
 
 func (b *builder) static(p string, data []byte) error {
@@ -249,7 +249,7 @@ func (b *builder) fixed(context.Context) error {
 	for _, t := range b.c.Tablespaces {
 		p := fmt.Sprintf("pg_tblspc/%d", t.Oid)
 		if b.seen[p] {
-			return fmt.Errorf("tablespace %d is there twice: the source is at odds with itself", t.Oid)
+			return fmt.Errorf("tablespace %d is listed twice: the stored metadata is inconsistent", t.Oid)
 		}
 		if b.o.TablespaceTarget != nil && t.Location != "" {
 			target, err := b.o.TablespaceTarget(t)
@@ -257,7 +257,7 @@ func (b *builder) fixed(context.Context) error {
 				return err
 			}
 			if other, taken := targets[path.Clean(target)]; taken {
-				return fmt.Errorf("tablespaces %d and %d would both go to %s: map them apart", other, t.Oid, target)
+				return fmt.Errorf("tablespaces %d and %d would both be written to %s: map them to different directories", other, t.Oid, target)
 			}
 			targets[path.Clean(target)] = t.Oid
 			b.seen[p] = true
@@ -326,7 +326,7 @@ func (b *builder) relations(ctx context.Context) error {
 		}
 	}
 	if n := len(unlogged); n > 0 {
-		b.tree.Notes = append(b.tree.Notes, fmt.Sprintf("%d unlogged relations are empty, as after a crash: the WAL does not have what they held", n))
+		b.tree.Notes = append(b.tree.Notes, fmt.Sprintf("%d unlogged relations are empty, as after a crash: their contents are not written to WAL", n))
 	}
 	// An index that is left out has an empty file, so that what only asks for its size finds one.
 	for loc := range b.missing {
@@ -343,7 +343,7 @@ func (b *builder) checkTablespace(r pg.RelFileLocator) error {
 		return nil
 	}
 	if !slices.ContainsFunc(b.c.Tablespaces, func(t Tablespace) bool { return t.Oid == r.Spc }) {
-		return fmt.Errorf("relation %s lies in tablespace %d, which does not exist at %s: the source is at odds with itself", r, r.Spc, b.o.At)
+		return fmt.Errorf("relation %s is in tablespace %d, which does not exist at %s: the stored metadata is inconsistent", r, r.Spc, b.o.At)
 	}
 	return nil
 }
@@ -394,7 +394,7 @@ func (b *builder) slrus(ctx context.Context) error {
 		hasCurrent := false
 		for _, seg := range segments {
 			if seg.Pages > pg.SLRUPagesPerSegment {
-				return fmt.Errorf("segment %s of %s has %d pages: the source is at odds with itself", pg.SLRUSegmentName(seg.Number), s, seg.Pages)
+				return fmt.Errorf("segment %s of %s has %d pages: the stored metadata is inconsistent", pg.SLRUSegmentName(seg.Number), s, seg.Pages)
 			}
 			size := seg.Pages
 			if seg.Number == current/pg.SLRUPagesPerSegment {

@@ -258,13 +258,13 @@ func TestTablespaces(t *testing.T) {
 	for _, c := range []struct {
 		spaces []Tablespace
 		want   string
-	}{{s.cluster.Tablespaces, "they are in /data/a, /data/b"}, {nil, "there are none"}} {
+	}{{s.cluster.Tablespaces, "the tablespaces are in /data/a, /data/b"}, {nil, "there are none"}} {
 		if err := CheckMapping(map[string]string{"/data/c": mapped}, c.spaces); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("a mapping of no tablespace: %v", err)
 		}
 	}
 	o.TablespaceTarget = TablespacesBeside(dir, map[string]string{"/data/a": mapped, "/data/b": mapped + "/"})
-	if _, err := Plan(t.Context(), s, o); err == nil || !strings.Contains(err.Error(), "tablespaces 7000 and 7001 would both go to "+mapped) {
+	if _, err := Plan(t.Context(), s, o); err == nil || !strings.Contains(err.Error(), "tablespaces 7000 and 7001 would both be written to "+mapped) {
 		t.Errorf("two tablespaces in one place: %v", err)
 	}
 	s.cluster.Tablespaces = s.cluster.Tablespaces[:2]
@@ -278,12 +278,12 @@ func TestRefusals(t *testing.T) {
 		change func(*fake, *Options)
 		says   string
 	}{
-		"old timeline":     {func(_ *fake, o *Options) { o.Timeline = 1 }, "new timeline 1 is not above timeline 1"},
+		"old timeline":     {func(_ *fake, o *Options) { o.Timeline = 1 }, "new timeline 1 must be greater than timeline 1"},
 		"no history":       {func(s *fake, _ *Options) { s.cluster.Control.Copy.Timeline = 2 }, "history of timeline 2 is empty"},
-		"other's history":  {func(s *fake, o *Options) { o.Parents = []byte("1\t0/1\tx\n") }, "history of timeline 1: bad line"},
-		"bad history":      {func(s *fake, o *Options) { s.cluster.Control.Copy.Timeline = 4; o.Parents = []byte("2\t0/1\n2\t0/2\n") }, "bad line"},
-		"no LSN":           {func(_ *fake, o *Options) { o.At = 0 }, "cannot craft"},
-		"end of WAL":       {func(_ *fake, o *Options) { o.At = ^pg.LSN(0) }, "no WAL segment is left"},
+		"other's history":  {func(s *fake, o *Options) { o.Parents = []byte("1\t0/1\tx\n") }, "history of timeline 1: invalid line"},
+		"bad history":      {func(s *fake, o *Options) { s.cluster.Control.Copy.Timeline = 4; o.Parents = []byte("2\t0/1\n2\t0/2\n") }, "invalid line"},
+		"no LSN":           {func(_ *fake, o *Options) { o.At = 0 }, "cannot create"},
+		"end of WAL":       {func(_ *fake, o *Options) { o.At = ^pg.LSN(0) }, "no WAL segment can follow"},
 		"segment size":     {func(s *fake, _ *Options) { s.cluster.Control.WALSegmentSize = 3 << 20 }, "WAL segment size"},
 		"no xid":           {func(s *fake, _ *Options) { s.cluster.Control.Copy.NextXID = 0 }, "next transaction ID"},
 		"no shared map":    {func(s *fake, _ *Options) { s.cluster.RelMaps = s.cluster.RelMaps[1:] }, "relation map of shared catalogs"},
@@ -300,7 +300,7 @@ func TestRefusals(t *testing.T) {
 		"fork twice":   {func(s *fake, _ *Options) { s.add(9, pg.MainFork, 1); s.add(9, pg.MainFork, 1) }, "base/5/9 would be written twice"},
 		"not a config": {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "base/5/1"}} }, "not a configuration file"},
 		"path upwards": {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "../x.conf"}} }, "not the path of a file"},
-		"damage":       {func(s *fake, _ *Options) { s.damage = []Damage{{RelFork: pg.SLRUPage(pg.Xact, 0).RelFork}} }, "pg_xact: its content is not known"},
+		"damage":       {func(s *fake, _ *Options) { s.damage = []Damage{{RelFork: pg.SLRUPage(pg.Xact, 0).RelFork}} }, "pg_xact: its content is unknown"},
 	} {
 		s := newFake(15)
 		o := s.options()
@@ -318,7 +318,7 @@ func TestPageFromTheFutureIsRefused(t *testing.T) {
 	tree := plan(t, s, s.options())
 	contentOf(t, find(t, tree, "base/5/100"))
 	s.lsn++
-	if _, err := find(t, tree, "base/5/100").ReadAt(context.Background(), make([]byte, pg.BlockSize), 0); err == nil || !strings.Contains(err.Error(), "not of this LSN") {
+	if _, err := find(t, tree, "base/5/100").ReadAt(context.Background(), make([]byte, pg.BlockSize), 0); err == nil || !strings.Contains(err.Error(), "later than the requested LSN") {
 		t.Errorf("%v", err)
 	}
 }

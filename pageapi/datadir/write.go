@@ -40,7 +40,7 @@ type IncompleteError struct {
 }
 
 func (e *IncompleteError) Error() string {
-	return fmt.Sprintf("%v; %s is incomplete and no server starts on it: remove it and what its pg_tblspc links to", e.Err, e.Dir)
+	return fmt.Sprintf("%v; %s is incomplete and no server starts on it: remove it and the directories that its pg_tblspc links to", e.Err, e.Dir)
 }
 
 func (e *IncompleteError) Unwrap() error { return e.Err }
@@ -109,7 +109,7 @@ func CheckEmpty(dir string) error {
 	case err != nil:
 		return err
 	case len(entries) > 0:
-		return fmt.Errorf("%s is not empty: name a directory that is absent or empty", dir)
+		return fmt.Errorf("%s is not empty: specify a directory that is empty or does not exist", dir)
 	}
 	return nil
 }
@@ -173,7 +173,7 @@ func (w *writer) write(ctx context.Context) error {
 				large = append(large, e)
 			}
 		default:
-			return fmt.Errorf("%s: mode %v is none that a data directory has", e.Path, e.Mode)
+			return fmt.Errorf("%s: file mode %v is not allowed in a data directory", e.Path, e.Mode)
 		}
 	}
 	if control == nil && !w.tree.part {

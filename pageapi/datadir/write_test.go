@@ -110,7 +110,7 @@ func TestWriteNeedsSpace(t *testing.T) {
 	}
 	tree := plan(t, s, s.options())
 	dir := filepath.Join(t.TempDir(), "d")
-	if err := Write(t.Context(), tree, dir, WriteOptions{}); err == nil || !strings.Contains(err.Error(), "MiB are free: nothing was written") {
+	if err := Write(t.Context(), tree, dir, WriteOptions{}); err == nil || !strings.Contains(err.Error(), "MiB are free; nothing was written") {
 		t.Errorf("256 TiB: %v", err)
 	}
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {

@@ -17,7 +17,7 @@ import (
 
 // Errors of a History.
 var (
-	ErrOutside = errors.New("it is not in the history that is kept")
+	ErrOutside = errors.New("it is outside of the retained history")
 	ErrAbsent  = errors.New("it does not exist")
 )
 
@@ -84,7 +84,7 @@ func Find(ctx context.Context, past History, until pg.LSN, name RelName) ([]Life
 		}
 		lives, err := f.in(ctx, d)
 		if err != nil {
-			return nil, fmt.Errorf("look for %s in database %s: %w", name, quoted(d.name), err)
+			return nil, fmt.Errorf("could not look up %s in database %s: %w", name, quoted(d.name), err)
 		}
 		all = append(all, lives...)
 	}

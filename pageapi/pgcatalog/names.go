@@ -14,7 +14,7 @@ import (
 // What a lookup may fail with.
 var (
 	ErrNoRelation = errors.New("no such relation")
-	ErrAmbiguous  = errors.New("the name has several meanings")
+	ErrAmbiguous  = errors.New("the name is ambiguous")
 )
 
 // Named is a relation and its names.
@@ -95,7 +95,7 @@ func (n *Names) database(ctx context.Context, db pg.Oid) (*namesOf, error) {
 	}
 	d := &namesOf{catalog: k, database: n.databases[db]}
 	if d.schemas, err = d.readSchemas(ctx); err != nil {
-		return nil, fmt.Errorf("schemas of database %s: %w", quoted(d.database), err)
+		return nil, fmt.Errorf("could not read the schemas of database %s: %w", quoted(d.database), err)
 	}
 	n.open[db] = d
 	return d, nil
@@ -130,7 +130,7 @@ func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 				rows = append(rows, r)
 			}
 		}); err != nil {
-			return Named{}, fmt.Errorf("look for %s in database %s: %w", name, quoted(d.database), err)
+			return Named{}, fmt.Errorf("could not look up %s in database %s: %w", name, quoted(d.database), err)
 		}
 		for _, r := range rows {
 			named, err := d.named(ctx, r)
@@ -143,15 +143,15 @@ func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 	found = distinct(found, name)
 	switch {
 	case !known:
-		return Named{}, fmt.Errorf("%w: there is no database %s at %s", ErrNoRelation, quoted(name.Database), n.at)
+		return Named{}, fmt.Errorf("%w: database %s does not exist at %s", ErrNoRelation, quoted(name.Database), n.at)
 	case len(found) == 0:
-		return Named{}, fmt.Errorf("%w: %s does not exist at %s; everpage rel find %s lists what ever had the name", ErrNoRelation, name, n.at, name)
+		return Named{}, fmt.Errorf("%w: %s does not exist at %s; run \"everpage rel find %s\" to list the relations that ever had this name", ErrNoRelation, name, n.at, name)
 	case len(found) > 1:
 		var list []string
 		for _, f := range found[:min(len(found), 10)] {
 			list = append(list, f.String())
 		}
-		return Named{}, fmt.Errorf("%w: %s may be %s: name one of them, or its --database", ErrAmbiguous, name, strings.Join(list, ", "))
+		return Named{}, fmt.Errorf("%w: %s may be %s: specify one of them, or use --database", ErrAmbiguous, name, strings.Join(list, ", "))
 	}
 	return found[0], nil
 }
@@ -210,7 +210,7 @@ func (n *Names) All(ctx context.Context) (map[pg.RelFileLocator]Named, error) {
 			return nil, err
 		}
 		if err := d.all(ctx, out); err != nil {
-			return nil, fmt.Errorf("names of database %s: %w", quoted(d.database), err)
+			return nil, fmt.Errorf("could not read the relation names of database %s: %w", quoted(d.database), err)
 		}
 	}
 	return out, nil

@@ -17,7 +17,7 @@ const maxName = 63
 // ParseRelName reads a name as psql does: what is not in double quotes is folded to lower case.
 func ParseRelName(s string) (RelName, error) {
 	bad := func(why string) (RelName, error) {
-		return RelName{}, fmt.Errorf(`invalid name %s: %s: want a relation's name as in psql: shop.public.orders, public.orders or "My Table"`, s, why)
+		return RelName{}, fmt.Errorf(`invalid name %s: %s: write a relation name as in psql, such as shop.public.orders, public.orders or "My Table"`, s, why)
 	}
 	var parts []string
 	for rest := s; ; {

@@ -22,7 +22,7 @@ type Limits struct {
 }
 
 // ErrExhausted says that the server has as much under way as it may.
-var ErrExhausted = errors.New("the server has as much under way as it allows")
+var ErrExhausted = errors.New("the server is at its limit of concurrent work")
 
 // Quota is what is in use. Connections, streams and bytes of it may be used by many goroutines.
 type Quota struct {
@@ -186,7 +186,7 @@ func (s *Stream) Take(ctx context.Context, n int64, wait time.Duration) error {
 	s.conn.active()
 	if n > q.limits.Bytes || s.conn.at == nil {
 		q.mu.Unlock()
-		return fmt.Errorf("%w: %d bytes are asked for, of %d", ErrExhausted, n, q.limits.Bytes)
+		return fmt.Errorf("%w: %d bytes were requested, and the limit is %d", ErrExhausted, n, q.limits.Bytes)
 	}
 	if s.fits(n) {
 		s.take(n)
@@ -212,7 +212,7 @@ func (s *Stream) Take(ctx context.Context, n int64, wait time.Duration) error {
 	default:
 	}
 	s.conn.forget(w)
-	return fmt.Errorf("%w: %d MB wait to be read by clients, %d MB of them by this one", ErrExhausted, q.bytes>>20, s.conn.bytes>>20)
+	return fmt.Errorf("%w: %d MB of responses are waiting to be read by clients, %d MB of them by this one", ErrExhausted, q.bytes>>20, s.conn.bytes>>20)
 }
 
 // claim waits for bytes.
