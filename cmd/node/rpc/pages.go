@@ -113,6 +113,28 @@ func (p *pages) Position(ctx context.Context, at pageapi.Position, wait time.Dur
 		}
 		progress, _ = p.store.Progress(at.Branch)
 	}
+	return p.positionOn(ctx, at, progress, wait)
+}
+
+var _ pageapi.PageCache = (*pages)(nil)
+
+// ReadablePosition implements pageapi.PageCache.
+func (p *pages) ReadablePosition(at pageapi.Position) (pageapi.Position, bool) {
+	const noWait = 0
+	if at.Main && p.isMain(context.Background(), at.Branch, at.LSN, noWait) != nil {
+		return at, false
+	}
+	at.Branch, at.Main = p.branch(at.Branch), false
+	progress, ok := p.store.Progress(at.Branch)
+	if !ok || at.LSN > progress.Readable {
+		return at, false
+	}
+	at, err := p.positionOn(context.Background(), at, progress, noWait)
+	return at, err == nil
+}
+
+// positionOn is Position on a branch that this node has.
+func (p *pages) positionOn(ctx context.Context, at pageapi.Position, progress chunk.Progress, wait time.Duration) (pageapi.Position, error) {
 	switch {
 	case at.LSN == 0 && progress.Consistent == 0:
 		return at, pageapi.Errorf(pageapi.OutOfWindow, "branch %d is not consistent yet: %s", at.Branch, p.behind(at.Branch, 0))
@@ -163,14 +185,16 @@ func (p *pages) forked(ctx context.Context, branch uint32, fork pg.LSN, wait tim
 	return coded(err)
 }
 
-func (p *pages) Page(ctx context.Context, at pageapi.Position, key pg.PageKey, dst []byte) error {
-	if ctx.Err() != nil { // it is asked for again if it is not at hand
-		err := p.store.Page(ctx, at.Branch, key, at.LSN, dst)
-		if err == nil {
-			p.read(key)
-		}
-		return coded(err)
+// CachedPage implements pageapi.PageCache.
+func (p *pages) CachedPage(at pageapi.Position, key pg.PageKey, dst []byte) bool {
+	if !p.store.CachedPage(at.Branch, key, at.LSN, dst) {
+		return false
 	}
+	p.read(key)
+	return true
+}
+
+func (p *pages) Page(ctx context.Context, at pageapi.Position, key pg.PageKey, dst []byte) error {
 	p.read(key)
 	return p.named(p.store.Page(ctx, at.Branch, key, at.LSN, dst))
 }
