@@ -65,7 +65,7 @@ func (g *globals) flags(f *pflag.FlagSet) {
 	f.StringVarP(&g.output, "output", "o", "table", "output `format`: table or json")
 	f.BoolVar(&g.quiet, "quiet", false, "do not report progress")
 	g.timeout = 10 * time.Second
-	values.SpanVar(f, &g.timeout, "timeout", "maximum `duration` of a request")
+	values.SpanVar(f, &g.timeout, "timeout", "maximum `duration` of a read or other short request")
 	f.StringVar(&g.access.TLS.Certificate, "tls-cert", "", "`file` with the client certificate; not needed for a node on this machine")
 	f.StringVar(&g.access.TLS.Key, "tls-key", "", "`file` with the private key (default: the file of --tls-cert)")
 	f.StringVar(&g.access.TLS.Authority, "tls-ca", "", "`file` with the trusted certificate authorities (default: the file of --tls-cert)")

@@ -31,10 +31,13 @@ func addCommands(root *cobra.Command, g *globals) {
 	root.SetCompletionCommandGroupID("other")
 	root.AddCommand(helpTopics()...)
 
-	// Wrap the descriptions of flags, and do not offer "everpage clone [flags]" for a command that needs a subcommand.
+	// Wrap the descriptions of flags, do not offer "everpage clone [flags]" for a command that needs a subcommand, and
+	// do not list help topics as if they were commands.
 	root.SetUsageTemplate(strings.NewReplacer(
 		".FlagUsages ", ".FlagUsagesWrapped 100 ",
 		"Usage:{{if .Runnable}}", "Usage:{{if not .HasAvailableSubCommands}}",
+		"Additional help topics:", `Help topics ("everpage help TOPIC"):`,
+		"rpad .CommandPath .CommandPathPadding", "rpad .Name .NamePadding",
 	).Replace(root.UsageTemplate()))
 }
 
@@ -52,6 +55,7 @@ dashes. One file can serve several commands; a key that no command knows is an e
 
   EVERPAGE_SERVER     nodes to connect to (--server)
   EVERPAGE_TLS_CERT   client certificate (--tls-cert)
+  EVERPAGE_CLONES     directory that holds the clones (--clones)
   EVERPAGE_CONFIG     configuration file (--config)
   PGTZ, TZ            time zone in which times are read and printed; PGTZ overrides TZ
   GOMEMLIMIT          soft memory limit of the Go runtime; overrides --memory

@@ -90,7 +90,7 @@ func TestExamplesAreValid(t *testing.T) {
 
 func TestHelpOutput(t *testing.T) {
 	for args, wanted := range map[string][]string{
-		"--help":          {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "everpage exit-codes"},
+		"--help":          {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "\n  exit-codes "},
 		"help exit-codes": {"6   verification failed"},
 		"page":            {"Usage:\n  everpage page [command]\n"},
 		"serve --help":    {"Usage:\n  everpage serve --data DIR [flags]\n"},

@@ -244,6 +244,7 @@ func confirm(in io.Reader, out io.Writer, question string) error {
 		return nil
 	case "":
 		if err != nil {
+			fmt.Fprintln(out) // end the line of the prompt
 			return usageError{errors.New("could not read a confirmation from standard input; use --yes to proceed without one")}
 		}
 	}

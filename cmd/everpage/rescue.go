@@ -175,7 +175,7 @@ func (r *rescueFlags) copyInto(ctx context.Context, from *pgconn.PgConn, stderr 
 func writeNewFile(name string, write func(io.Writer) error) error {
 	absent := func() error {
 		if _, err := os.Lstat(name); err == nil {
-			return &fs.PathError{Op: "create", Path: name, Err: fs.ErrExist}
+			return fmt.Errorf("could not create %q: %w; remove it, or specify another --file", name, fs.ErrExist)
 		}
 		return nil
 	}

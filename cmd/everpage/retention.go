@@ -28,7 +28,8 @@ deletes older history. A new cluster keeps all history.`,
 		Use:   "show",
 		Short: "Show the retention policy and the horizon of each branch",
 		Long: `Show the retention policy and, for each branch, the oldest readable LSN, the planned horizon, the
-horizon that the policy would allow, the number of leases, and what holds the horizon back.`,
+LSN to which the horizon could advance now, the number of leases, and what keeps more history than
+the policy requires.`,
 		Example: `  everpage retention show
   everpage retention show -o json`,
 		Args: cobra.NoArgs,
@@ -110,7 +111,7 @@ func printRetention(g *globals, out io.Writer, r *pb.RetentionResponse) error {
 		if len(v.Branches) == 0 {
 			return nil
 		}
-		rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POLICY HORIZON", "LEASES", "HELD BY"}}
+		rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
 		for _, b := range v.Branches {
 			rows = append(rows, []string{strconv.Itoa(int(b.Branch)), b.Oldest.String(), b.Planned.String(), b.Target.String(), strconv.Itoa(int(b.Leases)), b.HeldBy})
 		}

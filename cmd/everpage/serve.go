@@ -141,7 +141,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	values.SizeVar(f, &c.RunBytes, "memtable-size", "`size` of the page versions buffered in memory before they are flushed to disk")
 	f.Uint32Var(&c.SegmentBlocks, "segment-blocks", c.SegmentBlocks, "`number` of blocks in a chunk; used only when the data directory is created")
 	f.MarkHidden("segment-blocks") // for tests, which cross chunks and shards with small relations
-	f.StringVar(&sql, "sql", "", "also run the SQL endpoint (see \"everpage sql\") on this `host:port`; the node must run as root")
+	f.StringVar(&sql, "sql", "", "also run the SQL endpoint (see \"everpage sql\") on this `host:port`; requires running as root, or --allow-node-account")
 	proxy.serveFlags(f)
 	values.SizeVar(f, &memory, "memory", "soft limit on the `size` of the Go runtime's memory")
 	f.StringVar(&logLevel, "log-level", "info", "log `level`: debug, info, warn or error")

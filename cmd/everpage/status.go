@@ -183,7 +183,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 		}
 	}
 	add("", f.Message)
-	if f.State == "detached" {
+	if f.State == "detached" && f.Primary == "" {
 		add("hint", `run "everpage attach CONNINFO" to attach a primary`)
 	}
 	add("primary", f.Primary)
