@@ -12,17 +12,46 @@ demo lint quick test race: export GOFLAGS += $(COMPILE_FAST)
 # Nothing here is compressed with zstd by Pebble, so its C library for that is not compiled.
 export GOFLAGS += -tags=pebblegozstd
 
+.DEFAULT_GOAL := build
+
 .PHONY: help
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 .PHONY: build
 build: ## build bin/everpage, optimised by cmd/everpage/default.pgo
 	$(GO) build -o $(BIN) ./cmd/everpage
 
+# After "make build" this is up to date, so "sudo make install" does not run Go.
+$(BIN): go.mod go.sum $(shell find backup chunk cluster cmd pageapi redo wal -mindepth 1 -name testdata -prune -o ! -name '*_test.go' ! -name '.*' -print)
+	@command -v $(firstword $(GO)) >/dev/null || { echo '$@ is missing or out of date, and Go is not in PATH: run "make build" as your own user first' >&2; exit 1; }
+	$(GO) build -o $@ ./cmd/everpage
+	@touch $@
+
+ifeq ($(origin prefix),command line)
+export PREFIX := $(prefix)
+endif
+
+.PHONY: install
+install: $(BIN) ## install the program, manual, completions and systemd units below PREFIX (default /usr/local); DESTDIR stages them
+	@BINARY=$(BIN) deploy/package/install.sh install
+
+.PHONY: uninstall
+uninstall: ## remove what make install put below PREFIX; history and settings are kept
+	@deploy/package/install.sh uninstall
+
+.PHONY: install-test
+install-test: ## install from a fresh clone, delete the clone, and run the demo with the installed program
+	@deploy/package/install-test.sh
+
 .PHONY: package
-package: ## dist/: a tarball that runs on any Linux, and a Debian package. VERSION=0.2.0 publishes that release
+package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
+package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.2.0 names a release
 	@deploy/package/build.sh $(VERSION)
+
+.PHONY: arm64-test
+arm64-test: ## run an arm64 node under QEMU, and compare its pages with the primary's and a native node's; some minutes
+	@deploy/package/arm64-test.sh
 
 .PHONY: package-test
 package-test: ## install, use, upgrade, remove and purge the package on a clean Debian under its own systemd; as root, some minutes
@@ -73,10 +102,15 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 	pageapi/pagepb/generate.sh --check
 	deploy/prometheus/check.sh
 	$(GO) test ./deploy/lint
+	$(GO) test -tags long -count=1 ./deploy/package
 	release=$$(deploy/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/compat "$$release" .
 
 PUBLISH_BENCH := -out deploy/bench -page docs/performance.md
 PUBLISH_CHAOS := -results deploy/chaos/results.json -page docs/internals/chaos-results.md
+
+.PHONY: docs
+docs: ## regenerate docs/commands.md from the help texts
+	$(GO) test -count=1 ./cmd/everpage -run '^TestCommandsPageIsCurrent$$' -update
 
 .PHONY: bench
 bench: build servers ## measure everything into docs/performance.md, about 35 minutes; PART=node (or ingest, clones, ...) only prints that part and compares it
