@@ -1,0 +1,20 @@
+//go:build !linux
+
+package disk
+
+import (
+	"errors"
+	"os"
+)
+
+// Allocate fails, as it does on Linux for a file system that cannot reserve space.
+func Allocate(*os.File, int64, int64, bool) error { return errors.ErrUnsupported }
+
+// SyncData makes a file durable.
+func SyncData(f *os.File) error { return f.Sync() }
+
+// StartWriteback is advice that only Linux takes.
+func StartWriteback(*os.File, int64, int64) {}
+
+// Uncache is advice that only Linux takes.
+func Uncache(*os.File) {}
