@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"context"
 	"errors"
 	"testing"
 
@@ -10,25 +9,28 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestReadAtHand: with a context that has ended, a page is read if it was read before, and no table is looked at.
-func TestReadAtHand(t *testing.T) {
+// CachedPage returns a page once it has been read, and only at LSNs that Page accepts.
+func TestCachedPage(t *testing.T) {
 	s, w := openWriter(t, testOptions(vfs.NewMem()))
 	key, page := testPage(5, 0), make(pg.Page, pg.BlockSize)
 	page.Init(0)
 	if err := errors.Join(w.Image(key, 0x1000, Origin{}, page), w.Commit(Progress{Start: 0x1000, Consistent: 0x1000, Readable: 0x1000, Resume: 0x1000})); err != nil {
 		t.Fatal(err)
 	}
-	over, cancel := context.WithCancel(t.Context())
-	cancel()
 	got := make(pg.Page, pg.BlockSize)
-	if err := s.Page(over, testBranch, key, 0x1000, got); !errors.Is(err, context.Canceled) {
-		t.Errorf("a page that nobody has read: %v", err)
+	if s.CachedPage(testBranch, key, 0x1000, got) {
+		t.Error("a page that was never read is cached")
 	}
 	if err := s.Page(t.Context(), testBranch, key, 0x1000, got); err != nil {
 		t.Fatal(err)
 	}
 	clear(got)
-	if err := s.Page(over, testBranch, key, 0x1000, got); err != nil || string(got) != string(page) {
-		t.Errorf("a page that was read before is another one, or: %v", err)
+	if !s.CachedPage(testBranch, key, 0x1000, got) || string(got) != string(page) {
+		t.Error("a page that was read before is not cached, or differs")
+	}
+	for _, at := range []pg.LSN{0xfff, 0x1001} {
+		if s.CachedPage(testBranch, key, at, got) {
+			t.Errorf("the page is returned at %s, which is not readable", at)
+		}
 	}
 }
