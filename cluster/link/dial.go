@@ -29,7 +29,7 @@ type Dialer struct {
 func Showing(c *pki.Credentials) func() *pki.Credentials { return func() *pki.Credentials { return c } }
 
 // ErrNoCertificate says that a node on another machine can't be asked without one.
-var ErrNoCertificate = errors.New("there is no certificate to show to it")
+var ErrNoCertificate = errors.New("a client certificate is required")
 
 // Dial connects to the node at an address. Whoever has no credentials reaches a node on the same machine by its socket.
 func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
@@ -68,9 +68,9 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 // unknown says why there are no credentials, and what helps.
 func unknown(err error, impostor string) error {
 	if impostor != "" {
-		return fmt.Errorf("the node there runs as %s, whom this account has no reason to trust: run the command as root or as %s, or name a certificate with --tls-cert", impostor, impostor)
+		return fmt.Errorf("the local node runs as %s, an account that is not trusted: run the command as root or as %s, or specify a certificate with --tls-cert", impostor, impostor)
 	}
-	return fmt.Errorf("%w: name one with --tls-cert (everpage cert issue makes it). A cluster that runs without certificates is asked with --insecure", err)
+	return fmt.Errorf("%w: specify one with --tls-cert (\"everpage cert issue\" creates it), or use --insecure if the cluster runs without certificates", err)
 }
 
 func (d *Dialer) obtain(ctx context.Context) (*pki.Credentials, error) {
@@ -94,7 +94,7 @@ func DialLocal(ctx context.Context, address string) (net.Conn, error) {
 	if c, _ := dialLocal(ctx, address); c != nil {
 		return c, nil
 	}
-	return nil, fmt.Errorf("no node that this account trusts is at %s on this machine", address)
+	return nil, fmt.Errorf("no trusted node is listening at %s on this machine", address)
 }
 
 // Reachable tells whether anybody listens at an address.

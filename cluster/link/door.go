@@ -23,7 +23,7 @@ type Door struct {
 }
 
 // ErrPlain says that a connection without TLS came to a node that wants it.
-var ErrPlain = errors.New("this node wants a certificate")
+var ErrPlain = errors.New("this node requires TLS with a client certificate")
 
 // tlsHandshake is the first byte of TLS. Neither HTTP/2 nor Raft's greeting begins with it.
 const tlsHandshake = 0x16
@@ -54,9 +54,11 @@ func (d *Door) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 	}
 	own := d.Own()
 	if own == nil {
-		return nil, pki.Identity{}, fmt.Errorf("%s speaks TLS, but this node runs without certificates", raw.RemoteAddr())
+		return nil, pki.Identity{}, fmt.Errorf("%s requested TLS, but this node runs without certificates", raw.RemoteAddr())
 	}
-	t := tls.Server(c, own.Server())
+	config := own.Server()
+	config.NextProtos = []string{"h2"} // stock gRPC clients require ALPN; Dialer offers none, which is accepted as well
+	t := tls.Server(c, config)
 	if err := t.Handshake(); err != nil {
 		return nil, pki.Identity{}, fmt.Errorf("%s: %w", raw.RemoteAddr(), err)
 	}
@@ -70,7 +72,7 @@ func (d *Door) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 
 func (d *Door) local(uid uint32) pki.Identity {
 	name := accountName(uid)
-	refused := fmt.Errorf("account %s of this machine has no role: start the node with --local-roles %s=reader, or use a certificate", name, name)
+	refused := fmt.Errorf("local account %s has no role: start the node with --local-roles %s=reader, or use a certificate", name, name)
 	switch {
 	case uid == 0 || uid == uint32(os.Geteuid()):
 		return pki.Known(pki.Owner, name)
@@ -125,7 +127,7 @@ func (n Nodes) Admit(raw net.Conn) (net.Conn, error) {
 		err = who.Check()
 	}
 	if err == nil && who.Role != pki.Node && who.Role != pki.Anybody {
-		err = fmt.Errorf("%s is %s, and no node", raw.RemoteAddr(), who)
+		err = fmt.Errorf("%s is authenticated as %s, which is not a node", raw.RemoteAddr(), who)
 	}
 	return &checked{c, who}, err
 }

@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"regexp"
 	"time"
 
 	"everpage/wal/disk"
@@ -56,6 +57,9 @@ func NewAuthority(cluster string, now time.Time) (Authority, error) {
 	return Authority{Certificate: der, Key: private}, err
 }
 
+// hostName matches the node names that are valid in a certificate as DNS names.
+var hostName = regexp.MustCompile(`^[\w-]{1,63}(\.[\w-]{1,63})*$`)
+
 // Issue signs a certificate for a public key.
 func (a Authority) Issue(role Role, name string, public crypto.PublicKey, life time.Duration, now time.Time) (*x509.Certificate, error) {
 	parent, err := x509.ParseCertificate(a.Certificate)
@@ -77,6 +81,10 @@ func (a Authority) Issue(role Role, name string, public crypto.PublicKey, life t
 	}
 	if role == Node {
 		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+		// Stock TLS clients verify a DNS name. Once there is one, they ignore the common name, so that is repeated.
+		if t.DNSNames = []string{ServerName}; hostName.MatchString(name) {
+			t.DNSNames = append(t.DNSNames, name)
+		}
 	}
 	der, err := x509.CreateCertificate(rand.Reader, t, parent, public, key)
 	if err != nil {
@@ -155,7 +163,7 @@ func parsePEM(b []byte) (certificates []*x509.Certificate, key crypto.PrivateKey
 		case "RSA PRIVATE KEY":
 			key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
 		case "ENCRYPTED PRIVATE KEY":
-			err = errors.New("the private key has a passphrase: give one without")
+			err = errors.New("encrypted private keys are not supported: remove the passphrase")
 		}
 		if err != nil {
 			return nil, nil, err
@@ -172,7 +180,7 @@ func pair(key crypto.PrivateKey, chain []*x509.Certificate) (*tls.Certificate, e
 	}
 	public, ok := signer.Public().(interface{ Equal(crypto.PublicKey) bool })
 	if !ok || !public.Equal(chain[0].PublicKey) {
-		return nil, fmt.Errorf("the private key is not that of the certificate of %s", chain[0].Subject)
+		return nil, fmt.Errorf("the private key does not match the certificate of %s", chain[0].Subject)
 	}
 	c := &tls.Certificate{PrivateKey: key, Leaf: chain[0]}
 	for _, link := range chain {

@@ -163,7 +163,7 @@ func (f Files) load() (own *tls.Certificate, trusted []*x509.Certificate, err er
 		}
 	}
 	if len(trusted) == 0 {
-		return nil, nil, fmt.Errorf("%s has no certificate of an authority: name it with --tls-ca", f.Authority)
+		return nil, nil, fmt.Errorf("%s contains no CA certificate: specify one with --tls-ca", f.Authority)
 	}
 	return own, trusted, nil
 }
@@ -213,13 +213,14 @@ func (c *Credentials) Outside(f Files, roles map[string]Role) error {
 	return c.change(func(m *material) error { m.outside = o; return nil })
 }
 
-// among is the server's name that nodes ask for, and clients with a certificate of the cluster: they get the cluster's own certificate.
-const among = "everpage.internal"
+// ServerName is the DNS name in the certificate of every node. A client with a certificate of the cluster sends it as SNI,
+// which selects the cluster's own certificate on a node that also has an organization's.
+const ServerName = "everpage.internal"
 
 // Client is how to connect to a node at a host.
 func (c *Credentials) Client(host string) *tls.Config {
 	m := c.now.Load()
-	name := among
+	name := ServerName
 	if m.pinned == "" && !m.ofCluster() {
 		name = host
 	}
@@ -238,7 +239,7 @@ func (c *Credentials) Client(host string) *tls.Config {
 			}
 			id, err := c.identify(s.PeerCertificates)
 			if err != nil {
-				return fmt.Errorf("the node's certificate: %w", err)
+				return fmt.Errorf("could not verify the node's certificate: %w", err)
 			}
 			if id.Role != Node {
 				return fmt.Errorf("%s is not a node", id)
@@ -259,7 +260,7 @@ func (c *Credentials) Server() *tls.Config {
 		MinVersion: tls.VersionTLS13, ClientAuth: tls.RequestClientCert, SessionTicketsDisabled: true,
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			m := c.now.Load()
-			if m.outside != nil && m.outside.own != nil && hello.ServerName != among {
+			if m.outside != nil && m.outside.own != nil && hello.ServerName != ServerName {
 				return m.outside.own, nil
 			}
 			return m.own, nil
@@ -302,12 +303,12 @@ func (c *Credentials) identify(chain []*x509.Certificate) (Identity, error) {
 		if _, err := leaf.Verify(x509.VerifyOptions{Roots: m.outside.roots, Intermediates: pool(chain[1:]), KeyUsages: any, CurrentTime: c.clock()}); err == nil {
 			role, ok := m.outside.roles[leaf.Subject.CommonName]
 			if !ok {
-				return Identity{}, fmt.Errorf("the certificate of %q is valid, but --tls-roles gives that name no role", leaf.Subject.CommonName)
+				return Identity{}, fmt.Errorf("the certificate of %q is valid, but that name has no role in --tls-roles", leaf.Subject.CommonName)
 			}
 			return Identity{Role: role, Name: leaf.Subject.CommonName, ended: func() error { return c.counts(leaf) }}, nil
 		}
 	}
-	return Identity{}, fmt.Errorf("the certificate of %q is of another authority than this cluster's", leaf.Subject.CommonName)
+	return Identity{}, fmt.Errorf("the certificate of %q was issued by another authority than this cluster's CA", leaf.Subject.CommonName)
 }
 
 // counts tells whether a connection may go on. A certificate that expires meanwhile does not end it: long reads would fail that nobody did anything wrong in.
@@ -323,9 +324,9 @@ func (c *Credentials) valid(leaf *x509.Certificate) error {
 	now := c.clock()
 	switch {
 	case now.After(leaf.NotAfter):
-		return fmt.Errorf("the certificate of %q expired at %s: everpage cert issue makes a new one", leaf.Subject.CommonName, leaf.NotAfter.Format(time.RFC3339))
+		return fmt.Errorf("the certificate of %q expired at %s: create a new one with \"everpage cert issue\"", leaf.Subject.CommonName, leaf.NotAfter.Format(time.RFC3339))
 	case now.Before(leaf.NotBefore):
-		return fmt.Errorf("the certificate of %q is valid from %s on: is a clock wrong?", leaf.Subject.CommonName, leaf.NotBefore.Format(time.RFC3339))
+		return fmt.Errorf("the certificate of %q is not valid before %s: check the system clocks", leaf.Subject.CommonName, leaf.NotBefore.Format(time.RFC3339))
 	}
 	return c.counts(leaf)
 }

@@ -105,7 +105,7 @@ func TestWhoIsLetIn(t *testing.T) {
 		t.Fatalf("an expired certificate: %v", nerr)
 	}
 	node.clock = at(start.Add(-time.Hour))
-	if _, nerr, _ := meet(t, node, reader); nerr == nil || !strings.Contains(nerr.Error(), "is a clock wrong?") {
+	if _, nerr, _ := meet(t, node, reader); nerr == nil || !strings.Contains(nerr.Error(), "check the system clocks") {
 		t.Fatalf("a certificate of the future: %v", nerr)
 	}
 	node.clock = at(start)
@@ -259,3 +259,25 @@ func TestTokens(t *testing.T) {
 }
 
 func chainOf(c *x509.Certificate) []*x509.Certificate { return []*x509.Certificate{c} }
+
+// A TLS client that knows nothing of roles verifies a node by CA and name, and accepts no client certificate in its place.
+func TestStockVerification(t *testing.T) {
+	s := must(NewSecrets("main", start))(t)
+	impostor := client(t, s, Admin, ServerName, time.Hour, start).now.Load()
+	leafOf := func(node string) *x509.Certificate { return must(s.ForNode(node, start))(t).now.Load().own.Leaf }
+	for _, c := range []struct {
+		leaf *x509.Certificate
+		name string
+		ok   bool
+	}{
+		{leafOf("node1"), ServerName, true},
+		{leafOf("node1"), "node1", true},
+		{leafOf("node1"), "node2", false},
+		{leafOf("nœud 1"), ServerName, true},
+		{impostor.own.Leaf, ServerName, false},
+	} {
+		if _, err := c.leaf.Verify(x509.VerifyOptions{Roots: impostor.roots, DNSName: c.name, CurrentTime: start}); (err == nil) != c.ok {
+			t.Errorf("%s as %s: %v", c.leaf.Subject, c.name, err)
+		}
+	}
+}

@@ -27,7 +27,7 @@ func ParseRole(s string) (Role, error) {
 	if r := Role(s); slices.Contains([]Role{Status, Reader, Admin}, r) {
 		return r, nil
 	}
-	return Nobody, fmt.Errorf("role %q: want status, reader or admin", s)
+	return Nobody, fmt.Errorf("invalid role %q: must be status, reader or admin", s)
 }
 
 // Identity is who is at the other end of a connection.
@@ -58,7 +58,7 @@ func (i Identity) Check() error {
 // String names somebody for logs and errors.
 func (i Identity) String() string {
 	if i.Role == Nobody {
-		return "somebody without a certificate"
+		return "a client without a certificate"
 	}
 	return fmt.Sprintf("%s (%s)", i.Name, i.Role)
 }

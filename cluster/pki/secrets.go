@@ -123,7 +123,7 @@ func DecodeSecrets(b []byte) (*Secrets, error) {
 		return nil, err
 	}
 	if len(s.Authorities) == 0 || len(s.Gossip) == 0 || len(s.Seal) != 32 {
-		return nil, errors.New("a part is missing")
+		return nil, errors.New("the cluster's keys are incomplete")
 	}
 	return &s, nil
 }
@@ -154,7 +154,7 @@ func (s *Secrets) OpenText(text string) (string, error) {
 	}
 	b, err := base64.RawURLEncoding.DecodeString(rest)
 	if err != nil {
-		return "", errors.New("a sealed text is damaged")
+		return "", errors.New("an encrypted value is corrupt")
 	}
 	for _, key := range append([][]byte{s.Seal}, s.OldSeals...) {
 		aead, _, err := sealer(key)
@@ -162,13 +162,13 @@ func (s *Secrets) OpenText(text string) (string, error) {
 			return "", err
 		}
 		if len(b) < aead.NonceSize() {
-			return "", errors.New("a sealed text is damaged")
+			return "", errors.New("an encrypted value is corrupt")
 		}
 		if plain, err := aead.Open(nil, b[:aead.NonceSize()], b[aead.NonceSize():], nil); err == nil {
 			return string(plain), nil
 		}
 	}
-	return "", errors.New("a sealed text needs another key than this cluster has")
+	return "", errors.New("a value was encrypted with a key that this cluster does not have")
 }
 
 // IsSealed tells whether a text is encrypted.
@@ -214,7 +214,7 @@ func HashToken(secret string) string {
 func ParseToken(text string) (Token, error) {
 	secret, authority, ok := strings.Cut(strings.TrimSpace(string(disk.Text([]byte(text)))), ".")
 	if !ok || len(secret) != 32 || len(authority) != 64 || slices.ContainsFunc([]byte(secret+authority), func(c byte) bool { return !strings.ContainsRune("0123456789abcdef", rune(c)) }) {
-		return Token{}, fmt.Errorf("this is no token: copy all of the line that everpage node token printed")
+		return Token{}, fmt.Errorf("invalid token: copy the whole line that \"everpage node token\" printed")
 	}
 	return Token{secret, authority}, nil
 }
