@@ -105,7 +105,7 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 				packed = append(packed, r.Rel.GetSpc(), r.Rel.GetDb(), r.Rel.GetRel(), r.Rel.GetFork(), r.Blocks)
 			}
 			if len(packed)%packedRelation != 0 {
-				return Errorf(Corrupt, "a list of relations ends within one")
+				return Errorf(Corrupt, "the list of relations ends in the middle of an entry")
 			}
 			for r := packed; len(r) > 0; r = r[packedRelation:] {
 				if seen++; seen <= told {

@@ -94,7 +94,7 @@ func check(address, method string, req proto.Message, number int, resp summed) e
 		return err
 	}
 	if sum != resp.GetChecksum() {
-		return Errorf(Corrupt, "node %s: the answer to %s does not fit its checksum: it was damaged on the way, or answers something else", address, method)
+		return Errorf(Corrupt, "node %s: checksum mismatch in the response to %s: it was corrupted in transit, or belongs to another request", address, method)
 	}
 	return nil
 }

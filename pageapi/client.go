@@ -80,7 +80,7 @@ func (c *Client) SetServers(addresses []string) error {
 		}
 	}
 	if len(seeds) == 0 {
-		return Errorf(Invalid, "no server is named: want HOST:PORT, as in 127.0.0.1:5430")
+		return Errorf(Invalid, "no server was specified: use HOST:PORT, such as 127.0.0.1:5430")
 	}
 	c.seeds.Store(&seeds)
 	return nil
@@ -209,7 +209,7 @@ func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error)
 		return n, err
 	})
 	if err != nil && CodeOf(err) == Unavailable {
-		err = Errorf(Unavailable, "no server answers; is a node running there (everpage serve), and is --server right?\n%w", err)
+		err = Errorf(Unavailable, "no server answers: check that a node is running (\"everpage serve\") and that --server is correct\n%w", err)
 	}
 	return n, err
 }

@@ -15,7 +15,7 @@ func RelToWire(r pg.RelFork) *pb.RelFork {
 
 func relFromWire(r *pb.RelFork) (pg.RelFork, error) {
 	if r == nil {
-		return pg.RelFork{}, Errorf(Invalid, "the request names no relation")
+		return pg.RelFork{}, Errorf(Invalid, "the request does not specify a relation")
 	}
 	if r.Fork > uint32(pg.InitFork) {
 		return pg.RelFork{}, errFork(r.Fork)
@@ -25,7 +25,7 @@ func relFromWire(r *pb.RelFork) (pg.RelFork, error) {
 }
 
 func errFork(n uint32) error {
-	return Errorf(Invalid, "fork number %d does not exist: want 0 (main) to 3 (init)", n)
+	return Errorf(Invalid, "fork number %d does not exist: valid numbers are 0 (main) to 3 (init)", n)
 }
 
 func checkFork(r pg.RelFork) error {
@@ -91,7 +91,7 @@ func targetFromWire(w *pb.Target) (Target, error) {
 		n++
 	}
 	if n > 1 {
-		return t, Errorf(Invalid, "a target is one of LSN, time, xid and name, not several")
+		return t, Errorf(Invalid, "a target must specify at most one of LSN, time, xid and name")
 	}
 	return t, nil
 }

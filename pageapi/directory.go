@@ -34,14 +34,14 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 	tree, err := datadir.Plan(ctx, s, o)
 	if _, damaged := errors.AsType[*datadir.DamagedError](err); damaged {
 		if at, ok := c.NewestWhole(ctx, s.pos.Branch, s); ok {
-			err = fmt.Errorf("%w\nthe newest LSN before it at which all can be read is %s: --lsn %s", err, at, at)
+			err = fmt.Errorf("%w\nthe latest earlier LSN without damaged pages is %s: use --lsn %s", err, at, at)
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	if o.WAL == nil && o.Standby == nil && o.Configuration == nil {
-		tree.Notes = append(tree.Notes, fmt.Sprintf("the WAL before %s is nowhere any more: standbys of the copy, and recoveries from its archive, need a base backup of it", s.LSN()))
+		tree.Notes = append(tree.Notes, fmt.Sprintf("the WAL before %s is no longer available: standbys of the restored server, and recoveries from its archive, need a base backup of it", s.LSN()))
 	}
 	return tree, nil
 }
@@ -86,7 +86,7 @@ func (c *Client) LastCheckPoint(ctx context.Context) (redo Position, record pg.L
 	}
 	redo = Position{Branch: now.Branch, LSN: now.Cluster.Control.Copy.Redo}
 	if _, err := c.stateAt(ctx, redo, noOutage, false); CodeOf(err) == OutOfWindow {
-		return redo, 0, Errorf(OutOfWindow, "a new standby begins at a checkpoint that can be read, and the last one can't: run CHECKPOINT on the primary, or wait for the next one (%w)", err)
+		return redo, 0, Errorf(OutOfWindow, "a new standby must start at a readable checkpoint, but the last checkpoint is not readable: run CHECKPOINT on the primary, or wait for the next one (%w)", err)
 	}
 	return redo, now.Cluster.Control.CheckPoint, nil
 }

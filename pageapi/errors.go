@@ -103,7 +103,7 @@ var dialError = regexp.MustCompile(`^connection error: desc = "(?:transport: )?(
 
 // errTimeout is the error for a node that had not responded when the client stopped waiting.
 func errTimeout(address string) error {
-	return Errorf(Unavailable, "node %s did not answer in time", address)
+	return Errorf(Unavailable, "node %s did not respond in time", address)
 }
 
 // fromGRPC turns what a call returned into an Error, naming the node that was called.
@@ -124,7 +124,7 @@ func fromGRPC(address string, err error) error {
 	case codes.DeadlineExceeded, codes.Canceled:
 		return errTimeout(address)
 	case codes.Unimplemented:
-		return Errorf(Invalid, "node %s does not know this call: %s", address, s.Message())
+		return Errorf(Invalid, "node %s does not support this call: %s", address, s.Message())
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {

@@ -85,7 +85,7 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 	case s.cluster == nil:
 		return s.UnimplementedPageServiceServer.GetFingerprint(ctx, req)
 	case at.Branch == 0 || at.LSN == 0:
-		return nil, toGRPC(Errorf(Invalid, "a fingerprint needs a branch number and an LSN"))
+		return nil, toGRPC(Errorf(Invalid, "a fingerprint requires a branch number and an LSN"))
 	}
 	f, err := s.cluster.Fingerprint(ctx, at, waitOf(req.TimeoutMs))
 	resp := &pb.GetFingerprintResponse{Cluster: s.cluster.Identity().Cluster, SystemId: f.SystemID, State: f.State, Wal: f.WAL}
@@ -98,7 +98,7 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 }
 
 // ErrNoFingerprints says that a node runs a release that knows no fingerprints.
-var ErrNoFingerprints = errors.New("the node runs a release without fingerprints")
+var ErrNoFingerprints = errors.New("the node's release does not support fingerprints")
 
 // Fingerprint takes the fingerprint of a position that names a branch and an LSN.
 func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, error) {

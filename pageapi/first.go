@@ -54,7 +54,7 @@ func firstOf[T any](c *Client, ctx context.Context, nodes []*node, patience time
 		})
 	}
 	if !launch() {
-		return none, Errorf(Unavailable, "there is no node to ask, or the client is closed")
+		return none, Errorf(Unavailable, "no node is available, or the client is closed")
 	}
 	for {
 		select {
@@ -140,13 +140,13 @@ func (l *listing[T, M]) from(ctx context.Context, n *node, quiet time.Duration) 
 		case errors.Is(err, io.EOF) && last:
 			return nil
 		case errors.Is(err, io.EOF):
-			return Errorf(Corrupt, "node %s: the answer to %s ended before its end", n.address, l.method)
+			return Errorf(Corrupt, "node %s: the response to %s is truncated", n.address, l.method)
 		case err != nil && context.Cause(ctx) != nil:
 			return fromGRPC(n.address, context.Cause(ctx))
 		case err != nil:
 			return fromGRPC(n.address, err)
 		case last:
-			return Errorf(Corrupt, "node %s: the answer to %s goes on behind its end", n.address, l.method)
+			return Errorf(Corrupt, "node %s: the response to %s continues after its last message", n.address, l.method)
 		}
 		if timer != nil {
 			timer.Reset(quiet)
@@ -187,7 +187,7 @@ func (l *listing[T, M]) run(ctx context.Context, c *Client, nodes []*node) error
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		return Errorf(Unavailable, "there is no node to ask")
+		return Errorf(Unavailable, "no node is available")
 	}
 	return worst(errs)
 }

@@ -71,7 +71,7 @@ func (c *Client) attempt(ctx context.Context, n, other *node, q *query, limit ti
 	case gaveUp:
 		n.took(len(q.blocks), took)
 		c.suspect(n)
-		return 0, &laggingError{Errorf(Unavailable, "node %s did not answer for %s", n.address, limit)}
+		return 0, &laggingError{Errorf(Unavailable, "node %s did not respond within %s", n.address, limit)}
 	}
 	if t, ok := errors.AsType[*transportError](err); ok {
 		t.reused = s.reused

@@ -149,7 +149,7 @@ func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 		case err == nil:
 			return r, nil
 		case CodeOf(err) == NotFound && silent > 0:
-			return nil, Errorf(NotFound, "%w (%d of the nodes did not say whether they are further)", err, silent)
+			return nil, Errorf(NotFound, "%w (%d of the nodes did not respond, and may have received more WAL)", err, silent)
 		case !classify(err).retryable() || ctx.Err() != nil:
 			return nil, err
 		}

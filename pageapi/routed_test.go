@@ -449,7 +449,7 @@ func TestTheNewestIsTheFurthestNodes(t *testing.T) {
 	nodes[1].stop()
 	c := newTestClient(t, nodes[0].address)
 	_, err := c.Resolve(t.Context(), Target{XID: &xid})
-	if CodeOf(err) != NotFound || !strings.Contains(err.Error(), "1 of the nodes did not say") {
+	if CodeOf(err) != NotFound || !strings.Contains(err.Error(), "1 of the nodes did not respond") {
 		t.Errorf("transaction 650, which only the hung node knows: %v", err)
 	}
 	// An owner that is behind is waited for.

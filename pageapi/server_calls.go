@@ -204,11 +204,11 @@ func (s *Server) LeaseLsn(ctx context.Context, req *pb.LeaseLsnRequest) (*pb.Lea
 	d := time.Duration(req.Seconds) * time.Second
 	switch {
 	case s.leases == nil:
-		return nil, toGRPC(Errorf(Invalid, "this node gives no leases"))
+		return nil, toGRPC(Errorf(Invalid, "this node does not support leases"))
 	case d > maxLease:
-		return nil, toGRPC(Errorf(Invalid, "a lease is of at most %s: renew it", maxLease))
+		return nil, toGRPC(Errorf(Invalid, "a lease cannot last longer than %s: renew it instead", maxLease))
 	case d == 0 && req.Lease == 0:
-		return nil, toGRPC(Errorf(Invalid, "a lease of no time: name the lease that is to end, or how long the new one is to last"))
+		return nil, toGRPC(Errorf(Invalid, "invalid lease duration 0: specify the lease to release, or a duration for a new one"))
 	}
 	l, err := s.leases.Lease(ctx, Lease{ID: req.Lease, Pos: Position{Branch: req.Branch, LSN: pg.LSN(req.Lsn)}, Holder: req.Holder, Moment: req.Moment}, d)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 // Epochs order the shard maps of one cluster. A recovered cluster has a new ID and counts from the beginning. The client
 // moves to another cluster when no node of its own answers any more.
 
-var errOtherCluster = errors.New("it belongs to another cluster now")
+var errOtherCluster = errors.New("it now belongs to another cluster")
 
 // shardMap asks the node for its map.
 func (n *node) shardMap(ctx context.Context) (*pb.GetShardMapResponse, error) {

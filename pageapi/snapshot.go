@@ -128,7 +128,7 @@ func (s *Snapshot) History() []byte { return s.state.TimelineHistory }
 // own refuses another LSN than the snapshot's.
 func (s *Snapshot) own(at pg.LSN) error {
 	if at != s.pos.LSN {
-		return fmt.Errorf("a snapshot at %s was asked for %s", s.pos.LSN, at)
+		return fmt.Errorf("a snapshot at %s cannot read at %s", s.pos.LSN, at)
 	}
 	return nil
 }
@@ -194,7 +194,7 @@ func (c *Client) Reader(at Position) *Reader { return &Reader{c, at} }
 // ReadBlocks implements datadir.BlockReader.
 func (r *Reader) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
 	if at != r.pos.LSN {
-		return Errorf(Invalid, "a reader at %s was asked for %s", r.pos.LSN, at)
+		return Errorf(Invalid, "a reader at %s cannot read at %s", r.pos.LSN, at)
 	}
 	if slru, ok := (pg.PageKey{RelFork: fork}).SLRU(); ok {
 		return readSLRU(first, dst, func(number uint32) ([]byte, error) {

@@ -146,11 +146,11 @@ func (s *walSearch) err() error {
 	case s.best == nil && len(s.removed) > 0 && !s.certain && len(s.unreachable) == 0:
 		return &Error{OutOfWindow, s.removed[0]}
 	case s.best == nil && len(s.removed) > 0 && !s.certain:
-		return Errorf(Unavailable, "%w; not all nodes could be asked: %w", s.removed[0], errors.Join(s.unreachable...))
+		return Errorf(Unavailable, "%w; some nodes could not be reached: %w", s.removed[0], errors.Join(s.unreachable...))
 	case !s.certain && len(s.unreachable) > 0:
-		return Errorf(Unavailable, "a node that could not be asked may have more of %s: %w", s.name, errors.Join(s.unreachable...))
+		return Errorf(Unavailable, "an unreachable node may have more of %s: %w", s.name, errors.Join(s.unreachable...))
 	case s.missing != nil:
 		return &Error{NotFound, s.missing}
 	}
-	return Errorf(NotFound, "%s holds no WAL yet", s.name)
+	return Errorf(NotFound, "%s contains no WAL yet", s.name)
 }

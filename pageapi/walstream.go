@@ -71,7 +71,7 @@ func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, until pg.
 			break
 		}
 		if pg.LSN(m.AtLsn) != next {
-			return next, Errorf(Unavailable, "node %s can't read WAL from %s on: it runs an older release", n.address, next)
+			return next, Errorf(Unavailable, "node %s cannot read WAL starting at %s: it runs an older release", n.address, next)
 		}
 		piece := m.Data
 		if until != 0 {
@@ -105,7 +105,7 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 	read := time.Now()
 	for {
 		if !line.History.ContainsBranch(tli, at) {
-			return 0, 0, Errorf(NotFound, "timeline %d has no WAL at %s in the history that is followed, which is on timeline %d", tli, at, line.History.Timeline)
+			return 0, 0, Errorf(NotFound, "timeline %d has no WAL at %s in the attached primary's history, which is on timeline %d", tli, at, line.History.Timeline)
 		}
 		left, next, over := line.History.SwitchFrom(tli)
 		if over && at >= left {
@@ -130,7 +130,7 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 		if now, err := c.newest(ctx, 0); err == nil && (now.Branch != line.Branch || now.LSN != line.End && time.Since(read) > lineFresh) {
 			if newer, err := c.Line(ctx, now); err == nil { // else the next round tries again
 				if newer.Control.SystemID != line.Control.SystemID {
-					return 0, 0, Errorf(NotFound, "the cluster now follows another database system, %d", newer.Control.SystemID)
+					return 0, 0, Errorf(NotFound, "the cluster is now attached to another database system (%d)", newer.Control.SystemID)
 				}
 				line, read = newer, time.Now()
 			}
@@ -166,7 +166,7 @@ func (s *walSource) ReadWAL(p []byte, at pg.LSN) (int, error) {
 			return 0, err
 		}
 		if len(s.ahead) == 0 {
-			return 0, &wal.EndError{LSN: at, Reason: "no node has more"}
+			return 0, &wal.EndError{LSN: at, Reason: "no node has more WAL"}
 		}
 	}
 	return copy(p, s.ahead[at-s.at:]), nil

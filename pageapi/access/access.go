@@ -98,9 +98,9 @@ func (e *DeniedError) Error() string {
 		return e.Why.Error()
 	}
 	if e.Who.Role == pki.Anybody {
-		return "nobody gets certificates who comes without one: run the command on a node's machine, or start the new node with --token-file"
+		return "permission denied: certificates are not issued over an unauthenticated connection; run the command on a node's machine, or start the new node with --token-file"
 	}
-	return fmt.Sprintf("%s may not call %s: it needs a certificate with another role", e.Who, e.Method)
+	return fmt.Sprintf("%s may not call %s: a certificate with another role is required", e.Who, e.Method)
 }
 
 // Unwrap gives the reason.

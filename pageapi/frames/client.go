@@ -94,7 +94,7 @@ func (k *Conn) end(err error) {
 func (k *Conn) overError() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return fmt.Errorf("the connection has ended: %w", k.err)
+	return fmt.Errorf("connection closed: %w", k.err)
 }
 
 // quiet is how long nobody asks for anything until the connection's own goroutine reads again. A timer that runs out often would make each wait for an answer longer.
@@ -208,7 +208,7 @@ func (k *Conn) Do(ctx context.Context, request []byte, use func(answer []byte) e
 	k.mu.Lock()
 	if k.err != nil {
 		defer k.mu.Unlock()
-		return fmt.Errorf("the connection has ended: %w", k.err)
+		return fmt.Errorf("connection closed: %w", k.err)
 	}
 	k.last++
 	id := k.last

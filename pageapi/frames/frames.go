@@ -29,7 +29,7 @@ const buffered = 64 << 10
 var past = time.Unix(1, 0)
 
 // ErrOther says that the other side does not know frames.
-var ErrOther = errors.New("the other side does not speak in frames")
+var ErrOther = errors.New("the peer does not support the frame protocol")
 
 // writer sends the messages of several goroutines, in one piece where they come together.
 type writer struct {
@@ -96,7 +96,7 @@ func readHeader(r *bufio.Reader, most int) (id uint64, n int, err error) {
 	length := binary.LittleEndian.Uint32(header)
 	id = binary.LittleEndian.Uint64(header[4:])
 	if uint64(length) > uint64(most) {
-		return 0, 0, fmt.Errorf("a message of %d bytes, and at most %d are allowed", length, most)
+		return 0, 0, fmt.Errorf("message of %d bytes exceeds the limit of %d", length, most)
 	}
 	_, err = r.Discard(headerLen)
 	return id, int(length), err

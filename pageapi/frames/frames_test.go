@@ -172,7 +172,7 @@ func TestBadClients(t *testing.T) {
 	long := make([]byte, headerLen)
 	binary.LittleEndian.PutUint32(long, mostRequest+1)
 	for name, say := range map[string]struct{ what, err string }{
-		"a request that is too long":  {Greeting + string(long), "at most"},
+		"a request that is too long":  {Greeting + string(long), "exceeds the limit"},
 		"half a request":              {Greeting + "\x09\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00half", "unexpected EOF"},
 		"half a header":               {Greeting + "\x09", "unexpected EOF"},
 		"another greeting":            {"EVERPAGE PAGES 9\r\n\r\n\r\n\r\n", ErrOther.Error()},
