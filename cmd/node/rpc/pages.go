@@ -6,24 +6,20 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"strings"
 	"sync/atomic"
 	"time"
-	"unicode/utf8"
 
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
-
-// timeLayout prints times for people.
-const timeLayout = "2006-01-02 15:04:05.999999-07"
 
 // maxDamage bounds the damaged pages that a cluster state lists.
 const maxDamage = 200
@@ -83,9 +79,9 @@ func coded(err error) error {
 
 func noData(branch uint32) error {
 	if branch == 0 {
-		return pageapi.Errorf(pageapi.NotFound, "the cluster has no data: everpage attach CONNINFO follows a primary")
+		return pageapi.Errorf(pageapi.NotFound, "the cluster has no data; run \"everpage attach CONNINFO\" to attach a primary")
 	}
-	return pageapi.Errorf(pageapi.NotFound, "branch %d has no data: everpage attach CONNINFO follows a primary", branch)
+	return pageapi.Errorf(pageapi.NotFound, "branch %d has no data; run \"everpage attach CONNINFO\" to attach a primary", branch)
 }
 
 // Position waits until the LSN is readable.
@@ -153,7 +149,7 @@ func (p *pages) positionOn(ctx context.Context, at pageapi.Position, progress ch
 		return at, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the oldest readable LSN of branch %d: %s", at.LSN, at.Branch, p.behind(at.Branch, 0))
 	}
 	if progress.Unproven != 0 && at.LSN >= progress.Unproven {
-		return at, pageapi.Errorf(pageapi.Corrupt, "branch %d is unproven from %s on: %s; LSNs before it are answered", at.Branch, progress.Unproven, progress.UnprovenReason)
+		return at, pageapi.Errorf(pageapi.Corrupt, "branch %d is unproven from %s on: %s; earlier LSNs can still be read", at.Branch, progress.Unproven, progress.UnprovenReason)
 	}
 	return at, nil
 }
@@ -180,7 +176,7 @@ func (p *pages) forked(ctx context.Context, branch uint32, fork pg.LSN, wait tim
 	defer cancel()
 	err := p.store.Wait(ctx, branch, fork)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return pageapi.Errorf(pageapi.Unavailable, "branch %d is not here yet: the primary went over to it at %s, up to which the old timeline is being read; LSNs up to there are answered", branch, fork)
+		return pageapi.Errorf(pageapi.Unavailable, "branch %d is not available yet: the primary switched to it at %s, and the old timeline is still being ingested up to there; earlier LSNs can be read", branch, fork)
 	}
 	return coded(err)
 }
@@ -330,7 +326,7 @@ func (p *pages) State(ctx context.Context, at pageapi.Position, files bool) (*pa
 	if h, ok := p.history(at.Branch, control.Timeline); ok && len(h.Parents) > 0 {
 		st.TimelineHistory = h.Format()
 	} else if control.Timeline > 1 {
-		return nil, pageapi.Errorf(pageapi.Internal, "the history of timeline %d is not known", control.Timeline)
+		return nil, pageapi.Errorf(pageapi.Internal, "the history of timeline %d is unknown", control.Timeline)
 	}
 	for kind, add := range objectReaders {
 		if err := p.store.MetaAll(at.Branch, kind, at.LSN, func(id [2]uint32, _ pg.LSN, value []byte) error {
@@ -412,139 +408,30 @@ const resolveWait = 5 * time.Second
 
 // Resolve turns a target into an LSN.
 func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
-	if t.Anywhere {
-		return p.resolveAnywhere(ctx, t)
-	}
+	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
+	return resolver.Resolve(ctx, t)
+}
+
+// locate is target.Resolver.Locate.
+func (p *pages) locate(ctx context.Context, t pageapi.Target) (uint32, chunk.Progress, error) {
 	branch := p.branch(t.Branch)
 	progress, ok := p.store.Progress(branch)
 	if !ok {
 		parent, fork := p.parent(ctx, branch)
 		switch {
 		case parent == 0:
-			return nil, noData(branch)
+			return 0, progress, noData(branch)
 		case t.LSN != 0 && !t.Before && t.LSN <= fork: // the same there
 			t.Branch = parent
-			return p.Resolve(ctx, t)
+			return p.locate(ctx, t)
 		}
 		if err := p.forked(ctx, branch, fork, resolveWait); err != nil {
-			return nil, err
+			return 0, progress, err
 		}
 		progress, _ = p.store.Progress(branch)
 	}
 	if progress.Consistent == 0 {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "branch %d can't be read yet: %s", branch, p.behind(branch, 0))
+		return 0, progress, pageapi.Errorf(pageapi.OutOfWindow, "branch %d cannot be read yet: %s", branch, p.behind(branch, 0))
 	}
-	r, err := p.target(branch, progress, t)
-	if err != nil {
-		return nil, err
-	}
-	r.Branch = branch
-	if note, err := p.note(branch); err == nil {
-		r.Major = note.Major
-	}
-	if newest := t.LSN == 0 && t.Time == nil && t.XID == nil && t.Name == ""; !newest && r.LSN <= progress.Readable {
-		if err := p.beforeRemovals(ctx, branch, progress, r, t.LSN != 0); err != nil {
-			return nil, err
-		}
-	}
-	if oldest := p.store.Oldest(branch); r.LSN < oldest {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the target is %s, before the oldest readable LSN %s", r.LSN, oldest)
-	}
-	before, after, err := p.store.Neighbours(branch, r.LSN)
-	if err != nil {
-		return nil, coded(err)
-	}
-	for _, c := range []*chunk.Commit{before, after} {
-		if c != nil {
-			r.Around = append(r.Around, commitEntry(*c))
-		}
-	}
-	return r, nil
-}
-
-func commitEntry(c chunk.Commit) pageapi.CommitEntry {
-	kind := "abort"
-	if c.Commit {
-		kind = "commit"
-	}
-	return pageapi.CommitEntry{Start: c.Start, End: c.End, Kind: kind, XID: c.XID, Time: c.Time}
-}
-
-func (p *pages) target(branch uint32, progress chunk.Progress, t pageapi.Target) (*pageapi.Resolution, error) {
-	switch {
-	case t.LSN != 0 && t.Before:
-		return &pageapi.Resolution{LSN: t.LSN - 1}, nil
-	case t.LSN != 0:
-		return &pageapi.Resolution{LSN: t.LSN}, nil
-	case t.Time != nil:
-		return p.timeTarget(branch, progress, *t.Time, t.Before)
-	case t.XID != nil:
-		c, ok, err := p.store.CommitOfXID(branch, *t.XID)
-		if err != nil {
-			return nil, coded(err)
-		}
-		if !ok {
-			return nil, pageapi.Errorf(pageapi.NotFound, "transaction %d has no commit in the window: it may be open, a subtransaction, older than %s, or not yet received", *t.XID, p.store.Oldest(branch))
-		}
-		r := &pageapi.Resolution{LSN: c.End}
-		if t.Before {
-			r.LSN = c.Start
-		}
-		if !c.Commit {
-			r.Note = fmt.Sprintf("transaction %d was rolled back", *t.XID)
-		}
-		return r, nil
-	case t.Name != "":
-		points, err := p.store.RestorePoints(branch, t.Name)
-		if err != nil {
-			return nil, coded(err)
-		}
-		if len(points) == 0 {
-			hint := ""
-			if strings.ContainsFunc(t.Name, func(c rune) bool { return c >= utf8.RuneSelf }) {
-				hint = `; names are compared byte by byte: to a shell é of a LATIN1 database is $'\xe9'`
-			}
-			return nil, pageapi.Errorf(pageapi.NotFound, "no restore point is named %q%s", t.Name, hint)
-		}
-		r := &pageapi.Resolution{LSN: points[0].End}
-		if t.Before {
-			r.LSN = points[0].Start
-		}
-		if n := len(points); n > 1 {
-			r.Note = fmt.Sprintf("%d restore points are named %q: this is the first, the last is at %s", n, t.Name, points[n-1].End)
-		}
-		return r, nil
-	}
-	return &pageapi.Resolution{LSN: progress.Readable}, nil
-}
-
-// timeTarget finds the first commit or abort in WAL order whose time is after t (at or after with before).
-func (p *pages) timeTarget(branch uint32, progress chunk.Progress, t pg.Timestamp, before bool) (*pageapi.Resolution, error) {
-	if p.store.Oldest(branch) == progress.Consistent { // else the first commit that is there tells
-		state, err := ingest.LoadState(p.store, branch, progress.Start)
-		if err != nil {
-			return nil, coded(err)
-		}
-		if oldest := pg.TimestampOf(time.Unix(state.CheckPointTime, 0)); t < oldest {
-			return nil, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the base backup of %s", t.Time().Format(timeLayout), oldest.Time().Format(timeLayout))
-		}
-	}
-	c, ok, err := p.store.FirstCommitAfter(branch, t, before)
-	if err != nil {
-		return nil, coded(err)
-	}
-	if ok {
-		return &pageapi.Resolution{LSN: c.Start}, nil
-	}
-	r := &pageapi.Resolution{LSN: progress.Readable}
-	r.Note = fmt.Sprintf("%s is after the last commit received; using the newest readable LSN %s", t.Time().Format(timeLayout), r.LSN)
-	last, _, err := p.store.Neighbours(branch, r.LSN)
-	if err != nil {
-		return nil, coded(err)
-	}
-	if last != nil {
-		r.Note = fmt.Sprintf("%s is after the last commit received (%s, LSN %s); using the newest readable LSN %s",
-			t.Time().Format(timeLayout), last.Time.Time().Format(timeLayout), last.End, r.LSN)
-	}
-	return r, nil
+	return branch, progress, nil
 }

@@ -1,4 +1,4 @@
-package rpc
+package target
 
 import (
 	"cmp"
@@ -21,10 +21,10 @@ type removal struct {
 }
 
 // underWay are the removals that had begun at an LSN and had not committed there, the oldest first.
-func (p *pages) underWay(branch uint32, progress chunk.Progress, at pg.LSN) ([]removal, error) {
+func (rs *Resolver) underWay(branch uint32, progress chunk.Progress, at pg.LSN) ([]removal, error) {
 	marked := map[uint32]redo.Removal{}
 	var out []removal
-	err := p.store.MetaAll(branch, redo.MetaRemoval, progress.Readable, func(id [2]uint32, _ pg.LSN, value []byte) error {
+	err := rs.Store.MetaAll(branch, redo.MetaRemoval, progress.Readable, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		r, ok := redo.DecodeRemoval(value)
 		switch {
 		case !ok:
@@ -45,7 +45,7 @@ func (p *pages) underWay(branch uint32, progress chunk.Progress, at pg.LSN) ([]r
 		if x.start >= at {
 			return nil
 		}
-		c, ok, err := p.store.CommitOfXID(branch, r.XID)
+		c, ok, err := rs.Store.CommitOfXID(branch, r.XID)
 		if err == nil && ok && c.Commit && c.Start >= r.Start && c.End > at {
 			x.end = c.End
 			out = append(out, x)
@@ -61,10 +61,10 @@ const maxListed = 10
 
 // beforeRemovals moves a target that lies within a DROP DATABASE or DROP TABLESPACE to before it, since "before the drop" means that the files are there. Commits of
 // others in between are never left out without a word: then the caller has to choose. Stock PostgreSQL stops right before the commit, when the files are gone.
-func (p *pages) beforeRemovals(ctx context.Context, branch uint32, progress chunk.Progress, r *pageapi.Resolution, explicit bool) error {
-	list, err := p.underWay(branch, progress, r.LSN)
+func (rs *Resolver) beforeRemovals(ctx context.Context, branch uint32, progress chunk.Progress, r *pageapi.Resolution, explicit bool) error {
+	list, err := rs.underWay(branch, progress, r.LSN)
 	if err != nil || len(list) == 0 {
-		return coded(err)
+		return rs.Coded(err)
 	}
 	first := list[0]
 	if explicit {
@@ -73,7 +73,7 @@ func (p *pages) beforeRemovals(ctx context.Context, branch uint32, progress chun
 	}
 	var between []string
 	count := 0
-	err = p.store.Commits(ctx, branch, first.start, func(c chunk.Commit) error { // the newest first
+	err = rs.Store.Commits(ctx, branch, first.start, func(c chunk.Commit) error { // the newest first
 		if c.End <= r.LSN && c.Commit {
 			if count++; count <= maxListed {
 				between = append(between, fmt.Sprintf("transaction %d at %s", c.XID, c.Time.Time().Format(timeLayout)))
@@ -82,7 +82,7 @@ func (p *pages) beforeRemovals(ctx context.Context, branch uint32, progress chun
 		return nil
 	})
 	if err != nil {
-		return coded(err)
+		return rs.Coded(err)
 	}
 	if count > 0 {
 		slices.Reverse(between)

@@ -1,4 +1,4 @@
-package rpc
+package target
 
 import (
 	"context"
@@ -16,25 +16,25 @@ import (
 // and don't think of branches.
 
 // resolveAnywhere is Resolve for a target that names no branch: main, or the only other branch that has it.
-func (p *pages) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
+func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
 	t.Anywhere = false
-	r, err := p.Resolve(ctx, t)
+	r, err := rs.Resolve(ctx, t)
 	if err != nil && pageapi.CodeOf(err) != pageapi.NotFound && pageapi.CodeOf(err) != pageapi.OutOfWindow || ctx.Err() != nil {
 		return r, err
 	}
-	s := p.state()
-	if err == nil && p.onMain(s.Branch(0), t, r.LSN) {
+	s := rs.State()
+	if err == nil && rs.onMain(s.Branch(0), t, r.LSN) {
 		return r, nil
 	}
 	var found []*pageapi.Resolution
 	for i := range s.Branches {
 		b := &s.Branches[i]
-		if b.Number == s.MainBranch() || b.Dropped != 0 || t.Time != nil && !p.livedAt(s, b, *t.Time) {
+		if b.Number == s.MainBranch() || b.Dropped != 0 || t.Time != nil && !rs.livedAt(s, b, *t.Time) {
 			continue
 		}
 		other := t
 		other.Branch = b.Number
-		if x, err := p.Resolve(ctx, other); err == nil && x.LSN > ownFrom(s, b) && p.received(b, x.LSN) {
+		if x, err := rs.Resolve(ctx, other); err == nil && x.LSN > ownFrom(s, b) && rs.received(b, x.LSN) {
 			found = append(found, x)
 		}
 	}
@@ -67,45 +67,45 @@ func ownFrom(s *fsm.State, b *fsm.Branch) pg.LSN {
 
 // onMain tells whether a target that was found on main is what people mean. An LSN must have been received. At a time main must have been what the primary was on:
 // it had a commit of its own by then, or never was another branch.
-func (p *pages) onMain(main *fsm.Branch, t pageapi.Target, at pg.LSN) bool {
+func (rs *Resolver) onMain(main *fsm.Branch, t pageapi.Target, at pg.LSN) bool {
 	switch {
 	case main == nil || main.Parent == 0 || t.XID != nil || t.Name != "":
 		return true
 	case t.Time == nil:
-		return p.received(main, at)
+		return rs.received(main, at)
 	}
-	before, _, err := p.store.Neighbours(main.Number, at)
+	before, _, err := rs.Store.Neighbours(main.Number, at)
 	return err == nil && before != nil && before.End > main.Fork
 }
 
-func (p *pages) received(b *fsm.Branch, at pg.LSN) bool {
-	progress, ok := p.store.Progress(b.Number)
+func (rs *Resolver) received(b *fsm.Branch, at pg.LSN) bool {
+	progress, ok := rs.Store.Progress(b.Number)
 	return ok && at <= progress.Readable
 }
 
 // livedAt tells whether the primary was on a branch that it has left since, with commits of the branch's own, at a time.
-func (p *pages) livedAt(s *fsm.State, b *fsm.Branch, t pg.Timestamp) bool {
-	progress, ok := p.store.Progress(b.Number)
+func (rs *Resolver) livedAt(s *fsm.State, b *fsm.Branch, t pg.Timestamp) bool {
+	progress, ok := rs.Store.Progress(b.Number)
 	if !ok {
 		return false
 	}
 	from := ownFrom(s, b)
-	_, first, err := p.store.Neighbours(b.Number, from)
+	_, first, err := rs.Store.Neighbours(b.Number, from)
 	if err != nil || first == nil || first.Time > t {
 		return false
 	}
-	last, _, err := p.store.Neighbours(b.Number, progress.Readable)
-	return err == nil && last != nil && (t <= last.Time || t < p.beganAfter(s, b))
+	last, _, err := rs.Store.Neighbours(b.Number, progress.Readable)
+	return err == nil && last != nil && (t <= last.Time || t < rs.beganAfter(s, b))
 }
 
 // firstRecord is more than a timeline's first record takes, page headers included.
 const firstRecord = 512
 
 // beganAfter is the time of the checkpoint with which the next branch that was followed began; 0 if it isn't known.
-func (p *pages) beganAfter(s *fsm.State, b *fsm.Branch) pg.Timestamp {
+func (rs *Resolver) beganAfter(s *fsm.State, b *fsm.Branch) pg.Timestamp {
 	for i := range s.Branches {
 		next := &s.Branches[i]
-		progress, ok := p.store.Progress(next.Number)
+		progress, ok := rs.Store.Progress(next.Number)
 		if next.Number <= b.Number || !ok {
 			continue
 		}
@@ -113,7 +113,7 @@ func (p *pages) beganAfter(s *fsm.State, b *fsm.Branch) pg.Timestamp {
 		if next.Parent == 0 {
 			at = progress.Start // of its base backup
 		}
-		state, err := ingest.LoadState(p.store, next.Number, at)
+		state, err := ingest.LoadState(rs.Store, next.Number, at)
 		if err != nil || state.Timeline != next.Timeline {
 			return 0
 		}

@@ -1,0 +1,153 @@
+// Package target resolves a recovery target (an LSN, a time, a transaction or a restore point) to a branch and an LSN.
+package target
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"everpage/chunk"
+	"everpage/chunk/ingest"
+	"everpage/cluster/fsm"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// timeLayout prints times for people.
+const timeLayout = "2006-01-02 15:04:05.999999-07"
+
+// Resolver resolves targets from the commit index of a node's store.
+type Resolver struct {
+	Store *chunk.Store
+	State func() *fsm.State
+	// Locate returns the branch of Store on which to search for a target. It fails unless that branch is consistent.
+	Locate func(ctx context.Context, t pageapi.Target) (uint32, chunk.Progress, error)
+	// Coded gives an error of Store its code in the page API. It returns nil for nil.
+	Coded func(error) error
+}
+
+// Resolve turns a target into an LSN.
+func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
+	if t.Anywhere {
+		return rs.resolveAnywhere(ctx, t)
+	}
+	branch, progress, err := rs.Locate(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	r, err := rs.target(branch, progress, t)
+	if err != nil {
+		return nil, err
+	}
+	r.Branch = branch
+	if note, err := ingest.NoteOf(progress.Note); err == nil {
+		r.Major = note.Major
+	}
+	if newest := t.LSN == 0 && t.Time == nil && t.XID == nil && t.Name == ""; !newest && r.LSN <= progress.Readable {
+		if err := rs.beforeRemovals(ctx, branch, progress, r, t.LSN != 0); err != nil {
+			return nil, err
+		}
+	}
+	if oldest := rs.Store.Oldest(branch); r.LSN < oldest {
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the target is %s, before the oldest readable LSN %s", r.LSN, oldest)
+	}
+	before, after, err := rs.Store.Neighbours(branch, r.LSN)
+	if err != nil {
+		return nil, rs.Coded(err)
+	}
+	for _, c := range []*chunk.Commit{before, after} {
+		if c != nil {
+			r.Around = append(r.Around, commitEntry(*c))
+		}
+	}
+	return r, nil
+}
+
+func commitEntry(c chunk.Commit) pageapi.CommitEntry {
+	kind := "abort"
+	if c.Commit {
+		kind = "commit"
+	}
+	return pageapi.CommitEntry{Start: c.Start, End: c.End, Kind: kind, XID: c.XID, Time: c.Time}
+}
+
+func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Target) (*pageapi.Resolution, error) {
+	switch {
+	case t.LSN != 0 && t.Before:
+		return &pageapi.Resolution{LSN: t.LSN - 1}, nil
+	case t.LSN != 0:
+		return &pageapi.Resolution{LSN: t.LSN}, nil
+	case t.Time != nil:
+		return rs.timeTarget(branch, progress, *t.Time, t.Before)
+	case t.XID != nil:
+		c, ok, err := rs.Store.CommitOfXID(branch, *t.XID)
+		if err != nil {
+			return nil, rs.Coded(err)
+		}
+		if !ok {
+			return nil, pageapi.Errorf(pageapi.NotFound, "transaction %d has no commit in the retained history: it may be in progress, a subtransaction, older than %s, or not yet received", *t.XID, rs.Store.Oldest(branch))
+		}
+		r := &pageapi.Resolution{LSN: c.End}
+		if t.Before {
+			r.LSN = c.Start
+		}
+		if !c.Commit {
+			r.Note = fmt.Sprintf("transaction %d was rolled back", *t.XID)
+		}
+		return r, nil
+	case t.Name != "":
+		points, err := rs.Store.RestorePoints(branch, t.Name)
+		if err != nil {
+			return nil, rs.Coded(err)
+		}
+		if len(points) == 0 {
+			hint := ""
+			if strings.ContainsFunc(t.Name, func(c rune) bool { return c >= utf8.RuneSelf }) {
+				hint = `; names are compared byte by byte: to a shell é of a LATIN1 database is $'\xe9'`
+			}
+			return nil, pageapi.Errorf(pageapi.NotFound, "no restore point is named %q%s", t.Name, hint)
+		}
+		r := &pageapi.Resolution{LSN: points[0].End}
+		if t.Before {
+			r.LSN = points[0].Start
+		}
+		if n := len(points); n > 1 {
+			r.Note = fmt.Sprintf("%d restore points are named %q: this is the first, the last is at %s", n, t.Name, points[n-1].End)
+		}
+		return r, nil
+	}
+	return &pageapi.Resolution{LSN: progress.Readable}, nil
+}
+
+// timeTarget finds the first commit or abort in WAL order whose time is after t (at or after with before).
+func (rs *Resolver) timeTarget(branch uint32, progress chunk.Progress, t pg.Timestamp, before bool) (*pageapi.Resolution, error) {
+	if rs.Store.Oldest(branch) == progress.Consistent { // else the first commit that is there tells
+		state, err := ingest.LoadState(rs.Store, branch, progress.Start)
+		if err != nil {
+			return nil, rs.Coded(err)
+		}
+		if oldest := pg.TimestampOf(time.Unix(state.CheckPointTime, 0)); t < oldest {
+			return nil, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the base backup of %s", t.Time().Format(timeLayout), oldest.Time().Format(timeLayout))
+		}
+	}
+	c, ok, err := rs.Store.FirstCommitAfter(branch, t, before)
+	if err != nil {
+		return nil, rs.Coded(err)
+	}
+	if ok {
+		return &pageapi.Resolution{LSN: c.Start}, nil
+	}
+	r := &pageapi.Resolution{LSN: progress.Readable}
+	r.Note = fmt.Sprintf("%s is after the last commit received; using the latest readable LSN %s", t.Time().Format(timeLayout), r.LSN)
+	last, _, err := rs.Store.Neighbours(branch, r.LSN)
+	if err != nil {
+		return nil, rs.Coded(err)
+	}
+	if last != nil {
+		r.Note = fmt.Sprintf("%s is after the last commit received (%s, LSN %s); using the latest readable LSN %s",
+			t.Time().Format(timeLayout), last.Time.Time().Format(timeLayout), last.End, r.LSN)
+	}
+	return r, nil
+}

@@ -1,0 +1,62 @@
+package target
+
+import (
+	"context"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/chunk"
+	"everpage/pageapi"
+	"everpage/redo"
+	"everpage/wal/pg"
+)
+
+func TestResolve(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+	must(err)
+	defer store.Close()
+	w, err := store.Writer(1)
+	must(err)
+	defer w.Close()
+	progress := chunk.Progress{Start: 0x1000, Consistent: 0x2000, Readable: 0x9000, Resume: 0x9000}
+	must(w.Transaction(redo.TransactionEnd{Commit: true, XID: 700, Time: 10}, 0x3000, 0x3028))
+	must(w.RestorePoint("twice", 20, 0x4000, 0x4068))
+	must(w.Transaction(redo.TransactionEnd{XID: 701, Time: 30}, 0x5000, 0x5028))
+	must(w.RestorePoint("twice", 40, 0x6000, 0x6068))
+	must(w.Commit(progress))
+	rs := Resolver{
+		Store:  store,
+		Locate: func(context.Context, pageapi.Target) (uint32, chunk.Progress, error) { return 1, progress, nil },
+		Coded:  func(err error) error { return err },
+	}
+	for name, c := range map[string]struct {
+		target pageapi.Target
+		want   pg.LSN
+		note   bool
+		code   pageapi.Code
+	}{
+		"latest":              {want: 0x9000},
+		"LSN":                 {target: pageapi.Target{LSN: 0x3500}, want: 0x3500},
+		"before an LSN":       {target: pageapi.Target{LSN: 0x3500, Before: true}, want: 0x34FF},
+		"inconsistent LSN":    {target: pageapi.Target{LSN: 0x1FFF}, code: pageapi.OutOfWindow},
+		"commit":              {target: pageapi.Target{XID: new(pg.TransactionID(700))}, want: 0x3028},
+		"before a commit":     {target: pageapi.Target{XID: new(pg.TransactionID(700)), Before: true}, want: 0x3000},
+		"abort":               {target: pageapi.Target{XID: new(pg.TransactionID(701))}, want: 0x5028, note: true},
+		"unknown transaction": {target: pageapi.Target{XID: new(pg.TransactionID(702))}, code: pageapi.NotFound},
+		"first of two names":  {target: pageapi.Target{Name: "twice"}, want: 0x4068, note: true},
+		"before a name":       {target: pageapi.Target{Name: "twice", Before: true}, want: 0x4000, note: true},
+		"unknown name":        {target: pageapi.Target{Name: "never"}, code: pageapi.NotFound},
+	} {
+		r, err := rs.Resolve(t.Context(), c.target)
+		if pageapi.CodeOf(err) != c.code || err == nil && (r.Branch != 1 || r.LSN != c.want || (r.Note != "") != c.note) {
+			t.Errorf("%s: got %+v, %v; want LSN %s, code %v, a note: %t", name, r, err, c.want, c.code, c.note)
+		}
+	}
+}
