@@ -262,6 +262,7 @@ func TestBtreeUnlinkTarget(t *testing.T) {
 }
 
 // TestBtreeVacuumCycle holds the one difference between majors: from 18 on redo of VACUUM resets the vacuum cycle.
+// Pitfall: 18 clears the vacuum cycle of a B-tree page.
 func TestBtreeVacuumCycle(t *testing.T) {
 	for _, major := range pg.Majors() {
 		for _, op := range []uint8{btreeVacuum, btreeDelete} {

@@ -100,6 +100,7 @@ func TestContainedRecordStaysUnknown(t *testing.T) {
 	}
 }
 
+// Pitfall: a custom resource manager's record damages what it names.
 func TestContainedReach(t *testing.T) {
 	rel := pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}
 	undecoded := record(15, wal.RmHeap, 0x00, 9)
@@ -117,7 +118,7 @@ func TestContainedReach(t *testing.T) {
 		"creation":             {record(15, wal.RmStorage, 0x10, 0, rel.Spc, rel.DB, rel.Rel, uint32(2), uint32(8)), ReachPages, 1},
 		"new storage type":     {record(15, wal.RmStorage, 0x30, 0, rel.Spc, rel.DB, rel.Rel), ReachAll, 0},
 		"short truncation":     {record(15, wal.RmStorage, 0x20, 0, uint32(1), rel.Spc), ReachAll, 0},
-		"can't be taken apart": {undecoded, ReachAll, 0},
+		"could not be decoded": {undecoded, ReachAll, 0},
 		"snapshot":             {record(15, wal.RmStandby, 0x70, 0), ReachPages, 0},
 		"an extension's":       {record(15, 130, 0x00, 0), ReachPages, 0},
 	} {

@@ -8,6 +8,7 @@ import (
 	"everpage/wal/pg"
 )
 
+// Pitfall: transaction numbers go on in the next epoch.
 func TestAdvancePast(t *testing.T) {
 	for _, tt := range []struct {
 		next pg.FullTransactionID
@@ -46,6 +47,7 @@ func checkpoint(major pg.Major, info uint8, cp pg.CheckPoint) *wal.Record {
 	return record(major, wal.RmXLOG, info, 0, cp.Encode(major))
 }
 
+// Pitfall: an online checkpoint says nothing of the next OID.
 func TestCheckpoints(t *testing.T) {
 	cp := pg.CheckPoint{
 		Redo: 0xF00, Timeline: 2, PrevTimeline: 1, FullPageWrites: true, WALLevel: 1, NextXID: 900, NextOid: 17000, NextMulti: 20, NextMultiOffset: 40,

@@ -19,6 +19,8 @@ func imageBlock(id uint8, key pg.PageKey, p pg.Page, apply bool) wal.Block {
 func deleteMain(flags uint8) []byte { return le(uint32(650), uint16(1), uint8(0x14), flags) }
 
 // An image wins over the record's change, but the map's bits go nevertheless.
+// Pitfalls: the data of a block whose image is restored may be there, and is ignored; the visibility map is cleared
+// where the record's own page is an image.
 func TestExtractImage(t *testing.T) {
 	img := heapPage(t, rows(2)...)
 	blk := imageBlock(0, heapKey(5), img, true)
@@ -37,6 +39,7 @@ func TestExtractImage(t *testing.T) {
 	wantVM(t, ch, "0:5/3 ")
 }
 
+// Pitfall: a restored page of zeros gets no LSN.
 func TestExtractImageOfNewPage(t *testing.T) {
 	ch := redoAll(t, heapRecord(15, wal.RmXLOG, 0xB0, nil, imageBlock(0, heapKey(5), make(pg.Page, pg.BlockSize), true)), ControlState{}, map[pg.PageKey]pg.Page{})
 	if !pg.Page(ch.Pages[0].Image).IsZero() {
@@ -45,6 +48,7 @@ func TestExtractImageOfNewPage(t *testing.T) {
 }
 
 // A consistency check's image never replaces a page.
+// Pitfall: an image of a consistency check restores nothing.
 func TestExtractCheckImage(t *testing.T) {
 	p := heapPage(t, rows(1)...)
 	rec := heapRecord(15, wal.RmHeap, 0x10, deleteMain(0), imageBlock(0, heapKey(5), heapPage(t), false))
@@ -134,6 +138,7 @@ func TestVMTruncate(t *testing.T) {
 	}
 }
 
+// Pitfall: clearing the map looks at no LSN and moves none.
 func TestVMClear(t *testing.T) {
 	p := heapPage(t)
 	p[24], p[25] = 0xFF, 0xFF

@@ -49,6 +49,7 @@ func giShow(p pg.Page) string {
 	return s
 }
 
+// Pitfall: GiST updates and splits go on after a restored image.
 func TestGistRecords(t *testing.T) {
 	a, b, c := btTuple("a", btTID{1, 1}), btTuple("b", btTID{1, 2}), btTuple("c", btTID{1, 3})
 	long := btTuple("long key of 24 bytes....", btTID{1, 3})
@@ -119,6 +120,7 @@ func TestGistRecords(t *testing.T) {
 }
 
 // TestGistDeleteLayout holds that offsets lie behind a flag and its padding from 16 on.
+// Pitfall: 16 has GiST DELETE's items in the main data.
 func TestGistDeleteLayout(t *testing.T) {
 	for _, major := range pg.Majors() {
 		main := slices.Concat(u32(9), u16(1))

@@ -71,6 +71,7 @@ func haShow(p pg.Page) string {
 	return s
 }
 
+// Pitfall: hash split allocation and completion go on after a restored image.
 func TestHashRecords(t *testing.T) {
 	a, b, c := btTuple("a", btTID{1, 1}), btTuple("b", btTID{1, 2}), btTuple("c", btTID{1, 3})
 	bitmap := func() pg.Page {
@@ -188,6 +189,8 @@ func TestHashRecords(t *testing.T) {
 }
 
 // TestHashLayouts holds what differs between majors.
+// Pitfalls: 17 leaves the page of a hash squeeze alone where nothing moves to it; 16 counts the items of hash
+// VACUUM_ONE_PAGE in two bytes.
 func TestHashLayouts(t *testing.T) {
 	a, b := btTuple("a", btTID{1, 1}), btTuple("b", btTID{1, 2})
 	for _, major := range pg.Majors() {
@@ -221,6 +224,7 @@ func TestHashLayouts(t *testing.T) {
 }
 
 // TestHashLockedPages tells that pages which a record only locks are left out of what it changes, but not their images.
+// Pitfall: pages that hash records only lock don't change.
 func TestHashLockedPages(t *testing.T) {
 	key := func(b pg.BlockNumber) pg.PageKey {
 		return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}, Block: b}

@@ -62,6 +62,7 @@ func pruneRecord(major pg.Major, key pg.PageKey) *wal.Record {
 }
 
 // Pruning packs what is left in line pointer order. 14 keeps unused line pointers at the end, later majors cut them.
+// Pitfall: 14's prune cuts no line pointers.
 func TestHeap2Prune(t *testing.T) {
 	eachMajor(t, func(t *testing.T, major pg.Major) {
 		p := heapPage(t, rows(6)...)
@@ -95,6 +96,7 @@ func vacuumRecord(major pg.Major, offs ...uint16) *wal.Record {
 }
 
 // Vacuum's second pass moves nothing and cuts line pointers in every major, but never the last one.
+// Pitfall: vacuum cuts line pointers but the last one.
 func TestHeap2Vacuum(t *testing.T) {
 	dead := pg.NewItemID(0, pg.LPDead, 0)
 	eachMajor(t, func(t *testing.T, major pg.Major) {
@@ -149,6 +151,7 @@ func freezeRecord(major pg.Major) *wal.Record {
 	return heapRecord(major, wal.RmHeap2, 0x30, main, heapBlockRef(0, heapKey(5), data))
 }
 
+// Pitfall: 16 has freeze plans, 17 has them in the prune record.
 func TestHeap2Freeze(t *testing.T) {
 	eachMajor(t, func(t *testing.T, major pg.Major) {
 		p := heapPage(t, rows(4)...)
@@ -172,6 +175,7 @@ func TestHeap2Freeze(t *testing.T) {
 }
 
 // 17's pruning without a cleanup lock must not move anything.
+// Pitfall: 17 prunes without a cleanup lock, and moves nothing then.
 func TestHeap2PruneWithoutCleanupLock(t *testing.T) {
 	rec := pruneRecord(17, heapKey(5))
 	rec.Main[1] &^= pruneCleanupLock
@@ -185,6 +189,7 @@ func visibleRecord(major pg.Major, block pg.BlockNumber, flags uint8) *wal.Recor
 }
 
 // The heap page's LSN moves only where hint bits are logged; the map's page is made from zeros, and its LSN stays where no bit is new.
+// Pitfall: VISIBLE moves the heap page's LSN only with checksums or wal_log_hints.
 func TestHeap2Visible(t *testing.T) {
 	const block = 2*vmBlocksPerPage + 9 // byte 2 of its page, shift 2
 	for name, c := range map[string]struct {
@@ -245,6 +250,7 @@ func TestHeap2Visible(t *testing.T) {
 
 // Since 19 the records that prune and freeze set the map's bits, too, and there may be nothing else to do. Then the heap page's LSN moves only where hint
 // bits are logged.
+// Pitfall: since 19 what prunes sets the map's bits, and may do nothing else.
 func TestHeap2PruneSetsVisible(t *testing.T) {
 	const block = vmBlocksPerPage + 9 // byte 2 of the map's second page, shift 2
 	dead := pg.NewItemID(0, pg.LPDead, 0)

@@ -300,6 +300,7 @@ func TestHeapUpdateSamePage(t *testing.T) {
 }
 
 // A null bitmap and its padding come from the record, before the shared prefix.
+// Pitfall: an update takes its prefix from the old version, which lies on the same page.
 func TestHeapUpdatePrefixBehindBitmap(t *testing.T) {
 	p := heapPage(t, tuple(600, 0, 3, 1, 9, 0x0802, "abcdefgh"))
 	bitmap := []byte{0xFB, 0x01, 0, 0, 0, 0, 0, 0, 0} // bytes 23 to 31
@@ -383,6 +384,7 @@ func TestHeapConfirm(t *testing.T) {
 	wantTuple(t, p, 1, tuple(600, 0, 0x12345, 1, 2, 0x0802, "row"), 9)
 }
 
+// Pitfall: a lock clears the map's frozen bit only.
 func TestHeapLock(t *testing.T) {
 	old := tuple(600, 0, 8, 2, heap.HotUpdated|2, 0x0902, "row")
 	for name, c := range map[string]struct {
@@ -407,6 +409,7 @@ func TestHeapLock(t *testing.T) {
 	}
 }
 
+// Pitfall: 18 writes invalidations behind an in-place update.
 func TestHeapInplace(t *testing.T) {
 	eachMajor(t, func(t *testing.T, major pg.Major) {
 		main := le(uint16(1), uint16(0))

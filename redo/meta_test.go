@@ -76,6 +76,7 @@ func TestStorageTruncate(t *testing.T) {
 	}
 }
 
+// Pitfall: truncation clears the tails of the maps' last pages, without an LSN.
 func TestStorageTruncateClearsMaps(t *testing.T) {
 	const blocks = 32672 + 4*10 + 1
 	ch := extracted(t, record(15, wal.RmStorage, 0x20, 700, uint32(blocks), someRel, int32(7)), &ControlState{})
@@ -103,6 +104,7 @@ func TestStorageTruncateClearsMaps(t *testing.T) {
 	}
 }
 
+// Pitfall: a database is copied as a whole, or only begun.
 func TestDatabase(t *testing.T) {
 	st := &ControlState{}
 	for _, m := range pg.Majors() {
@@ -140,6 +142,7 @@ func TestDatabase(t *testing.T) {
 	}
 }
 
+// Pitfall: a tablespace may have no location.
 func TestTablespace(t *testing.T) {
 	st := &ControlState{}
 	ch := extracted(t, record(15, wal.RmTablespace, 0x00, 700, uint32(17000), "/srv/ts\x00"), st)
@@ -162,6 +165,7 @@ func TestTablespace(t *testing.T) {
 	}
 }
 
+// Pitfall: 16 has other relation maps.
 func TestRelMap(t *testing.T) {
 	for _, m := range pg.Majors() {
 		size := 512
@@ -282,6 +286,7 @@ func TestSilentRecords(t *testing.T) {
 	}
 }
 
+// Pitfall: 17 names pages of logs in eight bytes.
 func TestCLOGTruncate(t *testing.T) {
 	for _, m := range pg.Majors() {
 		body := main(int32(64), uint32(64*32768), uint32(5))
@@ -307,6 +312,7 @@ func TestCLOGTruncate(t *testing.T) {
 	}
 }
 
+// Pitfall: commit times are switched off and on by a change of parameters.
 func TestCommitTsTruncateAndTurnOff(t *testing.T) {
 	rec := record(17, wal.RmCommitTs, 0x10, 0, int64(40), uint32(40*819))
 	st := ControlState{NextXID: 50 * 819, TrackCommitTimestamp: true, OldestCommitTs: 900, NewestCommitTs: 40000}

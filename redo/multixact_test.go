@@ -40,6 +40,7 @@ func TestCreateMulti(t *testing.T) {
 	}
 }
 
+// Pitfall: members go over pages and around the end of their numbers.
 func TestMembersOverPagesAndWraparound(t *testing.T) {
 	s, st := slruStore{}, ControlState{NextXID: 600, NextMulti: 10, NextMultiOffset: 0xFFFFFFFD}
 	const n = 2*1636 + 10
@@ -60,6 +61,7 @@ func TestMembersOverPagesAndWraparound(t *testing.T) {
 	}
 }
 
+// Pitfall: multixact numbers go around their end.
 func TestMultiIDWraparound(t *testing.T) {
 	s, st := slruStore{}, ControlState{NextXID: 600, NextMulti: 0xFFFFFFFF, NextMultiOffset: 50}
 	s.run(t, &st, createMulti(0xFFFFFFFF, 50, 2, 1000))
@@ -73,6 +75,7 @@ func TestMultiIDWraparound(t *testing.T) {
 }
 
 // A page's ZERO_OFF_PAGE comes before or after the CREATE_ID of the last multixact of the page before it, depending on the minor release.
+// Pitfall: a page of the multixact log that CREATE_ID began must not be wiped by ZERO_OFF_PAGE.
 func TestZeroOffsetsOrder(t *testing.T) {
 	old := func() (slruStore, *ControlState) {
 		s := slruStore{}
@@ -184,6 +187,7 @@ func TestTruncateMulti(t *testing.T) {
 	}
 }
 
+// Pitfall: segments of members go around their end.
 func TestMembersSegmentsWrapAround(t *testing.T) {
 	tr := SLRUTruncate{SLRU: pg.MultiXactMembers, Members: true, StartSegment: memberSegments - 2, EndSegment: 2}
 	for s, want := range map[uint32]bool{memberSegments - 3: false, memberSegments - 2: true, memberSegments - 1: true, memberSegments: false, 0: true, 1: true, 2: false} {

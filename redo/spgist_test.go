@@ -208,6 +208,7 @@ func TestSPGistRecords(t *testing.T) {
 }
 
 // Offsets lie behind a flag and its padding from 16 on.
+// Pitfall: 16 adds a flag to SP-GiST VACUUM_REDIRECT.
 func TestSPGistVacuumRedirectLayout(t *testing.T) {
 	for _, major := range pg.Majors() {
 		main := slices.Concat(u16(1, 0), u32(9))

@@ -38,6 +38,7 @@ func TestCommitPlain(t *testing.T) {
 }
 
 // Every part of the body at once: each must be skipped with its right length for what follows it to be found.
+// Pitfall: a commit's time may be that of its origin, 15 and 18 have other dropped statistics.
 func TestCommitEverything(t *testing.T) {
 	for _, m := range pg.Majors() {
 		xinfo := uint32(0xE0000000 | 0x01 | 0x02 | 0x04 | 0x08 | 0x10 | 0x20 | 0x40 | 0x80)
@@ -110,6 +111,7 @@ func TestAbortParts(t *testing.T) {
 	}
 }
 
+// Pitfall: subtransactions lie on several pages of a log.
 func TestSubtransactionsOverPages(t *testing.T) {
 	const n = 3*pg.XactsPerPage + 17
 	tests := []struct {

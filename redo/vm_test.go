@@ -36,6 +36,7 @@ func cleared(block pg.BlockNumber, p pg.Page) string {
 
 // Since 17.11 and 18.6 heap records name the pages of the visibility map in which they cleared bits. Then these are changed as any page is, with their LSN,
 // and nothing is changed that isn't named.
+// Pitfall: since 17.11 and 18.6 records name the map's page that they clear, and it is one page like others.
 func TestHeapNamesVisibilityMap(t *testing.T) {
 	const far = vmBlocksPerPage + 7 // on the map's second page
 	row := le(uint16(2), uint16(0x0802), uint8(24), uint8(0), []byte("row"))

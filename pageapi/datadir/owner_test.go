@@ -105,7 +105,7 @@ func TestOwnerGetsPlacesThatRootMakes(t *testing.T) {
 	if err := errors.Join(os.Mkdir(open, 0o755), os.Chown(open, 1, 1)); err != nil {
 		t.Fatal(err)
 	}
-	if err := Write(t.Context(), plan(t, s, s.options()), filepath.Join(open, "x"), WriteOptions{Owner: o}); err == nil || !strings.Contains(err.Error(), "make ") {
+	if err := Write(t.Context(), plan(t, s, s.options()), filepath.Join(open, "x"), WriteOptions{Owner: o}); err == nil || !strings.Contains(err.Error(), "create ") {
 		t.Errorf("root wrote where a third user may change the way: %v", err)
 	}
 }

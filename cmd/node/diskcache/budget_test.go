@@ -1,0 +1,127 @@
+package diskcache
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/backup"
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/link"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/objectstore"
+	"everpage/cmd/node/peer"
+	"everpage/redo"
+	"everpage/wal/pg"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func firstPage(rel pg.Oid) pg.PageKey {
+	return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}}}
+}
+
+// durable is how far the test's store has flushed.
+const durable = 0x5000
+
+// newCache returns a cache over one shard with relations 1 to 3 on branch 1, of which nothing is uploaded.
+func newCache(t *testing.T) *Cache {
+	log, peers := slog.New(slog.DiscardHandler), peer.New(&link.Dialer{})
+	c, err := cluster.Start(t.Context(), cluster.Config{
+		Dir: t.TempDir(), Name: "n1", Cluster: "c", Page: "127.0.0.1:1", Raft: "127.0.0.1:0", Gossip: "127.0.0.1:0",
+		Shards: 1, SegmentBlocks: pg.SegmentBlocks, Peers: peers, Logger: log, FastGossip: true,
+	})
+	must(t, err)
+	t.Cleanup(func() { c.Close() })
+	for _, cmd := range []command.Command{
+		&command.Attach{Conninfo: "host=primary", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: c.ID()},
+		&command.SetBranch{Timeline: 1, Start: 0x1000, Importer: c.ID(), Imported: true, Main: true},
+	} {
+		_, err := c.Propose(t.Context(), cmd)
+		must(t, err)
+	}
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1, Shards: 1})
+	must(t, err)
+	t.Cleanup(func() { must(t, store.Close()) })
+	w, err := store.Writer(1)
+	must(t, err)
+	defer w.Close()
+	random, page := rand.NewChaCha8([32]byte{}), make(pg.Page, pg.BlockSize)
+	for rel := pg.Oid(1); rel <= 3; rel++ {
+		for key := firstPage(rel); key.Block < 64; key.Block++ {
+			_, _ = random.Read(page)
+			must(t, w.Image(key, 0x1000, chunk.Origin{}, page))
+		}
+	}
+	must(t, w.Commit(chunk.Progress{Start: 0x1000, Consistent: 0x1000, Readable: durable, Resume: durable}))
+	must(t, store.Flush())
+	objects := &objectstore.Objects{Registry: objectstore.NewRegistry(c, store, peers, time.Hour, log)}
+	return New(Options{Bytes: 1 << 30, Store: store, Objects: objects, Log: log})
+}
+
+// upload records that the object store has the shard up to an LSN.
+func upload(t *testing.T, b *Cache, lsn pg.LSN) {
+	r := b.objects.Registry
+	must(t, r.Set(t.Context(), 1, 0, r.Current(1, 0), backup.Next{Ref: fmt.Sprint("manifest-", uint64(lsn)), LSN: lsn}))
+}
+
+func TestOnlyUploadedAndDurableVersionsAreEvicted(t *testing.T) {
+	b := newCache(t)
+	must(t, b.shed(t.Context(), math.MaxUint64, math.MaxInt64, nil))
+	if n := b.evicted(); n != 0 {
+		t.Fatalf("%d chunks were evicted before any upload", n)
+	}
+	for _, uploaded := range []pg.LSN{durable - 0x1000, durable + 0x1000} {
+		upload(t, b, uploaded)
+		list, err := b.victims(t.Context(), math.MaxInt64, nil)
+		must(t, err)
+		want := min(uploaded, durable)
+		if len(list) != 3 || slices.ContainsFunc(list, func(v victim) bool { return v.what.UpTo != want }) {
+			t.Errorf("uploaded up to %s: victims %+v, want 3 up to %s", uploaded, list, want)
+		}
+	}
+	if list, err := b.victims(t.Context(), math.MaxInt64, &heldShard{1, 0}); len(list) != 0 || err != nil {
+		t.Errorf("victims in a shard that the backup waits for: %+v, %v", list, err)
+	}
+}
+
+func TestLeastRecentlyReadIsEvictedFirst(t *testing.T) {
+	b := newCache(t)
+	upload(t, b, durable)
+	for second, rel := range []pg.Oid{2, 3, 1} {
+		b.clock.Store(int64(100 + second))
+		b.Read(firstPage(rel))
+	}
+	for _, step := range []struct {
+		bytes      uint64
+		readBefore int64
+		want       []pg.Oid
+	}{
+		{1, math.MaxInt64, []pg.Oid{2}},
+		{math.MaxUint64, 101, []pg.Oid{2, 3}},
+	} {
+		must(t, b.shed(t.Context(), step.bytes, step.readBefore, nil))
+		var evicted []pg.Oid
+		for rel := pg.Oid(1); rel <= 3; rel++ {
+			if !b.store.ChunkCoverage(1, placement.ChunkOf(firstPage(rel), pg.SegmentBlocks)).Complete {
+				evicted = append(evicted, rel)
+			}
+		}
+		if !slices.Equal(evicted, step.want) || b.Status().Evictions != uint64(len(step.want)) {
+			t.Fatalf("evicted relations %v in %d evictions, want %v", evicted, b.Status().Evictions, step.want)
+		}
+	}
+}
