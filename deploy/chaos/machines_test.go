@@ -82,7 +82,7 @@ func TestOpenClusterGetsCertificatesAcrossMachines(t *testing.T) {
 		t.Errorf("a node joins without a token, or is not told what helps: %v", err)
 	}
 	there("node", "token") // one that nobody has
-	if err := join("--token-file", r.token()); err == nil || !strings.Contains(err.Error(), "was used already") {
+	if err := join("--token-file", r.token()); err == nil || !strings.Contains(err.Error(), "has already been used") {
 		t.Errorf("a node joins by the token of another: %v", err)
 	}
 	newToken()
