@@ -5,43 +5,10 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"runtime"
 	"sync"
 
 	"golang.org/x/sys/unix"
 )
-
-// dialOnOwnThread runs dial on a thread that ends with it, so that dial may change the thread's namespace or account.
-func dialOnOwnThread(dial func() (net.Conn, error)) (conn net.Conn, err error) {
-	var done sync.WaitGroup
-	done.Go(func() {
-		runtime.LockOSThread()
-		if unix.Gettid() == os.Getpid() { // the main thread cannot end, and stands for the process
-			defer runtime.UnlockOSThread()
-			conn, err = dialOnOwnThread(dial)
-			return
-		}
-		conn, err = dial()
-	})
-	done.Wait()
-	return conn, err
-}
-
-// dialIn connects to a port on the loopback interface of a process's network.
-func dialIn(pid, port int) (net.Conn, error) {
-	return dialOnOwnThread(func() (net.Conn, error) {
-		ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
-		if err != nil {
-			return nil, err
-		}
-		defer ns.Close()
-		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return nil, err
-		}
-		return net.DialTCP("tcp4", nil, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
-	})
-}
 
 // dialFunc makes the connection that a gate's client is joined to.
 type dialFunc func(client net.Conn) (net.Conn, error)

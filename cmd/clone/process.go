@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,8 +12,6 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // process is one that outlives the supervisor, and that a later supervisor finds again: a process number may be given to another process, but not with the same
@@ -44,20 +41,6 @@ func started(cmd *exec.Cmd) (*process, error) {
 	return &process{PID: cmd.Process.Pid, Start: start, cmd: cmd}, nil
 }
 
-// peerOf is the process that listens at the other end of a connection.
-func peerOf(conn *net.UnixConn) (*process, error) {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-	var peer *unix.Ucred
-	if cerr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); cerr != nil || err != nil {
-		return nil, errors.Join(cerr, err)
-	}
-	start, err := startOf(int(peer.Pid))
-	return &process{PID: int(peer.Pid), Start: start}, err
-}
-
 // startOf reads when a process began (proc_pid_stat(5), field 22).
 func startOf(pid int) (uint64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -85,28 +68,6 @@ func (p *process) signal(s syscall.Signal) {
 	if p.alive() {
 		_ = syscall.Kill(p.PID, s)
 	}
-}
-
-// wait returns when the process has ended, or with an error when ctx ends.
-func (p *process) wait(ctx context.Context) error {
-	fd, err := unix.PidfdOpen(p.PID, 0)
-	if err != nil {
-		if p.alive() {
-			return fmt.Errorf("process %d: %w", p.PID, err)
-		}
-		return nil
-	}
-	defer unix.Close(fd)
-	for p.alive() {
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		const look = 100 // milliseconds, after which ctx is looked at
-		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, look); err != nil && !errors.Is(err, unix.EINTR) {
-			return err
-		}
-	}
-	return nil
 }
 
 // reap takes the exit status of an ended process, once, and tells whether all went well. That of another supervisor's child is not known.

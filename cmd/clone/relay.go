@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"syscall"
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone/internal/sandbox"
@@ -55,20 +54,4 @@ func (c *Clone) openRelays(h Home) (gates []*gate, err error) {
 		gates = append(gates, openGate(l, dial))
 	}
 	return gates, nil
-}
-
-// dialAs connects to a Unix socket with an account's rights. Peer authentication sees that account.
-func dialAs(a Account, socket string) (net.Conn, error) {
-	return dialOnOwnThread(func() (net.Conn, error) {
-		if os.Geteuid() == 0 {
-			const same = ^uintptr(0)
-			// The wrappers of these calls would change all threads.
-			for _, call := range [][4]uintptr{{syscall.SYS_SETGROUPS, 0, 0, 0}, {syscall.SYS_SETRESGID, same, uintptr(a.GID), same}, {syscall.SYS_SETRESUID, same, uintptr(a.UID), same}} {
-				if _, _, errno := syscall.RawSyscall(call[0], call[1], call[2], call[3]); errno != 0 {
-					return nil, errno
-				}
-			}
-		}
-		return net.Dial("unix", socket)
-	})
 }

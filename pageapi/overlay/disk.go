@@ -7,7 +7,7 @@ import (
 	"os"
 	"syscall"
 
-	"golang.org/x/sys/unix"
+	waldisk "everpage/wal/disk"
 )
 
 // disk is the directory that the overlay lies in. Names are below it. No link leads out of it: who owns the directory may put one there at any time, and this process may
@@ -119,22 +119,14 @@ func (d rootDisk) space() (free, all uint64, err error) {
 	return st.Bavail * uint64(st.Bsize), (st.Blocks - st.Bfree + st.Bavail) * uint64(st.Bsize), err
 }
 
-func (f rootFile) syncData() error { return unix.Fdatasync(int(f.Fd())) }
+func (f rootFile) syncData() error { return waldisk.SyncData(f.File) }
 
-func (f rootFile) uncache() {
-	if raw, err := f.SyscallConn(); err == nil { // it may be closed meanwhile
-		_ = raw.Control(func(fd uintptr) { _ = unix.Fadvise(int(fd), 0, 0, unix.FADV_DONTNEED) })
-	}
-}
+func (f rootFile) uncache() { waldisk.Uncache(f.File) }
 
 func (f rootFile) stat() (st syscall.Stat_t, err error) { return st, syscall.Fstat(int(f.Fd()), &st) }
 
 func (f rootFile) allocate(offset, n int64, keepSize bool) error {
-	mode := uint32(0)
-	if keepSize {
-		mode = unix.FALLOC_FL_KEEP_SIZE
-	}
-	return unix.Fallocate(int(f.Fd()), mode, offset, n)
+	return waldisk.Allocate(f.File, offset, n, keepSize)
 }
 
 // unsyncedDisk leaves it to others to make durable what is written.

@@ -406,7 +406,7 @@ func (f *File) Truncate(size int64) error {
 
 // Chmod sets the file's permissions.
 func (f *File) Chmod(mode uint32) error {
-	if st, err := f.Stat(); err != nil || st.Mode&0o777 == mode&0o777 {
+	if st, err := f.Stat(); err != nil || uint32(st.Mode)&0o777 == mode&0o777 {
 		return err
 	}
 	return f.change(func() error { return f.local.Chmod(fs.FileMode(mode & 0o777)) })

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package socket connects to Unix sockets in directories that an untrusted server can write.
 package socket
 

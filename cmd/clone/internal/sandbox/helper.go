@@ -1,3 +1,5 @@
+//go:build linux
+
 package sandbox
 
 import (
@@ -6,17 +8,11 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"slices"
 	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
-
-// IsHelper tells whether a command line is that of a sandbox's helper. The program must call Main then.
-func IsHelper(args []string) bool {
-	return len(args) > len(command) && slices.Equal(args[:len(command)], command)
-}
 
 // Main is the helper. It returns the server's exit status. notify subscribes to signals.
 func Main(notify func(chan<- os.Signal, ...os.Signal)) int {

@@ -1,0 +1,14 @@
+//go:build !linux
+
+package socket
+
+import (
+	"context"
+	"errors"
+	"net"
+)
+
+// Dial fails: only Linux can connect to a socket without following a symbolic link in its place.
+func Dial(context.Context, string) (net.Conn, error) {
+	return nil, errors.New("connecting to a clone requires Linux")
+}

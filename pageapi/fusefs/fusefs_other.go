@@ -1,0 +1,27 @@
+//go:build !linux
+
+package fusefs
+
+import (
+	"context"
+	"errors"
+
+	"everpage/pageapi/datadir"
+)
+
+var errRequiresLinux = errors.New("mounting a data directory requires Linux")
+
+// FS is a mounted overlay, which exists only on Linux.
+type FS struct{}
+
+// Mount fails.
+func Mount(context.Context, datadir.BlockReader, Options) (*FS, error) { return nil, errRequiresLinux }
+
+// Wait fails.
+func (*FS) Wait() error { return errRequiresLinux }
+
+// Hydrate fails.
+func (*FS) Hydrate(context.Context, func(done, total int64)) error { return errRequiresLinux }
+
+// Abort fails.
+func Abort(string) error { return errRequiresLinux }
