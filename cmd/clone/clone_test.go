@@ -103,16 +103,16 @@ func TestUnfinished(t *testing.T) {
 func TestUnused(t *testing.T) {
 	for _, c := range []struct {
 		clone  Clone
-		state  string
+		phase  Phase
 		idle   time.Duration
 		unused bool
 	}{
-		{Clone{Shared: true}, Failed, time.Hour, false},
-		{Clone{Shared: true}, Failed, writtenFor + time.Minute, true},
-		{Clone{Once: true}, Failed, time.Hour, true},
-		{Clone{Once: true}, Failed, time.Minute, false},
+		{Clone{Shared: true}, phaseFailed, time.Hour, false},
+		{Clone{Shared: true}, phaseFailed, writtenFor + time.Minute, true},
+		{Clone{Once: true}, phaseFailed, time.Hour, true},
+		{Clone{Once: true}, phaseFailed, time.Minute, false},
 	} {
-		k := &keeper{clone: &c.clone, state: c.state, used: time.Now().Add(-c.idle)}
+		k := &keeper{clone: &c.clone, phase: c.phase, used: time.Now().Add(-c.idle)}
 		if got := k.unused(t.Context()); got != c.unused {
 			t.Errorf("%+v, idle for %s: unused is %t", c.clone, c.idle, got)
 		}

@@ -25,7 +25,7 @@ func (h Home) sorted(ctx context.Context, c *Clone, server *process) (marked []s
 	config.Database = c.database()
 	config.RuntimeParams["jit"] = "off" // it would take longer than the queries
 	var first *pgconn.PgConn
-	err = h.ready(ctx, c, server, func() reply {
+	err = h.awaitServer(ctx, c, server, func() reply {
 		conn, err := pgconn.ConnectConfig(ctx, config)
 		refused, ok := errors.AsType[*pgconn.PgError](err)
 		switch {

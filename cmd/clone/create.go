@@ -81,7 +81,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 		}
 	}()
 	c = &Clone{
-		Name: r.Name, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
+		Name: r.Name, Phase: Unchecked, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
 		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil,
 		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
 	}
@@ -113,7 +113,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	if err != nil {
 		return nil, err
 	}
-	c.Phase, c.Allowed = c.firstPhase(), needed.with(r.Allowed)
+	c.Allowed = needed.with(r.Allowed)
 	return c, home.put(c)
 }
 
@@ -218,7 +218,8 @@ func superuser(roles []datadir.Role) (name string) {
 	return name
 }
 
-// findDatabases reads what the databases are called, and whether any has indexes that this machine may sort differently.
+// findDatabases reads the names of the databases. If none has an index that this machine might sort differently, the
+// clone skips the phase Unchecked.
 func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 	databases, err := datadir.Databases(ctx, src, c.LSN)
 	if err != nil {
@@ -260,7 +261,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 		}
 	}
 	if g.Wait() == nil && !c.Templates { // else the server finds out
-		c.Unsorted = []string{}
+		c.Phase, c.Unsorted = Ready, []string{}
 	}
 	return nil
 }

@@ -52,19 +52,10 @@ func (g *growth) excessive(free int64) (grown int64, stop bool) {
 	return 0, false
 }
 
-// guardDisk stops the clone if it fills the disk while this server runs.
-func (k *keeper) guardDisk(ctx context.Context, server *process) {
-	if server == nil {
-		return
-	}
-	name := k.clone.Name
-	running, ended := context.WithCancel(ctx)
+// guardDisk stops the clone if it fills the disk while this server runs. running ends with the server.
+func (k *keeper) guardDisk(ctx, running context.Context, server *process) {
 	k.watched.Go(func() {
-		defer ended()
-		_ = server.wait(running)
-	})
-	k.watched.Go(func() {
-		if why := awaitExcess(running, k.home, name); why != nil {
+		if why := awaitExcess(running, k.home, k.name); why != nil {
 			server.signal(syscall.SIGQUIT) // the keeper may be busy
 			_ = k.submit(ctx, request{verb: halt, why: why})
 		}

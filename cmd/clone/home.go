@@ -72,6 +72,7 @@ type Clone struct {
 	// NotIsolated is what the server that was started last can reach, although it should not.
 	NotIsolated []string `json:"not_isolated,omitempty"`
 
+	// Phase is the last startup phase that the clone has reached.
 	Phase Phase `json:"phase,omitempty"`
 	// Boot is the kernel's boot ID at the time when an Unsynced clone was made.
 	Boot string `json:"boot,omitempty"`
@@ -119,10 +120,10 @@ func (h Home) log(name string) string     { return filepath.Join(h.dir(name), "s
 func (h Home) mountLog(name string) string {
 	return filepath.Join(h.dir(name), "mount.log")
 }
-func (h Home) processes(name string) string { return filepath.Join(h.dir(name), "processes.json") }
-func (h Home) pidFile(name string) pidFile  { return pidFile(h.data(name) + "/postmaster.pid") }
-func (h Home) mountSays(name string) string { return filepath.Join(h.dir(name), "mount.out") }
-func (h Home) control() string              { return filepath.Join(string(h), "supervisor.sock") }
+func (h Home) processes(name string) string   { return filepath.Join(h.dir(name), "processes.json") }
+func (h Home) pidFile(name string) pidFile    { return pidFile(h.data(name) + "/postmaster.pid") }
+func (h Home) mountOutput(name string) string { return filepath.Join(h.dir(name), "mount.out") }
+func (h Home) control() string                { return filepath.Join(string(h), "supervisor.sock") }
 
 // pgdata is the directory that the server starts on.
 func (c *Clone) pgdata(h Home) string {
@@ -188,7 +189,9 @@ func (h Home) Get(name string) (*Clone, error) {
 	if err := json.Unmarshal(b, c); err != nil {
 		return nil, fmt.Errorf("%s: %w", h.spec(name), err)
 	}
-	c.Phase = cmp.Or(c.Phase, c.firstPhase())
+	if c.Phase = cmp.Or(c.Phase, c.legacyPhase()); !c.Phase.starting() {
+		return nil, fmt.Errorf("%s: unrecognized phase %q: it may have been written by a newer release", h.spec(name), c.Phase)
+	}
 	return c, nil
 }
 
@@ -207,11 +210,15 @@ func (h Home) getProcesses(name string) (p processes, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &p)
+	var stored struct {
+		processes
+		Starting *process `json:"starting"` // an earlier release recorded a sandbox here until it was released
 	}
-	if p.Starting.alive() {
-		p.Server = p.Starting
+	if err == nil {
+		err = json.Unmarshal(b, &stored)
+	}
+	if p = stored.processes; stored.Starting.alive() {
+		p.Server = stored.Starting
 	}
 	return p, err
 }
@@ -307,7 +314,7 @@ func (c *Clone) SocketPort() int { return cmp.Or(c.Port, defaultPort) }
 
 // socket is the path of a clone's Unix socket.
 func (h Home) socket(c *Clone) string {
-	return filepath.Join(c.listening(h), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
+	return filepath.Join(c.socketDir(h), fmt.Sprintf(".s.PGSQL.%d", c.SocketPort()))
 }
 
 // URI is how a client on this machine reaches a database of the clone.

@@ -107,8 +107,8 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	}
 	software := softwarePaths(ctx, c, s.Env)
 	s.Read = slices.Concat(software, c.Allowed.Read)
-	s.Write = slices.Concat([]string{c.pgdata(h), c.listening(h)}, c.Allowed.Write)
-	s.Sockets = c.listening(h)
+	s.Write = slices.Concat([]string{c.pgdata(h), c.socketDir(h)}, c.Allowed.Write)
+	s.Sockets = c.socketDir(h)
 	if c.Mounted { // the mount has a link to it
 		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
 	}
@@ -118,7 +118,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if !namespaces {
 		s.Read = append(s.Read, c.Allowed.Sockets...)
 		if c.Phase == Unchecked {
-			s.Args = append(s.Args, "-k", `"`+c.listening(h)+`"`)
+			s.Args = append(s.Args, "-k", `"`+c.socketDir(h)+`"`)
 		}
 		return s
 	}
@@ -127,7 +127,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if dir, err := filepath.EvalSymlinks(h.dir(c.Name)); err == nil {
 		sockets = filepath.Join(dir, filepath.Base(sockets))
 	}
-	s.Rename = map[string]string{c.listening(h): sockets}
+	s.Rename = map[string]string{c.socketDir(h): sockets}
 	if c.Standby {
 		c.addRelays(h, &s)
 	}

@@ -12,22 +12,6 @@ import (
 	"testing"
 )
 
-// A clone.json without a phase gets the one that its other fields stood for.
-func TestPhaseOfEarlierReleases(t *testing.T) {
-	h := Home(t.TempDir())
-	for text, want := range map[string]Phase{
-		`{"unsorted": []}`: Ready, `{"unsorted": ["shop: i"]}`: Ready, `{"unsorted": null}`: Unchecked,
-		`{"unsorted": [], "boot": "earlier"}`: Unsynced, `{"unsorted": [], "phase": "unchecked"}`: Unchecked,
-	} {
-		if err := errors.Join(os.MkdirAll(h.dir("a"), 0o700), os.WriteFile(h.spec("a"), []byte(text), 0o600)); err != nil {
-			t.Fatal(err)
-		}
-		if c, err := h.Get("a"); err != nil || c.Phase != want || c.tornByPowerLoss() != (want == Unsynced) {
-			t.Errorf("%s: %+v, want phase %s; error: %v", text, c, want, err)
-		}
-	}
-}
-
 // A clone of an earlier release keeps the tablespaces that it has created outside of its directory.
 func TestNeedsOfTablespaces(t *testing.T) {
 	h, c := Home(t.TempDir()), &Clone{Name: "a"}

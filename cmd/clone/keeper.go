@@ -6,51 +6,47 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"everpage/pageapi/fusefs"
-	"everpage/pageapi/overlay"
-	"everpage/wal/retry"
 )
 
-// keeper keeps one clone as it should be. Its goroutine is the only one that starts, stops or changes the clone.
+// keeper manages one clone. Its goroutine is the only one that starts, stops or changes the clone.
 type keeper struct {
 	home    Home
-	program string // this one, which mounts
+	name    string
+	program string // this executable, which also serves the mount
 	log     *slog.Logger
-	asked   chan request
-	ended   chan struct{} // closed when run returns
-	exits   chan exit
-	watched sync.WaitGroup
-	bytes   atomic.Int64 // on disk, as measured last
 
+	requests  chan request
+	interrupt chan struct{} // has a receiver only during a start, which a send cancels
+	exits     chan exit
+	ended     chan struct{} // closed when the supervisor has dropped the keeper
+	watched   sync.WaitGroup
+	bytes     atomic.Int64 // on disk, as last measured
+
+	gate     *gate     // for --port
+	relays   []*gate   // for a standby
+	failures int       // consecutive failed starts
+	retryAt  time.Time // of the next start in phaseFailed
+	used     time.Time // of the last connection or start request
+
+	source   sourceWatch
+	renew    time.Time // when the lease is renewed next
+	dropping bool      // releasing the lease has failed, and is retried at renew
+
+	// mu guards the fields below. Only the keeper's goroutine writes them, so it reads them without the lock.
+	mu      sync.Mutex
+	clone   *Clone // immutable; changes replace it
+	phase   Phase
+	problem error // why the clone is not running
 	processes
-	saved  processes // as processes.json has them
-	gate   *gate     // for --port
-	relays []*gate   // for a standby
-	failed int       // starts in a row
-	again  time.Time // when the next start is tried; zero: at once
-	renew  time.Time // when the lease is renewed
-	used   time.Time // when somebody was connected last, or asked for it
-
-	source sourceWatch
-
-	dropping bool // the keeper has tried to end the lease, and tries again at renew
-
-	mu        sync.Mutex
-	clone     *Clone // never changed, but replaced
-	state     string
-	problem   error
-	interrupt context.CancelFunc // of a start that is under way
-	hurry     bool               // somebody waits for a stop: no start is to be waited for
 }
 
-// verb is what a keeper is asked for.
+// verb is the action of a request.
 type verb string
 
 const (
@@ -60,7 +56,7 @@ const (
 	hydrate verb = "hydrate"
 	keep    verb = "keep"
 	allow   verb = "allow" // more paths
-	halt    verb = "halt"  // at once, since the disk is filling
+	halt    verb = "halt"  // immediate shutdown, because the disk is filling
 )
 
 type request struct {
@@ -70,7 +66,7 @@ type request struct {
 	answer chan<- error
 }
 
-// exit tells that a process ended; clean: as it was asked to.
+// exit reports that a process has exited. clean means with status 0.
 type exit struct {
 	of    *process
 	clean bool
@@ -83,138 +79,147 @@ const (
 	longestPause = time.Minute
 )
 
-// startPause is how long a clone that did not start is left alone.
-var startPause = retry.Backoff{Min: 100 * time.Millisecond, Max: longestPause}
-
 func newKeeper(h Home, c *Clone, program string, log *slog.Logger) *keeper {
-	k := &keeper{home: h, clone: c, program: program, log: log.With("clone", c.Name), asked: make(chan request), ended: make(chan struct{}), exits: make(chan exit), state: Stopped}
-	if time.Since(c.Created) < 10*time.Second { // its lease was just taken
+	k := &keeper{
+		home: h, name: c.Name, program: program, log: log.With("clone", c.Name), clone: c, phase: c.initialPhase(bootID()),
+		requests: make(chan request), interrupt: make(chan struct{}), exits: make(chan exit), ended: make(chan struct{}),
+	}
+	if time.Since(c.Created) < 10*time.Second { // its lease was just acquired
 		k.renew = time.Now().Add(min(c.Lease.For/7, time.Until(c.Lease.Expires)/2))
 	}
 	return k
 }
 
-// run keeps the clone until it is removed or ctx ends. Its processes go on then, and a later keeper finds them.
+// run manages the clone until it is removed or ctx ends. In the latter case its processes keep running, and the next
+// supervisor adopts them. After a removal that failed, the next request gets a new keeper for whatever is left.
 func (k *keeper) run(ctx context.Context) {
-	defer close(k.ended)
 	ctx, cancel := context.WithCancel(ctx)
 	defer k.watched.Wait()
 	defer cancel()
 	defer k.closeGates()
 	k.adopt(ctx)
-	if k.clone.tornByPowerLoss() {
-		k.log.Warn("the machine ended while the clone was made: it is removed")
-		if err := k.do(ctx, request{verb: remove}); err == nil {
-			return
-		}
+	if k.phase == phaseRemoving {
+		k.log.Warn("deleting clone: the machine went down while it was being created")
+	} else {
+		k.source.start(ctx, k)
 	}
-	k.source.start(ctx, k)
-	serve := func(r request) {
-		err := k.do(ctx, r)
-		r.answer <- err
-		if r.verb == remove && err == nil {
-			cancel()
-		}
+	for ctx.Err() == nil && k.phase != phaseRemoving {
+		k.step(ctx)
 	}
-	for ctx.Err() == nil {
-		if !k.clone.Stopped && !time.Now().Before(k.again) && k.state != Running {
-			k.start(ctx)
-		}
-		select { // whoever waits for the start need not wait for what follows, too
-		case r := <-k.asked:
-			serve(r)
-			continue
-		default:
-		}
-		k.keepLease(ctx)
-		wake := k.renew
-		if look := time.Now().Add(hydratedPoll); k.clone.Hydrate && k.clone.Lease.ID != 0 && look.Before(wake) {
-			wake = look
-		}
-		if k.clone.Shared || k.clone.Once {
-			if k.unused(ctx) {
-				if err := k.do(ctx, request{verb: remove}); err == nil {
-					return
-				}
-			}
-			if look := time.Now().Add(lookEvery); look.Before(wake) {
-				wake = look
-			}
-		}
-		if !k.clone.Stopped && k.state != Running && k.again.Before(wake) {
-			wake = k.again
-		}
-		timer := time.NewTimer(time.Until(wake))
-		select {
-		case <-ctx.Done():
-		case <-timer.C:
-		case <-k.source.found:
-			k.renew = time.Time{}
-		case e := <-k.exits:
-			k.gone(e)
-		case r := <-k.asked:
-			serve(r)
-		}
-		timer.Stop()
+	if k.phase != phaseRemoving {
+		return
+	}
+	if err := k.destroy(ctx); err != nil {
+		k.log.Error("could not delete clone", "error", err)
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.problem = err
 	}
 }
 
-// submit has the keeper do something, and returns when that is done.
-func (k *keeper) submit(ctx context.Context, r request) error {
-	if r.verb == stop || r.verb == remove || r.verb == halt {
-		k.mu.Lock()
-		k.hurry = true
-		if k.interrupt != nil {
-			k.interrupt()
+// step does the work that is due, and then handles one event.
+func (k *keeper) step(ctx context.Context) {
+	if k.phase.starting() || k.phase == phaseFailed && !time.Now().Before(k.retryAt) {
+		_ = k.start(ctx) // it has logged the error, and scheduled a retry
+	}
+	select { // a client that waits for the start should not wait for the lease as well
+	case r := <-k.requests:
+		r.answer <- k.handle(ctx, r)
+		return
+	default:
+	}
+	k.keepLease(ctx)
+	if (k.clone.Shared || k.clone.Once) && k.unused(ctx) && k.enter(phaseRemoving, nil) == nil {
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(k.untilDue()):
+	case <-k.source.found:
+		k.renew = time.Time{}
+	case e := <-k.exits:
+		if err := k.exited(e); err != nil {
+			k.log.Error("could not write clone.json", "error", err)
 		}
-		k.mu.Unlock()
+	case r := <-k.requests:
+		r.answer <- k.handle(ctx, r)
+	}
+}
+
+// untilDue is the time until step has work without an event.
+func (k *keeper) untilDue() time.Duration {
+	d := time.Until(k.renew)
+	if k.clone.Hydrate && k.clone.Lease.ID != 0 {
+		d = min(d, hydratedPoll)
+	}
+	if k.clone.Shared || k.clone.Once {
+		d = min(d, lookEvery)
+	}
+	if k.phase == phaseFailed {
+		d = min(d, time.Until(k.retryAt))
+	}
+	return d
+}
+
+// submit passes a request to the keeper's goroutine and waits for the result. A request that shuts the clone down
+// cancels the starts that are ahead of it.
+func (k *keeper) submit(ctx context.Context, r request) error {
+	var interrupt chan<- struct{}
+	if r.verb == stop || r.verb == remove || r.verb == halt {
+		interrupt = k.interrupt
 	}
 	answer := make(chan error, 1)
 	r.answer = answer
-	select {
-	case k.asked <- r:
-	case <-k.ended:
-		return &NotFoundError{k.clone.Name}
-	case <-ctx.Done():
-		return context.Cause(ctx)
+	for sent := false; !sent; {
+		select {
+		case interrupt <- struct{}{}:
+		case k.requests <- r:
+			sent = true
+		case <-k.ended:
+			if k.phase != phaseRemoving {
+				return errors.New("the clone supervisor is shutting down: try again")
+			}
+			return cmp.Or[error](k.problem, &NotFoundError{k.name})
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
 	select {
 	case err := <-answer:
-		return err
+		if err != nil || r.verb != remove {
+			return err
+		}
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	select { // the name can be reused only when this keeper is gone
+	case <-k.ended:
+		return k.problem
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-func (k *keeper) do(ctx context.Context, r request) error {
-	k.mu.Lock()
-	k.hurry = false
-	k.mu.Unlock()
+func (k *keeper) handle(ctx context.Context, r request) error {
 	switch r.verb {
 	case start:
-		k.used = time.Now()
-		if k.clone.Stopped {
-			if err := k.change(func(c *Clone) { c.Stopped = false }); err != nil {
-				return err
-			}
+		if k.used = time.Now(); k.phase == phaseRunning {
+			return nil
 		}
-		if k.state != Running {
-			k.start(ctx)
-		}
-		return k.problem
+		return k.start(ctx)
 	case stop:
-		if err := k.change(func(c *Clone) { c.Stopped = true }); err != nil {
+		if err := k.enter(phaseStopping, nil); err != nil {
 			return err
 		}
-		return k.stop(ctx, syscall.SIGINT)
+		return k.stop(ctx, syscall.SIGINT, nil)
 	case halt:
-		k.log.Error("the clone is stopped", "reason", r.why)
-		err := errors.Join(k.change(func(c *Clone) { c.Stopped = true }), k.stop(ctx, syscall.SIGQUIT))
-		k.now(Stopped, errors.Join(r.why, err))
-		return err
+		k.log.Error("stopping clone", "reason", r.why)
+		return errors.Join(k.enter(phaseStopping, nil), k.stop(ctx, syscall.SIGQUIT, r.why))
+	case remove:
+		return k.enter(phaseRemoving, nil)
 	case allow:
-		if k.state == Running {
-			return fmt.Errorf("clone %s is running, and its paths change only at a start: stop it first", k.clone.Name)
+		if k.phase == phaseRunning {
+			return fmt.Errorf("cannot allow more paths while clone %q is running: stop it first", k.name)
 		}
 		return k.allow(r.paths)
 	case hydrate:
@@ -225,35 +230,43 @@ func (k *keeper) do(ctx context.Context, r request) error {
 			return err
 		}
 		if !k.Mount.alive() {
-			return fmt.Errorf("clone %s is stopped: start it first", k.clone.Name)
+			return fmt.Errorf(`clone %q is not running: run "everpage clone start %s" first`, k.name, k.name)
 		}
 		k.Mount.signal(syscall.SIGUSR1)
 		return nil
 	case keep:
 		return k.change(func(c *Clone) { c.Shared, c.Once = false, false })
-	case remove:
-		if err := k.stop(ctx, syscall.SIGQUIT); err != nil {
-			return err
-		}
-		k.endLease(ctx)
-		return k.home.removeFiles(k.clone.Name)
 	}
-	return fmt.Errorf("a clone can't %s", r.verb)
+	return fmt.Errorf("unrecognized request %q", r.verb)
 }
 
-// unused tells whether nobody needs a shared clone any more. One that does not run can't be asked whether somebody wrote to it: it stays as if that were so.
+// exited handles the exit of a process. A server that was shut down from outside, with pg_ctl for example, stays down.
+func (k *keeper) exited(e exit) error {
+	switch {
+	case e.of == k.Server && e.clean && k.phase != phaseStopped:
+		k.log.Info(`the server was shut down manually; "everpage clone start" starts it again`)
+		return k.enter(phaseStopped, nil)
+	case (e.of == k.Server || e.of == k.Mount) && k.phase == phaseRunning:
+		k.log.Warn("a process of the clone exited unexpectedly; restarting it", "server", e.of == k.Server)
+		return k.enter(phaseFailed, errors.New("a process exited unexpectedly"))
+	}
+	return nil
+}
+
+// unused reports whether a temporary clone has expired. One that is not running cannot be asked whether it was written
+// to, so it is treated as if it was.
 func (k *keeper) unused(ctx context.Context) bool {
 	if now := time.Now(); k.used.IsZero() || k.Server.alive() && connections(k.Server) > 0 {
 		k.used = now
 	}
 	idle := time.Since(k.used)
-	if idle < unusedFor || k.state == Starting {
+	if idle < unusedFor {
 		return false
 	}
 	if k.clone.Once {
 		return true
 	}
-	if k.state == Running {
+	if k.phase == phaseRunning {
 		if written, err := k.home.written(ctx, k.clone); err == nil && !written {
 			return true
 		}
@@ -261,10 +274,10 @@ func (k *keeper) unused(ctx context.Context) bool {
 	return idle > writtenFor
 }
 
-// change replaces the clone, on disk first.
-func (k *keeper) change(fn func(*Clone)) error {
+// change edits the clone's record, on disk first. Only enter may change Phase and Stopped.
+func (k *keeper) change(edit func(*Clone)) error {
 	c := *k.clone
-	fn(&c)
+	edit(&c)
 	if err := k.home.put(&c); err != nil {
 		return err
 	}
@@ -274,41 +287,33 @@ func (k *keeper) change(fn func(*Clone)) error {
 	return nil
 }
 
-func (k *keeper) now(state string, problem error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.state, k.problem = state, problem
-}
-
 // adopt takes over the processes that an earlier supervisor started.
 func (k *keeper) adopt(ctx context.Context) {
-	p, err := k.home.getProcesses(k.clone.Name)
+	p, err := k.home.getProcesses(k.name)
 	if err != nil {
-		k.log.Warn("the clone's processes are not known: it is started anew", "error", err)
+		k.log.Warn("could not read processes.json; starting new processes", "error", err)
 	}
-	living := func(p *process) *process {
-		if k.watch(ctx, p); !p.alive() {
-			return nil
-		}
-		return p
+	k.own(p.Mount, p.Server)
+	if k.Mount.alive() {
+		k.watch(ctx, k.Mount)
 	}
-	k.saved = p
-	k.own(living(p.Mount), living(p.Server))
-	k.guardDisk(ctx, k.Server)
-	if k.Server != nil && k.clone.Allowed == nil {
+	if !k.Server.alive() {
+		return
+	}
+	k.guardDisk(ctx, k.watch(ctx, k.Server), k.Server)
+	if k.clone.Allowed == nil {
 		if err := k.change(func(c *Clone) { c.NotIsolated = []string{startedUnconfined} }); err != nil {
-			k.log.Error("the clone's description can't be written", "error", err)
+			k.log.Error("could not write clone.json", "error", err)
 		}
 	}
 }
 
-// watch tells the keeper when a process ends.
-func (k *keeper) watch(ctx context.Context, p *process) {
-	if p == nil {
-		return
-	}
+// watch reports the exit of a process to the keeper's goroutine. The returned context ends with the process or ctx.
+func (k *keeper) watch(ctx context.Context, p *process) context.Context {
+	running, ended := context.WithCancel(ctx)
 	k.watched.Go(func() {
-		if p.wait(ctx) != nil {
+		err := p.wait(ctx)
+		if ended(); err != nil {
 			return
 		}
 		select {
@@ -316,214 +321,50 @@ func (k *keeper) watch(ctx context.Context, p *process) {
 		case <-ctx.Done():
 		}
 	})
+	return running
 }
 
-// own replaces the clone's processes, which others look at.
+// own replaces the clone's processes. The exits of the previous ones are ignored from then on.
 func (k *keeper) own(mount, server *process) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.processes = processes{Mount: mount, Server: server}
 }
 
-// save writes processes.json, unless it is up to date.
-func (k *keeper) save() error {
-	if k.saved == k.processes {
-		return nil
-	}
-	err := k.home.putProcesses(k.clone.Name, k.processes)
+// stop shuts the clone down and leaves it stopped, even after an error. why is reported as its problem.
+func (k *keeper) stop(ctx context.Context, how syscall.Signal, why error) error {
+	err := k.shutDown(ctx, how)
 	if err == nil {
-		k.saved = k.processes
+		err = k.home.putProcesses(k.name, k.processes)
 	}
-	return err
+	k.failures, k.retryAt = 0, time.Time{}
+	return errors.Join(err, k.enter(phaseStopped, errors.Join(why, err)))
 }
 
-// start starts what does not run. Where that fails it is tried again later, each time after a longer pause.
-func (k *keeper) start(ctx context.Context) {
-	k.now(Starting, nil)
-	short, cancel := context.WithCancel(ctx)
-	defer cancel()
-	k.interruptible(cancel)
-	err := k.up(ctx, short)
-	k.interruptible(nil)
-	if err == nil {
-		k.failed, k.again = 0, time.Time{}
-		k.now(Running, nil)
-		return
-	}
-	pause := startPause.After(k.failed + 1)
-	k.failed, k.again = k.failed+1, time.Now().Add(pause)
-	k.now(Failed, err)
-	k.log.Warn("the clone did not start", "error", err, "again_in", pause)
-}
-
-func (k *keeper) interruptible(by context.CancelFunc) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.interrupt = by; by != nil && k.hurry {
-		by()
-	}
-}
-
-// mount has the data directory mounted, by a process that does so already or by a new one.
-func (k *keeper) mount(ctx, short context.Context) error {
-	c := k.clone
-	if k.Mount == nil {
-		p, err := c.startMount(k.home, k.program)
-		if err != nil {
-			return err
-		}
-		k.own(p, k.Server)
-		k.watch(ctx, p)
-		if err := k.home.putProcesses(c.Name, processes{Mount: p, Server: k.saved.Server}); err != nil { // in case this supervisor dies
-			return err
-		}
-	}
-	if err := awaitMount(short, k.home, c.Name, k.Mount); err != nil {
+// destroy shuts the clone down, releases its lease and deletes its files.
+func (k *keeper) destroy(ctx context.Context) error {
+	if err := k.shutDown(ctx, syscall.SIGQUIT); err != nil {
 		return err
-	}
-	if c.Hydrate { // it goes on where it was
-		k.Mount.signal(syscall.SIGUSR1)
-	}
-	return nil
-}
-
-// up mounts the data directory and starts the server. What it started lives as long as it will, and is watched until ctx ends; short ends the waiting for it.
-func (k *keeper) up(ctx, short context.Context) (err error) {
-	if k.clone.Mounted && !k.Mount.alive() {
-		// A server that has lost its files is of no use, and some of its processes may wait for ever.
-		if k.Server.alive() {
-			k.Server.kill()
-		}
-		if err := fusefs.Abort(k.home.mount(k.clone.Name)); err != nil {
-			return err
-		}
-		if k.Server.alive() {
-			if err := k.Server.wait(short); err != nil {
-				return err
-			}
-		}
-		k.own(nil, nil)
-		if err := k.home.pidFile(k.clone.Name).removeTorn(); err != nil {
-			return err
-		}
-		if err := k.settle(ctx); err != nil {
-			return err
-		}
-	}
-	if k.clone.Mounted {
-		if err := k.mount(ctx, short); err != nil {
-			return err
-		}
-	}
-	if err := k.advance(ctx, short); err != nil {
-		return err
-	}
-	if _, err := k.runServer(ctx, short); err != nil {
-		return err
-	}
-	c := k.clone
-	if err := k.home.ready(short, c, k.Server, func() reply { return ping(k.home.socket(c), c) }); err != nil {
-		return err
-	}
-	if c.Port != 0 && !c.Network && k.gate == nil {
-		l, err := listen(c.Port)
-		if err != nil {
-			return err
-		}
-		pid := k.Server.PID
-		k.gate = openGate(l, func(net.Conn) (net.Conn, error) { return dialIn(pid, c.Port) })
-	}
-	return nil
-}
-
-// allow adds to the paths that the server may use from its next start on.
-func (k *keeper) allow(more Allowed) (err error) {
-	var before Allowed
-	if k.clone.Allowed != nil {
-		before = *k.clone.Allowed
-	} else if before, err = k.clone.needs(k.home); err != nil {
-		return err
-	}
-	return k.change(func(c *Clone) { c.Allowed = before.with(more) })
-}
-
-// runServer starts the server, unless it is running. It may not accept connections yet. private is that of launch.
-func (k *keeper) runServer(ctx, short context.Context) (private bool, err error) {
-	if err := k.clone.placeSockets(k.home); err != nil {
-		return false, err
-	}
-	running := k.Server.alive()
-	if !running {
-		k.closeGates()
-		if k.clone.Allowed == nil {
-			if err := k.allow(Allowed{}); err != nil {
-				return false, err
-			}
-		}
-	}
-	if k.clone.Standby && k.clone.Allowed != nil && k.relays == nil {
-		if k.relays, err = k.clone.openRelays(k.home); err != nil {
-			k.closeGates()
-			return false, err
-		}
-	}
-	if running {
-		return false, k.save()
-	}
-	l, err := k.clone.prepareServer(short, k.home)
-	if err != nil {
-		return false, err
-	}
-	// The server starts only after it is recorded, so none is left behind if this supervisor dies.
-	err = k.home.putProcesses(k.clone.Name, processes{Mount: k.Mount, Server: k.saved.Server, Starting: l.server})
-	if err == nil && !slices.Equal(l.NotIsolated, k.clone.NotIsolated) {
-		err = k.change(func(c *Clone) { c.NotIsolated = l.NotIsolated })
-	}
-	if err != nil {
-		l.Cancel()
-		return false, err
-	}
-	if warning := k.clone.IsolationWarning(); warning != "" {
-		k.log.Warn(warning)
-	}
-	k.own(k.Mount, l.server)
-	k.watch(ctx, l.server)
-	k.guardDisk(ctx, l.server)
-	return l.private, errors.Join(l.Release(), k.save())
-}
-
-// settle turns a mounted clone that has all pages into one that needs neither mount nor page server.
-func (k *keeper) settle(ctx context.Context) error {
-	if !overlay.Complete(k.home.data(k.clone.Name)) {
-		return nil
 	}
 	k.endLease(ctx)
-	return k.change(func(c *Clone) { c.Mounted, c.Hydrate, c.Lease = false, false, Lease{} })
+	return k.home.removeFiles(k.name)
 }
 
-func (k *keeper) closeGates() {
-	for _, g := range append(k.relays, k.gate) {
-		g.close()
+// shutDown ends the server and then the mount. Everything that the clone wrote is durable afterwards.
+func (k *keeper) shutDown(ctx context.Context, how syscall.Signal) error {
+	if err := k.stopServer(ctx, how); err != nil {
+		return err
 	}
-	k.gate, k.relays = nil, nil
-}
-
-// gone notes that a process ended. Whoever stopped the server by hand wants it to stay so.
-func (k *keeper) gone(e exit) {
-	switch {
-	case e.of == k.Server && e.clean:
-		k.log.Info("the server was stopped by hand: everpage clone start starts it again")
-		if err := k.change(func(c *Clone) { c.Stopped = true }); err != nil {
-			k.log.Error("the clone's description can't be written", "error", err)
+	if k.Mount.alive() {
+		if err := k.Mount.end(ctx, stopPatience, syscall.SIGTERM); err != nil {
+			return err
 		}
-		k.now(Stopped, nil)
-	case e.of == k.Server, e.of == k.Mount:
-		k.log.Warn("a process of the clone ended: it is started again", "server", e.of == k.Server)
-		k.now(Failed, cmp.Or(k.problem, errors.New("a process ended")))
 	}
+	k.own(nil, nil)
+	return fusefs.Abort(k.home.mount(k.name))
 }
 
-// stopServer ends the server by a signal, or by force if that takes too long.
+// stopServer ends the server with a signal, or kills it if that takes too long.
 func (k *keeper) stopServer(ctx context.Context, how syscall.Signal) error {
 	k.closeGates()
 	if k.Server.alive() {
@@ -535,21 +376,9 @@ func (k *keeper) stopServer(ctx context.Context, how syscall.Signal) error {
 	return nil
 }
 
-// stop ends the server, then the mount. What the clone wrote is durable then.
-func (k *keeper) stop(ctx context.Context, how syscall.Signal) error {
-	if err := k.stopServer(ctx, how); err != nil {
-		return err
+func (k *keeper) closeGates() {
+	for _, g := range append(k.relays, k.gate) {
+		g.close()
 	}
-	if k.Mount.alive() {
-		if err := k.Mount.end(ctx, stopPatience, syscall.SIGTERM); err != nil {
-			return err
-		}
-	}
-	k.own(nil, nil)
-	if err := fusefs.Abort(k.home.mount(k.clone.Name)); err != nil {
-		return err
-	}
-	k.failed, k.again = 0, time.Time{}
-	k.now(Stopped, nil)
-	return k.save()
+	k.gate, k.relays = nil, nil
 }

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -74,24 +75,34 @@ func peerOf(conn *net.UnixConn) (*process, error) {
 	return &process{PID: int(peer.Pid), Start: start}, err
 }
 
-// wait returns when the process has ended, or with an error when ctx ends.
+// wait returns when the process has exited, or with an error when ctx ends first. It occupies no thread.
 func (p *process) wait(ctx context.Context) error {
+	err := p.waitPidfd(ctx)
+	switch {
+	case err == nil || !p.alive():
+		return nil
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	}
+	return fmt.Errorf("could not wait for process %d: %w", p.PID, err)
+}
+
+func (p *process) waitPidfd(ctx context.Context) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if err != nil {
-		if p.alive() {
-			return fmt.Errorf("process %d: %w", p.PID, err)
-		}
-		return nil
+		return err
 	}
-	defer unix.Close(fd)
-	for p.alive() {
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		const look = 100 // milliseconds, after which ctx is looked at
-		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, look); err != nil && !errors.Is(err, unix.EINTR) {
-			return err
-		}
+	err = unix.SetNonblock(fd, true) // NewFile then adds it to the runtime's poller
+	f := os.NewFile(uintptr(fd), "pidfd")
+	defer f.Close()
+	if err != nil {
+		return err
 	}
-	return nil
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Now()) })()
+	// The descriptor becomes readable at the exit. alive also detects that the ID was reused before it was opened.
+	return raw.Read(func(uintptr) bool { return !p.alive() })
 }

@@ -2,33 +2,99 @@ package clone
 
 import (
 	"cmp"
-	"context"
-	"errors"
-	"io/fs"
+	"fmt"
 	"os"
-	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
-
-	"everpage/wal/disk"
 )
 
-// Phase tells how far a clone is from accepting its first client. It only moves forward.
+// Phase is a clone's position in its life cycle, which begins when Create writes clone.json. Until then the directory
+// belongs to the command that creates it, and is listed as Unfinished.
+//
+// Two functions decide the phase: initialPhase when a supervisor adopts the clone, and keeper.enter afterwards.
 type Phase string
 
-// The phases of a clone, in order.
+// The startup phases, in order. The last one that a clone has reached is stored in clone.json, and every start
+// resumes there.
 const (
 	// Unsynced clones may not be on disk yet. Only earlier releases create them: Create returns a durable clone.
 	Unsynced Phase = "unsynced"
-	// Unchecked clones are durable, but their collations were not compared with this machine's libraries yet. The
+	// Unchecked clones are durable, but their collations have not been compared with this machine's libraries. The
 	// server listens only in a directory that clients do not know.
 	Unchecked Phase = "unchecked"
-	// Ready clones accept clients.
+	// Ready clones are safe for clients, who can connect as soon as the server is up.
 	Ready Phase = "ready"
 )
 
-// firstPhase is the phase of a clone that is new, or whose clone.json was written by a release without phases.
-func (c *Clone) firstPhase() Phase {
+// The other phases. Of these, clone.json records only whether the clone is to remain stopped.
+const (
+	phaseRunning  Phase = "running"  // the server accepts connections
+	phaseFailed   Phase = "failed"   // a start failed or a process crashed; the keeper retries with backoff
+	phaseStopping Phase = "stopping" // the processes are shutting down
+	phaseStopped  Phase = "stopped"  // only a request starts the clone again
+	phaseRemoving Phase = "removing" // the keeper deletes the clone and exits
+)
+
+// phases has the legal transitions of each phase, and the state that users see.
+var phases = map[Phase]struct {
+	state string
+	next  []Phase
+}{
+	Unsynced:      {Starting, []Phase{Unchecked, Ready, phaseFailed}},
+	Unchecked:     {Starting, []Phase{Ready, phaseFailed}},
+	Ready:         {Starting, []Phase{phaseRunning, phaseFailed}},
+	phaseRunning:  {Running, []Phase{phaseFailed, phaseStopping, phaseStopped, phaseRemoving}},
+	phaseFailed:   {Failed, []Phase{Unsynced, Unchecked, Ready, phaseStopping, phaseStopped, phaseRemoving}},
+	phaseStopping: {Running, []Phase{phaseStopped}},
+	phaseStopped:  {Stopped, []Phase{Unsynced, Unchecked, Ready, phaseStopping, phaseStopped, phaseRemoving}},
+	phaseRemoving: {Stopped, nil},
+}
+
+// starting reports whether p is a startup phase.
+func (p Phase) starting() bool { return phases[p].state == Starting }
+
+// enter moves the clone to the next phase. problem is what users are told about it. The transition and the edits are
+// written to clone.json first, and do not take effect if that fails. The exception is phaseStopped, which a clone must
+// be able to enter on a full disk.
+func (k *keeper) enter(next Phase, problem error, edits ...func(*Clone)) error {
+	if !slices.Contains(phases[k.phase].next, next) {
+		return fmt.Errorf("clone %q cannot go from phase %q to %q", k.name, k.phase, next)
+	}
+	c := *k.clone
+	switch {
+	case next.starting():
+		c.Phase, c.Stopped = next, false
+	case next == phaseStopping, next == phaseStopped:
+		c.Stopped = true
+	}
+	for _, edit := range edits {
+		edit(&c)
+	}
+	var err error
+	if len(edits) > 0 || next == phaseStopping || c.Phase != k.clone.Phase || c.Stopped != k.clone.Stopped {
+		if err = k.home.put(&c); err != nil && next != phaseStopped {
+			return err
+		}
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.clone, k.phase, k.problem = &c, next, problem
+	return err
+}
+
+// initialPhase is the phase in which a supervisor adopts a clone. boot is the kernel's current boot ID.
+func (c *Clone) initialPhase(boot string) Phase {
+	switch {
+	case c.Phase == Unsynced && c.Boot != boot: // files may be missing, and nobody was told that the clone exists
+		return phaseRemoving
+	case c.Stopped:
+		return phaseStopped
+	}
+	return c.Phase
+}
+
+// legacyPhase derives the startup phase from the fields that stood for it before clone.json had a phase.
+func (c *Clone) legacyPhase() Phase {
 	switch {
 	case c.Boot != "":
 		return Unsynced
@@ -38,74 +104,8 @@ func (c *Clone) firstPhase() Phase {
 	return Ready
 }
 
-// tornByPowerLoss tells whether the machine went down before the clone was durable. Nobody was told that it exists.
-func (c *Clone) tornByPowerLoss() bool {
-	if c.Phase != Unsynced {
-		return false
-	}
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return c.Boot != cmp.Or(strings.TrimSpace(string(boot)), "unknown")
-}
-
-// listening is the directory that has the socket of the clone's server.
-func (c *Clone) listening(h Home) string {
-	if c.Phase == Unchecked {
-		return filepath.Join(h.dir(c.Name), "check")
-	}
-	return h.sockets(c.Name)
-}
-
-// placeSockets renames the socket directory to what the clone's phase calls for.
-func (c *Clone) placeSockets(h Home) error {
-	other := Clone{Name: c.Name, Phase: Unchecked}
-	if c.Phase == Unchecked {
-		other.Phase = Ready
-	}
-	if err := os.Rename(other.listening(h), c.listening(h)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-// sync makes the files of a new clone durable. It does not touch the mount.
-func (h Home) sync(name string) error {
-	return errors.Join(disk.SyncAll(h.data(name)), disk.Sync(h.dir(name)), disk.Sync(string(h)))
-}
-
-// advance takes the clone to the phase Ready. The server may be running afterwards. ctx and short are those of up.
-func (k *keeper) advance(ctx, short context.Context) error {
-	if k.clone.Phase == Unsynced {
-		if err := k.home.sync(k.clone.Name); err != nil {
-			return err
-		}
-		if err := k.change(func(c *Clone) { c.Boot = ""; c.Phase = c.firstPhase() }); err != nil {
-			return err
-		}
-	}
-	if k.clone.Phase == Ready {
-		return nil
-	}
-	if err := k.stopServer(short, syscall.SIGINT); err != nil { // one of an earlier attempt or release
-		return err
-	}
-	private, err := k.runServer(ctx, short)
-	if err != nil {
-		return err
-	}
-	marked, err := k.home.sorted(short, k.clone, k.Server)
-	if err != nil {
-		return err
-	}
-	next := k.clone.NextXID
-	if len(marked) > 0 { // marking them does not count as a client's write
-		if next, err = k.home.nextXID(short, k.clone); err != nil {
-			return err
-		}
-	}
-	if private {
-		if err := k.stopServer(short, syscall.SIGINT); err != nil {
-			return err
-		}
-	}
-	return k.change(func(c *Clone) { c.Phase, c.Unsorted, c.NextXID = Ready, append([]string{}, marked...), next })
+// bootID changes with every reboot.
+func bootID() string {
+	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return cmp.Or(strings.TrimSpace(string(b)), "unknown")
 }

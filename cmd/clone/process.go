@@ -2,6 +2,7 @@ package clone
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,8 +11,11 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 // process is one that outlives the supervisor, and that a later supervisor finds again: a process number may be given to another process, but not with the same
@@ -24,12 +28,11 @@ type process struct {
 	logFrom int64     // where its output begins in the log, if cmd is set
 }
 
-// processes are those of a clone. They are in processes.json for a later supervisor.
+// processes are those that were last started for a clone, and may have exited. processes.json records them for the
+// next supervisor.
 type processes struct {
 	Mount  *process `json:"mount,omitempty"`
 	Server *process `json:"server,omitempty"`
-	// Starting is only in the file. It is a sandbox that either becomes the server or ends with the supervisor.
-	Starting *process `json:"starting,omitempty"`
 }
 
 // started is the process that a command started.
@@ -70,6 +73,27 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
+// readyPoll is how often the output of a starting process is checked. Processes report through files, not pipes,
+// because they outlive their supervisor, and the next one, of whichever release, has to read the same.
+const readyPoll = 2 * time.Millisecond
+
+var errExited = errors.New("the process has exited")
+
+// await returns when ready reports true, or with errExited as soon as the process exits.
+func (p *process) await(ctx context.Context, ready func() bool) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel(nil)
+	watching.Go(func() { cancel(cmp.Or(p.wait(ctx), errExited)) })
+	for !ready() {
+		if err := retry.Sleep(ctx, readyPoll); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // reap takes the exit status of an ended process, once, and tells whether all went well. That of another supervisor's child is not known.
 func (p *process) reap() (clean bool) { return p != nil && p.cmd != nil && p.cmd.Wait() == nil }
 
@@ -87,22 +111,13 @@ func descendants(pid int) (pids []int) {
 	return pids
 }
 
-// end asks a process to end, and ends it and its children by force where it does not within the patience.
-func (p *process) end(ctx context.Context, patience time.Duration, signals ...syscall.Signal) error {
-	for _, s := range signals {
-		if !p.alive() {
-			break
-		}
-		p.signal(s)
-		short, cancel := context.WithTimeout(ctx, patience)
-		err := p.wait(short)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
+// end signals a process and waits for it. If it outlasts the timeout, it is killed with its children.
+func (p *process) end(ctx context.Context, timeout time.Duration, how syscall.Signal) error {
+	p.signal(how)
+	short, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := p.wait(short); err == nil || ctx.Err() != nil {
+		return err
 	}
 	p.kill()
 	return p.wait(ctx)

@@ -3,6 +3,7 @@ package clone
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -89,11 +90,8 @@ func (p pidFile) allocating(ctx context.Context) error {
 	}
 }
 
-const (
-	readyPoll = 2 * time.Millisecond   // how often what starts is looked at
-	alivePoll = 50 * time.Millisecond  // how often a starting process is checked for its end, which is the slowest of these checks
-	quietPoll = 250 * time.Millisecond // how often a server is asked that has logged nothing new
-)
+// quietPoll is how often a starting server is probed while it logs nothing new.
+const quietPoll = 250 * time.Millisecond
 
 // reply is what a server says to a question whether it accepts connections.
 type reply int
@@ -104,39 +102,30 @@ const (
 	accepts
 )
 
-// ready waits until a server accepts connections. Each question costs the server a process, so it is asked when it has said something. It fails with the end of the
-// server's log if that ends.
-func (h Home) ready(ctx context.Context, c *Clone, server *process, ask func() reply) error {
-	tick := time.NewTicker(readyPoll)
-	defer tick.Stop()
-	said, asked, seen := int64(0), time.Time{}, time.Now()
-	for {
-		info, err := os.Stat(h.log(c.Name))
-		if err != nil {
-			return err
+// awaitServer waits until a server accepts connections. Each probe costs the server a process, so it is probed when its
+// log has grown. If the server exits, the error quotes the end of the log.
+func (h Home) awaitServer(ctx context.Context, c *Clone, server *process, probe func() reply) error {
+	log := h.log(c.Name)
+	var seen int64 // bytes of the log that have prompted a probe
+	var probed time.Time
+	err := server.await(ctx, func() bool {
+		size := seen
+		if info, err := os.Stat(log); err == nil {
+			size = info.Size()
 		}
-		if n := info.Size(); n != said && !beginning(h.log(c.Name), server.logFrom, n) || time.Since(asked) > quietPoll {
-			said = n
-			switch ask() {
-			case accepts:
-				return nil
-			case notYet:
-				said += lineAt(h.log(c.Name), n)
-			}
-			asked = time.Now()
+		if (size == seen || beginning(log, server.logFrom, size)) && time.Since(probed) <= quietPoll {
+			return false
 		}
-		if time.Since(seen) > alivePoll {
-			if !server.alive() {
-				return fmt.Errorf("the server of clone %q exited during startup: %s", c.Name, lastLines(h.log(c.Name)))
-			}
-			seen = time.Now()
+		answer := probe()
+		if seen, probed = size, time.Now(); answer == notYet {
+			seen += lineAt(log, size)
 		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
-		}
+		return answer == accepts
+	})
+	if errors.Is(err, errExited) {
+		return fmt.Errorf("the server of clone %q exited during startup: %s", c.Name, lastLines(log))
 	}
+	return err
 }
 
 // beginning tells whether a part of a log has fewer lines than a server writes until it accepts connections: which release it is, where it listens, when it was shut down, and that it
@@ -248,7 +237,7 @@ func (c *Clone) startMount(h Home, program string) (*process, error) {
 	}
 	defer log.Close()
 	// What it prints goes to a file: a pipe that nobody reads any more would end it.
-	out, err := os.OpenFile(h.mountSays(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(h.mountOutput(name), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -265,28 +254,21 @@ func (c *Clone) startMount(h Home, program string) (*process, error) {
 	return p, nil
 }
 
-// awaitMount returns when a clone's data directory can be used, which a process mounts.
-func awaitMount(ctx context.Context, h Home, name string, p *process) error {
-	tick := time.NewTicker(readyPoll)
-	defer tick.Stop()
-	for {
-		if says, err := os.ReadFile(h.mountSays(name)); err == nil && bytes.HasPrefix(says, []byte("ready\n")) {
-			return nil
-		}
-		if !p.alive() {
-			return fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
-		}
+// awaitMount waits until a mount process serves the clone's data directory.
+func (h Home) awaitMount(ctx context.Context, name string, mount *process) error {
+	err := mount.await(ctx, func() bool {
+		output, _ := os.ReadFile(h.mountOutput(name))
+		return bytes.HasPrefix(output, []byte("ready\n"))
+	})
+	if errors.Is(err, errExited) {
+		return fmt.Errorf("could not mount clone %q: %s", name, lastLines(h.mountLog(name)))
 	}
+	return err
 }
 
 // fetched tells how much of a clone's pages are local, as its mount said last.
 func (h Home) fetched(name string) (done, total int64) {
-	b, err := os.ReadFile(h.mountSays(name))
+	b, err := os.ReadFile(h.mountOutput(name))
 	if err != nil {
 		return 0, 0
 	}

@@ -9,7 +9,7 @@ import (
 	"everpage/wal/disk"
 )
 
-// State is a clone and how it does.
+// State is a clone and its status.
 type State struct {
 	*Clone
 	State       string `json:"state"`             // one of the constants below
@@ -23,12 +23,12 @@ type State struct {
 	Total   int64 `json:"total,omitempty"`
 }
 
-// The states of a clone.
+// The states that users see. Unfinished clones have no phase yet, and Lost overrides the state of any phase.
 const (
 	Running    = "running"
 	Starting   = "starting"
 	Stopped    = "stopped"
-	Failed     = "failed" // and tried again
+	Failed     = "failed" // and retried
 	Unfinished = "unfinished"
 	Lost       = "lost" // the cluster does not have its history: reads of pages that are not local fail
 )
@@ -39,13 +39,13 @@ const leaseWarning = 24 * time.Hour
 // tell describes the clone for people. It may be called by any goroutine. Without measure the size is the one measured last: with many files that takes longer than a start.
 func (k *keeper) tell(measure bool) State {
 	k.mu.Lock()
-	s := State{Clone: k.clone, State: k.state}
+	s := State{Clone: k.clone, State: phases[k.phase].state}
 	if k.problem != nil {
 		s.Problem = k.problem.Error()
 	}
-	server := k.Server
+	server, running := k.Server, k.phase == phaseRunning
 	k.mu.Unlock()
-	if s.State == Running {
+	if running {
 		s.URI = k.home.URI(s.Clone, s.Clone.database())
 		if server.alive() {
 			s.Connections = connections(server)

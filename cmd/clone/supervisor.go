@@ -131,6 +131,7 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 	k := newKeeper(s.home, c, s.program, s.log)
 	s.keepers[name] = k
 	s.running.Go(func() {
+		defer close(k.ended)
 		k.run(ctx)
 		s.mu.Lock()
 		defer s.mu.Unlock()
