@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"everpage/cmd/internal/hba"
 	"everpage/cmd/internal/rights"
 	"everpage/wal/pg"
@@ -13,7 +15,8 @@ import (
 
 const hbaHint = "Start everpage sql with --hba FILE to use separate rules."
 
-// Reading today's rules costs a connection to the primary. Clients without a password can cause only few of these.
+// Reading today's rules costs a connection to the primary. Clients without a password can cause only few of these:
+// one a second, one for each refusalPause, and one for each login of another client.
 const (
 	rulesReused  = time.Second            // how old the rules may be that ask for a password
 	refusalPause = 200 * time.Millisecond // before they are read again for a client that they refuse
@@ -34,8 +37,8 @@ type visit struct {
 	watched  pg.Oid          // the database whose privileges then and today include; zero for a superuser
 }
 
-// logIn applies today's pg_hba.conf, password and attributes.
-func (p *Proxy) logIn(ctx context.Context, s *session, want wanted) (v *visit, err error) {
+// logIn applies today's password and attributes, and rules of pg_hba.conf that were read after the client connected.
+func (p *Proxy) logIn(ctx context.Context, s *session, want wanted, connected time.Time) (v *visit, err error) {
 	v = &visit{session: s, want: want}
 	now := time.Now()
 	if v.today, err = p.today(ctx, 0, now); err != nil {
@@ -43,7 +46,7 @@ func (p *Proxy) logIn(ctx context.Context, s *session, want wanted) (v *visit, e
 	}
 	v.role, _ = v.today.Role(want.user)
 	ruleSince := func(since time.Time) (scramOnly bool, err error) {
-		if v.rules, err = p.caches.todayRules.get(since, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) }); err != nil {
+		if v.rules, err = p.rules(ctx, since); err != nil {
 			return false, err
 		}
 		return v.passwordRule(ctx, want.database)
@@ -62,7 +65,8 @@ func (p *Proxy) logIn(ctx context.Context, s *session, want wanted) (v *visit, e
 	if err := p.authenticate(s, want.user, v.role, scramOnly); err != nil {
 		return nil, err
 	}
-	if scramOnly, err = ruleSince(now); err != nil {
+	p.caches.mayPrefetch.Store(true)
+	if scramOnly, err = ruleSince(connected); err != nil {
 		return nil, err
 	}
 	if scramOnly && hasMD5(v.role) {
@@ -137,11 +141,16 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 		return err
 	}
 	v.watched = v.database.Oid
-	if v.then, err = p.rightsAt(ctx, m, v.watched); err != nil {
+	var both errgroup.Group // each reading scans the database's catalogs
+	both.Go(func() (err error) {
+		v.then, err = p.rightsAt(ctx, m, v.watched)
 		return err
-	}
-	v.today, err = p.today(ctx, v.watched, time.Now())
-	return err
+	})
+	both.Go(func() (err error) {
+		v.today, err = p.today(ctx, v.watched, time.Now())
+		return err
+	})
+	return both.Wait()
 }
 
 // admittedThen applies the pg_hba.conf of the moment. It decides about admission only: the method is today's, like the

@@ -40,7 +40,8 @@ func TestReadingsOfRules(t *testing.T) {
 	}()
 	expect := func(method, password, code string) {
 		t.Helper()
-		if err := os.WriteFile(file, []byte("host all all all "+method), 0o600); err != nil {
+		// A prefetch may still be reading the file.
+		if err := errors.Join(os.WriteFile(file+".new", []byte("host all all all "+method), 0o600), os.Rename(file+".new", file)); err != nil {
 			t.Fatal(err)
 		}
 		_, err := pgconn.Connect(ctx, fmt.Sprintf("host=127.0.0.1 port=%d user=r password=%s sslmode=disable dbname=d", l.Addr().(*net.TCPAddr).Port, password))
@@ -48,15 +49,46 @@ func TestReadingsOfRules(t *testing.T) {
 			t.Errorf("%s with password %s: %v, want %s", method, password, err, code)
 		}
 	}
+	const admitted = codeTarget // it names no moment
 	began := time.Now()
+	expect("md5", "secret", admitted) // which allows one prefetch
 	for range 20 {
 		expect("md5", "wrong", codePassword)
 	}
-	if got, most := readings.Load(), 1+int64(time.Since(began)/rulesReused); got > most {
+	if got, most := readings.Load(), 2+int64(time.Since(began)/rulesReused); got > most {
 		t.Errorf("%d readings, want at most %d", got, most)
 	}
-	const admitted = codeTarget // it names no moment
 	expect("reject", "secret", codeAuthorization)
 	expect("md5", "secret", admitted)
+	expect("reject", "secret", codeAuthorization) // with a prefetch
+	expect("md5", "secret", admitted)
+	expect("md5", "wrong", codePassword) // the next login has no prefetch
 	expect("scram-sha-256", "secret", codePassword)
+}
+
+// The privileges at the latest LSN are read once, even if that is also a session's target.
+func TestLatestLSNAsTarget(t *testing.T) {
+	now, readings := Moment{Branch: 1, LSN: at}, 0
+	p := &Proxy{Config: Config{
+		Now: func(context.Context) (Moment, error) { return now, nil },
+		Rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) {
+			readings++
+			return oneRole("secret"), nil
+		},
+	}}
+	then, err := p.rightsAt(t.Context(), now, 5)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		database pg.Oid
+		lsn      pg.LSN
+		readings int
+	}{{5, at, 1}, {6, at, 2}, {5, at + 1, 3}} {
+		now.LSN = c.lsn
+		today, err := p.today(t.Context(), c.database, time.Now())
+		if err != nil || readings != c.readings || (today.State == then) != (c.readings == 1) {
+			t.Errorf("database %d at %s: %d readings, want %d; error: %v", c.database, c.lsn, readings, c.readings, err)
+		}
+	}
 }

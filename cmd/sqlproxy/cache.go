@@ -1,8 +1,10 @@
 package sqlproxy
 
 import (
+	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/cmd/internal/hba"
@@ -16,6 +18,8 @@ type caches struct {
 	pastRules   memo[place, *hba.Rules]
 	todayRights memo[pg.Oid, *latest[*present]] // by database
 	todayRules  latest[*hba.Rules]
+	// mayPrefetch is set by a login with the right password, and allows one reading of the rules before authentication.
+	mayPrefetch atomic.Bool
 }
 
 type pastKey struct {
@@ -63,23 +67,41 @@ func (m *memo[K, V]) get(key K, compute func() (V, error)) (V, error) {
 	return v, err
 }
 
-// latest holds a value that changes. Callers that wait at the same time share one reading.
-type latest[V any] struct {
-	mu    sync.Mutex
-	value V
-	err   error
-	began time.Time // of the reading
+// has reports whether the value of a key is known or is being computed.
+func (m *memo[K, V]) has(key K) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.values[key] != nil
 }
 
-// get returns the result of a reading that began after since. read is given the previous value.
+// latest holds a value that changes. Callers that wait at the same time share one reading.
+type latest[V any] struct {
+	mu   sync.Mutex // held during a reading
+	last atomic.Pointer[reading[V]]
+}
+
+type reading[V any] struct {
+	value V
+	err   error
+	began time.Time
+}
+
+// get returns the result of a reading that began after since. It waits only if the last finished one is too old. read
+// is given the previous value.
 func (l *latest[V]) get(since time.Time, read func(previous V) (V, error)) (V, error) {
+	if r := l.last.Load(); r != nil && r.began.After(since) {
+		return r.value, r.err
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.began.After(since) {
-		l.began = time.Now()
-		l.value, l.err = read(l.value)
+	r := cmp.Or(l.last.Load(), &reading[V]{})
+	if !r.began.After(since) {
+		previous := r.value
+		r = &reading[V]{began: time.Now()}
+		r.value, r.err = read(previous)
+		l.last.Store(r)
 	}
-	return l.value, l.err
+	return r.value, r.err
 }
 
 // present holds the privileges of today, and the results of comparing them with others.
@@ -126,12 +148,21 @@ func (p *Proxy) today(ctx context.Context, database pg.Oid, since time.Time) (*p
 		if previous != nil && previous.at == at {
 			return previous, nil
 		}
-		state, err := p.Rights(ctx, now, database)
+		read := p.Rights
+		if p.caches.pastRights.has(pastKey{at, database}) { // a session's target is the latest LSN
+			read = p.rightsAt
+		}
+		state, err := read(ctx, now, database)
 		if err != nil {
 			return nil, err
 		}
 		return &present{State: state, at: at, took: time.Since(began)}, nil
 	})
+}
+
+// rules returns the rules of pg_hba.conf as they were at some time after since.
+func (p *Proxy) rules(ctx context.Context, since time.Time) (*hba.Rules, error) {
+	return p.caches.todayRules.get(since, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) })
 }
 
 func (p *Proxy) rightsAt(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error) {

@@ -1,5 +1,5 @@
-// Package sqlproxy lets ordinary PostgreSQL clients ask the past. It speaks the protocol as far as a session's first messages, which name a database and a moment;
-// then it hands the connection to a server as of that moment.
+// Package sqlproxy lets ordinary PostgreSQL clients query any point in history. It handles a session's startup messages,
+// which name a database and a target, and then relays the connection to a server as of that target.
 package sqlproxy
 
 import (
@@ -87,6 +87,7 @@ type Proxy struct {
 	strangers strangers
 	sessions  sessionCounts
 	exporters exporters
+	running   sync.WaitGroup
 	salt      [32]byte // for roles that don't exist
 }
 
@@ -96,8 +97,7 @@ const startupWait = 60 * time.Second
 // Serve accepts clients until ctx ends, and waits for them to be gone.
 func Serve(ctx context.Context, l net.Listener, c Config) error {
 	p := &Proxy{Config: c, salt: newSalt()}
-	var clients sync.WaitGroup
-	defer clients.Wait()
+	defer p.running.Wait()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {
 		conn, err := l.Accept()
@@ -111,7 +111,7 @@ func Serve(ctx context.Context, l net.Listener, c Config) error {
 			return err
 		}
 		p.strangers.add(conn)
-		clients.Go(func() {
+		p.running.Go(func() {
 			defer p.strangers.remove(conn)
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -123,8 +123,12 @@ func Serve(ctx context.Context, l net.Listener, c Config) error {
 }
 
 func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
-	if err := conn.SetDeadline(time.Now().Add(startupWait)); err != nil {
+	connected := time.Now()
+	if err := conn.SetDeadline(connected.Add(startupWait)); err != nil {
 		return err
+	}
+	if p.caches.mayPrefetch.Swap(false) { // read the rules during the TLS handshake and authentication
+		p.running.Go(func() { _, _ = p.rules(ctx, connected) })
 	}
 	s, err := p.begin(ctx, conn)
 	if s == nil || err != nil {
@@ -135,7 +139,7 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 		return s.refuse(err)
 	}
 	// Who it is comes first: a stranger learns nothing, and starts nothing.
-	v, err := p.logIn(ctx, s, want)
+	v, err := p.logIn(ctx, s, want, connected)
 	if err != nil {
 		return s.refuse(err)
 	}
