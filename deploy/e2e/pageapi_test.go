@@ -159,7 +159,7 @@ func TestPageAPIClients(t *testing.T) {
 		reads(t, earlyPage, getpage(cert, early, rel, "0")...)
 		reads(t, latePages, append(getpage(cert, late, rel), blocks...)...)
 		fails(t, "CODE_NOT_FOUND", getpage(cert, early, rel, "0", "16")...)
-		fails(t, "CERTIFICATE_VERIFY_FAILED", getpage(cert, late, "--tls-ca", foreignCA, rel, "0")...)
+		fails(t, "certificate verify failed", getpage(cert, late, "--tls-ca", foreignCA, rel, "0")...)
 		fails(t, "is not in peer certificate", getpage(cert, late, "--tls-name", "other.example", rel, "0")...)
 		fails(t, "CODE_DENIED", getpage(foreignCert, late, "--tls-ca", cert, rel, "0")...)
 	})
