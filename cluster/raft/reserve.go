@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
+
+	"everpage/wal/disk"
 )
 
 // reserveBytes is the disk space that the log keeps allocated beyond its end: enough for some thousand entries.
@@ -36,7 +38,7 @@ func (r *reserving) reserve() {
 		return
 	}
 	defer f.Close()
-	if unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()+reserveBytes) == nil {
+	if disk.Allocate(f, 0, info.Size()+reserveBytes, true) == nil {
 		r.reserved = info.Size()
 	}
 }
