@@ -144,7 +144,7 @@ func TestRecoverFromTheStoreAlone(t *testing.T) {
 	n := b.recovered(t)
 	t.Logf("up after %s: %+v", time.Since(began), backupList(t, n))
 	waitReadable(t, n, last)
-	if f, err := n.Status(t.Context()); err != nil || !strings.Contains(fmt.Sprint(f.Warnings), slotName+" of the cluster that this one was recovered from") {
+	if f, err := n.Status(t.Context()); err != nil || !strings.Contains(fmt.Sprint(f.Warnings), slotName+", from before this cluster was recovered") {
 		t.Errorf("the old node's slot is not named: %q %v", f.Warnings, err)
 	}
 	compareDigests(t, n, want)

@@ -27,7 +27,7 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 		texts []string
 		args  []string
 	}{
-		{5, []string{"FF/1", "is not readable yet", "the primary itself has written WAL up to 0/"}, []string{"page", "get", rel, "0", "--lsn", "FF/1", "--timeout", "3s"}},
+		{5, []string{"FF/1", "is not readable yet", "the primary itself has written WAL only up to 0/"}, []string{"page", "get", rel, "0", "--lsn", "FF/1", "--timeout", "3s"}},
 		{5, []string{"is not readable yet", "the primary itself"}, []string{"rel", "size", rel, "--lsn", "FF/1", "--timeout", "3s"}},
 		{4, []string{"0/100", "before the oldest readable LSN"}, []string{"page", "get", rel, "0", "--lsn", "0/100"}},
 		{4, []string{"before the base backup"}, []string{"page", "get", rel, "0", "--time", "2001-01-01 00:00:00+00"}},
@@ -73,11 +73,11 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 		content []byte
 		text    string
 	}{
-		{"cut", right[:len(right)/2], "identity.json is damaged"},
-		{"empty", nil, "identity.json is damaged"},
+		{"cut", right[:len(right)/2], "identity.json is corrupt"},
+		{"empty", nil, "identity.json is corrupt"},
 		{"of a later release", bytes.Replace(right, []byte(`"format": 1`), []byte(`"format": 99`), 1), "use the newer release"},
 		{"of another node", bytes.Replace(right, []byte(`"name": "node1"`), []byte(`"name": "other"`), 1), "belongs to node other"},
-		{"lost", []byte("lost"), "nothing says whose it is"},
+		{"lost", []byte("lost"), "the Raft log in that directory cannot be identified"},
 	} {
 		if err := os.WriteFile(path, c.content, 0o600); err != nil {
 			t.Fatal(err)
@@ -114,7 +114,7 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 	refused(t, n, 1, []string{"password refused", "secret"}, "attach", as("secret", "wrong"))
 	refused(t, n, 1, []string{"REPLICATION", "ALTER ROLE"}, "attach", as("plain", "x"))
 	refused(t, n, 1, []string{"does not exist", "CREATE ROLE"}, "attach", as("nobody_here", "x"))
-	refused(t, n, 2, []string{"bad connection string"}, "attach", "host=127.0.0.1 port=what")
+	refused(t, n, 2, []string{"invalid connection string"}, "attach", "host=127.0.0.1 port=what")
 	closed := newPrimary(t)
 	if err := closed.Stop(t.Context(), pgtest.Fast); err != nil {
 		t.Fatal(err)
@@ -126,10 +126,10 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	pgtest.CloseWith(t, standby)
-	refused(t, n, 1, []string{"standby", "name the primary"}, "attach", standby.URI("postgres"))
+	refused(t, n, 1, []string{"standby", "specify the primary"}, "attach", standby.URI("postgres"))
 
 	minimal := newPrimary(t, map[string]string{"wal_level": "minimal", "max_wal_senders": "0"})
-	refused(t, n, 1, []string{"wal_level: minimal", "want replica"}, "attach", minimal.URI("postgres"))
+	refused(t, n, 1, []string{"wal_level: minimal", "requires replica"}, "attach", minimal.URI("postgres"))
 	if r := n.Run(t.Context(), "attach", minimal.URI("postgres"), "--dry-run"); r.Code != 1 || !strings.Contains(r.Stdout, "ALTER SYSTEM SET wal_level = replica;") {
 		t.Errorf("attach --dry-run of wal_level = minimal: %+v", r)
 	}
@@ -184,10 +184,10 @@ func TestAnotherServerOnTheAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	pgtest.CloseWith(t, old)
-	waitState(t, n, "stopped", "server's WAL ends before ours")
+	waitState(t, n, "stopped", "server's WAL ends before the WAL already received")
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	old.MustSQL(t, "postgres", "create table other as select generate_series(1, 30000) i")
-	waitState(t, n, "stopped", "server's WAL differs from ours")
+	waitState(t, n, "stopped", "server's WAL differs from the WAL already received")
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	stop(old)
 
@@ -195,7 +195,7 @@ func TestAnotherServerOnTheAddress(t *testing.T) {
 	for _, c := range []struct {
 		major int
 		text  string
-	}{{15, "another database cluster answers at the address"}, {14, "server has another major version: 14, we follow 15"}} {
+	}{{15, "the server is a different database cluster"}, {14, "server has a different major version: 14, expected 15"}} {
 		other := pgtest.New(t, pgtest.Config{Major: c.major, Port: s.Port(), Settings: primarySettings()})
 		waitState(t, n, "stopped", c.text)
 		n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
@@ -270,14 +270,14 @@ func TestDatabaseCopiedDuringImport(t *testing.T) {
 	eventually(t, "a database copy falls into the base backup", func() (bool, string) {
 		made++
 		s.MustSQL(t, "postgres", fmt.Sprintf("create database d%d strategy file_copy", made))
-		if f, err := n.Status(t.Context()); err == nil && f.Consistent != "0/0" && !strings.Contains(n.Log(), "the base backup starts again") {
+		if f, err := n.Status(t.Context()); err == nil && f.Consistent != "0/0" && !strings.Contains(n.Log(), "restarting the base backup") {
 			// Too late: once more from the start.
 			n.Must(t, "detach")
 			if r := n.Run(t.Context(), "attach", s.URI("postgres"), "--quiet"); r.Code != 0 {
 				t.Fatalf("attach: %+v", r)
 			}
 		}
-		return strings.Contains(n.Log(), "the base backup starts again"), n.Log()
+		return strings.Contains(n.Log(), "restarting the base backup"), n.Log()
 	})
 	waitFollow(t, n, "consistent", func(f nodetest.Follow) bool { return f.Consistent != "0/0" && f.State == "streaming" })
 	t.Logf("%d databases", made)

@@ -20,7 +20,7 @@ func TestBaseBackupThatKeepsFailing(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := newNode(t)
-	refused(t, n, 1, []string{`could not open file "./of root"`, "move it away", "everpage attach"}, "attach", s.URI("postgres"), "--wait", "--quiet")
+	refused(t, n, 1, []string{`could not open file "./of root"`, "move the file elsewhere", "everpage attach"}, "attach", s.URI("postgres"), "--wait", "--quiet")
 	waitState(t, n, "stopped", "of root")
 	if told := strings.Count(n.Log(), "of root"); told != 1 {
 		t.Errorf("the log tells of the file %d times:\n%s", told, n.Log())

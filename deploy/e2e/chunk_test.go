@@ -80,10 +80,10 @@ func TestChunkMoves(t *testing.T) {
 		return !list[1].Alive, fmt.Sprintf("%+v", list)
 	})
 	refused(t, nodes[0], 1, []string{"only full replica"}, "node", "remove", "node2")
-	refused(t, nodes[0], 1, []string{"node1 can't be removed now", "too few to agree"}, "node", "remove", "node1")
-	refused(t, nodes[0], 1, []string{"node2 does not answer"}, "shard", "move", "0", "node2")
-	refused(t, nodes[0], 1, []string{"node2 does not answer"}, "chunk", "move", paths[0], "node2")
-	refused(t, nodes[0], 1, []string{"need as many nodes"}, "cluster", "set", "replicas", "3")
+	refused(t, nodes[0], 1, []string{"could not remove node node1", "not a quorum"}, "node", "remove", "node1")
+	refused(t, nodes[0], 1, []string{"to node node2: it does not respond"}, "shard", "move", "0", "node2")
+	refused(t, nodes[0], 1, []string{"to node node2: it does not respond"}, "chunk", "move", paths[0], "node2")
+	refused(t, nodes[0], 1, []string{"require as many nodes"}, "cluster", "set", "replicas", "3")
 	if err := nodes[1].StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -160,8 +160,8 @@ func TestClone(t *testing.T) {
 		t.Error("a clone that has all pages is still mounted")
 	}
 	want(t, c.URI, "select count(*) from orders where what = 'changed'", "10")
-	refused(t, n, 1, []string{"already a clone a"}, "clone", "create", "a", "--clones", h.Dir)
-	refused(t, n, 3, []string{"no clone \"b\""}, "clone", "start", "b", "--clones", h.Dir)
+	refused(t, n, 1, []string{`clone "a" already exists`}, "clone", "create", "a", "--clones", h.Dir)
+	refused(t, n, 3, []string{`clone "b" does not exist`}, "clone", "start", "b", "--clones", h.Dir)
 
 	// A copy needs no page server, and reaches no other server.
 	port := freePort(t)
@@ -268,7 +268,7 @@ func TestAskThePast(t *testing.T) {
 	}
 	fails(uri("secret", "shop@before_accident"), "28P01", "password authentication failed") // which was right then
 	fails(fmt.Sprintf("postgresql://nobody:x@%s/shop@before_accident", address), "28P01", "password authentication failed")
-	fails(uri("changed", "shop"), "22023", "without a moment")
+	fails(uri("changed", "shop"), "22023", "no target specified")
 	fails(uri("changed", "shop@nowhere"), "22023", "restore point")
 	fails(uri("changed", "none@before_accident"), "3D000", "does not exist")
 
@@ -439,7 +439,7 @@ func TestRescueAndBisect(t *testing.T) {
 	if script := n.Must(t, "rescue", "--clones", h.Dir, "--table", "bill", "--lsn", before, "--file", "-"); !strings.Contains(script, `"sales"."bill_rescued"`) {
 		t.Errorf("a table of another schema: %s", script)
 	}
-	refused(t, n, 3, []string{"no table nothing"}, "rescue", "--clones", h.Dir, "--database", "shop", "--table", "nothing", "--lsn", before, "--into", s.URI("shop"))
+	refused(t, n, 3, []string{"table nothing did not exist"}, "rescue", "--clones", h.Dir, "--database", "shop", "--table", "nothing", "--lsn", before, "--into", s.URI("shop"))
 
 	var found struct {
 		XID           json.Number

@@ -48,14 +48,14 @@ func TestClonesThatCannotBe(t *testing.T) {
 		{4, nil, []string{"--time", "2001-01-01 00:00:00+00"}},
 		{3, []string{"no restore point"}, []string{"--name", "nowhere"}},
 		{1, []string{fmt.Sprintf("port %d is in use", taken), "--port"}, []string{"--port", fmt.Sprint(taken)}},
-		{1, []string{"has PostgreSQL 16", "needs 15"}, []string{"--pg-bin", other}},
+		{1, []string{"has PostgreSQL 16", "requires 15"}, []string{"--pg-bin", other}},
 		{1, []string{"has no PostgreSQL server"}, []string{"--pg-bin", t.TempDir()}},
 		{1, []string{"nobody_here"}, []string{"--user", "nobody_here"}},
-		{2, []string{"--copy or a --mount"}, []string{"--copy", "--mount"}},
+		{2, []string{"--copy and --mount cannot be used together"}, []string{"--copy", "--mount"}},
 	} {
 		refused(t, n, c.code, c.texts, append([]string{"clone", "create", "a", "--clones", h.Dir}, c.args...)...)
 	}
-	refused(t, n, 2, []string{"can't name a clone"}, "clone", "create", "a/b", "--clones", h.Dir)
+	refused(t, n, 2, []string{"invalid clone name"}, "clone", "create", "a/b", "--clones", h.Dir)
 	if list := h.list(t); len(list) != 0 {
 		t.Errorf("refused clones are left: %+v", list)
 	}
@@ -139,7 +139,7 @@ func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneH
 	}
 	eventually(t, "clone list tells of the lease", func() (bool, string) {
 		list := h.list(t)
-		return len(list) == 1 && list[0].State == "lost" && strings.Contains(list[0].Problem, "its lease ended"), fmt.Sprintf("%+v", list)
+		return len(list) == 1 && list[0].State == "lost" && strings.Contains(list[0].Problem, "its lease expired"), fmt.Sprintf("%+v", list)
 	})
 }
 
@@ -206,7 +206,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	// Without fusermount3 the command offers to copy.
 	without := as("clone", "create", "b", "--allow-network", "--pg-bin", c.Bin)
 	without.Env, without.Stderr = append(without.Env, "PATH="+dir), nil
-	if out, err := without.CombinedOutput(); err == nil || !regexp.MustCompile(`package fuse3.*--copy writes all [1-9].* instead, and [1-9].* are free`).Match(out) {
+	if out, err := without.CombinedOutput(); err == nil || !regexp.MustCompile(`package fuse3.*--copy to write all [1-9].* to disk instead \([1-9].* available\)`).Match(out) {
 		t.Errorf("clone create without fusermount3: %s, error: %v", out, err)
 	}
 	run("clone", "rm", "a")

@@ -161,5 +161,5 @@ func TestJoinIsRefused(t *testing.T) {
 		t.Errorf("nodes %+v", list)
 	}
 	refused(t, n, 1, []string{"last node"}, "node", "remove", "node1")
-	refused(t, n, 1, []string{"need as many nodes"}, "cluster", "set", "replicas", "3")
+	refused(t, n, 1, []string{"require as many nodes"}, "cluster", "set", "replicas", "3")
 }

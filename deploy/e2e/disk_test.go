@@ -142,9 +142,9 @@ func TestFullDiskOfTheStore(t *testing.T) {
 		end = parseLSN(t, s.MustSQL(t, "postgres", "select pg_current_wal_flush_lsn()")[0][0])
 		// Longer than ingest waits for its next try: what has room in memory is taken.
 		r := n.Run(t.Context(), "page", "get", rel, "0", "--lsn", end.String(), "--timeout", "2500ms")
-		full := r.Code == 5 && strings.Contains(r.Stderr, "is not readable yet: it was received, but is ingested up to")
+		full := r.Code == 5 && strings.Contains(r.Stderr, "is not readable yet: the WAL was received, but has been ingested only up to")
 		f, err := n.Status(t.Context())
-		return full && err == nil && strings.Contains(strings.Join(f.Warnings, " "), "the page store can't write"), fmt.Sprint(r.Code, r.Stderr, f, err)
+		return full && err == nil && strings.Contains(strings.Join(f.Warnings, " "), "could not write to the page store"), fmt.Sprint(r.Code, r.Stderr, f, err)
 	})
 	waitFollow(t, n, "WAL is received into the spool all the same", func(f nodetest.Follow) bool {
 		received, err := pg.ParseLSN(f.Received)

@@ -66,7 +66,7 @@ func diagnosed(t *testing.T, n *nodetest.Node, check, text string) (found fault)
 func TestDoctor(t *testing.T) {
 	t.Parallel()
 	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
-	if f := diagnosed(t, b.node, "primary", "no primary is followed"); !strings.Contains(f.Cure, "everpage attach") {
+	if f := diagnosed(t, b.node, "primary", "no primary is attached"); !strings.Contains(f.Cure, "everpage attach") {
 		t.Errorf("%+v", f)
 	}
 	pgbench(t, s, "-i", "-s", "1")
@@ -112,7 +112,7 @@ func TestDoctor(t *testing.T) {
 	})
 	healthy(t, b.node, "with two nodes")
 	other.Kill9()
-	diagnosed(t, b.node, "nodes", "does not answer")
+	diagnosed(t, b.node, "nodes", "does not respond")
 	diagnosed(t, b.node, "replicas", "are missing")
 	if err := other.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
@@ -134,7 +134,7 @@ func TestDoctor(t *testing.T) {
 	if err := b.node.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if f := diagnosed(t, b.node, "primary", "wal_level is wrong"); !strings.Contains(f.Cure, "SET wal_level = replica") {
+	if f := diagnosed(t, b.node, "primary", "wal_level is misconfigured"); !strings.Contains(f.Cure, "SET wal_level = replica") {
 		t.Errorf("%+v", f)
 	}
 }

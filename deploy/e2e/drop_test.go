@@ -81,7 +81,7 @@ func testBeforeADrop(t *testing.T, major int) {
 	restoredServerOf(t, major, dir).MustSQL(t, "postgres", "create table t tablespace space as select 1")
 
 	r := n.Run(ctx, "restore", filepath.Join(t.TempDir(), "other"), "--xid", busy, "--before", "--quiet")
-	for _, text := range []string{`database "other"`, "others committed meanwhile", "--lsn"} {
+	for _, text := range []string{`database "other"`, "other transactions committed during the drop", "--lsn"} {
 		if r.Code == 0 || !strings.Contains(r.Stderr, text) {
 			t.Errorf("exit code %d, and the message lacks %q: %s", r.Code, text, r.Stderr)
 		}

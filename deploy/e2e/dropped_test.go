@@ -95,7 +95,7 @@ func TestADeletedHistoryGoes(t *testing.T) {
 		list := histories()
 		return len(list) == 1 && list[0].Branch == 2, fmt.Sprintf("%+v", list)
 	})
-	refused(t, n, 3, []string{"no branch 1"}, "history", "undrop", "1")
+	refused(t, n, 3, []string{"branch 1 does not exist"}, "history", "undrop", "1")
 	refused(t, n, 3, []string{"branch 1"}, "page", "get", rel, "0", "--branch", "1")
 	eventually(t, "its disk space is free", func() (bool, string) {
 		now := disk.Used(n.Data())

@@ -34,12 +34,12 @@ func TestEncryptedStore(t *testing.T) {
 	end := caughtUp(t, b.node, s)
 	backupList(t, b.node, "backup", "now")
 	b.node.Must(t, "verify")
-	diagnosed(t, b.node, "store key", "nobody has shown a copy")
+	diagnosed(t, b.node, "store key", "no copy of the object store's encryption keys has been confirmed")
 	other := filepath.Join(t.TempDir(), "other")
 	if err := store.AddKey(other, "first"); err != nil {
 		t.Fatal(err)
 	}
-	if r := b.node.Run(t.Context(), "store", "confirm-copy", other); r.Code == 0 || !strings.Contains(r.Stderr, "copy the file") {
+	if r := b.node.Run(t.Context(), "store", "confirm-copy", other); r.Code == 0 || !strings.Contains(r.Stderr, "copy the --store-key-file") {
 		t.Errorf("a file with another key passes for a copy: %s%s", r.Stdout, r.Stderr)
 	}
 	b.node.Must(t, "store", "confirm-copy", keyFile)

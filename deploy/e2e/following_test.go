@@ -261,7 +261,7 @@ func TestDetach(t *testing.T) {
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	s.MustSQL(t, "postgres", "insert into t values (1)")
 	beyond := s.MustSQL(t, "postgres", "select pg_current_wal_lsn()")[0][0]
-	refused(t, n, 5, []string{"no primary is followed", "ends at"}, "page", "get", rel, "0", "--lsn", beyond, "--timeout", "3s")
+	refused(t, n, 5, []string{"no primary is attached", "ends at"}, "page", "get", rel, "0", "--lsn", beyond, "--timeout", "3s")
 
 	// What was kept goes on where it ended, also over a restart: the primary still has that WAL.
 	n.Kill9()

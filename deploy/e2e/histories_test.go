@@ -17,7 +17,7 @@ func TestTwoMajorsSideBySide(t *testing.T) {
 	store := "file://" + filepath.Join(t.TempDir(), "store")
 	args := []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1s"}
 	n := newNode(t, args...)
-	refused(t, n, 3, []string{"no branch 1"}, "history", "drop", "1", "--yes")
+	refused(t, n, 3, []string{"branch 1 does not exist"}, "history", "drop", "1", "--yes")
 	var servers []*pgtest.Server
 	for i, major := range []int{17, 18} {
 		s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(map[string]string{"autovacuum": "off"})})
@@ -60,7 +60,7 @@ func TestTwoMajorsSideBySide(t *testing.T) {
 	if out := again.Must(t, "history", "drop", "1", "--yes"); !strings.Contains(out, "PostgreSQL 17") || !strings.Contains(out, "undrop 1") {
 		t.Errorf("history drop: %s", out)
 	}
-	if out := again.Must(t, "history", "list"); !strings.Contains(out, "deleted, goes in") {
+	if out := again.Must(t, "history", "list"); !strings.Contains(out, "deleted; data is removed in") {
 		t.Errorf("history list: %s", out)
 	}
 	again.Must(t, "history", "undrop", "1")

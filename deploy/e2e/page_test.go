@@ -106,7 +106,7 @@ func TestReadAtThePositionOfAnIdlePrimary(t *testing.T) {
 		return at%pg.BlockSize == 40, at.String()
 	})
 	n.Must(t, "rel", "size", "global/1262", "--lsn", at.String())
-	refused(t, n, 5, []string{"the primary itself has written WAL up to"}, "rel", "size", "global/1262", "--lsn", (at + 1024).String(), "--timeout", "3s")
+	refused(t, n, 5, []string{"the primary itself has written WAL only up to"}, "rel", "size", "global/1262", "--lsn", (at + 1024).String(), "--timeout", "3s")
 }
 
 // A slot that could not be dropped is not forgotten.

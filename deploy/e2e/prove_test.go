@@ -82,7 +82,7 @@ func TestProve(t *testing.T) {
 			t.Errorf("%s is not in\n%s", name, text)
 		}
 	}
-	if f := diagnosed(t, n, "proof", "is not right"); !strings.Contains(f.Cure, "everpage prove") || !strings.Contains(f.Cause, "odd_key") {
+	if f := diagnosed(t, n, "proof", "everpage prove failed"); !strings.Contains(f.Cure, "everpage prove") || !strings.Contains(f.Cause, "odd_key") {
 		t.Errorf("%+v", f)
 	}
 

@@ -87,7 +87,7 @@ func TestRetention(t *testing.T) {
 	})
 	eventually(t, "a pass has ended", func() (bool, string) {
 		text := n.Must(t, "status")
-		return strings.Contains(text, "has collected below"), text
+		return strings.Contains(text, "completed garbage collection below"), text
 	})
 	w := held(t, n)
 	outside(t, n, random, rel, first, w.Oldest)

@@ -310,7 +310,7 @@ func TestTokensLetOneNodeIn(t *testing.T) {
 	if err := join("node2", n); err != nil {
 		t.Fatal(err)
 	}
-	if err := join("node3", n); err == nil || !strings.Contains(err.Error(), "was used already") {
+	if err := join("node3", n); err == nil || !strings.Contains(err.Error(), "has already been used") {
 		t.Errorf("a token lets a second node in: %v", err)
 	}
 	write(other)

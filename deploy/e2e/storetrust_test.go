@@ -40,7 +40,7 @@ func TestStoreIsTestedBeforeUse(t *testing.T) {
 		if err == nil {
 			n.Kill9()
 		}
-		if err == nil || !strings.Contains(err.Error(), "--store is refused") || !strings.Contains(err.Error(), "If-None-Match") || len(bucket.Keys()) > 0 {
+		if err == nil || !strings.Contains(err.Error(), "cannot use --store") || !strings.Contains(err.Error(), "If-None-Match") || len(bucket.Keys()) > 0 {
 			t.Fatalf("%v; left in the bucket: %q", err, bucket.Keys())
 		}
 	}
@@ -57,7 +57,7 @@ func TestStoreIsTestedBeforeUse(t *testing.T) {
 	})
 	s.MustSQL(t, "postgres", "checkpoint")
 	statusWarns(t, n, "WAL is not being archived", true)
-	if out := n.Run(t.Context(), "doctor", "--clones", t.TempDir()).Stdout; !strings.Contains(out, "QuotaExceeded") || strings.Contains(out, "not behind") {
+	if out := n.Run(t.Context(), "doctor", "--clones", t.TempDir()).Stdout; !strings.Contains(out, "QuotaExceeded") || strings.Contains(out, "not lagging") {
 		t.Errorf("doctor:\n%s", out)
 	}
 
@@ -168,7 +168,7 @@ func TestDirectoryStore(t *testing.T) {
 		restart(func() error { return errors.Join(os.Rename(dir, dir+".away"), os.Mkdir(dir, 0o700)) })
 		s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i", "select pg_switch_wal()")
 		statusWarns(t, n, "mount it", true)
-		diagnosed(t, n, "object store", "can't use the object store")
+		diagnosed(t, n, "object store", "cannot use the object store")
 		if err := errors.Join(os.Remove(dir), os.Rename(dir+".away", dir)); err != nil { // Remove fails unless it is still empty
 			t.Fatal(err)
 		}
@@ -182,7 +182,7 @@ func TestDirectoryStore(t *testing.T) {
 		if r := n.Run(t.Context(), "attach", uri("second", "absent")); r.Code != 0 || !strings.Contains(r.Stderr, "the primary's disk fills") {
 			t.Errorf("attach: %+v", r)
 		}
-		statusWarns(t, n, "the slot that holds WAL for the archive is not advancing", true)
+		statusWarns(t, n, "the slot that retains WAL for the archive is not advancing", true)
 		n.Must(t, "attach", uri("second", "postgres"))
 		statusWarns(t, n, "not advancing", false)
 	})

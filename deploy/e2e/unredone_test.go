@@ -54,7 +54,7 @@ func TestRecordsOfALaterRelease(t *testing.T) {
 			end := caughtUp(t, n, s)
 			refused(t, n, 1, []string{c.damaged, "newest LSN before it"}, "restore", filepath.Join(t.TempDir(), "refused"))
 			n.Must(t, "restore", filepath.Join(t.TempDir(), "before"), "--lsn", whole.String(), "--quiet")
-			if text := n.Must(t, "repair", "--dry-run"); !strings.Contains(text, "can't be redone") && !strings.Contains(text, "can't be read") {
+			if text := n.Must(t, "repair", "--dry-run"); !strings.Contains(text, "can't be redone") && !strings.Contains(text, "cannot be read") {
 				t.Errorf("repair --dry-run tells nothing:\n%s", text)
 			}
 			if !c.beyond {
@@ -91,7 +91,7 @@ func TestRecordsOfALaterRelease(t *testing.T) {
 				t.Fatal(err)
 			}
 			if c.beyond {
-				eventually(t, "the node begins to read WAL again", func() (bool, string) { return strings.Contains(back.Log(), "reading WAL again"), "" })
+				eventually(t, "the node begins to read WAL again", func() (bool, string) { return strings.Contains(back.Log(), "replaying WAL"), "" })
 				back.Kill9()
 				if err := back.StartAgain(t.Context()); err != nil {
 					t.Fatal(err)

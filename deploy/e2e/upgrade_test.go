@@ -91,7 +91,7 @@ func TestNewerDataIsRefused(t *testing.T) {
 		if err := os.WriteFile(path, []byte(string(was[:at[2]])+"99"+string(was[at[3]:])), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.StartAgain(t.Context()); err == nil || !strings.Contains(err.Error(), "99, this release knows up to") || !strings.Contains(err.Error(), "use the newer release") {
+		if err := n.StartAgain(t.Context()); err == nil || !strings.Contains(err.Error(), "99, but this release supports up to") || !strings.Contains(err.Error(), "use the newer release") {
 			t.Errorf("%s of a newer format: %v", file, err)
 		}
 		if err := os.WriteFile(path, was, 0o600); err != nil {
