@@ -13,15 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/s3test"
 )
 
-var (
-	patience = flag.Duration("patience", 3*time.Minute, "how long a command of the guides may take to succeed")
-	prebuilt = flag.String("binary", "", "everpage binary to test (default: build one)")
-)
+var patience = flag.Duration("patience", 3*time.Minute, "how long a command of the guides may take to succeed")
 
 // guides are the pages of docs/ whose blocks are run, in the order in which they run.
 var guides = []string{
@@ -74,7 +70,7 @@ var situations = map[string][]command{
 		{prompt: "node1#", text: "systemctl stop everpage"},
 	},
 	"docs/failures.md#all-nodes-are-lost": {
-		{prompt: "node2#", text: "systemctl stop everpage"},
+		{prompt: "node2#", text: "everpage backup now; systemctl stop everpage"},
 		{prompt: "node1#", text: "find /var/lib/everpage -mindepth 1 -delete"},
 	},
 }
@@ -259,19 +255,6 @@ func TestGuides(t *testing.T) {
 			}
 		}
 	})
-}
-
-// binary returns the everpage program under test.
-func binary(t *testing.T) string {
-	t.Helper()
-	if *prebuilt != "" {
-		return *prebuilt
-	}
-	path, err := nodetest.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
 // machinePrograms fills the directory that is /usr/local/bin on every machine.

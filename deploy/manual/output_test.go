@@ -12,13 +12,15 @@ const (
 	lsnPattern      = `[0-9A-F]+/[0-9A-F]+`
 	timePattern     = `\d{4}-\d\d-\d\d[ T][\d:.]+`
 	quantityPattern = `\d[\d.]* ?(?:[kKMGT]i?B|bytes|B|[mµ]?s)\b`
+	rolePattern     = `\b(?:leader|voter|nonvoter)\b`
 )
 
-// token finds what may differ from run to run: LSNs, times, sizes and durations, numbers of three digits or more, and
-// an ellipsis. The first group that matches decides.
-var token = regexp.MustCompile(`(\b` + lsnPattern + `\b)|(` + timePattern + `)|(\b` + quantityPattern + `)|(\b\d{3,}\b)|( ?\.\.\. ?)`)
+// token finds what may differ from run to run: LSNs, times, sizes and durations, a node's role in Raft, numbers of
+// three digits or more, and an ellipsis. Each of its groups has an entry in tokenPatterns.
+var token = regexp.MustCompile(`(\b` + lsnPattern + `\b)|(` + timePattern + `)|(\b` + quantityPattern + `)|(` + rolePattern + `)|` +
+	`(\b\d{3,}\b)|( \.\.\.$|\.\.\.)`)
 
-var tokenPatterns = []string{lsnPattern, timePattern, quantityPattern, `\d+`, `.*`}
+var tokenPatterns = []string{lsnPattern, timePattern, quantityPattern, rolePattern, `\d+`, `.*`}
 
 // matchOutput reports the first shown line that the real output lacks. Lines must come in order, others may stand
 // between them, spacing does not count, and an ellipsis stands for any text. With exact set, nothing else may differ.
@@ -66,6 +68,8 @@ func TestMatchOutput(t *testing.T) {
 		{"NODE SHARDS\n...\nnode1 64 1.5 GB", false, true},
 		{"node1 ...", false, true},
 		{"node1 63 ...", false, false},
+		{"node1 ... 2 kB", false, true},
+		{"... 4 12 kB", false, false},
 		{"node2 ...", false, false},
 		{"node1", false, false},
 		{"node1 ...\nNODE SHARDS", false, false},
