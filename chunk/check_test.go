@@ -115,7 +115,7 @@ func TestCheckFinds(t *testing.T) {
 	}
 	le := binary.LittleEndian
 	whole := newWorld(t, rand.New(rand.NewPCG(5, 5)))
-	for i := range randtest.Rounds(1500) {
+	for i := range 1500 { // also under -short: the cases below select versions by position
 		whole.step()
 		if i%50 == 49 {
 			whole.commit()

@@ -46,7 +46,7 @@ func (s *Store) openMeta(branch uint32, at pg.LSN) error {
 	case !s.isRetained(p, at):
 		return s.belowHorizon(branch, p, at)
 	case at > p.Readable:
-		return fmt.Errorf("branch %d at %s: %w: the last readable LSN is %s", branch, at, ErrNotYet, p.Readable)
+		return fmt.Errorf("branch %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
 	}
 	return nil
 }

@@ -280,7 +280,7 @@ func TestShardsMoveWithoutALastReplicaLost(t *testing.T) {
 	must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: 1})
 	must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
 	must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
-	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster uses 2")
+	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster has 2")
 	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "z"}, "no such node")
 	refused(&command.RemoveNode{ID: "a"}, "only full replica")
 	refused(&command.SetReplicas{Replicas: 3}, "require as many nodes")

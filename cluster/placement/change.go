@@ -39,7 +39,7 @@ func (l *Layout) change(p Place, epoch uint64, do func(*Assignment) error) (*Lay
 	case epoch != 0 && epoch < have.Epoch:
 		return nil, fmt.Errorf("%s: %w: epoch %d, but the current epoch is %d; check the placement and try again", p, ErrPast, epoch, have.Epoch)
 	case epoch > have.Epoch:
-		return nil, fmt.Errorf("%s: %w: epoch %d, but this node has %d; the change is for another cluster, or this node is behind", p, ErrFuture, epoch, have.Epoch)
+		return nil, fmt.Errorf("%s: %w: epoch %d, but this node has %d; this is the wrong cluster, or this node is behind", p, ErrFuture, epoch, have.Epoch)
 	}
 	next := *l
 	a := Assignment{have.Epoch + 1, slices.Clone(have.Replicas)}

@@ -103,7 +103,7 @@ func TestManifest(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "manifest: calculated checksum ") {
 		t.Fatalf("error %v", err)
 	}
-	sum = strings.Fields(err.Error())[2]
+	sum = strings.Fields(err.Error())[3]
 	sum = strings.TrimSuffix(sum, ",")
 	whole := text + "\"Manifest-Checksum\": \"" + sum + "\"}\n"
 	if err := sums.verify(strings.NewReader(whole)); err != nil {
