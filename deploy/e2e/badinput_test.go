@@ -31,7 +31,7 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 		{5, []string{"is not readable yet", "the primary itself"}, []string{"rel", "size", rel, "--lsn", "FF/1", "--timeout", "3s"}},
 		{4, []string{"0/100", "before the oldest readable LSN"}, []string{"page", "get", rel, "0", "--lsn", "0/100"}},
 		{4, []string{"before the base backup"}, []string{"page", "get", rel, "0", "--time", "2001-01-01 00:00:00+00"}},
-		{3, []string{"there is no such relation"}, []string{"page", "get", "base/5/999999", "0"}},
+		{3, []string{"the relation fork does not exist"}, []string{"page", "get", "base/5/999999", "0"}},
 		{3, []string{"does not exist"}, []string{"rel", "size", "base/77777/1259"}},
 		{3, []string{"block 5000"}, []string{"page", "get", rel, "5000"}},
 		{3, []string{"999999999"}, []string{"lsn", "--xid", "999999999"}},

@@ -411,7 +411,7 @@ func TestRescueAndBisect(t *testing.T) {
 	s.MustSQL(t, "shop", "alter database shop set datestyle = 'SQL, DMY'")
 	told := n.Must(t, "rescue", "--clones", h.Dir, "--table", "odd", "--lsn", before, "--into", s.URI("shop"))
 	for _, text := range []string{
-		"needs type public.mood", "lacks constraint odd_pkey", "INDEX by_day", "lacks default of t: 'none'", "lacks sequence of id: public.odd_id_seq",
+		"requires type public.mood", "lacks constraint odd_pkey", "INDEX by_day", "lacks default of t: 'none'", "lacks sequence of id: public.odd_id_seq",
 		"used by constraint child_d_fkey of public.child", "used by view public.seen",
 	} {
 		if strings.Count(told, text) != 1 {

@@ -222,7 +222,7 @@ func TestNewStandbyNeedsItsWAL(t *testing.T) {
 		n.Must(t, "backup", "now")
 		n.Must(t, "gc")
 		r := n.Run(ctx, "wal", "fetch", segment, filepath.Join(t.TempDir(), "segment"))
-		return r.Code == 126 && strings.Contains(r.Stderr, "has been removed") && !strings.Contains(r.Stderr, "could not be asked"), r.Stderr
+		return r.Code == 126 && strings.Contains(r.Stderr, "has been removed") && !strings.Contains(r.Stderr, "unreachable node"), r.Stderr
 	})
 	dir := filepath.Join(t.TempDir(), "standby")
 	refused(t, n, 4, []string{"has been removed", "CHECKPOINT"}, "restore", dir, "--standby")

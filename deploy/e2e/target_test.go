@@ -314,7 +314,7 @@ func TestTargets(t *testing.T) {
 		{2, []string{"in the future"}, []string{"--time", "2199-01-01 00:00:00+00"}},
 		{2, []string{"--time", "empty"}, []string{"--time", ""}},
 		{2, nil, []string{"--lsn", "12"}},
-		{2, []string{"--xid -1"}, []string{"--xid", "-1"}},
+		{2, []string{`invalid --xid "-1"`}, []string{"--xid", "-1"}},
 		{3, []string{"4000000"}, []string{"--xid", "4000000"}},
 		{3, []string{`"nowhere"`}, []string{"--name", "nowhere"}},
 		{3, []string{"branch 9"}, []string{"--branch", "9", "--lsn", end.String()}},

@@ -52,7 +52,7 @@ func TestRecordsOfALaterRelease(t *testing.T) {
 			whole := caughtUp(t, n, s)
 			write(t, s, records)
 			end := caughtUp(t, n, s)
-			refused(t, n, 1, []string{c.damaged, "newest LSN before it"}, "restore", filepath.Join(t.TempDir(), "refused"))
+			refused(t, n, 1, []string{c.damaged, "latest earlier LSN without damaged pages"}, "restore", filepath.Join(t.TempDir(), "refused"))
 			n.Must(t, "restore", filepath.Join(t.TempDir(), "before"), "--lsn", whole.String(), "--quiet")
 			if text := n.Must(t, "repair", "--dry-run"); !strings.Contains(text, "can't be redone") && !strings.Contains(text, "cannot be read") {
 				t.Errorf("repair --dry-run tells nothing:\n%s", text)
