@@ -55,6 +55,7 @@ func testSorts(t *testing.T, major pg.Major) {
 	if major >= 17 {
 		s.MustSQL(t, "second", "create function hello() returns event_trigger language plpgsql as 'begin end'", "create event trigger hello on login execute function hello()")
 	}
+	checkShared := sharedCatalogs(t, s)
 	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}
@@ -62,6 +63,7 @@ func testSorts(t *testing.T, major pg.Major) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	checkShared(src)
 	rows, err := datadir.Databases(t.Context(), src, src.end)
 	if err != nil || len(rows) != len(databases)+2 { // and postgres and template1
 		t.Errorf("databases: %+v, %v", rows, err)
@@ -74,6 +76,37 @@ func testSorts(t *testing.T, major pg.Major) {
 	for _, d := range databases {
 		if sorts, err := datadir.Sorts(t.Context(), src, src.end, oids[d.name]); err != nil || sorts != d.sorts {
 			t.Errorf("a library sorts an index of database %s: %t, %v; want %t", d.name, sorts, err, d.sorts)
+		}
+	}
+}
+
+// sharedCatalogs changes roles and locales, and returns a function that compares what is read with what the server said.
+func sharedCatalogs(t *testing.T, s *pgtest.Server) func(*cold) {
+	s.MustSQL(t, "postgres", "create role short login password 'a' valid until '2001-02-03 04:05:06+00'",
+		"create role forever replication password 'a' valid until 'infinity'", "create role nopassword valid until '2040-01-01 00:00+00'",
+		"update pg_authid set rolpassword = 'x' where rolname = 'short'", // a one-byte varlena header; SCRAM needs four
+		"update pg_database set datcollate = 'xx_XX', datctype = 'yy_YY.UTF-8' where datname = 'plain'")
+	roles := s.MustSQL(t, "postgres", `select rolname, format('%s %s %s %s %s %s', oid, rolsuper::text, rolcanlogin::text, rolreplication::text,
+		rolpassword, extract(epoch from coalesce(nullif(rolvaliduntil, 'infinity'), '0001-01-01 00:00+00'))::int8) from pg_authid`)
+	return func(src *cold) {
+		list, err := datadir.Roles(t.Context(), src, src.end)
+		if err != nil || len(list) != len(roles) {
+			t.Fatalf("read %d of %d roles: %v", len(list), len(roles), err)
+		}
+		got := map[string]string{}
+		for _, r := range list {
+			got[r.Name] = fmt.Sprintf("%d %t %t %t %s %d", r.Oid, r.Superuser, r.CanLogin, r.Replication, r.Secret, r.ValidUntil.Unix())
+		}
+		for _, r := range roles {
+			if got[r[0]] != r[1] {
+				t.Errorf("role %s: got %s, want %s", r[0], got[r[0]], r[1])
+			}
+		}
+		for _, lacking := range []string{"xx_XX", "yy_YY.UTF-8"} {
+			missing, err := datadir.MissingLocales(t.Context(), src, src.end, func(locale string) bool { return locale != lacking })
+			if err != nil || len(missing) != 1 || missing[0] != (datadir.MissingLocale{Database: "plain", Locale: lacking}) {
+				t.Errorf("without locale %s: %v, %v", lacking, missing, err)
+			}
 		}
 	}
 }
