@@ -317,7 +317,7 @@ func (w *writer) make(ctx context.Context, files []*Entry, work chan<- []part) e
 		}
 		out := &output{File: f, e: e}
 		end := e.Size
-		if p, ok := e.content.(padded); ok && preallocate(f, e.Size) == nil { // else the zeros behind it are written, too
+		if p, ok := e.content.(padded); ok && disk.Allocate(f, 0, e.Size, false) == nil { // else the zeros behind it are written, too
 			end = int64(len(p))
 			w.count(e.Size-end, 0)
 		}
@@ -377,17 +377,17 @@ func (w *writer) written(p part, err error) error {
 	durable := err == nil && !w.o.Unsynced
 	// Before the part counts as written: the worker with the last one closes the file.
 	if end := p.offset + int64(p.n); durable && !p.f.direct && end > 0 && end%diskStretch == 0 {
-		startWriteback(p.f.File, end-diskStretch, diskStretch)
+		disk.StartWriteback(p.f.File, end-diskStretch, diskStretch)
 	}
 	if end := p.offset + int64(p.n); durable && p.f.direct && end%flushStretch == 0 {
-		err = syncData(p.f.File) // else the disk's own cache keeps it until the end
+		err = disk.SyncData(p.f.File) // else the disk's own cache keeps it until the end
 	}
 	done := 0
 	if p.f.left.Add(-1) == 0 {
 		done = 1
 		switch {
 		case durable && w.together:
-			startWriteback(p.f.File, 0, 0) // all of it
+			disk.StartWriteback(p.f.File, 0, 0) // all of it
 		case durable && err == nil:
 			err = p.f.Sync()
 		}

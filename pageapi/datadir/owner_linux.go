@@ -31,13 +31,3 @@ func (o *Owner) become() error {
 	caps[0].Effective |= caps[0].Permitted & (1 << unix.CAP_DAC_READ_SEARCH)
 	return unix.Capset(&head, &caps[0])
 }
-
-// preallocate extends a file to size bytes of zeros without writing them.
-func preallocate(f *os.File, size int64) error { return unix.Fallocate(int(f.Fd()), 0, 0, size) }
-
-// startWriteback starts writing n bytes (0: the rest of the file) to disk. The final fsync reports any failure.
-func startWriteback(f *os.File, offset, n int64) {
-	_ = unix.SyncFileRange(int(f.Fd()), offset, n, unix.SYNC_FILE_RANGE_WRITE)
-}
-
-func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }
