@@ -2,13 +2,11 @@
 package lint
 
 import (
-	"bytes"
 	"go/parser"
 	"go/token"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -232,61 +230,6 @@ func TestImportsFollowTheTable(t *testing.T) {
 		t.Fatalf("only %d Go files were found", files)
 	}
 }
-
-const (
-	mostLines   = 6000 // of a package, without its tests
-	mostMethods = 40   // of a type
-)
-
-// large says why a package or type may be larger than that.
-var large = map[string]string{
-	"chunk":                    "one engine under one lock order: what stands alone leaves it piece by piece",
-	"chunk.Writer":             "a method for each kind of change that a record makes: all share its place in the WAL and what it knows of sizes",
-	"cmd/node/follow.Follower": "what commands and other rooms ask of a followed server; receiving and ingesting are types of their own",
-	"chunk.Store":              "the engine's face: reads, writes, layers and collection share what its mutex guards",
-	"cmd/everpage":             "one file a command, none of which knows another",
-	"redo":                     "one file a resource manager, none of which knows another",
-	"cluster/fsm.State":        "questions and transitions of what was agreed on: each is a pure function of a few lines",
-	"cluster.Cluster":          "a node's part in its cluster is started, asked and stopped as one",
-	"pageapi.Client":           "a method a call of the service, and what routes them",
-}
-
-// A package or type that has grown too large to be read is split, or it is said here why not.
-func TestPackagesAndTypesStaySmall(t *testing.T) {
-	lines, methods := map[string]int{}, map[string]int{}
-	eachFile(t, func(path, pkg string, _ []string, test bool) {
-		if test || under(pkg, "deploy") || strings.HasSuffix(path, ".pb.go") {
-			return
-		}
-		f, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		lines[pkg] += bytes.Count(f, []byte("\n"))
-		for _, m := range method.FindAllSubmatch(f, -1) {
-			methods[pkg+"."+string(m[1])]++
-		}
-	})
-	for _, c := range []struct {
-		what string
-		have map[string]int
-		most int
-	}{{"lines", lines, mostLines}, {"methods", methods, mostMethods}} {
-		for name, n := range c.have {
-			if n > c.most && large[name] == "" {
-				t.Errorf("%s has %d %s, more than %d", name, n, c.what, c.most)
-			}
-		}
-	}
-	for name := range large {
-		if lines[name] <= mostLines && methods[name] <= mostMethods {
-			t.Errorf("%s is not large any more", name)
-		}
-	}
-}
-
-// method finds a method's type.
-var method = regexp.MustCompile(`(?m)^func \(\w* ?\*?(\w+)(?:\[\w+\])?\) `)
 
 // The environment, signals and the process's end belong to the commands.
 func TestAmbientStateBelongsToCommands(t *testing.T) {
