@@ -132,7 +132,7 @@ func TestFirstMistakesAreExplained(t *testing.T) {
 		"console --port 70000":             `invalid argument "70000" for "--port" flag: the number is out of range`,
 		"status --watch=maybe":             `invalid argument "maybe" for "--watch" flag: must be true, false, on or off`,
 		"restore dir --primary host=db":    "--primary requires --standby",
-		"restore dir --lsn 0/1 --xid 4711": "only one of --lsn, --time, --xid and --name can be specified",
+		"restore dir --lsn 0/1 --xid 4711": "specify at most one of --lsn, --time, --xid and --name",
 	} {
 		if code, err := invoke(t, t.Context(), strings.Fields(args)...); code != exitUsage || err.Error() != want {
 			t.Errorf("everpage %s: exit code %d, error\n%v\nwant\n%s", args, code, err, want)

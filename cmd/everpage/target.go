@@ -53,7 +53,7 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 		}
 	}
 	if n > 1 {
-		return target, usageError{fmt.Errorf("only one of --lsn, --time, --xid and --name can be specified")}
+		return target, usageError{fmt.Errorf("specify at most one of --lsn, --time, --xid and --name")}
 	}
 	if t.before && n == 0 {
 		return target, usageError{fmt.Errorf("--before requires a target: --lsn, --time, --xid or --name")}
