@@ -55,39 +55,6 @@ far both lag behind the nodes, and the number of requests made.`,
 	return cmd
 }
 
-func newBackupNow(g *globals) *cobra.Command {
-	var rebuild bool
-	cmd := &cobra.Command{
-		Use:   "now",
-		Short: "Upload everything that the object store lacks, and wait",
-		Long: `Upload everything that is not yet in the object store, and wait until the upload is complete.
-
-A cluster that has a backup does not write to an empty object store, because that may be an
-unmounted directory or a wrong URL. If the backup is really lost, restart all nodes with the empty
---store and use --rebuild. The nodes then upload all the history that they have.`,
-		Example: "  everpage backup now && everpage backup list\n  everpage backup now --rebuild",
-		Args:    cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			service, address, err := client.Backup(cmd.Context())
-			if err != nil {
-				return err
-			}
-			resp, err := service.BackupNow(cmd.Context(), &pb.BackupNowRequest{Rebuild: rebuild})
-			if err != nil {
-				return pageapi.CallError(address, err)
-			}
-			return printBackups(g, cmd.OutOrStdout(), resp)
-		},
-	}
-	cmd.Flags().BoolVar(&rebuild, "rebuild", false, "accept an empty object store after the backup was lost, and upload everything again")
-	return cmd
-}
-
 type backupsView struct {
 	Store         string             `json:"store"`
 	Retention     string             `json:"retention,omitempty"`

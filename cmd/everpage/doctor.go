@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"everpage/cluster/link"
 	"everpage/cmd/clone"
 	"everpage/cmd/doctor"
 	"everpage/cmd/node"
@@ -41,7 +39,7 @@ Each node tests the object store by writing and deleting one object. Nothing els
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var r *doctor.Report
 			err := g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) (err error) {
-				r, err = examine(ctx, c, g.access, clone.Home(clones))
+				r, err = examine(ctx, c, clone.Home(clones))
 				return err
 			})
 			if err != nil {
@@ -123,7 +121,7 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 }
 
 // examine gathers what the checks look at. Only that no node answers is an error: all else is for the checks.
-func examine(ctx context.Context, c *pageapi.Client, access link.Access, home clone.Home) (*doctor.Report, error) {
+func examine(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
 		return nil, err
@@ -166,7 +164,7 @@ func examine(ctx context.Context, c *pageapi.Client, access link.Access, home cl
 	r.Stores = make([]doctor.Store, len(alive))
 	for i, n := range alive {
 		all.Go(func() error {
-			r.Stores[i] = storeOf(ctx, n, access)
+			r.Stores[i] = storeOf(ctx, c, n)
 			return nil
 		})
 	}
@@ -195,15 +193,10 @@ func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClie
 }
 
 // storeOf asks a node what it sees of the object store, and has it write there.
-func storeOf(ctx context.Context, n *pb.NodeStatus, access link.Access) doctor.Store {
+func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.Store {
 	s := doctor.Store{Node: n.Name}
-	err := func() (err error) {
-		c, err := clientOf([]string{n.Address}, access)
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, c.Close()) }()
-		service, _, err := c.Backup(ctx)
+	err := func() error {
+		service, err := c.BackupOf(n.Address)
 		if err != nil {
 			return err
 		}

@@ -79,7 +79,7 @@ func (t *targetFlags) target() (pageapi.Target, error) {
 	case t.xid != "":
 		x, err := strconv.ParseUint(t.xid, 10, 32)
 		if err != nil {
-			return target, usageError{fmt.Errorf("invalid transaction ID %q: use a 32-bit ID, as printed by pg_current_xact_id()::xid", t.xid)}
+			return target, usageError{fmt.Errorf("invalid --xid %q: use a 32-bit transaction ID, as printed by pg_current_xact_id()::xid", t.xid)}
 		}
 		xid := pg.TransactionID(x)
 		target.XID = &xid

@@ -1,0 +1,42 @@
+package e2e
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"everpage/deploy/nodetest"
+)
+
+// One "backup now" on a follower backs up the whole cluster, and fails if a node cannot contribute its shards.
+func TestBackupNowCoversTheCluster(t *testing.T) {
+	t.Parallel()
+	store := []string{"--store", "file://" + t.TempDir()}
+	// Nothing is uploaded in the background, and no node takes over the shards of another.
+	nodes := newCluster(t, 3, append(store, "--backup-every", "1h", "--archive-every", "1h", "--dead-after", "1h")...)
+	s := newPrimary(t)
+	attach(t, nodes[0], s)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if err := (&nodetest.Cluster{Nodes: nodes}).Settled(ctx, 3*8); err != nil {
+		t.Fatal(err)
+	}
+	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
+	end := caughtUp(t, nodes[0], s)
+	for _, n := range nodes[1:] {
+		waitReadable(t, n, end)
+	}
+
+	leader := -1
+	eventually(t, "the cluster has a leader", func() (bool, string) {
+		leader = slices.IndexFunc(nodeList(t, nodes[0]), func(m nodetest.Member) bool { return m.Leader })
+		return leader >= 0, ""
+	})
+	follower, other := nodes[(leader+1)%3], nodes[(leader+2)%3]
+	if b := backupList(t, follower, "backup", "now"); len(b.Branches) != 1 || b.Branches[0].Newest < end || b.Archive == nil || b.Archive.End < end {
+		t.Fatalf("the backup does not reach %s: %+v, archive %+v", end, b, b.Archive)
+	}
+
+	other.Kill9()
+	refused(t, follower, 5, []string{"the backup may be incomplete", other.Address()}, "backup", "now")
+}
