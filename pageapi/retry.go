@@ -110,7 +110,8 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 			c.counts.wrongOwner.Add(1)
 		}
 		d := policy.decide(f, c.situation(ctx, began, &r))
-		if d.action != reconnect && f.blamesNode() {
+		// A cancelled attempt reports the cause of the cancellation, which may be another node's failure.
+		if d.action != reconnect && f.blamesNode() && ctx.Err() == nil {
 			c.suspect(n)
 		}
 		switch d.action {

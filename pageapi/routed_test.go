@@ -879,3 +879,18 @@ func TestLeases(t *testing.T) {
 		t.Errorf("a node without leases: %v", err)
 	}
 }
+
+// The runs of one read share a context. When one fails, its error cancels the others.
+func TestACancelledReadBlamesNoNode(t *testing.T) {
+	nodes, _ := newCluster(t, 1)
+	c := newTestClient(t, nodes[0].address)
+	if err := readOne(t.Context(), c, 500, 0); err != nil {
+		t.Fatal(err)
+	}
+	nodes[0].stop()
+	ctx, cancel := context.WithCancelCause(t.Context())
+	cancel(&transportError{err: Errorf(Unavailable, "another node is down")})
+	if err := readOne(ctx, c, 500, 0); err == nil || c.Stats().Suspects > 0 {
+		t.Errorf("error %v, %d nodes suspected", err, c.Stats().Suspects)
+	}
+}
