@@ -480,7 +480,12 @@ func TestConsoleBeforeAnAccident(t *testing.T) {
 	link, stop := startConsole(t, node)
 	defer stop()
 	b := openBrowser(t)
-	b.do(chromedp.Navigate(link), chromedp.Click(`nav a[href="#time"]`), chromedp.WaitVisible(`.time table`))
+	b.do(chromedp.Navigate(link))
+	// A warning has its remedy, and a check that could not run is listed.
+	b.until(`['Warning: The WAL that the primary retains', 'max_slot_wal_keep_size is -1', 'ALTER SYSTEM', 'Not checked (object store)']
+		.every((t) => document.body.textContent.includes(t))`)
+	b.picture("unchecked")
+	b.do(chromedp.Click(`nav a[href="#time"]`), chromedp.WaitVisible(`.time table`))
 	enter := func(moment string) { b.do(chromedp.SetValue(`#moment`, moment), chromedp.Click(`.ask button`)) }
 	offers := func(name, at string) {
 		t.Helper()

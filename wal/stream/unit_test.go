@@ -115,7 +115,7 @@ func TestManifest(t *testing.T) {
 		}
 	}
 	sums.add("more", 0, 0)
-	if err := sums.verify(strings.NewReader(whole)); err == nil || !strings.Contains(err.Error(), "lists 2 files, 3") {
+	if err := sums.verify(strings.NewReader(whole)); err == nil || !strings.Contains(err.Error(), "lists 2 files, but 3") {
 		t.Fatalf("a file more: %v", err)
 	}
 	delete(sums, 0)

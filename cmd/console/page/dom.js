@@ -38,8 +38,8 @@ export function size(bytes) {
   return `${Math.round(n)} ${units[i]}`;
 }
 
-// sentence begins with a capital, unless a command stands there.
-export const sentence = (text) => (/^everpage /.test(text) ? text : text[0].toUpperCase() + text.slice(1)) + (/[.!?]$/.test(text) ? '' : '.');
+// sentence capitalizes a text, unless it starts with a command or an identifier, and ends it with a period.
+export const sentence = (text) => (/^(everpage |\w+_)/.test(text) ? text : text[0].toUpperCase() + text.slice(1)) + (/[.!?]$/.test(text) ? '' : '.');
 
 export const count = (n, one, many = `${one}s`) => `${Number(n).toLocaleString('en')} ${Number(n) === 1 ? one : many}`;
 

@@ -105,7 +105,7 @@ function showVerdict(el, reach, follow, main) {
   const from = main?.oldest_time;
   const to = main?.newest_time;
   put(el, [state, title, text], () => [h('h1', {}, sign(state), title), text && h('p', {}, sentence(text)), line && command(line)]);
-  const what = main?.holes.length || main?.damaged.length ? 'History extends from ' : 'Restorable to any point from ';
+  const what = main?.holes.length || main?.damaged.length || main?.unproven.length ? 'History extends from ' : 'Restorable to any point from ';
   put(reach, [from, to, what], () => from && to && [what, moment(from), ' to ', moment(to), h('span', { class: 'quiet' }, ` · ${span(seconds(to) - seconds(from))}`)]);
 }
 

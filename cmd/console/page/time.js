@@ -188,7 +188,8 @@ function start(found, elsewhere, side, look) {
       button.disabled = false;
     }
   };
-  return [h('form', { class: 'start', onsubmit: submit }, h('label', { for: 'clone' }, 'A clone is a writable server at this target. It starts within a second, on the console’s machine. Name'), name, button), result];
+  return [h('p', {}, 'A clone is a writable server at this target. It starts within a second, on the console’s machine.'),
+    h('form', { class: 'start', onsubmit: submit }, h('label', { for: 'clone' }, 'Name'), name, button), result];
 }
 
 const quote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
