@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"everpage/wal/retry"
 )
 
 // dialOnOwnThread runs dial on a thread that ends with it, so that dial may change the thread's namespace or account.
@@ -77,15 +79,18 @@ func peerOf(conn *net.UnixConn) (*process, error) {
 
 // wait returns when the process has exited, or with an error when ctx ends first. It occupies no thread.
 func (p *process) wait(ctx context.Context) error {
-	err := p.waitPidfd(ctx)
-	switch {
-	case err == nil || !p.alive():
+	if p.waitPidfd(ctx) == nil {
 		return nil
-	case ctx.Err() != nil:
-		return context.Cause(ctx)
 	}
-	return fmt.Errorf("could not wait for process %d: %w", p.PID, err)
+	for p.alive() { // pidfd_open requires Linux 5.3, and a seccomp profile may deny it
+		if err := retry.Sleep(ctx, exitPoll); err != nil {
+			return err
+		}
+	}
+	return nil
 }
+
+const exitPoll = 100 * time.Millisecond
 
 func (p *process) waitPidfd(ctx context.Context) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)

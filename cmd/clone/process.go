@@ -53,7 +53,8 @@ func startOf(pid int) (uint64, error) {
 	rest := b[bytes.LastIndexByte(b, ')')+1:] // the name before it may hold anything
 	fields := strings.Fields(string(rest))
 	// The first thread of a sandbox's init is a zombie while the last one still waits for the namespace to empty.
-	if len(fields) < 20 || fields[0] == "Z" && fields[17] == "1" {
+	// A process that is being reaped has state X, or no threads.
+	if len(fields) < 20 || fields[0] == "X" || fields[0] == "Z" && (fields[17] == "1" || fields[17] == "0") {
 		return 0, os.ErrProcessDone
 	}
 	return strconv.ParseUint(fields[19], 10, 64)
