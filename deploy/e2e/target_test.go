@@ -308,7 +308,7 @@ func TestTargets(t *testing.T) {
 		texts []string
 		args  []string
 	}{
-		{2, []string{"only one of --lsn, --time, --xid and --name"}, []string{"--xid", x1, "--name", "between"}},
+		{2, []string{"at most one of --lsn, --time, --xid and --name"}, []string{"--xid", x1, "--name", "between"}},
 		{2, []string{"--before requires a target"}, []string{"--before"}},
 		{2, []string{"time of day is missing"}, []string{"--time", "yesterday"}},
 		{2, []string{"in the future"}, []string{"--time", "2199-01-01 00:00:00+00"}},
