@@ -12,7 +12,7 @@ const (
 	lsnPattern      = `[0-9A-F]+/[0-9A-F]+`
 	timePattern     = `\d{4}-\d\d-\d\d[ T][\d:.]+`
 	quantityPattern = `\d[\d.]* ?(?:[kKMGT]i?B|bytes|B|[mµ]?s)\b`
-	rolePattern     = `\b(?:leader|voter|nonvoter)\b`
+	rolePattern     = `\b(?:leader|voter|member)\b`
 )
 
 // token finds what may differ from run to run: LSNs, times, sizes and durations, a node's role in Raft, numbers of
