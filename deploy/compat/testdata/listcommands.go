@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -15,7 +16,11 @@ func init() {
 	walk = func(path string, c *cobra.Command) {
 		list[path] = "a command"
 		add := func(f *pflag.Flag) {
-			list[path+" --"+f.Name] = "default <" + f.DefValue + ">, without a value <" + f.NoOptDefVal + ">"
+			value := f.DefValue
+			if _, err := time.Parse(time.DateOnly, value); err == nil { // today's date is computed, and no constant
+				value = ""
+			}
+			list[path+" --"+f.Name] = "default <" + value + ">, without a value <" + f.NoOptDefVal + ">"
 			if f.Shorthand != "" {
 				list[path+" -"+f.Shorthand] = "--" + f.Name
 			}
