@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -38,6 +39,9 @@ func installedFiles(t *testing.T, dir string) map[string]fs.FileMode {
 	}
 	return files
 }
+
+// relativeLink matches the file name in a Markdown link that is not a URL.
+var relativeLink = regexp.MustCompile(`\]\(([\w./-]+)[#)]`)
 
 func TestInstallAndUninstall(t *testing.T) {
 	t.Parallel()
@@ -80,6 +84,20 @@ func TestInstallAndUninstall(t *testing.T) {
 		unit, err := os.ReadFile(filepath.Join(root, "lib/systemd/system", name+".service"))
 		if want := "\nExecStart=\"" + prefix + "/bin/everpage\" "; err != nil || !strings.Contains(string(unit), want) {
 			t.Errorf("unit %s lacks %q: %v\n%s", name, want, err, unit)
+		}
+	}
+	for name := range files {
+		if filepath.Ext(name) != ".md" {
+			continue
+		}
+		page, err := os.ReadFile(filepath.Join(root, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, link := range relativeLink.FindAllSubmatch(page, -1) {
+			if _, err := os.Stat(filepath.Join(root, filepath.Dir(name), string(link[1]))); err != nil {
+				t.Errorf("%s links to %s, which install.sh does not install", name, link[1])
+			}
 		}
 	}
 	version := exec.CommandContext(t.Context(), filepath.Join(root, "bin/everpage"), "version")

@@ -88,8 +88,11 @@ install_all() {
 	put "$work/zsh" "$zsh_completion"
 	put "$work/fish" "$fish_completion"
 	# The manual keeps the checkout's layout, so that its links to these files work.
-	(cd "$checkout" && find LICENSE README.md ARCHITECTURE.md docs deploy/{systemd,kubernetes,grafana} \
-		deploy/prometheus/alerts.yml deploy/console/overview.png pageapi/pagepb -type f ! -name '.*' ! -name '*.go' ! -name '*.sh') >"$work/docs"
+	(
+		cd "$checkout"
+		find LICENSE README.md ARCHITECTURE.md docs deploy/{systemd,kubernetes,grafana,prometheus/alerts.yml,console/overview.png} \
+			pageapi/{example_test.go,python/getpage.py,pagepb/everpage/v1/*.proto} -type f ! -name '.*'
+	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"
 	if [ "$os" = linux ]; then
 		for file in "${units[@]}"; do
