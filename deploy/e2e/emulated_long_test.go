@@ -33,7 +33,8 @@ func TestEmulatedNode(t *testing.T) {
 	sql("create table emulated as select i, 'before' v from generate_series(1, 1000) i")
 	before := caughtUp(t, emulated, s)
 	sql("delete from emulated", "vacuum emulated")
-	for _, which := range []workload.Which{workload.Mixed, workload.Indexes} {
+	// Not Mixed: it copies databases, whose visibility bits are not in the WAL, and compareStopped cannot excuse that.
+	for _, which := range []workload.Which{workload.Concurrent, workload.Indexes} {
 		if _, err := workload.Run(t.Context(), s, which, workload.Options{Seed: 1}); err != nil {
 			t.Fatal(err)
 		}
