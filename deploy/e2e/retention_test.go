@@ -116,7 +116,7 @@ func TestRetention(t *testing.T) {
 
 func lease(t *testing.T, c *pageapi.Client, at pg.LSN) pageapi.Lease {
 	t.Helper()
-	l, err := c.Lease(t.Context(), pageapi.Lease{Pos: pageapi.Position{LSN: at}, Holder: "test"}, patience)
+	l, err := c.Lease(t.Context(), pageapi.Lease{Pos: pageapi.Position{LSN: at}, Holder: "test"}, time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func TestWALStats(t *testing.T) {
 	}
 	n := newNode(t, "--memtable-size", "1MB")
 	attach(t, n, s)
-	from := regexp.MustCompile(`msg="base backup" start=(\S+)`).FindStringSubmatch(n.Log())
+	from := regexp.MustCompile(`msg="starting base backup" start=(\S+)`).FindStringSubmatch(n.Log())
 	if from == nil {
 		t.Fatal("the log does not tell where the base backup begins")
 	}
