@@ -49,7 +49,7 @@ follows() {
 	eventually inside everpage clone create now --lsn "$lsn" --quiet
 	expect "rows in a clone of now" "$(at "$1" "select count(*), sum(i) from t")" "$(sql "select count(*), sum(i) from t" -h /var/lib/everpage-clones/now/socket)"
 	inside everpage clone rm now >/dev/null
-	expect "base backups" 1 "$(inside journalctl --unit everpage | grep -c 'msg="base backup" ')"
+	expect "base backups" 1 "$(inside journalctl --unit everpage | grep -c 'msg="starting base backup" ')"
 }
 
 step "attach"
