@@ -21,7 +21,8 @@ func addCommands(root *cobra.Command, g *globals) {
 	add("setup", "Set up", newServe(g), newAttach(g), newDetach(g))
 	add("monitor", "Monitor", newStatus(g), newInfo(g), newDoctor(g), newConsole(g))
 	add("query", "Clone and query", newClone(g), newSQL(g), newMount(g))
-	add("recover", "Recover data", newLSN(g), newBisect(g), newRescue(g), newRestore(g))
+	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),
+		newLSN(g), newBisect(g), newRescue(g), newRestore(g))
 	add("inspect", "Inspect history", newRel(g), newPage(g), newWAL(g), newDU(g))
 	add("storage", "Manage history and backups", newRetention(g), newGC(g), newHistory(g), newBackup(g), newStore(g))
 	add("verify", "Verify and repair", newProve(g), newVerify(g), newCheck(g), newRepair(g))
@@ -92,6 +93,7 @@ PostgreSQL's restore_command:
   3   the requested object or target does not exist
   4   the target is below the horizon, or the history is not yet consistent
   5   a server is unreachable, or the request timed out
-  6   verification failed`,
+  6   verification failed
+  7   later changes conflict with an undo; nothing was written`,
 	}}
 }

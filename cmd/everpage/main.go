@@ -28,10 +28,14 @@ const (
 	exitOutOfWindow = 4
 	exitUnreachable = 5
 	exitVerify      = 6
+	exitConflict    = 7
 )
 
 // verifyError says that a verification found something.
 type verifyError struct{ error }
+
+// conflictError says that later changes conflict with the requested one, and that nothing was written.
+type conflictError struct{ error }
 
 func main() {
 	if status, ran := clone.RunSandbox(os.Args, signal.Notify); ran {
@@ -77,6 +81,9 @@ func exitCode(err error) int {
 	}
 	if _, ok := errors.AsType[verifyError](err); ok {
 		return exitVerify
+	}
+	if _, ok := errors.AsType[conflictError](err); ok {
+		return exitConflict
 	}
 	if _, ok := errors.AsType[*clone.NotFoundError](err); ok {
 		return exitNotFound
