@@ -41,6 +41,9 @@ var Table = map[string]Rule{
 	"PageService/LeaseLsn":         {Roles: reader},
 	"PageService/GetShardMap":      {Roles: status},
 
+	"PageService/ListChangedBlocks": {Roles: reader},
+	"PageService/ListCommits":       {Roles: reader},
+
 	"AdminService/Attach":            {Roles: admin, Changes: true},
 	"AdminService/Detach":            {Roles: admin, Changes: true},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},

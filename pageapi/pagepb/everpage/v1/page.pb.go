@@ -1016,6 +1016,7 @@ type PageVersion struct {
 	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`     // image, init, delta, damaged
 	Record        string                 `protobuf:"bytes,3,opt,name=record,proto3" json:"record,omitempty"` // resource manager and record type, or "import"
 	Bytes         uint32                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Xid           uint32                 `protobuf:"varint,5,opt,name=xid,proto3" json:"xid,omitempty"` // of the record, possibly a subtransaction; 0: it has none, or the version does not store it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1078,6 +1079,362 @@ func (x *PageVersion) GetBytes() uint32 {
 	return 0
 }
 
+func (x *PageVersion) GetXid() uint32 {
+	if x != nil {
+		return x.Xid
+	}
+	return 0
+}
+
+type ListChangedBlocksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	AfterLsn      uint64                 `protobuf:"varint,2,opt,name=after_lsn,json=afterLsn,proto3" json:"after_lsn,omitempty"` // the range is (after_lsn, at.lsn]
+	Files         []*RelFork             `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                        // none: all files
+	Shards        []uint32               `protobuf:"varint,4,rep,packed,name=shards,proto3" json:"shards,omitempty"`              // to search
+	Excluded      []*ChunkID             `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`                  // chunks of those shards to leave out, because they have replicas of their own
+	Chunks        []*ChunkID             `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                      // to search in addition
+	TimeoutMs     uint32                 `protobuf:"varint,7,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListChangedBlocksRequest) Reset() {
+	*x = ListChangedBlocksRequest{}
+	mi := &file_everpage_v1_page_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListChangedBlocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListChangedBlocksRequest) ProtoMessage() {}
+
+func (x *ListChangedBlocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListChangedBlocksRequest.ProtoReflect.Descriptor instead.
+func (*ListChangedBlocksRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ListChangedBlocksRequest) GetAt() *Position {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksRequest) GetAfterLsn() uint64 {
+	if x != nil {
+		return x.AfterLsn
+	}
+	return 0
+}
+
+func (x *ListChangedBlocksRequest) GetFiles() []*RelFork {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksRequest) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksRequest) GetExcluded() []*ChunkID {
+	if x != nil {
+		return x.Excluded
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksRequest) GetChunks() []*ChunkID {
+	if x != nil {
+		return x.Chunks
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksRequest) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+type ChunkID struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Rel           *RelFork               `protobuf:"bytes,1,opt,name=rel,proto3" json:"rel,omitempty"`
+	Segment       uint32                 `protobuf:"varint,2,opt,name=segment,proto3" json:"segment,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkID) Reset() {
+	*x = ChunkID{}
+	mi := &file_everpage_v1_page_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkID) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkID) ProtoMessage() {}
+
+func (x *ChunkID) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkID.ProtoReflect.Descriptor instead.
+func (*ChunkID) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ChunkID) GetRel() *RelFork {
+	if x != nil {
+		return x.Rel
+	}
+	return nil
+}
+
+func (x *ChunkID) GetSegment() uint32 {
+	if x != nil {
+		return x.Segment
+	}
+	return 0
+}
+
+// Runs come in no particular order and may overlap. A message without runs shows that the node is still searching.
+type ListChangedBlocksResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	Runs          []uint32               `protobuf:"varint,2,rep,packed,name=runs,proto3" json:"runs,omitempty"` // five numbers for each run: spc, db, rel, first block, number of blocks
+	Last          bool                   `protobuf:"varint,14,opt,name=last,proto3" json:"last,omitempty"`
+	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListChangedBlocksResponse) Reset() {
+	*x = ListChangedBlocksResponse{}
+	mi := &file_everpage_v1_page_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListChangedBlocksResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListChangedBlocksResponse) ProtoMessage() {}
+
+func (x *ListChangedBlocksResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListChangedBlocksResponse.ProtoReflect.Descriptor instead.
+func (*ListChangedBlocksResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *ListChangedBlocksResponse) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *ListChangedBlocksResponse) GetRuns() []uint32 {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *ListChangedBlocksResponse) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+func (x *ListChangedBlocksResponse) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
+type ListCommitsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	AfterLsn      uint64                 `protobuf:"varint,2,opt,name=after_lsn,json=afterLsn,proto3" json:"after_lsn,omitempty"` // the commit records end in (after_lsn, at.lsn]
+	Xids          []uint32               `protobuf:"varint,3,rep,packed,name=xids,proto3" json:"xids,omitempty"`                  // only the newest commit of each of these, at most 65536; none: all commits
+	TimeoutMs     uint32                 `protobuf:"varint,4,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCommitsRequest) Reset() {
+	*x = ListCommitsRequest{}
+	mi := &file_everpage_v1_page_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCommitsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCommitsRequest) ProtoMessage() {}
+
+func (x *ListCommitsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCommitsRequest.ProtoReflect.Descriptor instead.
+func (*ListCommitsRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ListCommitsRequest) GetAt() *Position {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *ListCommitsRequest) GetAfterLsn() uint64 {
+	if x != nil {
+		return x.AfterLsn
+	}
+	return 0
+}
+
+func (x *ListCommitsRequest) GetXids() []uint32 {
+	if x != nil {
+		return x.Xids
+	}
+	return nil
+}
+
+func (x *ListCommitsRequest) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+type ListCommitsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	Commits       []uint64               `protobuf:"fixed64,2,rep,packed,name=commits,proto3" json:"commits,omitempty"` // four numbers for each commit: start LSN, end LSN, xid, time as in Target
+	Last          bool                   `protobuf:"varint,14,opt,name=last,proto3" json:"last,omitempty"`
+	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCommitsResponse) Reset() {
+	*x = ListCommitsResponse{}
+	mi := &file_everpage_v1_page_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCommitsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCommitsResponse) ProtoMessage() {}
+
+func (x *ListCommitsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCommitsResponse.ProtoReflect.Descriptor instead.
+func (*ListCommitsResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ListCommitsResponse) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *ListCommitsResponse) GetCommits() []uint64 {
+	if x != nil {
+		return x.Commits
+	}
+	return nil
+}
+
+func (x *ListCommitsResponse) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
+
+func (x *ListCommitsResponse) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
 type GetClusterStateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
@@ -1089,7 +1446,7 @@ type GetClusterStateRequest struct {
 
 func (x *GetClusterStateRequest) Reset() {
 	*x = GetClusterStateRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[15]
+	mi := &file_everpage_v1_page_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1458,7 @@ func (x *GetClusterStateRequest) String() string {
 func (*GetClusterStateRequest) ProtoMessage() {}
 
 func (x *GetClusterStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[15]
+	mi := &file_everpage_v1_page_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1471,7 @@ func (x *GetClusterStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStateRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetClusterStateRequest) GetAt() *Position {
@@ -1159,7 +1516,7 @@ type GetClusterStateResponse struct {
 
 func (x *GetClusterStateResponse) Reset() {
 	*x = GetClusterStateResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[16]
+	mi := &file_everpage_v1_page_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1528,7 @@ func (x *GetClusterStateResponse) String() string {
 func (*GetClusterStateResponse) ProtoMessage() {}
 
 func (x *GetClusterStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[16]
+	mi := &file_everpage_v1_page_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1541,7 @@ func (x *GetClusterStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStateResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetClusterStateResponse) GetLsn() uint64 {
@@ -1290,7 +1647,7 @@ type Damage struct {
 
 func (x *Damage) Reset() {
 	*x = Damage{}
-	mi := &file_everpage_v1_page_proto_msgTypes[17]
+	mi := &file_everpage_v1_page_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1659,7 @@ func (x *Damage) String() string {
 func (*Damage) ProtoMessage() {}
 
 func (x *Damage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[17]
+	mi := &file_everpage_v1_page_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1672,7 @@ func (x *Damage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Damage.ProtoReflect.Descriptor instead.
 func (*Damage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Damage) GetRel() *RelFork {
@@ -1358,7 +1715,7 @@ type DatabaseDir struct {
 
 func (x *DatabaseDir) Reset() {
 	*x = DatabaseDir{}
-	mi := &file_everpage_v1_page_proto_msgTypes[18]
+	mi := &file_everpage_v1_page_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1727,7 @@ func (x *DatabaseDir) String() string {
 func (*DatabaseDir) ProtoMessage() {}
 
 func (x *DatabaseDir) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[18]
+	mi := &file_everpage_v1_page_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1740,7 @@ func (x *DatabaseDir) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseDir.ProtoReflect.Descriptor instead.
 func (*DatabaseDir) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DatabaseDir) GetSpc() uint32 {
@@ -1419,7 +1776,7 @@ type RelationMap struct {
 
 func (x *RelationMap) Reset() {
 	*x = RelationMap{}
-	mi := &file_everpage_v1_page_proto_msgTypes[19]
+	mi := &file_everpage_v1_page_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1788,7 @@ func (x *RelationMap) String() string {
 func (*RelationMap) ProtoMessage() {}
 
 func (x *RelationMap) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[19]
+	mi := &file_everpage_v1_page_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1801,7 @@ func (x *RelationMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelationMap.ProtoReflect.Descriptor instead.
 func (*RelationMap) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RelationMap) GetSpc() uint32 {
@@ -1478,7 +1835,7 @@ type Tablespace struct {
 
 func (x *Tablespace) Reset() {
 	*x = Tablespace{}
-	mi := &file_everpage_v1_page_proto_msgTypes[20]
+	mi := &file_everpage_v1_page_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1847,7 @@ func (x *Tablespace) String() string {
 func (*Tablespace) ProtoMessage() {}
 
 func (x *Tablespace) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[20]
+	mi := &file_everpage_v1_page_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1860,7 @@ func (x *Tablespace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablespace.ProtoReflect.Descriptor instead.
 func (*Tablespace) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Tablespace) GetOid() uint32 {
@@ -1531,7 +1888,7 @@ type TwoPhase struct {
 
 func (x *TwoPhase) Reset() {
 	*x = TwoPhase{}
-	mi := &file_everpage_v1_page_proto_msgTypes[21]
+	mi := &file_everpage_v1_page_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1900,7 @@ func (x *TwoPhase) String() string {
 func (*TwoPhase) ProtoMessage() {}
 
 func (x *TwoPhase) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[21]
+	mi := &file_everpage_v1_page_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1913,7 @@ func (x *TwoPhase) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TwoPhase.ProtoReflect.Descriptor instead.
 func (*TwoPhase) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TwoPhase) GetXid() uint32 {
@@ -1583,7 +1940,7 @@ type Origin struct {
 
 func (x *Origin) Reset() {
 	*x = Origin{}
-	mi := &file_everpage_v1_page_proto_msgTypes[22]
+	mi := &file_everpage_v1_page_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1952,7 @@ func (x *Origin) String() string {
 func (*Origin) ProtoMessage() {}
 
 func (x *Origin) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[22]
+	mi := &file_everpage_v1_page_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1965,7 @@ func (x *Origin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Origin.ProtoReflect.Descriptor instead.
 func (*Origin) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Origin) GetId() uint32 {
@@ -1637,7 +1994,7 @@ type ConfigFile struct {
 
 func (x *ConfigFile) Reset() {
 	*x = ConfigFile{}
-	mi := &file_everpage_v1_page_proto_msgTypes[23]
+	mi := &file_everpage_v1_page_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +2006,7 @@ func (x *ConfigFile) String() string {
 func (*ConfigFile) ProtoMessage() {}
 
 func (x *ConfigFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[23]
+	mi := &file_everpage_v1_page_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +2019,7 @@ func (x *ConfigFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigFile.ProtoReflect.Descriptor instead.
 func (*ConfigFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ConfigFile) GetPath() []byte {
@@ -1695,7 +2052,7 @@ type ResolveTargetRequest struct {
 
 func (x *ResolveTargetRequest) Reset() {
 	*x = ResolveTargetRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[24]
+	mi := &file_everpage_v1_page_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1707,7 +2064,7 @@ func (x *ResolveTargetRequest) String() string {
 func (*ResolveTargetRequest) ProtoMessage() {}
 
 func (x *ResolveTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[24]
+	mi := &file_everpage_v1_page_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1720,7 +2077,7 @@ func (x *ResolveTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTargetRequest.ProtoReflect.Descriptor instead.
 func (*ResolveTargetRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ResolveTargetRequest) GetTarget() *Target {
@@ -1744,7 +2101,7 @@ type ResolveTargetResponse struct {
 
 func (x *ResolveTargetResponse) Reset() {
 	*x = ResolveTargetResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[25]
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1756,7 +2113,7 @@ func (x *ResolveTargetResponse) String() string {
 func (*ResolveTargetResponse) ProtoMessage() {}
 
 func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[25]
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1769,7 +2126,7 @@ func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTargetResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTargetResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ResolveTargetResponse) GetLsn() uint64 {
@@ -1828,7 +2185,7 @@ type CommitEntry struct {
 
 func (x *CommitEntry) Reset() {
 	*x = CommitEntry{}
-	mi := &file_everpage_v1_page_proto_msgTypes[26]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2197,7 @@ func (x *CommitEntry) String() string {
 func (*CommitEntry) ProtoMessage() {}
 
 func (x *CommitEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[26]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2210,7 @@ func (x *CommitEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitEntry.ProtoReflect.Descriptor instead.
 func (*CommitEntry) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CommitEntry) GetStartLsn() uint64 {
@@ -1912,7 +2269,7 @@ type LeaseLsnRequest struct {
 
 func (x *LeaseLsnRequest) Reset() {
 	*x = LeaseLsnRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[27]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1924,7 +2281,7 @@ func (x *LeaseLsnRequest) String() string {
 func (*LeaseLsnRequest) ProtoMessage() {}
 
 func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[27]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1937,7 +2294,7 @@ func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnRequest.ProtoReflect.Descriptor instead.
 func (*LeaseLsnRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LeaseLsnRequest) GetBranch() uint32 {
@@ -1994,7 +2351,7 @@ type LeaseLsnResponse struct {
 
 func (x *LeaseLsnResponse) Reset() {
 	*x = LeaseLsnResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[28]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2363,7 @@ func (x *LeaseLsnResponse) String() string {
 func (*LeaseLsnResponse) ProtoMessage() {}
 
 func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[28]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2376,7 @@ func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnResponse.ProtoReflect.Descriptor instead.
 func (*LeaseLsnResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LeaseLsnResponse) GetLease() uint64 {
@@ -2060,7 +2417,7 @@ type GetFingerprintRequest struct {
 
 func (x *GetFingerprintRequest) Reset() {
 	*x = GetFingerprintRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2072,7 +2429,7 @@ func (x *GetFingerprintRequest) String() string {
 func (*GetFingerprintRequest) ProtoMessage() {}
 
 func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[29]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2085,7 +2442,7 @@ func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintRequest.ProtoReflect.Descriptor instead.
 func (*GetFingerprintRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetFingerprintRequest) GetAt() *Position {
@@ -2117,7 +2474,7 @@ type GetFingerprintResponse struct {
 
 func (x *GetFingerprintResponse) Reset() {
 	*x = GetFingerprintResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2129,7 +2486,7 @@ func (x *GetFingerprintResponse) String() string {
 func (*GetFingerprintResponse) ProtoMessage() {}
 
 func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2142,7 +2499,7 @@ func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintResponse.ProtoReflect.Descriptor instead.
 func (*GetFingerprintResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetFingerprintResponse) GetCluster() string {
@@ -2202,7 +2559,7 @@ type GetShardMapRequest struct {
 
 func (x *GetShardMapRequest) Reset() {
 	*x = GetShardMapRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2214,7 +2571,7 @@ func (x *GetShardMapRequest) String() string {
 func (*GetShardMapRequest) ProtoMessage() {}
 
 func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2227,7 +2584,7 @@ func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapRequest.ProtoReflect.Descriptor instead.
 func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{36}
 }
 
 type GetShardMapResponse struct {
@@ -2248,7 +2605,7 @@ type GetShardMapResponse struct {
 
 func (x *GetShardMapResponse) Reset() {
 	*x = GetShardMapResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2617,7 @@ func (x *GetShardMapResponse) String() string {
 func (*GetShardMapResponse) ProtoMessage() {}
 
 func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2630,7 @@ func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapResponse.ProtoReflect.Descriptor instead.
 func (*GetShardMapResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetShardMapResponse) GetEpoch() uint64 {
@@ -2357,7 +2714,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2726,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2739,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Node) GetName() string {
@@ -2415,7 +2772,7 @@ type ShardReplicas struct {
 
 func (x *ShardReplicas) Reset() {
 	*x = ShardReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2427,7 +2784,7 @@ func (x *ShardReplicas) String() string {
 func (*ShardReplicas) ProtoMessage() {}
 
 func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2440,7 +2797,7 @@ func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplicas.ProtoReflect.Descriptor instead.
 func (*ShardReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ShardReplicas) GetNodes() []uint32 {
@@ -2462,7 +2819,7 @@ type ChunkReplicas struct {
 
 func (x *ChunkReplicas) Reset() {
 	*x = ChunkReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2474,7 +2831,7 @@ func (x *ChunkReplicas) String() string {
 func (*ChunkReplicas) ProtoMessage() {}
 
 func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2487,7 +2844,7 @@ func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkReplicas.ProtoReflect.Descriptor instead.
 func (*ChunkReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ChunkReplicas) GetRel() *RelFork {
@@ -2588,12 +2945,41 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.everpage.v1.PageVersionR\bversions\x12\x12\n" +
 	"\x04last\x18\x0e \x01(\bR\x04last\x12\x1a\n" +
-	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"a\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"s\n" +
 	"\vPageVersion\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06record\x18\x03 \x01(\tR\x06record\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\rR\x05bytes\"\x83\x01\n" +
+	"\x05bytes\x18\x04 \x01(\rR\x05bytes\x12\x10\n" +
+	"\x03xid\x18\x05 \x01(\rR\x03xid\"\xa1\x02\n" +
+	"\x18ListChangedBlocksRequest\x12%\n" +
+	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1b\n" +
+	"\tafter_lsn\x18\x02 \x01(\x04R\bafterLsn\x12*\n" +
+	"\x05files\x18\x03 \x03(\v2\x14.everpage.v1.RelForkR\x05files\x12\x16\n" +
+	"\x06shards\x18\x04 \x03(\rR\x06shards\x120\n" +
+	"\bexcluded\x18\x05 \x03(\v2\x14.everpage.v1.ChunkIDR\bexcluded\x12,\n" +
+	"\x06chunks\x18\x06 \x03(\v2\x14.everpage.v1.ChunkIDR\x06chunks\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\a \x01(\rR\ttimeoutMs\"K\n" +
+	"\aChunkID\x12&\n" +
+	"\x03rel\x18\x01 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
+	"\asegment\x18\x02 \x01(\rR\asegment\"q\n" +
+	"\x19ListChangedBlocksResponse\x12\x10\n" +
+	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
+	"\x04runs\x18\x02 \x03(\rR\x04runs\x12\x12\n" +
+	"\x04last\x18\x0e \x01(\bR\x04last\x12\x1a\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x8b\x01\n" +
+	"\x12ListCommitsRequest\x12%\n" +
+	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1b\n" +
+	"\tafter_lsn\x18\x02 \x01(\x04R\bafterLsn\x12\x12\n" +
+	"\x04xids\x18\x03 \x03(\rR\x04xids\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x04 \x01(\rR\ttimeoutMs\"q\n" +
+	"\x13ListCommitsResponse\x12\x10\n" +
+	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x18\n" +
+	"\acommits\x18\x02 \x03(\x06R\acommits\x12\x12\n" +
+	"\x04last\x18\x0e \x01(\bR\x04last\x12\x1a\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x83\x01\n" +
 	"\x16GetClusterStateRequest\x12%\n" +
 	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1d\n" +
 	"\n" +
@@ -2712,7 +3098,7 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\fABSENCE_NONE\x10\x00\x12\x13\n" +
 	"\x0fABSENCE_PENDING\x10\x01\x12\x11\n" +
 	"\rABSENCE_ENDED\x10\x02\x12\x13\n" +
-	"\x0fABSENCE_DELETED\x10\x032\xc8\a\n" +
+	"\x0fABSENCE_DELETED\x10\x032\x82\t\n" +
 	"\vPageService\x12K\n" +
 	"\bGetPages\x12\x1c.everpage.v1.GetPagesRequest\x1a\x1d.everpage.v1.GetPagesResponse(\x010\x01\x12M\n" +
 	"\n" +
@@ -2725,7 +3111,9 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\rResolveTarget\x12!.everpage.v1.ResolveTargetRequest\x1a\".everpage.v1.ResolveTargetResponse\x12G\n" +
 	"\bLeaseLsn\x12\x1c.everpage.v1.LeaseLsnRequest\x1a\x1d.everpage.v1.LeaseLsnResponse\x12P\n" +
 	"\vGetShardMap\x12\x1f.everpage.v1.GetShardMapRequest\x1a .everpage.v1.GetShardMapResponse\x12Y\n" +
-	"\x0eGetFingerprint\x12\".everpage.v1.GetFingerprintRequest\x1a#.everpage.v1.GetFingerprintResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\x0eGetFingerprint\x12\".everpage.v1.GetFingerprintRequest\x1a#.everpage.v1.GetFingerprintResponse\x12d\n" +
+	"\x11ListChangedBlocks\x12%.everpage.v1.ListChangedBlocksRequest\x1a&.everpage.v1.ListChangedBlocksResponse0\x01\x12R\n" +
+	"\vListCommits\x12\x1f.everpage.v1.ListCommitsRequest\x1a .everpage.v1.ListCommitsResponse0\x01B,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_page_proto_rawDescOnce sync.Once
@@ -2740,111 +3128,126 @@ func file_everpage_v1_page_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_page_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
 var file_everpage_v1_page_proto_goTypes = []any{
-	(Absence)(0),                     // 0: everpage.v1.Absence
-	(*GetPagesRequest)(nil),          // 1: everpage.v1.GetPagesRequest
-	(*GetPagesResponse)(nil),         // 2: everpage.v1.GetPagesResponse
-	(*GetRelSizeRequest)(nil),        // 3: everpage.v1.GetRelSizeRequest
-	(*GetRelSizeResponse)(nil),       // 4: everpage.v1.GetRelSizeResponse
-	(*ListRelationsRequest)(nil),     // 5: everpage.v1.ListRelationsRequest
-	(*ListRelationsResponse)(nil),    // 6: everpage.v1.ListRelationsResponse
-	(*Relation)(nil),                 // 7: everpage.v1.Relation
-	(*GetSlruSegmentRequest)(nil),    // 8: everpage.v1.GetSlruSegmentRequest
-	(*GetSlruSegmentResponse)(nil),   // 9: everpage.v1.GetSlruSegmentResponse
-	(*ListSlruSegmentsRequest)(nil),  // 10: everpage.v1.ListSlruSegmentsRequest
-	(*ListSlruSegmentsResponse)(nil), // 11: everpage.v1.ListSlruSegmentsResponse
-	(*SlruSegment)(nil),              // 12: everpage.v1.SlruSegment
-	(*GetPageHistoryRequest)(nil),    // 13: everpage.v1.GetPageHistoryRequest
-	(*GetPageHistoryResponse)(nil),   // 14: everpage.v1.GetPageHistoryResponse
-	(*PageVersion)(nil),              // 15: everpage.v1.PageVersion
-	(*GetClusterStateRequest)(nil),   // 16: everpage.v1.GetClusterStateRequest
-	(*GetClusterStateResponse)(nil),  // 17: everpage.v1.GetClusterStateResponse
-	(*Damage)(nil),                   // 18: everpage.v1.Damage
-	(*DatabaseDir)(nil),              // 19: everpage.v1.DatabaseDir
-	(*RelationMap)(nil),              // 20: everpage.v1.RelationMap
-	(*Tablespace)(nil),               // 21: everpage.v1.Tablespace
-	(*TwoPhase)(nil),                 // 22: everpage.v1.TwoPhase
-	(*Origin)(nil),                   // 23: everpage.v1.Origin
-	(*ConfigFile)(nil),               // 24: everpage.v1.ConfigFile
-	(*ResolveTargetRequest)(nil),     // 25: everpage.v1.ResolveTargetRequest
-	(*ResolveTargetResponse)(nil),    // 26: everpage.v1.ResolveTargetResponse
-	(*CommitEntry)(nil),              // 27: everpage.v1.CommitEntry
-	(*LeaseLsnRequest)(nil),          // 28: everpage.v1.LeaseLsnRequest
-	(*LeaseLsnResponse)(nil),         // 29: everpage.v1.LeaseLsnResponse
-	(*GetFingerprintRequest)(nil),    // 30: everpage.v1.GetFingerprintRequest
-	(*GetFingerprintResponse)(nil),   // 31: everpage.v1.GetFingerprintResponse
-	(*GetShardMapRequest)(nil),       // 32: everpage.v1.GetShardMapRequest
-	(*GetShardMapResponse)(nil),      // 33: everpage.v1.GetShardMapResponse
-	(*Node)(nil),                     // 34: everpage.v1.Node
-	(*ShardReplicas)(nil),            // 35: everpage.v1.ShardReplicas
-	(*ChunkReplicas)(nil),            // 36: everpage.v1.ChunkReplicas
-	(*Position)(nil),                 // 37: everpage.v1.Position
-	(*RelFork)(nil),                  // 38: everpage.v1.RelFork
-	(*Status)(nil),                   // 39: everpage.v1.Status
-	(*Target)(nil),                   // 40: everpage.v1.Target
+	(Absence)(0),                      // 0: everpage.v1.Absence
+	(*GetPagesRequest)(nil),           // 1: everpage.v1.GetPagesRequest
+	(*GetPagesResponse)(nil),          // 2: everpage.v1.GetPagesResponse
+	(*GetRelSizeRequest)(nil),         // 3: everpage.v1.GetRelSizeRequest
+	(*GetRelSizeResponse)(nil),        // 4: everpage.v1.GetRelSizeResponse
+	(*ListRelationsRequest)(nil),      // 5: everpage.v1.ListRelationsRequest
+	(*ListRelationsResponse)(nil),     // 6: everpage.v1.ListRelationsResponse
+	(*Relation)(nil),                  // 7: everpage.v1.Relation
+	(*GetSlruSegmentRequest)(nil),     // 8: everpage.v1.GetSlruSegmentRequest
+	(*GetSlruSegmentResponse)(nil),    // 9: everpage.v1.GetSlruSegmentResponse
+	(*ListSlruSegmentsRequest)(nil),   // 10: everpage.v1.ListSlruSegmentsRequest
+	(*ListSlruSegmentsResponse)(nil),  // 11: everpage.v1.ListSlruSegmentsResponse
+	(*SlruSegment)(nil),               // 12: everpage.v1.SlruSegment
+	(*GetPageHistoryRequest)(nil),     // 13: everpage.v1.GetPageHistoryRequest
+	(*GetPageHistoryResponse)(nil),    // 14: everpage.v1.GetPageHistoryResponse
+	(*PageVersion)(nil),               // 15: everpage.v1.PageVersion
+	(*ListChangedBlocksRequest)(nil),  // 16: everpage.v1.ListChangedBlocksRequest
+	(*ChunkID)(nil),                   // 17: everpage.v1.ChunkID
+	(*ListChangedBlocksResponse)(nil), // 18: everpage.v1.ListChangedBlocksResponse
+	(*ListCommitsRequest)(nil),        // 19: everpage.v1.ListCommitsRequest
+	(*ListCommitsResponse)(nil),       // 20: everpage.v1.ListCommitsResponse
+	(*GetClusterStateRequest)(nil),    // 21: everpage.v1.GetClusterStateRequest
+	(*GetClusterStateResponse)(nil),   // 22: everpage.v1.GetClusterStateResponse
+	(*Damage)(nil),                    // 23: everpage.v1.Damage
+	(*DatabaseDir)(nil),               // 24: everpage.v1.DatabaseDir
+	(*RelationMap)(nil),               // 25: everpage.v1.RelationMap
+	(*Tablespace)(nil),                // 26: everpage.v1.Tablespace
+	(*TwoPhase)(nil),                  // 27: everpage.v1.TwoPhase
+	(*Origin)(nil),                    // 28: everpage.v1.Origin
+	(*ConfigFile)(nil),                // 29: everpage.v1.ConfigFile
+	(*ResolveTargetRequest)(nil),      // 30: everpage.v1.ResolveTargetRequest
+	(*ResolveTargetResponse)(nil),     // 31: everpage.v1.ResolveTargetResponse
+	(*CommitEntry)(nil),               // 32: everpage.v1.CommitEntry
+	(*LeaseLsnRequest)(nil),           // 33: everpage.v1.LeaseLsnRequest
+	(*LeaseLsnResponse)(nil),          // 34: everpage.v1.LeaseLsnResponse
+	(*GetFingerprintRequest)(nil),     // 35: everpage.v1.GetFingerprintRequest
+	(*GetFingerprintResponse)(nil),    // 36: everpage.v1.GetFingerprintResponse
+	(*GetShardMapRequest)(nil),        // 37: everpage.v1.GetShardMapRequest
+	(*GetShardMapResponse)(nil),       // 38: everpage.v1.GetShardMapResponse
+	(*Node)(nil),                      // 39: everpage.v1.Node
+	(*ShardReplicas)(nil),             // 40: everpage.v1.ShardReplicas
+	(*ChunkReplicas)(nil),             // 41: everpage.v1.ChunkReplicas
+	(*Position)(nil),                  // 42: everpage.v1.Position
+	(*RelFork)(nil),                   // 43: everpage.v1.RelFork
+	(*Status)(nil),                    // 44: everpage.v1.Status
+	(*Target)(nil),                    // 45: everpage.v1.Target
 }
 var file_everpage_v1_page_proto_depIdxs = []int32{
-	37, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
-	38, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
-	39, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
-	38, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
-	33, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
-	37, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
-	38, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
-	37, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
+	42, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
+	43, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
+	44, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
+	43, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
+	38, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
+	42, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
+	43, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
+	42, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
 	7,  // 8: everpage.v1.ListRelationsResponse.relations:type_name -> everpage.v1.Relation
-	38, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
-	37, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
-	37, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
+	43, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
+	42, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
+	42, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
 	12, // 12: everpage.v1.ListSlruSegmentsResponse.segments:type_name -> everpage.v1.SlruSegment
-	37, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
-	38, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
+	42, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
+	43, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
 	15, // 15: everpage.v1.GetPageHistoryResponse.versions:type_name -> everpage.v1.PageVersion
-	37, // 16: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
-	19, // 17: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
-	20, // 18: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
-	21, // 19: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
-	22, // 20: everpage.v1.GetClusterStateResponse.two_phase:type_name -> everpage.v1.TwoPhase
-	23, // 21: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
-	24, // 22: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
-	18, // 23: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
-	38, // 24: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
-	40, // 25: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
-	27, // 26: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
-	37, // 27: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
-	0,  // 28: everpage.v1.GetFingerprintResponse.absence:type_name -> everpage.v1.Absence
-	34, // 29: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
-	35, // 30: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
-	36, // 31: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
-	38, // 32: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
-	1,  // 33: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
-	3,  // 34: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
-	5,  // 35: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
-	8,  // 36: everpage.v1.PageService.GetSlruSegment:input_type -> everpage.v1.GetSlruSegmentRequest
-	10, // 37: everpage.v1.PageService.ListSlruSegments:input_type -> everpage.v1.ListSlruSegmentsRequest
-	13, // 38: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
-	16, // 39: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
-	25, // 40: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
-	28, // 41: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
-	32, // 42: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
-	30, // 43: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
-	2,  // 44: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
-	4,  // 45: everpage.v1.PageService.GetRelSize:output_type -> everpage.v1.GetRelSizeResponse
-	6,  // 46: everpage.v1.PageService.ListRelations:output_type -> everpage.v1.ListRelationsResponse
-	9,  // 47: everpage.v1.PageService.GetSlruSegment:output_type -> everpage.v1.GetSlruSegmentResponse
-	11, // 48: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
-	14, // 49: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
-	17, // 50: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
-	26, // 51: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
-	29, // 52: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
-	33, // 53: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
-	31, // 54: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
-	44, // [44:55] is the sub-list for method output_type
-	33, // [33:44] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	42, // 16: everpage.v1.ListChangedBlocksRequest.at:type_name -> everpage.v1.Position
+	43, // 17: everpage.v1.ListChangedBlocksRequest.files:type_name -> everpage.v1.RelFork
+	17, // 18: everpage.v1.ListChangedBlocksRequest.excluded:type_name -> everpage.v1.ChunkID
+	17, // 19: everpage.v1.ListChangedBlocksRequest.chunks:type_name -> everpage.v1.ChunkID
+	43, // 20: everpage.v1.ChunkID.rel:type_name -> everpage.v1.RelFork
+	42, // 21: everpage.v1.ListCommitsRequest.at:type_name -> everpage.v1.Position
+	42, // 22: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
+	24, // 23: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
+	25, // 24: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
+	26, // 25: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
+	27, // 26: everpage.v1.GetClusterStateResponse.two_phase:type_name -> everpage.v1.TwoPhase
+	28, // 27: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
+	29, // 28: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
+	23, // 29: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
+	43, // 30: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
+	45, // 31: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
+	32, // 32: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
+	42, // 33: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
+	0,  // 34: everpage.v1.GetFingerprintResponse.absence:type_name -> everpage.v1.Absence
+	39, // 35: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
+	40, // 36: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
+	41, // 37: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
+	43, // 38: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
+	1,  // 39: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
+	3,  // 40: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
+	5,  // 41: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
+	8,  // 42: everpage.v1.PageService.GetSlruSegment:input_type -> everpage.v1.GetSlruSegmentRequest
+	10, // 43: everpage.v1.PageService.ListSlruSegments:input_type -> everpage.v1.ListSlruSegmentsRequest
+	13, // 44: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
+	21, // 45: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
+	30, // 46: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
+	33, // 47: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
+	37, // 48: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
+	35, // 49: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
+	16, // 50: everpage.v1.PageService.ListChangedBlocks:input_type -> everpage.v1.ListChangedBlocksRequest
+	19, // 51: everpage.v1.PageService.ListCommits:input_type -> everpage.v1.ListCommitsRequest
+	2,  // 52: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
+	4,  // 53: everpage.v1.PageService.GetRelSize:output_type -> everpage.v1.GetRelSizeResponse
+	6,  // 54: everpage.v1.PageService.ListRelations:output_type -> everpage.v1.ListRelationsResponse
+	9,  // 55: everpage.v1.PageService.GetSlruSegment:output_type -> everpage.v1.GetSlruSegmentResponse
+	11, // 56: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
+	14, // 57: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
+	22, // 58: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
+	31, // 59: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
+	34, // 60: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
+	38, // 61: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
+	36, // 62: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
+	18, // 63: everpage.v1.PageService.ListChangedBlocks:output_type -> everpage.v1.ListChangedBlocksResponse
+	20, // 64: everpage.v1.PageService.ListCommits:output_type -> everpage.v1.ListCommitsResponse
+	52, // [52:65] is the sub-list for method output_type
+	39, // [39:52] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_page_proto_init() }
@@ -2859,7 +3262,7 @@ func file_everpage_v1_page_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_page_proto_rawDesc), len(file_everpage_v1_page_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   41,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -18,17 +18,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PageService_GetPages_FullMethodName         = "/everpage.v1.PageService/GetPages"
-	PageService_GetRelSize_FullMethodName       = "/everpage.v1.PageService/GetRelSize"
-	PageService_ListRelations_FullMethodName    = "/everpage.v1.PageService/ListRelations"
-	PageService_GetSlruSegment_FullMethodName   = "/everpage.v1.PageService/GetSlruSegment"
-	PageService_ListSlruSegments_FullMethodName = "/everpage.v1.PageService/ListSlruSegments"
-	PageService_GetPageHistory_FullMethodName   = "/everpage.v1.PageService/GetPageHistory"
-	PageService_GetClusterState_FullMethodName  = "/everpage.v1.PageService/GetClusterState"
-	PageService_ResolveTarget_FullMethodName    = "/everpage.v1.PageService/ResolveTarget"
-	PageService_LeaseLsn_FullMethodName         = "/everpage.v1.PageService/LeaseLsn"
-	PageService_GetShardMap_FullMethodName      = "/everpage.v1.PageService/GetShardMap"
-	PageService_GetFingerprint_FullMethodName   = "/everpage.v1.PageService/GetFingerprint"
+	PageService_GetPages_FullMethodName          = "/everpage.v1.PageService/GetPages"
+	PageService_GetRelSize_FullMethodName        = "/everpage.v1.PageService/GetRelSize"
+	PageService_ListRelations_FullMethodName     = "/everpage.v1.PageService/ListRelations"
+	PageService_GetSlruSegment_FullMethodName    = "/everpage.v1.PageService/GetSlruSegment"
+	PageService_ListSlruSegments_FullMethodName  = "/everpage.v1.PageService/ListSlruSegments"
+	PageService_GetPageHistory_FullMethodName    = "/everpage.v1.PageService/GetPageHistory"
+	PageService_GetClusterState_FullMethodName   = "/everpage.v1.PageService/GetClusterState"
+	PageService_ResolveTarget_FullMethodName     = "/everpage.v1.PageService/ResolveTarget"
+	PageService_LeaseLsn_FullMethodName          = "/everpage.v1.PageService/LeaseLsn"
+	PageService_GetShardMap_FullMethodName       = "/everpage.v1.PageService/GetShardMap"
+	PageService_GetFingerprint_FullMethodName    = "/everpage.v1.PageService/GetFingerprint"
+	PageService_ListChangedBlocks_FullMethodName = "/everpage.v1.PageService/ListChangedBlocks"
+	PageService_ListCommits_FullMethodName       = "/everpage.v1.PageService/ListCommits"
 )
 
 // PageServiceClient is the client API for PageService service.
@@ -60,6 +62,11 @@ type PageServiceClient interface {
 	GetShardMap(ctx context.Context, in *GetShardMapRequest, opts ...grpc.CallOption) (*GetShardMapResponse, error)
 	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
 	GetFingerprint(ctx context.Context, in *GetFingerprintRequest, opts ...grpc.CallOption) (*GetFingerprintResponse, error)
+	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks that
+	// the request names. It may list more blocks, never fewer. A node that lacks one of them fails with CODE_WRONG_OWNER.
+	ListChangedBlocks(ctx context.Context, in *ListChangedBlocksRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListChangedBlocksResponse], error)
+	// ListCommits streams the commits in a range of LSNs, in WAL order.
+	ListCommits(ctx context.Context, in *ListCommitsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCommitsResponse], error)
 }
 
 type pageServiceClient struct {
@@ -201,6 +208,44 @@ func (c *pageServiceClient) GetFingerprint(ctx context.Context, in *GetFingerpri
 	return out, nil
 }
 
+func (c *pageServiceClient) ListChangedBlocks(ctx context.Context, in *ListChangedBlocksRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListChangedBlocksResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PageService_ServiceDesc.Streams[3], PageService_ListChangedBlocks_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListChangedBlocksRequest, ListChangedBlocksResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PageService_ListChangedBlocksClient = grpc.ServerStreamingClient[ListChangedBlocksResponse]
+
+func (c *pageServiceClient) ListCommits(ctx context.Context, in *ListCommitsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCommitsResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &PageService_ServiceDesc.Streams[4], PageService_ListCommits_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListCommitsRequest, ListCommitsResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PageService_ListCommitsClient = grpc.ServerStreamingClient[ListCommitsResponse]
+
 // PageServiceServer is the server API for PageService service.
 // All implementations must embed UnimplementedPageServiceServer
 // for forward compatibility.
@@ -230,6 +275,11 @@ type PageServiceServer interface {
 	GetShardMap(context.Context, *GetShardMapRequest) (*GetShardMapResponse, error)
 	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
 	GetFingerprint(context.Context, *GetFingerprintRequest) (*GetFingerprintResponse, error)
+	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks that
+	// the request names. It may list more blocks, never fewer. A node that lacks one of them fails with CODE_WRONG_OWNER.
+	ListChangedBlocks(*ListChangedBlocksRequest, grpc.ServerStreamingServer[ListChangedBlocksResponse]) error
+	// ListCommits streams the commits in a range of LSNs, in WAL order.
+	ListCommits(*ListCommitsRequest, grpc.ServerStreamingServer[ListCommitsResponse]) error
 	mustEmbedUnimplementedPageServiceServer()
 }
 
@@ -272,6 +322,12 @@ func (UnimplementedPageServiceServer) GetShardMap(context.Context, *GetShardMapR
 }
 func (UnimplementedPageServiceServer) GetFingerprint(context.Context, *GetFingerprintRequest) (*GetFingerprintResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetFingerprint not implemented")
+}
+func (UnimplementedPageServiceServer) ListChangedBlocks(*ListChangedBlocksRequest, grpc.ServerStreamingServer[ListChangedBlocksResponse]) error {
+	return status.Error(codes.Unimplemented, "method ListChangedBlocks not implemented")
+}
+func (UnimplementedPageServiceServer) ListCommits(*ListCommitsRequest, grpc.ServerStreamingServer[ListCommitsResponse]) error {
+	return status.Error(codes.Unimplemented, "method ListCommits not implemented")
 }
 func (UnimplementedPageServiceServer) mustEmbedUnimplementedPageServiceServer() {}
 func (UnimplementedPageServiceServer) testEmbeddedByValue()                     {}
@@ -467,6 +523,28 @@ func _PageService_GetFingerprint_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PageService_ListChangedBlocks_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListChangedBlocksRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PageServiceServer).ListChangedBlocks(m, &grpc.GenericServerStream[ListChangedBlocksRequest, ListChangedBlocksResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PageService_ListChangedBlocksServer = grpc.ServerStreamingServer[ListChangedBlocksResponse]
+
+func _PageService_ListCommits_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListCommitsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PageServiceServer).ListCommits(m, &grpc.GenericServerStream[ListCommitsRequest, ListCommitsResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type PageService_ListCommitsServer = grpc.ServerStreamingServer[ListCommitsResponse]
+
 // PageService_ServiceDesc is the grpc.ServiceDesc for PageService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -522,6 +600,16 @@ var PageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "GetPageHistory",
 			Handler:       _PageService_GetPageHistory_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListChangedBlocks",
+			Handler:       _PageService_ListChangedBlocks_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListCommits",
+			Handler:       _PageService_ListCommits_Handler,
 			ServerStreams: true,
 		},
 	},
