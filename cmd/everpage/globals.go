@@ -62,7 +62,7 @@ func fromEnv(flag string) (env, value string, ok bool) {
 
 func (g *globals) flags(f *pflag.FlagSet) {
 	f.StringVar(&g.server, "server", node.Defaults().Listen, "`HOST:PORT` of the node to connect to; separate several with commas")
-	f.StringVarP(&g.output, "output", "o", "table", "output `format`: table or json")
+	f.StringVarP(&g.output, "output", "o", "table", "output `format`: table or json; changes, diff and row history also have csv")
 	f.BoolVar(&g.quiet, "quiet", false, "do not report progress")
 	g.timeout = 10 * time.Second
 	values.SpanVar(f, &g.timeout, "timeout", "maximum `duration` of a read or other short request")
@@ -106,7 +106,11 @@ func (g *globals) complete(cmd *cobra.Command) error {
 			}
 		}
 	}
-	if g.output != "table" && g.output != "json" {
+	switch csv := cmd.Annotations[csvAnnotation] != ""; {
+	case g.output == "table", g.output == "json", g.output == "csv" && csv:
+	case csv:
+		errs = append(errs, fmt.Errorf("invalid output format %q: use table, json or csv", g.output))
+	default:
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
 	}
 	if g.timeout <= 0 {

@@ -1,0 +1,186 @@
+package rowout
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"unicode"
+	"unicode/utf8"
+)
+
+// Escape makes text safe to print on one line of a terminal: control characters, invisible formatting characters and
+// invalid bytes are written as in Go or C.
+func Escape(text string) string {
+	var b strings.Builder
+	for text != "" {
+		r, n := utf8.DecodeRuneInString(text)
+		switch i := strings.IndexRune("\n\r\t", r); {
+		case i >= 0:
+			b.WriteString(`\` + "nrt"[i:i+1])
+		case n == 1 && (r == utf8.RuneError || !unicode.IsGraphic(r)):
+			fmt.Fprintf(&b, `\x%02x`, text[0])
+		case unicode.IsGraphic(r):
+			b.WriteRune(r)
+		case r <= 0xffff:
+			fmt.Fprintf(&b, `\u%04x`, r)
+		default:
+			fmt.Fprintf(&b, `\U%08x`, r)
+		}
+		text = text[n:]
+	}
+	return b.String()
+}
+
+const (
+	valueWidth   = 60 // characters of a value that a terminal shows
+	valueContext = 15 // of them, those before the first difference between two long values
+)
+
+var quoted = strings.NewReplacer(`\`, `\\`, `'`, `''`)
+
+// Value shows a UTF-8 value on a terminal: NULL, a number, or quoted text. Dots outside the quotes mark where a long
+// value is cut.
+func Value(value []byte) string { return excerpt(value, 0) }
+
+// excerpt shows a value from an offset.
+func excerpt(value []byte, from int) string {
+	switch {
+	case value == nil:
+		return "NULL"
+	case from == 0 && len(value) <= valueWidth && number.Match(value):
+		return string(value)
+	}
+	to := from
+	for range valueWidth {
+		_, n := utf8.DecodeRune(value[to:])
+		to += n
+	}
+	text := "'" + Escape(quoted.Replace(string(value[from:to]))) + "'"
+	if from > 0 {
+		text = "..." + text
+	}
+	if to < len(value) {
+		text += "..."
+	}
+	return text
+}
+
+// Transition shows "old -> new". Of long values it shows the part where they begin to differ.
+func Transition(before, after []byte) string {
+	from := 0
+	for from < len(before) && from < len(after) && before[from] == after[from] {
+		from++
+	}
+	if utf8.RuneCount(before[:from]) < valueWidth-valueContext || max(utf8.RuneCount(before), utf8.RuneCount(after)) <= valueWidth {
+		from = 0
+	}
+	for i := 0; i < valueContext && from > 0; i++ {
+		for from--; from > 0 && !utf8.RuneStart(before[from]); {
+			from--
+		}
+	}
+	return excerpt(before, from) + " -> " + excerpt(after, from)
+}
+
+// Equal reports whether two values are the same. NULL is not the empty string.
+func Equal(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
+
+// terminalFormat holds the rows back, so that the totals come first.
+type terminalFormat struct {
+	out     *bufio.Writer
+	title   string
+	current *Table
+	rows    bytes.Buffer
+}
+
+func (*terminalFormat) table(*Table) error { return nil }
+
+func (f *terminalFormat) row(r Row) error {
+	if f.current == nil || f.current.Database != r.Table.Database || f.current.Name != r.Table.Name {
+		fmt.Fprintf(&f.rows, "\n%s\n", Escape(fullName(r.Table.Database, r.Table.Name)))
+	}
+	f.current = r.Table
+	keyed := slices.ContainsFunc(r.Table.Columns, func(c Column) bool { return c.Key })
+	var same, changed []string
+	for i, c := range r.Table.Columns {
+		name := Escape(c.Name)
+		switch {
+		case c.Added && r.Kind == Delete, c.Dropped && r.Kind != Delete:
+		case r.Kind == Insert:
+			same = append(same, name+"="+Value(r.New[i]))
+		case r.Kind == Delete:
+			same = append(same, name+"="+Value(r.Old[i]))
+		case c.Added:
+			changed = append(changed, name+": (added) -> "+Value(r.New[i]))
+		case !Equal(r.Old[i], r.New[i]):
+			changed = append(changed, name+": "+Transition(r.Old[i], r.New[i]))
+		case c.Key || !keyed:
+			same = append(same, name+"="+Value(r.Old[i]))
+		}
+	}
+	parts := slices.DeleteFunc([]string{string(r.Kind), strings.Join(same, ", "), strings.Join(changed, ", ")}, func(s string) bool { return s == "" })
+	fmt.Fprintf(&f.rows, "  %s\n", strings.Join(parts, "  "))
+	return nil
+}
+
+func (f *terminalFormat) finish(r report) error {
+	if f.title != "" {
+		fmt.Fprintf(f.out, "%s\n\n", Escape(f.title))
+	}
+	switch {
+	case f.rows.Len() > 0 || r.omitted > 0:
+		t := tabwriter.NewWriter(f.out, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(t, "TABLE\tINSERTED\tUPDATED\tDELETED")
+		for _, c := range r.totals {
+			fmt.Fprintf(t, "%s\t%d\t%d\t%d\n", Escape(fullName(c.Database, c.Table)), c.Inserted, c.Updated, c.Deleted)
+		}
+		if err := t.Flush(); err != nil {
+			return err
+		}
+	case len(r.Unreadable) > 0:
+		fmt.Fprintln(f.out, "The changed rows are not known.")
+	default:
+		fmt.Fprintln(f.out, "No rows changed.")
+	}
+	f.out.Write(f.rows.Bytes())
+	if r.omitted > 0 {
+		fmt.Fprintf(f.out, "(%s not shown; use --limit, -o csv or -o json)\n", countRows(r.omitted))
+	}
+	if len(r.Events)+len(r.Notes)+len(r.Unreadable) > 0 {
+		fmt.Fprintln(f.out)
+	}
+	printRemarks(f.out, r.Summary)
+	if len(r.Next) > 0 {
+		fmt.Fprintln(f.out, "\nNext:")
+	}
+	for _, command := range r.Next {
+		fmt.Fprintln(f.out, " ", Escape(command))
+	}
+	return nil
+}
+
+// abort prints nothing: totals of some rows would mislead.
+func (*terminalFormat) abort(error) {}
+
+func printRemarks(w io.Writer, s Summary) {
+	for _, e := range s.Events {
+		fmt.Fprintln(w, Escape(strings.TrimSpace(e.Kind+": "+fullName(e.Database, e.Table))))
+	}
+	for _, u := range s.Unreadable {
+		fmt.Fprintln(w, Escape("unreadable: "+fullName(u.Database, u.Table)+": "+u.Reason))
+	}
+	for _, note := range s.Notes {
+		fmt.Fprintln(w, "note:", Escape(note))
+	}
+}
+
+func countRows(n int64) string {
+	if n == 1 {
+		return "1 row"
+	}
+	return fmt.Sprint(n, " rows")
+}
