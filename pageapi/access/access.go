@@ -67,6 +67,7 @@ var Table = map[string]Rule{
 	"AdminService/ReportProof":       {Roles: admin, Changes: true},
 	"AdminService/RotateSecrets":     {Roles: admin, Changes: true, Secret: true},
 	"AdminService/Activity":          {Roles: reader},
+	"AdminService/ListNotable":       {Roles: reader},
 
 	"BackupService/Backups":        {Roles: status},
 	"BackupService/BackupNow":      {Roles: admin, Changes: true},

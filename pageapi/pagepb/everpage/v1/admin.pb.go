@@ -4230,6 +4230,386 @@ func (x *RotateSecretsResponse) GetVersion() uint64 {
 	return 0
 }
 
+type ListNotableRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	After         uint64                 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`                    // commit records that end after this LSN
+	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`                          // and at or before this one
+	MinRows       uint64                 `protobuf:"varint,4,opt,name=min_rows,json=minRows,proto3" json:"min_rows,omitempty"` // omit complete notes without DDL that count fewer rows
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListNotableRequest) Reset() {
+	*x = ListNotableRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListNotableRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListNotableRequest) ProtoMessage() {}
+
+func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
+func (*ListNotableRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *ListNotableRequest) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *ListNotableRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *ListNotableRequest) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *ListNotableRequest) GetMinRows() uint64 {
+	if x != nil {
+		return x.MinRows
+	}
+	return 0
+}
+
+type ListNotableResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Transactions  []*NotableTransaction  `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	Next          uint64                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"` // if not 0, there are more: ask again with this as at
+	Gaps          []*LSNRange            `protobuf:"bytes,3,rep,name=gaps,proto3" json:"gaps,omitempty"`  // ranges with commits for which this node has no notes; they end after next
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListNotableResponse) Reset() {
+	*x = ListNotableResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListNotableResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListNotableResponse) ProtoMessage() {}
+
+func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
+func (*ListNotableResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+func (x *ListNotableResponse) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *ListNotableResponse) GetGaps() []*LSNRange {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+type LSNRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	After         uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
+	At            uint64                 `protobuf:"varint,2,opt,name=at,proto3" json:"at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LSNRange) Reset() {
+	*x = LSNRange{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LSNRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LSNRange) ProtoMessage() {}
+
+func (x *LSNRange) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
+func (*LSNRange) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *LSNRange) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *LSNRange) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+type NotableTransaction struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Xid           uint32                 `protobuf:"varint,1,opt,name=xid,proto3" json:"xid,omitempty"`
+	TimeUs        int64                  `protobuf:"fixed64,2,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
+	FirstLsn      uint64                 `protobuf:"varint,3,opt,name=first_lsn,json=firstLsn,proto3" json:"first_lsn,omitempty"` // start of its first record that changed a row
+	StartLsn      uint64                 `protobuf:"varint,4,opt,name=start_lsn,json=startLsn,proto3" json:"start_lsn,omitempty"` // of the commit record
+	EndLsn        uint64                 `protobuf:"varint,5,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"`
+	Ddl           bool                   `protobuf:"varint,6,opt,name=ddl,proto3" json:"ddl,omitempty"`
+	Partial       bool                   `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"` // the counts and lists are lower bounds, and first_lsn may be too late
+	Files         []*NotableFile         `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
+	Db            uint32                 `protobuf:"varint,9,opt,name=db,proto3" json:"db,omitempty"`
+	Relations     []uint32               `protobuf:"varint,10,rep,packed,name=relations,proto3" json:"relations,omitempty"` // OIDs in db of the relations whose definitions it invalidated
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NotableTransaction) Reset() {
+	*x = NotableTransaction{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NotableTransaction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NotableTransaction) ProtoMessage() {}
+
+func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
+func (*NotableTransaction) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *NotableTransaction) GetXid() uint32 {
+	if x != nil {
+		return x.Xid
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetTimeUs() int64 {
+	if x != nil {
+		return x.TimeUs
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetFirstLsn() uint64 {
+	if x != nil {
+		return x.FirstLsn
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetStartLsn() uint64 {
+	if x != nil {
+		return x.StartLsn
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetDdl() bool {
+	if x != nil {
+		return x.Ddl
+	}
+	return false
+}
+
+func (x *NotableTransaction) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *NotableTransaction) GetFiles() []*NotableFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *NotableTransaction) GetDb() uint32 {
+	if x != nil {
+		return x.Db
+	}
+	return 0
+}
+
+func (x *NotableTransaction) GetRelations() []uint32 {
+	if x != nil {
+		return x.Relations
+	}
+	return nil
+}
+
+type NotableFile struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Spc           uint32                 `protobuf:"varint,1,opt,name=spc,proto3" json:"spc,omitempty"`
+	Db            uint32                 `protobuf:"varint,2,opt,name=db,proto3" json:"db,omitempty"`
+	Rel           uint32                 `protobuf:"varint,3,opt,name=rel,proto3" json:"rel,omitempty"`
+	Inserted      uint64                 `protobuf:"varint,4,opt,name=inserted,proto3" json:"inserted,omitempty"`
+	Updated       uint64                 `protobuf:"varint,5,opt,name=updated,proto3" json:"updated,omitempty"`
+	Deleted       uint64                 `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NotableFile) Reset() {
+	*x = NotableFile{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NotableFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NotableFile) ProtoMessage() {}
+
+func (x *NotableFile) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
+func (*NotableFile) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *NotableFile) GetSpc() uint32 {
+	if x != nil {
+		return x.Spc
+	}
+	return 0
+}
+
+func (x *NotableFile) GetDb() uint32 {
+	if x != nil {
+		return x.Db
+	}
+	return 0
+}
+
+func (x *NotableFile) GetRel() uint32 {
+	if x != nil {
+		return x.Rel
+	}
+	return 0
+}
+
+func (x *NotableFile) GetInserted() uint64 {
+	if x != nil {
+		return x.Inserted
+	}
+	return 0
+}
+
+func (x *NotableFile) GetUpdated() uint64 {
+	if x != nil {
+		return x.Updated
+	}
+	return 0
+}
+
+func (x *NotableFile) GetDeleted() uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return 0
+}
+
 var File_everpage_v1_admin_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_admin_proto_rawDesc = "" +
@@ -4575,7 +4955,38 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\fkeep_seconds\x18\x02 \x01(\x04R\vkeepSeconds\x12\x14\n" +
 	"\x05first\x18\x03 \x01(\bR\x05first\"1\n" +
 	"\x15RotateSecretsResponse\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\x04R\aversion2\x98\x0e\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"m\n" +
+	"\x12ListNotableRequest\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x0e\n" +
+	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x19\n" +
+	"\bmin_rows\x18\x04 \x01(\x04R\aminRows\"\x99\x01\n" +
+	"\x13ListNotableResponse\x12C\n" +
+	"\ftransactions\x18\x01 \x03(\v2\x1f.everpage.v1.NotableTransactionR\ftransactions\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12)\n" +
+	"\x04gaps\x18\x03 \x03(\v2\x15.everpage.v1.LSNRangeR\x04gaps\"0\n" +
+	"\bLSNRange\x12\x14\n" +
+	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x0e\n" +
+	"\x02at\x18\x02 \x01(\x04R\x02at\"\x9c\x02\n" +
+	"\x12NotableTransaction\x12\x10\n" +
+	"\x03xid\x18\x01 \x01(\rR\x03xid\x12\x17\n" +
+	"\atime_us\x18\x02 \x01(\x10R\x06timeUs\x12\x1b\n" +
+	"\tfirst_lsn\x18\x03 \x01(\x04R\bfirstLsn\x12\x1b\n" +
+	"\tstart_lsn\x18\x04 \x01(\x04R\bstartLsn\x12\x17\n" +
+	"\aend_lsn\x18\x05 \x01(\x04R\x06endLsn\x12\x10\n" +
+	"\x03ddl\x18\x06 \x01(\bR\x03ddl\x12\x18\n" +
+	"\apartial\x18\a \x01(\bR\apartial\x12.\n" +
+	"\x05files\x18\b \x03(\v2\x18.everpage.v1.NotableFileR\x05files\x12\x0e\n" +
+	"\x02db\x18\t \x01(\rR\x02db\x12\x1c\n" +
+	"\trelations\x18\n" +
+	" \x03(\rR\trelations\"\x91\x01\n" +
+	"\vNotableFile\x12\x10\n" +
+	"\x03spc\x18\x01 \x01(\rR\x03spc\x12\x0e\n" +
+	"\x02db\x18\x02 \x01(\rR\x02db\x12\x10\n" +
+	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x1a\n" +
+	"\binserted\x18\x04 \x01(\x04R\binserted\x12\x18\n" +
+	"\aupdated\x18\x05 \x01(\x04R\aupdated\x12\x18\n" +
+	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xea\x0e\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -4602,7 +5013,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x11RevokeCertificate\x12%.everpage.v1.RevokeCertificateRequest\x1a&.everpage.v1.RevokeCertificateResponse\x12V\n" +
 	"\rRotateSecrets\x12!.everpage.v1.RotateSecretsRequest\x1a\".everpage.v1.RotateSecretsResponse\x12P\n" +
 	"\vReportProof\x12\x1f.everpage.v1.ReportProofRequest\x1a .everpage.v1.ReportProofResponse\x12G\n" +
-	"\bActivity\x12\x1c.everpage.v1.ActivityRequest\x1a\x1d.everpage.v1.ActivityResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\bActivity\x12\x1c.everpage.v1.ActivityRequest\x1a\x1d.everpage.v1.ActivityResponse\x12P\n" +
+	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_admin_proto_rawDescOnce sync.Once
@@ -4616,7 +5028,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -4681,12 +5093,17 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*RevokeCertificateResponse)(nil), // 60: everpage.v1.RevokeCertificateResponse
 	(*RotateSecretsRequest)(nil),      // 61: everpage.v1.RotateSecretsRequest
 	(*RotateSecretsResponse)(nil),     // 62: everpage.v1.RotateSecretsResponse
-	nil,                               // 63: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                               // 64: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                // 65: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 66: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 67: everpage.v1.NodeHealth
-	(*RelFork)(nil),                   // 68: everpage.v1.RelFork
+	(*ListNotableRequest)(nil),        // 63: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),       // 64: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                  // 65: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),        // 66: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),               // 67: everpage.v1.NotableFile
+	nil,                               // 68: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                               // 69: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                // 70: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 71: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 72: everpage.v1.NodeHealth
+	(*RelFork)(nil),                   // 73: everpage.v1.RelFork
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -4698,9 +5115,9 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	15, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
 	16, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	14, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	65, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	66, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	67, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	70, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	71, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	72, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
 	19, // 12: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
 	25, // 13: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
 	22, // 14: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
@@ -4708,69 +5125,74 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	27, // 16: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
 	19, // 17: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
 	26, // 18: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	63, // 19: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	64, // 20: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	68, // 19: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	69, // 20: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
 	40, // 21: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
 	41, // 22: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	68, // 23: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	73, // 23: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
 	47, // 24: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	68, // 25: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	73, // 25: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
 	49, // 26: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
 	47, // 27: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
 	41, // 28: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
 	47, // 29: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
 	58, // 30: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	5,  // 31: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 32: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 33: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	12, // 34: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	20, // 35: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	30, // 36: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	32, // 37: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	34, // 38: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	28, // 39: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	17, // 40: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	36, // 41: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	38, // 42: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	42, // 43: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	44, // 44: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	46, // 45: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	50, // 46: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	52, // 47: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	54, // 48: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	56, // 49: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	59, // 50: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	61, // 51: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	23, // 52: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 53: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	6,  // 54: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 55: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 56: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 57: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 58: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 59: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 60: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 61: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 62: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 63: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 64: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 65: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 66: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 67: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 68: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 69: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 70: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 71: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 72: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 73: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 74: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 75: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 76: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	54, // [54:77] is the sub-list for method output_type
-	31, // [31:54] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	66, // 31: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	65, // 32: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	67, // 33: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	5,  // 34: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 35: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 36: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	12, // 37: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	20, // 38: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	30, // 39: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	32, // 40: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	34, // 41: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	28, // 42: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	17, // 43: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	36, // 44: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	38, // 45: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	42, // 46: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	44, // 47: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	46, // 48: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	50, // 49: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	52, // 50: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	54, // 51: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	56, // 52: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	59, // 53: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	61, // 54: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	23, // 55: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 56: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	63, // 57: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	6,  // 58: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 59: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 60: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 61: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 62: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 63: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 64: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 65: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 66: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 67: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 68: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 69: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 70: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 71: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 72: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 73: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 74: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 75: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 76: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 77: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 78: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 79: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 80: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	64, // 81: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	58, // [58:82] is the sub-list for method output_type
+	34, // [34:58] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -4786,7 +5208,7 @@ func file_everpage_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   65,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

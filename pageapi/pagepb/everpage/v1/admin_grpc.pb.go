@@ -41,6 +41,7 @@ const (
 	AdminService_RotateSecrets_FullMethodName     = "/everpage.v1.AdminService/RotateSecrets"
 	AdminService_ReportProof_FullMethodName       = "/everpage.v1.AdminService/ReportProof"
 	AdminService_Activity_FullMethodName          = "/everpage.v1.AdminService/Activity"
+	AdminService_ListNotable_FullMethodName       = "/everpage.v1.AdminService/ListNotable"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -89,6 +90,8 @@ type AdminServiceClient interface {
 	ReportProof(ctx context.Context, in *ReportProofRequest, opts ...grpc.CallOption) (*ReportProofResponse, error)
 	// Activity tells what the WAL of a span of time was made of, as the node counted it.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
+	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
+	ListNotable(ctx context.Context, in *ListNotableRequest, opts ...grpc.CallOption) (*ListNotableResponse, error)
 }
 
 type adminServiceClient struct {
@@ -356,6 +359,16 @@ func (c *adminServiceClient) Activity(ctx context.Context, in *ActivityRequest, 
 	return out, nil
 }
 
+func (c *adminServiceClient) ListNotable(ctx context.Context, in *ListNotableRequest, opts ...grpc.CallOption) (*ListNotableResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListNotableResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListNotable_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -402,6 +415,8 @@ type AdminServiceServer interface {
 	ReportProof(context.Context, *ReportProofRequest) (*ReportProofResponse, error)
 	// Activity tells what the WAL of a span of time was made of, as the node counted it.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
+	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
+	ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -480,6 +495,9 @@ func (UnimplementedAdminServiceServer) ReportProof(context.Context, *ReportProof
 }
 func (UnimplementedAdminServiceServer) Activity(context.Context, *ActivityRequest) (*ActivityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Activity not implemented")
+}
+func (UnimplementedAdminServiceServer) ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListNotable not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -895,6 +913,24 @@ func _AdminService_Activity_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ListNotable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListNotableRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListNotable(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListNotable_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListNotable(ctx, req.(*ListNotableRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -981,6 +1017,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Activity",
 			Handler:    _AdminService_Activity_Handler,
+		},
+		{
+			MethodName: "ListNotable",
+			Handler:    _AdminService_ListNotable_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1095,6 +1095,7 @@ type ListChangedBlocksRequest struct {
 	Excluded      []*ChunkID             `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`                  // chunks of those shards to leave out, because they have replicas of their own
 	Chunks        []*ChunkID             `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                      // to search in addition
 	TimeoutMs     uint32                 `protobuf:"varint,7,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	WholeChunks   bool                   `protobuf:"varint,8,opt,name=whole_chunks,json=wholeChunks,proto3" json:"whole_chunks,omitempty"` // if the node owns a chunk but cannot get its versions, list all its blocks instead of failing
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1176,6 +1177,13 @@ func (x *ListChangedBlocksRequest) GetTimeoutMs() uint32 {
 		return x.TimeoutMs
 	}
 	return 0
+}
+
+func (x *ListChangedBlocksRequest) GetWholeChunks() bool {
+	if x != nil {
+		return x.WholeChunks
+	}
+	return false
 }
 
 type ChunkID struct {
@@ -2951,7 +2959,7 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06record\x18\x03 \x01(\tR\x06record\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\rR\x05bytes\x12\x10\n" +
-	"\x03xid\x18\x05 \x01(\rR\x03xid\"\xa1\x02\n" +
+	"\x03xid\x18\x05 \x01(\rR\x03xid\"\xc4\x02\n" +
 	"\x18ListChangedBlocksRequest\x12%\n" +
 	"\x02at\x18\x01 \x01(\v2\x15.everpage.v1.PositionR\x02at\x12\x1b\n" +
 	"\tafter_lsn\x18\x02 \x01(\x04R\bafterLsn\x12*\n" +
@@ -2960,7 +2968,8 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\bexcluded\x18\x05 \x03(\v2\x14.everpage.v1.ChunkIDR\bexcluded\x12,\n" +
 	"\x06chunks\x18\x06 \x03(\v2\x14.everpage.v1.ChunkIDR\x06chunks\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\a \x01(\rR\ttimeoutMs\"K\n" +
+	"timeout_ms\x18\a \x01(\rR\ttimeoutMs\x12!\n" +
+	"\fwhole_chunks\x18\b \x01(\bR\vwholeChunks\"K\n" +
 	"\aChunkID\x12&\n" +
 	"\x03rel\x18\x01 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
 	"\asegment\x18\x02 \x01(\rR\asegment\"q\n" +
