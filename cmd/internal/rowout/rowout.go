@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"everpage/cmd/internal/rowchange"
 )
 
 // Format is the value of --output.
@@ -134,6 +136,9 @@ type Writer struct {
 	totals  []Total
 	index   map[[2]string]int // of totals, by database and table
 
+	described map[*rowchange.Table]*Table
+	encodings map[string]string // by database
+
 	source, decoded *Table // the table of the last row
 	total           int    // its index in totals
 	old, new        [][]byte
@@ -142,6 +147,7 @@ type Writer struct {
 // NewWriter returns a Writer that prints to w.
 func NewWriter(w io.Writer, o Options) *Writer {
 	r := &Writer{out: bufio.NewWriterSize(w, 64<<10), decoder: o.Decoder, left: o.Limit, index: map[[2]string]int{}}
+	r.described, r.encodings = map[*rowchange.Table]*Table{}, map[string]string{}
 	switch o.Format {
 	case JSON:
 		r.format = &jsonFormat{out: r.out, head: o.Head}
