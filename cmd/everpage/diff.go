@@ -1,7 +1,143 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
 
-func newDiff(*globals) *cobra.Command {
-	return &cobra.Command{Use: "diff", Short: "Compare the rows of a table at two points in time"}
+	"github.com/spf13/cobra"
+
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowdiff"
+	"everpage/cmd/internal/rowout"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+)
+
+// diffFlags are the flags of diff.
+type diffFlags struct {
+	span     spanFlags
+	rows     rowFlags
+	on       cloneFlags
+	database string
+}
+
+func newDiff(g *globals) *cobra.Command {
+	var d diffFlags
+	c := &cobra.Command{
+		Use:   "diff [[DATABASE.]SCHEMA.]TABLE --from TARGET [--to TARGET]",
+		Short: "Compare the rows of a table at two points in time",
+		Long: `Show the rows that were added to, removed from or changed in a table and its partitions between two
+targets. Only the net difference is shown: a row that changed and changed back is left out.
+
+Rows are paired by the primary key, or else by a unique index on columns that are NOT NULL. If the
+table has neither, or a row's key changed, the row is shown as deleted and inserted. The rows of a
+table that was truncated or dropped are shown as deleted.
+
+Only changed pages are read, unless a note says that the whole table was compared. The command
+starts two private clones. It fails for an unlogged table, whose rows are not in the WAL.
+
+` + momentHelp,
+		Example: `  everpage diff orders --from '1 hour ago'
+  everpage diff shop.public.orders --from 09:00 --to 10:00
+
+  # Save all changed rows
+  everpage diff orders --from before-deploy -o csv > orders.csv`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return d.run(cmd, g, args[0]) },
+	}
+	d.span.flags(c.Flags(), "")
+	d.rows.flags(c)
+	c.Flags().StringVar(&d.database, "database", "", "`name` of the table's database, if several databases have such a table")
+	d.on.flags(c.Flags())
+	return c
+}
+
+func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
+	which, err := (&relFlags{fork: "main", database: d.database}).parse(name)
+	switch {
+	case err != nil:
+		return err
+	case which.name.Relation == "":
+		return usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", name)}
+	case d.span.from == "":
+		return usageError{errors.New("--from is required, such as --from '1 hour ago'")}
+	}
+	ctx, table := cmd.Context(), pgcatalog.RelName(which.name)
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	pool, err := d.on.pool(g, client)
+	if err != nil {
+		return err
+	}
+	span, err := d.span.resolve(ctx, g, client, wholeHistory)
+	if err != nil {
+		return err
+	}
+	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
+		options, err := d.rows.options(cmd, g, decoder, fmt.Sprintf("Changes to %s %s", table, span), span)
+		if err != nil {
+			return err
+		}
+		options.OneTable = true
+		w := rowout.NewWriter(cmd.OutOrStdout(), options)
+		var found atomic.Int64
+		stop := showDiffProgress(ctx, g, &found)
+		source := &rowchange.Source{Pages: client, Clone: pool.Once}
+		report, err := rowdiff.Compare(ctx, source, span.Branch, span.From, span.To, table, func(c rowchange.Change) error {
+			found.Add(1)
+			return w.WriteChange(c)
+		})
+		stop()
+		switch {
+		case errors.Is(err, pgcatalog.ErrNoRelation):
+			return pageapi.Errorf(pageapi.NotFound, "%w", err)
+		case errors.Is(err, pgcatalog.ErrAmbiguous):
+			return usageError{err}
+		case err != nil:
+			return w.Abort(err)
+		case found.Load() == 0 && len(report.Events) == 0:
+			return w.FinishReport(report)
+		}
+		return w.FinishReport(report, fmt.Sprintf("everpage changes %s --from %s --to %s --branch %d%s",
+			shellQuote(table.String()), span.From, span.To, span.Branch, inheritedFlags(cmd)))
+	})
+}
+
+// showDiffProgress reports the number of rows until stop is called. It keeps out of rows that stream to a terminal.
+func showDiffProgress(ctx context.Context, g *globals, found *atomic.Int64) (stop func()) {
+	p := newProgress(os.Stderr, g.quiet || g.output != "table" && isTerminal(os.Stdout))
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer p.done()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(time.Second):
+				p.show("comparing", 0, 0, fmt.Sprintf("%s, %s so far", time.Since(p.started).Round(time.Second), count(int(found.Load()), "changed row")))
+			}
+		}
+	})
+	return func() { cancel(); running.Wait() }
+}
+
+// inheritedFlags are the flags that a suggested command needs to reach the same cluster and to start clones as cmd does.
+func inheritedFlags(cmd *cobra.Command) (flags string) {
+	for _, name := range []string{"server", "tls-cert", "tls-key", "tls-ca", "insecure", "clones", "user", "pg-bin"} {
+		if f := cmd.Flags().Lookup(name); f != nil && f.Value.String() != f.DefValue {
+			if _, value, ok := fromEnv(name); !ok || value != f.Value.String() {
+				flags += " --" + name + "=" + shellQuote(f.Value.String())
+			}
+		}
+	}
+	return flags
 }
