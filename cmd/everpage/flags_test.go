@@ -61,20 +61,21 @@ func TestEmptyTargetsAreRefused(t *testing.T) {
 }
 
 func TestRepeatedFlags(t *testing.T) {
-	for _, line := range []string{"rescue --table a --table b", "restore --time 1h --time 2h", "clone list --clones a --clones b", "rescue --into password=hidden --into x"} {
+	for _, line := range []string{"rescue --database a --database b", "restore --time 1h --time 2h", "clone list --clones a --clones b", "rescue --into password=hidden --into x"} {
 		_, _, err := parsed(t, strings.Fields(line)...)
 		if exitCode(err) != exitUsage || !strings.Contains(err.Error(), "more than once") || strings.Contains(err.Error(), "hidden") {
 			t.Errorf("%s: %v", line, err)
 		}
 	}
-	if _, _, err := parsed(t, "rescue", "--config", configFile(t, "table: [a, b]")); exitCode(err) != exitUsage {
+	if _, _, err := parsed(t, "rescue", "--config", configFile(t, "database: [a, b]")); exitCode(err) != exitUsage {
 		t.Errorf("a list for a flag with one value: %v", err)
 	}
 	for _, c := range []struct {
 		line, flag, want string
 		warns            bool
 	}{
-		{"rescue --table a --table a", "table", "a", false},
+		{"rescue --database a --database a", "database", "a", false},
+		{"rescue --table a --table b", "table", "[a,b]", false},
 		{"restore -T a=b -T c=d", "tablespace-mapping", "[a=b,c=d]", false},
 		{"--server a:1 status --server b:1", "server", "b:1", true},
 		{"serve --cache 1GB --cache 2GB", "cache", "2GB", true},

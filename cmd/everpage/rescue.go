@@ -9,12 +9,15 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/rowout"
 	"everpage/cmd/rescue"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -29,18 +32,20 @@ type rescued struct {
 
 // rescueFlags are the flags of rescue.
 type rescueFlags struct {
-	rescue.Request
-	at                   targetFlags
-	on                   cloneFlags
-	database, file, into string
-	inserts              bool
+	tables, as, schemas, columns []string
+	each                         rescue.Request // what applies to every table
+	definition, emptyUnlogged    bool
+	at                           targetFlags
+	on                           cloneFlags
+	database, file, into         string
+	inserts                      bool
 }
 
 func newRescue(g *globals) *cobra.Command {
 	var r rescueFlags
 	c := &cobra.Command{
 		Use:   "rescue --table [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
-		Short: "Recover one table into a database or an SQL script",
+		Short: "Recover tables, schemas or columns into a database or an SQL script",
 		Long: `Copy one table, as of a recovery target, into a database or into a script for psql. Either way the
 copy is loaded in a single transaction. It contains exactly the rows of the table and its
 partitions, and the large objects that they refer to; otherwise the command fails. As in pg_dump,
@@ -54,13 +59,30 @@ views and foreign keys that referred to the original.
 table still has are skipped. Its triggers and rules do not fire, but its constraints are checked. If
 a different row has the key of a rescued row, nothing is written unless you specify
 --skip-conflicts. A non-empty table without a unique key requires --allow-duplicates, and then
-receives all rescued rows, including those that it still has.`,
+receives all rescued rows, including those that it still has.
+
+--table can be repeated. The tables must be in one database; they are read as of the same moment and
+loaded in one transaction. --as is then given once for each, in the same order.
+
+--definition brings a dropped table back whole, under its own name: with its keys, indexes,
+defaults, sequences, owner, grants, policies, triggers, comments, partitions and inheritance
+children, and with the views and foreign keys that were dropped with it. Those that the destination
+has are left alone. Triggers do not fire for the rescued rows. --schema does the same for a schema.
+Both need pg_dump of the primary's major version.
+
+--column adds a dropped column to the current table, and fills it by the table's former primary key.
+Rows that have no counterpart are reported.`,
 		Example: `  # Create orders_rescued next to the current table
   everpage rescue --table orders --time '10 minutes ago' --into 'host=db.example dbname=shop'
 
   # Put back the rows that transaction 4711 deleted
   everpage rescue --table orders --xid 4711 --before --into 'host=db.example dbname=shop' \
     --as orders --append
+
+  # Bring back a dropped table, a dropped schema, or a dropped column
+  everpage rescue --table orders --definition --xid 4711 --before --into 'host=db.example dbname=shop'
+  everpage rescue --schema shop.sales --xid 4711 --before --into 'host=db.example dbname=shop'
+  everpage rescue --table orders --column note --xid 4711 --before --into 'host=db.example dbname=shop'
 
   # Write a script
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql
@@ -75,30 +97,55 @@ receives all rescued rows, including those that it still has.`,
 	}
 	f := c.Flags()
 	r.at.allFlags(f)
-	f.StringVar(&r.Table, "table", "", "`name` of the table, such as shop.public.orders; database and schema are optional if it is unambiguous")
+	f.StringArrayVar(&r.tables, "table", nil, "`name` of the table, such as shop.public.orders; database and schema are optional if it is unambiguous (can be repeated)")
+	f.BoolVar(&r.definition, "definition", false, "bring the table back under its own name, with its definition and the objects that were dropped with it")
+	f.StringArrayVar(&r.schemas, "schema", nil, "`name` of a schema to bring back whole, such as shop.sales; implies --definition (can be repeated)")
+	f.BoolVar(&r.emptyUnlogged, "empty-unlogged", false, "with --definition: create unlogged tables without their rows, instead of failing")
+	f.StringArrayVar(&r.columns, "column", nil, "`name` of a dropped column to add to the current table (can be repeated)")
 	f.StringVar(&r.database, "database", "", "`name` of the table's database, if several databases have such a table")
 	f.StringVar(&r.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.BoolVar(&r.inserts, "inserts", false, "with --file: write an INSERT for each row instead of COPY")
 	f.StringVar(&r.into, "into", "", "`conninfo` of the destination database")
-	f.StringVar(&r.As, "as", "", "`name` of the destination table, in the schema of the original (default: TABLE_rescued)")
-	f.BoolVar(&r.Append, "append", false, "with --into: add the missing rows to an existing table")
-	f.BoolVar(&r.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
-	f.BoolVar(&r.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, instead of failing")
+	f.StringArrayVar(&r.as, "as", nil, "`name` of the destination table, in the schema of the original; once for each --table (default: TABLE_rescued)")
+	f.BoolVar(&r.each.Append, "append", false, "with --into: add the missing rows to an existing table")
+	f.BoolVar(&r.each.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
+	f.BoolVar(&r.each.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, and add violated foreign keys as NOT VALID, instead of failing")
 	r.on.flags(f)
 	return c
 }
 
 func (r *rescueFlags) check() error {
+	for name, list := range map[string][]string{"table": r.tables, "schema": r.schemas, "column": r.columns} {
+		if slices.ContainsFunc(list, func(v string) bool { return strings.TrimSpace(v) == "" }) {
+			return fmt.Errorf("--%s: the value is empty (is a variable not set?); specify a value, or omit the setting", name)
+		}
+	}
+	r.tables, r.definition = slices.Compact(r.tables), r.definition || len(r.schemas) > 0
+	if r.as = slices.Compact(r.as); slices.Equal(r.as, []string{""}) {
+		r.as = nil
+	}
 	switch {
-	case r.Table == "":
-		return errors.New("--table is required")
+	case len(r.tables)+len(r.schemas) == 0:
+		return errors.New("--table is required, or --schema for a whole schema")
+	case len(r.as) > 0 && r.definition:
+		return errors.New("--as cannot be used with --definition or --schema, which bring objects back under their own names")
+	case len(r.as) > 0 && len(r.as) != len(r.tables):
+		return errors.New("--as must be given once for each --table, in the same order")
+	case r.each.Append && (r.definition || len(r.columns) > 0):
+		return errors.New("--append cannot be used with --definition, --schema or --column")
+	case len(r.columns) > 0 && r.definition:
+		return errors.New("--column cannot be used with --definition or --schema")
+	case len(r.columns) > 0 && len(r.tables) > 1:
+		return errors.New("--column requires exactly one --table")
+	case r.emptyUnlogged && !r.definition:
+		return errors.New("--empty-unlogged requires --definition or --schema")
 	case (r.file == "") == (r.into == ""):
 		return errors.New("specify exactly one destination: a script with --file, or a database with --into")
-	case r.Append && r.into == "":
+	case r.each.Append && r.into == "":
 		return errors.New("--append requires --into")
 	case r.inserts && r.file == "":
 		return errors.New("--inserts requires --file")
-	case r.AllowDuplicates && !r.Append:
+	case r.each.AllowDuplicates && !r.each.Append:
 		return errors.New("--allow-duplicates requires --append")
 	}
 	return nil
@@ -118,28 +165,39 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 	if err != nil {
 		return err
 	}
-	if r.database, r.Table, err = tableAt(ctx, g, client, pos, r.database, r.Table); err != nil {
+	batch, err := r.batch(ctx, g, client, pos)
+	if err != nil {
 		return err
 	}
 	return pool.Once(ctx, pos, func(config *pgconn.Config) (err error) {
-		if r.database == "" {
-			if r.database, err = rescue.FindDatabase(ctx, config, r.Table); err != nil {
-				return err
-			}
+		switch {
+		case r.database != "":
+		case len(batch.Tables) > 0:
+			r.database, err = rescue.FindDatabase(ctx, config, batch.Tables[0].Table)
+		default:
+			r.database, err = rescue.FindDatabaseOfSchema(ctx, config, batch.Schemas[0])
+		}
+		if err != nil {
+			return err
 		}
 		from, err := rescue.Connect(ctx, config, r.database)
 		if err != nil {
 			return err
 		}
 		defer from.Close(ctx)
+		if r.definition {
+			if batch.Definitions, err = r.dumper(ctx, config, from); err != nil {
+				return err
+			}
+		}
 		v, report := rescued{LSN: pos.LSN}, stdout
 		script := func(w io.Writer) (err error) {
-			v.Result, err = rescue.Script(ctx, from, w, r.Request, r.inserts)
+			v.Result, err = batch.Script(ctx, from, w, r.inserts)
 			return err
 		}
 		switch {
 		case r.into != "":
-			v.Result, err = r.copyInto(ctx, from, stderr)
+			v.Result, err = r.copyInto(ctx, batch, from, stderr)
 		case r.file == "-":
 			report, err = stderr, script(stdout)
 		default:
@@ -148,27 +206,84 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 		if err != nil {
 			return err
 		}
-		return g.print(report, v, func(w io.Writer) error { return printRescued(w, v, r.Append) })
+		return g.print(report, v, func(w io.Writer) error { return r.print(w, v) })
 	})
 }
 
-func (r *rescueFlags) copyInto(ctx context.Context, from *pgconn.PgConn, stderr io.Writer) (*rescue.Result, error) {
-	config, err := pgconn.ParseConfig(r.into)
+// batch takes the database out of the names, and sets r.database if one of them tells it.
+func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position) (_ *rescue.Batch, err error) {
+	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, SkipConflicts: r.each.SkipConflicts}
+	in := func(database, name string) error {
+		if r.database = cmp.Or(r.database, database); database != "" && database != r.database {
+			return usageError{fmt.Errorf("%s is in database %s, not in %s: one rescue reads one database", name, database, r.database)}
+		}
+		return nil
+	}
+	for _, schema := range r.schemas {
+		name, err := datadir.ParseRelName(schema) // DATABASE.SCHEMA has the form of SCHEMA.TABLE
+		if err != nil || name.Database != "" {
+			return nil, usageError{fmt.Errorf("--schema %s is not of the form [DATABASE.]SCHEMA, with names as in psql", schema)}
+		}
+		if err := in(name.Schema, schema); err != nil {
+			return nil, err
+		}
+		b.Schemas = append(b.Schemas, datadir.RelName{Relation: name.Relation}.String())
+	}
+	for _, table := range r.tables {
+		if name, err := datadir.ParseRelName(table); err == nil && len(r.tables) > 1 {
+			if err := in(name.Database, table); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for i, table := range r.tables {
+		request := r.each
+		if r.database, request.Table, err = tableAt(ctx, g, c, at, r.database, table); err != nil {
+			return nil, err
+		}
+		if len(r.as) > 0 {
+			request.As = r.as[i]
+		}
+		b.Tables = append(b.Tables, request)
+	}
+	return b, nil
+}
+
+// dumper finds the pg_dump that belongs to the clone's server.
+func (r *rescueFlags) dumper(ctx context.Context, config *pgconn.Config, from *pgconn.PgConn) (*rescue.Dumper, error) {
+	var major pg.Major
+	if _, err := fmt.Sscanf(from.ParameterStatus("server_version"), "%d", &major); err != nil {
+		return nil, fmt.Errorf("could not parse the clone's version: %w", err)
+	}
+	bin, err := clone.FindServer(ctx, major, r.on.like.Bin)
+	if err != nil {
+		return nil, err
+	}
+	return rescue.NewDumper(ctx, bin, int(major), config, r.database)
+}
+
+func (r *rescueFlags) copyInto(ctx context.Context, batch *rescue.Batch, from *pgconn.PgConn, stderr io.Writer) (*rescue.Result, error) {
+	to, err := connectInto(ctx, r.into, stderr)
+	if err != nil {
+		return nil, err
+	}
+	defer to.Close(ctx)
+	return batch.Into(ctx, from, to)
+}
+
+// connectInto connects to the database that --into names. The server's warnings go to stderr.
+func connectInto(ctx context.Context, conninfo string, stderr io.Writer) (*pgconn.PgConn, error) {
+	config, err := pgconn.ParseConfig(conninfo)
 	if err != nil {
 		// The parser's message quotes the string, and does not always hide the password in it.
 		return nil, usageError{errors.New("--into is not a valid connection string, or names a service or certificate file that cannot be read")}
 	}
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if n.SeverityUnlocalized == "WARNING" {
-			fmt.Fprintln(stderr, "warning:", strings.ToValidUTF8(n.Message, "\uFFFD"))
+			fmt.Fprintln(stderr, "warning:", rowout.Escape(n.Message))
 		}
 	}
-	to, err := pgconn.ConnectConfig(ctx, config)
-	if err != nil {
-		return nil, err
-	}
-	defer to.Close(ctx)
-	return rescue.Into(ctx, from, to, r.Request)
+	return pgconn.ConnectConfig(ctx, config)
 }
 
 // writeNewFile creates a file that only its owner can read. It gets its name only when it is complete and durable.
@@ -197,8 +312,57 @@ func writeNewFile(name string, write func(io.Writer) error) error {
 	return os.Rename(f.Name(), name)
 }
 
-func printRescued(w io.Writer, v rescued, appended bool) error {
-	fmt.Fprintf(w, "rescued %d rows of %s as of %s into %s\n", v.Rows, v.Table, v.LSN, v.As)
+func (r *rescueFlags) print(w io.Writer, v rescued) error {
+	switch {
+	case r.definition:
+		for _, t := range v.Tables {
+			fmt.Fprintf(w, "rescued %d rows of %s as of %s\n", t.Rows, rowout.Escape(t.Table), v.LSN)
+		}
+		printPrefixed(w, "created", v.Created)
+		printPrefixed(w, "left alone, because the destination has it:", v.Existing)
+		printPrefixed(w, "not restored:", v.Lacks)
+		printPrefixed(w, "note:", v.Notes)
+		if r.file != "" {
+			fmt.Fprintln(w, "the script lists the objects that it creates when it runs")
+		}
+	case len(v.Columns) > 0:
+		fmt.Fprintf(w, "rescued %s for %d rows of %s as of %s\n", rowout.Escape(strings.Join(v.Columns, ", ")), v.Rows, rowout.Escape(v.As), v.LSN)
+		printUnmatched(w, v.AddedSince, "rows did not exist then, and got no value")
+		printUnmatched(w, v.DeletedSince, "rows of that time no longer exist")
+		printPrefixed(w, "the copy requires", v.Needs)
+		printPrefixed(w, "not restored:", v.Lacks)
+		if r.file != "" {
+			fmt.Fprintln(w, "the script lists the rows that have no counterpart when it runs")
+		}
+	case len(v.Tables) > 0:
+		for _, t := range v.Tables {
+			printRescued(w, rescued{&t, v.LSN}, r.each.Append)
+		}
+	default:
+		printRescued(w, v, r.each.Append)
+	}
+	return nil
+}
+
+func printUnmatched(w io.Writer, u *rescue.Unmatched, what string) {
+	if u == nil || u.Rows == 0 {
+		return
+	}
+	keys := strings.Join(u.Keys, ", ")
+	if u.Rows > int64(len(u.Keys)) {
+		keys += ", ..."
+	}
+	fmt.Fprintf(w, "%d %s: %s\n", u.Rows, what, rowout.Escape(keys))
+}
+
+func printPrefixed(w io.Writer, prefix string, lines []string) {
+	for _, line := range lines {
+		fmt.Fprintln(w, prefix, rowout.Escape(line))
+	}
+}
+
+func printRescued(w io.Writer, v rescued, appended bool) {
+	fmt.Fprintf(w, "rescued %d rows of %s as of %s into %s\n", v.Rows, rowout.Escape(v.Table), v.LSN, rowout.Escape(v.As))
 	if v.Present > 0 {
 		fmt.Fprintf(w, "%d more rows were already present\n", v.Present)
 	}
@@ -208,18 +372,12 @@ func printRescued(w io.Writer, v rescued, appended bool) error {
 	if v.LargeObjects > 0 {
 		fmt.Fprintf(w, "the rows refer to %d large objects, which are created if the destination lacks them\n", v.LargeObjects)
 	}
-	list := func(prefix string, lines []string) {
-		for _, line := range lines {
-			fmt.Fprintln(w, prefix, line)
-		}
-	}
-	list("note:", v.Notes)
+	printPrefixed(w, "note:", v.Notes)
 	if !appended { // an existing table has a definition of its own
-		list("the copy requires", v.Needs)
-		list("the copy lacks", v.Lacks)
-		list("the original was used by", v.UsedBy)
+		printPrefixed(w, "the copy requires", v.Needs)
+		printPrefixed(w, "the copy lacks", v.Lacks)
+		printPrefixed(w, "the original was used by", v.UsedBy)
 	}
-	return nil
 }
 
 // settled is position for commands that need the number of the branch and the LSN.

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sqlscript"
 )
 
 // appender adds the rows that an existing table lacks. It neither duplicates nor changes rows:
@@ -48,7 +49,7 @@ func (a *appender) run(ctx context.Context) error {
 		})
 	}
 	if !a.mayCompare && sameTypes && len(a.children) == 0 && slices.Contains(keys, "true") { // the key refuses a row that is there
-		if err := direct(); sqlState(err) != uniqueViolation {
+		if err := direct(); sqlscript.State(err) != uniqueViolation {
 			return err
 		}
 		return fmt.Errorf("table %s has some of the rescued keys: to add only the missing rows, this role needs SELECT on it and TEMPORARY on the database", a.target())
@@ -74,7 +75,10 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx, total-a.result.Present) })
+	if err := a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx, total-a.result.Present) }); err != nil {
+		return err
+	}
+	return session.Exec(ctx, a.conn, "DROP TABLE "+staged)
 }
 
 // checkChildren fails if the staged rows may live on in tables that inherit from the target. No key covers those.
@@ -246,10 +250,10 @@ func (a *appender) insert(ctx context.Context, missing int64) error {
 	}
 	var err error
 	a.result.Rows, err = a.count(ctx, sql)
-	if state := sqlState(err); a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
+	if state := sqlscript.State(err); a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
 		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge manually: %w", a.target(), err)
 	}
-	if state := sqlState(err); state == uniqueViolation || state == exclusionViolation {
+	if state := sqlscript.State(err); state == uniqueViolation || state == exclusionViolation {
 		return fmt.Errorf("a rescued row conflicts with a different row of %s, so nothing was written: "+
 			"--skip-conflicts keeps such rows as they are now and adds the others; without --append all rows go into a new table: %w", a.target(), err)
 	}
@@ -271,7 +275,7 @@ func (a *appender) disabling(ctx context.Context, query string, fn func() error)
 	for _, f := range found {
 		table, object, mode := f[0], f[1], map[string]string{"A": "ALWAYS", "R": "REPLICA"}[f[2]]
 		err := session.Exec(ctx, a.conn, fmt.Sprintf("ALTER TABLE ONLY %s DISABLE %s", table, object))
-		if sqlState(err) == insufficientPrivilege {
+		if sqlscript.State(err) == insufficientPrivilege {
 			return fmt.Errorf("%s of %s could change the rescued rows, and this role cannot disable it: connect as the table's owner or a superuser: %w", object, table, err)
 		}
 		if err != nil {

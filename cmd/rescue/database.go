@@ -2,58 +2,73 @@ package rescue
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sqlscript"
 )
 
 // SQLSTATEs that get advice.
 const (
 	featureNotSupported    = "0A000"
+	foreignKeyViolation    = "23503"
 	uniqueViolation        = "23505"
 	exclusionViolation     = "23P01"
 	insufficientPrivilege  = "42501"
+	duplicateColumn        = "42701"
 	duplicateTable         = "42P07"
 	notInPrerequisiteState = "55000"
 	lockNotAvailable       = "55P03"
 )
 
-func sqlState(err error) string {
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return e.Code
-	}
-	return ""
-}
-
 // Into copies the table into another database, in one transaction. After an error the caller must close to, which rolls
 // the transaction back.
 func Into(ctx context.Context, from, to *pgconn.PgConn, r Request) (*Result, error) {
-	return run(ctx, from, transferEncoding(from, to), r, &database{from, to}, func(j *job, ctx context.Context) (err error) {
-		if r.Append {
-			err = (&appender{job: j, conn: to}).run(ctx)
-		} else {
-			err = j.create(ctx)
-		}
-		switch state := sqlState(err); {
-		case state == duplicateTable && r.As == "" && j.As != j.table.name+suffix: // it may be the rescue of another table
-			return fmt.Errorf("%w: choose another name with --as", err)
-		case state == duplicateTable:
-			return fmt.Errorf("%w: choose another name with --as, or add the missing rows to that table with --append", err)
-		case state == lockNotAvailable:
-			return fmt.Errorf("%w: another transaction has locked the destination table; look for it in pg_stat_activity and pg_prepared_xacts", err)
-		}
-		return err
-	})
+	return (&Batch{Tables: []Request{r}}).Into(ctx, from, to)
+}
+
+// Into is like the function Into, for a batch.
+func (b *Batch) Into(ctx context.Context, from, to *pgconn.PgConn) (*Result, error) {
+	result, err := b.run(ctx, from, transferEncoding(from, to), &database{from, to})
+	if sqlscript.State(err) == lockNotAvailable {
+		err = fmt.Errorf("%w: another transaction has locked the destination table; look for it in pg_stat_activity and pg_prepared_xacts", err)
+	}
+	return result, err
 }
 
 // database is a sink that runs its statements at once.
 type database struct{ from, to *pgconn.PgConn }
 
 func (d *database) exec(ctx context.Context, sql string) error { return session.Exec(ctx, d.to, sql) }
+
+func (d *database) connected() bool { return true }
+
+func (d *database) query(ctx context.Context, sql string) ([][]string, error) {
+	return session.Query(ctx, d.to, sql)
+}
+
+func (d *database) has(ctx context.Context, relation string) (bool, error) {
+	rows, err := session.Query(ctx, d.to, "SELECT WHERE to_regclass($1) IS NOT NULL", relation)
+	return len(rows) > 0, err
+}
+
+func (d *database) fill(ctx context.Context, j *job) (err error) {
+	if j.Append {
+		err = (&appender{job: j, conn: d.to}).run(ctx)
+	} else {
+		err = j.create(ctx)
+	}
+	switch state := sqlscript.State(err); {
+	case state == duplicateTable && j.defaultName && j.As != j.table.name+suffix: // it may be the rescue of another table
+		return fmt.Errorf("%w: choose another name with --as", err)
+	case state == duplicateTable:
+		return fmt.Errorf("%w: choose another name with --as, or add the missing rows to that table with --append", err)
+	}
+	return err
+}
 
 func (d *database) copy(ctx context.Context, table string, columns []string, query string) (int64, error) {
 	r, w := io.Pipe()

@@ -2,7 +2,6 @@ package rescue
 
 import (
 	"context"
-	"errors"
 	"strconv"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -18,26 +17,6 @@ func transferEncoding(from, to *pgconn.PgConn) string {
 	}
 	return "UTF8" // most pairs of other encodings have no direct conversion
 }
-
-// displayError adds a server error's detail to the message, and converts the message to UTF-8.
-func (s *source) displayError(ctx context.Context, err error) error {
-	if err == nil {
-		return nil
-	}
-	text := err.Error()
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Detail != "" {
-		text += "\nDETAIL: " + e.Detail
-	}
-	return &displayedError{session.Display(ctx, s.conn, text), err}
-}
-
-type displayedError struct {
-	text string
-	err  error
-}
-
-func (e *displayedError) Error() string { return e.text }
-func (e *displayedError) Unwrap() error { return e.err }
 
 // shorten returns the longest prefix of name that has whole characters and at most limit bytes.
 func (s *source) shorten(ctx context.Context, name string, limit int) (string, error) {

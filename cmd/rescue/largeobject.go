@@ -3,10 +3,12 @@ package rescue
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sqlscript"
 )
 
 // oidColumnsQuery lists the columns of type oid, also through domains (such as lo) and arrays, and whether each is an array.
@@ -14,7 +16,7 @@ const oidColumnsQuery = `WITH RECURSIVE t(attname, typ, is_array) AS (
 		SELECT attname, atttypid, false FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped
 		UNION SELECT attname, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, is_array OR typtype <> 'd'
 			FROM t JOIN pg_type ON oid = typ WHERE typtype = 'd' OR typcategory = 'A')
-	SELECT quote_ident(attname), is_array FROM t WHERE typ = 'oid'::regtype ORDER BY 1`
+	SELECT quote_ident(attname), is_array, attname FROM t WHERE typ = 'oid'::regtype ORDER BY 1`
 
 // largeObjectChunk is how many bytes of a large object travel in one row.
 const largeObjectChunk = "262144"
@@ -64,6 +66,9 @@ END`
 // copyLargeObjects brings along the large objects that the table's rows refer to.
 func (j *job) copyLargeObjects(ctx context.Context) error {
 	columns, err := session.Query(ctx, j.source.conn, oidColumnsQuery, j.table.oid)
+	columns = slices.DeleteFunc(columns, func(found []string) bool {
+		return !slices.ContainsFunc(j.table.columns, func(c column) bool { return c.name == found[2] })
+	})
 	if err != nil || len(columns) == 0 {
 		return err
 	}
@@ -99,5 +104,5 @@ func (j *job) copyLargeObjects(ctx context.Context) error {
 	if j.SkipConflicts {
 		level, advice = "WARNING", "they keep their current contents"
 	}
-	return j.sink.exec(ctx, do(fmt.Sprintf(restoreLargeObjects, level, advice)))
+	return j.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(restoreLargeObjects, level, advice))+";\nDROP TABLE "+chunks)
 }

@@ -1,18 +1,19 @@
-// Package rescue copies a table from a server of the past into a script or into another database. The result has exactly
-// the rows that pg_dump would write for that table and its partitions, or the copy fails and changes nothing.
+// Package rescue copies tables from a server of the past into a script or into another database. The result has exactly
+// the rows that pg_dump would write for those tables and their partitions, or the copy fails and changes nothing.
+//
+// A Batch is rescued by one of three methods: copier copies rows, restorer brings back tables and schemas with their
+// definitions, and columnRestorer brings back columns. Each writes to a sink, which is a database or a script.
 package rescue
 
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sqlscript"
 )
 
 // Request names the table and says how its rows are written. Names are in UTF-8.
@@ -38,6 +39,43 @@ type Result struct {
 	Lacks  []string `json:"lacks"`   // parts of the definition that are not copied
 	UsedBy []string `json:"used_by"` // views and foreign keys that referred to the original
 	Notes  []string `json:"notes"`
+
+	// Tables has a result for each table, if several or definitions were asked for. The counts above are then totals, and
+	// Table and As are empty unless a single table was named.
+	Tables []Result `json:"tables,omitempty"`
+
+	// With definitions. A script decides on these when it runs.
+	Created  []string `json:"created,omitempty"`  // objects, without their parts
+	Existing []string `json:"existing,omitempty"` // objects that went with the tables, but that the destination has
+
+	// With columns. A script reports the rows without a counterpart when it runs.
+	Columns      []string   `json:"columns,omitempty"`
+	AddedSince   *Unmatched `json:"added_since,omitempty"`   // rows of the destination that got no values
+	DeletedSince *Unmatched `json:"deleted_since,omitempty"` // rescued rows whose values were not written
+}
+
+func (r *Result) add(table Result) {
+	r.Tables = append(r.Tables, table)
+	r.Rows, r.Present, r.Skipped, r.LargeObjects = r.Rows+table.Rows, r.Present+table.Present, r.Skipped+table.Skipped, r.LargeObjects+table.LargeObjects
+}
+
+// convert replaces all texts. Afterwards no list of texts is nil.
+func (r *Result) convert(display func(string) string) {
+	r.Table, r.As = display(r.Table), display(r.As)
+	lists := []*[]string{&r.Needs, &r.Lacks, &r.UsedBy, &r.Notes, &r.Created, &r.Existing, &r.Columns}
+	if r.AddedSince != nil {
+		lists = append(lists, &r.AddedSince.Keys, &r.DeletedSince.Keys)
+	}
+	for _, list := range lists {
+		converted := make([]string, len(*list))
+		for i, text := range *list {
+			converted[i] = display(text)
+		}
+		*list = converted
+	}
+	for i := range r.Tables {
+		r.Tables[i].convert(display)
+	}
 }
 
 // NotFoundError says that there was no such table.
@@ -47,69 +85,46 @@ func (e *NotFoundError) Error() string {
 	return "table " + e.Table + " did not exist at the recovery target"
 }
 
+// absentError is the NotFoundError of a schema or a column.
+type absentError struct{ what string }
+
+func (e *absentError) Error() string { return e.what + " did not exist at the recovery target" }
+func (e *absentError) Unwrap() error { return &NotFoundError{} }
+
 // sink receives the statements and rows of one transaction.
 type sink interface {
 	exec(ctx context.Context, sql string) error
 	// copy adds the rows that query returns on the source to the given columns of a table, and returns their number.
 	copy(ctx context.Context, table string, columns []string, query string) (int64, error)
+	// fill creates or appends to the target table of a job.
+	fill(ctx context.Context, j *job) error
+
+	// connected reports whether statements run at once. Otherwise the following methods cannot see the destination.
+	connected() bool
+	// query returns the rows of a query. A script returns none, and has psql print them.
+	query(ctx context.Context, sql string) ([][]string, error)
+	// has reports whether the destination is known to have a relation of the given quoted name.
+	has(ctx context.Context, relation string) (bool, error)
 }
 
-// job is one rescue. Its texts are in the encoding of the source's session.
+// job is the rescue of one table. Its texts are in the encoding of the source's session.
 type job struct {
 	Request
-	source *source
-	table  *table
-	sink   sink
-	result Result
+	defaultName bool // the user did not choose As
+	source      *source
+	table       *table
+	sink        sink
+	result      Result
 }
 
-// run describes the table, and calls load inside a transaction of the sink.
-func run(ctx context.Context, from *pgconn.PgConn, encoding string, r Request, to sink, load func(*job, context.Context) error) (_ *Result, err error) {
-	j := &job{Request: r, source: &source{from}, sink: to}
-	defer func() { err = j.source.displayError(ctx, err) }()
-	if err := session.Exec(ctx, from, "SET client_encoding = "+session.Literal(encoding)); err != nil {
-		return nil, err
-	}
-	if j.table, err = j.source.describe(ctx, r.Table); err != nil {
-		return nil, err
-	}
-	if err := j.chooseName(ctx); err != nil {
-		return nil, err
-	}
-	if err := to.exec(ctx, begin(encoding)); err != nil {
-		return nil, err
-	}
-	if err := load(j, ctx); err != nil {
-		return nil, err
-	}
-	if err := j.copyLargeObjects(ctx); err != nil {
-		return nil, err
-	}
-	// A view's functions may have read tables that its plan did not name.
-	if err := j.source.checkRecoverable(ctx, j.table); err != nil {
-		return nil, err
-	}
-	if err := to.exec(ctx, "COMMIT"); err != nil {
-		return nil, err
-	}
-	return j.report(ctx), nil
-}
-
-// begin starts the target's transaction, with settings that read the source's values back exactly. The role stays the one
-// that the user's connection has: it owns the new table.
-func begin(encoding string) string {
-	settings := session.Formats()
-	maps.Copy(settings, map[string]string{
-		"client_encoding": encoding, "search_path": "pg_catalog", "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0",
+// load calls copyRows inside a transaction of the source, and then copies the large objects that the rows refer to.
+func (j *job) load(ctx context.Context, copyRows func() error) error {
+	return j.source.recovering(ctx, j.table, func() error {
+		if err := copyRows(); err != nil {
+			return err
+		}
+		return j.copyLargeObjects(ctx)
 	})
-	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n"
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		sql += fmt.Sprintf("SET LOCAL %s = %s;\n", name, session.Literal(settings[name]))
-	}
-	return sql + do(`BEGIN
-    PERFORM set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout';
-    PERFORM set_config(name, '10s', true) FROM pg_settings WHERE name = 'lock_timeout' AND setting = '0';
-END`)
 }
 
 // withUserPath runs fn under the session's own search path. Functions in constraints, indexes and views may need it.
@@ -143,7 +158,7 @@ func (j *job) copyRows(ctx context.Context, into string, columns []column) (rows
 // the target's default privileges are.
 func (j *job) create(ctx context.Context) (err error) {
 	sql := fmt.Sprintf("CREATE TABLE %s (%s\n);\n", j.target(), definitions(j.table.columns))
-	sql += do(fmt.Sprintf(`DECLARE
+	sql += sqlscript.Do(fmt.Sprintf(`DECLARE
     rescued regclass := %s;
     readers text[] := ARRAY[%s]::text[];
     who text;
@@ -193,19 +208,12 @@ func (j *job) target() string { return pgx.Identifier{j.table.schema, j.As}.Sani
 func (j *job) note(text string) { j.result.Notes = append(j.result.Notes, text) }
 
 // report completes the result.
-func (j *job) report(ctx context.Context) *Result {
+func (j *job) report() Result {
 	t, r := j.table, j.result
-	all := func(texts []string) []string {
-		out := make([]string, len(texts))
-		for i, text := range texts {
-			out[i] = session.Display(ctx, j.source.conn, text)
-		}
-		return out
-	}
 	if len(t.children) > 0 {
 		r.Notes = append(r.Notes, "rows of the tables that inherit from it are not included; rescue each of them by name: "+strings.Join(t.children, ", "))
 	}
-	r.Table, r.As = session.Display(ctx, j.source.conn, t.schema+"."+t.name), session.Display(ctx, j.source.conn, t.schema+"."+j.As)
-	r.Needs, r.Lacks, r.UsedBy, r.Notes = all(t.needs), all(t.lacks), all(t.usedBy), all(r.Notes)
-	return &r
+	r.Table, r.As = t.schema+"."+t.name, t.schema+"."+j.As
+	r.Needs, r.Lacks, r.UsedBy = t.needs, t.lacks, t.usedBy
+	return r
 }

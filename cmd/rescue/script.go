@@ -11,16 +11,25 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sqlscript"
 )
 
 // Script writes a psql script that creates the table, with COPY or with an INSERT for each row. The script is one
 // transaction, and stops at its first error.
 func Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, r Request, inserts bool) (*Result, error) {
+	return (&Batch{Tables: []Request{r}}).Script(ctx, from, w, inserts)
+}
+
+// Script is like the function Script, for a batch.
+func (b *Batch) Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, inserts bool) (*Result, error) {
 	s := &script{from: from, w: bufio.NewWriterSize(w, 1<<16), inserts: inserts}
-	result, err := run(ctx, from, from.ParameterStatus("server_encoding"), r, s, (*job).create)
+	if b.Definitions != nil {
+		s.overriding = "OVERRIDING SYSTEM VALUE "
+	}
+	result, err := b.run(ctx, from, from.ParameterStatus("server_encoding"), s)
 	if err != nil && s.begun {
 		// A psql at the other end of a pipe has already run the first part, and with --single-transaction would commit it.
-		_ = s.exec(ctx, do("BEGIN RAISE 'everpage rescue failed: this script is incomplete'; END"))
+		_ = s.exec(ctx, sqlscript.Do("BEGIN RAISE 'everpage rescue failed: this script is incomplete'; END"))
 	}
 	if flushed := s.w.Flush(); err == nil {
 		err = flushed
@@ -34,6 +43,8 @@ type script struct {
 	w       *bufio.Writer
 	inserts bool
 	begun   bool
+
+	overriding string // the clause of INSERT for tables that may have identity columns
 }
 
 func (s *script) exec(_ context.Context, sql string) error {
@@ -44,6 +55,16 @@ func (s *script) exec(_ context.Context, sql string) error {
 	_, err := fmt.Fprintf(s.w, "%s;\n", sql)
 	return err
 }
+
+func (s *script) connected() bool { return false }
+
+func (s *script) query(ctx context.Context, sql string) ([][]string, error) {
+	return nil, s.exec(ctx, sql)
+}
+
+func (s *script) has(context.Context, string) (bool, error) { return false, nil }
+
+func (s *script) fill(ctx context.Context, j *job) error { return j.create(ctx) }
 
 func (s *script) copy(ctx context.Context, table string, columns []string, query string) (int64, error) {
 	if s.inserts {
@@ -68,7 +89,7 @@ func (s *script) insert(ctx context.Context, into, query string) (int64, error) 
 		}
 		values := "DEFAULT VALUES"
 		if len(list) > 0 {
-			values = "VALUES (" + strings.Join(list, ", ") + ")"
+			values = s.overriding + "VALUES (" + strings.Join(list, ", ") + ")"
 		}
 		if err := s.exec(ctx, "INSERT INTO "+into+" "+values); err != nil {
 			return 0, errors.Join(err, s.from.Close(ctx))

@@ -22,6 +22,22 @@ func Connect(ctx context.Context, config *pgconn.Config, database string) (*pgco
 
 // FindDatabase returns the one database that has a table of the given name.
 func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (string, error) {
+	return findDatabase(ctx, config, "table "+name, &NotFoundError{name}, func(s *source) error {
+		_, err := s.find(ctx, name)
+		return err
+	})
+}
+
+// FindDatabaseOfSchema returns the one database that has a schema of the given name.
+func FindDatabaseOfSchema(ctx context.Context, config *pgconn.Config, name string) (string, error) {
+	return findDatabase(ctx, config, "schema "+name, &absentError{"schema " + name}, func(s *source) error {
+		_, err := s.findSchema(ctx, name)
+		return err
+	})
+}
+
+// findDatabase returns the one database in which find does not fail with a NotFoundError.
+func findDatabase(ctx context.Context, config *pgconn.Config, what string, absent error, find func(*source) error) (string, error) {
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return "", err
@@ -35,23 +51,23 @@ func FindDatabase(ctx context.Context, config *pgconn.Config, name string) (stri
 	for _, database := range databases {
 		conn, err := Connect(ctx, config, database)
 		if err != nil {
-			return "", fmt.Errorf("could not search database %q; specify the table's database with --database: %w", database, err)
+			return "", fmt.Errorf("could not search database %q; specify the database with --database: %w", database, err)
 		}
-		_, err = (&source{conn}).find(ctx, name)
+		err = find(&source{conn})
 		conn.Close(ctx)
 		if err == nil {
 			found = append(found, database)
-		} else if _, absent := errors.AsType[*NotFoundError](err); !absent {
+		} else if _, ok := errors.AsType[*NotFoundError](err); !ok {
 			return "", err
 		}
 	}
 	switch len(found) {
 	case 0:
-		return "", &NotFoundError{name}
+		return "", absent
 	case 1:
 		return found[0], nil
 	}
-	return "", fmt.Errorf("several databases have a table %s (%s): specify one with --database", name, strings.Join(found, ", "))
+	return "", fmt.Errorf("several databases have a %s (%s): specify one with --database", what, strings.Join(found, ", "))
 }
 
 // table is a table, view or materialized view of the source.
@@ -87,7 +103,7 @@ func (t *table) query(columns []column) string {
 	return fmt.Sprintf("SELECT %s FROM %s", strings.Join(names(columns), ", "), rowsOf(t.quoted(), t.partitioned))
 }
 
-// describe looks a table up, and begins the transaction that reads it.
+// describe looks a table up, and checks that its rows can be recovered.
 func (s *source) describe(ctx context.Context, typed string) (*table, error) {
 	t, err := s.find(ctx, typed)
 	if err != nil {
@@ -109,13 +125,22 @@ func (s *source) describe(ctx context.Context, typed string) (*table, error) {
 	// The planner expands the SQL functions of indexes and partition keys, even for a sequential scan.
 	plan := func() error { return session.Exec(ctx, s.conn, "EXPLAIN "+t.query(t.columns)) }
 	t.userPath = t.userPath || plan() != nil
+	return t, s.recovering(ctx, t, func() error { return s.reading(ctx, t, plan) })
+}
+
+// recovering runs fn, which reads t, in a transaction that leaves nothing behind. It fails if fn has touched a table whose
+// rows are not in the history: a view's functions may read tables that its plan does not name.
+func (s *source) recovering(ctx context.Context, t *table, fn func() error) error {
 	if err := session.Exec(ctx, s.conn, "BEGIN"); err != nil {
-		return nil, err
+		return err
 	}
-	if err := s.reading(ctx, t, plan); err != nil {
-		return nil, err
+	if err := fn(); err != nil {
+		return err
 	}
-	return t, s.checkRecoverable(ctx, t)
+	if err := s.checkRecoverable(ctx, t); err != nil {
+		return err
+	}
+	return session.Exec(ctx, s.conn, "ROLLBACK")
 }
 
 // reading runs fn under the search path that t needs. pg_catalog alone is better where it will do: values of regclass
@@ -132,6 +157,9 @@ func (s *source) find(ctx context.Context, typed string) (*table, error) {
 	name, err := session.Encode(ctx, s.conn, typed)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", &NotFoundError{typed}, err)
+	}
+	if err := session.Exec(ctx, s.conn, "RESET search_path"); err != nil {
+		return nil, err
 	}
 	onPath, err := session.Query(ctx, s.conn, "SELECT pg_catalog.to_regclass($1)::pg_catalog.oid", name)
 	if err != nil {

@@ -11,15 +11,6 @@ import (
 // granteeName is the SQL for the name, as GRANT takes it, of the role in a row of aclexplode.
 const granteeName = "CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END"
 
-// do makes a DO statement, with a dollar quote that body does not contain.
-func do(body string) string {
-	tag := "$do$"
-	for strings.Contains(body, tag) {
-		tag = tag[:len(tag)-1] + "_$"
-	}
-	return "DO " + tag + "\n" + body + "\n" + tag
-}
-
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
 // names returns the quoted names of columns.

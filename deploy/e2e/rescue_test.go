@@ -222,7 +222,7 @@ func (r *rescueScene) testRefused(t *testing.T) {
 	r.want(t, "select to_regclass('event_count_rescued') is null", "t")
 	refused(t, r.node, 1, []string{"schema public"}, r.args("sales", "--as", "other.sales", "--file", "-")...)
 	refused(t, r.node, 1, []string{"exists"}, r.args("sales", "--file", file)...)
-	refused(t, r.node, 2, []string{"--table"}, r.args("sales", "--table", "notes", "--file", "-")...)
+	refused(t, r.node, 2, []string{"once for each --table"}, r.args("sales", "--table", "notes", "--as", "one", "--file", "-")...)
 }
 
 func (r *rescueScene) testAppend(t *testing.T) {

@@ -1,0 +1,120 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"everpage/cmd/internal/session"
+)
+
+// OIDs of system catalogs, and the class of an entry that is not an object.
+const (
+	noClass        = "0"
+	relationClass  = "1259"
+	namespaceClass = "2615"
+)
+
+func relationID(oid string) objectID { return objectID{relationClass, oid, "0"} }
+
+// objectsItem is the FROM item for the objects that queryObjects passes.
+const objectsItem = "unnest($1::oid[], $2::oid[], $3::int[]) o (classid, objid, objsubid)"
+
+// queryObjects runs a query that reads objectsItem. The first three columns of its result identify an object.
+func (s *source) queryObjects(ctx context.Context, sql string, objects []objectID, row func(objectID, []string)) error {
+	var classes, oids, columns []string
+	for _, o := range objects {
+		classes, oids, columns = append(classes, o.class), append(oids, o.oid), append(columns, o.column)
+	}
+	array := func(list []string) string { return "{" + strings.Join(list, ",") + "}" }
+	rows, err := session.Query(ctx, s.conn, sql, array(classes), array(oids), array(columns))
+	for _, r := range rows {
+		row(objectID{r[0], r[1], r[2]}, r[3:])
+	}
+	return err
+}
+
+// cascade returns the objects that DROP ... CASCADE of the given ones removes, including those.
+func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]bool, error) {
+	dropped := map[objectID]bool{}
+	return dropped, s.queryObjects(ctx, `WITH RECURSIVE dropped AS (SELECT * FROM `+objectsItem+`
+		UNION SELECT next.* FROM dropped o, LATERAL (
+			SELECT classid, objid, objsubid FROM pg_depend WHERE (refclassid, refobjid) = (o.classid, o.objid) AND o.objsubid IN (0, refobjsubid)
+			UNION ALL SELECT refclassid, refobjid, refobjsubid FROM pg_depend
+				WHERE (classid, objid) = (o.classid, o.objid) AND o.objsubid IN (0, objsubid) AND deptype IN ('i', 'e')) next)
+		TABLE dropped`, roots, func(o objectID, _ []string) { dropped[o] = true })
+}
+
+// wholes maps those objects that are a part of a relation or a type, such as indexes and constraints, to the whole.
+// Partitions, the sequences of serial columns and memberships in publications count as objects of their own.
+func (s *source) wholes(ctx context.Context, objects []objectID) (map[objectID]objectID, error) {
+	wholes := map[objectID]objectID{}
+	return wholes, s.queryObjects(ctx, `SELECT o.*, refclassid, refobjid FROM `+objectsItem+` JOIN pg_depend USING (classid, objid, objsubid)
+		WHERE deptype IN ('a', 'i') AND refclassid IN ('pg_class'::regclass, 'pg_type'::regclass) AND CASE classid
+			WHEN 'pg_class'::regclass THEN (SELECT relkind IN ('i', 'I') OR relkind = 'S' AND deptype = 'i' FROM pg_class WHERE oid = objid)
+			WHEN 'pg_trigger'::regclass THEN (SELECT tgrelid = refobjid FROM pg_trigger WHERE oid = objid)
+			ELSE classid NOT IN ('pg_type'::regclass, 'pg_publication_rel'::regclass) END`,
+		objects, func(o objectID, r []string) { wholes[o] = objectID{r[0], r[1], "0"} })
+}
+
+// naming has the names of an object.
+type naming struct {
+	label    string // for messages
+	identity string // for SQL statements
+	address  string // the arguments of pg_get_object_address, as SQL
+}
+
+func (s *source) namings(ctx context.Context, objects []objectID) (map[objectID]naming, error) {
+	namings := map[objectID]naming{}
+	return namings, s.queryObjects(ctx, `SELECT o.*, pg_describe_object(classid, objid, objsubid), (pg_identify_object(classid, objid, objsubid)).identity, a.*
+		FROM `+objectsItem+`, pg_identify_object_as_address(classid, objid, objsubid) a`,
+		objects, func(o objectID, r []string) { namings[o] = naming{r[0], r[1], literals(r[2:])} })
+}
+
+// inlineQuery returns the table or domain, and the statement, of those objects that pg_dump may write inside CREATE TABLE
+// or CREATE DOMAIN: defaults and check constraints.
+const inlineQuery = `SELECT o.*, 'pg_class'::regclass::oid, adrelid,
+			format('ALTER TABLE ONLY %s ALTER COLUMN %I SET DEFAULT %s;', adrelid::regclass, attname, pg_get_expr(adbin, adrelid))
+		FROM ` + objectsItem + ` JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)
+		JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE attgenerated = ''
+	UNION ALL SELECT o.*, CASE contypid WHEN 0 THEN 'pg_class' ELSE 'pg_type' END::regclass::oid, greatest(conrelid, contypid),
+			format('ALTER %s ADD CONSTRAINT %I %s;', CASE contypid WHEN 0 THEN 'TABLE ' || conrelid::regclass ELSE 'DOMAIN ' || contypid::regtype END,
+				conname, pg_get_constraintdef(c.oid))
+		FROM ` + objectsItem + ` JOIN pg_constraint c ON (c.tableoid, c.oid) = (classid, objid) WHERE contype = 'c' AND conislocal
+	ORDER BY 1, 2`
+
+// publicSchema returns an entry that creates the schema public with its privileges and comment, or nil if the source has
+// none. pg_dump expects that schema to exist, and writes only how it differs from the one of a new database.
+func (s *source) publicSchema(ctx context.Context) (*entry, error) {
+	rows, err := session.Query(ctx, s.conn, `SELECT oid, pg_get_userbyid(nspowner), format('COMMENT ON SCHEMA public IS %L;', obj_description(oid, 'pg_namespace')),
+			format('REVOKE ALL ON SCHEMA public FROM %s;', nspowner::regrole) || (
+				SELECT coalesce(string_agg(format(E'\nGRANT %s ON SCHEMA public TO %s%s;', privilege_type, `+granteeName+`,
+					CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END), ''), '') FROM aclexplode(coalesce(nspacl, acldefault('n', nspowner))))
+		FROM pg_namespace WHERE nspname = 'public'`)
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	r := rows[0]
+	return &entry{object: objectID{namespaceClass, r[0], "0"}, kind: "SCHEMA", owner: r[1], sql: "CREATE SCHEMA public;\n" + r[2], privileges: r[3]}, nil
+}
+
+// findSchema returns the schema of the given name, which is quoted as in SQL where needed.
+func (s *source) findSchema(ctx context.Context, typed string) (objectID, error) {
+	name, err := session.Encode(ctx, s.conn, typed)
+	if err != nil {
+		return objectID{}, fmt.Errorf("%w: %w", &absentError{"schema " + typed}, err)
+	}
+	if err := session.Exec(ctx, s.conn, "SET search_path = pg_catalog"); err != nil {
+		return objectID{}, err
+	}
+	rows, err := session.Query(ctx, s.conn, "SELECT oid, nspname ~ '^(pg_|information_schema$)' FROM pg_namespace WHERE oid = to_regnamespace($1)", name)
+	switch {
+	case err != nil:
+		return objectID{}, err
+	case len(rows) == 0:
+		return objectID{}, &absentError{"schema " + typed}
+	case rows[0][1] == "t":
+		return objectID{}, fmt.Errorf("cannot rescue the system schema %s", name)
+	}
+	return objectID{namespaceClass, rows[0][0], "0"}, nil
+}
