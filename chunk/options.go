@@ -124,6 +124,9 @@ type Progress struct {
 
 	// Note is the writer's own: it comes back from Progress as it was committed.
 	Note []byte
+
+	// Tracker is the state of the writer's notable.Tracker. Older releases drop it.
+	Tracker []byte `json:",omitempty"`
 }
 
 // Unredone says from where on sizes and small objects are not known, since redo could not handle a record.

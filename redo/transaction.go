@@ -64,6 +64,8 @@ type xactEnd struct {
 	time             pg.Timestamp
 	subxacts         xidList
 	rels             []byte // 12 bytes each
+	db               pg.Oid // set if there are invalidations
+	invalidations    []byte // 16 bytes each
 	hasOrigin        bool
 	originLSN        pg.LSN
 	originTime       pg.Timestamp
@@ -97,7 +99,8 @@ func (e *xactEnd) decodeInfo(r *bodyReader, major pg.Major, err *error, rec *wal
 		return
 	}
 	if info&xinfoDBInfo != 0 {
-		r.bytes(8)
+		e.db = r.u32()
+		r.bytes(4) // its tablespace
 	}
 	if info&xinfoSubxacts != 0 {
 		e.subxacts = r.list(4)
@@ -109,7 +112,7 @@ func (e *xactEnd) decodeInfo(r *bodyReader, major pg.Major, err *error, rec *wal
 		r.list(statsItemSize(major))
 	}
 	if info&xinfoInvals != 0 && e.commit {
-		r.list(16)
+		e.invalidations = r.list(16)
 	}
 	if info&xinfoTwophase != 0 {
 		xid := r.u32()

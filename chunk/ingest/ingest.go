@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"everpage/chunk"
+	"everpage/chunk/notable"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -59,6 +60,7 @@ type Pipeline struct {
 
 	state   redo.ControlState
 	origins map[uint32]uint64 // replication origin → remote LSN
+	tracker *notable.Tracker
 	changes redo.Changes
 	encoded []byte // scratch
 	batch   pg.LSN // where the uncommitted batch started
@@ -121,6 +123,12 @@ func (p *Pipeline) load(store *chunk.Store) error {
 		return err
 	}
 	p.state = *state
+	if at != p.progress.Resume {
+		if state, err = LoadState(store, p.opts.Branch, p.progress.Resume); err != nil {
+			return err
+		}
+	}
+	p.tracker = notable.Resume(p.progress.Tracker, p.progress.Resume, pg.TransactionID(state.NextXID), p.w.Meta)
 	return store.MetaAll(p.opts.Branch, redo.MetaOrigin, at, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		if len(value) != 8 {
 			return fmt.Errorf("branch %d: replication origin %d: value of %d bytes", p.opts.Branch, id[0], len(value))
@@ -204,6 +212,7 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 		next.Consistent = p.backup
 	}
 	next.Timeline = p.state.Timeline
+	next.Tracker = p.tracker.State(next.Resume)
 	if err := p.w.Commit(next); err != nil {
 		return fmt.Errorf("commit up to %s: %w", readable, err)
 	}
@@ -225,6 +234,9 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 		return fmt.Errorf("record at %s is from PostgreSQL %d, but this branch is PostgreSQL %d", rec.Start, rec.Major, p.opts.Major)
 	}
 	p.end = rec.End
+	if err := p.tracker.Record(rec); err != nil {
+		return recordError(rec, err)
+	}
 	extract := p.opts.Extract
 	if extract == nil {
 		if main, ok := redo.Plain(rec); ok {

@@ -1,7 +1,283 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
 
-func newChanges(*globals) *cobra.Command {
-	return &cobra.Command{Use: "changes", Short: "Show what transactions changed"}
+	"github.com/spf13/cobra"
+
+	"everpage/cmd/internal/changelist"
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowout"
+	"everpage/cmd/values"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// changesFlags are the flags of changes.
+type changesFlags struct {
+	span          spanFlags
+	rows          rowFlags
+	on            cloneFlags
+	xid, database string
+	minRows       int64
+}
+
+func newChanges(g *globals) *cobra.Command {
+	var f changesFlags
+	c := &cobra.Command{
+		Use:   "changes [TABLE] [--from T] [--to T] | changes [TABLE] --xid X",
+		Short: "List what transactions did, or the rows that one changed",
+		Long: `Without arguments, list the committed transactions that stand out: those with DDL, a TRUNCATE or a
+DROP, and those that wrote many rows. The counts are of writes, so a row that a transaction updated
+twice counts twice. Temporary tables and ANALYZE are left out.
+
+With a table, list every transaction that changed it or its partitions, however small.
+
+With --xid, show the rows that a transaction changed, old and new. This starts private clones.
+
+WAL does not record the user or the SQL text of a transaction, nor the rows of unlogged tables. If
+part of the answer cannot be read, the output says so and the exit code is 1.
+
+` + momentHelp,
+		Example: `  # What stands out in the last 24 hours
+  everpage changes
+
+  # Every transaction that changed a table
+  everpage changes orders --from '1 hour ago'
+
+  # The rows that a transaction changed
+  everpage changes --xid 4711
+  everpage changes orders --xid 4711 -o csv > orders.csv`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			tables, err := f.check(cmd, args)
+			if err != nil {
+				return err
+			}
+			client, err := g.client()
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			if f.xid != "" {
+				return f.showRows(cmd, g, client, tables)
+			}
+			return f.list(cmd, g, client, tables)
+		},
+	}
+	f.span.flags(c.Flags(), "24 hours before --to")
+	c.Flags().StringVar(&f.xid, "xid", "", "show the rows of the transaction with this `ID`")
+	c.Flags().StringVar(&f.database, "database", "", "`name` of the table's database, if several databases have such a table")
+	c.Flags().Int64Var(&f.minRows, "min-rows", changelist.MinRows, "without a table: `number` of rows from which a transaction stands out")
+	f.rows.flags(c)
+	c.Flags().Lookup("limit").Usage = "maximum `number` of transactions or rows to print (default: 20, or all with -o json and -o csv)"
+	f.on.flags(c.Flags())
+	return c
+}
+
+// check validates the command line, and returns the table that it names, if any.
+func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.RelName, error) {
+	switch {
+	case f.xid != "" && (f.span.from != "" || f.span.to != ""):
+		return nil, usageError{errors.New("--xid cannot be used with --from or --to")}
+	case cmd.Flags().Changed("min-rows") && (f.xid != "" || len(args) > 0):
+		return nil, usageError{errors.New("--min-rows cannot be used with a table or --xid")}
+	case f.minRows < changelist.MinRows:
+		return nil, usageError{fmt.Errorf("--min-rows must be at least %d; specify a table to list smaller transactions", changelist.MinRows)}
+	case len(args) == 0 && f.database != "":
+		return nil, usageError{errors.New("--database requires a table")}
+	case len(args) == 0:
+		return nil, nil
+	}
+	which, err := (&relFlags{fork: "main", database: f.database}).parse(args[0])
+	if err == nil && which.name.Relation == "" {
+		err = usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", args[0])}
+	}
+	return []pgcatalog.RelName{pgcatalog.RelName(which.name)}, err
+}
+
+func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
+	ctx := cmd.Context()
+	span, err := f.span.resolve(ctx, g, client, 24*time.Hour)
+	if err != nil {
+		return err
+	}
+	var list *changelist.List
+	what := fmt.Sprintf("with DDL or at least %d rows", f.minRows)
+	if len(tables) == 0 {
+		p := newProgress(os.Stderr, g.quiet)
+		list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
+			p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
+		})
+		p.done()
+	} else {
+		what = "that changed " + tables[0].String()
+		list, err = f.ofTable(cmd, g, client, span, tables[0])
+	}
+	if err != nil {
+		return err
+	}
+	if cmd.Flags().Changed("limit") {
+		list.Limit(int(min(f.rows.limit, math.MaxInt32)))
+	} else if g.output == "table" {
+		list.Limit(20)
+	}
+	if g.output == "csv" {
+		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas)
+		list.PrintRemarks(cmd.ErrOrStderr())
+	} else {
+		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what, f.afterList(cmd, list)) })
+	}
+	if err != nil {
+		return err
+	}
+	return list.Incomplete()
+}
+
+func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, client *pageapi.Client, span rowout.Span, table pgcatalog.RelName) (*changelist.List, error) {
+	pool, err := f.on.pool(g, client)
+	if err != nil {
+		return nil, err
+	}
+	source := &rowchange.Source{Pages: client, Clone: pool.Once}
+	stop := showElapsed(g, "reading the changed pages")
+	history, err := source.Transactions(cmd.Context(), span.Branch, span.From, span.To, table)
+	stop()
+	if err != nil {
+		return nil, relationError(err)
+	}
+	return changelist.OfTable(span, history), nil
+}
+
+// showElapsed reports how long a step has taken until stop is called.
+func showElapsed(g *globals, what string) (stop func()) {
+	p, stopped := newProgress(os.Stderr, g.quiet), make(chan struct{})
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer p.done()
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-time.After(time.Second):
+				p.show(what, 0, 0, time.Since(p.started).Round(time.Second).String())
+			}
+		}
+	})
+	return func() { close(stopped); running.Wait() }
+}
+
+// afterList suggests commands for the transaction that is most likely an accident.
+func (f *changesFlags) afterList(cmd *cobra.Command, list *changelist.List) []string {
+	t := list.Suspect()
+	if t == nil {
+		return nil
+	}
+	target := f.xidFlags(cmd, t.XID, list.Branch)
+	loss, lost := t.Loss()
+	switch {
+	case lost && loss.Table == "":
+		return []string{"everpage clone create before-accident --before" + target}
+	case lost && loss.Kind == string(rowchange.Dropped):
+		return []string{"everpage changes" + target, rescueCommand(loss.Database, loss.Table, target)}
+	case lost || len(t.Events) == 0:
+		return []string{"everpage changes" + target, "everpage undo" + target}
+	}
+	return []string{"everpage changes" + target}
+}
+
+func rescueCommand(database, table, target string) string {
+	return "everpage rescue --table " + shellQuote(changelist.FullName(database, table)) + " --definition --before" + target + " --file rescue.sql"
+}
+
+// xidFlags are the flags by which another command finds a transaction.
+func (f *changesFlags) xidFlags(cmd *cobra.Command, xid pg.TransactionID, branch uint32) string {
+	flags := fmt.Sprint(" --xid ", xid)
+	if f.span.branch != "" {
+		flags += fmt.Sprint(" --branch ", branch)
+	}
+	return flags + inheritedFlags(cmd)
+}
+
+// relationError gives the failed lookup of a name its exit code.
+func relationError(err error) error {
+	switch {
+	case errors.Is(err, pgcatalog.ErrNoRelation):
+		return pageapi.Errorf(pageapi.NotFound, "%w", err)
+	case errors.Is(err, pgcatalog.ErrAmbiguous):
+		return usageError{err}
+	}
+	return err
+}
+
+// transactionHead is what precedes the rows in the JSON of changes --xid.
+type transactionHead struct {
+	XID    pg.TransactionID `json:"xid"`
+	Time   time.Time        `json:"time"`
+	Branch uint32           `json:"branch"`
+	Commit pg.LSN           `json:"commit_lsn"`
+	Before pg.LSN           `json:"before_lsn"`
+}
+
+func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
+	ctx := cmd.Context()
+	target, err := (&targetFlags{xid: f.xid, branch: cmp.Or(f.span.branch, "main")}).target()
+	if err != nil {
+		return err
+	}
+	pool, err := f.on.pool(g, client)
+	if err != nil {
+		return err
+	}
+	source := &rowchange.Source{Pages: client, Clone: pool.Once}
+	t, err := source.Find(ctx, target.Branch, *target.XID)
+	if err != nil {
+		return err
+	}
+	title := fmt.Sprintf("Transaction %d, committed at %s (%s)", t.XID, values.Time(t.Time), t.End)
+	head := transactionHead{t.XID, t.Time.Time().UTC(), t.Branch, t.End, t.Start}
+	return withDecoder(ctx, pool, pageapi.Position{Branch: t.Branch, LSN: t.End}, func(decoder *rowout.Decoder) error {
+		options, err := f.rows.options(cmd, g, decoder, title, head)
+		if err != nil {
+			return err
+		}
+		options.OneTable = len(tables) > 0
+		w := rowout.NewWriter(cmd.OutOrStdout(), options)
+		var found atomic.Int64
+		stop := showDiffProgress(ctx, g, &found)
+		report, err := source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) error {
+			found.Add(1)
+			return w.WriteChange(c)
+		})
+		stop()
+		if err != nil {
+			return w.Abort(relationError(err))
+		}
+		return w.FinishReport(report, afterRows(report, tables, f.xidFlags(cmd, t.XID, t.Branch))...)
+	})
+}
+
+// afterRows suggests the command that brings back what a transaction changed.
+func afterRows(report *rowchange.Report, tables []pgcatalog.RelName, target string) []string {
+	for _, e := range report.Events {
+		if e.Kind == rowchange.Dropped && e.Table != "" {
+			return []string{rescueCommand(e.Database, e.Table, target)}
+		}
+	}
+	if len(report.Tables) == 0 {
+		return nil
+	}
+	for _, table := range tables {
+		target += " --table " + shellQuote(table.String())
+	}
+	return []string{"everpage undo" + target}
 }

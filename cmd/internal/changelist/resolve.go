@@ -1,0 +1,259 @@
+package changelist
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowout"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// resolver turns notes into names and events. It takes the notes in commit order.
+type resolver struct {
+	source pgcatalog.Source
+	gaps   []pageapi.LSNRange
+	// current is valid until the next note with DDL, since permanent relations change in no other transaction.
+	current *catalogs
+}
+
+// catalogs caches lookups at one LSN.
+type catalogs struct {
+	*pgcatalog.Names
+	at    pg.LSN
+	files map[pg.RelFileLocator]*pgcatalog.Named
+}
+
+// at returns catalogs that are right at an LSN.
+func (r *resolver) at(ctx context.Context, lsn pg.LSN) (*catalogs, error) {
+	if c := r.current; c != nil && !slices.ContainsFunc(r.gaps, func(g pageapi.LSNRange) bool { return g.After < lsn && g.At > c.at }) {
+		return c, nil
+	}
+	names, err := pgcatalog.OpenNames(ctx, r.source, lsn)
+	if err != nil {
+		return nil, err
+	}
+	r.current = &catalogs{names, lsn, map[pg.RelFileLocator]*pgcatalog.Named{}}
+	return r.current, nil
+}
+
+// byFile returns nil if no relation has the file.
+func (c *catalogs) byFile(ctx context.Context, file pg.RelFileLocator) (*pgcatalog.Named, error) {
+	if named, ok := c.files[file]; ok {
+		return named, nil
+	}
+	named, ok, err := c.Of(ctx, file)
+	if err != nil {
+		return nil, err
+	}
+	if c.files[file] = nil; ok {
+		c.files[file] = &named
+	}
+	return c.files[file], nil
+}
+
+// byOid returns nil if the relation does not exist, is temporary, or belongs to TOAST.
+func (c *catalogs) byOid(ctx context.Context, db, rel pg.Oid) (*pgcatalog.Named, error) {
+	named, ok, err := c.ByOid(ctx, db, rel)
+	if !ok || isToast(&named) || strings.HasPrefix(named.Schema, "pg_temp_") {
+		return nil, err
+	}
+	return &named, nil
+}
+
+func isToast(n *pgcatalog.Named) bool { return strings.HasPrefix(n.Schema, "pg_toast") }
+
+func nameOf(n *pgcatalog.Named) string {
+	return pgcatalog.RelName{Schema: n.Schema, Relation: n.Relation}.String()
+}
+
+func newEvent(kind rowchange.EventKind, database, name, object string) Event {
+	return Event{rowout.Event{Kind: string(kind), Database: database, Table: name}, object}
+}
+
+// catalogWrite counts the tuples that a transaction wrote in a system catalog.
+type catalogWrite struct {
+	*pgcatalog.Named
+	pageapi.FileCount
+}
+
+// describe resolves a note. After an error, the transaction has what was found until then.
+func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransaction) (Transaction, error) {
+	t := newTransaction(note.XID, note.Time, note.Start, note.End)
+	t.Partial = note.Partial
+	before, err := r.at(ctx, note.Start)
+	after := before
+	if err == nil && note.DDL {
+		r.current = nil
+		after, err = r.at(ctx, note.End)
+	}
+	if err != nil {
+		return t, err
+	}
+
+	var written []catalogWrite
+	for _, f := range note.Files {
+		named, err := after.byFile(ctx, f.File)
+		if err == nil && named == nil {
+			named, err = before.byFile(ctx, f.File)
+		}
+		switch {
+		case err != nil:
+			return t, err
+		case named == nil, isToast(named), f.Inserted+f.Updated+f.Deleted == 0: // nil: it did not outlive the transaction
+		case named.Schema == "pg_catalog" && named.Relation != "pg_largeobject":
+			if !slices.Contains(incidentalCatalogs, named.Relation) {
+				written = append(written, catalogWrite{named, f})
+			}
+		case f.File.Rel != named.Oid && transient(note, f.File): // the rows were copied, not changed
+		default:
+			t.add(rowout.Total{Database: named.Database, Table: nameOf(named), Inserted: f.Inserted, Updated: f.Updated, Deleted: f.Deleted})
+		}
+	}
+	slices.SortStableFunc(t.Tables, func(a, b rowout.Total) int {
+		return cmp.Compare(b.Inserted+b.Updated+b.Deleted, a.Inserted+a.Updated+a.Deleted)
+	})
+	if !note.DDL || len(written) == 0 && !note.Partial {
+		return t, nil
+	}
+	if err := t.addRelationEvents(ctx, note, before, after); err != nil {
+		return t, err
+	}
+	err = r.addCatalogEvents(ctx, &t, note, written)
+	slices.SortStableFunc(t.Events, func(a, b Event) int { return cmp.Compare(rank(a), rank(b)) })
+	return t, err
+}
+
+// add merges the counts of a table's files, of which it has two if the transaction truncated it.
+func (t *Transaction) add(c rowout.Total) {
+	for i := range t.Tables {
+		if o := &t.Tables[i]; o.Table == c.Table && o.Database == c.Database {
+			o.Inserted, o.Updated, o.Deleted = o.Inserted+c.Inserted, o.Updated+c.Updated, o.Deleted+c.Deleted
+			return
+		}
+	}
+	t.Tables = append(t.Tables, c)
+}
+
+// rank puts losses first, and tables before other objects.
+func rank(e Event) (n int) {
+	if !removes(e) {
+		n += 2
+	}
+	if !strings.HasSuffix(e.Object, "table") && e.Object != "database" {
+		n++
+	}
+	return n
+}
+
+// transient reports whether a file was created for a relation of the transaction. A rewrite builds the new file under a
+// transient relation, whose OID is the file's number, and then swaps it in. TRUNCATE takes a number that no relation has.
+func transient(note *pageapi.NotableTransaction, file pg.RelFileLocator) bool {
+	_, found := slices.BinarySearch(note.Relations, file.Rel)
+	return found
+}
+
+// addRelationEvents compares the rows of pg_class before and after a transaction.
+func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.NotableTransaction, before, after *catalogs) error {
+	type change struct {
+		*pgcatalog.Named
+		kind rowchange.EventKind
+	}
+	var changes []change
+	kinds := map[string]rowchange.EventKind{} // by the full name
+	for _, oid := range note.Relations {
+		old, err := before.byOid(ctx, note.Database, oid)
+		if err != nil {
+			return err
+		}
+		now, err := after.byOid(ctx, note.Database, oid)
+		if err != nil {
+			return err
+		}
+		if named := cmp.Or(now, old); named != nil {
+			c := change{named, eventOf(note, old, now)}
+			changes, kinds[named.String()] = append(changes, c), c.kind
+		}
+	}
+	for _, c := range changes {
+		// An index goes without saying if it shares the fate of its table.
+		if table, ok := kinds[c.Of]; ok && strings.HasSuffix(c.Kind, "index") && (table != rowchange.Altered || c.kind == rowchange.Altered) {
+			continue
+		}
+		t.Events = append(t.Events, newEvent(c.kind, c.Database, nameOf(c.Named), c.Kind))
+	}
+	return nil
+}
+
+func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowchange.EventKind {
+	switch {
+	case old == nil:
+		return rowchange.Created
+	case now == nil:
+		return rowchange.Dropped
+	case old.File != now.File && now.HasStorage && now.Kind != "sequence":
+		if now.Kind != "table" || old.File.Spc != now.File.Spc || transient(note, now.File) {
+			return rowchange.Rewritten
+		}
+		return rowchange.Truncated
+	case old.Partition && !now.Partition:
+		return rowchange.Detached
+	case !old.Partition && now.Partition:
+		return rowchange.Attached
+	}
+	return rowchange.Altered
+}
+
+var (
+	// incidentalCatalogs change without DDL, or only together with others.
+	incidentalCatalogs = []string{"pg_statistic", "pg_statistic_ext_data", "pg_depend", "pg_shdepend", "pg_largeobject_metadata"}
+	// relationCatalogs describe relations, so the events of those cover them.
+	relationCatalogs = []string{
+		"pg_class", "pg_attribute", "pg_type", "pg_attrdef", "pg_constraint", "pg_index", "pg_sequence", "pg_inherits",
+		"pg_partitioned_table", "pg_rewrite", "pg_foreign_table",
+	}
+)
+
+// addCatalogEvents reports the DDL that is not about relations.
+func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
+	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
+	for _, w := range written {
+		switch {
+		case len(note.Relations) > 0 && slices.Contains(relationCatalogs, w.Relation):
+		case onlyTemporary && w.Relation == "pg_namespace" && w.Inserted == 2 && w.Updated+w.Deleted == 0: // pg_temp_N and its TOAST schema
+		case w.Relation == "pg_database" && w.Inserted+w.Deleted > 0:
+			if err := r.addDatabaseEvents(ctx, t); err != nil {
+				return err
+			}
+		default:
+			t.Events = append(t.Events, newEvent(rowchange.OtherDDL, w.Database, nameOf(w.Named), "catalog"))
+		}
+	}
+	return nil
+}
+
+func (r *resolver) addDatabaseEvents(ctx context.Context, t *Transaction) error {
+	old, err := pgcatalog.DatabaseNames(ctx, r.source, t.Before)
+	if err != nil {
+		return err
+	}
+	now, err := pgcatalog.DatabaseNames(ctx, r.source, t.Commit)
+	if err != nil {
+		return err
+	}
+	onlyIn := func(a, b map[pg.Oid]string, kind rowchange.EventKind) {
+		for _, db := range slices.Sorted(maps.Keys(a)) {
+			if _, ok := b[db]; !ok {
+				t.Events = append(t.Events, newEvent(kind, a[db], "", "database"))
+			}
+		}
+	}
+	onlyIn(old, now, rowchange.Dropped)
+	onlyIn(now, old, rowchange.Created)
+	return nil
+}

@@ -1,0 +1,93 @@
+package pageapi
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// NotableTransaction is a committed transaction that ran DDL or wrote many rows. It includes the subtransactions that
+// committed with it.
+type NotableTransaction struct {
+	XID        pg.TransactionID
+	Time       pg.Timestamp
+	First      pg.LSN // the start of its first record that wrote a tuple, other than planner statistics
+	Start, End pg.LSN // of its commit record
+	DDL        bool   // it may have changed definitions
+	Partial    bool   // the counts and lists are lower bounds, and First may be too late
+	Files      []FileCount
+	Database   pg.Oid
+	Relations  []pg.Oid // of Database, ascending: those whose definitions it may have changed
+}
+
+// FileCount counts the tuples written in one file, which may be that of a catalog or a TOAST table. A row that is updated
+// twice counts twice. TRUNCATE and DROP write no tuples.
+type FileCount struct {
+	File                       pg.RelFileLocator
+	Inserted, Updated, Deleted int64
+}
+
+// LSNRange is the WAL records that end in (After, At].
+type LSNRange struct{ After, At pg.LSN }
+
+// Notable is the answer of Client.Notable. Both lists are in WAL order.
+type Notable struct {
+	Transactions []NotableTransaction
+	Gaps         []LSNRange // they have commits, but an older release ingested them and took no notes
+}
+
+// notableTimeout bounds each call of ListNotable.
+const notableTimeout = time.Minute
+
+// Notable lists the transactions that stand out and commit in (after, at.LSN]. It omits those without DDL that wrote
+// fewer than minRows tuples; nodes keep no notes of those that wrote fewer than 100.
+func (c *Client) Notable(ctx context.Context, at Position, after pg.LSN, minRows int64) (*Notable, error) {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := &Notable{}
+	req := &pb.ListNotableRequest{Branch: at.Branch, After: uint64(after), At: uint64(at.LSN), MinRows: uint64(max(minRows, 0))}
+	for more := true; more; {
+		call, cancel := context.WithTimeout(ctx, notableTimeout)
+		resp, err := admin.ListNotable(call, req)
+		cancel()
+		if status.Code(err) == codes.Unimplemented {
+			return nil, Errorf(Invalid, "node %s runs an older release, which takes no notes of transactions; upgrade it, or connect to another node", address)
+		}
+		if err != nil {
+			return nil, fromGRPC(address, err)
+		}
+		for _, t := range resp.Transactions {
+			out.Transactions = append(out.Transactions, notableFromWire(t))
+		}
+		for _, g := range resp.Gaps {
+			out.Gaps = append(out.Gaps, LSNRange{pg.LSN(g.After), pg.LSN(g.At)})
+		}
+		req.At, more = resp.Next, resp.Next != 0
+	}
+	slices.Reverse(out.Transactions)
+	slices.Reverse(out.Gaps)
+	return out, nil
+}
+
+func notableFromWire(w *pb.NotableTransaction) NotableTransaction {
+	t := NotableTransaction{
+		XID: w.Xid, Time: pg.Timestamp(w.TimeUs), First: pg.LSN(w.FirstLsn), Start: pg.LSN(w.StartLsn), End: pg.LSN(w.EndLsn),
+		DDL: w.Ddl, Partial: w.Partial, Database: w.Db, Relations: w.Relations,
+	}
+	for _, f := range w.Files {
+		file := pg.RelFileLocator{Spc: f.Spc, DB: f.Db, Rel: f.Rel}
+		t.Files = append(t.Files, FileCount{file, int64(f.Inserted), int64(f.Updated), int64(f.Deleted)})
+	}
+	return t
+}
+
+// StatusOf turns an error with a Code into the gRPC status from which CallError restores it.
+func StatusOf(err error) error { return toGRPC(err) }

@@ -1,0 +1,116 @@
+package redo
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+// RowCounts are numbers of heap tuples that were written.
+type RowCounts struct{ Inserted, Updated, Deleted int64 }
+
+// RowsOf counts the tuples that a record writes in the file of its first block reference. The removal of a speculative
+// tuple cancels its insertion.
+func RowsOf(rec *wal.Record) (n RowCounts) {
+	if len(rec.Blocks) == 0 {
+		return n
+	}
+	op := rec.Info & heapOpMask
+	switch {
+	case rec.Rmgr == wal.RmHeap2 && op == heap2MultiInsert && len(rec.Main) >= multiInsertSize:
+		n.Inserted = int64(binary.LittleEndian.Uint16(rec.Main[2:]))
+	case rec.Rmgr != wal.RmHeap:
+	case op == heapInsert:
+		n.Inserted = 1
+	case op == heapUpdate, op == heapHotUpdate:
+		n.Updated = 1
+	case op == heapDelete && len(rec.Main) >= heapDeleteSize && rec.Main[7]&deleteIsSuper != 0:
+		n.Inserted = -1
+	case op == heapDelete:
+		n.Deleted = 1
+	}
+	return n
+}
+
+// InsertsTemporary reports whether a record of pg_class inserts the row of a temporary relation.
+func InsertsTemporary(rec *wal.Record) bool {
+	b := rec.Block(0)
+	if rec.Rmgr != wal.RmHeap || rec.Info&heapOpMask != heapInsert || b == nil {
+		return false
+	}
+	// The data is xl_heap_header, which ends with t_hoff, and then the tuple without its fixed header.
+	const header, fixed = 5, 23
+	var row []byte
+	if len(b.Data) > header {
+		if at := header + int(b.Data[header-1]) - fixed; at >= header && at < len(b.Data) {
+			row = b.Data[at:]
+		}
+	} else if b.HasImage {
+		row = tupleOf(rec, b, &Changes{})
+	}
+	relpersistence := 114
+	if rec.Major >= 18 { // which added relallfrozen
+		relpersistence += 4
+	}
+	return len(row) > relpersistence && row[relpersistence] == 't'
+}
+
+// Completion is the content of a commit or abort record.
+type Completion struct {
+	TransactionEnd
+	Subtransactions []pg.TransactionID // those that end with it
+	DropsFiles      bool
+	Invalidates     bool     // it carries cache invalidations, so it changed a system catalog
+	Database        pg.Oid   // set if Invalidates is
+	Relations       []pg.Oid // of Database, ascending: those whose relcache entries it invalidates
+}
+
+// Decode reuses o for the transaction that a record ends. It returns false for other records and malformed ones.
+func (o *Completion) Decode(rec *wal.Record) bool {
+	if rec.Rmgr != wal.RmTransaction {
+		return false
+	}
+	switch rec.Info & xactOpMask {
+	case xactCommit, xactCommitPrep, xactAbort, xactAbortPrep:
+	default:
+		return false
+	}
+	e, err := decodeXactEnd(rec)
+	if err != nil {
+		return false
+	}
+	o.TransactionEnd = TransactionEnd{Commit: e.commit, XID: e.xid, Time: e.time, Origin: rec.Origin}
+	o.DropsFiles, o.Invalidates, o.Database = len(e.rels) > 0, len(e.invalidations) > 0, e.db
+	o.Subtransactions, o.Relations = o.Subtransactions[:0], o.Relations[:0]
+	for i := range e.subxacts.len() {
+		o.Subtransactions = append(o.Subtransactions, e.subxacts.at(i))
+	}
+	if !o.Invalidates {
+		return true
+	}
+	const relcache = -2 // SHAREDINVALRELCACHE_ID
+	for m := range slices.Chunk(e.invalidations, 16) {
+		db, rel := binary.LittleEndian.Uint32(m[4:]), binary.LittleEndian.Uint32(m[8:])
+		if int8(m[0]) == relcache && db == e.db && rel != 0 {
+			o.Relations = append(o.Relations, rel)
+		}
+	}
+	slices.Sort(o.Relations)
+	o.Relations = slices.Compact(o.Relations)
+	return true
+}
+
+// OldestActive returns the oldest transaction that was running or prepared when an online checkpoint began, and 0 for
+// other records.
+func OldestActive(rec *wal.Record) pg.TransactionID {
+	if rec.Rmgr != wal.RmXLOG || rec.Op() != xlogCheckpointOnline {
+		return 0
+	}
+	cp, err := pg.DecodeCheckPoint(rec.Major, rec.Main)
+	if err != nil {
+		return 0
+	}
+	return cp.OldestActiveXID
+}
