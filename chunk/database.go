@@ -1,6 +1,8 @@
 package chunk
 
 import (
+	"context"
+
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
@@ -41,6 +43,7 @@ type iterator interface {
 // table is a table that is read for itself.
 type table interface {
 	each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
+	appendChanged(ctx context.Context, blocks []pg.BlockNumber, lo, hi []byte, after, at pg.LSN) ([]pg.BlockNumber, error)
 	Close() error
 }
 

@@ -360,6 +360,9 @@ func (x *fleet) compare() {
 				}
 			}
 			w.compareMeta(lsn)
+			for _, shard := range allShards(w) {
+				w.compareFleetChanges(shard, lsn)
+			}
 		}
 		w.compareCommits()
 	}

@@ -6,6 +6,7 @@ import (
 
 	"everpage/chunk/format"
 
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -16,6 +17,8 @@ type Version struct {
 	Origin Origin // the record that made it
 	Bytes  int    // of content, as stored before compression
 	Reason string // of damage
+	// XID is that of the record, possibly a subtransaction. It is 0 if the record has none, and for images.
+	XID pg.TransactionID
 }
 
 // VersionKind tells what a version is.
@@ -80,6 +83,7 @@ func (r *reader) history(cover *cover, branch uint32, key pg.PageKey, hi pg.LSN,
 	}
 	p := r.s.pagePrefix(branch, key)
 	r.seek(&p, hi)
+	var delta redo.Delta
 	for based := false; ; {
 		v, ok, err := r.next()
 		if err != nil || !ok || based {
@@ -89,6 +93,8 @@ func (r *reader) history(cover *cover, branch uint32, key pg.PageKey, hi pg.LSN,
 		h := Version{LSN: v.lsn, Kind: VersionKind(v.value[0]), Origin: originOf(v.value), Bytes: len(format.Body(v.value))}
 		if h.Kind == KindDamaged || h.Kind == KindMissing {
 			h.Reason = damaged(branch, key, v).Reason
+		} else if h.Kind != KindImage && redo.DecodeDelta(format.Body(v.value), &delta) == nil {
+			h.XID = delta.XID
 		}
 		if err := fn(h); err != nil {
 			return err

@@ -18,12 +18,16 @@ import (
 //
 // They need nothing that the step brings: a memtable stays in memory until its table is there, coverage grows after it, and what was replaced answers the same reads.
 
-// iterator makes an iterator over the tables. It may pass over objects without a version beyond an LSN, unless that is 0. No other place may make one, but for
-// changeTables.
+// iterator makes an iterator over the tables. It may pass over objects without a version beyond an LSN, unless that is 0.
 func (s *Store) iterator(newer pg.LSN) (iterator, error) {
+	return filteredIterator(s, format.NewerThan(newer))
+}
+
+// filteredIterator is the only place that may make an iterator, but for changeTables.
+func filteredIterator(s *Store, opt *pebble.IterOptions) (iterator, error) {
 	s.opening.RLock()
 	defer s.opening.RUnlock()
-	db, opt := database(s), format.NewerThan(newer)
+	db := database(s)
 	if db.before != nil {
 		return db.before.Clone(pebble.CloneOptions{IterOptions: opt})
 	}

@@ -325,7 +325,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 			return nil
 		}
 	}
-	o.BlockPropertyCollectors = []func() pebble.BlockPropertyCollector{format.NewLSNCollector}
+	o.BlockPropertyCollectors = []func() pebble.BlockPropertyCollector{format.NewLSNCollector, format.NewLSNSetCollector}
 	compression := block.FastestCompression
 	if s.opt.testCompression != nil {
 		compression = s.opt.testCompression

@@ -300,6 +300,7 @@ func (x *world) compareAt(lsn pg.LSN) {
 	if x.rng.IntN(4) == 0 {
 		x.compareDamage(lsn)
 	}
+	x.compareChanges(lsn)
 	want := map[pg.RelFork]uint32{}
 	for f := range x.m.sizes {
 		w := x.m.sizeAt(f, lsn)

@@ -194,7 +194,7 @@ func (c *Client) history(ctx context.Context, at *Position, key pg.PageKey, limi
 					continue
 				}
 				last = pg.LSN(v.Lsn)
-				if err := fn(Version{LSN: pg.LSN(v.Lsn), Kind: v.Kind, Record: v.Record, Bytes: int(v.Bytes)}); err != nil {
+				if err := fn(Version{LSN: pg.LSN(v.Lsn), Kind: v.Kind, Record: v.Record, Bytes: int(v.Bytes), XID: v.Xid}); err != nil {
 					return err
 				}
 			}

@@ -101,6 +101,9 @@ func toGRPC(err error) error {
 // dialError is how gRPC wraps what the system said of a connection.
 var dialError = regexp.MustCompile(`^connection error: desc = "(?:transport: )?(?:Error while dialing: )?(.*)"$`)
 
+// errUnsupported is wrapped by the error of a node whose release does not know a call.
+var errUnsupported = errors.New("does not support this call")
+
 // errTimeout is the error for a node that had not responded when the client stopped waiting.
 func errTimeout(address string) error {
 	return Errorf(Unavailable, "node %s did not respond in time", address)
@@ -124,7 +127,7 @@ func fromGRPC(address string, err error) error {
 	case codes.DeadlineExceeded, codes.Canceled:
 		return errTimeout(address)
 	case codes.Unimplemented:
-		return Errorf(Invalid, "node %s does not support this call: %s", address, s.Message())
+		return Errorf(Invalid, "node %s %w: %s", address, errUnsupported, s.Message())
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {

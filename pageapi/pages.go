@@ -18,7 +18,7 @@ type Position struct {
 	Main bool
 }
 
-// Pages is the storage behind a Server. Its errors carry codes (see Errorf). It may also implement PageCache.
+// Pages is the storage behind a Server. Its errors carry codes (see Errorf). It may also implement PageCache and Changes.
 type Pages interface {
 	// Position waits until the LSN is answerable, at most for wait; the error then names the link that is behind.
 	// The returned position has both fields set, and may be read as often as wanted.
@@ -87,6 +87,8 @@ type Version struct {
 	Kind   string `json:"kind"`   // image, init, delta, damaged
 	Record string `json:"record"` // resource manager and record type, or "import"
 	Bytes  int    `json:"bytes"`
+	// XID is that of the record, possibly a subtransaction. It is 0 if the record has none, and for images.
+	XID pg.TransactionID `json:"xid,omitempty"`
 }
 
 // ClusterState is all that a data directory needs beside pages.

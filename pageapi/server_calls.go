@@ -106,7 +106,7 @@ func (s *Server) GetPageHistory(req *pb.GetPageHistoryRequest, stream pb.PageSer
 			return errEnough
 		}
 		n++
-		msg.Versions = append(msg.Versions, &pb.PageVersion{Lsn: uint64(v.LSN), Kind: v.Kind, Record: v.Record, Bytes: uint32(v.Bytes)})
+		msg.Versions = append(msg.Versions, &pb.PageVersion{Lsn: uint64(v.LSN), Kind: v.Kind, Record: v.Record, Bytes: uint32(v.Bytes), Xid: v.XID})
 		if len(msg.Versions) < partLength {
 			return nil
 		}

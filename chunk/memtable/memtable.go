@@ -2,6 +2,7 @@
 package memtable
 
 import (
+	"iter"
 	"math/bits"
 	"slices"
 	"sync/atomic"
@@ -233,6 +234,21 @@ func (r *Table) descend(i uint32, lsn pg.LSN) uint32 {
 		}
 	}
 	return 0
+}
+
+// PagesChanged yields the pages of a branch that have a version in (after, at], in no particular order.
+func (r *Table) PagesChanged(branch uint32, after, at pg.LSN) iter.Seq[*format.Prefix] {
+	return func(yield func(*format.Prefix) bool) {
+		for i := range r.pages.n.Load() {
+			n := r.pages.node(i + 1)
+			if n.Prefix.Branch() != branch {
+				continue
+			}
+			if e := r.descend(n.head.Load(), at); e != 0 && r.Entry(e).LSN > after && !yield(&n.Prefix) {
+				return
+			}
+		}
+	}
 }
 
 // MetadataWithin lists the objects that are no pages, with lo <= prefix < hi, in key order.

@@ -45,6 +45,8 @@ type pages struct {
 	parent func(ctx context.Context, branch uint32) (uint32, pg.LSN)
 	// isMain refuses a branch that main is not any more at an LSN, and waits for a time where it is not yet.
 	isMain func(ctx context.Context, branch uint32, lsn pg.LSN, wait time.Duration) error
+	// backup finds changes in the object store; nil: there is none.
+	backup chunk.ChangeSource
 }
 
 func (p *pages) branch(n uint32) uint32 {
@@ -283,7 +285,7 @@ func (p *pages) History(ctx context.Context, at pageapi.Position, key pg.PageKey
 		if v.Reason != "" {
 			record += ": " + v.Reason
 		}
-		return fn(pageapi.Version{LSN: v.LSN, Kind: kindNames[v.Kind], Record: record, Bytes: v.Bytes})
+		return fn(pageapi.Version{LSN: v.LSN, Kind: kindNames[v.Kind], Record: record, Bytes: v.Bytes, XID: v.XID})
 	}))
 }
 

@@ -72,6 +72,9 @@ func New(opt Options) *Services {
 	b := branches{n.cluster}
 	n.pages = &pages{store: n.store, read: opt.Usage.Read, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
 		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
+	if opt.Objects != nil {
+		n.pages.backup = opt.Objects.Source
+	}
 	if opt.Cache != nil {
 		n.pages.read = func(key pg.PageKey) {
 			opt.Usage.Read(key)

@@ -1,0 +1,150 @@
+package chunk
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"everpage/cluster/placement"
+	"everpage/wal/pg"
+)
+
+// changes is the model's answer for (after, at]. must has the blocks that a record wrote, and those that exist at both
+// ends with different contents. may has all that anything happened to.
+func (m *model) changes(after, at pg.LSN) (must, may map[pg.PageKey]bool) {
+	must, may = map[pg.PageKey]bool{}, map[pg.PageKey]bool{}
+	exists := func(k pg.PageKey, lsn pg.LSN) bool { return k.Block < m.sizeAt(k.RelFork, lsn).blocks }
+	for _, r := range m.recs {
+		for _, o := range r.ops {
+			if r.lsn <= after || r.lsn > at {
+				break
+			}
+			if (o.kind == "image" || o.kind == "delta" || o.kind == "damaged") && exists(o.key, r.lsn) {
+				must[o.key] = true
+			}
+			if o.kind != "copydb" {
+				continue
+			}
+			for f := range m.sizes {
+				if f.Spc == o.to.Spc && f.DB == o.to.DB {
+					for block := range m.sizeAt(f, r.lsn).blocks {
+						must[pg.PageKey{RelFork: f, Block: block}] = true
+					}
+				}
+			}
+		}
+	}
+	for k, states := range m.pages {
+		if slices.ContainsFunc(states, func(s pageState) bool { return s.lsn > after && s.lsn <= at }) {
+			may[k] = true
+		}
+		if exists(k, after) && exists(k, at) && !bytes.Equal(m.pageAt(k, after).page, m.pageAt(k, at).page) {
+			must[k] = true
+		}
+	}
+	maps.DeleteFunc(must, func(k pg.PageKey, _ bool) bool { return k.Spc == 0 || k.Fork != pg.MainFork })
+	return must, may
+}
+
+// sameChanges compares the answer to a query with the model. It returns the store's error.
+func (x *world) sameChanges(q ChangeQuery) error {
+	x.t.Helper()
+	must, may := x.m.changes(q.After, q.At)
+	asked := func(k pg.PageKey) bool {
+		return (q.Files == nil || slices.Contains(q.Files, k.RelFileLocator)) &&
+			(q.Wanted == nil || q.Wanted(placement.ChunkOf(k, x.opt.SegmentBlocks)))
+	}
+	err := x.s.ChangedBlocks(context.Background(), q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
+		for i := range n {
+			k := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: first + i}
+			if delete(must, k); !asked(k) || !may[k] && !q.WholeChunks {
+				x.t.Fatalf("%s is listed as changed in (%s, %s]", k, q.After, q.At)
+			}
+		}
+		return nil
+	})
+	for k := range must {
+		if err == nil && asked(k) {
+			x.dump(k)
+			x.t.Fatalf("%s is not listed as changed in (%s, %s]", k, q.After, q.At)
+		}
+	}
+	return err
+}
+
+// randomQuery asks about a wide or a narrow range that ends at an LSN.
+func (x *world) randomQuery(at pg.LSN) ChangeQuery {
+	q := ChangeQuery{Branch: testBranch, After: min(x.randomLSN(), at), At: at}
+	if x.rng.IntN(2) == 0 {
+		q.After = max(x.m.start, at-pg.LSN(x.rng.IntN(3000)))
+	}
+	for range x.rng.IntN(3) * 4 {
+		q.Files = append(q.Files, x.g.fork().RelFileLocator)
+	}
+	return q
+}
+
+// retained tells whether no branch has collected anything in a range.
+func (x *world) retained(after, at pg.LSN) bool {
+	p, _ := x.s.Progress(testBranch)
+	parent, _ := x.s.Progress(parentBranch)
+	return (at <= p.Fork || max(after, p.Fork) >= p.Horizon) && (after >= p.Fork || after >= parent.Horizon)
+}
+
+// compareChanges checks the changed blocks and the commits of a range that ends at an LSN.
+func (x *world) compareChanges(at pg.LSN) {
+	x.t.Helper()
+	q := x.randomQuery(at)
+	var got []Commit
+	commitsErr := x.s.CommitsBetween(context.Background(), testBranch, q.After, at, func(c Commit) error {
+		got = append(got, c)
+		return nil
+	})
+	blocksErr := x.sameChanges(q)
+	if q.After < at && !x.retained(q.After, at) {
+		if !errors.Is(blocksErr, ErrBelowHorizon) || !errors.Is(commitsErr, ErrBelowHorizon) {
+			x.t.Fatalf("(%s, %s] was collected, but got %v and %v", q.After, at, blocksErr, commitsErr)
+		}
+		return
+	}
+	if errors.Is(blocksErr, ErrNotHere) { // evicted
+		q.WholeChunks = true
+		blocksErr = x.sameChanges(q)
+	}
+	if err := errors.Join(blocksErr, commitsErr); err != nil {
+		x.t.Fatal(err)
+	}
+	want := slices.DeleteFunc(slices.Clone(x.m.commits), func(c Commit) bool { return c.End <= q.After || c.End > at })
+	if !slices.Equal(got, want) {
+		x.t.Fatalf("commits in (%s, %s]: got %v, want %v", q.After, at, got, want)
+	}
+
+	xids := []pg.TransactionID{1 << 20}
+	var newest []Commit
+	for _, c := range slices.Backward(want) {
+		if !slices.Contains(xids, c.XID) {
+			xids, newest = append(xids, c.XID), slices.Insert(newest, 0, c)
+		}
+	}
+	if got, err := x.s.CommitsOfXIDs(context.Background(), testBranch, at, xids); err != nil || !slices.Equal(got, newest) {
+		x.t.Fatalf("commits of %v at %s: got %v, %v, want %v", xids, at, got, err, newest)
+	}
+}
+
+// compareFleetChanges checks one shard of a store that may lack it or have only part of it.
+func (x *world) compareFleetChanges(shard placement.Shard, at pg.LSN) {
+	x.t.Helper()
+	q := x.randomQuery(at)
+	q.Wanted = func(k placement.Chunk) bool { return placement.ShardOf(k, x.opt.Shards) == shard }
+	q.WholeChunks = x.rng.IntN(2) == 0
+	from, _ := x.s.Since(testBranch, shard)
+	err := x.sameChanges(q)
+	switch answerable := x.s.Coverage(testBranch, shard).Owned && (q.WholeChunks || from <= q.After); {
+	case err == nil:
+	case errors.Is(err, ErrBelowHorizon) && !x.retained(q.After, at):
+	case answerable || !errors.Is(err, ErrNotHere):
+		x.t.Fatalf("changes of shard %d in (%s, %s]: %v", shard, q.After, at, err)
+	}
+}
