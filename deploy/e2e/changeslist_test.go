@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"everpage/deploy/nodetest"
+	"everpage/deploy/pgtest"
+	"everpage/pageapi"
 )
 
 // listedChanges returns a line for each transaction that "everpage changes" lists.
@@ -46,7 +48,15 @@ func listedChanges(t *testing.T, n *nodetest.Node, args ...string) (lines []stri
 
 func TestChangesListsWhatStandsOut(t *testing.T) {
 	t.Parallel()
-	s := newPrimary(t, map[string]string{"max_prepared_transactions": "2"})
+	for _, major := range []int{14, 19} { // pg_class has another layout from 18 on
+		t.Run(fmt.Sprint(major), func(t *testing.T) {
+			t.Parallel()
+			testChangesList(t, pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()}))
+		})
+	}
+}
+
+func testChangesList(t *testing.T, s *pgtest.Server) {
 	n := newNode(t, "--memtable-size", "1MB")
 	attach(t, n, s)
 	session, err := s.Conn(t.Context(), "postgres")
@@ -72,7 +82,13 @@ func TestChangesListsWhatStandsOut(t *testing.T) {
 	run("", "update orders set n = 1 where id < 100", "analyze", "vacuum", "begin", "delete from orders", "rollback")
 	run("", "update orders set doc = (select string_agg(md5(g::text), '') from generate_series(1, 20000) g) where id = 1")
 	run("", "create temp table scratch (id serial primary key, doc text)", "create index on scratch (doc)", "truncate scratch", "drop table scratch")
-	run("", "create temp table scratch on commit drop as table orders")
+	before := caughtUp(t, n, s)
+	run("", "create temp table scratch on commit drop as table orders", "analyze orders", "checkpoint")
+	run("", "create temp table scratch (id int primary key, doc text)", "drop table scratch")
+	notes, err := newClient(t, n).Notable(t.Context(), pageapi.Position{LSN: caughtUp(t, n, s)}, before, 0)
+	if err != nil || len(notes.Transactions) > 0 {
+		t.Errorf("temporary tables and ANALYZE have the notes %+v (%v)", notes, err)
+	}
 
 	// The node stops twice within a transaction: once cleanly, so that it does not read the WAL again, and once not.
 	run("", "begin", "update orders set n = 2", "savepoint a", "delete from orders where id > 500", "savepoint b", "delete from orders")
@@ -119,7 +135,6 @@ func TestChangesListsWhatStandsOut(t *testing.T) {
 			t.Errorf("the output lacks %q:\n%s", part, text)
 		}
 	}
-	t.Log(text)
 	if csv := n.Must(t, "changes", "-o", "csv"); !strings.Contains(csv, ",rows,postgres,public.orders,40000,1000,500\n") {
 		t.Errorf("the CSV is\n%s", csv)
 	}

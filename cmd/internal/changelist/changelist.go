@@ -110,7 +110,7 @@ func OfTable(span rowout.Span, h *rowchange.TableHistory) *List {
 		l.Transactions = append(l.Transactions, t)
 	}
 	for _, u := range h.Unreadable {
-		l.Unreadable = append(l.Unreadable, rowout.Unreadable(u))
+		l.Unreadable = append(l.Unreadable, rowout.Unreadable{Database: u.Database, Table: u.Table, Reason: u.Reason})
 	}
 	l.Notes = append(l.Notes, h.Notes...)
 	return l
