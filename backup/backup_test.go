@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"path/filepath"
 	"strings"
@@ -158,6 +159,36 @@ func (w *world) compare(s *chunk.Store, hi pg.LSN) {
 	}
 }
 
+// compareChanges does the same for the blocks that changed in ranges up to an LSN. src has what the store lacks.
+func (w *world) compareChanges(s *chunk.Store, src chunk.ChangeSource, hi pg.LSN) {
+	w.t.Helper()
+	oldest := w.s.Oldest(testBranch)
+	for range 5 {
+		after := oldest + pg.LSN(w.rng.Uint64N(uint64(hi-oldest)+1))
+		q := chunk.ChangeQuery{Branch: testBranch, After: after, At: min(hi, after+pg.LSN(w.rng.IntN(20_000))), Source: src}
+		want, got := map[pg.PageKey]bool{}, map[pg.PageKey]bool{}
+		for _, key := range w.keys {
+			if err := w.s.History(w.t.Context(), testBranch, key, func(v chunk.Version) error {
+				if v.LSN > q.After && v.LSN <= q.At {
+					want[key] = true
+				}
+				return nil
+			}); err != nil {
+				w.t.Fatal(err)
+			}
+		}
+		err := s.ChangedBlocks(w.t.Context(), q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
+			for i := range n {
+				got[pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: first + i}] = true
+			}
+			return nil
+		})
+		if err != nil || !maps.Equal(got, want) {
+			w.t.Fatalf("changed blocks in (%s, %s]: got %v, %v, want %v", q.After, q.At, got, err, want)
+		}
+	}
+}
+
 // compareScan does the same for consecutive pages that are read at once.
 func (w *world) compareScan(s *chunk.Store, at pg.LSN) {
 	w.t.Helper()
@@ -221,6 +252,7 @@ func (w *world) recover(objects store.Store) pg.LSN {
 	s.SetSource(src)
 	hi := progress[testBranch].Resume
 	w.compare(s, hi)
+	w.compareChanges(s, src, hi)
 	f := &ShardRestorer{Source: src, Store: objects, Target: s, Log: slog.New(slog.DiscardHandler)}
 	for list := f.missing(); len(list) > 0; list = f.missing() {
 		if err := f.fill(ctx, list[0]); err != nil {
@@ -229,6 +261,7 @@ func (w *world) recover(objects store.Store) pg.LSN {
 	}
 	s.SetSource(nil)
 	w.compare(s, hi)
+	w.compareChanges(s, nil, hi)
 	if _, err := s.Check(ctx, func(v chunk.Violation) { w.t.Errorf("recovered store: %+v", v) }); err != nil {
 		w.t.Fatal(err)
 	}

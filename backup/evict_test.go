@@ -54,6 +54,7 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 			t.Fatalf("uploaded up to %s, not to %s", r.Current(testBranch, placement.Metadata).LSN, some.lsn)
 		}
 		all.compare(some.s, all.lsn)
+		all.compareChanges(some.s, src, all.lsn)
 		if round%8 == 7 { // both begin later
 			h := all.lsns[len(all.lsns)-1-rng.IntN(6)]
 			for _, w := range []*world{all, some} {

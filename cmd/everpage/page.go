@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -114,6 +116,35 @@ var pageFormats = map[string]func(io.Writer, shownPage) error{
 	"text": pageText,
 }
 
+// pageVersion is a version with the time at which its transaction committed, if that is known.
+type pageVersion struct {
+	pageapi.Version
+	Time string `json:"time,omitempty"`
+}
+
+// xidCycle is less WAL than it takes for a transaction ID to be used again: 2^32 records of at least 24 bytes.
+const xidCycle = 24 << 32
+
+// addCommitTimes looks at the end of the branch, since a transaction may commit after the LSN that was asked about.
+func addCommitTimes(ctx context.Context, c *pageapi.Client, branch uint32, versions []pageVersion) error {
+	var xids []pg.TransactionID
+	for _, v := range versions {
+		if v.XID != 0 {
+			xids = append(xids, v.XID)
+		}
+	}
+	commits, err := c.CommitsOf(ctx, pageapi.Position{Branch: branch}, xids)
+	if err != nil {
+		return fmt.Errorf("could not look up the commit times: %w", err)
+	}
+	for i, v := range versions {
+		if commit, ok := commits[v.XID]; ok && commit.End >= v.LSN && commit.End-v.LSN < xidCycle {
+			versions[i].Time = values.Time(commit.Time)
+		}
+	}
+	return nil
+}
+
 func newPageHistory(g *globals) *cobra.Command {
 	var at targetFlags
 	var rel relFlags
@@ -123,6 +154,9 @@ func newPageHistory(g *globals) *cobra.Command {
 		Short: "List the versions of one page, newest first",
 		Long: `List the stored versions of one page, newest first, each with its LSN, how it is stored, and the WAL
 record that produced it.
+
+XID is the transaction that wrote the record, and COMMITTED the time of its commit. An image does not
+record its transaction. There is no time for a subtransaction, or for one that has not committed.
 
 ` + relHelp,
 		Example: "  everpage page history shop.public.orders 0 --limit 20",
@@ -145,9 +179,9 @@ record that produced it.
 				if err != nil {
 					return err
 				}
-				var versions []pageapi.Version
+				var versions []pageVersion
 				lsn, err := c.History(ctx, pos, pg.PageKey{RelFork: rel.RelFork, Block: block}, limit, func(v pageapi.Version) error {
-					versions = append(versions, v)
+					versions = append(versions, pageVersion{Version: v})
 					return nil
 				})
 				if err != nil {
@@ -156,11 +190,18 @@ record that produced it.
 				if len(versions) == 0 {
 					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or before %s", rel.title(), block, lsn)
 				}
+				if err := addCommitTimes(ctx, c, pos.Branch, versions); err != nil {
+					return err
+				}
 				return g.print(cmd.OutOrStdout(), versions, func(w io.Writer) error {
 					fmt.Fprintf(w, "%s block %d\n", rel.title(), block)
-					rows := [][]string{{"LSN", "STORED AS", "BYTES", "RECORD"}}
+					rows := [][]string{{"LSN", "STORED AS", "BYTES", "RECORD", "XID", "COMMITTED"}}
 					for _, v := range versions {
-						rows = append(rows, []string{v.LSN.String(), v.Kind, strconv.Itoa(v.Bytes), v.Record})
+						xid := "-"
+						if v.XID != 0 {
+							xid = fmt.Sprint(v.XID)
+						}
+						rows = append(rows, []string{v.LSN.String(), v.Kind, strconv.Itoa(v.Bytes), v.Record, xid, cmp.Or(v.Time, "-")})
 					}
 					return columns(w, rows...)
 				})
