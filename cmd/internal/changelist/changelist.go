@@ -12,7 +12,6 @@ import (
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowout"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
 
@@ -38,6 +37,8 @@ type Transaction struct {
 	Events  []Event          `json:"events"`
 	Tables  []rowout.Total   `json:"tables"`
 	Partial bool             `json:"partial,omitempty"` // it may have done more
+
+	damage error // of a catalog that it needs
 }
 
 // Event is a change that is not one of rows.
@@ -60,8 +61,8 @@ func newTransaction(xid pg.TransactionID, at pg.Timestamp, start, end pg.LSN) Tr
 	return Transaction{XID: xid, Time: at.Time().UTC(), Commit: end, Before: start, Events: []Event{}, Tables: []rowout.Total{}}
 }
 
-// Notable lists the transactions that ran DDL or wrote at least minRows rows of tables. It calls progress before it
-// resolves the names of each.
+// Notable lists the transactions that ran DDL or wrote at least minRows rows of tables. It calls progress as it
+// resolves their names, one call at a time.
 func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows int64, progress func(done, total int)) (*List, error) {
 	notes, err := c.Notable(ctx, pageapi.Position{Branch: span.Branch, LSN: span.To}, span.From, minRows)
 	if err != nil {
@@ -72,16 +73,13 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 		l.Gaps = append(l.Gaps, Gap{g.After, g.At})
 		l.Notes = append(l.Notes, fmt.Sprintf("the history from %s to %s was not searched: an older release ingested it", g.After, g.At))
 	}
-	r := &resolver{source: datadir.CatalogSource(c.Past(span.Branch)), gaps: notes.Gaps}
-	for i := range notes.Transactions {
-		progress(i, len(notes.Transactions))
-		note := &notes.Transactions[i]
-		t, err := r.describe(ctx, note)
-		if pageapi.CodeOf(err) == pageapi.Corrupt {
-			t.Partial = true
-			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, err)})
-		} else if err != nil {
-			return nil, fmt.Errorf("could not read the catalogs for transaction %d: %w", t.XID, err)
+	described, err := describeAll(ctx, c, span.Branch, notes, progress)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range described {
+		if t.damage != nil {
+			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, t.damage)})
 		}
 		if inserted, modified := t.rows(); t.Partial || len(t.Events) > 0 || inserted+modified >= minRows {
 			l.Transactions = append(l.Transactions, t)
@@ -148,17 +146,19 @@ func removes(e Event) bool {
 }
 
 // Limit keeps n transactions. So that a frequent job cannot hide an accident of another kind, it takes them in turn from
-// the latest losses, those that modified the most rows, and the latest of all.
+// the latest losses, those that modified the most rows, the latest DDL, and the latest of all.
 func (l *List) Limit(n int) {
 	if len(l.Transactions) <= n {
 		return
 	}
-	var losses, largest, latest []int
+	var losses, largest, ddl, latest []int
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {
 		latest = append(latest, i)
 		if _, ok := t.Loss(); ok {
 			losses = append(losses, i)
+		} else if len(t.Events) > 0 {
+			ddl = append(ddl, i)
 		}
 		if _, modified[i] = t.rows(); modified[i] >= MinRows {
 			largest = append(largest, i)
@@ -167,7 +167,7 @@ func (l *List) Limit(n int) {
 	slices.SortStableFunc(largest, func(a, b int) int { return cmp.Compare(modified[b], modified[a]) })
 	keep := map[int]bool{}
 	for rank := 0; len(keep) < n; rank++ {
-		for _, ranking := range [][]int{losses, largest, latest} {
+		for _, ranking := range [][]int{losses, largest, ddl, latest} {
 			if rank < len(ranking) && len(keep) < n {
 				keep[ranking[rank]] = true
 			}

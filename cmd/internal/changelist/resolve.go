@@ -3,16 +3,84 @@ package changelist
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowout"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
+
+// Each note with DDL costs some round trips, so consecutive runs of notes are resolved side by side.
+const (
+	workers   = 8
+	ddlPerRun = 16
+)
+
+// describeAll returns a transaction for each note.
+func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *pageapi.Notable, progress func(done, total int)) ([]Transaction, error) {
+	out := make([]Transaction, len(notes.Transactions))
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(workers)
+	var mu sync.Mutex
+	done := 0
+	for first := 0; first < len(out); {
+		// A run ends after some notes with DDL. The others cost next to nothing.
+		from, end := first, first
+		for ddl := 0; end < len(out) && ddl < ddlPerRun; end++ {
+			if notes.Transactions[end].DDL {
+				ddl++
+			}
+		}
+		first = end
+		group.Go(func() error {
+			r := &resolver{source: datadir.CatalogSource(c.Past(branch)), gaps: notes.Gaps}
+			for i := from; i < end; i++ {
+				t, err := r.describe(ctx, &notes.Transactions[i])
+				if pageapi.CodeOf(err) == pageapi.Corrupt {
+					t.Partial, t.damage = true, err
+				} else if err != nil {
+					return fmt.Errorf("could not read the catalogs for transaction %d: %w", t.XID, err)
+				}
+				out[i] = t
+				mu.Lock()
+				done++
+				progress(done, len(out))
+				mu.Unlock()
+			}
+			return nil
+		})
+	}
+	return out, group.Wait()
+}
+
+// pageCache keeps the pages that are read one at a time, as index lookups do. All reads must be at one LSN.
+type pageCache struct {
+	pgcatalog.Source
+	pages map[pg.PageKey][]byte
+}
+
+func (c *pageCache) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
+	const maxPages = 1024
+	key := pg.PageKey{RelFork: fork, Block: first}
+	if page := c.pages[key]; len(page) == len(dst) {
+		copy(dst, page)
+		return nil
+	}
+	err := c.Source.ReadBlocks(ctx, fork, first, at, dst)
+	if err == nil && len(dst) == pg.BlockSize && len(c.pages) < maxPages {
+		c.pages[key] = slices.Clone(dst)
+	}
+	return err
+}
 
 // resolver turns notes into names and events. It takes the notes in commit order.
 type resolver struct {
@@ -34,7 +102,7 @@ func (r *resolver) at(ctx context.Context, lsn pg.LSN) (*catalogs, error) {
 	if c := r.current; c != nil && !slices.ContainsFunc(r.gaps, func(g pageapi.LSNRange) bool { return g.After < lsn && g.At > c.at }) {
 		return c, nil
 	}
-	names, err := pgcatalog.OpenNames(ctx, r.source, lsn)
+	names, err := pgcatalog.OpenNames(ctx, &pageCache{r.source, map[pg.PageKey][]byte{}}, lsn)
 	if err != nil {
 		return nil, err
 	}
