@@ -121,8 +121,8 @@ func (r *rescueFlags) check() error {
 		}
 	}
 	r.tables, r.definition = slices.Compact(r.tables), r.definition || len(r.schemas) > 0
-	if r.as = slices.Compact(r.as); slices.Equal(r.as, []string{""}) {
-		r.as = nil
+	if len(r.tables) == 1 {
+		r.as = slices.DeleteFunc(slices.Compact(r.as), func(name string) bool { return name == "" })
 	}
 	switch {
 	case len(r.tables)+len(r.schemas) == 0:
@@ -327,8 +327,8 @@ func (r *rescueFlags) print(w io.Writer, v rescued) error {
 		}
 	case len(v.Columns) > 0:
 		fmt.Fprintf(w, "rescued %s for %d rows of %s as of %s\n", rowout.Escape(strings.Join(v.Columns, ", ")), v.Rows, rowout.Escape(v.As), v.LSN)
-		printUnmatched(w, v.AddedSince, "rows did not exist then, and got no value")
-		printUnmatched(w, v.DeletedSince, "rows of that time no longer exist")
+		printUnmatched(w, v.AddedSince, "rows added since, which got no value")
+		printUnmatched(w, v.DeletedSince, "rows deleted since")
 		printPrefixed(w, "the copy requires", v.Needs)
 		printPrefixed(w, "not restored:", v.Lacks)
 		if r.file != "" {
@@ -352,7 +352,7 @@ func printUnmatched(w io.Writer, u *rescue.Unmatched, what string) {
 	if u.Rows > int64(len(u.Keys)) {
 		keys += ", ..."
 	}
-	fmt.Fprintf(w, "%d %s: %s\n", u.Rows, what, rowout.Escape(keys))
+	fmt.Fprintf(w, "%s (%d): %s\n", what, u.Rows, rowout.Escape(keys))
 }
 
 func printPrefixed(w io.Writer, prefix string, lines []string) {

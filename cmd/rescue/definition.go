@@ -83,11 +83,7 @@ func (r *restorer) describeTables(ctx context.Context) (err error) {
 	} else if list != "" {
 		r.result.Lacks = append(r.result.Lacks, "the rows of unlogged tables: "+list)
 	}
-	tables, err := r.extensionTables(ctx)
-	if len(tables) > 0 {
-		r.result.Notes = append(r.result.Notes, "a new extension has only its initial rows; rescue others with --append: "+strings.Join(tables, ", "))
-	}
-	return err
+	return nil
 }
 
 // plan turns the selected entries into steps.
@@ -331,6 +327,7 @@ BEGIN
 END`
 
 const outcomesQuery = `SELECT state AS outcome, label || CASE WHEN missing IS NOT NULL THEN ', which needs ' || missing
+        WHEN state = 'created' AND type = 'extension' THEN ', with only its initial rows and privileges'
         WHEN state = 'not created' AND type = 'table column' THEN ', which --column brings back' ELSE '' END AS object
     FROM pg_temp.everpage_units WHERE state = 'created' OR role IN ('dependent', 'reported') ORDER BY 1, 2`
 

@@ -24,7 +24,7 @@ type unit struct {
 type role string
 
 const (
-	roleTable        role = "table"        // it is created and filled; the rescue fails if it exists or cannot be created
+	roleTable        role = "table"        // it gets rows, or was named; the rescue fails if it exists or cannot be created
 	roleDependent    role = "dependent"    // it went with the tables, and is created if all that it needs is there
 	rolePrerequisite role = "prerequisite" // it is created if a created unit needs it
 	roleExternal     role = "external"     // it is never created
@@ -56,7 +56,8 @@ type selection struct {
 	byObject map[objectID]*entry
 	lastID   int
 
-	dropped map[objectID]bool     // what goes with the named tables and schemas
+	roots   []objectID            // the named tables and schemas
+	dropped map[objectID]bool     // what goes with them
 	wholes  map[objectID]objectID // see source.wholes
 	members map[objectID]*member
 	units   map[*entry]*unit // by the entry of the object itself
@@ -65,7 +66,7 @@ type selection struct {
 
 // selectDefinitions selects from entries what went with the roots. to tells which tables the destination has.
 func selectDefinitions(ctx context.Context, from *source, to sink, entries []*entry, roots []objectID) (_ *selection, err error) {
-	s := &selection{source: from, byID: map[int]*entry{}, byObject: map[objectID]*entry{}, members: map[objectID]*member{}, units: map[*entry]*unit{}}
+	s := &selection{source: from, roots: roots, byID: map[int]*entry{}, byObject: map[objectID]*entry{}, members: map[objectID]*member{}, units: map[*entry]*unit{}}
 	if s.dropped, err = from.cascade(ctx, roots...); err != nil {
 		return nil, err
 	}
@@ -75,7 +76,7 @@ func selectDefinitions(ctx context.Context, from *source, to sink, entries []*en
 	if s.wholes, err = from.wholes(ctx, slices.Collect(maps.Keys(s.byObject))); err != nil {
 		return nil, err
 	}
-	if err := s.findMembers(ctx, to, roots); err != nil {
+	if err := s.findMembers(ctx, to); err != nil {
 		return nil, err
 	}
 	return s, s.findUnits(ctx)
@@ -120,7 +121,7 @@ func (s *selection) index(ctx context.Context, entries []*entry) error {
 	})
 }
 
-func (s *selection) findMembers(ctx context.Context, to sink, roots []objectID) error {
+func (s *selection) findMembers(ctx context.Context, to sink) error {
 	var tables []objectID
 	for _, e := range s.entries {
 		if e.kind == "TABLE" && s.dropped[e.object] {
@@ -131,7 +132,7 @@ func (s *selection) findMembers(ctx context.Context, to sink, roots []objectID) 
 	err := s.source.queryObjects(ctx, `SELECT o.*, nspname, relname, relkind = 'p', relpersistence = 'u',
 			(SELECT partstrat = 'h' FROM pg_partitioned_table WHERE partrelid = objid), (SELECT inhparent FROM pg_inherits WHERE inhrelid = objid AND relispartition)
 		FROM `+objectsItem+` JOIN pg_class c ON c.oid = objid JOIN pg_namespace n ON n.oid = relnamespace`, tables, func(o objectID, r []string) {
-		m := &member{table: &table{oid: o.oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, unlogged: r[3] == "t", hashed: r[4] == "t", named: slices.Contains(roots, o)}
+		m := &member{table: &table{oid: o.oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, unlogged: r[3] == "t", hashed: r[4] == "t", named: slices.Contains(s.roots, o)}
 		s.members[o], parents[m] = m, relationID(r[5])
 	})
 	if err != nil {
@@ -178,7 +179,7 @@ func (s *selection) roleOf(e *entry) role {
 	switch m := s.members[e.object]; {
 	case m != nil && m.kept():
 		return roleReported
-	case m != nil:
+	case m != nil, e.object.class == relationClass && slices.Contains(s.roots, e.object):
 		return roleTable
 	case s.dropped[e.object]:
 		return roleDependent
@@ -280,14 +281,6 @@ func (s *selection) joinsExisting(e *entry) bool {
 		d := s.byID[id]
 		return d != nil && d.kind == "TABLE" && s.unitOf(d).role != roleTable
 	})
-}
-
-// extensionTables lists the tables of dropped extensions to which users can add rows.
-func (s *selection) extensionTables(ctx context.Context) (tables []string, err error) {
-	err = s.source.queryObjects(ctx, `SELECT o.*, unnest(extconfig)::regclass FROM `+objectsItem+`
-		JOIN pg_extension e ON (e.tableoid, e.oid) = (classid, objid) ORDER BY 4`,
-		slices.Collect(maps.Keys(s.dropped)), func(_ objectID, r []string) { tables = append(tables, r[0]) })
-	return tables, err
 }
 
 // sequenceValue returns the statement that gives a sequence the value that it has on the source.
