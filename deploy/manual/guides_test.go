@@ -21,7 +21,7 @@ var patience = flag.Duration("patience", 3*time.Minute, "how long a command of t
 
 // guides are the pages of docs/ whose blocks are run, in the order in which they run.
 var guides = []string{
-	"getting-started", "primary", "configuration", "accidents", "inspecting", "clones", "clone-sandbox", "sql", "sql-access",
+	"getting-started", "primary", "configuration", "accidents", "rescue", "inspecting", "clones", "clone-sandbox", "sql", "sql-access",
 	"cluster", "object-store", "object-store-providers", "retention", "security", "monitoring", "metrics", "restores",
 	"standbys", "failover", "upgrading", "upgrading-from-331275f", "failures", "limits",
 }
