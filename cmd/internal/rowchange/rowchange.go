@@ -48,9 +48,10 @@ type Column struct {
 	Name      string
 	Type      string // as format_type prints it under the search path pg_catalog
 	Generated bool
-	Identity  byte // pg_attribute.attidentity: 'a' for ALWAYS, 'd' for BY DEFAULT, or 0
-	Added     bool // it does not exist at the earlier position: Old has nil
-	Dropped   bool // it does not exist at the later position: New has nil
+	Identity  byte   // pg_attribute.attidentity: 'a' for ALWAYS, 'd' for BY DEFAULT, or 0
+	Added     bool   // it does not exist at the earlier position: Old has nil
+	Dropped   bool   // it does not exist at the later position: New has nil
+	Missing   []byte // of an Added column: the value that rows get without being written; nil for NULL
 }
 
 // Table is a table that stores rows, or the root of a partition tree. It is described as of the later position, or the
@@ -125,6 +126,7 @@ type Event struct {
 	Database string // empty for the shared catalogs
 	Table    string // as Table.String prints it; for OtherDDL, the system catalog that changed
 	OID      pg.Oid // of Table
+	Encoding string // of Table, as in Table.Encoding
 }
 
 // Unreadable is a table whose changes are unknown, or known only in part.
@@ -155,7 +157,8 @@ type Filter struct {
 	Tables []pgcatalog.RelName
 }
 
-// Activity is what one transaction did to a table.
+// Activity is what one transaction did to a table. Its counts come from tuple headers alone: unlike in Changes, an update
+// that changed no value counts, and a row that was deleted and inserted again, or moved, counts as both.
 type Activity struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN // of its commit record

@@ -1,0 +1,423 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// Transactions lists the transactions that committed in (from, to] and changed a table or its partitions. It follows
+// the table through renames, and includes other tables that had its name. It starts no clone.
+func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
+	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
+	if err != nil {
+		return nil, err
+	}
+	t := &tally{
+		window: window{source: s, before: c.before, after: c.after, commits: map[pg.TransactionID]*pageapi.Commit{}},
+		named:  map[pg.Oid]bool{}, byEnd: map[pg.LSN]*Activity{}, tables: map[pg.Oid]*Table{},
+	}
+	if err := t.findTable(ctx, table); err != nil {
+		return nil, err
+	}
+	if err := t.findFirstWrite(ctx); err != nil {
+		return nil, err
+	}
+	if err := t.run(ctx); err != nil {
+		return nil, err
+	}
+	for _, end := range slices.Sorted(maps.Keys(t.byEnd)) {
+		a := t.byEnd[end]
+		a.Tables = slices.DeleteFunc(a.Tables, func(n Count) bool { return n.Inserted+n.Updated+n.Deleted == 0 })
+		if len(a.Tables)+len(a.Events) > 0 {
+			t.history.Transactions = append(t.history.Transactions, *a)
+		}
+	}
+	return &t.history, nil
+}
+
+// tally is one call of Transactions.
+type tally struct {
+	window
+	db    pg.Oid
+	name  pgcatalog.RelName // with its schema
+	named map[pg.Oid]bool   // the tables that had the name
+	since pg.LSN            // as in Span
+
+	tables  map[pg.Oid]*Table
+	byEnd   map[pg.LSN]*Activity
+	history TableHistory
+}
+
+func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
+	m := t.after
+	ids, err := lookup(ctx, name, m)
+	if errors.Is(err, pgcatalog.ErrNoRelation) {
+		m = t.before
+		ids, err = lookup(ctx, name, m)
+	}
+	if errors.Is(err, pgcatalog.ErrNoRelation) { // it may have come and gone
+		lives, failure := pgcatalog.Find(ctx, datadir.CatalogHistory(t.source.Pages.Past(m.at.Branch)), t.after.at.LSN, name)
+		if failure != nil || len(lives) == 0 || lives[0].Last < t.before.at.LSN {
+			return cmp.Or(failure, err)
+		}
+		if m, err = t.source.moment(ctx, m.at.Branch, lives[0].Last); err != nil {
+			return err
+		}
+		ids, err = lookup(ctx, name, m)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := m.catalog(ctx, ids[0].db)
+	if err != nil {
+		return err
+	}
+	r := c.relations[ids[0].oid]
+	if !isTable(r) {
+		return notATable(r)
+	}
+	t.db, t.name, t.named[r.Oid] = ids[0].db, pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}, true
+	return nil
+}
+
+func (t *tally) findFirstWrite(ctx context.Context) error {
+	oldest := t.before.control.Copy.NextXID.XID()
+	err := t.source.Pages.Commits(ctx, t.after.at, t.before.at.LSN, func(c pageapi.Commit) error {
+		if precedes(c.XID, oldest) {
+			oldest = c.XID
+		}
+		return nil
+	})
+	if err == nil {
+		t.since, err = t.source.FirstWrite(ctx, t.after.at.Branch, oldest, t.before.at.LSN)
+	}
+	return err
+}
+
+// stretch is the part of the window in which a file held rows of the table.
+type stretch struct {
+	relation *pgcatalog.Relation
+	from     pg.LSN
+	fresh    bool // the commit that ends at from made the file, so nothing written before counts
+}
+
+// run goes through the commits that changed the table's definition, and counts in each file while it is the table's.
+func (t *tally) run(ctx context.Context) error {
+	commits, err := t.definitionCommits(ctx)
+	if err != nil {
+		return err
+	}
+	d, err := t.open(ctx, t.before, t.before)
+	if err != nil {
+		return err
+	}
+	open := map[pg.Oid]stretch{}
+	for _, p := range d.tables() {
+		open[p.new.Oid] = stretch{relation: p.new, from: t.before.at.LSN}
+	}
+	for _, commit := range commits {
+		c, err := t.source.newComparison(ctx, Span{Branch: t.after.at.Branch, From: commit.Start, To: commit.End}, true)
+		if err != nil {
+			return err
+		}
+		if d, err = t.open(ctx, c.before, c.after); err != nil {
+			return err
+		}
+		if err := t.definitionChanged(ctx, c, d, commit, open); err != nil {
+			return err
+		}
+	}
+	for _, oid := range slices.Sorted(maps.Keys(open)) {
+		if err := t.count(ctx, d, open[oid], t.after.at.LSN); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// open reads the catalogs of two moments, and notes the tables that have the name there.
+func (t *tally) open(ctx context.Context, before, after *moment) (*database, error) {
+	d, err := openDatabase(ctx, before, after, t.db)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range []catalog{d.old, d.new} {
+		for _, r := range c.relations {
+			if isTable(r) && r.Schema == t.name.Schema && r.Name == t.name.Relation {
+				t.named[r.Oid] = true
+			}
+		}
+	}
+	d.named = t.named
+	for _, p := range d.tables() {
+		table := d.table(p.latest())
+		if root := d.root(p); root != p.latest() {
+			table.Root = d.table(root)
+		}
+		t.tables[table.OID] = table
+	}
+	return d, nil
+}
+
+// definitionChanged records the events of a commit, and ends and begins stretches.
+func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *database, commit pageapi.Commit, open map[pg.Oid]stretch) (err error) {
+	first, err := t.source.FirstWrite(ctx, t.after.at.Branch, commit.XID, commit.Start)
+	if err != nil {
+		return err
+	}
+	if err := c.findCandidates(ctx, first, []pg.RelFileLocator{d.pair(pgAttribute).latest().File}); err != nil {
+		return err
+	}
+	if t.activity(&commit).Events, err = c.tableEvents(ctx, d); err != nil {
+		return err
+	}
+	for _, p := range d.tables() {
+		oid := p.latest().Oid
+		s, was := open[oid]
+		is := d.new.under(oid, t.named)
+		if p.sameFile() && !was { // it joins, or only passes through
+			s, was = stretch{relation: p.new, from: commit.Start}, true
+		}
+		if p.sameFile() && is {
+			open[oid] = s
+			continue
+		}
+		delete(open, oid)
+		if p.sameFile() {
+			err = t.count(ctx, d, s, commit.End)
+		} else if was {
+			err = t.count(ctx, d, s, commit.Start)
+		}
+		if err != nil {
+			return err
+		}
+		if is {
+			open[oid] = stretch{relation: p.new, from: commit.End, fresh: true}
+		}
+		if !p.sameFile() && (!p.both() || replacement(p.old, p.new) == Truncated) {
+			n := t.counter(&commit, oid)
+			err := errors.Join(countRows(ctx, c.before, p.old, &n.Deleted), countRows(ctx, c.after, p.new, &n.Inserted))
+			if err := t.damaged(d, p.latest(), err); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func countRows(ctx context.Context, m *moment, r *pgcatalog.Relation, n *int64) error {
+	if r == nil || r.Kind == 'p' || whyUnreadable(r) != "" {
+		return nil
+	}
+	return m.eachVisible(ctx, r.File, func(heap.TID, heap.Tuple) error {
+		*n++
+		return nil
+	})
+}
+
+func (t *tally) unreadable(d *database, r *pgcatalog.Relation, reason string) {
+	if u := d.unreadable(r, reason); !slices.Contains(t.history.Unreadable, u) {
+		t.history.Unreadable = append(t.history.Unreadable, u)
+	}
+}
+
+// damaged records an error about a damaged page, and returns any other.
+func (t *tally) damaged(d *database, r *pgcatalog.Relation, err error) error {
+	if err == nil || pageapi.CodeOf(err) != pageapi.Corrupt {
+		return err
+	}
+	t.unreadable(d, r, err.Error())
+	return nil
+}
+
+func (t *tally) activity(c *pageapi.Commit) *Activity {
+	if t.byEnd[c.End] == nil {
+		t.byEnd[c.End] = &Activity{XID: c.XID, Start: c.Start, End: c.End, Time: c.Time}
+	}
+	return t.byEnd[c.End]
+}
+
+// counter returns a pointer that is valid until the next call.
+func (t *tally) counter(c *pageapi.Commit, table pg.Oid) *Count {
+	a := t.activity(c)
+	i := slices.IndexFunc(a.Tables, func(n Count) bool { return n.Table.OID == table })
+	if i < 0 {
+		i, a.Tables = len(a.Tables), append(a.Tables, Count{Table: t.tables[table]})
+	}
+	return &a.Tables[i]
+}
+
+// versions is eachVersion for all blocks that may have any.
+func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, from, to pg.LSN, fn func(version)) error {
+	if from >= to {
+		return nil
+	}
+	at := pageapi.Position{Branch: t.after.at.Branch, LSN: to}
+	changed, err := t.source.changedBlocks(ctx, at, cmp.Or(since, from), []pg.RelFileLocator{file})
+	if err != nil {
+		return err
+	}
+	if changed == nil {
+		return pageapi.Errorf(pageapi.OutOfWindow, "the history before %s was removed while it was being read; try a later start", from)
+	}
+	blocks := changed[file]
+	if since == 0 {
+		size, _, err := t.source.Pages.RelSize(ctx, pageapi.Position{Branch: at.Branch, LSN: from}, pg.RelFork{RelFileLocator: file})
+		if err != nil {
+			return err
+		}
+		blocks = append(blockRange(0, size), blocks[len(below(blocks, size)):]...)
+	}
+	return t.eachVersion(ctx, file, blocks, from, to, fn)
+}
+
+// heapUpdated is the bit of t_infomask that marks a tuple that an update wrote (HEAP_UPDATED).
+const heapUpdated = 0x2000
+
+// count adds the net changes of each transaction in a stretch.
+func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) error {
+	r, since := s.relation, t.since
+	if reason := whyUnreadable(r); reason != "" {
+		t.unreadable(d, r, reason)
+		return nil
+	}
+	if r.Kind == 'p' {
+		return nil
+	}
+	if s.fresh {
+		since = s.from
+	}
+	type identity struct {
+		tid  heap.TID
+		xmin pg.TransactionID
+	}
+	type passing struct { // a version that one transaction both wrote and replaced or deleted
+		next     identity
+		deleted  bool
+		inserted bool
+		commit   *pageapi.Commit
+	}
+	passed := map[identity]passing{}
+	// Each update of an older row is first taken to leave one of the transaction's new tuples.
+	err := t.versions(ctx, r.File, since, s.from, to, func(v version) {
+		updated := hasSuccessor(v.tid, v.tuple)
+		if v.born != nil && v.died != nil && v.born.End == v.died.End {
+			passed[identity{v.tid, v.tuple.Xmin()}] = passing{identity{v.tuple.Ctid(), v.updater}, !updated, v.tuple.Infomask()&heapUpdated == 0, v.born}
+			return
+		}
+		if v.born != nil {
+			t.counter(v.born, r.Oid).Inserted++
+		}
+		if v.died != nil {
+			if n := t.counter(v.died, r.Oid); updated {
+				n.Updated, n.Inserted = n.Updated+1, n.Inserted-1
+			} else {
+				n.Deleted++
+			}
+		}
+	})
+	if err != nil {
+		for _, a := range t.byEnd { // half of the tuples give wrong counts
+			a.Tables = slices.DeleteFunc(a.Tables, func(n Count) bool { return n.Table.OID == r.Oid })
+		}
+		return t.damaged(d, r, err)
+	}
+	// That is wrong for the chains that end in a deletion, unless they began with an insertion.
+	correct := func(c *pageapi.Commit, by int64) {
+		n := t.counter(c, r.Oid)
+		n.Inserted, n.Updated, n.Deleted = n.Inserted+by, n.Updated-by, n.Deleted+by
+	}
+	for _, p := range passed {
+		if p.deleted {
+			correct(p.commit, 1)
+		}
+		for ok := p.inserted; ok; p, ok = passed[p.next] {
+			if p.deleted {
+				correct(p.commit, -1)
+				break
+			}
+		}
+	}
+	return nil
+}
+
+// definitionCommits returns, in order, the commits that changed catalog rows of the table, of its partitions, or of any
+// relation of the same name.
+func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error) {
+	d, err := t.open(ctx, t.before, t.after)
+	if err != nil {
+		return nil, err
+	}
+	if d.old.database == "" || d.new.database == "" {
+		return nil, pageapi.Errorf(pageapi.Invalid, "database %q was created or dropped within the span; choose a span in which it exists", d.name())
+	}
+	related := maps.Clone(t.named)
+	for _, p := range d.tables() {
+		related[p.latest().Oid] = true
+	}
+	touched, children := map[pg.Oid][]*pageapi.Commit{}, map[pg.Oid][]pg.Oid{}
+	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits} {
+		err := t.catalogVersions(ctx, d.pair(catalog), func(v version) {
+			oid := oidAt(v.tuple, 0)
+			for _, c := range []*pageapi.Commit{v.born, v.died} {
+				if c != nil && !slices.Contains(touched[oid], c) {
+					touched[oid] = append(touched[oid], c)
+				}
+			}
+			if catalog == pgInherits {
+				children[oidAt(v.tuple, 4)] = append(children[oidAt(v.tuple, 4)], oid)
+			} else if catalog == pgClass && secondName(v.tuple) == t.name.Relation {
+				related[oid] = true
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, c := range []catalog{d.old, d.new} {
+		for _, r := range c.relations {
+			children[r.Parent] = append(children[r.Parent], r.Oid)
+		}
+	}
+	commits := map[pg.LSN]pageapi.Commit{}
+	for queue := slices.Collect(maps.Keys(related)); len(queue) > 0; queue = queue[1:] {
+		for _, c := range touched[queue[0]] {
+			commits[c.End] = *c
+		}
+		for _, child := range children[queue[0]] {
+			if !related[child] {
+				related[child], queue = true, append(queue, child)
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(commits), func(a, b pageapi.Commit) int { return cmp.Compare(a.End, b.End) }), nil
+}
+
+// catalogVersions is versions for a system catalog, through all the files that it had.
+func (t *tally) catalogVersions(ctx context.Context, p relationPair, fn func(version)) error {
+	r, to := p.new, t.after.at.LSN
+	for r.File != p.old.File {
+		before, after, err := t.source.fileAssigned(ctx, t.after.at.Branch, r, t.before.at.LSN, to)
+		if err != nil {
+			return err
+		}
+		if err := t.versions(ctx, r.File, 0, after.at.LSN, to, fn); err != nil {
+			return err
+		}
+		c, err := before.catalog(ctx, t.db)
+		if err != nil {
+			return err
+		}
+		r, to = c.relations[r.Oid], before.at.LSN
+	}
+	return t.versions(ctx, r.File, t.since, t.before.at.LSN, to, fn)
+}

@@ -1,0 +1,167 @@
+package rowchange
+
+import (
+	"context"
+
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// Find returns the newest committed transaction of a branch that has an xid, or a subtransaction with it. Branch 0 is
+// main, or else the only other branch that has the transaction.
+func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
+	r, err := s.Pages.Resolve(ctx, pageapi.Target{Branch: branch, XID: &xid, Anywhere: branch == 0})
+	var commit pageapi.Commit
+	switch {
+	case err == nil:
+		branch = r.Branch
+		commit, err = commitIn(r, xid)
+	case pageapi.CodeOf(err) == pageapi.NotFound:
+		var now *moment
+		if now, err = s.moment(ctx, branch, 0); err == nil {
+			branch = now.at.Branch
+			commit, err = s.parentCommit(ctx, now, xid)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	t := &Transaction{XID: commit.XID, Branch: branch, Start: commit.Start, End: commit.End, Time: commit.Time}
+	if t.Subtransactions, err = s.subtransactions(ctx, branch, commit); err != nil {
+		return nil, err
+	}
+	if t.First, err = s.FirstWrite(ctx, branch, t.XID, t.Start); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+func commitIn(r *pageapi.Resolution, xid pg.TransactionID) (pageapi.Commit, error) {
+	for _, e := range r.Around {
+		switch {
+		case e.XID == xid && e.Kind == "commit":
+			return pageapi.Commit{XID: xid, Start: e.Start, End: e.End, Time: e.Time}, nil
+		case e.XID == xid:
+			return pageapi.Commit{}, pageapi.Errorf(pageapi.NotFound, "transaction %d was rolled back, so it changed nothing", xid)
+		}
+	}
+	return pageapi.Commit{}, pageapi.Errorf(pageapi.Invalid, "transaction %d cannot be read: it committed while a database was being dropped", xid)
+}
+
+// parentCommit finds the commit record that set the pg_xact bits of an xid that has no record of its own.
+func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.TransactionID) (commit pageapi.Commit, err error) {
+	branch := now.at.Branch
+	tooOld := pageapi.Errorf(pageapi.NotFound, "transaction %d ended before the retained history begins", xid)
+	switch {
+	case xid < pg.FirstNormalXID || !now.begun(xid):
+		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d is not in the history: it has not begun, or has not been received yet", xid)
+	case precedes(xid, now.control.Copy.OldestXID):
+		return commit, tooOld
+	}
+	if ok, err := now.committed(ctx, xid); err != nil {
+		return commit, err
+	} else if !ok {
+		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d has not committed: it is in progress, prepared or rolled back, or its commit has not been received yet", xid)
+	}
+	before, end, err := searchBack(now.at.LSN, exactly, func(lsn pg.LSN) (bool, error) {
+		m, err := s.moment(ctx, branch, lsn)
+		if err != nil {
+			return false, err
+		}
+		return m.committed(ctx, xid)
+	})
+	if err != nil {
+		return commit, err
+	}
+	if before == 0 {
+		return commit, tooOld
+	}
+	found := false
+	err = s.Pages.Commits(ctx, pageapi.Position{Branch: branch, LSN: end}, before, func(c pageapi.Commit) error {
+		commit, found = c, true
+		return nil
+	})
+	if err == nil && !found {
+		err = pageapi.Errorf(pageapi.Internal, "transaction %d is committed from %s on, but no commit record ends there", xid, end)
+	}
+	return commit, err
+}
+
+// subtransactions returns the other xids whose pg_xact bits a commit record set.
+func (s *Source) subtransactions(ctx context.Context, branch uint32, c pageapi.Commit) (xids []pg.TransactionID, err error) {
+	before, err := s.moment(ctx, branch, c.Start)
+	if err != nil {
+		return nil, err
+	}
+	after, err := s.moment(ctx, branch, c.End)
+	if err != nil {
+		return nil, err
+	}
+	for xid := c.XID + 1; after.begun(xid); xid++ {
+		ok, err := committedBetween(ctx, before, after, xid)
+		if err != nil {
+			return nil, err
+		}
+		if ok {
+			xids = append(xids, xid)
+		}
+	}
+	return xids, nil
+}
+
+func committedBetween(ctx context.Context, before, after *moment, xid pg.TransactionID) (bool, error) {
+	if precedes(xid, before.control.Copy.OldestXID) {
+		return false, nil
+	}
+	if was, err := before.committed(ctx, xid); err != nil || was {
+		return false, err
+	}
+	if precedes(xid, after.control.Copy.OldestXID) && xid >= pg.FirstNormalXID {
+		return false, pageapi.Errorf(pageapi.Invalid, "the status of transaction %d is no longer known at %s; use a shorter span", xid, after.at.LSN)
+	}
+	return after.committed(ctx, xid)
+}
+
+// FirstWrite returns an LSN, at most at, up to which a transaction wrote nothing, or 0 if it began before the retained
+// history. The same holds for all transactions with later xids.
+func (s *Source) FirstWrite(ctx context.Context, branch uint32, xid pg.TransactionID, at pg.LSN) (pg.LSN, error) {
+	begun := func(lsn pg.LSN) (bool, error) {
+		m, err := s.moment(ctx, branch, lsn)
+		return err == nil && m.begun(xid), err
+	}
+	if ok, err := begun(at); err != nil || !ok {
+		return at, err
+	}
+	// A little too early costs a few more candidate blocks.
+	first, _, err := searchBack(at, func(lo, hi pg.LSN) bool { return hi-lo <= max(64, (at-hi)/64) }, begun)
+	return first, err
+}
+
+func exactly(lo, hi pg.LSN) bool { return hi-lo == 1 }
+
+// searchBack finds where a condition that holds at an LSN began to hold: not at lo, but at hi. It narrows the two until
+// near accepts them. lo is 0 if the condition holds in all of the retained history.
+func searchBack(at pg.LSN, near func(lo, hi pg.LSN) bool, holds func(pg.LSN) (bool, error)) (lo, hi pg.LSN, err error) {
+	retained := false // of lo
+	hi = at
+	for step := pg.LSN(1024); hi-lo > 1 && (!retained || !near(lo, hi)); {
+		probe := lo + (hi-lo)/2
+		if lo == 0 && step < hi/2 {
+			probe, step = hi-step, step*4
+		}
+		switch ok, err := holds(probe); {
+		case pageapi.CodeOf(err) == pageapi.OutOfWindow:
+			lo, retained = probe, false
+		case err != nil:
+			return 0, 0, err
+		case ok:
+			hi = probe
+		default:
+			lo, retained = probe, true
+		}
+	}
+	if !retained {
+		lo = 0
+	}
+	return lo, hi, nil
+}

@@ -1,0 +1,243 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// OIDs that are the same in all supported major versions.
+const (
+	heapMethod pg.Oid = 2
+
+	pgShdepend            pg.Oid = 1214
+	pgType                pg.Oid = 1247
+	pgAttribute           pg.Oid = 1249
+	pgClass               pg.Oid = 1259
+	pgAttrdef             pg.Oid = 2604
+	pgConstraint          pg.Oid = 2606
+	pgDepend              pg.Oid = 2608
+	pgIndex               pg.Oid = 2610
+	pgInherits            pg.Oid = 2611
+	pgLargeobject         pg.Oid = 2613
+	pgNamespace           pg.Oid = 2615
+	pgStatistic           pg.Oid = 2619
+	pgLargeobjectMetadata pg.Oid = 2995
+	pgStatisticExtData    pg.Oid = 3429
+)
+
+// catalog is pg_class of one database at one moment. It is empty if the database does not exist.
+type catalog struct {
+	database  string
+	encoding  string
+	relations map[pg.Oid]*pgcatalog.Relation
+}
+
+func (m *moment) catalog(ctx context.Context, db pg.Oid) (c catalog, err error) {
+	names, err := m.catalogs(ctx)
+	if err != nil {
+		return c, err
+	}
+	if c.database = names.Databases()[db]; c.database == "" {
+		return c, nil
+	}
+	encodings, err := names.Encodings(ctx)
+	if err != nil {
+		return c, err
+	}
+	c.encoding = encodings[db]
+	c.relations, err = names.Relations(ctx, db)
+	return c, err
+}
+
+// root returns the top of a relation's partition tree, or the relation itself.
+func (c catalog) root(r *pgcatalog.Relation) *pgcatalog.Relation {
+	for c.relations[r.Parent] != nil {
+		r = c.relations[r.Parent]
+	}
+	return r
+}
+
+// under reports whether a relation is one of the given tables or a partition of one.
+func (c catalog) under(oid pg.Oid, tables map[pg.Oid]bool) bool {
+	for r := c.relations[oid]; r != nil; r = c.relations[r.Parent] {
+		if tables[r.Oid] {
+			return true
+		}
+	}
+	return false
+}
+
+func nameOf(r *pgcatalog.Relation) string {
+	return pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()
+}
+
+func isSystem(r *pgcatalog.Relation) bool {
+	return r.Schema == "pg_catalog" && r.Oid < pg.FirstNormalOid
+}
+
+// isTable reports whether a relation is a user's table, partitioned, foreign or not, or a materialized view.
+func isTable(r *pgcatalog.Relation) bool {
+	return (r.Kind == 'r' || r.Kind == 'p' || r.Kind == 'm' || r.Kind == 'f') && r.Persistence != 't' && !isSystem(r)
+}
+
+// whyUnreadable is empty if the history has the rows of a table, or if r is nil.
+func whyUnreadable(r *pgcatalog.Relation) string {
+	switch {
+	case r == nil || r.Kind == 'p':
+		return ""
+	case r.Kind == 'f':
+		return "it is a foreign table, whose rows are on another server"
+	case r.Persistence == 'u':
+		return "it is unlogged, so its rows are not in the WAL"
+	case r.Method != heapMethod:
+		return "its access method is not heap"
+	}
+	return ""
+}
+
+// tableID identifies a table in a cluster.
+type tableID struct{ db, oid pg.Oid }
+
+// lookup returns the tables that have a name at any of the moments.
+func lookup(ctx context.Context, name pgcatalog.RelName, moments ...*moment) (found []tableID, err error) {
+	var missing error
+	for _, m := range moments {
+		names, err := m.catalogs(ctx)
+		if err != nil {
+			return nil, err
+		}
+		named, err := names.Lookup(ctx, name)
+		if errors.Is(err, pgcatalog.ErrNoRelation) {
+			missing = err
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		if named.Schema == "pg_catalog" {
+			return nil, pageapi.Errorf(pageapi.Invalid, "%s is a system catalog, whose rows are not compared", name)
+		}
+		found = append(found, tableID{named.File.DB, named.Oid})
+	}
+	if len(found) == 0 {
+		return nil, missing
+	}
+	return found, nil
+}
+
+func notATable(r *pgcatalog.Relation) error {
+	return pageapi.Errorf(pageapi.Invalid, "%s is not a table or materialized view; for a view, name one of its tables", nameOf(r))
+}
+
+// relationPair is a relation at the earlier and the later moment. One of them may be nil.
+type relationPair struct{ old, new *pgcatalog.Relation }
+
+func (p relationPair) latest() *pgcatalog.Relation {
+	if p.new != nil {
+		return p.new
+	}
+	return p.old
+}
+
+func (p relationPair) both() bool { return p.old != nil && p.new != nil }
+
+func (p relationPair) sameFile() bool { return p.both() && p.old.File == p.new.File }
+
+// database is one database at both moments of a comparison.
+type database struct {
+	oid      pg.Oid
+	old, new catalog
+	named    map[pg.Oid]bool // the tables of the filter; nil selects all
+}
+
+func (d *database) name() string { return cmp.Or(d.new.database, d.old.database) }
+
+func (d *database) encoding() string { return cmp.Or(d.new.encoding, d.old.encoding) }
+
+func (d *database) unreadable(r *pgcatalog.Relation, reason string) Unreadable {
+	return Unreadable{Database: d.name(), Table: nameOf(r), Reason: reason}
+}
+
+// table returns the names of a table.
+func (d *database) table(r *pgcatalog.Relation) *Table {
+	return &Table{Database: d.name(), Schema: r.Schema, Name: r.Name, DatabaseOID: d.oid, OID: r.Oid, Encoding: d.encoding(), Materialized: r.Kind == 'm'}
+}
+
+func (d *database) pair(oid pg.Oid) relationPair {
+	return relationPair{d.old.relations[oid], d.new.relations[oid]}
+}
+
+// pairs returns the relations of either moment that satisfy a condition, by OID.
+func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationPair) {
+	oids := slices.AppendSeq(slices.Collect(maps.Keys(d.old.relations)), maps.Keys(d.new.relations))
+	slices.Sort(oids)
+	for _, oid := range slices.Compact(oids) {
+		if p := d.pair(oid); want(p.latest()) {
+			pairs = append(pairs, p)
+		}
+	}
+	return pairs
+}
+
+// tables returns the selected tables.
+func (d *database) tables() []relationPair {
+	return d.pairs(func(r *pgcatalog.Relation) bool {
+		return isTable(r) && (d.named == nil || d.old.under(r.Oid, d.named) || d.new.under(r.Oid, d.named))
+	})
+}
+
+func (d *database) root(p relationPair) *pgcatalog.Relation {
+	if p.new != nil {
+		return d.new.root(p.new)
+	}
+	return d.old.root(p.old)
+}
+
+// oidAt returns the OID at an offset of a catalog row.
+func oidAt(t heap.Tuple, offset int) pg.Oid {
+	if data := dataOf(t); len(data) >= offset+4 {
+		return binary.LittleEndian.Uint32(data[offset:])
+	}
+	return 0
+}
+
+// changedRows returns the first columns of the rows of a system catalog that differ, as OIDs. A catalog that was itself
+// rewritten is compared by the rows' xmin, which VACUUM FULL keeps.
+func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oid]bool, error) {
+	type row struct {
+		oid  pg.Oid
+		xmin pg.TransactionID
+	}
+	rows := map[row]int{}
+	count := func(n int) tupleFunc {
+		return func(_ heap.TID, t heap.Tuple) error {
+			rows[row{oidAt(t, 0), t.Xmin()}] += n
+			return nil
+		}
+	}
+	var err error
+	if p.sameFile() {
+		err = c.eachDifference(ctx, p.new.File, count(-1), count(1))
+	} else if p.both() {
+		err = errors.Join(c.before.eachVisible(ctx, p.old.File, count(-1)), c.after.eachVisible(ctx, p.new.File, count(1)))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("could not read %s: %w", nameOf(p.latest()), err)
+	}
+	oids := map[pg.Oid]bool{}
+	for r, n := range rows {
+		if n != 0 {
+			oids[r.oid] = true
+		}
+	}
+	return oids, nil
+}

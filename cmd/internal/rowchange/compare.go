@@ -1,0 +1,269 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// Changes calls fn for each row that a transaction changed, one table or partition tree after another. fn may keep the
+// values.
+func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
+	return s.compare(ctx, Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}, true, f, fn)
+}
+
+// Between is Changes for the rows that differ between two positions. Rows are paired by key. The rows of a partition
+// that was attached to or detached from a table of the filter count as inserted or deleted.
+func (s *Source) Between(ctx context.Context, span Span, f Filter, fn func(Change) error) (*Report, error) {
+	return s.compare(ctx, span, false, f, fn)
+}
+
+// comparison is one call of Changes or Between.
+type comparison struct {
+	source        *Source
+	before, after *moment
+	oneCommit     bool                                   // only a commit record lies between the moments
+	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
+	clones        *clones
+	fn            func(Change) error
+
+	report     Report
+	counts     map[*Table]int // indexes in report.Tables
+	sharedSeen map[pg.Oid]bool
+	unknown    []Unreadable // tables that were not asked for by name, and of which the history shows nothing
+}
+
+func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (c *comparison, err error) {
+	c = &comparison{source: s, oneCommit: oneCommit, counts: map[*Table]int{}, sharedSeen: map[pg.Oid]bool{}}
+	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
+		return nil, err
+	}
+	if span.From == 0 || span.From > c.after.at.LSN || span.Since > span.From {
+		return nil, pageapi.Errorf(pageapi.Invalid, "the span from %s to %s is invalid", span.From, c.after.at.LSN)
+	}
+	c.before, err = s.moment(ctx, c.after.at.Branch, span.From)
+	return c, err
+}
+
+func (s *Source) compare(ctx context.Context, span Span, oneCommit bool, f Filter, fn func(Change) error) (_ *Report, err error) {
+	c, err := s.newComparison(ctx, span, oneCommit)
+	if err != nil {
+		return nil, err
+	}
+	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	defer func() { err = errors.Join(err, c.clones.close()) }()
+	if len(f.Tables) > 0 {
+		err = c.namedTables(ctx, span.Since, f.Tables)
+	} else {
+		err = c.allTables(ctx, span.Since)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &c.report, nil
+}
+
+// findCandidates lists the blocks of the given files, or of all, that may have tuples of the compared transactions.
+func (c *comparison) findCandidates(ctx context.Context, since pg.LSN, files []pg.RelFileLocator) (err error) {
+	c.candidates, err = c.source.changedBlocks(ctx, c.after.at, since, files)
+	if c.candidates == nil && err == nil {
+		c.report.Notes = append(c.report.Notes, "a transaction began before the retained history, so whole tables were read")
+	}
+	return err
+}
+
+// changedBlocks returns nil if the history does not reach back to since.
+func (s *Source) changedBlocks(ctx context.Context, at pageapi.Position, since pg.LSN, files []pg.RelFileLocator) (map[pg.RelFileLocator][]pg.BlockNumber, error) {
+	if since == 0 {
+		return nil, nil
+	}
+	changed := map[pg.RelFileLocator][]pg.BlockNumber{}
+	err := s.Pages.ChangedBlocks(ctx, at, since, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
+		changed[file] = slices.Clone(blocks)
+		return nil
+	})
+	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
+		return nil, nil
+	}
+	return changed, err
+}
+
+func openDatabase(ctx context.Context, before, after *moment, db pg.Oid) (d *database, err error) {
+	d = &database{oid: db}
+	if d.old, err = before.catalog(ctx, db); err != nil {
+		return nil, err
+	}
+	d.new, err = after.catalog(ctx, db)
+	return d, err
+}
+
+func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
+	databases := map[pg.Oid]*database{}
+	for _, name := range names {
+		ids, err := lookup(ctx, name, c.before, c.after)
+		if err != nil {
+			return err
+		}
+		for _, id := range ids {
+			if databases[id.db] == nil {
+				d, err := openDatabase(ctx, c.before, c.after, id.db)
+				if err != nil {
+					return err
+				}
+				d.named, databases[id.db] = map[pg.Oid]bool{}, d
+			}
+			if r := databases[id.db].pair(id.oid).latest(); !isTable(r) {
+				return notATable(r)
+			}
+			databases[id.db].named[id.oid] = true
+		}
+	}
+	var files []pg.RelFileLocator
+	for _, d := range databases {
+		for _, p := range append(d.tables(), d.pair(pgAttribute)) {
+			if p.latest().File.Rel != 0 {
+				files = append(files, p.latest().File)
+			}
+		}
+	}
+	if err := c.findCandidates(ctx, since, files); err != nil {
+		return err
+	}
+	for _, db := range slices.Sorted(maps.Keys(databases)) {
+		if err := c.compareDatabase(ctx, databases[db]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
+	if err := c.findCandidates(ctx, since, nil); err != nil {
+		return err
+	}
+	written := map[pg.Oid]bool{}
+	for file := range c.candidates {
+		written[file.DB] = true
+	}
+	names, err := c.after.catalogs(ctx)
+	if err != nil {
+		return err
+	}
+	databases := slices.Sorted(maps.Keys(names.Databases()))
+	empty := func() bool { return len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 }
+	// The other databases matter for the shared catalogs, and for unlogged tables if nothing else explains the commit.
+	for _, wanted := range []bool{true, false} {
+		for _, db := range databases {
+			if written[db] != wanted || !wanted && c.candidates != nil && len(c.sharedSeen) > 0 && !empty() {
+				continue
+			}
+			d, err := openDatabase(ctx, c.before, c.after, db)
+			if err != nil {
+				return err
+			}
+			if d.old.database == "" { // it was created, which pg_database shows
+				continue
+			}
+			if err := c.compareDatabase(ctx, d); err != nil {
+				return err
+			}
+		}
+	}
+	if empty() {
+		c.report.Unreadable = c.unknown
+	} else if len(c.unknown) > 0 {
+		c.report.Notes = append(c.report.Notes, unknownNote(c.unknown))
+	}
+	return nil
+}
+
+func unknownNote(tables []Unreadable) string {
+	const listed = 5
+	var names []string
+	for _, t := range tables[:min(len(tables), listed)] {
+		names = append(names, t.Table)
+	}
+	if len(tables) > listed {
+		names = append(names, fmt.Sprintf("and %d more", len(tables)-listed))
+	}
+	return "the history cannot show whether these tables were changed too, because they are unlogged or not heap tables: " + strings.Join(names, ", ")
+}
+
+func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
+	events, err := c.tableEvents(ctx, d)
+	if err != nil {
+		return err
+	}
+	c.report.Events = append(c.report.Events, events...)
+	if d.named == nil {
+		if err := c.otherDDL(ctx, d, events); err != nil {
+			return err
+		}
+	}
+	trees := map[pg.Oid][]relationPair{}
+	for _, p := range d.tables() {
+		if p.latest().Kind != 'p' && c.readable(d, p) {
+			root := d.root(p).Oid
+			trees[root] = append(trees[root], p)
+		}
+	}
+	printer := &printer{clones: c.clones, database: d}
+	defer printer.close(ctx)
+	for _, root := range slices.Sorted(maps.Keys(trees)) {
+		if err := c.compareTree(ctx, printer, trees[root]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readable reports whether the history has a table's rows at both moments. If not, it records why.
+func (c *comparison) readable(d *database, p relationPair) bool {
+	r, reason := p.latest(), whyUnreadable(p.new)
+	if reason == "" {
+		reason = whyUnreadable(p.old)
+	}
+	switch {
+	case reason == "":
+		return true
+	case d.named != nil || r.Kind != 'f' && (!p.sameFile() || len(c.candidates[r.File]) > 0):
+		c.unreadable(d, r, reason)
+	case r.Kind != 'f':
+		c.unknown = append(c.unknown, d.unreadable(r, reason))
+	}
+	return false
+}
+
+func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason string) {
+	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
+}
+
+// callbackError is an error of the caller's function, which must not be taken for a fault of a table.
+type callbackError struct{ error }
+
+func (c *comparison) emit(change Change) error {
+	i, ok := c.counts[change.Table]
+	if !ok {
+		i = len(c.report.Tables)
+		c.counts[change.Table], c.report.Tables = i, append(c.report.Tables, Count{Table: change.Table})
+	}
+	switch n := &c.report.Tables[i]; change.Kind {
+	case Insert:
+		n.Inserted++
+	case Update:
+		n.Updated++
+	case Delete:
+		n.Deleted++
+	}
+	if err := c.fn(change); err != nil {
+		return callbackError{err}
+	}
+	return nil
+}

@@ -1,0 +1,305 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// printer has the clones describe the tables of one database and print their tuples.
+type printer struct {
+	clones   *clones
+	database *database
+	conns    [2]*pgconn.PgConn
+	tables   map[pg.Oid]*Table
+	queries  map[*Table][2]string
+}
+
+func (p *printer) connect(ctx context.Context) error {
+	if err := p.clones.start(ctx); err != nil {
+		return err
+	}
+	for i, name := range []string{p.database.old.database, p.database.new.database} {
+		if name == "" || p.conns[i] != nil {
+			continue
+		}
+		config := session.ForDatabase(p.clones.configs[i], name)
+		for setting, value := range map[string]string{"timezone": "UTC", "enable_seqscan": "off", "enable_tidscan": "on", "jit": "off", "max_parallel_workers_per_gather": "0"} {
+			config.RuntimeParams[setting] = value
+		}
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		p.conns[i] = conn
+		if err := session.Exec(ctx, conn, catalogPath); err != nil {
+			return err
+		}
+	}
+	if p.tables == nil {
+		p.tables, p.queries = map[pg.Oid]*Table{}, map[*Table][2]string{}
+	}
+	return nil
+}
+
+const catalogPath = "SET search_path = pg_catalog"
+
+func (p *printer) close(ctx context.Context) {
+	for _, conn := range p.conns {
+		if conn != nil {
+			conn.Close(ctx)
+		}
+	}
+}
+
+// describe sets l.table.
+func (p *printer) describe(ctx context.Context, l *leaf) error {
+	if l.table != nil {
+		return nil
+	}
+	if err := p.connect(ctx); err != nil {
+		return err
+	}
+	var root *Table
+	if r := p.database.root(l.relationPair); r != l.latest() {
+		if root = p.tables[r.Oid]; root == nil {
+			var err error
+			if root, _, err = p.table(ctx, p.database.pair(r.Oid), nil); err != nil {
+				return err
+			}
+			p.tables[r.Oid] = root
+		}
+	}
+	t, sides, err := p.table(ctx, l.relationPair, root)
+	if err != nil {
+		return err
+	}
+	var queries [2]string
+	for i, r := range []*pgcatalog.Relation{l.old, l.new} {
+		if r != nil {
+			queries[i] = selectByTID(r, t.Columns, sides[i])
+			if err := plan(ctx, p.conns[i], queries[i]); err != nil {
+				return err
+			}
+		}
+	}
+	l.table, p.queries[t] = t, queries
+	return nil
+}
+
+// plan makes sure that a query can be planned under the search path pg_catalog. The planner expands the SQL functions of
+// a table's indexes, which may need the database's own path; the session then keeps the expanded form.
+func plan(ctx context.Context, conn *pgconn.PgConn, query string) error {
+	explain := func() error {
+		_, err := session.Query(ctx, conn, "EXPLAIN "+query, "{}")
+		return err
+	}
+	if explain() == nil {
+		return nil
+	}
+	if err := session.Exec(ctx, conn, "SET search_path TO DEFAULT"); err != nil {
+		return err
+	}
+	failure := explain()
+	if err := session.Exec(ctx, conn, catalogPath); err != nil {
+		return err
+	}
+	return failure
+}
+
+// table describes a table at both moments, and returns its columns at each.
+func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t *Table, sides [2][]Column, err error) {
+	t = p.database.table(pair.latest())
+	t.Root = root
+	last := later
+	for i, r := range []*pgcatalog.Relation{pair.old, pair.new} {
+		if r != nil {
+			last = side(i)
+			if sides[i], err = columnsOf(ctx, p.conns[i], r.Oid); err != nil {
+				return nil, sides, err
+			}
+		}
+	}
+	if pair.both() {
+		t.Columns = mergeColumns(sides[earlier], sides[later])
+	} else {
+		t.Columns = mergeColumns(sides[last], sides[last])
+	}
+	if root != nil {
+		position := func(c Column) uint {
+			return uint(slices.IndexFunc(root.Columns, func(r Column) bool { return r.Name == c.Name && r.Dropped == c.Dropped }))
+		}
+		slices.SortStableFunc(t.Columns, func(a, b Column) int { return cmp.Compare(position(a), position(b)) })
+	}
+	t.Key, err = keyOf(ctx, p.conns[last], t)
+	return t, sides, err
+}
+
+func columnsOf(ctx context.Context, conn *pgconn.PgConn, table pg.Oid) ([]Column, error) {
+	rows, err := session.Query(ctx, conn, `SELECT attnum, attname, format_type(atttypid, atttypmod), attgenerated <> '', attidentity,
+			atthasmissing, array_to_string(attmissingval, '')
+		FROM pg_attribute WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`, fmt.Sprint(table))
+	if err != nil {
+		return nil, err
+	}
+	columns := make([]Column, len(rows))
+	for i, r := range rows {
+		columns[i] = Column{Name: r[1], Type: r[2], Generated: r[3] == "t"}
+		if r[4] != "" {
+			columns[i].Identity = r[4][0]
+		}
+		if r[5] == "t" {
+			columns[i].Missing = append([]byte{}, r[6]...)
+		}
+		if columns[i].Number, err = strconv.Atoi(r[0]); err != nil {
+			return nil, err
+		}
+	}
+	return columns, nil
+}
+
+func columnIndex(columns []Column, number int) int {
+	return slices.IndexFunc(columns, func(c Column) bool { return c.Number == number })
+}
+
+// mergeColumns matches the columns of two moments by number.
+func mergeColumns(old, new []Column) (merged []Column) {
+	for _, c := range new {
+		if c.Added = columnIndex(old, c.Number) < 0; !c.Added {
+			c.Missing = nil
+		}
+		merged = append(merged, c)
+	}
+	for _, c := range old {
+		if c.Dropped = columnIndex(new, c.Number) < 0; c.Dropped {
+			c.Missing = nil
+			merged = append(merged, c)
+		}
+	}
+	slices.SortFunc(merged, func(a, b Column) int { return a.Number - b.Number })
+	return merged
+}
+
+func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err error) {
+	rows, err := session.Query(ctx, conn, `SELECT unnest(columns) FROM (
+		SELECT columns FROM pg_index, LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) k(columns)
+		WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL AND NOT EXISTS (
+			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (columns) AND (NOT attnotnull OR attgenerated = 'v'))
+		ORDER BY indisprimary DESC, indisreplident DESC, indnkeyatts, indexrelid LIMIT 1) best`, fmt.Sprint(t.OID))
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range rows {
+		number, err := strconv.Atoi(r[0])
+		if err != nil {
+			return nil, err
+		}
+		key = append(key, columnIndex(t.Columns, number))
+	}
+	return key, nil
+}
+
+// selectByTID returns a query for the tuples of an array of TIDs, in the array's order. OFFSET 0 keeps the planner from
+// choosing any join but a nested loop. present are the columns that the table has on that clone.
+func selectByTID(r *pgcatalog.Relation, columns, present []Column) string {
+	list := []string{"t.ctid"}
+	for _, c := range columns {
+		if i := columnIndex(present, c.Number); i >= 0 {
+			list = append(list, pgx.Identifier{"t", present[i].Name}.Sanitize())
+		} else {
+			list = append(list, "NULL")
+		}
+	}
+	return fmt.Sprintf("SELECT r.* FROM pg_catalog.unnest($1::pg_catalog.tid[]) u(tid), LATERAL (SELECT %s FROM ONLY %s t WHERE t.ctid OPERATOR(pg_catalog.=) u.tid OFFSET 0) r",
+		strings.Join(list, ", "), pgx.Identifier{r.Schema, r.Name}.Sanitize())
+}
+
+// printedRows streams the result of selectByTID.
+type printedRows struct {
+	result *pgconn.ResultReader
+	table  *Table
+	text   []byte
+}
+
+func appendTID(b []byte, tid heap.TID) []byte {
+	b = strconv.AppendUint(append(b, '('), uint64(tid.Block), 10)
+	return append(strconv.AppendUint(append(b, ','), uint64(tid.Item), 10), ')')
+}
+
+func (p *printer) fetch(ctx context.Context, s side, t *Table, tids []heap.TID) *printedRows {
+	array := []byte{'{'}
+	for _, tid := range tids {
+		array = append(appendTID(append(array, '"'), tid), '"', ',')
+	}
+	array[len(array)-1] = '}'
+	return &printedRows{result: p.conns[s].ExecParams(ctx, p.queries[t][s], [][]byte{array}, nil, nil, nil), table: t}
+}
+
+// next returns a copy of the next row, which must be that of tid.
+func (r *printedRows) next(tid heap.TID) ([][]byte, error) {
+	r.text = appendTID(r.text[:0], tid)
+	if !r.result.NextRow() || string(r.result.Values()[0]) != string(r.text) {
+		if _, err := r.result.Close(); err != nil {
+			return nil, err
+		}
+		return nil, fmt.Errorf("tuple %s of %s should be visible, but the clone does not return it", tid, r.table)
+	}
+	values := r.result.Values()[1:]
+	size := 0
+	for _, v := range values {
+		size += len(v)
+	}
+	row, buf := make([][]byte, len(values)), make([]byte, 0, size)
+	for i, v := range values {
+		if v != nil {
+			buf = append(buf, v...)
+			row[i] = buf[len(buf)-len(v) : len(buf) : len(buf)]
+		}
+	}
+	return row, nil
+}
+
+// close discards the rest of the result. next has reported any error that cost a row.
+func (r *printedRows) close() { _, _ = r.result.Close() }
+
+// each prints a set of tuples.
+func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn func(heap.TID, [][]byte) error) error {
+	var tids []heap.TID
+	flush := func() error {
+		if len(tids) == 0 {
+			return nil
+		}
+		rows := p.fetch(ctx, s, t, tids)
+		defer rows.close()
+		for _, tid := range tids {
+			row, err := rows.next(tid)
+			if err == nil {
+				err = fn(tid, row)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		tids = tids[:0]
+		return nil
+	}
+	for tid := range set.all() {
+		if tids = append(tids, tid); len(tids) == batchRows {
+			if err := flush(); err != nil {
+				return err
+			}
+		}
+	}
+	return flush()
+}

@@ -1,0 +1,220 @@
+package rowchange
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/pageapi"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// batchRows are printed by one query.
+const batchRows = 4096
+
+// leaf is a table with storage, and those of its changed tuples that no update chain connects.
+type leaf struct {
+	relationPair
+	gone, fresh tidSet
+	table       *Table // set once it has changes
+}
+
+// compareTree emits the changes of one table, or of the partitions of one tree.
+func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relationPair) error {
+	d := p.database
+	var groups [][]*leaf // rows are paired within each
+	for _, pair := range pairs {
+		l := &leaf{relationPair: pair, gone: tidSet{}, fresh: tidSet{}}
+		err := c.scanLeaf(ctx, p, l)
+		if err == nil && len(l.gone)+len(l.fresh) == 0 {
+			continue
+		}
+		if err == nil {
+			err = p.describe(ctx, l)
+		}
+		if err != nil {
+			if err := c.failed(ctx, d, err, l); err != nil {
+				return err
+			}
+			continue
+		}
+		if i := slices.IndexFunc(groups, func(g []*leaf) bool { return d.exchangeRows(g[0], l) }); i >= 0 {
+			groups[i] = append(groups[i], l)
+		} else {
+			groups = append(groups, []*leaf{l})
+		}
+	}
+	for _, group := range groups {
+		if err := c.failed(ctx, d, c.emitUnchained(ctx, p, group), group...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// exchangeRows reports whether a row that left one partition is recognized in another.
+func (d *database) exchangeRows(a, b *leaf) bool {
+	stayed := func(l *leaf) bool { return l.both() && d.old.root(l.old).Oid == d.new.root(l.new).Oid }
+	return stayed(a) && stayed(b) && slices.Equal(a.table.Key, b.table.Key) &&
+		slices.EqualFunc(a.table.Columns, b.table.Columns, func(x, y Column) bool {
+			return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
+		})
+}
+
+// failed marks tables as unreadable if err is their fault, and returns any other error.
+func (c *comparison) failed(ctx context.Context, d *database, err error, leaves ...*leaf) error {
+	if theirs, ok := errors.AsType[callbackError](err); ok {
+		return theirs.error
+	}
+	_, refused := errors.AsType[*pgconn.PgError](err)
+	if err == nil || ctx.Err() != nil || c.clones.err != nil || !refused && pageapi.CodeOf(err) != pageapi.Corrupt {
+		return err
+	}
+	for _, l := range leaves {
+		c.unreadable(d, l.latest(), err.Error())
+	}
+	return nil
+}
+
+// scanLeaf finds the changed tuples of a table. It emits the updates that t_ctid shows, and leaves the rest in l.
+func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
+	into := func(set tidSet) tupleFunc {
+		return func(tid heap.TID, _ heap.Tuple) error {
+			set.add(tid)
+			return nil
+		}
+	}
+	was, is := l.old != nil, l.new != nil
+	if d := p.database; d.named != nil && !c.oneCommit {
+		was, is = d.old.under(l.latest().Oid, d.named), d.new.under(l.latest().Oid, d.named)
+	}
+	if was && is && l.sameFile() {
+		if c.oneCommit {
+			return c.scanChains(ctx, p, l, into(l.fresh))
+		}
+		return c.eachDifference(ctx, l.new.File, into(l.gone), into(l.fresh))
+	}
+	if was {
+		if err := c.before.eachVisible(ctx, l.old.File, into(l.gone)); err != nil {
+			return err
+		}
+	}
+	if is {
+		return c.after.eachVisible(ctx, l.new.File, into(l.fresh))
+	}
+	return nil
+}
+
+func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh tupleFunc) error {
+	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}}
+	successors := tidSet{}
+	var chains []chain
+	flush := func() error {
+		olds, news, deleted, err := f.follow(ctx, chains)
+		if err != nil {
+			return err
+		}
+		chains = chains[:0]
+		for _, tid := range deleted {
+			l.gone.add(tid)
+		}
+		for _, tid := range news {
+			successors.add(tid)
+		}
+		return c.emitUpdates(ctx, p, l, olds, news)
+	}
+	err := c.eachDifference(ctx, l.new.File, func(tid heap.TID, t heap.Tuple) error {
+		if !hasSuccessor(tid, t) {
+			l.gone.add(tid)
+			return nil
+		}
+		updater, err := c.after.updater(ctx, t)
+		if chains = append(chains, chain{tid, t.Ctid(), updater}); err != nil || len(chains) < batchRows {
+			return err
+		}
+		return flush()
+	}, fresh)
+	if err == nil {
+		err = flush()
+	}
+	l.fresh.subtract(successors)
+	return err
+}
+
+// emitUpdates prints pairs of versions, from both clones in step, and emits those that differ.
+func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds, news []heap.TID) error {
+	if len(olds) == 0 {
+		return nil
+	}
+	if err := p.describe(ctx, l); err != nil {
+		return err
+	}
+	oldRows, newRows := p.fetch(ctx, earlier, l.table, olds), p.fetch(ctx, later, l.table, news)
+	defer oldRows.close()
+	defer newRows.close()
+	for i := range olds {
+		change := Change{Table: l.table, Kind: Update, OldTID: olds[i], NewTID: news[i]}
+		var err error
+		if change.Old, err = oldRows.next(olds[i]); err != nil {
+			return err
+		}
+		if change.New, err = newRows.next(news[i]); err != nil {
+			return err
+		}
+		if !sameRow(l.table.Columns, change.Old, change.New) || fillsAddedColumn(change) {
+			if err := c.emit(change); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func fillsAddedColumn(c Change) bool {
+	for i, column := range c.Table.Columns {
+		if column.Added && (!bytes.Equal(c.New[i], column.Missing) || (c.New[i] == nil) != (column.Missing == nil)) {
+			return true
+		}
+	}
+	return false
+}
+
+// emitUnchained emits the remaining tuples of some tables. If there are old and new ones, they are paired by key.
+func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
+	printAll := func(fn func(Change) error) error {
+		for _, l := range group {
+			err := p.each(ctx, earlier, l.table, l.gone, func(tid heap.TID, row [][]byte) error {
+				return fn(Change{Table: l.table, Kind: Delete, Old: row, OldTID: tid})
+			})
+			if err != nil {
+				return err
+			}
+			err = p.each(ctx, later, l.table, l.fresh, func(tid heap.TID, row [][]byte) error {
+				return fn(Change{Table: l.table, Kind: Insert, New: row, NewTID: tid})
+			})
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if !slices.ContainsFunc(group, func(l *leaf) bool { return len(l.gone) > 0 }) ||
+		!slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
+		return printAll(c.emit)
+	}
+	t := group[0].table
+	key := t.Key
+	if slices.ContainsFunc(key, func(i int) bool { return t.Columns[i].Added }) {
+		key = nil
+	}
+	m := newMatcher(key, t.Columns)
+	defer m.close()
+	if err := printAll(m.add); err != nil {
+		return err
+	}
+	return m.flush(c.emit)
+}

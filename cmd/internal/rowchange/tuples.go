@@ -1,0 +1,270 @@
+package rowchange
+
+import (
+	"bytes"
+	"context"
+	"iter"
+	"maps"
+	"slices"
+
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// maxItems is MaxHeapTuplesPerPage.
+const maxItems = 291
+
+// tidSet is a set of TIDs. It takes a bitmap for each block.
+type tidSet map[pg.BlockNumber]*[maxItems/64 + 1]uint64
+
+func (s tidSet) add(t heap.TID) {
+	bits := s[t.Block]
+	if bits == nil {
+		bits = new([maxItems/64 + 1]uint64)
+		s[t.Block] = bits
+	}
+	bits[t.Item/64] |= 1 << (t.Item % 64)
+}
+
+func (s tidSet) subtract(other tidSet) {
+	for block, theirs := range other {
+		if bits := s[block]; bits != nil {
+			var left uint64
+			for i := range bits {
+				bits[i] &^= theirs[i]
+				left |= bits[i]
+			}
+			if left == 0 {
+				delete(s, block)
+			}
+		}
+	}
+}
+
+// all yields the TIDs in ascending order.
+func (s tidSet) all() iter.Seq[heap.TID] {
+	return func(yield func(heap.TID) bool) {
+		for _, block := range slices.Sorted(maps.Keys(s)) {
+			bits := s[block]
+			for item := range pg.OffsetNumber(maxItems + 1) {
+				if bits[item/64]&(1<<(item%64)) != 0 && !yield(heap.TID{Block: block, Item: item}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// blockRange returns the block numbers from first up to, but not including, end.
+func blockRange(first, end pg.BlockNumber) (blocks []pg.BlockNumber) {
+	for b := first; b < end; b++ {
+		blocks = append(blocks, b)
+	}
+	return blocks
+}
+
+// below returns those of the ascending blocks that a file of the given size has.
+func below(blocks []pg.BlockNumber, size pg.BlockNumber) []pg.BlockNumber {
+	n, _ := slices.BinarySearch(blocks, size)
+	return blocks[:n]
+}
+
+// tupleFunc receives a tuple, which is valid as long as its page is referenced.
+type tupleFunc func(heap.TID, heap.Tuple) error
+
+// eachVisible calls fn for all tuples of a file that are visible at a moment.
+func (m *moment) eachVisible(ctx context.Context, file pg.RelFileLocator, fn tupleFunc) error {
+	size, err := m.size(ctx, file)
+	if err != nil {
+		return err
+	}
+	for blocks := range slices.Chunk(blockRange(0, size), batchBlocks) {
+		pages, err := readPages(ctx, m.client, m.at, file, blocks)
+		if err != nil {
+			return err
+		}
+		for i, page := range pages {
+			for item := range itemCount(page) {
+				tid := heap.TID{Block: blocks[i], Item: item + 1}
+				t, err := m.visibleAt(ctx, page, tid)
+				if t != nil {
+					err = fn(tid, t)
+				}
+				if err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// visibleAt returns nil unless a page has a visible tuple at a TID.
+func (m *moment) visibleAt(ctx context.Context, page pg.Page, tid heap.TID) (heap.Tuple, error) {
+	t, err := tupleAt(page, tid)
+	if err != nil {
+		return nil, err
+	}
+	if ok, err := m.visible(ctx, t); err != nil || !ok {
+		return nil, err
+	}
+	return t, nil
+}
+
+// eachDifference compares a file that exists at both moments. It calls gone for the tuples that are visible only at the
+// earlier one, and fresh for those that are visible only at the later one.
+func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator, gone, fresh tupleFunc) error {
+	candidates, listed := c.candidates[file]
+	if !listed && c.candidates != nil {
+		return nil
+	}
+	oldSize, err := c.before.size(ctx, file)
+	if err != nil {
+		return err
+	}
+	newSize, err := c.after.size(ctx, file)
+	if err != nil {
+		return err
+	}
+	if c.candidates == nil {
+		candidates = blockRange(0, max(oldSize, newSize))
+	}
+	for blocks := range slices.Chunk(candidates, batchBlocks) {
+		oldPages, err := readPages(ctx, c.source.Pages, c.before.at, file, below(blocks, oldSize))
+		if err != nil {
+			return err
+		}
+		newPages := oldPages // a commit record changes no page of a table
+		if !c.oneCommit {
+			if newPages, err = readPages(ctx, c.source.Pages, c.after.at, file, below(blocks, newSize)); err != nil {
+				return err
+			}
+		}
+		for i, block := range blocks {
+			if err := c.comparePages(ctx, block, pageOrNil(oldPages, i), pageOrNil(newPages, i), gone, fresh); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func pageOrNil(pages []pg.Page, i int) pg.Page {
+	if i < len(pages) {
+		return pages[i]
+	}
+	return nil
+}
+
+func (c *comparison) comparePages(ctx context.Context, block pg.BlockNumber, oldPage, newPage pg.Page, gone, fresh tupleFunc) error {
+	for item := range max(itemCount(oldPage), itemCount(newPage)) {
+		tid := heap.TID{Block: block, Item: item + 1}
+		was, err := c.before.visibleAt(ctx, oldPage, tid)
+		if err != nil {
+			return err
+		}
+		is, err := c.after.visibleAt(ctx, newPage, tid)
+		if err != nil {
+			return err
+		}
+		// The item may have been reused in between. System catalogs, which are updated in place, keep their xmin.
+		if was != nil && is != nil && was.Xmin() == is.Xmin() && (frozen(is) || !frozen(was) || bytes.Equal(dataOf(was), dataOf(is))) {
+			continue
+		}
+		if was != nil {
+			if err := gone(tid, was); err != nil {
+				return err
+			}
+		}
+		if is != nil {
+			if err := fresh(tid, is); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func frozen(t heap.Tuple) bool { return t.Infomask()&heap.XminFrozen == heap.XminFrozen }
+
+// dataOf returns the columns of a tuple that tupleAt has checked.
+func dataOf(t heap.Tuple) []byte { return t[t.Hoff():] }
+
+// hasSuccessor reports whether the updater of a tuple wrote a new version to the same file.
+func hasSuccessor(tid heap.TID, t heap.Tuple) bool {
+	next := t.Ctid()
+	return next != tid && next.Item <= maxItems
+}
+
+// chain is a row that one transaction updated, on the way from its old version to its new one.
+type chain struct {
+	old, next heap.TID
+	updater   pg.TransactionID // must be the xmin of next
+}
+
+// follower follows t_ctid at the commit of the transaction that made the updates. No version that the transaction
+// wrote can have been pruned before then.
+type follower struct {
+	after *moment
+	file  pg.RelFileLocator
+	pages map[pg.BlockNumber]pg.Page
+}
+
+// follow returns the TIDs of the old and new versions of the rows that still exist, and those of the deleted ones.
+func (f *follower) follow(ctx context.Context, chains []chain) (olds, news, deleted []heap.TID, err error) {
+	for len(chains) > 0 {
+		if err := f.load(ctx, chains); err != nil {
+			return nil, nil, nil, err
+		}
+		open := chains[:0]
+		for _, c := range chains {
+			t, err := tupleAt(f.pages[c.next.Block], c.next)
+			if err != nil {
+				return nil, nil, nil, err
+			}
+			if t == nil || t.Xmin() != c.updater {
+				deleted = append(deleted, c.old)
+				continue
+			}
+			switch visible, err := f.after.visible(ctx, t); {
+			case err != nil:
+				return nil, nil, nil, err
+			case visible:
+				olds, news = append(olds, c.old), append(news, c.next)
+			case hasSuccessor(c.next, t):
+				if c.updater, err = f.after.updater(ctx, t); err != nil {
+					return nil, nil, nil, err
+				}
+				c.next = t.Ctid()
+				open = append(open, c)
+			default:
+				deleted = append(deleted, c.old)
+			}
+		}
+		chains = open
+		if err := ctx.Err(); err != nil {
+			return nil, nil, nil, err
+		}
+	}
+	return olds, news, deleted, nil
+}
+
+// load reads the pages that the chains lead to next.
+func (f *follower) load(ctx context.Context, chains []chain) error {
+	if len(f.pages) > cachedPages {
+		clear(f.pages)
+	}
+	var missing []pg.BlockNumber
+	for _, c := range chains {
+		if f.pages[c.next.Block] == nil {
+			missing = append(missing, c.next.Block)
+		}
+	}
+	slices.Sort(missing)
+	missing = slices.Compact(missing)
+	pages, err := readPages(ctx, f.after.client, f.after.at, f.file, missing)
+	for i, page := range pages {
+		f.pages[missing[i]] = page
+	}
+	return err
+}
