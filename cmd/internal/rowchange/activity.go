@@ -23,7 +23,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	}
 	t := &tally{
 		window: window{source: s, before: c.before, after: c.after, commits: map[pg.TransactionID]*pageapi.Commit{}},
-		named:  map[pg.Oid]bool{}, byEnd: map[pg.LSN]*Activity{}, tables: map[pg.Oid]*Table{},
+		named:  map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
 	}
 	if err := t.findTable(ctx, table); err != nil {
 		return nil, err
@@ -35,13 +35,23 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 		return nil, err
 	}
 	for _, end := range slices.Sorted(maps.Keys(t.byEnd)) {
-		a := t.byEnd[end]
-		a.Tables = slices.DeleteFunc(a.Tables, func(n Count) bool { return n.Inserted+n.Updated+n.Deleted == 0 })
+		a := &t.byEnd[end].Activity
+		for _, oid := range slices.Sorted(maps.Keys(t.byEnd[end].ledgers)) {
+			if n := t.byEnd[end].ledgers[oid].count(t.tables[oid]); n.Inserted+n.Updated+n.Deleted > 0 {
+				a.Tables = append(a.Tables, n)
+			}
+		}
 		if len(a.Tables)+len(a.Events) > 0 {
 			t.history.Transactions = append(t.history.Transactions, *a)
 		}
 	}
 	return &t.history, nil
+}
+
+// entry is an Activity whose rows are not counted yet.
+type entry struct {
+	Activity
+	ledgers map[pg.Oid]*ledger // by table
 }
 
 // tally is one call of Transactions.
@@ -53,7 +63,7 @@ type tally struct {
 	since pg.LSN            // as in Span
 
 	tables  map[pg.Oid]*Table
-	byEnd   map[pg.LSN]*Activity
+	byEnd   map[pg.LSN]*entry
 	history TableHistory
 }
 
@@ -177,7 +187,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	if err := c.findCandidates(ctx, first, []pg.RelFileLocator{d.pair(pgAttribute).latest().File}); err != nil {
 		return err
 	}
-	if t.activity(&commit).Events, err = c.tableEvents(ctx, d); err != nil {
+	if t.entry(&commit).Events, err = c.tableEvents(ctx, d); err != nil {
 		return err
 	}
 	for _, p := range d.tables() {
@@ -204,8 +214,8 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 			open[oid] = stretch{relation: p.new, from: commit.End, fresh: true}
 		}
 		if !p.sameFile() && (!p.both() || replacement(p.old, p.new) == Truncated) {
-			n := t.counter(&commit, oid)
-			err := errors.Join(countRows(ctx, c.before, p.old, &n.Deleted), countRows(ctx, c.after, p.new, &n.Inserted))
+			l := t.ledger(&commit, oid)
+			err := errors.Join(eachRow(ctx, c.before, p.old, func(d digest) { l.remove(d, false) }), eachRow(ctx, c.after, p.new, l.add))
 			if err := t.damaged(d, p.latest(), err); err != nil {
 				return err
 			}
@@ -214,12 +224,12 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	return nil
 }
 
-func countRows(ctx context.Context, m *moment, r *pgcatalog.Relation, n *int64) error {
+func eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, fn func(digest)) error {
 	if r == nil || r.Kind == 'p' || whyUnreadable(r) != "" {
 		return nil
 	}
-	return m.eachVisible(ctx, r.File, func(heap.TID, heap.Tuple) error {
-		*n++
+	return m.eachVisible(ctx, r.File, func(_ heap.TID, t heap.Tuple) error {
+		fn(digestOf(t))
 		return nil
 	})
 }
@@ -235,25 +245,26 @@ func (t *tally) damaged(d *database, r *pgcatalog.Relation, err error) error {
 	if err == nil || pageapi.CodeOf(err) != pageapi.Corrupt {
 		return err
 	}
+	for _, e := range t.byEnd { // some of the tuples would give wrong counts
+		delete(e.ledgers, r.Oid)
+	}
 	t.unreadable(d, r, err.Error())
 	return nil
 }
 
-func (t *tally) activity(c *pageapi.Commit) *Activity {
+func (t *tally) entry(c *pageapi.Commit) *entry {
 	if t.byEnd[c.End] == nil {
-		t.byEnd[c.End] = &Activity{XID: c.XID, Start: c.Start, End: c.End, Time: c.Time}
+		t.byEnd[c.End] = &entry{Activity{XID: c.XID, Start: c.Start, End: c.End, Time: c.Time}, map[pg.Oid]*ledger{}}
 	}
 	return t.byEnd[c.End]
 }
 
-// counter returns a pointer that is valid until the next call.
-func (t *tally) counter(c *pageapi.Commit, table pg.Oid) *Count {
-	a := t.activity(c)
-	i := slices.IndexFunc(a.Tables, func(n Count) bool { return n.Table.OID == table })
-	if i < 0 {
-		i, a.Tables = len(a.Tables), append(a.Tables, Count{Table: t.tables[table]})
+func (t *tally) ledger(c *pageapi.Commit, table pg.Oid) *ledger {
+	ledgers := t.entry(c).ledgers
+	if ledgers[table] == nil {
+		ledgers[table] = &ledger{}
 	}
-	return &a.Tables[i]
+	return ledgers[table]
 }
 
 // versions is eachVersion for all blocks that may have any.
@@ -280,10 +291,7 @@ func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, fro
 	return t.eachVersion(ctx, file, blocks, from, to, fn)
 }
 
-// heapUpdated is the bit of t_infomask that marks a tuple that an update wrote (HEAP_UPDATED).
-const heapUpdated = 0x2000
-
-// count adds the net changes of each transaction in a stretch.
+// count enters the tuples of a stretch in the ledgers of their transactions.
 func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) error {
 	r, since := s.relation, t.since
 	if reason := whyUnreadable(r); reason != "" {
@@ -296,58 +304,18 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 	if s.fresh {
 		since = s.from
 	}
-	type identity struct {
-		tid  heap.TID
-		xmin pg.TransactionID
-	}
-	type passing struct { // a version that one transaction both wrote and replaced or deleted
-		next     identity
-		deleted  bool
-		inserted bool
-		commit   *pageapi.Commit
-	}
-	passed := map[identity]passing{}
-	// Each update of an older row is first taken to leave one of the transaction's new tuples.
-	err := t.versions(ctx, r.File, since, s.from, to, func(v version) {
-		updated := hasSuccessor(v.tid, v.tuple)
+	return t.damaged(d, r, t.versions(ctx, r.File, since, s.from, to, func(v version) {
 		if v.born != nil && v.died != nil && v.born.End == v.died.End {
-			passed[identity{v.tid, v.tuple.Xmin()}] = passing{identity{v.tuple.Ctid(), v.updater}, !updated, v.tuple.Infomask()&heapUpdated == 0, v.born}
+			t.ledger(v.born, r.Oid).pass(v)
 			return
 		}
 		if v.born != nil {
-			t.counter(v.born, r.Oid).Inserted++
+			t.ledger(v.born, r.Oid).add(v.digest)
 		}
 		if v.died != nil {
-			if n := t.counter(v.died, r.Oid); updated {
-				n.Updated, n.Inserted = n.Updated+1, n.Inserted-1
-			} else {
-				n.Deleted++
-			}
+			t.ledger(v.died, r.Oid).remove(v.digest, hasSuccessor(v.tid, v.tuple))
 		}
-	})
-	if err != nil {
-		for _, a := range t.byEnd { // half of the tuples give wrong counts
-			a.Tables = slices.DeleteFunc(a.Tables, func(n Count) bool { return n.Table.OID == r.Oid })
-		}
-		return t.damaged(d, r, err)
-	}
-	// That is wrong for the chains that end in a deletion, unless they began with an insertion.
-	correct := func(c *pageapi.Commit, by int64) {
-		n := t.counter(c, r.Oid)
-		n.Inserted, n.Updated, n.Deleted = n.Inserted+by, n.Updated-by, n.Deleted+by
-	}
-	for _, p := range passed {
-		if p.deleted {
-			correct(p.commit, 1)
-		}
-		for ok := p.inserted; ok; p, ok = passed[p.next] {
-			if p.deleted {
-				correct(p.commit, -1)
-				break
-			}
-		}
-	}
-	return nil
+	}))
 }
 
 // definitionCommits returns, in order, the commits that changed catalog rows of the table, of its partitions, or of any

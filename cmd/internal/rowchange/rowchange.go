@@ -157,8 +157,8 @@ type Filter struct {
 	Tables []pgcatalog.RelName
 }
 
-// Activity is what one transaction did to a table. Its counts come from tuple headers alone: unlike in Changes, an update
-// that changed no value counts, and a row that was deleted and inserted again, or moved, counts as both.
+// Activity is what one transaction did to a table. Its counts come from the stored tuples, not from their text or keys:
+// unlike in Changes, a row that was replaced or moved counts as deleted and inserted, and a rewrite has no counts.
 type Activity struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN // of its commit record

@@ -16,7 +16,8 @@ import (
 // version is a tuple that a transaction of a window wrote, deleted or updated.
 type version struct {
 	tid        heap.TID
-	tuple      heap.Tuple
+	tuple      heap.Tuple // its header and first keptData bytes
+	digest     digest
 	born, died *pageapi.Commit // nil unless that happened in the window
 	updater    pg.TransactionID
 }
@@ -99,10 +100,6 @@ func (w *window) fullestStates(ctx context.Context, key pg.PageKey, from, to pg.
 
 // blockVersions returns the tuples of a block's states that were written or deleted in the window.
 func (w *window) blockVersions(ctx context.Context, file pg.RelFileLocator, block pg.BlockNumber, states []pg.LSN) ([]version, error) {
-	type identity struct {
-		item pg.OffsetNumber
-		xmin pg.TransactionID
-	}
 	var versions []version
 	seen := map[identity]int{}
 	for n, lsn := range states {
@@ -117,7 +114,7 @@ func (w *window) blockVersions(ctx context.Context, file pg.RelFileLocator, bloc
 			} else if v.tuple == nil {
 				continue
 			}
-			id := identity{v.tid.Item, v.tuple.Xmin()}
+			id := identity{v.tid, v.tuple.Xmin()}
 			if i, ok := seen[id]; ok {
 				if !frozen(v.tuple) && frozen(versions[i].tuple) { // so its xmin is of this epoch
 					versions[i].tuple.SetInfomask(versions[i].tuple.Infomask() &^ heap.XminFrozen)
@@ -129,6 +126,7 @@ func (w *window) blockVersions(ctx context.Context, file pg.RelFileLocator, bloc
 			}
 			// A tuple that a later state lacks was deleted, or it was never committed, as a killed speculative one.
 			if n == 0 || v.updater != 0 {
+				v.digest = digestOf(v.tuple)
 				v.tuple = slices.Clone(v.tuple[:min(len(v.tuple), int(v.tuple.Hoff())+keptData)])
 				seen[id], versions = len(versions), append(versions, v)
 			}
