@@ -108,7 +108,7 @@ func (m *moment) slruPage(ctx context.Context, slru pg.SLRU, number uint32) (pg.
 		return page, nil
 	}
 	page := make(pg.Page, pg.BlockSize)
-	if _, err := m.client.Pages(ctx, m.at, key.RelFork, []pg.BlockNumber{key.Block}, page); err != nil {
+	if err := m.past.ReadBlocks(ctx, key.RelFork, key.Block, m.at.LSN, page); err != nil {
 		return nil, fmt.Errorf("could not read page %d of %s at %s: %w", number, slru, m.at.LSN, err)
 	}
 	if len(m.slru) >= cachedPages {
