@@ -54,6 +54,12 @@ type entry struct {
 	ledgers map[pg.Oid]*ledger // by table
 }
 
+// layoutsFrom are the layouts of the tables from an LSN on.
+type layoutsFrom struct {
+	lsn pg.LSN
+	of  map[pg.Oid]*layout
+}
+
 // tally is one call of Transactions.
 type tally struct {
 	window
@@ -63,6 +69,7 @@ type tally struct {
 	since pg.LSN            // as in Span
 
 	tables  map[pg.Oid]*Table
+	layouts []layoutsFrom // ascending
 	byEnd   map[pg.LSN]*entry
 	history TableHistory
 }
@@ -130,6 +137,9 @@ func (t *tally) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := t.readLayouts(ctx, t.before); err != nil {
+		return err
+	}
 	open := map[pg.Oid]stretch{}
 	for _, p := range d.tables() {
 		open[p.new.Oid] = stretch{relation: p.new, from: t.before.at.LSN}
@@ -142,6 +152,9 @@ func (t *tally) run(ctx context.Context) error {
 		if d, err = t.open(ctx, c.before, c.after); err != nil {
 			return err
 		}
+		if err := t.readLayouts(ctx, c.after); err != nil {
+			return err
+		}
 		if err := t.definitionChanged(ctx, c, d, commit, open); err != nil {
 			return err
 		}
@@ -149,6 +162,22 @@ func (t *tally) run(ctx context.Context) error {
 	for _, oid := range slices.Sorted(maps.Keys(open)) {
 		if err := t.count(ctx, d, open[oid], t.after.at.LSN); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+func (t *tally) readLayouts(ctx context.Context, m *moment) error {
+	of, err := m.layouts(ctx, t.db, t.tables)
+	t.layouts = append(t.layouts, layoutsFrom{m.at.LSN, of})
+	return err
+}
+
+// layout returns a table's layout at an LSN, or the last one that it had.
+func (t *tally) layout(table pg.Oid, at pg.LSN) *layout {
+	for _, l := range slices.Backward(t.layouts) {
+		if l.lsn <= at && l.of[table] != nil {
+			return l.of[table]
 		}
 	}
 	return nil
@@ -215,7 +244,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 		}
 		if !p.sameFile() && (!p.both() || replacement(p.old, p.new) == Truncated) {
 			l := t.ledger(&commit, oid)
-			err := errors.Join(eachRow(ctx, c.before, p.old, func(d digest) { l.remove(d, false) }), eachRow(ctx, c.after, p.new, l.add))
+			err := errors.Join(t.eachRow(ctx, c.before, p.old, func(d digest) { l.remove(d, false) }), t.eachRow(ctx, c.after, p.new, l.add))
 			if err := t.damaged(d, p.latest(), err); err != nil {
 				return err
 			}
@@ -224,12 +253,13 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	return nil
 }
 
-func eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, fn func(digest)) error {
+func (t *tally) eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, fn func(digest)) error {
 	if r == nil || r.Kind == 'p' || whyUnreadable(r) != "" {
 		return nil
 	}
-	return m.eachVisible(ctx, r.File, func(_ heap.TID, t heap.Tuple) error {
-		fn(digestOf(t))
+	l := t.layout(r.Oid, m.at.LSN)
+	return m.eachVisible(ctx, r.File, func(_ heap.TID, tuple heap.Tuple) error {
+		fn(l.digest(tuple))
 		return nil
 	})
 }
@@ -310,10 +340,10 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 			return
 		}
 		if v.born != nil {
-			t.ledger(v.born, r.Oid).add(v.digest)
+			t.ledger(v.born, r.Oid).add(t.layout(r.Oid, v.born.End).digest(v.tuple))
 		}
 		if v.died != nil {
-			t.ledger(v.died, r.Oid).remove(v.digest, hasSuccessor(v.tid, v.tuple))
+			t.ledger(v.died, r.Oid).remove(t.layout(r.Oid, v.died.End).digest(v.tuple), hasSuccessor(v.tid, v.tuple))
 		}
 	}))
 }

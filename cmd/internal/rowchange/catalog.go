@@ -23,6 +23,7 @@ const (
 	pgType                pg.Oid = 1247
 	pgAttribute           pg.Oid = 1249
 	pgClass               pg.Oid = 1259
+	pgAm                  pg.Oid = 2601
 	pgAttrdef             pg.Oid = 2604
 	pgConstraint          pg.Oid = 2606
 	pgDepend              pg.Oid = 2608
@@ -164,7 +165,7 @@ func (d *database) name() string { return cmp.Or(d.new.database, d.old.database)
 func (d *database) encoding() string { return cmp.Or(d.new.encoding, d.old.encoding) }
 
 func (d *database) unreadable(r *pgcatalog.Relation, reason string) Unreadable {
-	return Unreadable{Database: d.name(), Table: nameOf(r), Reason: reason}
+	return Unreadable{Database: d.name(), Table: nameOf(r), Reason: reason, Encoding: d.encoding()}
 }
 
 // table returns the names of a table.

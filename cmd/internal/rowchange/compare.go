@@ -1,6 +1,7 @@
 package rowchange
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -36,6 +38,7 @@ type comparison struct {
 
 	report     Report
 	counts     map[*Table]int // indexes in report.Tables
+	wrote      bool           // tuples differ, even if no row does
 	sharedSeen map[pg.Oid]bool
 	unknown    []Unreadable // tables that were not asked for by name, and of which the history shows nothing
 }
@@ -157,7 +160,7 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 		return err
 	}
 	databases := slices.Sorted(maps.Keys(names.Databases()))
-	empty := func() bool { return len(c.report.Tables)+len(c.report.Events)+len(c.report.Unreadable) == 0 }
+	empty := func() bool { return !c.wrote && len(c.report.Events)+len(c.report.Unreadable) == 0 }
 	// The other databases matter for the shared catalogs, and for unlogged tables if nothing else explains the commit.
 	for _, wanted := range []bool{true, false} {
 		for _, db := range databases {
@@ -209,7 +212,11 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	}
 	trees := map[pg.Oid][]relationPair{}
 	for _, p := range d.tables() {
-		if p.latest().Kind != 'p' && c.readable(d, p) {
+		if reason := cmp.Or(whyUnreadable(p.new), whyUnreadable(p.old)); reason != "" {
+			if err := c.skip(ctx, d, p, reason); err != nil {
+				return err
+			}
+		} else if p.latest().Kind != 'p' {
 			root := d.root(p).Oid
 			trees[root] = append(trees[root], p)
 		}
@@ -224,21 +231,50 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	return nil
 }
 
-// readable reports whether the history has a table's rows at both moments. If not, it records why.
-func (c *comparison) readable(d *database, p relationPair) bool {
-	r, reason := p.latest(), whyUnreadable(p.new)
-	if reason == "" {
-		reason = whyUnreadable(p.old)
-	}
-	switch {
-	case reason == "":
-		return true
-	case d.named != nil || r.Kind != 'f' && (!p.sameFile() || len(c.candidates[r.File]) > 0):
+// skip records a table whose rows cannot be read.
+func (c *comparison) skip(ctx context.Context, d *database, p relationPair, reason string) error {
+	r := p.latest()
+	if d.named != nil {
 		c.unreadable(d, r, reason)
-	case r.Kind != 'f':
+		return nil
+	}
+	if r.Kind == 'f' {
+		return nil
+	}
+	written, err := c.mayBeWritten(ctx, d, p)
+	if written {
+		c.unreadable(d, r, reason)
+	} else {
 		c.unknown = append(c.unknown, d.unreadable(r, reason))
 	}
-	return false
+	return err
+}
+
+// mayBeWritten reports whether the history has signs of a change to a table that cannot be read. Its changed blocks may be
+// those of other transactions, but only an access method with the handler of heap has tuple headers that tell.
+func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPair) (written bool, err error) {
+	const heapHandler, handlerOffset = 3, 68 // heap_tableam_handler; pg_am.amhandler
+	if !p.sameFile() {
+		return true, nil
+	}
+	listed := len(c.candidates[p.new.File]) > 0
+	if p.new.Persistence == 'u' || !listed && c.candidates != nil {
+		return false, nil
+	}
+	likeHeap := false
+	err = c.after.eachVisible(ctx, d.new.relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
+		likeHeap = likeHeap || oidAt(t, 0) == p.new.Method && oidAt(t, handlerOffset) == heapHandler
+		return nil
+	})
+	if err != nil || !likeHeap {
+		return true, err
+	}
+	differs := func(heap.TID, heap.Tuple) error {
+		written = true
+		return nil
+	}
+	err = c.eachDifference(ctx, p.new.File, differs, differs)
+	return written, err
 }
 
 func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason string) {

@@ -1,23 +1,11 @@
 package rowchange
 
 import (
-	"hash/maphash"
 	"slices"
 
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
-
-// digest is a hash of a tuple's stored values. Its lowest bit is free.
-type digest uint64
-
-const wasUpdated digest = 1
-
-var digestSeed = maphash.MakeSeed()
-
-func digestOf(t heap.Tuple) digest {
-	return digest(maphash.Bytes(digestSeed, t[heap.HeaderSize:])) &^ wasUpdated
-}
 
 // heapUpdated is the bit of t_infomask that marks a tuple that an update wrote (HEAP_UPDATED).
 const heapUpdated = 0x2000

@@ -134,6 +134,7 @@ type Unreadable struct {
 	Database string
 	Table    string // as Table.String prints it
 	Reason   string
+	Encoding string // of Table, as in Table.Encoding
 }
 
 // Count is the number of changed rows of a table. A row that moved counts for the partition that it moved to.

@@ -30,6 +30,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	for _, pair := range pairs {
 		l := &leaf{relationPair: pair, gone: tidSet{}, fresh: tidSet{}}
 		err := c.scanLeaf(ctx, p, l)
+		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
 			continue
 		}

@@ -16,8 +16,7 @@ import (
 // version is a tuple that a transaction of a window wrote, deleted or updated.
 type version struct {
 	tid        heap.TID
-	tuple      heap.Tuple // its header and first keptData bytes
-	digest     digest
+	tuple      heap.Tuple
 	born, died *pageapi.Commit // nil unless that happened in the window
 	updater    pg.TransactionID
 }
@@ -126,17 +125,13 @@ func (w *window) blockVersions(ctx context.Context, file pg.RelFileLocator, bloc
 			}
 			// A tuple that a later state lacks was deleted, or it was never committed, as a killed speculative one.
 			if n == 0 || v.updater != 0 {
-				v.digest = digestOf(v.tuple)
-				v.tuple = slices.Clone(v.tuple[:min(len(v.tuple), int(v.tuple.Hoff())+keptData)])
+				v.tuple = slices.Clone(v.tuple)
 				seen[id], versions = len(versions), append(versions, v)
 			}
 		}
 	}
 	return versions, nil
 }
-
-// keptData is how much of a version's columns is kept: the OID and name that a row of a catalog begins with.
-const keptData = 68
 
 // pageAt returns nil if the file is too short for the block at an LSN.
 func (w *window) pageAt(ctx context.Context, file pg.RelFileLocator, block pg.BlockNumber, lsn pg.LSN) (pg.Page, error) {

@@ -1,0 +1,86 @@
+package rowchange
+
+import (
+	"context"
+	"encoding/binary"
+	"hash/maphash"
+
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// digest is a hash of a tuple's stored values. Its lowest bit is free.
+type digest uint64
+
+const wasUpdated digest = 1
+
+var digestSeed = maphash.MakeSeed()
+
+// layout says how a table's tuples are stored. Its slices are indexed by attnum - 1.
+type layout struct {
+	columns []heap.Column
+	dropped []bool
+	missing [][]byte // the stored values of columns that a tuple is too old to have
+}
+
+// layouts reads pg_attribute for some tables of a database.
+func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]*layout, error) {
+	const arrayHeader = 20 // of an array of one dimension without NULLs, after the varlena header
+	r, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(m.past), m.at.LSN, db)
+	if err != nil {
+		return nil, err
+	}
+	le, layouts := binary.LittleEndian, map[pg.Oid]*layout{}
+	names := []string{"attrelid", "attnum", "attlen", "attalign", "attisdropped", "attmissingval"}
+	return layouts, r.Scan(ctx, pgAttribute, names, func(v [][]byte) error {
+		table, i := le.Uint32(v[0]), int(int16(le.Uint16(v[1])))-1
+		if tables[table] == nil || i < 0 {
+			return nil
+		}
+		if layouts[table] == nil {
+			layouts[table] = &layout{}
+		}
+		l := layouts[table]
+		for len(l.columns) <= i {
+			l.columns, l.dropped, l.missing = append(l.columns, heap.Column{}), append(l.dropped, false), append(l.missing, nil)
+		}
+		l.columns[i], l.dropped[i] = heap.Column{Length: int(int16(le.Uint16(v[2]))), Align: heap.Alignment(v[3][0])}, v[4][0] != 0
+		if len(v[5]) > arrayHeader {
+			l.missing[i], _, _ = l.columns[i].Read(append([]byte{}, v[5][arrayHeader:]...), 0) // without it, tuples only fail to cancel
+		}
+		return nil
+	})
+}
+
+// digest is the same for tuples that differ only in dropped columns, in whether they store a later column's default, or in
+// compression. A value in the TOAST table is represented by its pointer. l is nil for a table without columns.
+func (l *layout) digest(t heap.Tuple) digest {
+	const toastPointer = 0x01 // the first byte of one
+	if l == nil {
+		return 0
+	}
+	values := make([][]byte, len(l.columns))
+	if t.Deform(l.columns, values) != nil {
+		return digest(maphash.Bytes(digestSeed, t[heap.HeaderSize:])) &^ wasUpdated
+	}
+	var h maphash.Hash
+	h.SetSeed(digestSeed)
+	for i, v := range values {
+		if i >= t.ColumnCount() {
+			v = l.missing[i]
+		}
+		if v == nil || l.dropped[i] {
+			continue
+		}
+		if l.columns[i].Length == heap.Variable && v[0] != toastPointer {
+			if content, err := heap.Detoast(v, nil); err == nil {
+				v = content
+			}
+		}
+		maphash.WriteComparable(&h, [2]int{i, len(v)})
+		h.Write(v)
+	}
+	return digest(h.Sum64()) &^ wasUpdated
+}
