@@ -1,7 +1,136 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
 
-func newRow(*globals) *cobra.Command {
-	return &cobra.Command{Use: "row", Short: "Inspect the history of a row"}
+	"github.com/spf13/cobra"
+
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowhistory"
+	"everpage/cmd/internal/rowout"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+)
+
+func newRow(g *globals) *cobra.Command {
+	c := &cobra.Command{
+		Use:     "row",
+		Short:   "Inspect the history of a row",
+		Long:    `List every committed version of one row of a table.`,
+		Example: `  everpage row history orders id=42`,
+	}
+	c.AddCommand(newRowHistory(g))
+	return c
+}
+
+// rowHistoryFlags are the flags of row history.
+type rowHistoryFlags struct {
+	span     spanFlags
+	rows     rowFlags
+	on       cloneFlags
+	database string
+}
+
+func newRowHistory(g *globals) *cobra.Command {
+	var h rowHistoryFlags
+	c := &cobra.Command{
+		Use:   "history [[DATABASE.]SCHEMA.]TABLE COLUMN=VALUE...",
+		Short: "List every version of a row, with time and transaction",
+		Long: `List the committed versions of the row that has the given values, oldest first: also those that
+VACUUM has removed, and across deletes, TRUNCATE, rewrites and changes of the table's columns. A
+transaction makes at most one version, and none if it left all values as they were.
+
+The columns must identify at most one row at a time. If a B-tree index begins with them, only the
+pages that had the row are read; otherwise all pages of the table are. Write values as in SQL, but
+without quotes. Times in values are UTC unless they have a zone. The command starts a private clone.
+
+` + momentHelp,
+		Example: `  everpage row history orders id=42
+  everpage row history shop.public.order_items order_id=42 line=1 --from '1 hour ago'
+
+  # Save all versions
+  everpage row history customers email=ann@example.com -o csv > ann.csv`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return h.run(cmd, g, args[0], args[1:]) },
+	}
+	h.span.flags(c.Flags(), "the start of the history")
+	h.rows.flags(c)
+	c.Flags().Lookup("limit").Usage = "print only this `number` of versions, the newest (default: 20, or all with -o json and -o csv)"
+	c.Flags().StringVar(&h.database, "database", "", "`name` of the table's database, if several databases have such a table")
+	h.on.flags(c.Flags())
+	return c
+}
+
+// conditionText is COLUMN=VALUE. A quoted column name may contain an equals sign.
+var conditionText = regexp.MustCompile(`(?s)^((?:"[^"]*")+|[^="]+)=(.*)$`)
+
+func parseRowKey(args []string) ([]rowhistory.Condition, error) {
+	if len(args) == 0 {
+		return nil, usageError{errors.New("specify the row by its key, such as id=42")}
+	}
+	var key []rowhistory.Condition
+	for _, arg := range args {
+		m := conditionText.FindStringSubmatch(arg)
+		if m == nil {
+			return nil, usageError{fmt.Errorf("%q is not of the form COLUMN=VALUE, such as id=42", arg)}
+		}
+		name, err := pgcatalog.ParseRelName(m[1])
+		if err != nil || name.Schema != "" {
+			return nil, usageError{fmt.Errorf("%q is not a column name; write it as in psql", m[1])}
+		}
+		key = append(key, rowhistory.Condition{Column: name.Relation, Value: m[2]})
+	}
+	return key, nil
+}
+
+func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, conditions []string) error {
+	which, err := (&relFlags{fork: "main", database: h.database}).parse(table)
+	if err != nil {
+		return err
+	}
+	if which.name.Relation == "" {
+		return usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", table)}
+	}
+	key, err := parseRowKey(conditions)
+	if err != nil {
+		return err
+	}
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	pool, err := h.on.pool(g, client)
+	if err != nil {
+		return err
+	}
+	ctx := cmd.Context()
+	span, err := h.span.resolve(ctx, g, client, wholeHistory)
+	if err != nil {
+		return err
+	}
+	p := newProgress(os.Stderr, g.quiet)
+	history, err := rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
+		Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
+		Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
+	})
+	p.done()
+	switch {
+	case errors.Is(err, pgcatalog.ErrNoRelation):
+		return pageapi.Errorf(pageapi.NotFound, "%w", err)
+	case errors.Is(err, pgcatalog.ErrAmbiguous), errors.Is(err, rowhistory.ErrKey):
+		return usageError{err}
+	case err != nil:
+		return err
+	}
+	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
+		options, err := h.rows.options(cmd, g, decoder, "", span)
+		if err != nil {
+			return err
+		}
+		return history.Print(cmd.OutOrStdout(), span, options, inheritedFlags(cmd))
+	})
 }

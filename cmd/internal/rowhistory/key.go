@@ -1,0 +1,214 @@
+package rowhistory
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/wal/heap"
+)
+
+// key is the key of a Request under the column types of one period.
+type key []keyColumn
+
+type keyColumn struct {
+	position int // in definition.columns
+	*keyPart
+}
+
+// keyPart compares values of a column with one that the user typed, by the default B-tree order of the column's type.
+// The clone does that for all types but the most common ones. Values are passed as content returns them.
+type keyPart struct {
+	printer  *printer
+	column   column
+	text     string
+	local    func(value []byte) int // if the order is known here
+	exact    bool                   // equal values have the bytes of text
+	sortable bool                   // this machine's collation is the one that the primary's indexes were built with
+
+	mu    sync.Mutex
+	known map[string]int
+}
+
+// maxKnown bounds keyPart.known.
+const maxKnown = 100_000
+
+// invalidValue says that a column's type has no such value.
+type invalidValue struct{ error }
+
+func (p *printer) keyPart(ctx context.Context, c column, typed string) (*keyPart, error) {
+	text, err := session.Encode(ctx, p.conn, typed)
+	if err != nil {
+		return nil, invalidValue{err}
+	}
+	result := p.conn.ExecParams(ctx, "SELECT $1", [][]byte{append([]byte{}, text...)}, []uint32{c.base}, nil, nil).Read()
+	if e, ok := errors.AsType[*pgconn.PgError](result.Err); ok && strings.HasPrefix(e.Code, "22") { // data exception
+		return nil, invalidValue{fmt.Errorf("column %q: %s", c.name, e.Message)}
+	} else if result.Err != nil {
+		return nil, result.Err
+	}
+	c.typ = c.base // a domain's constraints may be newer than its values
+	k := &keyPart{printer: p, column: c, text: string(result.Rows[0][0]), sortable: true, known: map[string]int{}}
+	switch c.base {
+	case typeInt2, typeInt4, typeInt8:
+		want, err := strconv.ParseInt(k.text, 10, 64)
+		k.local = func(v []byte) int { return cmp.Compare(integer(v), want) }
+		return k, err
+	case typeUUID:
+		want, err := hex.DecodeString(strings.ReplaceAll(k.text, "-", ""))
+		k.local = func(v []byte) int { return bytes.Compare(v, want) }
+		return k, err
+	}
+	if c.collation == 0 {
+		return k, nil
+	}
+	// Before PostgreSQL 15 the database's own collation has no version.
+	sameVersion := "collversion IS NOT DISTINCT FROM pg_collation_actual_version(oid) OR collversion IS NULL"
+	if c.collation == defaultCollation && !strings.HasPrefix(p.conn.ParameterStatus("server_version"), "14") {
+		sameVersion = `SELECT datcollversion = pg_database_collation_actual_version(d.oid) OR datcollversion IS NULL
+			FROM pg_database d WHERE datname = current_database()`
+	}
+	rows, err := session.Query(ctx, p.conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.collation))
+	if err != nil || len(rows) == 0 {
+		return nil, cmp.Or(err, fmt.Errorf("collation %d does not exist", c.collation))
+	}
+	k.exact, k.sortable = rows[0][0] == "t" && (c.base == typeText || c.base == typeVarchar), rows[0][1] == "t"
+	return k, nil
+}
+
+func integer(v []byte) int64 {
+	switch len(v) {
+	case 2:
+		return int64(int16(le.Uint16(v)))
+	case 4:
+		return int64(int32(le.Uint32(v)))
+	}
+	return int64(le.Uint64(v))
+}
+
+// compare returns -1, 0 or 1 for each value, as it sorts before, with or after the key.
+func (k *keyPart) compare(ctx context.Context, values [][]byte) ([]int, error) {
+	orders := make([]int, len(values))
+	if k.local != nil {
+		for i, v := range values {
+			orders[i] = k.local(v)
+		}
+		return orders, nil
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if len(k.known) > maxKnown {
+		clear(k.known)
+	}
+	var unknown [][]byte
+	for _, v := range values {
+		if _, ok := k.known[string(v)]; !ok {
+			unknown = append(unknown, v)
+		}
+	}
+	if len(unknown) > 0 {
+		answers, err := k.printer.compare(ctx, k.column, unknown, k.text)
+		if err != nil {
+			return nil, fmt.Errorf("could not compare values of column %q: %w", k.column.name, err)
+		}
+		for i, v := range unknown {
+			k.known[string(v)] = answers[i]
+		}
+	}
+	for i, v := range values {
+		orders[i] = k.known[string(v)]
+	}
+	return orders, nil
+}
+
+// equal returns 0 for each value that equals the key.
+func (k *keyPart) equal(ctx context.Context, values [][]byte) ([]int, error) {
+	if !k.exact {
+		return k.compare(ctx, values)
+	}
+	orders := make([]int, len(values))
+	for i, v := range values {
+		orders[i] = strings.Compare(string(v), k.text)
+	}
+	return orders, nil
+}
+
+// matches is a matcher. It accepts a key value that is in the TOAST table, which can be read only once it is known when
+// the tuple was visible; matchesRow decides then.
+func (k key) matches(ctx context.Context, l *leaf, tuples []heap.Tuple) ([]bool, error) {
+	n := 0
+	for _, c := range k {
+		n = max(n, l.source[c.position]+1)
+	}
+	stored, wanted := make([][][]byte, len(tuples)), make([]bool, len(tuples))
+	for i, t := range tuples {
+		var err error
+		if stored[i], err = l.values(t, n); err != nil {
+			return nil, err
+		}
+		wanted[i] = true
+	}
+	for _, c := range k {
+		open, values := make([]int, 0, len(tuples)), make([][]byte, 0, len(tuples))
+		for i := range tuples {
+			v := stored[i][l.source[c.position]]
+			if wanted[i] = wanted[i] && v != nil; !wanted[i] || external(c.column.Column, v) {
+				continue
+			}
+			v, err := content(c.column.Column, v, nil)
+			if err != nil {
+				return nil, err
+			}
+			open, values = append(open, i), append(values, v)
+		}
+		orders, err := c.equal(ctx, values)
+		if err != nil {
+			return nil, err
+		}
+		for j, i := range open {
+			wanted[i] = orders[j] == 0
+		}
+	}
+	return wanted, nil
+}
+
+func (k key) matchesRow(ctx context.Context, row [][]byte) (bool, error) {
+	for _, c := range k {
+		if orders, err := c.equal(ctx, row[c.position:][:1]); err != nil || orders[0] != 0 {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// bestIndex returns a search of the index that narrows the key down most, or nil.
+func (k key) bestIndex(r *reader, l *leaf) *btree {
+	var best *btree
+	for _, x := range l.indexes {
+		tree := &btree{reader: r, file: x.file}
+		for _, c := range x.columns {
+			i := slices.IndexFunc(k, func(part keyColumn) bool { return l.source[part.position] == c.position })
+			if i < 0 || !k[i].sortable {
+				break
+			}
+			tree.columns = append(tree.columns, searchColumn{k[i].column.Column, c.descending, c.nullsFirst, k[i].compare})
+		}
+		if x.unique && len(tree.columns) == x.width {
+			return tree
+		}
+		if len(tree.columns) > 0 && (best == nil || len(tree.columns) > len(best.columns)) {
+			best = tree
+		}
+	}
+	return best
+}

@@ -1,0 +1,177 @@
+package rowhistory
+
+import (
+	"context"
+	"reflect"
+	"slices"
+
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// period is a span, both ends included, in which the table has one definition.
+type period struct {
+	*definition
+	from, to pg.LSN
+	commit   pageapi.Commit // that ends at from and changed the definition, if there is one
+	tuples   []*tuple       // that had the key
+}
+
+// periods divides the request's span. named is an LSN at which the table exists.
+//
+// Bisection finds the changes of the definition. It would miss one that was taken back, but files are never taken into
+// use again, and columns come back only under their old types. That leaves the table's own creation and removal, which
+// named separates, and partitions that came and went, which have left tuples in pg_inherits.
+func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
+	periods, err := r.divide(ctx, r.From, []pg.LSN{max(named, r.From), r.To})
+	if err != nil {
+		return nil, err
+	}
+	for i := 0; i < len(periods); i++ {
+		p := periods[i]
+		probes, err := r.attachments(ctx, p)
+		if err != nil {
+			return nil, err
+		}
+		if len(probes) == 0 {
+			continue
+		}
+		parts, err := r.divide(ctx, p.from, append(probes, p.to))
+		if err != nil {
+			return nil, err
+		}
+		parts[0].commit = p.commit
+		periods = slices.Replace(periods, i, i+1, parts...)
+	}
+	return periods, nil
+}
+
+// divide returns the periods from an LSN up to the last of the ascending probes.
+func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*period, error) {
+	first, err := r.define(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	p := &period{definition: first, from: from, to: from}
+	periods := []*period{p}
+	for _, probe := range probes {
+		if probe == p.to {
+			continue
+		}
+		goal, err := r.define(ctx, probe)
+		if err != nil {
+			return nil, err
+		}
+		for !reflect.DeepEqual(p.definition, goal) {
+			next := &period{definition: goal, from: probe}
+			for next.from-p.to > 1 {
+				middle := p.to + (next.from-p.to)/2
+				d, err := r.define(ctx, middle)
+				if err != nil {
+					return nil, err
+				}
+				if reflect.DeepEqual(p.definition, d) {
+					p.to = middle
+				} else {
+					next.definition, next.from = d, middle
+				}
+			}
+			m, ok, err := r.past.EndedAt(ctx, next.from)
+			if err != nil {
+				return nil, err
+			}
+			if ok {
+				next.commit = pageapi.Commit{XID: m.XID, Start: m.Start, End: m.End, Time: m.Time}
+				p.to = max(m.Start, p.from)
+			}
+			next.to = next.from
+			p, periods = next, append(periods, next)
+		}
+		p.to = probe
+	}
+	return periods, nil
+}
+
+// attachments returns the LSNs around the commits in a period that added or removed one of the table's descendants.
+func (r *reader) attachments(ctx context.Context, p *period) ([]pg.LSN, error) {
+	if !p.exists() {
+		return nil, nil
+	}
+	windows := map[pg.BlockNumber][]window{}
+	if err := r.addChanged(ctx, p, p.inherits, windows); err != nil {
+		return nil, err
+	}
+	for block := range windows {
+		windows[block] = []window{p.whole()}
+	}
+	tuples, err := r.collect(ctx, p, &leaf{name: "pg_inherits", file: p.inherits}, windows, func(tuples []heap.Tuple) ([]bool, error) {
+		matches := make([]bool, len(tuples))
+		for i, t := range tuples {
+			data, err := t.Data()
+			if err != nil {
+				return nil, err
+			}
+			matches[i] = len(data) >= 8 && slices.Contains(p.tree, le.Uint32(data[4:])) // inhparent
+		}
+		return matches, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	if tuples, err = r.date(ctx, p, tuples); err != nil {
+		return nil, err
+	}
+	var commits []pg.LSN
+	for _, t := range tuples {
+		for _, at := range []pg.LSN{t.born.Start, t.born.End, t.died.End} {
+			if at > p.from {
+				commits = append(commits, at)
+			}
+		}
+	}
+	slices.Sort(commits)
+	return slices.Compact(commits), nil
+}
+
+// pageCache keeps catalog pages for bisection, which reads the same ones at many LSNs.
+type pageCache struct {
+	pgcatalog.Source
+	pages map[pg.PageKey]cachedPage
+}
+
+// cachedPage is valid from its own LSN up to the one at which it was read.
+type cachedPage struct {
+	page pg.Page
+	read pg.LSN
+}
+
+// ReadBlocks implements pgcatalog.Pages.
+func (c *pageCache) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
+	if _, slru := (pg.PageKey{RelFork: fork}).SLRU(); slru {
+		return c.Source.ReadBlocks(ctx, fork, first, at, dst)
+	}
+	key := func(i int) pg.PageKey { return pg.PageKey{RelFork: fork, Block: first + pg.BlockNumber(i)} }
+	low, high := len(dst)/pg.BlockSize, 0 // the pages to read
+	for i := range len(dst) / pg.BlockSize {
+		if e, ok := c.pages[key(i)]; ok && e.page.LSN() <= at && at <= e.read {
+			copy(dst[i*pg.BlockSize:], e.page)
+		} else {
+			low, high = min(low, i), i+1
+		}
+	}
+	if high == 0 {
+		return nil
+	}
+	if err := c.Source.ReadBlocks(ctx, fork, key(low).Block, at, dst[low*pg.BlockSize:high*pg.BlockSize]); err != nil {
+		return err
+	}
+	for i := low; i < high; i++ {
+		page := pg.Page(dst[i*pg.BlockSize:][:pg.BlockSize])
+		if e, ok := c.pages[key(i)]; !page.IsNew() && (!ok || e.page.LSN() != page.LSN() || e.read < at) {
+			c.pages[key(i)] = cachedPage{slices.Clone(page), at}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,179 @@
+package rowhistory
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/session"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// printer has a private clone interpret stored values.
+//
+// For a list of columns it creates a temporary composite type, and a function from bytea to that type whose body is
+// byteasend, which returns its argument unchanged. The argument is a tuple in PostgreSQL's in-memory format. The server
+// trusts it, and one of another type could crash it: no other server than a private clone may ever get one.
+type printer struct {
+	mu    sync.Mutex
+	conn  *pgconn.PgConn
+	types map[string]rowType // by the types and collations of their columns
+}
+
+// rowType is a temporary composite type.
+type rowType struct {
+	name string // name + "_of" is its function
+	oid  pg.Oid
+}
+
+// printBatch is about how many bytes of values are sent in one statement.
+const printBatch = 8 << 20
+
+const typeBytea, typeByteaArray pg.Oid = 17, 1001
+
+func openPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*printer, error) {
+	first, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	defer first.Close(ctx)
+	rows, err := session.Query(ctx, first, "SELECT datname FROM pg_database WHERE oid = $1", fmt.Sprint(database))
+	if err != nil || len(rows) == 0 {
+		return nil, cmp.Or(err, fmt.Errorf("database %d does not exist in the clone", database))
+	}
+	config = config.Copy()
+	config.Database = rows[0][0]
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	// The database's event triggers could refuse the temporary objects.
+	if err := session.Exec(ctx, conn, "SET timezone = UTC; SET jit = off; UPDATE pg_event_trigger SET evtenabled = 'D'"); err != nil {
+		conn.Close(ctx)
+		return nil, err
+	}
+	return &printer{conn: conn, types: map[string]rowType{}}, nil
+}
+
+func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error) {
+	var list []string
+	for i, c := range columns {
+		list = append(list, fmt.Sprintf("(%d, %d::oid, %d::oid, %d, %d)", i, c.typ, c.collation, c.Length, c.Align))
+	}
+	signature := strings.Join(list, ", ")
+	if t, ok := p.types[signature]; ok {
+		return t, nil
+	}
+	rows, err := session.Query(ctx, p.conn, `
+		SELECT count(*), string_agg(format('c%s %s', n, format_type(typ, -1))
+		                            || CASE WHEN coll <> 0 THEN ' COLLATE ' || coll::regcollation ELSE '' END, ', ' ORDER BY n)
+		FROM (VALUES `+signature+`) c (n, typ, coll, length, align)
+		JOIN pg_type t ON t.oid = typ AND typlen = length AND strpos('cs i   d', typalign::text) = align`)
+	if err != nil {
+		return rowType{}, err
+	}
+	if rows[0][0] != strconv.Itoa(len(columns)) {
+		return rowType{}, fmt.Errorf("the clone has the types of only %s of the table's %d columns", rows[0][0], len(columns))
+	}
+	t := rowType{name: fmt.Sprintf("pg_temp.row%d", len(p.types))}
+	err = session.Exec(ctx, p.conn, fmt.Sprintf(`CREATE TYPE %[1]s AS (%[2]s);
+		CREATE FUNCTION %[1]s_of(bytea) RETURNS %[1]s LANGUAGE internal STRICT AS 'byteasend'`, t.name, rows[0][1]))
+	if err != nil {
+		return t, err
+	}
+	if rows, err = session.Query(ctx, p.conn, "SELECT $1::regtype::oid", t.name); err != nil {
+		return t, err
+	}
+	oid, err := strconv.ParseUint(rows[0][0], 10, 32)
+	t.oid = pg.Oid(oid)
+	p.types[signature] = t
+	return t, err
+}
+
+// query runs a statement that returns a row for each of rows. In it, %[1]s is their type and $1 their tuples. If key is
+// not nil, it is $2, of the first column's type.
+func (p *printer) query(ctx context.Context, columns []column, rows [][][]byte, sql string, key []byte) ([][][]byte, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t, err := p.rowType(ctx, columns)
+	if err != nil {
+		return nil, err
+	}
+	var array []byte
+	for _, word := range []uint32{1, 0, typeBytea, uint32(len(rows)), 1} { // dimensions, flags, type, length, lower bound
+		array = binary.BigEndian.AppendUint32(array, word)
+	}
+	for _, row := range rows {
+		datum := formRow(t.oid, columns, row)
+		array = append(binary.BigEndian.AppendUint32(array, uint32(len(datum))), datum...)
+	}
+	values, types, formats := [][]byte{array}, []uint32{typeByteaArray}, []int16{1}
+	if key != nil {
+		values, types, formats = append(values, key), append(types, columns[0].typ), append(formats, 0)
+	}
+	result := p.conn.ExecParams(ctx, fmt.Sprintf(sql, t.name), values, types, formats, nil).Read()
+	if result.Err == nil && len(result.Rows) != len(rows) {
+		return nil, fmt.Errorf("the clone returned %d rows for %d tuples", len(result.Rows), len(rows))
+	}
+	return result.Rows, result.Err
+}
+
+// print returns the text of rows.
+func (p *printer) print(ctx context.Context, columns []column, rows [][][]byte) ([][][]byte, error) {
+	texts, err := p.query(ctx, columns, rows, "SELECT (r).* FROM (SELECT %[1]s_of(unnest($1)) AS r OFFSET 0) s", nil)
+	for i, text := range texts {
+		for j := range text {
+			if rows[i][j] == nil {
+				text[j] = nil
+			} else if text[j] == nil {
+				text[j] = []byte{}
+			}
+		}
+	}
+	return texts, err
+}
+
+// compare returns -1, 0 or 1 for each value, as it sorts before, with or after the value that has a text.
+func (p *printer) compare(ctx context.Context, c column, values [][]byte, text string) ([]int, error) {
+	rows := make([][][]byte, len(values))
+	for i := range values {
+		rows[i] = values[i : i+1]
+	}
+	answers, err := p.query(ctx, []column{c}, rows, "SELECT btrecordcmp(%[1]s_of(unnest($1)), ROW($2)::%[1]s)", append([]byte{}, text...))
+	orders := make([]int, len(answers))
+	for i := 0; i < len(answers) && err == nil; i++ {
+		orders[i], err = strconv.Atoi(string(answers[i][0]))
+		orders[i] = cmp.Compare(orders[i], 0)
+	}
+	return orders, err
+}
+
+// formRow returns a composite datum without its length word (heap_form_tuple). The values are as content returns them.
+func formRow(typ pg.Oid, columns []column, values [][]byte) []byte {
+	const hasVarWidth, lengthWord = 0x0002, 4
+	pad := func(t heap.Tuple, align int) heap.Tuple { return append(t, make([]byte, -len(t)&(align-1))...) }
+	t := pad(make(heap.Tuple, heap.HeaderSize+(len(columns)+7)/8), 8)
+	t.SetXmax(^uint32(0)) // datum_typmod
+	t.SetField3(typ)      // datum_typeid
+	t.SetInfomask2(uint16(len(columns)))
+	t.SetInfomask(heap.HasNull | hasVarWidth)
+	t.SetHoff(uint8(len(t)))
+	for i, v := range values {
+		if v == nil {
+			continue
+		}
+		t[heap.HeaderSize+i/8] |= 1 << (i % 8)
+		if t = pad(t, columns[i].Align); columns[i].Length == heap.Variable {
+			t = le.AppendUint32(t, uint32(lengthWord+len(v))<<2)
+		}
+		t = append(t, v...)
+	}
+	return t[lengthWord:]
+}
