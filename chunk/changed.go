@@ -274,9 +274,12 @@ func (x *changeSearch) searchTables(part branchPart, k placement.Chunk) error {
 				return err
 			}
 		}
-		if changed || newest <= part.after {
+		switch start := format.BucketEnd(part.at); {
+		case changed || newest <= part.after:
 			valid = x.it.NextPrefix()
-		} else {
+		case newest > start: // skip the page's later history
+			valid = x.it.SeekGE(p.AppendKey(x.r.key[:0], start))
+		default:
 			valid = x.it.Next()
 		}
 	}

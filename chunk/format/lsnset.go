@@ -3,7 +3,7 @@ package format
 import (
 	"encoding/binary"
 	"errors"
-	"slices"
+	"math/bits"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
@@ -12,111 +12,74 @@ import (
 )
 
 // After compaction a block holds the whole history of a few pages, so its LSN interval includes nearly every range of
-// WAL. Each data block, index block and table therefore also records the set of LSNs of its page versions, rounded
-// outward until it is small. Pebble ignores a filter for a table that lacks its property, and a property that no filter
-// names, so tables with and without it can be mixed.
+// WAL. Each data block, index block and table therefore also records in which 4 MiB units of WAL it has page versions,
+// as a Bloom filter with one hash function: the unit's number modulo 1024. The oldest unit is stored exactly instead,
+// because all blocks share that of the base backup, and a range that collided with it would skip none of them.
 //
-// The encoding is one byte, the base-2 logarithm of the unit in bytes of WAL, and then for each span of units a uvarint:
-// twice the distance from the previous span's end, plus one if a second uvarint follows with the length minus one. Name
-// and encoding are part of the store's format.
-const lsnSetProperty = "everpage.lsnset"
+// Pebble ignores a filter for a table that lacks its property, and a property that no filter names, so tables with and
+// without it can be mixed.
+//
+// The encoding is the oldest unit as a uvarint, followed by the 128 bytes of the bitmap or, if that is shorter, by the
+// distances between its set bits as uvarints. Name and encoding are part of the store's format.
+const lsnSetProperty = "everpage.lsnunits"
 
 const (
-	finestUnit = 20 // 1 MiB
-
-	// An index entry is read for every page read, so it must stay small. The other sets are rare.
-	dataBlockSetBytes = 64
-	upperSetBytes     = 256
-
-	maxSpans = 512 // bounds a set while it is collected
+	unitShift = 22
+	setBits   = 1024 // more would skip more blocks, but enlarge the index that every page read needs
+	setBytes  = setBits / 8
 )
 
-// PairBounds returns bounds for the LSNs in a pair, from its key alone. They are exact for a single version.
-func PairBounds(key []byte, newest pg.LSN) (lo, hi pg.LSN) {
+// oldestPossible bounds the LSNs in a pair from its key alone. It is exact for a single version.
+func oldestPossible(key []byte, newest pg.LSN) pg.LSN {
 	if len(key) == KeyLen {
-		return newest, newest
+		return newest
 	}
-	return newest &^ (PackBucket - 1), newest
+	return newest &^ (PackBucket - 1)
 }
 
-// span is an inclusive range of units.
-type span struct{ lo, hi uint64 }
-
-// lsnSet is a superset of some LSNs. Its spans are sorted, and neither overlap nor touch.
+// lsnSet is a superset of some units of WAL. The zero value is empty.
 type lsnSet struct {
-	coarser uint8 // how often the unit has been doubled
-	spans   []span
+	used   bool
+	oldest uint64
+	others [setBits / 64]uint64
 }
 
-func (s *lsnSet) shift() uint8 { return finestUnit + s.coarser }
-
-func (s *lsnSet) reset() { s.coarser, s.spans = 0, s.spans[:0] }
-
-// add includes the LSNs from lo to hi.
-func (s *lsnSet) add(lo, hi uint64) {
-	lo, hi = lo>>s.shift(), hi>>s.shift()
-	first := 0 // the first span that touches lo or lies beyond it
-	for end := len(s.spans); first < end; {
-		if mid := (first + end) / 2; s.spans[mid].hi+1 < lo {
-			first = mid + 1
-		} else {
-			end = mid
-		}
+func (s *lsnSet) add(unit uint64) {
+	if !s.used {
+		s.used, s.oldest = true, unit
 	}
-	end := first
-	for ; end < len(s.spans) && s.spans[end].lo <= hi+1; end++ {
-		lo, hi = min(lo, s.spans[end].lo), max(hi, s.spans[end].hi)
-	}
-	if end == first+1 {
-		s.spans[first] = span{lo, hi}
-		return
-	}
-	s.spans = slices.Replace(s.spans, first, end, span{lo, hi})
-	for len(s.spans) > maxSpans {
-		s.coarsen()
+	if unit != s.oldest {
+		bit := max(unit, s.oldest) % setBits
+		s.others[bit/64] |= 1 << (bit % 64)
+		s.oldest = min(unit, s.oldest)
 	}
 }
 
 func (s *lsnSet) addSet(other *lsnSet) {
-	for _, x := range other.spans {
-		s.add(x.lo<<other.shift(), (x.hi+1)<<other.shift()-1)
+	if other.used {
+		s.add(other.oldest)
+	}
+	for i, word := range other.others {
+		s.others[i] |= word
 	}
 }
 
-// coarsen doubles the unit.
-func (s *lsnSet) coarsen() {
-	s.coarser++
-	merged := s.spans[:0]
-	for _, x := range s.spans {
-		if n := len(merged); n > 0 && merged[n-1].hi+1 >= x.lo/2 {
-			merged[n-1].hi = x.hi / 2
-		} else {
-			merged = append(merged, span{x.lo / 2, x.hi / 2})
+func (s *lsnSet) encode(buf []byte) []byte {
+	buf = binary.AppendUvarint(buf, s.oldest)
+	start, last := len(buf), 0
+	for i, word := range s.others {
+		for ; word != 0 && len(buf)-start < setBytes; word &= word - 1 {
+			bit := i*64 + bits.TrailingZeros64(word)
+			buf, last = binary.AppendUvarint(buf, uint64(bit-last)), bit
 		}
 	}
-	s.spans = merged
-}
-
-// encode appends at most limit bytes to buf, and coarsens the set as far as that takes.
-func (s *lsnSet) encode(buf []byte, limit int) []byte {
-	for start := len(buf); ; s.coarsen() {
-		if len(s.spans) >= limit {
-			continue
-		}
-		buf = append(buf[:start], s.shift())
-		end := uint64(0)
-		for _, x := range s.spans {
-			if x.lo == x.hi {
-				buf = binary.AppendUvarint(buf, (x.lo-end)*2)
-			} else {
-				buf = binary.AppendUvarint(binary.AppendUvarint(buf, (x.lo-end)*2+1), x.hi-x.lo)
-			}
-			end = x.hi
-		}
-		if len(buf)-start <= limit {
-			return buf
+	if len(buf)-start >= setBytes {
+		buf = buf[:start]
+		for _, word := range s.others {
+			buf = binary.LittleEndian.AppendUint64(buf, word)
 		}
 	}
+	return buf
 }
 
 // lsnSetCollector implements pebble.BlockPropertyCollector.
@@ -134,65 +97,62 @@ func (*lsnSetCollector) AddCollectedWithSuffixReplacement(_, _, _ []byte) error 
 }
 
 func (c *lsnSetCollector) AddPointKey(key sstable.InternalKey, _ []byte) error {
-	switch k := key.UserKey; {
-	case len(k) != KeyLen && len(k) != packKeyLen:
-		c.block.add(0, ^uint64(0))
-	case k[0] == ClassPage:
-		lo, hi := PairBounds(k, pg.LSN(^binary.BigEndian.Uint64(k[PrefixLen:])))
-		c.block.add(uint64(lo), uint64(hi))
+	if k := key.UserKey; len(k) >= KeyLen && k[0] == ClassPage {
+		newest := pg.LSN(^binary.BigEndian.Uint64(k[PrefixLen:]))
+		for unit := oldestPossible(k, newest) >> unitShift; unit <= newest>>unitShift; unit++ {
+			c.block.add(uint64(unit))
+		}
 	}
 	return nil
 }
 
 func (c *lsnSetCollector) FinishDataBlock(buf []byte) ([]byte, error) {
-	buf = c.block.encode(buf, dataBlockSetBytes)
 	c.table.addSet(&c.block)
-	return buf, nil
+	return c.block.encode(buf), nil
 }
 
 func (c *lsnSetCollector) AddPrevDataBlockToIndexBlock() {
 	c.index.addSet(&c.block)
-	c.block.reset()
+	c.block = lsnSet{}
 }
 
 func (c *lsnSetCollector) FinishIndexBlock(buf []byte) ([]byte, error) {
-	defer c.index.reset()
-	return c.index.encode(buf, upperSetBytes), nil
+	buf = c.index.encode(buf)
+	c.index = lsnSet{}
+	return buf, nil
 }
 
-func (c *lsnSetCollector) FinishTable(buf []byte) ([]byte, error) {
-	return c.table.encode(buf, upperSetBytes), nil
-}
+func (c *lsnSetCollector) FinishTable(buf []byte) ([]byte, error) { return c.table.encode(buf), nil }
 
-// lsnSetFilter implements pebble.BlockPropertyFilter for an inclusive range of LSNs.
-type lsnSetFilter struct{ lo, hi uint64 }
+// lsnSetFilter implements pebble.BlockPropertyFilter for an inclusive range of units.
+type lsnSetFilter struct{ first, last uint64 }
 
 func (lsnSetFilter) Name() string { return lsnSetProperty }
 
 func (lsnSetFilter) SyntheticSuffixIntersects(_, _ []byte) (bool, error) { return true, nil }
 
 func (f lsnSetFilter) Intersects(prop []byte) (bool, error) {
-	if len(prop) == 0 {
-		return true, nil
+	oldest, n := binary.Uvarint(prop)
+	if n <= 0 {
+		return false, ErrShape
 	}
-	lo, hi, end := f.lo>>prop[0], f.hi>>prop[0], uint64(0)
-	for prop = prop[1:]; len(prop) > 0; {
-		gap, n := binary.Uvarint(prop)
-		if n <= 0 {
+	if oldest >= f.first {
+		return oldest <= f.last, nil
+	}
+	if prop = prop[n:]; len(prop) == setBytes {
+		for unit := f.first; unit <= f.last && unit < f.first+setBits; unit++ {
+			if prop[unit%setBits/8]&(1<<(unit%8)) != 0 {
+				return true, nil
+			}
+		}
+		return false, nil
+	}
+	for bit := uint64(0); len(prop) > 0; prop = prop[n:] {
+		var gap uint64
+		if gap, n = binary.Uvarint(prop); n <= 0 {
 			return false, ErrShape
 		}
-		prop = prop[n:]
-		if end += gap / 2; end > hi {
-			break
-		}
-		if gap%2 == 1 {
-			length, n := binary.Uvarint(prop)
-			if n <= 0 {
-				return false, ErrShape
-			}
-			prop, end = prop[n:], end+length
-		}
-		if end >= lo {
+		if bit += gap; (bit-f.first)%setBits <= f.last-f.first {
 			return true, nil
 		}
 	}
@@ -204,13 +164,13 @@ func ChangedIn(after, at pg.LSN) []pebble.BlockPropertyFilter {
 	return append(make([]pebble.BlockPropertyFilter, 0, 3), // Pebble appends one of its own
 		// The interval is of each pair's newest version, which may be anywhere in the same bucket.
 		sstable.NewBlockIntervalFilter(lsnProperty, uint64(after)+1, uint64(BucketEnd(at))+1, nil),
-		lsnSetFilter{uint64(after) + 1, uint64(at)})
+		lsnSetFilter{uint64(after+1) >> unitShift, uint64(at) >> unitShift})
 }
 
 // HasVersionIn reports whether a pair holds a version in (after, at]. It calls value only if the key does not tell.
 func HasVersionIn(key []byte, newest, after, at pg.LSN, value func() ([]byte, error)) (bool, error) {
-	if lo, hi := PairBounds(key, newest); hi <= at || lo > at {
-		return hi > after && hi <= at, nil
+	if newest <= at || oldestPossible(key, newest) > at {
+		return newest > after && newest <= at, nil
 	}
 	v, err := value()
 	if err != nil {
