@@ -145,10 +145,10 @@ func rank(value []byte) int {
 
 func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// sameRow reports whether two rows have the same text in the columns that both have.
+// sameRow reports whether two rows have the same text. Dropped columns do not count, and added ones do unless they are NULL.
 func sameRow(columns []Column, before, after [][]byte) bool {
 	for i, c := range columns {
-		if !c.Added && !c.Dropped && !sameValue(before[i], after[i]) {
+		if !c.Dropped && !sameValue(before[i], after[i]) {
 			return false
 		}
 	}

@@ -5,6 +5,7 @@ package rowdiff
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"everpage/cmd/internal/rowchange"
 	"everpage/pageapi"
@@ -27,11 +28,13 @@ func Compare(ctx context.Context, s *rowchange.Source, branch uint32, from, to p
 		span.Since = min(first, from)
 	}
 	report, err := s.Between(ctx, span, rowchange.Filter{Tables: []pgcatalog.RelName{table}}, fn)
-	if err == nil && span.Since == 0 {
-		report.Notes = append(report.Notes,
-			fmt.Sprintf("the whole table was compared, because transaction %d began before the retained history and committed in the span", xid))
+	if err != nil {
+		return nil, err
 	}
-	return report, err
+	if slices.ContainsFunc(report.Events, func(e rowchange.Event) bool { return e.Kind == rowchange.Rewritten || e.Kind == rowchange.Truncated }) {
+		report.Notes = append(report.Notes, "a rewrite or a truncation replaces all pages, so the whole table or partition was compared")
+	}
+	return report, nil
 }
 
 // oldestRunning returns the oldest transaction that was running when a span began and committed in it, or 0. The rows
