@@ -97,12 +97,8 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 		})
 		stop()
 		switch {
-		case errors.Is(err, pgcatalog.ErrNoRelation):
-			return pageapi.Errorf(pageapi.NotFound, "%w", err)
-		case errors.Is(err, pgcatalog.ErrAmbiguous):
-			return usageError{err}
 		case err != nil:
-			return w.Abort(err)
+			return w.Abort(relationError(err))
 		case found.Load() == 0 && len(report.Events) == 0:
 			return w.FinishReport(report)
 		}

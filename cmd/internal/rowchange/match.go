@@ -145,10 +145,15 @@ func rank(value []byte) int {
 
 func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// sameRow reports whether two rows have the same text. Dropped columns do not count, and added ones do unless they are NULL.
+// sameRow reports whether two rows have the same text. Dropped columns do not count. An added one does if
+// its value is not the one that rows get without being written.
 func sameRow(columns []Column, before, after [][]byte) bool {
 	for i, c := range columns {
-		if !c.Dropped && !sameValue(before[i], after[i]) {
+		was := before[i]
+		if c.Added {
+			was = c.Missing
+		}
+		if !c.Dropped && !sameValue(was, after[i]) {
 			return false
 		}
 	}

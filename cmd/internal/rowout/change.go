@@ -29,7 +29,7 @@ func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
 	}
 	s := Summary{Next: next}
 	for _, e := range r.Events {
-		s.Events = append(s.Events, Event{Kind: string(e.Kind), Database: decode("", e.Database), Table: decode(w.encodings[e.Database], e.Table)})
+		s.Events = append(s.Events, Event{Kind: string(e.Kind), Database: decode("", e.Database), Table: decode(e.Encoding, e.Table)})
 	}
 	for _, u := range r.Unreadable {
 		encoding := w.encodings[u.Database]
