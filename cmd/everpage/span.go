@@ -91,6 +91,9 @@ func (s *spanFlags) resolveFrom(ctx context.Context, g *globals, c *pageapi.Clie
 		return fmt.Errorf("--from %q: %w", s.from, err)
 	}
 	span.From, span.FromTime = from.LSN, first.reading.At
+	if s.to == "" && !lsnText.MatchString(s.from) { // more WAL may have arrived since the end was found
+		span.From = min(span.From, span.To)
+	}
 	return nil
 }
 

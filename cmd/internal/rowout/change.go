@@ -14,7 +14,7 @@ func (w *Writer) WriteChange(c rowchange.Change) error {
 		for i, column := range c.Table.Columns {
 			t.Columns = append(t.Columns, Column{Name: column.Name, Key: slices.Contains(c.Table.Key, i), Added: column.Added, Dropped: column.Dropped})
 		}
-		w.described[c.Table], w.encodings[t.Database] = t, t.Encoding
+		w.described[c.Table] = t
 	}
 	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New})
 }
@@ -32,8 +32,7 @@ func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
 		s.Events = append(s.Events, Event{Kind: string(e.Kind), Database: decode("", e.Database), Table: decode(e.Encoding, e.Table)})
 	}
 	for _, u := range r.Unreadable {
-		encoding := w.encodings[u.Database]
-		s.Unreadable = append(s.Unreadable, Unreadable{Database: decode("", u.Database), Table: decode(encoding, u.Table), Reason: decode(encoding, u.Reason)})
+		s.Unreadable = append(s.Unreadable, Unreadable{Database: decode("", u.Database), Table: decode(u.Encoding, u.Table), Reason: decode(u.Encoding, u.Reason)})
 	}
 	for _, note := range r.Notes {
 		s.Notes = append(s.Notes, decode("", note))

@@ -137,7 +137,6 @@ type Writer struct {
 	index   map[[2]string]int // of totals, by database and table
 
 	described map[*rowchange.Table]*Table
-	encodings map[string]string // by database
 
 	source, decoded *Table // the table of the last row
 	total           int    // its index in totals
@@ -147,7 +146,7 @@ type Writer struct {
 // NewWriter returns a Writer that prints to w.
 func NewWriter(w io.Writer, o Options) *Writer {
 	r := &Writer{out: bufio.NewWriterSize(w, 64<<10), decoder: o.Decoder, left: o.Limit, index: map[[2]string]int{}}
-	r.described, r.encodings = map[*rowchange.Table]*Table{}, map[string]string{}
+	r.described = map[*rowchange.Table]*Table{}
 	switch o.Format {
 	case JSON:
 		r.format = &jsonFormat{out: r.out, head: o.Head}
