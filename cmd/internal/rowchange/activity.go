@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -15,7 +16,7 @@ import (
 )
 
 // Transactions lists the transactions that committed in (from, to] and changed a table or its partitions. It follows
-// the table through renames, and includes other tables that had its name. It starts no clone.
+// the table through renames, and includes other tables that had its name. It prints no rows.
 func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
 	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
 	if err != nil {
@@ -24,6 +25,9 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	t := &tally{
 		window: window{source: s, before: c.before, after: c.after, commits: map[pg.TransactionID]*pageapi.Commit{}},
 		named:  map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
+	}
+	if table, err = s.spell(ctx, table, c.before, c.after); err != nil {
+		return nil, err
 	}
 	if err := t.findTable(ctx, table); err != nil {
 		return nil, err
@@ -103,7 +107,44 @@ func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
 		return notATable(r)
 	}
 	t.db, t.name, t.named[r.Oid] = ids[0].db, pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}, true
-	return nil
+	return t.clampToDatabase(ctx, m.at.LSN)
+}
+
+// clampToDatabase narrows the window to the life of the table's database, which exists at an LSN.
+func (t *tally) clampToDatabase(ctx context.Context, alive pg.LSN) error {
+	branch, from := t.after.at.Branch, t.before.at.LSN
+	exists := func(lsn pg.LSN) (bool, error) {
+		m, err := t.source.moment(ctx, branch, lsn)
+		if err != nil {
+			return false, err
+		}
+		names, err := m.catalogs(ctx)
+		return err == nil && names.Databases()[t.db] != "", err
+	}
+	if ok, err := exists(from); err != nil {
+		return err
+	} else if !ok {
+		_, created, err := searchBack(alive, exactly, exists)
+		if err != nil {
+			return err
+		}
+		if t.before, err = t.source.moment(ctx, branch, created); err != nil {
+			return err
+		}
+	}
+	if ok, err := exists(t.after.at.LSN); err != nil || ok {
+		return err
+	}
+	last, _, err := searchBack(t.after.at.LSN, exactly, func(lsn pg.LSN) (bool, error) {
+		ok, err := exists(max(lsn, alive))
+		return !ok, err
+	})
+	if err != nil {
+		return err
+	}
+	t.history.Notes = append(t.history.Notes, fmt.Sprintf("the table's database was dropped at %s", last))
+	t.after, err = t.source.moment(ctx, branch, last)
+	return err
 }
 
 func (t *tally) findFirstWrite(ctx context.Context) error {
@@ -354,9 +395,6 @@ func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error)
 	d, err := t.open(ctx, t.before, t.after)
 	if err != nil {
 		return nil, err
-	}
-	if d.old.database == "" || d.new.database == "" {
-		return nil, pageapi.Errorf(pageapi.Invalid, "database %q was created or dropped within the span; choose a span in which it exists", d.name())
 	}
 	related := maps.Clone(t.named)
 	for _, p := range d.tables() {

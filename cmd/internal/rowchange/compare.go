@@ -110,6 +110,10 @@ func openDatabase(ctx context.Context, before, after *moment, db pg.Oid) (d *dat
 func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgcatalog.RelName) error {
 	databases := map[pg.Oid]*database{}
 	for _, name := range names {
+		name, err := c.source.spell(ctx, name, c.before, c.after)
+		if err != nil {
+			return err
+		}
 		ids, err := lookup(ctx, name, c.before, c.after)
 		if err != nil {
 			return err
