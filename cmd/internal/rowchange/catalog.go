@@ -158,6 +158,9 @@ type database struct {
 	oid      pg.Oid
 	old, new catalog
 	named    map[pg.Oid]bool // the tables of the filter; nil selects all
+	// contents is set if a span compares what one name stands for. It has the table at each moment, which is another one
+	// at the later moment if the name has passed on.
+	contents *[2]map[pg.Oid]bool
 }
 
 func (d *database) name() string { return cmp.Or(d.new.database, d.old.database) }
@@ -194,6 +197,18 @@ func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
 		return isTable(r) && (d.named == nil || d.old.under(r.Oid, d.named) || d.new.under(r.Oid, d.named))
 	})
+}
+
+// contained leaves out the moments at which a table's rows are not among the contents.
+func (d *database) contained(p relationPair) relationPair {
+	oid := p.latest().Oid
+	if !d.old.under(oid, d.contents[earlier]) {
+		p.old = nil
+	}
+	if !d.new.under(oid, d.contents[later]) {
+		p.new = nil
+	}
+	return p
 }
 
 func (d *database) root(p relationPair) *pgcatalog.Relation {

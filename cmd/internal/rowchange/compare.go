@@ -131,6 +131,12 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 			}
 			databases[id.db].named[id.oid] = true
 		}
+		if len(names) == 1 && !c.oneCommit {
+			for db, d := range databases {
+				at := func(id tableID) map[pg.Oid]bool { return map[pg.Oid]bool{id.oid: id.db == db} }
+				d.contents = &[2]map[pg.Oid]bool{at(ids[0]), at(ids[len(ids)-1])}
+			}
+		}
 	}
 	var files []pg.RelFileLocator
 	for _, d := range databases {
@@ -216,12 +222,17 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 	}
 	trees := map[pg.Oid][]relationPair{}
 	for _, p := range d.tables() {
+		var root pg.Oid
+		if d.contents == nil {
+			root = d.root(p).Oid
+		} else if p = d.contained(p); p.latest() == nil {
+			continue
+		}
 		if reason := cmp.Or(whyUnreadable(p.new), whyUnreadable(p.old)); reason != "" {
 			if err := c.skip(ctx, d, p, reason); err != nil {
 				return err
 			}
 		} else if p.latest().Kind != 'p' {
-			root := d.root(p).Oid
 			trees[root] = append(trees[root], p)
 		}
 	}

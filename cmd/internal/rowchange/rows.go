@@ -60,7 +60,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 // exchangeRows reports whether a row that left one partition is recognized in another.
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.root(l.old).Oid == d.new.root(l.new).Oid }
-	return stayed(a) && stayed(b) && slices.Equal(a.table.Key, b.table.Key) &&
+	return (d.contents != nil || stayed(a) && stayed(b)) && slices.Equal(a.table.Key, b.table.Key) &&
 		slices.EqualFunc(a.table.Columns, b.table.Columns, func(x, y Column) bool {
 			return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
 		})
@@ -90,7 +90,7 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 		}
 	}
 	was, is := l.old != nil, l.new != nil
-	if d := p.database; d.named != nil && !c.oneCommit {
+	if d := p.database; d.named != nil && d.contents == nil && !c.oneCommit {
 		was, is = d.old.under(l.latest().Oid, d.named), d.new.under(l.latest().Oid, d.named)
 	}
 	if was && is && l.sameFile() {
