@@ -155,7 +155,12 @@ func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, client *pageapi.C
 	if err != nil {
 		return nil, relationError(err)
 	}
-	return changelist.OfTable(span, history), nil
+	var list *changelist.List
+	err = withDecoder(cmd.Context(), pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(d *rowout.Decoder) (err error) {
+		list, err = changelist.OfTable(span, history, d)
+		return err
+	})
+	return list, err
 }
 
 // showElapsed reports how long a step has taken until stop is called.

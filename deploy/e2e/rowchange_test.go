@@ -45,16 +45,16 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		t.Fatal(err)
 	}
 	common := []string{"--clones", newCloneHome(t, n).Clones.Dir, "--pg-bin", bin, "-o", "json"}
-	changes := func(into json.Unmarshaler, args ...string) string {
+	changes := func(into any, args ...string) {
 		r := n.Run(t.Context(), append(append([]string{"changes"}, args...), common...)...)
 		if err := json.Unmarshal([]byte(r.Stdout), into); err != nil {
 			t.Errorf("changes %v: %v: %s", args, err, r.Stderr)
 		}
-		return r.Stderr
 	}
 	s.MustSQL(t, "postgres", "create database shop encoding 'LATIN1' locale 'C' template template0")
 	commit := func(sql string) string {
-		return s.MustSQL(t, "shop", "set client_encoding = 'UTF8'", "begin", sql, "create temp table x as select txid_current()", "commit", "table x")[0][0]
+		rows := s.MustSQL(t, "shop", "set client_encoding = 'UTF8'", "begin", sql, "create temp table x as select txid_current()", "commit", "table x")
+		return rows[len(rows)-1][0]
 	}
 	commit(`create table t (id int primary key, v text); insert into t select i, repeat('x', 500) from generate_series(1, 100) i;
 		create function inner_f(int) returns int immutable language sql as 'select $1';
@@ -63,9 +63,9 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		create table p (id int) partition by list (id); create table café (id int)`)
 	wantOf := map[string]string{}
 	for sql, want := range map[string]string{
-		"analyze t":                          "",
-		"grant select on t to public":        "ddl pg_class",
-		"select lo_from_bytea(0, 'content')": "unreadable pg_largeobject, unreadable pg_largeobject_metadata",
+		"analyze t":                   "",
+		"grant select on t to public": "ddl pg_class",
+		"do $$ begin perform lo_from_bytea(0, 'content'); end $$": "unreadable pg_largeobject, unreadable pg_largeobject_metadata",
 	} {
 		wantOf[commit(sql)] = want
 	}
@@ -84,30 +84,27 @@ func TestChangesFollowCatalogs(t *testing.T) {
 	s.MustSQL(t, "postgres", "drop database shop")
 	end := caughtUp(t, n, s).String()
 
-	var raw json.RawMessage
 	for xid, want := range wantOf {
 		var got rowchangeSummary
-		stderr := changes(&raw, "--xid", xid)
-		if err := json.Unmarshal(raw, &got); err != nil || got.String() != want {
-			t.Errorf("transaction %s: got %q, %v, want %q\n%s", xid, got, err, want, stderr)
+		if changes(&got, "--xid", xid); got.String() != want {
+			t.Errorf("transaction %s: got %q, want %q", xid, got, want)
 		}
 	}
 	for _, c := range []struct{ table, to, want string }{
 		{"u", to, "[create t, u +100 ~0 -0|u +0 ~1 -0|u +0 ~0 -90|alter u, u +1 ~0 -0]"},
 		{"p", to, "[create p|create p1, p1 +2 ~0 -0|p1 +1 ~0 -0|drop p1, p1 +0 ~0 -3]"},
 		{"brief", to, "[create brief, brief +1 ~0 -0|drop brief, brief +0 ~0 -1]"},
-		{"café", to, "[create café|café +1 ~0 -0]"},
+		{"café", to, `[create "café"|"café" +1 ~0 -0]`},
 		{"shop.public.p", end, "[create p|create p1, p1 +2 ~0 -0|p1 +1 ~0 -0|drop p1, p1 +0 ~0 -3]"},
 	} {
 		var list struct{ Transactions []rowchangeSummary }
-		stderr := changes(&raw, c.table, "--from", from, "--to", c.to)
-		err := json.Unmarshal(raw, &list)
+		changes(&list, c.table, "--from", from, "--to", c.to)
 		var got []string
 		for _, tx := range list.Transactions {
 			got = append(got, tx.String())
 		}
-		if text := "[" + strings.Join(got, "|") + "]"; err != nil || text != c.want {
-			t.Errorf("changes %s: got %s, %v, want %s\n%s", c.table, text, err, c.want, stderr)
+		if text := "[" + strings.Join(got, "|") + "]"; text != c.want {
+			t.Errorf("changes %s: got %s, want %s", c.table, text, c.want)
 		}
 	}
 }

@@ -93,25 +93,32 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 }
 
 // OfTable lists the transactions that changed a table.
-func OfTable(span rowout.Span, h *rowchange.TableHistory) *List {
+func OfTable(span rowout.Span, h *rowchange.TableHistory, decoder *rowout.Decoder) (_ *List, err error) {
+	decode := func(encoding, name string) string {
+		if err == nil {
+			name, err = decoder.Text(encoding, name)
+		}
+		return name
+	}
 	l := newList(span)
 	for _, a := range h.Transactions {
 		t := newTransaction(a.XID, a.Time, a.Start, a.End)
 		for _, e := range a.Events {
-			t.Events = append(t.Events, Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: e.Table}})
+			t.Events = append(t.Events, Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: decode(e.Encoding, e.Table)}})
 		}
 		for _, c := range a.Tables {
 			t.Tables = append(t.Tables, rowout.Total{
-				Database: c.Table.Database, Table: c.Table.String(), Inserted: c.Inserted, Updated: c.Updated, Deleted: c.Deleted,
+				Database: c.Table.Database, Table: decode(c.Table.Encoding, c.Table.String()),
+				Inserted: c.Inserted, Updated: c.Updated, Deleted: c.Deleted,
 			})
 		}
 		l.Transactions = append(l.Transactions, t)
 	}
 	for _, u := range h.Unreadable {
-		l.Unreadable = append(l.Unreadable, rowout.Unreadable{Database: u.Database, Table: u.Table, Reason: u.Reason})
+		l.Unreadable = append(l.Unreadable, rowout.Unreadable{Database: u.Database, Table: decode(u.Encoding, u.Table), Reason: u.Reason})
 	}
 	l.Notes = append(l.Notes, h.Notes...)
-	return l
+	return l, err
 }
 
 // Incomplete returns an error if the list lacks something that was asked for.

@@ -166,22 +166,13 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 		if change.New, err = newRows.next(news[i]); err != nil {
 			return err
 		}
-		if !sameRow(l.table.Columns, change.Old, change.New) || fillsAddedColumn(change) {
+		if !sameRow(l.table.Columns, change.Old, change.New) {
 			if err := c.emit(change); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
-}
-
-func fillsAddedColumn(c Change) bool {
-	for i, column := range c.Table.Columns {
-		if column.Added && (!bytes.Equal(c.New[i], column.Missing) || (c.New[i] == nil) != (column.Missing == nil)) {
-			return true
-		}
-	}
-	return false
 }
 
 // emitUnchained emits the remaining tuples of some tables. If there are old and new ones, they are paired by key.
