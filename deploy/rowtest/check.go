@@ -193,7 +193,7 @@ func (k *Checker) checkXID(ctx context.Context, c Commit, xid uint32, clones *co
 		k.judge("unreadable", c.String(), a.unnamed("other_method", err))
 		return
 	}
-	if err != nil {
+	if err != nil && !c.inDoubt(a, clones) {
 		k.judge("changes --xid", c.String(), []string{err.Error()})
 		return
 	}
@@ -205,6 +205,18 @@ func (k *Checker) checkXID(ctx context.Context, c Commit, xid uint32, clones *co
 	if k.judge("changes --xid", c.String(), found) {
 		k.control(c.String(), clones, a.Rows, rules)
 	}
+}
+
+// inDoubt reports whether an answer names only tables that the transaction may have written to, for all that pages can
+// tell: one of another access method that changed meanwhile, or an unlogged one if it changed nothing else.
+func (c Commit) inDoubt(a answer, clones *comparison) bool {
+	for _, u := range a.Unreadable {
+		name := qualified(u.Table)
+		if (name != "public.other_method" || !c.overlaps) && (name != "public.unlogged" || len(clones.changed()) > 0) {
+			return false
+		}
+	}
+	return len(a.Unreadable) > 0
 }
 
 // control makes sure that the comparison rejects falsified variants of an answer that it accepted.
@@ -269,8 +281,8 @@ func (a answer) inconsistent(clones *comparison) (found []string) {
 	return found
 }
 
-// checkUndo undoes a transaction on a clone as of its commit. That must give the content before it; only DDL may be
-// refused, and must then change nothing.
+// checkUndo undoes a transaction on a clone as of its commit. That must give the content before it; it may be
+// refused only for DDL or a table in doubt, and must then change nothing.
 func (k *Checker) checkUndo(ctx context.Context, i int, uri string) error {
 	if !k.wants("undo") {
 		return nil
@@ -280,7 +292,8 @@ func (k *Checker) checkUndo(ctx context.Context, i int, uri string) error {
 	var found []string
 	if refusal != nil {
 		want, check = k.contents[i], "undo refused"
-		if !c.ddl && len(compare(k.contents[i-1], want).changed()) > 0 {
+		doubt := c.overlaps && strings.Contains(refusal.Error(), "other_method")
+		if !c.ddl && !doubt && len(compare(k.contents[i-1], want).changed()) > 0 {
 			found = append(found, refusal.Error())
 		}
 	} else if c.unreadable {

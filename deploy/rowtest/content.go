@@ -106,10 +106,10 @@ func (t *table) read(ctx context.Context, conn *pgconn.PgConn, oid string) error
 	return err
 }
 
-// under returns the tables whose rows a query of the given root shows.
+// under returns the tables whose rows a query of the given table shows. It may have been a partition at this time.
 func (c content) under(rootOID string) content {
 	part := maps.Clone(c)
-	maps.DeleteFunc(part, func(_ string, t *table) bool { return t.rootOID != rootOID })
+	maps.DeleteFunc(part, func(oid string, t *table) bool { return t.rootOID != rootOID && oid != rootOID })
 	return part
 }
 

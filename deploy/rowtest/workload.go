@@ -29,6 +29,7 @@ type Commit struct {
 
 	events                            []event
 	ddl, cancels, notable, unreadable bool
+	overlaps                          bool      // another transaction wrote to the table of another access method while this one was open
 	decoded                           *[]change // nil without logical decoding
 }
 
@@ -162,8 +163,9 @@ type script struct {
 }
 
 type session struct {
-	conn        *pgconn.PgConn
-	xid, subxid uint32
+	conn         *pgconn.PgConn
+	xid, subxid  uint32
+	opaqueWrites int // the runner's count when the transaction began
 }
 
 func (t trap) script() *script {
@@ -176,10 +178,11 @@ func (t trap) script() *script {
 
 // runner executes steps on one server and records the commits.
 type runner struct {
-	uri       string
-	control   *pgconn.PgConn
-	all, idle []*pgconn.PgConn
-	commits   []Commit
+	uri          string
+	control      *pgconn.PgConn
+	all, idle    []*pgconn.PgConn
+	commits      []Commit
+	opaqueWrites int // statements that wrote to the table of another access method
 }
 
 func (r *runner) close(ctx context.Context) {
@@ -235,6 +238,12 @@ func (r *runner) step(ctx context.Context, s *script) error {
 }
 
 func (r *runner) execute(ctx context.Context, trap string, ses *session, sql string) (err error) {
+	if strings.HasPrefix(sql, "begin") || strings.HasPrefix(sql, "vacuum") {
+		ses.opaqueWrites = r.opaqueWrites
+	}
+	if strings.Contains(sql, "other_method") {
+		r.opaqueWrites++
+	}
 	verb, rest, _ := strings.Cut(sql, " ")
 	switch {
 	case verb == "assert":
@@ -260,7 +269,7 @@ func (r *runner) execute(ctx context.Context, trap string, ses *session, sql str
 // commit executes a statement that commits, and records the transaction.
 func (r *runner) commit(ctx context.Context, trap string, ses *session, step string) (err error) {
 	sql, words, _ := strings.Cut(step, " -- ")
-	c := Commit{Trap: trap, XID: ses.xid, Subxid: ses.subxid}
+	c := Commit{Trap: trap, XID: ses.xid, Subxid: ses.subxid, overlaps: ses.opaqueWrites != r.opaqueWrites}
 	ses.subxid = 0
 	for _, word := range strings.Fields(words) {
 		switch word {
