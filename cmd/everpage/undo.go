@@ -1,7 +1,296 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"strings"
 
-func newUndo(*globals) *cobra.Command {
-	return &cobra.Command{Use: "undo", Short: "Revert a transaction and keep later work"}
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/undo"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// The modes of undo.
+const (
+	undoRehearsal = "rehearsal"
+	undoScript    = "script"
+	undoApplied   = "applied"
+)
+
+// undone is what undo prints.
+type undone struct {
+	Mode string             `json:"mode"` // a run that conflicts stop was a rehearsal
+	XIDs []pg.TransactionID `json:"xids"`
+	*undo.Report
+}
+
+// undoFlags are the flags of undo.
+type undoFlags struct {
+	undo.Options
+	on                           cloneFlags
+	rows                         rowFlags
+	xids, tables                 []string
+	database, branch, file, into string
+	apply                        bool
+}
+
+func newUndo(g *globals) *cobra.Command {
+	var u undoFlags
+	c := &cobra.Command{
+		Use:   "undo --xid X [--table TABLE [--where CONDITION]] [--file FILE | --into CONNINFO --apply]",
+		Short: "Revert a transaction and keep later work",
+		Long: `Revert the rows that a transaction changed, and keep all later work. By default the undo is
+rehearsed on a clone of the latest state, and nothing is changed. --file writes it as a script for
+psql; --into with --apply runs it. Either way it is one transaction that locks the rows, checks for
+conflicts, writes and verifies. Triggers do not fire, but all constraints are checked.
+
+A row that a later transaction changed, or that a constraint keeps from being reverted, is a
+conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that still
+hold the transaction's values and keeps the others. --skip-conflicts leaves the remaining rows alone.
+
+DDL other than TRUNCATE is not undone; see "everpage rescue".`,
+		Example: `  # Rehearse, then apply
+  everpage undo --xid 4711
+  everpage undo --xid 4711 --into 'host=db.example dbname=shop' --apply
+
+  # Write a script that undoes two transactions
+  everpage undo --xid 4711 --xid 4712 --file undo.sql
+
+  # Undo some rows only, including those that were updated since
+  everpage undo --xid 4711 --table orders --where 'customer_id <> 7' --merge`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := u.check(cmd.Flags()); err != nil {
+				return usageError{err}
+			}
+			return u.run(cmd, g)
+		},
+	}
+	f := c.Flags()
+	f.StringSliceVar(&u.xids, "xid", nil, "`ID` of the transaction to undo (can be repeated)")
+	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
+	f.StringVar(&u.database, "database", "", "`name` of the database of --table, if several databases have such a table")
+	f.StringVar(&u.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
+	f.StringVar(&u.branch, "branch", "main", "branch `number`, or main")
+	f.BoolVar(&u.Merge, "merge", false, "in rows that were updated since, revert the columns that still hold the transaction's values")
+	f.BoolVar(&u.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
+	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
+	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
+	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")
+	u.rows.flags(c)
+	u.on.flags(f)
+	return c
+}
+
+func (u *undoFlags) check(f *pflag.FlagSet) error {
+	switch {
+	case f.Changed("where") && strings.TrimSpace(u.Where) == "":
+		return errors.New("--where is empty (is a variable not set?); specify a condition, or omit it")
+	case len(u.xids) == 0:
+		return errors.New(`--xid is required; "everpage changes" lists transactions`)
+	case u.file != "" && (u.into != "" || u.apply):
+		return errors.New("specify either a script with --file, or a database with --into and --apply")
+	case u.apply && u.into == "":
+		return errors.New("--apply requires --into")
+	case u.into != "" && !u.apply:
+		return errors.New("--into requires --apply, which writes to that database; omit both to rehearse on a clone")
+	case len(u.tables) == 0 && (u.Where != "" || u.database != ""):
+		return errors.New("--where and --database require --table")
+	}
+	return nil
+}
+
+// selection parses --xid and --table.
+func (u *undoFlags) selection() (xids []pg.TransactionID, tables []pgcatalog.RelName, err error) {
+	for _, text := range u.xids {
+		target, err := (&targetFlags{xid: strings.TrimSpace(text)}).target()
+		if err != nil {
+			return nil, nil, err
+		}
+		if target.XID == nil {
+			return nil, nil, usageError{errors.New("--xid is empty (is a variable not set?)")}
+		}
+		xids = append(xids, *target.XID)
+	}
+	for _, text := range u.tables {
+		which, err := (&relFlags{fork: "main", database: u.database}).parse(text)
+		if err != nil {
+			return nil, nil, err
+		}
+		if which.name.Relation == "" {
+			return nil, nil, usageError{fmt.Errorf("--table %s is a file path; specify a table name, as in psql", text)}
+		}
+		tables = append(tables, pgcatalog.RelName(which.name))
+	}
+	return xids, tables, nil
+}
+
+func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
+	ctx := cmd.Context()
+	xids, tables, err := u.selection()
+	if err != nil {
+		return err
+	}
+	switch {
+	case cmd.Flags().Changed("limit"):
+		u.Limit = int(min(u.rows.limit, math.MaxInt32))
+	case g.output == "table":
+		u.Limit = 20
+	default:
+		u.Limit = -1
+	}
+	client, err := g.client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	pool, err := u.on.pool(g, client)
+	if err != nil {
+		return err
+	}
+	now, err := (&targetFlags{branch: u.branch}).settled(ctx, g, client)
+	if err != nil {
+		return err
+	}
+
+	progress := newProgress(os.Stderr, g.quiet)
+	defer progress.done()
+	source := &rowchange.Source{Pages: client, Clone: pool.Once}
+	input, err := undo.Read(ctx, source, now, xids, tables, func(rows int64) { progress.show("reading", 0, 0, fmt.Sprint(rows, " rows")) })
+	if err != nil {
+		return err
+	}
+	defer input.Close()
+	progress.done()
+
+	v, out := undone{Mode: undoRehearsal, XIDs: input.XIDs()}, cmd.OutOrStdout()
+	if u.file == "-" {
+		out = cmd.ErrOrStderr()
+	}
+	if u.apply {
+		err = u.applyTo(ctx, input, &v, cmd.ErrOrStderr())
+	} else {
+		err = input.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, input, conn, &v, cmd.OutOrStdout()) })
+	}
+	if err != nil {
+		return err
+	}
+	// The undo may have committed, so a failed search must not fail the command.
+	if err := input.NameTransactions(ctx, v.Report); err != nil {
+		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
+	}
+	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
+		return err
+	}
+	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
+}
+
+func (u *undoFlags) applyTo(ctx context.Context, input *undo.Input, v *undone, stderr io.Writer) error {
+	conn, err := connectInto(ctx, u.into, stderr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	program, err := input.Prepare(ctx, conn, u.Options)
+	if err != nil {
+		return err
+	}
+	if v.Report, err = program.Apply(ctx, conn); err == nil && !v.Blocked() {
+		v.Mode = undoApplied
+	}
+	return err
+}
+
+// rehearse runs the undo on a clone. If that succeeds, it writes the script of --file.
+func (u *undoFlags) rehearse(ctx context.Context, input *undo.Input, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
+	program, err := input.Prepare(ctx, conn, u.Options)
+	if err != nil {
+		return err
+	}
+	if v.Report, err = program.Rehearse(ctx, conn); err != nil || v.Blocked() || u.file == "" {
+		return err
+	}
+	if v.Mode = undoScript; u.file == "-" {
+		return program.WriteScript(stdout)
+	}
+	return writeNewFile(u.file, program.WriteScript)
+}
+
+func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
+	switch g.output {
+	case "json":
+		e := json.NewEncoder(w)
+		e.SetIndent("", "  ")
+		return e.Encode(v)
+	case "csv":
+		if err := v.PrintCSV(w, u.rows.protectFormulas); err != nil {
+			return err
+		}
+		for _, note := range v.Notes {
+			fmt.Fprintln(cmd.ErrOrStderr(), "note:", rowout.Escape(note))
+		}
+		return nil
+	}
+
+	what, rows := "transaction "+strings.Trim(fmt.Sprint(v.XIDs), "[]"), count(int(v.Rows()), "row")
+	switch {
+	case v.Blocked():
+		fmt.Fprintf(w, "The undo of %s is in conflict with later changes.\n", what)
+	case v.Mode == undoApplied:
+		fmt.Fprintf(w, "Undid %s: %s written.\n", what, rows)
+	default:
+		fmt.Fprintf(w, "Rehearsed the undo of %s on a clone: it writes %s. The database is not changed.\n", what, rows)
+	}
+	if err := v.Print(w); err != nil {
+		return err
+	}
+	again := repeatUndo(cmd)
+	switch {
+	case v.Blocked():
+		if m := v.WithMerge; m != nil && m.Merged > 0 {
+			fmt.Fprintf(w, "\n--merge merges %s, and leaves %d in conflict:\n  %s --merge\n", count(int(m.Merged), "row"), m.Conflicts, again)
+		} else if m != nil {
+			fmt.Fprintln(w, "\n--merge resolves none of the conflicts.")
+		}
+		fmt.Fprintf(w, "\n--skip-conflicts undoes %s, and leaves %d alone:\n  %s --skip-conflicts\n", rows, v.ConflictCount, again)
+	case v.Mode == undoScript && u.file != "-":
+		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", shellQuote(u.file), shellQuote(v.Database))
+	case v.Mode == undoRehearsal && v.Rows() > 0:
+		fmt.Fprintf(w, "\nTo apply it, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
+	}
+	return nil
+}
+
+// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password.
+func repeatUndo(cmd *cobra.Command) string {
+	line := cmd.CommandPath()
+	for _, first := range []bool{true, false} {
+		cmd.Flags().Visit(func(f *pflag.Flag) {
+			values := []string{f.Value.String()}
+			if list, ok := f.Value.(pflag.SliceValue); ok {
+				values = list.GetSlice()
+			}
+			switch {
+			case first != (f.Name == "xid"), f.Name == "into", f.Name == "apply", f.Name == "file":
+			case f.Value.Type() == "bool":
+				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
+			default:
+				for _, value := range values {
+					line += " --" + f.Name + " " + shellQuote(value)
+				}
+			}
+		})
+	}
+	return line
 }

@@ -1,0 +1,198 @@
+package undo
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+)
+
+// Constraints are checked twice. Before anything is written, the tables as the plans would leave them are searched for
+// violations, which become conflicts. Afterwards the real rows are checked, under the locks that PostgreSQL's own checks
+// take, so that neither concurrent sessions nor the defaults of new columns can leave a violation behind.
+
+// rowNumber, rowTable and rowTID name the plan's own columns next to those of the table.
+const (
+	rowNumber = `"everpage n"`
+	rowTable  = `"everpage rel"`
+	rowTID    = `"everpage tid"`
+)
+
+// updates reports whether the step's updates can change the keys of a side, or which rows belong to it.
+func (s *step) updates(d side) bool {
+	return d.root == s.now.oid && (d.bound != "" && s.actions[updateRow] || slices.ContainsFunc(d.columns, s.touched))
+}
+
+func (s *step) addsKeys(d side) bool {
+	return d.root == s.now.oid && s.actions[insertRow] || s.updates(d)
+}
+
+func (s *step) removesKeys(d side) bool {
+	return d.root == s.now.oid && s.actions[deleteRow] || s.updates(d)
+}
+
+func (s *step) affects(d side) bool { return s.addsKeys(d) || s.removesKeys(d) }
+
+// needs reports whether the checks of a side need a column's values in the plan.
+func (s *step) needs(d side, c column) bool {
+	return s.affects(d) && (d.bound != "" || slices.Contains(d.columns, c.number))
+}
+
+// maySwap reports whether updated rows can take each other's values in an index.
+func (s *step) maySwap(k *constraint) bool { return !k.foreign && s.updates(k.child) }
+
+// keyList selects the keys as k0, k1 and so on.
+func (d side) keyList() string {
+	list := make([]string, len(d.keys))
+	for i, key := range d.keys {
+		list[i] = fmt.Sprintf("%s AS k%d", key, i)
+	}
+	return commas(list...)
+}
+
+func (d side) keyNames(alias string) string {
+	list := make([]string, len(d.keys))
+	for i := range d.keys {
+		list[i] = fmt.Sprintf("%s.k%d", alias, i)
+	}
+	return commas(list...)
+}
+
+// current is a subquery for the keys that the table has.
+func (d side) current() string {
+	return fmt.Sprintf("(SELECT tableoid AS rel, ctid AS tid, xmin AS writer, %s FROM %s WHERE %s)", d.keyList(), d.from, allOf(d.predicate))
+}
+
+// after is a subquery for the keys that the planned rows will have.
+func (s *step) after(d side) string { return s.planned(d, s.columns(s.carried), "after", deleteRow) }
+
+// before is a subquery for the keys that the planned rows have.
+func (s *step) before(d side) string {
+	return s.planned(d, s.columns(s.referenced), "before", insertRow)
+}
+
+func (s *step) planned(d side, columns []column, prefix string, except byte) string {
+	list := each(columns, func(c column) string { return c.typed(field(prefix)(c)) + " AS " + c.quoted() })
+	return fmt.Sprintf(`(SELECT %[1]s AS n, %[2]s AS rel, %[3]s AS tid, %[4]s
+        FROM (SELECT %[5]s FROM %[6]s WHERE action <> '%[7]c') x WHERE %[8]s)`, rowNumber, rowTable, rowTID, d.keyList(),
+		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.plan, except, allOf(d.bound, d.predicate))
+}
+
+// compare tests whether the keys of two subqueries match.
+func (k *constraint) compare(left, right string, operators []string) string {
+	list := make([]string, len(operators))
+	for i, operator := range operators {
+		list[i] = fmt.Sprintf("%s.k%d%s %s %s.k%[2]d", left, i, k.collations[i], operator, right)
+		if k.nullsCompare && !k.foreign {
+			list[i] = anyOf(list[i], fmt.Sprintf("%s.k%d IS NOT DISTINCT FROM NULL AND %s.k%[2]d IS NOT DISTINCT FROM NULL", left, i, right))
+		}
+	}
+	return allOf(list...)
+}
+
+// refers tests whether child row c has to have a parent.
+func (k *constraint) refers() string {
+	if k.nullsCompare {
+		return "pg_catalog.num_nonnulls(" + k.child.keyNames("c") + ") > 0"
+	}
+	return "pg_catalog.num_nulls(" + k.child.keyNames("c") + ") = 0"
+}
+
+// round is the steps of one transaction. Constraints hold before and after it.
+type round []*step
+
+// affecting returns the step that changes the keys of a side, or nil.
+func (r round) affecting(d side) *step {
+	if i := slices.IndexFunc(r, func(s *step) bool { return s.affects(d) }); i >= 0 {
+		return r[i]
+	}
+	return nil
+}
+
+// unplanned is a subquery for the keys of the rows that no plan changes.
+func (r round) unplanned(d side) string {
+	s := r.affecting(d)
+	if s == nil {
+		return d.current()
+	}
+	return fmt.Sprintf("(SELECT * FROM %s x WHERE NOT EXISTS (SELECT FROM %s p WHERE p.rel = x.rel AND p.tid = x.tid))", d.current(), s.plan)
+}
+
+// resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
+// conflict, so it repeats until none is left.
+func (r round) resolve() string {
+	var sql strings.Builder
+	for _, s := range r {
+		reject := func(reason, query string) {
+			fmt.Fprintf(&sql, `WITH violation (n, writer) AS (%s),
+    removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, v.writer)
+INSERT INTO %s SELECT %d, n, false, %s, CASE WHEN NOT %s THEN writer END FROM removed;
+everpage_again := everpage_again OR FOUND;
+`, query, s.plan, conflictsTable, s.id, session.Literal(reason), ours("writer"))
+		}
+		for _, k := range s.now.constraints {
+			if !k.foreign {
+				if s.addsKeys(k.child) {
+					reject("another row is in the way in index "+k.name, fmt.Sprintf("SELECT a.n, t.writer FROM %s a JOIN %s t ON %s",
+						s.after(k.child), r.unplanned(k.child), k.compare("t", "a", k.operators)))
+				}
+				continue
+			}
+			if s.addsKeys(k.child) {
+				orphan := []string{k.refers(), notExists(r.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
+				if parent := r.affecting(k.parent); parent != nil {
+					orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
+				}
+				reject("the row that it refers to by foreign key "+k.name+" does not exist",
+					fmt.Sprintf("SELECT c.n, NULL::pg_catalog.xid FROM %s c WHERE %s", s.after(k.child), allOf(orphan...)))
+			}
+			if s.removesKeys(k.parent) {
+				reject("a row refers to it by foreign key "+k.name, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
+					s.before(k.parent), r.unplanned(k.child), k.compare("b", "c", k.operators),
+					notExists(s.after(k.parent)+" p", k.compare("p", "b", k.parentEquals))))
+			}
+		}
+	}
+	if sql.Len() == 0 {
+		return ""
+	}
+	return "LOOP\neverpage_again := false;\n" + sql.String() + "EXIT WHEN NOT everpage_again;\nEND LOOP;\n"
+}
+
+func notExists(from, condition string) string {
+	return "NOT EXISTS (SELECT FROM " + from + " WHERE " + condition + ")"
+}
+
+// verify checks the constraints that a replica session skips.
+func (s *step) verify() string {
+	var sql strings.Builder
+	for _, k := range s.now.constraints {
+		violated := func(query string) {
+			fmt.Fprintf(&sql, "IF EXISTS (%s) THEN\n    %s\nEND IF;\n", query, raise("the undo would violate constraint "+k.name,
+				"If another session was changing the table, try again. Otherwise leave the rows out with --table and --where."))
+		}
+		written := fmt.Sprintf("%s w JOIN %s c ON c.rel = w.rel AND c.tid = w.tid", s.written, k.child.current())
+		if k.deferrable && s.addsKeys(k.child) { // the table is locked
+			violated(fmt.Sprintf("SELECT FROM %s JOIN %s t ON %s AND NOT (t.rel = c.rel AND t.tid = c.tid) OFFSET 0",
+				written, k.child.current(), k.compare("t", "c", k.operators)))
+		}
+		if k.foreign && s.addsKeys(k.child) {
+			violated(fmt.Sprintf("SELECT FROM (SELECT DISTINCT %s FROM %s WHERE %s) c WHERE %s", k.child.keyNames("c"), written, k.refers(),
+				notExists(k.parent.current()+" p", k.compare("p", "c", k.operators)+" FOR KEY SHARE")))
+		}
+		if k.foreign && s.removesKeys(k.parent) { // the writes have waited for the sessions that were adding children
+			violated(fmt.Sprintf("SELECT FROM %s b JOIN %s c ON %s WHERE %s OFFSET 0", s.before(k.parent), k.child.current(),
+				k.compare("b", "c", k.operators), notExists(k.parent.current()+" p", k.compare("p", "b", k.parentEquals))))
+		}
+	}
+	return sql.String()
+}
+
+// lockMode keeps the table's definition as it is. Where row locks cannot protect the checks, it keeps writers out.
+func (s *step) lockMode() string {
+	if s.key == nil || slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }) {
+		return "SHARE ROW EXCLUSIVE"
+	}
+	return "ROW EXCLUSIVE"
+}

@@ -1,0 +1,288 @@
+// Package undo reverts committed transactions and keeps later work.
+//
+// Read spools the rows that the transactions changed. From those and the tables' current definitions the package
+// generates one SQL program, which a rehearsal, a script and a live database all run. The program is one transaction:
+//
+//  1. It copies the rows into temporary tables as text, locks the tables, and checks their definitions.
+//  2. For each transaction, newest first, it locks the rows and fills a plan with those that can be reverted. The
+//     others, and those that a constraint is in the way of, are conflicts.
+//  3. It writes the plan with triggers off, and verifies the values and the constraints that PostgreSQL then skips.
+package undo
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/session"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// What the undo does to a row, in the action column of the temporary tables.
+const (
+	insertRow = 'i'
+	updateRow = 'u'
+	deleteRow = 'd'
+)
+
+// Input is the changed rows of some transactions, in a temporary file. The caller closes it.
+type Input struct {
+	source       *rowchange.Source
+	now          pageapi.Position
+	systemID     uint64
+	transactions []*rowchange.Transaction // newest first
+	batches      []*batch                 // in the order of transactions
+	notes        []string
+	file         *os.File
+}
+
+// batch is the rows that one transaction changed in one table or partition tree.
+type batch struct {
+	transaction *rowchange.Transaction
+	table       *rowchange.Table
+	leaves      map[pg.Oid]bool // the tables that held the rows
+	actions     map[byte]bool
+	updated     []bool // by column: an update changed it
+	truncated   bool
+	rows        int64
+	start, end  int64 // of its COPY data in the file
+}
+
+// Read collects the changes of transactions to the given tables, or to all. It fails if they cannot be undone exactly.
+// now is the latest position of their branch. progress is called with the number of rows so far.
+func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, xids []pg.TransactionID, tables []pgcatalog.RelName,
+	progress func(rows int64)) (_ *Input, err error) {
+	in := &Input{source: source, now: now}
+	if err := in.find(ctx, xids); err != nil {
+		return nil, err
+	}
+	if in.file, err = os.CreateTemp("", "everpage-undo-"); err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			in.Close()
+		}
+	}()
+	if err := os.Remove(in.file.Name()); err != nil { // so that no rows stay behind if the process is killed
+		return nil, err
+	}
+
+	w := bufio.NewWriterSize(in.file, 1<<16)
+	var line []byte
+	var size, rows int64
+	for _, t := range in.transactions {
+		var b *batch
+		report, err := source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) (err error) {
+			if top := c.Table.Top(); b == nil || b.table.OID != top.OID || b.table.DatabaseOID != top.DatabaseOID {
+				if b, err = in.newBatch(t, top, size); err != nil {
+					return err
+				}
+			}
+			line = b.appendRow(line[:0], c)
+			size += int64(len(line))
+			b.end = size
+			if rows++; rows%1024 == 0 {
+				progress(rows)
+			}
+			_, err = w.Write(line)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		if err := in.review(t, report, len(tables) > 0); err != nil {
+			return nil, err
+		}
+	}
+	return in, w.Flush()
+}
+
+// Close removes the temporary file.
+func (in *Input) Close() error { return in.file.Close() }
+
+// find looks up the transactions and their cluster.
+func (in *Input) find(ctx context.Context, xids []pg.TransactionID) error {
+	for _, xid := range xids {
+		t, err := in.source.Find(ctx, in.now.Branch, xid)
+		if err != nil {
+			return err
+		}
+		in.transactions = append(in.transactions, t)
+		in.now.LSN = max(in.now.LSN, t.End)
+	}
+	slices.SortFunc(in.transactions, func(a, b *rowchange.Transaction) int { return cmp.Compare(b.End, a.End) })
+	in.transactions = slices.CompactFunc(in.transactions, func(a, b *rowchange.Transaction) bool { return a.End == b.End })
+	cluster, err := in.source.Pages.Past(in.now.Branch).Cluster(ctx, in.now.LSN)
+	if err != nil {
+		return err
+	}
+	in.systemID = cluster.Control.SystemID
+	return nil
+}
+
+// XIDs lists the transactions in the order of their commits.
+func (in *Input) XIDs() (xids []pg.TransactionID) {
+	for _, t := range slices.Backward(in.transactions) {
+		xids = append(xids, t.XID)
+	}
+	return xids
+}
+
+// OnClone runs fn with a session on the rows' database, in a private clone of the latest position.
+func (in *Input) OnClone(ctx context.Context, fn func(*pgconn.PgConn) error) error {
+	return in.source.Clone(ctx, in.now, func(config *pgconn.Config) error {
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		if len(in.batches) == 0 {
+			return fn(conn)
+		}
+		b := in.batches[0]
+		name, err := session.Query(ctx, conn, "SELECT datname FROM pg_database WHERE oid = $1::oid", formatOID(b.table.DatabaseOID))
+		if err != nil {
+			return err
+		}
+		if len(name) == 0 {
+			return fmt.Errorf("cannot undo transaction %d: database %q has been dropped since; this starts a server that has it: everpage clone create before --xid %[1]d --before",
+				b.transaction.XID, b.table.Database)
+		}
+		database, err := pgconn.ConnectConfig(ctx, session.ForDatabase(config, name[0][0]))
+		if err != nil {
+			return err
+		}
+		defer database.Close(ctx)
+		return fn(database)
+	})
+}
+
+func (in *Input) newBatch(t *rowchange.Transaction, table *rowchange.Table, start int64) (*batch, error) {
+	if len(in.batches) > 0 && in.batches[0].table.DatabaseOID != table.DatabaseOID {
+		return nil, fmt.Errorf("the transactions changed databases %q and %q, which one transaction cannot undo: run the command once for each database",
+			in.batches[0].table.Database, table.Database)
+	}
+	b := &batch{
+		transaction: t, table: table, start: start,
+		leaves: map[pg.Oid]bool{}, actions: map[byte]bool{}, updated: make([]bool, len(table.Columns)),
+	}
+	in.batches = append(in.batches, b)
+	return b, nil
+}
+
+// review refuses a transaction that did more than change readable rows. If the user selected tables, DDL on other
+// objects is left as it is.
+func (in *Input) review(t *rowchange.Transaction, report *rowchange.Report, selected bool) error {
+	const otherTables = "--table undoes its changes to other tables"
+	var refusal error
+	for _, e := range report.Events {
+		switch {
+		case e.Kind == rowchange.Truncated:
+			for _, b := range in.batches {
+				b.truncated = b.truncated || b.transaction == t && (b.leaves[e.OID] || b.table.OID == e.OID)
+			}
+		case e.Kind == rowchange.Created:
+			refusal = fmt.Errorf("cannot undo transaction %d: it created table %s, and DDL is not undone; %s", t.XID, rowout.Escape(e.Table), otherTables)
+		case e.Kind != rowchange.OtherDDL:
+			return fmt.Errorf("cannot undo transaction %d: it ran DDL on table %s (%s); %s, and this recovers the table as it was: %s",
+				t.XID, rowout.Escape(e.Table), e.Kind, otherTables, rescueCommand(t, e.Table))
+		case selected:
+			in.notes = append(in.notes, fmt.Sprintf("transaction %d also changed the system catalog %s, which is not undone", t.XID, e.Table))
+		case refusal == nil:
+			refusal = fmt.Errorf("cannot undo transaction %d: it changed the system catalog %s, and DDL is not undone; "+
+				"--table undoes its changes to the rows of a table, and \"everpage rescue\" recovers a table as it was", t.XID, e.Table)
+		}
+	}
+	if len(report.Unreadable) > 0 && refusal == nil {
+		u := report.Unreadable[0]
+		return fmt.Errorf("cannot undo transaction %d: its changes to table %s are not known (%s); %s", t.XID, rowout.Escape(u.Table), u.Reason, otherTables)
+	}
+	in.notes = append(in.notes, report.Notes...)
+	return refusal
+}
+
+// appendRow appends a change as a line of COPY text, with the columns that step.stagingColumns declares.
+func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
+	action := byte(updateRow)
+	switch c.Kind {
+	case rowchange.Insert:
+		action = deleteRow
+	case rowchange.Delete:
+		action = insertRow
+	}
+	b.rows++
+	b.actions[action], b.leaves[c.Table.OID] = true, true
+	if c.Moved != nil {
+		b.leaves[c.Moved.OID] = true
+	}
+
+	line = append(strconv.AppendInt(line, b.rows, 10), '\t', action, '\t')
+	line = append(strconv.AppendUint(line, uint64(c.Table.OID), 10), '\t')
+	line = append(strconv.AppendUint(line, uint64(c.NewTID.Block)<<16|uint64(c.NewTID.Item), 10), '\t')
+	mask := len(line)
+	for i := range b.table.Columns {
+		bit := byte('0')
+		if action == insertRow || action == updateRow && !rowout.Equal(c.Old[i], c.New[i]) {
+			bit = '1'
+			b.updated[i] = b.updated[i] || action == updateRow
+		}
+		line = append(line, bit)
+	}
+	for i := range b.table.Columns {
+		var before, after []byte
+		if line[mask+i] == '1' {
+			before = c.Old[i]
+		}
+		if action != insertRow {
+			after = c.New[i]
+		}
+		line = appendField(appendField(line, before), after)
+	}
+	return append(line, '\n')
+}
+
+// appendField appends a tab and a value. No server encoding has ASCII bytes inside of other characters.
+func appendField(line, value []byte) []byte {
+	line = append(line, '\t')
+	if value == nil {
+		return append(line, `\N`...)
+	}
+	const special = "\\\t\n\r\x1a"
+	for {
+		i := bytes.IndexAny(value, special)
+		if i < 0 {
+			return append(line, value...)
+		}
+		line = append(append(line, value[:i]...), '\\')
+		switch value[i] {
+		case '\t':
+			line = append(line, 't')
+		case '\n':
+			line = append(line, 'n')
+		case '\r':
+			line = append(line, 'r')
+		case '\x1a': // ends a text file on Windows
+			line = append(line, "032"...)
+		default:
+			line = append(line, '\\')
+		}
+		value = value[i+1:]
+	}
+}
+
+func (in *Input) data(b *batch) io.Reader {
+	return io.NewSectionReader(in.file, b.start, b.end-b.start)
+}
