@@ -155,8 +155,9 @@ func newPageHistory(g *globals) *cobra.Command {
 		Long: `List the stored versions of one page, newest first, each with its LSN, how it is stored, and the WAL
 record that produced it.
 
-XID is the transaction that wrote the record, and COMMITTED the time of its commit. An image does not
-record its transaction. There is no time for a subtransaction, or for one that has not committed.
+XID is the transaction that wrote the record, and COMMITTED the time of its commit. An image does
+not record its transaction. There is no time for a subtransaction, or for a transaction that has
+not committed.
 
 ` + relHelp,
 		Example: "  everpage page history shop.public.orders 0 --limit 20",
