@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -30,11 +31,16 @@ type printer struct {
 // rowType is a temporary composite type.
 type rowType struct {
 	name string // name + "_of" is its function
-	oid  pg.Oid
+	// empty is a value in which all columns are NULL, as the server formed it. Its header identifies the type, and in
+	// newer minor releases also the version of the type's definition.
+	empty heap.Tuple
 }
 
 // printBatch is about how many bytes of values are sent in one statement.
 const printBatch = 8 << 20
+
+// lengthWord is the size of a varlena's long header.
+const lengthWord = 4
 
 const typeBytea, typeByteaArray pg.Oid = 17, 1001
 
@@ -84,17 +90,23 @@ func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error
 	}
 	t := rowType{name: fmt.Sprintf("pg_temp.row%d", len(p.types))}
 	err = session.Exec(ctx, p.conn, fmt.Sprintf(`CREATE TYPE %[1]s AS (%[2]s);
-		CREATE FUNCTION %[1]s_of(bytea) RETURNS %[1]s LANGUAGE internal STRICT AS 'byteasend'`, t.name, rows[0][1]))
+		CREATE FUNCTION %[1]s_of(bytea) RETURNS %[1]s LANGUAGE internal STRICT AS 'byteasend';
+		CREATE FUNCTION %[1]s_bytes(%[1]s) RETURNS bytea LANGUAGE internal STRICT AS 'byteasend'`, t.name, rows[0][1]))
 	if err != nil {
 		return t, err
 	}
-	if rows, err = session.Query(ctx, p.conn, "SELECT $1::regtype::oid", t.name); err != nil {
-		return t, err
+	// The fields of a null row have their types already, so no domain's constraint is checked.
+	result := p.conn.ExecParams(ctx, fmt.Sprintf("SELECT %[1]s_bytes(ROW((NULL::%[1]s).*)::%[1]s)", t.name), nil, nil, nil, []int16{1}).Read()
+	if result.Err != nil {
+		return t, result.Err
 	}
-	oid, err := strconv.ParseUint(rows[0][0], 10, 32)
-	t.oid = pg.Oid(oid)
+	t.empty = append(make(heap.Tuple, lengthWord), result.Rows[0][0]...)
+	if len(t.empty) < heap.HeaderSize+(len(columns)+7)/8 || int(t.empty.Hoff()) != len(t.empty) ||
+		t.empty.ColumnCount() != len(columns) || t.empty.Infomask()&heap.HasNull == 0 {
+		return t, fmt.Errorf("this release of PostgreSQL has an unknown format of rows: %x", result.Rows[0][0])
+	}
 	p.types[signature] = t
-	return t, err
+	return t, nil
 }
 
 // query runs a statement that returns a row for each of rows. In it, %[1]s is their type and $1 their tuples. If key is
@@ -111,7 +123,7 @@ func (p *printer) query(ctx context.Context, columns []column, rows [][][]byte, 
 		array = binary.BigEndian.AppendUint32(array, word)
 	}
 	for _, row := range rows {
-		datum := formRow(t.oid, columns, row)
+		datum := t.form(columns, row)
 		array = append(binary.BigEndian.AppendUint32(array, uint32(len(datum))), datum...)
 	}
 	values, types, formats := [][]byte{array}, []uint32{typeByteaArray}, []int16{1}
@@ -155,22 +167,18 @@ func (p *printer) compare(ctx context.Context, c column, values [][]byte, text s
 	return orders, err
 }
 
-// formRow returns a composite datum without its length word (heap_form_tuple). The values are as content returns them.
-func formRow(typ pg.Oid, columns []column, values [][]byte) []byte {
-	const hasVarWidth, lengthWord = 0x0002, 4
-	pad := func(t heap.Tuple, align int) heap.Tuple { return append(t, make([]byte, -len(t)&(align-1))...) }
-	t := pad(make(heap.Tuple, heap.HeaderSize+(len(columns)+7)/8), 8)
-	t.SetXmax(^uint32(0)) // datum_typmod
-	t.SetField3(typ)      // datum_typeid
-	t.SetInfomask2(uint16(len(columns)))
-	t.SetInfomask(heap.HasNull | hasVarWidth)
-	t.SetHoff(uint8(len(t)))
+// form returns a composite datum without its length word (heap_form_tuple). The values are as content returns them.
+func (r rowType) form(columns []column, values [][]byte) []byte {
+	const hasVarWidth = 0x0002
+	t := slices.Clone(r.empty)
+	t.SetInfomask(t.Infomask() | hasVarWidth)
 	for i, v := range values {
 		if v == nil {
 			continue
 		}
 		t[heap.HeaderSize+i/8] |= 1 << (i % 8)
-		if t = pad(t, columns[i].Align); columns[i].Length == heap.Variable {
+		t = append(t, make([]byte, -len(t)&(columns[i].Align-1))...)
+		if columns[i].Length == heap.Variable {
 			t = le.AppendUint32(t, uint32(lengthWord+len(v))<<2)
 		}
 		t = append(t, v...)
