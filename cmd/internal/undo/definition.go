@@ -37,6 +37,7 @@ type column struct {
 	collate   string
 	generated bool
 	always    bool // GENERATED ALWAYS AS IDENTITY
+	names     bool // its type is or contains regclass or a similar one, whose output depends on the search path
 }
 
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
@@ -157,6 +158,7 @@ func numbers(text string) (list []int) {
 func (t *table) addColumn(r []string) {
 	t.columns = append(t.columns, column{
 		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
+		names: r[7] == "t",
 	})
 }
 
@@ -221,7 +223,10 @@ var (
 	columnsQuery = `SELECT attnum, attname, format_type(atttypid, atttypmod),
 			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
 				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
-			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a'
+			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a',
+			(WITH RECURSIVE t(id) AS (SELECT atttypid UNION SELECT part FROM t JOIN pg_type y ON y.oid = id,
+					LATERAL (VALUES (y.typbasetype), (y.typelem) UNION ALL SELECT f.atttypid FROM pg_attribute f WHERE f.attrelid = y.typrelid) p (part))
+				SELECT bool_or(typname LIKE 'reg%' AND typnamespace = 'pg_catalog'::regnamespace) FROM t JOIN pg_type ON oid = id)
 		FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`
 
 	// indexesQuery has a row for each key column of the unique and exclusion indexes, the primary key first.

@@ -22,6 +22,9 @@ const (
 	xidsTable      = "pg_temp.everpage_xids"
 )
 
+// printFunction prints a value under the search path pg_catalog.
+const printFunction = "pg_temp.everpage_print"
+
 // Reasons for conflicts over rows that the program does not find. Only the history can name their transactions.
 const (
 	reasonGone        = "a later transaction deleted the row or changed its key"
@@ -153,6 +156,10 @@ func (p *Program) load(to sink) error {
 	sql := p.begin() + ";\n" +
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + xidsTable + " (xid xid) ON COMMIT DROP"
+	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(func(c column) bool { return c.names })) > 0 }) {
+		sql += ";\nCREATE OR REPLACE FUNCTION " + printFunction +
+			"(anyelement) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog AS 'SELECT concat($1)'"
+	}
 	var xids strings.Builder
 	for _, t := range p.input.transactions {
 		for _, xid := range append(slices.Clone(t.Subtransactions), t.XID) {

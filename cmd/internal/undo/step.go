@@ -95,7 +95,11 @@ func field(prefix string) func(column) string {
 // printed is the output of the column's type for row t. A cast to text would differ for some types. Unlike IS NULL, the
 // test is false for a composite value whose fields are NULL.
 func printed(c column) string {
-	return fmt.Sprintf(`(CASE WHEN t.%[1]s IS DISTINCT FROM NULL THEN pg_catalog.concat(t.%[1]s) END COLLATE "C")`, c.quoted())
+	function := "pg_catalog.concat"
+	if c.names {
+		function = printFunction
+	}
+	return fmt.Sprintf(`(CASE WHEN t.%[1]s IS DISTINCT FROM NULL THEN %[2]s(t.%[1]s) END COLLATE "C")`, c.quoted(), function)
 }
 
 func unchanged(c column) string { return printed(c) + " IS NOT DISTINCT FROM " + field("s.new")(c) }
