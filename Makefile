@@ -141,8 +141,12 @@ standbys: servers ## stock standbys, recoveries and pg_receivewal follow random 
 	$(GO) test -tags long,pebblegozstd -timeout 60m -run 'TestStandbysAtRandom$$' -v ./deploy/e2e
 
 .PHONY: majors
-majors: servers ## the tests of copies and of rights in everpage sql, on the majors that make test leaves out
-	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors' ./deploy/e2e
+majors: servers ## the tests of copies, rights in everpage sql, rescued definitions and row history, on the majors that make test leaves out
+	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRowHistoryOnEachMajor' ./deploy/e2e
+
+.PHONY: rows
+rows: servers ## changes, diff and undo against logical decoding and clones: every major, three nodes, collected, from the object store, across a failover
+	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|AcrossFailover)$$' -v ./deploy/e2e
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s

@@ -5,9 +5,12 @@ import (
 	"fmt"
 
 	"everpage/chunk/format"
-	"everpage/chunk/notable"
+	"everpage/chunk/internal/notable"
 	"everpage/wal/pg"
 )
+
+// Note describes a committed transaction that stands out.
+type Note = notable.Note
 
 // Notes calls fn for the transactions that stand out and commit in (after, at], newest first, until it returns false.
 func (s *Store) Notes(ctx context.Context, branch uint32, after, at pg.LSN, fn func(notable.Note) bool) error {

@@ -9,7 +9,7 @@ import (
 	"fmt"
 
 	"everpage/chunk"
-	"everpage/chunk/notable"
+	"everpage/chunk/internal/notable"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

@@ -9,7 +9,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/chunk/ingest"
-	"everpage/chunk/notable"
+	"everpage/chunk/internal/notable"
 	"everpage/deploy/randtest"
 	"everpage/deploy/workload"
 	"everpage/redo"

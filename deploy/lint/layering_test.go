@@ -90,9 +90,18 @@ var may = map[string][]string{
 	"cmd/internal":      {"pageapi/datadir", "wal/pg"},
 	"cmd/prove":         {"wal/pg"},
 	"cmd/rescue":        {},
-	"cmd/sqlproxy":      {"pageapi/datadir", "wal/pg"},
-	"cmd/values":        {"wal/pg"},
-	"deploy":            {""},
+
+	"chunk/internal/notable":  {"redo", "wal", "wal/pg"},
+	"cmd/internal/changelist": rows,
+	"cmd/internal/rowchange":  rows,
+	"cmd/internal/rowdiff":    rows,
+	"cmd/internal/rowhistory": rows,
+	"cmd/internal/rowout":     rows,
+	"cmd/internal/undo":       rows,
+
+	"cmd/sqlproxy": {"pageapi/datadir", "wal/pg"},
+	"cmd/values":   {"wal/pg"},
+	"deploy":       {""},
 
 	// The rooms of a node, from the ground up.
 	"cmd/node/peer":            engine("pageapi", "pageapi/pagepb"),
@@ -112,6 +121,9 @@ var may = map[string][]string{
 	"cmd/node/metrics": engine("cmd/node/damage", "cmd/node/diskcache", "cmd/node/follow", "cmd/node/rpc"),
 	"cmd/node":         {""},
 }
+
+// rows is what the packages that read changed rows may import.
+var rows = []string{"cmd/values", "pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/heap", "wal/pg"}
 
 // engine is what every room of a node may build on, with the rooms below it.
 func engine(rooms ...string) []string {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"everpage/chunk/notable"
+	"everpage/chunk"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -27,7 +27,7 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 		return nil, err
 	}
 	resp, after, items := &pb.ListNotableResponse{}, pg.LSN(r.After), 0
-	if err := a.n.store.Notes(ctx, at.Branch, after, at.LSN, func(n notable.Note) bool {
+	if err := a.n.store.Notes(ctx, at.Branch, after, at.LSN, func(n chunk.Note) bool {
 		if items >= maxNotableItems {
 			resp.Next = uint64(n.End)
 			return false
@@ -50,7 +50,7 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 	return resp, nil
 }
 
-func noteToWire(n *notable.Note) *pb.NotableTransaction {
+func noteToWire(n *chunk.Note) *pb.NotableTransaction {
 	w := &pb.NotableTransaction{
 		Xid: n.XID, TimeUs: int64(n.Time), FirstLsn: uint64(n.First), StartLsn: uint64(n.Start), EndLsn: uint64(n.End),
 		Ddl: n.DDL, Partial: n.Partial, Db: n.Database, Relations: n.Relations,
