@@ -16,7 +16,7 @@ import (
 )
 
 // Transactions lists the transactions that committed in (from, to] and changed a table or its partitions. It follows
-// the table through renames, and includes other tables that had its name. It prints no rows.
+// the table through renames, and includes other tables that had its name. Most counts need no clone.
 func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
 	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
 	if err != nil {
@@ -40,9 +40,17 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	}
 	for _, end := range slices.Sorted(maps.Keys(t.byEnd)) {
 		a := &t.byEnd[end].Activity
+		undecided := map[pg.Oid]bool{}
 		for _, oid := range slices.Sorted(maps.Keys(t.byEnd[end].ledgers)) {
-			if n := t.byEnd[end].ledgers[oid].count(t.tables[oid]); n.Inserted+n.Updated+n.Deleted > 0 {
+			if n, ok := t.byEnd[end].ledgers[oid].count(t.tables[oid]); !ok {
+				undecided[oid] = true
+			} else if n.Inserted+n.Updated+n.Deleted > 0 {
 				a.Tables = append(a.Tables, n)
+			}
+		}
+		if len(undecided) > 0 {
+			if err := t.countOnClones(ctx, a, undecided); err != nil {
+				return nil, err
 			}
 		}
 		if len(a.Tables)+len(a.Events) > 0 {
@@ -50,6 +58,34 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 		}
 	}
 	return &t.history, nil
+}
+
+// countOnClones adds the counts of some tables to an Activity by comparing their rows as Changes does.
+func (t *tally) countOnClones(ctx context.Context, a *Activity, tables map[pg.Oid]bool) (err error) {
+	c, err := t.source.newComparison(ctx, Span{Branch: t.after.at.Branch, From: a.Start, To: a.End}, true)
+	if err != nil {
+		return err
+	}
+	c.fn, c.clones = func(Change) error { return nil }, &clones{source: t.source, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	defer func() { err = errors.Join(err, c.clones.close()) }()
+	d, err := openDatabase(ctx, c.before, c.after, t.db)
+	if err != nil {
+		return err
+	}
+	d.named = tables
+	first, err := t.source.FirstWrite(ctx, c.after.at.Branch, a.XID, a.Start)
+	if err != nil {
+		return err
+	}
+	if err := c.findCandidates(ctx, first, d.files()); err != nil {
+		return err
+	}
+	if err := c.compareDatabase(ctx, d); err != nil {
+		return fmt.Errorf("could not count the rows of transaction %d: %w", a.XID, err)
+	}
+	a.Tables = append(a.Tables, c.report.Tables...)
+	t.history.Unreadable = append(t.history.Unreadable, c.report.Unreadable...)
+	return nil
 }
 
 // entry is an Activity whose rows are not counted yet.
@@ -283,9 +319,13 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 		if is {
 			open[oid] = stretch{relation: p.new, from: commit.End, fresh: true}
 		}
-		if !p.sameFile() && (!p.both() || replacement(p.old, p.new) == Truncated) {
+		if !p.sameFile() {
+			if reason := cmp.Or(whyUnreadable(p.old), whyUnreadable(p.new)); reason != "" {
+				t.unreadable(d, p.latest(), reason)
+				continue
+			}
 			l := t.ledger(&commit, oid)
-			err := errors.Join(t.eachRow(ctx, c.before, p.old, func(d digest) { l.remove(d, false) }), t.eachRow(ctx, c.after, p.new, l.add))
+			err := errors.Join(t.eachRow(ctx, c.before, p.old, l.files[earlier].add), t.eachRow(ctx, c.after, p.new, l.files[later].add))
 			if err := t.damaged(d, p.latest(), err); err != nil {
 				return err
 			}
@@ -295,7 +335,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 }
 
 func (t *tally) eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, fn func(digest)) error {
-	if r == nil || r.Kind == 'p' || whyUnreadable(r) != "" {
+	if r == nil || r.Kind == 'p' {
 		return nil
 	}
 	l := t.layout(r.Oid, m.at.LSN)

@@ -211,6 +211,16 @@ func (d *database) contained(p relationPair) relationPair {
 	return p
 }
 
+// files returns the files of the selected tables, and that of pg_attribute.
+func (d *database) files() (files []pg.RelFileLocator) {
+	for _, p := range append(d.tables(), d.pair(pgAttribute)) {
+		if p.latest().File.Rel != 0 {
+			files = append(files, p.latest().File)
+		}
+	}
+	return files
+}
+
 func (d *database) root(p relationPair) *pgcatalog.Relation {
 	if p.new != nil {
 		return d.new.root(p.new)

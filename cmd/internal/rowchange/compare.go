@@ -140,11 +140,7 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 	}
 	var files []pg.RelFileLocator
 	for _, d := range databases {
-		for _, p := range append(d.tables(), d.pair(pgAttribute)) {
-			if p.latest().File.Rel != 0 {
-				files = append(files, p.latest().File)
-			}
-		}
+		files = append(files, d.files()...)
 	}
 	if err := c.findCandidates(ctx, since, files); err != nil {
 		return err

@@ -1,6 +1,7 @@
 package rowchange
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"hash/maphash"
@@ -11,10 +12,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// digest is a hash of a tuple's stored values. Its lowest bit is free.
-type digest uint64
+// digest is a hash of a tuple's stored values. Tuples whose digests differ only in pointers may have the same values.
+type digest struct {
+	values   uint64 // of a value in the TOAST table, only its size
+	pointers uint64 // to the TOAST table
+}
 
-const wasUpdated digest = 1
+func (d digest) compare(o digest) int {
+	return cmp.Or(cmp.Compare(d.values, o.values), cmp.Compare(d.pointers, o.pointers))
+}
 
 var digestSeed = maphash.MakeSeed()
 
@@ -55,17 +61,18 @@ func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Tabl
 }
 
 // digest is the same for tuples that differ only in dropped columns, in whether they store a later column's default, or in
-// compression. A value in the TOAST table is represented by its pointer. l is nil for a table without columns.
+// compression. l is nil for a table without columns.
 func (l *layout) digest(t heap.Tuple) digest {
-	const toastPointer = 0x01 // the first byte of one
+	const toastPointer, rawSizeEnd = 0x01, 6 // the first byte of one, and the end of its va_rawsize
 	if l == nil {
-		return 0
+		return digest{}
 	}
 	values := make([][]byte, len(l.columns))
 	if t.Deform(l.columns, values) != nil {
-		return digest(maphash.Bytes(digestSeed, t[heap.HeaderSize:])) &^ wasUpdated
+		return digest{values: maphash.Bytes(digestSeed, t[heap.HeaderSize:])}
 	}
 	var h maphash.Hash
+	var pointers uint64
 	h.SetSeed(digestSeed)
 	for i, v := range values {
 		if i >= t.ColumnCount() {
@@ -74,13 +81,15 @@ func (l *layout) digest(t heap.Tuple) digest {
 		if v == nil || l.dropped[i] {
 			continue
 		}
-		if l.columns[i].Length == heap.Variable && v[0] != toastPointer {
-			if content, err := heap.Detoast(v, nil); err == nil {
+		if l.columns[i].Length == heap.Variable {
+			if v[0] == toastPointer && len(v) > rawSizeEnd {
+				pointers, v = pointers+maphash.Bytes(digestSeed, v), v[:rawSizeEnd]
+			} else if content, err := heap.Detoast(v, nil); err == nil {
 				v = content
 			}
 		}
 		maphash.WriteComparable(&h, [2]int{i, len(v)})
 		h.Write(v)
 	}
-	return digest(h.Sum64()) &^ wasUpdated
+	return digest{h.Sum64(), pointers}
 }

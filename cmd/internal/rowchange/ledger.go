@@ -24,18 +24,30 @@ type interim struct {
 
 // ledger collects the tuples that one transaction removed from a table and added to it.
 type ledger struct {
-	removed, added []digest
-	interim        map[identity]interim
+	removed []removal
+	added   []digest
+	interim map[identity]interim
+	files   [2]contents // of the old and the new file, if the transaction created, dropped or replaced one
+}
+
+type removal struct {
+	digest
+	updated bool
+}
+
+// contents summarizes all rows of a file, whatever their order.
+type contents struct {
+	rows int64
+	sum  digest
+}
+
+func (c *contents) add(d digest) {
+	c.rows, c.sum = c.rows+1, digest{c.sum.values + d.values, c.sum.pointers + d.pointers}
 }
 
 func (l *ledger) add(d digest) { l.added = append(l.added, d) }
 
-func (l *ledger) remove(d digest, updated bool) {
-	if updated {
-		d |= wasUpdated
-	}
-	l.removed = append(l.removed, d)
-}
+func (l *ledger) remove(d digest, updated bool) { l.removed = append(l.removed, removal{d, updated}) }
 
 func (l *ledger) pass(v version) {
 	if l.interim == nil {
@@ -62,22 +74,31 @@ func (l *ledger) updatedThenDeleted() (n int64) {
 	return n
 }
 
-// count returns the net numbers of rows. Tuples with the same stored values cancel.
-func (l *ledger) count(table *Table) Count {
-	slices.Sort(l.removed)
-	slices.Sort(l.added)
+// count returns the net numbers of rows. Tuples with the same stored values cancel. ok is false if only the rows' text
+// can tell.
+func (l *ledger) count(table *Table) (_ Count, ok bool) {
+	if was, is := l.files[earlier], l.files[later]; was != is {
+		return Count{Table: table, Inserted: is.rows, Deleted: was.rows}, was.rows == 0 || is.rows == 0
+	}
+	slices.SortFunc(l.removed, func(a, b removal) int { return a.compare(b.digest) })
+	slices.SortFunc(l.added, digest.compare)
 	var removed, updated int64
 	added, rest := int64(len(l.added)), l.added
-	for _, d := range l.removed {
-		for len(rest) > 0 && rest[0] < d&^wasUpdated {
+	for _, r := range l.removed {
+		for len(rest) > 0 && rest[0].values < r.values {
 			rest = rest[1:]
 		}
-		if len(rest) > 0 && rest[0] == d&^wasUpdated {
+		switch {
+		case len(rest) > 0 && rest[0] == r.digest:
 			added, rest = added-1, rest[1:]
-			continue
+		case len(rest) > 0 && rest[0].values == r.values:
+			return Count{}, false
+		case r.updated:
+			removed, updated = removed+1, updated+1
+		default:
+			removed++
 		}
-		removed, updated = removed+1, updated+int64(d&wasUpdated)
 	}
 	updated = max(0, min(updated-l.updatedThenDeleted(), added))
-	return Count{Table: table, Inserted: added - updated, Updated: updated, Deleted: removed - updated}
+	return Count{Table: table, Inserted: added - updated, Updated: updated, Deleted: removed - updated}, true
 }

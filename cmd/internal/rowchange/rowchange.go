@@ -158,8 +158,8 @@ type Filter struct {
 	Tables []pgcatalog.RelName
 }
 
-// Activity is what one transaction did to a table. Its counts come from the stored tuples, not from their text or keys:
-// unlike in Changes, a row that was replaced or moved counts as deleted and inserted, and a rewrite has no counts.
+// Activity is what one transaction did to a table. Its counts are net, but rows are not paired by key: unlike in Changes,
+// a row that was replaced or moved may count as deleted and inserted.
 type Activity struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN // of its commit record

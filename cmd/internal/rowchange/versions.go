@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -205,6 +206,9 @@ func (w *window) resolve(ctx context.Context, xids []pg.TransactionID) error {
 			w.commits[xid] = &c
 		}
 	}
+	if err := w.tryNeighbors(ctx, slices.DeleteFunc(slices.Clone(xids), func(xid pg.TransactionID) bool { return w.commits[xid] != nil })); err != nil {
+		return err
+	}
 	for _, xid := range xids {
 		if w.commits[xid] == nil {
 			if err := w.resolveSubtransaction(ctx, xid); err != nil {
@@ -215,34 +219,72 @@ func (w *window) resolve(ctx context.Context, xids []pg.TransactionID) error {
 	return nil
 }
 
-// resolveSubtransaction tries the transactions that began just before, and then searches the history of pg_xact.
-func (w *window) resolveSubtransaction(ctx context.Context, xid pg.TransactionID) error {
-	const guesses = 8
-	adopt := func(c pageapi.Commit) error {
-		children, err := w.source.subtransactions(ctx, w.after.at.Branch, c)
-		for _, child := range children {
-			w.commits[child] = &c
+// tryNeighbors resolves those subtransactions that belong to one of the transactions that began just before them.
+func (w *window) tryNeighbors(ctx context.Context, xids []pg.TransactionID) error {
+	const distance = 16
+	var neighbors []pg.TransactionID
+	for _, xid := range xids {
+		for i := range pg.TransactionID(distance) {
+			neighbors = append(neighbors, xid-1-i)
 		}
-		return err
 	}
-	var earlier []pg.TransactionID
-	for i := range pg.TransactionID(guesses) {
-		earlier = append(earlier, xid-1-i)
+	if len(neighbors) == 0 {
+		return nil
 	}
-	top, err := w.source.Pages.CommitsOf(ctx, w.after.at, earlier)
+	slices.Sort(neighbors)
+	top, err := w.source.Pages.CommitsOf(ctx, w.after.at, slices.Compact(neighbors))
 	if err != nil {
 		return err
 	}
-	for _, guess := range earlier {
-		if c, ok := top[guess]; ok && c.Start >= w.before.at.LSN {
-			if err := adopt(c); err != nil || w.commits[xid] != nil {
-				return err
+	parents := make([]*pageapi.Commit, len(xids))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(blocksAtOnce)
+	for n, xid := range xids {
+		g.Go(func() error {
+			for i := range pg.TransactionID(distance) {
+				if c, ok := top[xid-1-i]; ok && c.Start >= w.before.at.LSN {
+					if sets, err := w.sets(ctx, c, xid); err != nil || sets {
+						parents[n] = &c
+						return err
+					}
+				}
 			}
-		}
+			return nil
+		})
 	}
+	if err := g.Wait(); err != nil {
+		return err
+	}
+	for n, xid := range xids {
+		w.commits[xid] = parents[n]
+	}
+	return nil
+}
+
+// sets reports whether a commit record marks an xid as committed.
+func (w *window) sets(ctx context.Context, c pageapi.Commit, xid pg.TransactionID) (bool, error) {
+	past, key, page := w.source.Pages.Past(w.after.at.Branch), pg.SLRUPage(pg.Xact, xid/pg.XactsPerPage), make([]byte, pg.BlockSize)
+	err := past.ReadBlocks(ctx, key.RelFork, key.Block, c.End, page)
+	if errors.Is(err, datadir.ErrAbsent) {
+		return false, nil
+	} else if err != nil || heap.StatusOf(page, xid) != heap.Committed {
+		return false, err
+	}
+	if err = past.ReadBlocks(ctx, key.RelFork, key.Block, c.Start, page); errors.Is(err, datadir.ErrAbsent) {
+		return true, nil
+	}
+	return err == nil && heap.StatusOf(page, xid) != heap.Committed, err
+}
+
+// resolveSubtransaction searches the history of pg_xact, and resolves the subtransaction's siblings too.
+func (w *window) resolveSubtransaction(ctx context.Context, xid pg.TransactionID) error {
 	c, err := w.source.parentCommit(ctx, w.after, xid)
 	if err != nil {
 		return err
 	}
-	return adopt(c)
+	children, err := w.source.subtransactions(ctx, w.after.at.Branch, c)
+	for _, child := range children {
+		w.commits[child] = &c
+	}
+	return err
 }
