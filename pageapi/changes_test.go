@@ -80,7 +80,7 @@ func clientOfChanges(t *testing.T, nodes ...*fakeChanges) *Client {
 		}
 		f.shardMap.Store(m)
 		f.readable.Store(fakeCommits)
-		server := grpc.NewServer()
+		server := grpc.NewServer(ServerOptions()...)
 		if f.older {
 			pb.RegisterPageServiceServer(server, olderServer{NewServer(f)})
 		} else {

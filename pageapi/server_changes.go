@@ -82,6 +82,13 @@ func blockQueryFromWire(req *pb.ListChangedBlocksRequest, shards int) (BlockQuer
 	return q, nil
 }
 
+// The memory that a request counts against its client's quota while it runs.
+const (
+	fileSearchBytes = 1 << 20 // for the blocks of named files: iterators, and the list of their chunks
+	fullSearchBytes = 4 << 20 // for the blocks of all files
+	commitListBytes = 4 << 20 // for a batch of the commit index, or the transactions to look up
+)
+
 // keepAlive calls send periodically until stop is called, so that a client does not take a long search for a dead node.
 // An error of send ends the calls; the request's next message then fails too.
 func keepAlive(send func() error) (stop func()) {
@@ -125,7 +132,17 @@ func (s *Server) ListChangedBlocks(req *pb.ListChangedBlocksRequest, stream pb.P
 		return out.send(&pb.ListChangedBlocksResponse{Lsn: uint64(at.LSN), Runs: runs, Last: last})
 	}
 	var runs []uint32
+	memory := int64(fileSearchBytes)
+	if len(q.Files) == 0 {
+		memory = fullSearchBytes
+	}
 	stop := keepAlive(func() error { return send(nil, false) })
+	release, err := Hold(stream.Context(), memory)
+	if err != nil {
+		stop()
+		return err
+	}
+	defer release()
 	err = changes.ChangedBlocks(stream.Context(), at, q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) (err error) {
 		if len(runs) > 0 {
 			if r := runs[len(runs)-packedRun:]; r[0] == file.Spc && r[1] == file.DB && r[2] == file.Rel && r[3]+r[4] == first {
@@ -164,6 +181,12 @@ func (s *Server) ListCommits(req *pb.ListCommitsRequest, stream pb.PageService_L
 	}
 	var commits []uint64
 	stop := keepAlive(func() error { return send(nil, false) })
+	release, err := Hold(stream.Context(), commitListBytes)
+	if err != nil {
+		stop()
+		return err
+	}
+	defer release()
 	err = changes.Commits(stream.Context(), at, pg.LSN(req.AfterLsn), req.Xids, func(c Commit) (err error) {
 		if commits = append(commits, uint64(c.Start), uint64(c.End), uint64(c.XID), uint64(c.Time)); len(commits) == partLength*packedCommit {
 			err, commits = send(commits, false), nil
