@@ -48,7 +48,7 @@ type undoFlags struct {
 func newUndo(g *globals) *cobra.Command {
 	var u undoFlags
 	c := &cobra.Command{
-		Use:   "undo --xid X [--table TABLE [--where CONDITION]] [--file FILE | --into CONNINFO --apply]",
+		Use:   "undo --xid X [--table T [--where W]] [--file FILE | --into CONNINFO --apply]",
 		Short: "Revert a transaction and keep later work",
 		Long: `Revert the rows that a transaction changed, and keep all later work. By default the undo is
 rehearsed on a clone of the latest state, and nothing is changed. --file writes it as a script for
@@ -57,7 +57,7 @@ conflicts, writes and verifies. Triggers do not fire, but all constraints are ch
 
 A row that a later transaction changed, or that a constraint keeps from being reverted, is a
 conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that still
-hold the transaction's values and keeps the others. --skip-conflicts leaves the remaining rows alone.
+hold the transaction's values and keeps the others. --skip-conflicts leaves the remaining ones.
 
 DDL other than TRUNCATE is not undone; see "everpage rescue".`,
 		Example: `  # Rehearse, then apply
@@ -78,7 +78,7 @@ DDL other than TRUNCATE is not undone; see "everpage rescue".`,
 		},
 	}
 	f := c.Flags()
-	f.StringSliceVar(&u.xids, "xid", nil, "`ID` of the transaction to undo (can be repeated)")
+	f.StringArrayVar(&u.xids, "xid", nil, "`ID` of the transaction to undo (can be repeated)")
 	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
 	f.StringVar(&u.database, "database", "", "`name` of the database of --table, if several databases have such a table")
 	f.StringVar(&u.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
@@ -113,7 +113,7 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 
 // selection parses --xid and --table.
 func (u *undoFlags) selection() (xids []pg.TransactionID, tables []pgcatalog.RelName, err error) {
-	for _, text := range u.xids {
+	for text := range strings.SplitSeq(strings.Join(u.xids, ","), ",") {
 		target, err := (&targetFlags{xid: strings.TrimSpace(text)}).target()
 		if err != nil {
 			return nil, nil, err

@@ -300,6 +300,15 @@ func (s undoScene) testSeveral() {
 	s.undo(0, xid, s.into("--table", "c", "--where", "w >= 2 -- as it was")...)
 	s.wantRows("c", "(1,0,7) (2,2,7) (3,3,7)")
 	s.wantRows("b", "(2)")
+
+	// Work between two undone transactions is a conflict, even if it wrote the same value.
+	first = s.commit("update c set w = 5 where id = 1")
+	s.commit("update c set w = 5 where id = 1")
+	second = s.commit("update c set new = 8 where id = 1")
+	s.wantConflicts(s.undo(7, first, s.into("--xid", second)...).Conflicts, "c 1")
+
+	s.commit("create table p (id int primary key) partition by range (id); create table p1 partition of p for values from (0) to (9); create table p2 partition of p default; insert into p values (1)")
+	s.refused(s.commit("update p set id = 10"), "moved between partitions", s.into("--table", "p", "--where", "id = 10")...)
 }
 
 func (s undoScene) testRefusals() {

@@ -39,6 +39,15 @@ func (s *step) needs(d side, c column) bool {
 	return s.affects(d) && (d.bound != "" || slices.Contains(d.columns, c.number))
 }
 
+// recomputes reports whether updates may change a generated column of a constraint that the undo has to check, although
+// the batch shows no change of it: the column was added later, or a merge gives its inputs a new combination.
+func (s *step) recomputes(k *constraint, merge bool) bool {
+	return (k.foreign || k.deferrable) && s.actions[updateRow] && slices.ContainsFunc(s.now.columns, func(c column) bool {
+		covers := func(d side) bool { return d.root == s.now.oid && slices.Contains(d.columns, c.number) }
+		return c.generated && !s.touched(c.number) && (merge || !s.known(c)) && (covers(k.child) || covers(k.parent))
+	})
+}
+
 // maySwap reports whether updated rows can take each other's values in an index.
 func (s *step) maySwap(k *constraint) bool { return !k.foreign && s.updates(k.child) }
 
@@ -191,6 +200,9 @@ func (s *step) verify() string {
 
 // lockMode keeps the table's definition as it is. Where row locks cannot protect the checks, it keeps writers out.
 func (s *step) lockMode() string {
+	if s.markReplaced() != "" { // a session that waited for a replaced row would take it for deleted
+		return "EXCLUSIVE"
+	}
 	if s.key == nil || slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }) {
 		return "SHARE ROW EXCLUSIVE"
 	}

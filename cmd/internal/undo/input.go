@@ -27,6 +27,7 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -50,14 +51,15 @@ type Input struct {
 
 // batch is the rows that one transaction changed in one table or partition tree.
 type batch struct {
-	transaction *rowchange.Transaction
-	table       *rowchange.Table
-	leaves      map[pg.Oid]bool // the tables that held the rows
-	actions     map[byte]bool
-	updated     []bool // by column: an update changed it
-	truncated   bool
-	rows        int64
-	start, end  int64 // of its COPY data in the file
+	transaction      *rowchange.Transaction
+	table            *rowchange.Table
+	leaves           map[pg.Oid]bool // the tables that held the rows
+	actions          map[byte]bool
+	updated          []bool // by column: an update changed it
+	truncated        bool
+	rows             int64
+	inserts, deletes int64 // that undo it
+	start, end       int64 // of its COPY data in the file
 }
 
 // Read collects the changes of transactions to the given tables, or to all. It fails if they cannot be undone exactly.
@@ -220,8 +222,10 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 	switch c.Kind {
 	case rowchange.Insert:
 		action = deleteRow
+		b.deletes++
 	case rowchange.Delete:
 		action = insertRow
+		b.inserts++
 	}
 	b.rows++
 	b.actions[action], b.leaves[c.Table.OID] = true, true
@@ -230,8 +234,7 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 	}
 
 	line = append(strconv.AppendInt(line, b.rows, 10), '\t', action, '\t')
-	line = append(strconv.AppendUint(line, uint64(c.Table.OID), 10), '\t')
-	line = append(strconv.AppendUint(line, uint64(c.NewTID.Block)<<16|uint64(c.NewTID.Item), 10), '\t')
+	line = appendPlace(appendPlace(line, c.Table, c.NewTID), cmp.Or(c.Moved, c.Table), c.OldTID)
 	mask := len(line)
 	for i := range b.table.Columns {
 		bit := byte('0')
@@ -252,6 +255,12 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 		line = appendField(appendField(line, before), after)
 	}
 	return append(line, '\n')
+}
+
+// appendPlace appends two fields that say where a tuple was.
+func appendPlace(line []byte, table *rowchange.Table, tid heap.TID) []byte {
+	line = append(strconv.AppendUint(line, uint64(table.OID), 10), '\t')
+	return append(strconv.AppendUint(line, uint64(tid.Block)<<16|uint64(tid.Item), 10), '\t')
 }
 
 // appendField appends a tab and a value. No server encoding has ASCII bytes inside of other characters.

@@ -19,6 +19,7 @@ import (
 // Temporary tables that all steps share.
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
+	restoredTable  = "pg_temp.everpage_restored"
 	xidsTable      = "pg_temp.everpage_xids"
 )
 
@@ -78,6 +79,10 @@ func (in *Input) Prepare(ctx context.Context, conn *pgconn.PgConn, o Options) (p
 		}
 		s := newStep(i, b, now)
 		for _, k := range now.constraints {
+			if s.recomputes(k, o.Merge) {
+				return nil, fmt.Errorf("cannot undo transaction %d: constraint %s is on a generated column whose new values cannot be checked; this recovers the table as it was: %s",
+					b.transaction.XID, k.name, rescueCommand(b.transaction, b.table.String()))
+			}
 			if k.temporal && (s.addsKeys(k.child) || s.removesKeys(k.parent)) {
 				return nil, fmt.Errorf("cannot undo transaction %d: the temporal foreign key %s cannot be checked; this recovers the table as it was: %s",
 					b.transaction.XID, k.name, rescueCommand(b.transaction, b.table.String()))
@@ -155,6 +160,7 @@ PERFORM pg_catalog.set_config('search_path',
 func (p *Program) load(to sink) error {
 	sql := p.begin() + ";\n" +
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid) ON COMMIT DROP;\n" +
+		"CREATE TEMPORARY TABLE " + restoredTable + " (rel oid, tid bigint) ON COMMIT DROP;\nCREATE INDEX ON " + restoredTable + " (tid, rel);\n" +
 		"CREATE TEMPORARY TABLE " + xidsTable + " (xid xid) ON COMMIT DROP"
 	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(func(c column) bool { return c.names })) > 0 }) {
 		sql += ";\nCREATE OR REPLACE FUNCTION " + printFunction +
@@ -211,11 +217,14 @@ func (p *Program) rounds(merge bool) (check, write string) {
 			check += s.match(merge)
 			write += s.write()
 			verify += s.verify()
+			if t != p.input.transactions[len(p.input.transactions)-1] {
+				verify += s.recordRestored()
+			}
 		}
 		check, write = check+r.resolve(), write+verify
 	}
 	for _, s := range p.steps {
-		write += s.raiseSequences()
+		write = s.checkMoves() + write + s.raiseSequences()
 	}
 	return check + fmt.Sprintf("ANALYZE %[1]s;\nDELETE FROM %[1]s m WHERE merged AND EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged);\n", conflictsTable), write
 }

@@ -128,7 +128,7 @@ func textArray(items []string) string {
 }
 
 func (s *step) stagingColumns() string {
-	list := []string{"n bigint", `action "char"`, "source_table oid", "source_tid bigint", "changed varbit"}
+	list := []string{"n bigint", `action "char"`, "source_table oid", "source_tid bigint", "prior_table oid", "prior_tid bigint", "changed varbit"}
 	for _, c := range s.table.Columns {
 		list = append(list, fmt.Sprintf(`old%[1]d text COLLATE "C", new%[1]d text COLLATE "C"`, c.Number))
 	}
@@ -177,9 +177,12 @@ func (s *step) matches() string {
 // match locks the rows and fills the plan. A row that is not the version that the transaction wrote is a conflict,
 // unless it can be merged.
 func (s *step) match(merge bool) string {
+	// A row that this program has rewritten is the transaction's only if the newer transaction began from that tuple.
+	intact := allOf(ours("t.xmin"), anyOf("t.xmin <> (SELECT xmin FROM "+xidsTable+" WHERE xid = '0')",
+		"EXISTS (SELECT FROM "+restoredTable+" r WHERE r.rel = s.source_table AND r.tid = s.source_tid)"))
 	list := []string{
 		"s.n", "s.action", "s.changed", "t.tableoid AS rel", "t.ctid AS tid", "t.xmin AS writer",
-		allOf(each(s.columns(s.stored), unchanged)...) + " AS same",
+		allOf(each(s.columns(s.stored), unchanged)...) + " AS same", intact + " AS intact",
 	}
 	for _, c := range s.now.columns {
 		after := printed(c)
@@ -219,7 +222,7 @@ END IF;
     INSERT INTO %[1]s SELECT %[2]d, n, %[3]s,
         coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(%[4]s, ', '), ''), 'a later transaction updated the row'),
         CASE WHEN NOT %[5]s THEN writer END
-    FROM %[6]s s WHERE NOT (same AND %[5]s) RETURNING n, merged)
+    FROM %[6]s s WHERE NOT (same AND intact) RETURNING n, merged)
 DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged;
 `, conflictsTable, s.id, merged, overwritten, ours("writer"), s.plan)
 
@@ -229,6 +232,24 @@ DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged;
 			commas(append(each(known, field("after")), "n", "action")...), commas(append(each(known, field("old")), "n", "action")...), s.staged)
 	}
 	return sql + "ANALYZE " + s.plan + " (n, action, rel, tid);\n"
+}
+
+// recordRestored notes the tuples that the step has brought back without a conflict.
+func (s *step) recordRestored() string {
+	return fmt.Sprintf("INSERT INTO %s SELECT prior_table, prior_tid FROM %s WHERE action <> 'd' EXCEPT\n"+
+		"    SELECT prior_table, prior_tid FROM %[2]s JOIN %s c USING (n) WHERE c.step = %d;\n", restoredTable, s.staged, conflictsTable, s.id)
+}
+
+// checkMoves fails if the plan may have only one half of a row's move to another partition. A move changes the key, so it
+// is an insert and a delete that nothing connects; undoing one of them would lose or duplicate the row.
+func (s *step) checkMoves() string {
+	if s.now.from != s.now.name || s.inserts == 0 || s.deletes == 0 { // only a partitioned table is read without ONLY
+		return ""
+	}
+	return fmt.Sprintf(`IF (SELECT i > 0 AND d < %d OR d > 0 AND i < %d FROM (SELECT pg_catalog.count(*) FILTER (WHERE action = 'i') AS i,
+    pg_catalog.count(*) FILTER (WHERE action = 'd') AS d FROM %s) x) THEN %s END IF;
+`, s.deletes, s.inserts, s.plan, raise("rows may have moved between partitions of table "+s.now.name+", and undoing only some inserts and deletes could lose or duplicate them",
+		`Undo all of them, leave the table out with --table, or recover it with "everpage rescue".`))
 }
 
 // digest hashes the texts of a row.
