@@ -8,6 +8,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -45,6 +46,19 @@ type undoFlags struct {
 	apply                        bool
 }
 
+// targetList is a repeatable flag that counts as empty if one of its values is.
+type targetList struct {
+	pflag.Value
+	pflag.SliceValue
+}
+
+func (l targetList) String() string {
+	if slices.Contains(l.GetSlice(), "") {
+		return ""
+	}
+	return strings.Join(l.GetSlice(), ",")
+}
+
 func newUndo(g *globals) *cobra.Command {
 	var u undoFlags
 	c := &cobra.Command{
@@ -79,6 +93,8 @@ DDL other than TRUNCATE is not undone; see "everpage rescue".`,
 	}
 	f := c.Flags()
 	f.StringArrayVar(&u.xids, "xid", nil, "`ID` of the transaction to undo (can be repeated)")
+	xid := f.Lookup("xid")
+	xid.Value, xid.DefValue = targetList{xid.Value, xid.Value.(pflag.SliceValue)}, ""
 	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
 	f.StringVar(&u.database, "database", "", "`name` of the database of --table, if several databases have such a table")
 	f.StringVar(&u.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
