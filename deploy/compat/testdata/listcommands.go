@@ -20,6 +20,9 @@ func init() {
 			if _, err := time.Parse(time.DateOnly, value); err == nil { // today's date is computed, and no constant
 				value = ""
 			}
+			if f.Value.Type() == "stringArray" && value == "[]" { // a string flag may become repeatable
+				value = ""
+			}
 			list[path+" --"+f.Name] = "default <" + value + ">, without a value <" + f.NoOptDefVal + ">"
 			if f.Shorthand != "" {
 				list[path+" -"+f.Shorthand] = "--" + f.Name
