@@ -88,6 +88,10 @@ func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, x
 	for _, t := range in.transactions {
 		var b *batch
 		report, err := source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) (err error) {
+			if root := c.Table.Root; root != nil && c.Kind != rowchange.Update && !selects(tables, root) {
+				return fmt.Errorf("cannot undo transaction %d in partition %s alone: rows may have moved between partitions, and would be lost or duplicated; give --table the partitioned table %s",
+					t.XID, rowout.Escape(c.Table.String()), rowout.Escape(root.String()))
+			}
 			if top := c.Table.Top(); b == nil || b.table.OID != top.OID || b.table.DatabaseOID != top.DatabaseOID {
 				if b, err = in.newBatch(t, top, size); err != nil {
 					return err
@@ -110,6 +114,13 @@ func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, x
 		}
 	}
 	return in, w.Flush()
+}
+
+// selects reports whether a list of --table names is empty or has the table itself.
+func selects(names []pgcatalog.RelName, t *rowchange.Table) bool {
+	return len(names) == 0 || slices.ContainsFunc(names, func(n pgcatalog.RelName) bool {
+		return n.Relation == t.Name && cmp.Or(n.Schema, t.Schema) == t.Schema
+	})
 }
 
 // Close removes the temporary file.
