@@ -21,7 +21,9 @@ func (m *model) changes(after, at pg.LSN) (must, may map[pg.PageKey]bool) {
 			if r.lsn <= after || r.lsn > at {
 				break
 			}
-			if (o.kind == "image" || o.kind == "delta" || o.kind == "damaged") && exists(o.key, r.lsn) {
+			// An optional delta writes nothing to a block that does not exist yet, even if its record then adds the block.
+			writes := o.kind == "image" || o.kind == "damaged" || o.kind == "delta" && o.base&^Suspect != BaseOptional
+			if writes && exists(o.key, r.lsn) {
 				must[o.key] = true
 			}
 			if o.kind != "copydb" {
