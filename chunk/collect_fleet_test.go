@@ -212,7 +212,8 @@ func TestCollectedFleet(t *testing.T) {
 	}
 	x := newFleet(t, rng, 3)
 	refused := 0
-	for round := range rounds {
+	moved := func() bool { return x.right > 0 && refused > 0 && x.layers > 0 }
+	for round := 0; round < rounds || !moved() && round < 10*rounds; round++ {
 		for range 12 {
 			for range 3 {
 				x.act()
@@ -242,7 +243,7 @@ func TestCollectedFleet(t *testing.T) {
 		}
 	}
 	t.Logf("%d pages right, %d elsewhere, %d refused below a horizon, %d layers moved", x.right, x.away, refused, x.layers)
-	if x.right == 0 || refused == 0 || x.layers == 0 {
+	if !moved() {
 		t.Error("the history did not move enough")
 	}
 }

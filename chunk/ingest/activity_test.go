@@ -4,6 +4,7 @@ import (
 	"context"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"testing"
 
 	"everpage/chunk"
@@ -114,8 +115,8 @@ func TestRecordsAreCountedOnce(t *testing.T) {
 			t.Fatalf("%s: %d minutes, want %d", name, len(again), len(relations))
 		}
 		for i, m := range again {
-			if w := relations[i]; m.Number != w.Number || m.From != w.From || m.To != w.To || m.Rest != w.Rest || !reflect.DeepEqual(m.Relations, w.Relations) {
-				t.Errorf("%s: minute %d from %s to %s differs from %d from %s to %s", name, m.Number, m.From, m.To, w.Number, w.From, w.To)
+			if w := relations[i]; m.Number != w.Number || m.From != w.From || m.To != w.To || m.Rest != w.Rest || !slices.Equal(m.Relations, w.Relations) {
+				t.Errorf("%s: minute %+v, want %+v", name, m, w)
 			}
 		}
 	}

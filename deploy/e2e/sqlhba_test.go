@@ -80,10 +80,10 @@ func testPrimaryHBA(t *testing.T, n *nodetest.Node, s *pgtest.Server, p sqlProxy
 		}
 	}
 
-	// The rules of the moment count, too.
+	// The rules of the moment count, too. A reload writes no WAL, so only a later record that the node has read separates
+	// the restore point from the next rules.
 	loadHBA(t, s, "host all ann all reject"+rest)
-	s.MustSQL(t, "postgres", "create role later")
-	s.MustSQL(t, "postgres", "select pg_create_restore_point('rejected')")
+	s.MustSQL(t, "postgres", "select pg_create_restore_point('rejected')", "create role later")
 	caughtUp(t, n, s)
 	if got := loginState(t, p.port, "ann", "shop@logins"); got != "28000" {
 		t.Errorf("a role that is rejected today: %s", got)
