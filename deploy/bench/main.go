@@ -37,11 +37,17 @@ type sizes struct {
 
 	cloneScale     int // of the largest database that clones are made of
 	cloneRelations int
+
+	shopOrders   int // rows of the table whose changes are read
+	shopAccident int // rows that are undone
+	shopWAL      int64
 }
 
 var (
-	full  = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, storeScale: 80, storeSeconds: 150, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000}
-	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, storeScale: 10, storeSeconds: 20, readSeconds: 2, cloneScale: 20, cloneRelations: 3000}
+	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, storeScale: 80, storeSeconds: 150, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
+		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9}
+	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, storeScale: 10, storeSeconds: 20, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
+		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6}
 )
 
 // part is a group of measurements that can be run, and is stored, on its own.
@@ -66,6 +72,7 @@ var parts = []part{
 	{"encryption", "Encryption", (*bench).encryption},
 	{"collect", "Garbage collection", (*bench).collect},
 	{"clones", "Clones", (*bench).clones},
+	{"rows", "Changes and undo", (*bench).rows},
 	{largePart, "Clones of a large database", (*bench).largeClones},
 }
 
@@ -79,6 +86,7 @@ type bench struct {
 	release  string // minor release of PostgreSQL
 	seed     int64
 
+	scripts         shopScripts
 	largeScale      int  // pgbench scale of the large part
 	measureUncached bool // also measure clones whose pages are not in memory
 }
@@ -103,10 +111,11 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of half an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: redo, ingest (small and images), node, scale, rereplicate, backup, encryption, collect, clones, large (default: all but large)")
+	only := flag.String("only", "", "comma-separated parts: redo, ingest (small and images), node, scale, rereplicate, backup, encryption, collect, clones, rows, large (default: all but large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
 	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
+	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the rows part")
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
@@ -134,6 +143,9 @@ func run(ctx context.Context) (err error) {
 		}
 	}
 	b := &bench{sizes: full, seed: *seed, largeScale: *large}
+	if b.scripts, err = readShop(*shopDir); err != nil {
+		return err
+	}
 	if *isQuick {
 		b.sizes = quick
 	}
