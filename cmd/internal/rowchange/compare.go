@@ -33,6 +33,7 @@ type comparison struct {
 	before, after *moment
 	oneCommit     bool                                   // only a commit record lies between the moments
 	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
+	unchanged     bool                                   // as in Filter
 	clones        *clones
 	fn            func(Change) error
 
@@ -62,6 +63,7 @@ func (s *Source) compare(ctx context.Context, span Span, oneCommit bool, f Filte
 	}
 	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
+	c.unchanged = f.Unchanged
 	if len(f.Tables) > 0 {
 		err = c.namedTables(ctx, span.Since, f.Tables)
 	} else {
@@ -193,6 +195,9 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 	return nil
 }
 
+// UnknownNote is the beginning of the note that names tables of which the history shows nothing.
+const UnknownNote = "the history cannot show whether these tables were changed too"
+
 func unknownNote(tables []Unreadable) string {
 	const listed = 5
 	var names []string
@@ -202,7 +207,7 @@ func unknownNote(tables []Unreadable) string {
 	if len(tables) > listed {
 		names = append(names, fmt.Sprintf("and %d more", len(tables)-listed))
 	}
-	return "the history cannot show whether these tables were changed too, because they are unlogged or not heap tables: " + strings.Join(names, ", ")
+	return UnknownNote + ", because they are unlogged or not heap tables: " + strings.Join(names, ", ")
 }
 
 func (c *comparison) compareDatabase(ctx context.Context, d *database) error {

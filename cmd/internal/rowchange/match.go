@@ -22,6 +22,7 @@ const matchMemory = 32 << 20
 type matcher struct {
 	key, rest         []int // the columns that both sides have
 	columns           []Column
+	unchanged         bool // as in Filter
 	deleted, inserted sorter
 }
 
@@ -46,9 +47,9 @@ func newMatcher(key []int, columns []Column) *matcher {
 func (m *matcher) add(c Change) error {
 	switch n := len(m.columns); {
 	case c.Kind == Delete && len(c.Old) == n:
-		return m.deleted.add(storedRow{c.Table, c.OldTID, c.Old})
+		return m.deleted.add(storedRow{c.Table, c.OldTID, c.OldXmin, c.Old})
 	case c.Kind == Insert && len(c.New) == n:
-		return m.inserted.add(storedRow{c.Table, c.NewTID, c.New})
+		return m.inserted.add(storedRow{table: c.Table, tid: c.NewTID, values: c.New})
 	}
 	return fmt.Errorf("cannot match %s of %d old and %d new values in %s", c.Kind, len(c.Old), len(c.New), c.Table)
 }
@@ -62,16 +63,16 @@ func (m *matcher) flush(fn func(Change) error) error {
 		switch order := m.order(before, after); {
 		case order < 0:
 			r := before.take()
-			c = Change{Table: r.table, Kind: Delete, Old: r.values, OldTID: r.tid}
+			c = Change{Table: r.table, Kind: Delete, Old: r.values, OldTID: r.tid, OldXmin: r.xmin}
 		case order > 0:
 			r := after.take()
 			c = Change{Table: r.table, Kind: Insert, New: r.values, NewTID: r.tid}
 		default:
 			o, n := before.take(), after.take()
-			if sameRow(m.columns, o.values, n.values) {
+			if !m.unchanged && sameRow(m.columns, o.values, n.values) {
 				continue
 			}
-			c = Change{Table: n.table, Kind: Update, Old: o.values, New: n.values, OldTID: o.tid, NewTID: n.tid}
+			c = Change{Table: n.table, Kind: Update, Old: o.values, New: n.values, OldTID: o.tid, NewTID: n.tid, OldXmin: o.xmin}
 			if o.table.OID != n.table.OID {
 				c.Moved = o.table
 			}
@@ -164,6 +165,7 @@ func sameRow(columns []Column, before, after [][]byte) bool {
 type storedRow struct {
 	table  *Table
 	tid    heap.TID
+	xmin   pg.TransactionID
 	values [][]byte
 }
 
@@ -225,7 +227,7 @@ func (s *sorter) encode(b []byte, r storedRow) []byte {
 	if table < 0 {
 		table, s.tables = len(s.tables), append(s.tables, r.table)
 	}
-	for _, n := range [...]int{table, int(r.tid.Block), int(r.tid.Item), len(r.values)} {
+	for _, n := range [...]int{table, int(r.tid.Block), int(r.tid.Item), int(r.xmin), len(r.values)} {
 		b = binary.AppendUvarint(b, uint64(n))
 	}
 	for _, v := range r.values {
@@ -247,6 +249,7 @@ func (s *sorter) decode(b []byte) *storedRow {
 	r := &storedRow{table: s.tables[number()]}
 	r.tid.Block = pg.BlockNumber(number())
 	r.tid.Item = pg.OffsetNumber(number())
+	r.xmin = pg.TransactionID(number())
 	r.values = make([][]byte, number())
 	for i := range r.values {
 		if n := number(); n > 0 {

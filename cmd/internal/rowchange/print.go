@@ -213,7 +213,7 @@ func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err e
 // selectByTID returns a query for the tuples of an array of TIDs, in the array's order. OFFSET 0 keeps the planner from
 // choosing any join but a nested loop. present are the columns that the table has on that clone.
 func selectByTID(r *pgcatalog.Relation, columns, present []Column) string {
-	list := []string{"t.ctid"}
+	list := []string{"t.ctid", "t.xmin"}
 	for _, c := range columns {
 		if i := columnIndex(present, c.Number); i >= 0 {
 			list = append(list, pgx.Identifier{"t", present[i].Name}.Sanitize())
@@ -230,6 +230,7 @@ type printedRows struct {
 	result *pgconn.ResultReader
 	table  *Table
 	text   []byte
+	xmin   pg.TransactionID // of the latest row
 }
 
 func appendTID(b []byte, tid heap.TID) []byte {
@@ -255,7 +256,12 @@ func (r *printedRows) next(tid heap.TID) ([][]byte, error) {
 		}
 		return nil, fmt.Errorf("tuple %s of %s should be visible, but the clone does not return it", tid, r.table)
 	}
-	values := r.result.Values()[1:]
+	xmin, err := strconv.ParseUint(string(r.result.Values()[1]), 10, 32)
+	if err != nil {
+		return nil, err
+	}
+	r.xmin = pg.TransactionID(xmin)
+	values := r.result.Values()[2:]
 	size := 0
 	for _, v := range values {
 		size += len(v)
@@ -274,7 +280,7 @@ func (r *printedRows) next(tid heap.TID) ([][]byte, error) {
 func (r *printedRows) close() { _, _ = r.result.Close() }
 
 // each prints a set of tuples.
-func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn func(heap.TID, [][]byte) error) error {
+func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn func(storedRow) error) error {
 	var tids []heap.TID
 	flush := func() error {
 		if len(tids) == 0 {
@@ -285,7 +291,7 @@ func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn fun
 		for _, tid := range tids {
 			row, err := rows.next(tid)
 			if err == nil {
-				err = fn(tid, row)
+				err = fn(storedRow{t, tid, rows.xmin, row})
 			}
 			if err != nil {
 				return err

@@ -103,6 +103,7 @@ type Change struct {
 	// session.Params with time zone UTC, in the database's encoding. Old is nil for an Insert, New for a Delete.
 	Old, New       [][]byte
 	OldTID, NewTID heap.TID
+	OldXmin        pg.TransactionID // as stored in the tuple of Old, even if that is frozen
 }
 
 // EventKind says what happened in an Event.
@@ -156,6 +157,8 @@ type Filter struct {
 	// Tables are looked up at both positions. A partitioned table stands for its partitions. A name that exists at
 	// neither position is a pgcatalog.ErrNoRelation.
 	Tables []pgcatalog.RelName
+	// Unchanged adds the rows that were written again with the same values, as Updates whose Old and New are equal.
+	Unchanged bool
 }
 
 // Activity is what one transaction did to a table. Its counts are net, but rows are not paired by key: unlike in Changes,

@@ -166,7 +166,7 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 		if change.New, err = newRows.next(news[i]); err != nil {
 			return err
 		}
-		if !sameRow(l.table.Columns, change.Old, change.New) {
+		if change.OldXmin = oldRows.xmin; c.unchanged || !sameRow(l.table.Columns, change.Old, change.New) {
 			if err := c.emit(change); err != nil {
 				return err
 			}
@@ -179,14 +179,14 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
 	printAll := func(fn func(Change) error) error {
 		for _, l := range group {
-			err := p.each(ctx, earlier, l.table, l.gone, func(tid heap.TID, row [][]byte) error {
-				return fn(Change{Table: l.table, Kind: Delete, Old: row, OldTID: tid})
+			err := p.each(ctx, earlier, l.table, l.gone, func(r storedRow) error {
+				return fn(Change{Table: l.table, Kind: Delete, Old: r.values, OldTID: r.tid, OldXmin: r.xmin})
 			})
 			if err != nil {
 				return err
 			}
-			err = p.each(ctx, later, l.table, l.fresh, func(tid heap.TID, row [][]byte) error {
-				return fn(Change{Table: l.table, Kind: Insert, New: row, NewTID: tid})
+			err = p.each(ctx, later, l.table, l.fresh, func(r storedRow) error {
+				return fn(Change{Table: l.table, Kind: Insert, New: r.values, NewTID: r.tid})
 			})
 			if err != nil {
 				return err
@@ -204,6 +204,7 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 		key = nil
 	}
 	m := newMatcher(key, t.Columns)
+	m.unchanged = c.unchanged
 	defer m.close()
 	if err := printAll(m.add); err != nil {
 		return err
