@@ -385,7 +385,7 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 	}
 	b.picture("large")
 	b.do(chromedp.Click(`nav a[href="#time"]`), chromedp.WaitVisible(`.time table`))
-	b.until(`document.querySelectorAll('.branch').length === 2 && document.querySelectorAll('select option').length === 3`)
+	b.until(`document.querySelectorAll('.branch').length === 2 && document.querySelectorAll('.ask select option').length === 3`)
 	b.picture("branches")
 	b.do(chromedp.Navigate(strings.Split(link, "#")[0] + "#pages"))
 	began := time.Now()

@@ -3,7 +3,6 @@
 package console
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
@@ -60,6 +59,9 @@ func Serve(ctx context.Context, l net.Listener, ask Ask, flags string, announce 
 	if err := server.Shutdown(closing); err != nil {
 		server.Close() // a browser that reads nothing does not hold up the end
 	}
+	for range cap(s.cloning) { // interrupted commands still have to remove their clones and files
+		s.cloning <- struct{}{}
+	}
 	if err := <-served; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
@@ -73,6 +75,8 @@ type server struct {
 	mux   *http.ServeMux
 	now   func() time.Time
 
+	cloning chan struct{} // holds an element for each running command that starts clones
+
 	mu      sync.Mutex
 	once    string // the link's token; "" once it was used
 	expires time.Time
@@ -81,7 +85,7 @@ type server struct {
 }
 
 func newServer(host string, ask Ask) *server {
-	s := &server{host: host, ask: ask, mux: http.NewServeMux(), now: time.Now}
+	s := &server{host: host, ask: ask, mux: http.NewServeMux(), now: time.Now, cloning: make(chan struct{}, maxCloning)}
 	files, err := fs.Sub(embedded, "page")
 	if err != nil {
 		panic(err) // the directory is embedded above
@@ -91,7 +95,7 @@ func newServer(host string, ask Ask) *server {
 	s.mux.HandleFunc("GET /session", s.inside(func(w http.ResponseWriter, _ *http.Request) { s.tell(w) }))
 	for name, v := range views {
 		method := "GET"
-		if v.acts {
+		if v.effect != reads {
 			method = "POST"
 		}
 		s.mux.HandleFunc(method+" /view/"+name, s.inside(func(w http.ResponseWriter, r *http.Request) { s.show(w, r, v) }))
@@ -182,28 +186,6 @@ func (s *server) inside(next http.HandlerFunc) http.HandlerFunc {
 
 func same(given, want string) bool {
 	return want != "" && subtle.ConstantTimeCompare([]byte(given), []byte(want)) == 1
-}
-
-// show answers with what the view's command prints.
-func (s *server) show(w http.ResponseWriter, r *http.Request, v view) {
-	args, err := v.args(r.URL.Query())
-	if err != nil {
-		refuse(w, http.StatusBadRequest, err.Error())
-		return
-	}
-	var out bytes.Buffer
-	err = s.ask(r.Context(), &out, args...)
-	switch {
-	case err == nil || out.Len() > 0: // doctor prints what is wrong, then fails
-	case errors.Is(err, ErrDenied):
-		answer(w, http.StatusForbidden, map[string]any{"error": err.Error(), "denied": true})
-		return
-	default:
-		refuse(w, http.StatusBadGateway, err.Error())
-		return
-	}
-	w.Header().Set("Content-Type", v.contentType())
-	w.Write(out.Bytes())
 }
 
 func refuse(w http.ResponseWriter, code int, why string) {

@@ -11,9 +11,27 @@ type view struct {
 	command   []string
 	flags     []string // that the page may set
 	arguments []string // that it has to give, in this order
-	acts      bool     // more than a read: the page shows its token
-	raw       bool     // it prints bytes, not JSON
+	effect    effect
+	output    output
 }
+
+// effect is what a view's command does. The page must show its token for anything but a read.
+type effect int
+
+const (
+	reads effect = iota
+	probes
+	startsClones
+)
+
+// output is what a view's command produces.
+type output int
+
+const (
+	printsJSON output = iota
+	printsBytes
+	writesScript // to the path that the server gives to --file, and prints a report in JSON
+)
 
 var moment = []string{"lsn", "branch"}
 
@@ -22,9 +40,9 @@ var views = map[string]view{
 	"info":      {command: []string{"info"}},
 	"nodes":     {command: []string{"node", "list"}},
 	"shards":    {command: []string{"shard", "list"}},
-	"doctor":    {command: []string{"doctor"}, acts: true}, // it writes an object to the object store, and removes it
+	"doctor":    {command: []string{"doctor"}, effect: probes}, // it writes an object to the object store, and removes it
 	"clones":    {command: []string{"clone", "list"}},
-	"clone":     {command: []string{"clone", "create"}, flags: moment, arguments: []string{"name"}, acts: true},
+	"clone":     {command: []string{"clone", "create"}, flags: moment, arguments: []string{"name"}, effect: startsClones},
 	"lsn":       {command: []string{"lsn"}, flags: []string{"time", "lsn", "xid", "name", "branch", "before"}},
 	"moment":    {command: []string{"lsn"}, flags: []string{"branch"}, arguments: []string{"text"}},
 	"activity":  {command: []string{"wal", "stats"}, flags: []string{"from", "to", "steps", "top", "branch"}},
@@ -32,7 +50,14 @@ var views = map[string]view{
 	"usage":     {command: []string{"du", "--top=0"}},
 	"versions":  {command: []string{"page", "history"}, flags: []string{"lsn", "branch", "limit"}, arguments: []string{"rel", "block"}},
 	"page":      {command: []string{"page", "get"}, flags: moment, arguments: []string{"rel", "block"}},
-	"bytes":     {command: []string{"page", "get", "--format=raw"}, flags: moment, arguments: []string{"rel", "block"}, raw: true},
+	"bytes":     {command: []string{"page", "get", "--format=raw"}, flags: moment, arguments: []string{"rel", "block"}, output: printsBytes},
+	"changes":   {command: []string{"changes", "--limit=200"}, flags: []string{"from", "branch"}},
+	"rows":      {command: []string{"changes"}, flags: []string{"xid", "branch", "limit"}, effect: startsClones},
+	// undo refuses --into and --apply together with --file, even if they come from the environment or a file.
+	"script": {
+		command: []string{"undo", "--limit=20"}, flags: []string{"xid", "branch", "table", "merge", "skip-conflicts"},
+		effect: startsClones, output: writesScript,
+	},
 }
 
 // args is the command line of a view. What the page gives can't become another flag.
@@ -56,11 +81,4 @@ func (v view) args(given url.Values) ([]string, error) {
 		args = append(args, given.Get(a))
 	}
 	return args, nil
-}
-
-func (v view) contentType() string {
-	if v.raw {
-		return "application/octet-stream"
-	}
-	return "application/json"
 }

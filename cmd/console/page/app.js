@@ -1,10 +1,11 @@
-import { ask, command, enter, h, sentence } from './dom.js';
+import { ask, command, enter, h, put, sentence, zone } from './dom.js';
 import overview from './overview.js';
 import pages from './pages.js';
 import relations from './relations.js';
 import time from './time.js';
+import transaction from './transaction.js';
 
-const views = { overview, time, pages, relations };
+const views = { overview, time, pages, relations, transaction };
 const view = document.getElementById('view');
 const trouble = document.getElementById('trouble');
 let leave = new AbortController();
@@ -52,14 +53,23 @@ function refused(e) {
     h('p', {}, 'This view requires a certificate with the reader role. The status role can see only the state of nodes, shards and replication, in the ', h('a', { href: '#overview' }, 'overview'), '.')));
 }
 
+// showContext names the cluster and its primary. Nodes report only the primary's address, not its connection string.
+async function showContext() {
+  const { cluster, follow } = await ask('status');
+  document.getElementById('cluster').textContent = cluster;
+  const primary = follow.state === 'detached' || !follow.primary ? ['No primary is attached']
+    : ['Primary ', h('strong', {}, follow.primary), follow.major ? `, PostgreSQL ${follow.major}` : ''];
+  put(document.getElementById('primary'), [follow.state, follow.primary, follow.major], primary);
+}
+
 function show() {
   const [name, ...rest] = location.hash.slice(1).split('?');
-  const chosen = views[name] ? name : 'overview';
+  const chosen = Object.hasOwn(views, name) ? name : 'overview';
   leave.abort();
   leave = new AbortController();
   const { signal } = leave;
-  for (const a of document.querySelectorAll('nav a')) {
-    if (a.hash === `#${chosen}`) a.setAttribute('aria-current', 'page');
+  for (const a of document.querySelectorAll('header nav a')) {
+    if (a.hash === `#${chosen === 'transaction' ? 'time' : chosen}`) a.setAttribute('aria-current', 'page');
     else a.removeAttribute('aria-current');
   }
   wrong.clear();
@@ -67,12 +77,13 @@ function show() {
   document.title = `${chosen[0].toUpperCase()}${chosen.slice(1)} · Everpage`;
   const root = h('div', { class: chosen });
   view.replaceChildren(root);
-  every(signal, 5000, async () => { document.getElementById('cluster').textContent = (await ask('status')).cluster; });
+  every(signal, 5000, showContext);
   views[chosen](root, { every: (period, job) => every(signal, period, job), report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)), signal, fields: new URLSearchParams(rest.join('?')) });
 }
 
 try {
   await enter();
+  document.getElementById('zone').textContent = `Times in ${zone}`;
   addEventListener('hashchange', show);
   show();
 } catch (e) {

@@ -1,13 +1,10 @@
 // WAL over time: a row for each kind of record or relation, a column for each step.
-import { h, put, s, size } from './dom.js';
+import { h, put, s, seconds, size, stamp } from './dom.js';
 
 const sum = (list) => list.reduce((a, b) => a + b, 0);
 
-// clock is when a step begins, in the zone of the command line.
-export function clock(stats, i) {
-  const wall = Date.parse(`${stats.from.slice(0, 19).replace(' ', 'T')}Z`) + i * stats.step_seconds * 1000;
-  return `${new Date(wall).toISOString().slice(0, 16).replace('T', ' ')}${stats.from.match(/[+-][\d:]+$/)?.[0] ?? ''}`;
-}
+// clock is when a step begins, to the minute.
+const clock = (stats, i) => stamp(seconds(stats.from) + i * stats.step_seconds).replace(/:\d\d(?=[+-])/, '');
 
 // walChart draws rows { title, label, bytes, image_bytes }. images: only full-page images count. Pointing at a step tells its figures, and a click leads to its moment.
 export function walChart(el, stats, rows, { images = false, bars = false } = {}) {

@@ -10,6 +10,19 @@ export function s(tag, props = {}, ...children) {
   return fill(document.createElementNS('http://www.w3.org/2000/svg', tag), props, children);
 }
 
+// invisible matches the characters that have no shape, or that reorder the text around them.
+export const invisible = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}])/gu;
+
+// spell returns the escape sequence of such a character.
+export function spell(c) {
+  const hex = c.codePointAt(0).toString(16).toUpperCase();
+  return { '\n': '\\n', '\r': '\\r', '\t': '\\t' }[c] ?? (hex.length > 4 ? `\\U${hex.padStart(8, '0')}` : `\\u${hex.padStart(4, '0')}`);
+}
+
+// All text on the page passes through nodes, so no name can hide or reorder what is next to it.
+const nodes = (children) => children.flat(Infinity).filter((c) => c != null && c !== false && c !== '')
+  .map((c) => (typeof c === 'string' ? c.replace(invisible, spell) : c));
+
 function fill(el, props, children) {
   for (const [name, value] of Object.entries(props)) {
     if (name.startsWith('on')) el.addEventListener(name.slice(2), value);
@@ -17,7 +30,7 @@ function fill(el, props, children) {
     else if (value === true) el.setAttribute(name, '');
     else if (value !== false && value != null) el.setAttribute(name, value);
   }
-  el.append(...children.flat(3).filter((c) => c != null && c !== false && c !== ''));
+  el.append(...nodes(children));
   return el;
 }
 
@@ -26,7 +39,7 @@ export function put(el, key, ...children) {
   const text = JSON.stringify(key);
   if (el.shows === text) return;
   el.shows = text;
-  el.replaceChildren(...children.map((c) => (typeof c === 'function' ? c() : c)).flat(3).filter((c) => c != null && c !== false));
+  el.replaceChildren(...nodes(children.map((c) => (typeof c === 'function' ? c() : c))));
 }
 
 // size prints bytes as the command line does, and as pg_size_pretty does: 1 GB is 1024 MB.
@@ -39,7 +52,7 @@ export function size(bytes) {
 }
 
 // sentence capitalizes a text, unless it starts with a command or an identifier, and ends it with a period.
-export const sentence = (text) => (/^(everpage |\w+_)/.test(text) ? text : text[0].toUpperCase() + text.slice(1)) + (/[.!?]$/.test(text) ? '' : '.');
+export const sentence = (text) => (/^(everpage |\w+_)/.test(text) ? text : text[0].toUpperCase() + text.slice(1)).replace(/\s*\n\s*/g, ' ') + (/[.!?]$/.test(text) ? '' : '.');
 
 export const count = (n, one, many = `${one}s`) => `${Number(n).toLocaleString('en')} ${Number(n) === 1 ? one : many}`;
 
@@ -64,11 +77,52 @@ export function lsn(text) {
 // seconds reads a time as the command line prints it.
 export const seconds = (text) => Date.parse(text.replace(' ', 'T').replace(/([+-]\d\d)$/, '$1:00')) / 1000;
 
+export const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+// stamp prints a time in seconds in the browser's zone, in a form that --time accepts. fraction follows the seconds.
+export function stamp(t, fraction = '') {
+  const whole = Math.floor(t) * 1000;
+  const east = -new Date(whole).getTimezoneOffset();
+  const two = (n) => String(Math.floor(n)).padStart(2, '0');
+  const offset = `${east < 0 ? '-' : '+'}${two(Math.abs(east) / 60)}${east % 60 ? `:${two(Math.abs(east) % 60)}` : ''}`;
+  return `${new Date(whole + east * 60000).toISOString().slice(0, 19).replace('T', ' ')}${fraction}${offset}`;
+}
+
+// exact converts a time of the command line to the browser's zone, and keeps its microseconds.
+export const exact = (text) => stamp(seconds(text), text.match(/\.\d+/)?.[0]);
+
 // moment shows such a time to the second, and all of it when pointed at.
-export const moment = (text) => h('time', { title: text }, text.replace(/\.\d+/, ''));
+export const moment = (text) => h('time', { title: exact(text) }, stamp(seconds(text)));
 
 // breakable lets a long name wrap where its parts end.
 export const breakable = (name) => name.split(/(?<=[._])/).flatMap((part) => [part, h('wbr')]);
+
+// quote makes one word for a shell. Invisible characters become bytes, so that the line shown is the line copied.
+export function quote(text) {
+  if (/^[\w@%+=:,./-]+$/.test(text)) return text;
+  if (text.search(invisible) < 0) return `'${text.replaceAll("'", "'\\''")}'`;
+  const octal = (c) => [...new TextEncoder().encode(c)].map((b) => `\\${b.toString(8).padStart(3, '0')}`).join('');
+  return `$'${text.replace(/['\\]/g, octal).replace(invisible, octal)}'`;
+}
+
+export const problem = (...children) => h('div', { class: 'problem', role: 'alert' }, children);
+
+// table makes a table that scrolls, also by keyboard. label names it for screen readers.
+export const table = (label, heads, rows) => h('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': label },
+  h('table', {}, h('thead', {}, h('tr', {}, heads.map((head) => h('th', { scope: 'col' }, head)))), h('tbody', {}, rows)));
+
+// working shows what is being done and for how long, until it is replaced. With cancel it has a button that calls it.
+export function working(what, cancel) {
+  const began = Date.now();
+  const elapsed = h('span', { class: 'quiet', 'aria-hidden': 'true' });
+  const el = h('p', { class: 'working' }, h('progress', { 'aria-label': what }), h('span', {}, what), elapsed,
+    cancel && h('button', { type: 'button', onclick: cancel }, 'Cancel'));
+  const timer = setInterval(() => {
+    if (el.isConnected) elapsed.textContent = span((Date.now() - began) / 1000);
+    else clearInterval(timer);
+  }, 1000);
+  return el;
+}
 
 // command shows a line to type. Those of everpage get the flags that reach this cluster.
 export function command(line) {
@@ -98,7 +152,7 @@ export async function enter() {
   ({ token, flags } = await response.json());
 }
 
-async function call(name, fields, options) {
+export async function call(name, fields, options) {
   const query = new URLSearchParams(Object.entries(fields).filter(([, v]) => v !== '' && v != null));
   let response;
   try {
@@ -112,4 +166,11 @@ async function call(name, fields, options) {
 
 export const ask = async (name, fields = {}, options = {}) => (await call(name, fields, options)).json();
 export const bytes = async (name, fields = {}) => new Uint8Array(await (await call(name, fields, {})).arrayBuffer());
-export const act = (name, fields = {}) => ask(name, fields, { method: 'POST', headers: { 'X-Everpage-Token': token } });
+export const acting = (signal) => ({ method: 'POST', headers: { 'X-Everpage-Token': token }, signal });
+export const act = (name, fields = {}, signal) => ask(name, fields, acting(signal));
+
+// askWhole is ask for commands that print what they have and then fail. It sets "incomplete" in the answer if they did.
+export async function askWhole(name, fields, options) {
+  const response = await call(name, fields, options);
+  return { ...await response.json(), incomplete: response.headers.has('X-Everpage-Incomplete') };
+}

@@ -4,6 +4,7 @@ import { walChart } from './charts.js';
 
 const pageSize = 8192;
 const rows = 50; // of the table at once
+const lookups = 10; // past states of the catalogs in which the names of removed files are looked for
 const busiest = 20; // relations on the map
 const spans = [['10 minutes ago', 'the last 10 minutes', 600], ['1 hour ago', 'the last hour', 3600], ['6 hours ago', 'the last 6 hours', 21600], ['1 day ago', 'the last day', 86400], ['7 days ago', 'the last 7 days', 604800]];
 const system = /(^|\.)(pg_catalog|information_schema|pg_toast)\./;
@@ -23,6 +24,7 @@ export default function relations(root, { every, signal, report }) {
   );
 
   let stats;
+  let former = new Map(); // names of the files that no longer exist
   const refresh = async () => {
     const asked = since.value;
     const got = await ask('activity', { from: asked, steps: 60, top: 200 });
@@ -32,8 +34,9 @@ export default function relations(root, { every, signal, report }) {
   };
   const draw = () => {
     if (!stats) return;
-    const own = stats.relations.filter((r) => catalogs.checked || !system.test(r.relation ?? ''));
-    const others = stats.relations.filter((r) => !own.includes(r));
+    const listed = stats.relations.map((r) => (!r.relation && former.has(r.name) ? { ...r, name: former.get(r.name) } : r));
+    const own = listed.filter((r) => catalogs.checked || !system.test(r.relation ?? r.name));
+    const others = listed.filter((r) => !own.includes(r));
     const rest = [{ ...stats.others }, ...own.slice(busiest)];
     walChart(map, stats, [...own.slice(0, busiest).map(named), { ...total(stats, rest), title: 'All others' }, { ...total(stats, others), title: 'System catalogs' }], { images: images.checked });
   };
@@ -57,8 +60,15 @@ export default function relations(root, { every, signal, report }) {
       const past = await ask('relations', { lsn: found?.lsn ?? main.oldest_lsn });
       if (mine !== turn || signal.aborted) return;
       then = found?.around[0]?.time ?? main.oldest_time;
-      all = join(current, past, usage);
+      all = join(current, past, usage, former);
       list();
+      const files = [...usage.relations, ...stats?.relations ?? []].map((r) => r.name);
+      const names = await formerNames(files, current, past, main, signal);
+      if (mine !== turn || signal.aborted) return;
+      former = names;
+      all = join(current, past, usage, former);
+      list();
+      draw();
     } catch (e) {
       now = undefined;
       if (mine === turn && !signal.aborted) put(note, e.message, h('span', { class: 'problem' }, sentence(e.message)));
@@ -106,8 +116,34 @@ function gather(list) {
   return out;
 }
 
+// formerNames names the files that no longer exist. It reads the catalogs as they were just before the latest
+// transactions that removed files, until all the given files have a name.
+async function formerNames(files, current, past, main, signal) {
+  const here = new Set(current.map((r) => r.name));
+  const existing = new Set(current.map((r) => r.relation));
+  const names = new Map();
+  const learn = (list) => {
+    for (const r of list) {
+      if (r.relation && !here.has(r.name)) names.set(r.name, `${r.relation} (${existing.has(r.relation) ? 'earlier file' : 'dropped'})`);
+    }
+  };
+  const complete = () => files.every((file) => !/^\d/.test(file) || here.has(file) || names.has(file));
+  learn(past);
+  if (complete()) return names;
+  try {
+    const { transactions } = await ask('changes', { from: main.oldest_lsn }, { signal });
+    const removals = transactions.filter((t) => t.events.some((e) => ['drop', 'truncate', 'rewrite'].includes(e.kind)));
+    const drops = (t) => t.events.some((e) => e.kind === 'drop');
+    for (const t of removals.reverse().sort((a, b) => drops(b) - drops(a)).slice(0, lookups)) {
+      learn(await ask('relations', { lsn: t.before_lsn }, { signal }));
+      if (complete()) break;
+    }
+  } catch { /* the remaining files are listed by number */ }
+  return names;
+}
+
 // join puts the figures of each relation together. Bloat is born where a table takes a fifth more for each row than it did, and a megabyte more in all.
-function join(current, past, usage) {
+function join(current, past, usage, former) {
   const old = gather(past);
   const history = new Map(usage.relations.map((u) => [u.name, u.history_bytes]));
   const out = [...gather(current).values()].map((r) => {
@@ -117,7 +153,7 @@ function join(current, past, usage) {
   });
   const here = new Set(out.map((r) => r.file));
   for (const u of usage.relations) { // dropped or rewritten: only its history is left
-    if (!here.has(u.name) && /^\d/.test(u.name)) out.push({ relation: u.name, title: `${u.name} (dropped or rewritten)`, size: 0, history: u.history_bytes });
+    if (!here.has(u.name) && /^\d/.test(u.name)) out.push({ relation: u.name, title: former.get(u.name) ?? `${u.name} (dropped or rewritten)`, size: 0, history: u.history_bytes });
   }
   return out;
 }

@@ -1,28 +1,33 @@
 // Time: what can be restored, as a time line; a moment of it, the commits around it, and what to type to get there.
-import { act, ask, command, count, h, moment, put, seconds, sentence, size, span } from './dom.js';
+import { ask, command, count, exact, h, moment, put, seconds, sentence, size, span, stamp } from './dom.js';
+import { transactionLink } from './changes.js';
 import { walChart } from './charts.js';
+import { cloneForm } from './clone.js';
+import { notable } from './notable.js';
 
 const ticks = 1000; // steps of the time line, whatever its length
 const usual = ['latest', '1 minute ago', '10 minutes ago', '1 hour ago', 'yesterday 12:00'];
 
-export default function time(root, { every, signal, fields }) {
+export default function time(root, { every, report, signal, fields }) {
   const line = h('div', { class: 'line' });
   const field = h('input', { id: 'moment', name: 'moment', autocomplete: 'off', spellcheck: 'false', placeholder: '10 minutes ago', list: 'usual' });
   const answer = h('div', { 'aria-live': 'polite' });
   const slider = h('input', { type: 'range', 'aria-label': 'Point in time', min: 0, max: ticks, value: ticks });
   const branches = h('div', { class: 'branches' });
-  const branch = h('select', { 'aria-label': 'Branch', onchange: () => choose(field.value || 'latest') });
+  const branch = h('select', { 'aria-label': 'Branch', onchange: () => { choose(field.value || 'latest'); search(); } });
   const which = h('div', {});
   const axis = h('div', { class: 'axis', 'aria-hidden': 'true' });
   const marks = h('div', { class: 'marks' });
   const kinds = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
-  line.append(h('div', { class: 'track' }, branches, slider), axis, marks);
+  const standing = notable({ signal, report });
+  line.append(standing.marks, h('div', { class: 'track' }, branches, slider), axis, marks);
   root.append(
-    h('section', {}, h('h1', {}, 'Restorable history'), h('p', { class: 'quiet' }, 'Any point on the line can be restored. Click the line, use the arrow keys, or type a target.'), line),
+    h('section', {}, h('h1', {}, 'Restorable history'), h('p', { class: 'quiet' }, 'Any point on the line can be restored. Click the line, use the arrow keys, or type a target. Click a mark to see what a transaction did.'), line),
+    standing.section,
     h('form', { class: 'ask', onsubmit: (e) => { e.preventDefault(); choose(field.value); } },
       h('label', { for: 'moment' }, 'Target'), field, h('button', {}, 'Show'), which,
       h('datalist', { id: 'usual' }, usual.map((value) => h('option', { value }))),
-      h('p', { class: 'quiet' }, 'A time (“yesterday 14:00”, or as in the server log), an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point.')),
+      h('p', { class: 'quiet' }, 'A time (“yesterday 14:00”, or as in the server log), an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point. A time without a zone is read in the zone of the console’s machine.')),
     answer,
     h('section', {}, h('h2', {}, 'WAL by record type'), kinds),
   );
@@ -45,8 +50,15 @@ export default function time(root, { every, signal, fields }) {
     put(which, known.map((b) => [b.number, b.alias]), () => known.length > 1 && ['on ', branch]);
     put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or the branch that has the target'), known.map((b) => h('option', { value: b.number }, `branch ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
     if (!chosen) choose(fields.get('at') || 'latest');
+    if (Date.now() - searched >= 30000 && !standing.busy()) search();
     await showKinds();
   });
+  let searched = -Infinity; // when transactions were asked for
+  const search = () => {
+    searched = Date.now();
+    const on = known.find((b) => (branch.value ? String(b.number) === branch.value : b.alias === 'main'));
+    if (on) standing.search(on);
+  };
   let counted = -Infinity; // when WAL was asked for
   const showKinds = async () => {
     if (Date.now() - counted < 10000) return;
@@ -79,6 +91,7 @@ export default function time(root, { every, signal, fields }) {
     to = Math.max(seconds(last), from + 0.001);
     const share = (t) => `${(100 * (t - from)) / (to - from)}%`;
     mark();
+    standing.place(from, to);
     put(branches, known.map((b) => [b.number, b.alias, b.oldest_time, b.newest_time, b.holes]), () => known.map((b) => {
       const start = seconds(b.oldest_time);
       const bar = h('div', { class: b.alias === 'main' ? 'bar main' : 'bar', style: { marginLeft: share(start), width: share(from + Math.max(seconds(b.newest_time) - start, (to - from) / 200)) } });
@@ -94,7 +107,7 @@ export default function time(root, { every, signal, fields }) {
       safe && h('div', { class: 'safe', title: 'In the object store', style: { marginLeft: share(Math.min(to, safe[0])), width: `${Math.max(0.5, (100 * (safe[1] - safe[0])) / (to - from))}%` } }),
       safe && h('p', { class: 'quiet' }, 'The thin line shows what can be recovered from the object store alone.'),
       points.length > 0 && h('p', { class: 'chips' }, h('span', { class: 'point' }, points.length === 1 ? 'Restore point' : 'Restore points'),
-        points.slice(-12).reverse().map((p) => h('button', { type: 'button', title: p.time, onclick: () => choose(p.lsn, false, p.branch) }, p.name))),
+        points.slice(-12).reverse().map((p) => h('button', { type: 'button', title: exact(p.time), onclick: () => choose(p.lsn, false, p.branch) }, p.name))),
       copies.length > 0 && h('p', { class: 'chips' }, h('span', { class: 'clone' }, copies.length === 1 ? 'Clone' : 'Clones'),
         copies.slice(0, 12).map((c) => h('button', { type: 'button', title: `${c.state}, ${size(c.bytes)} on disk`, onclick: () => choose(c.lsn, false, c.branch) }, c.name))),
     ]);
@@ -102,14 +115,14 @@ export default function time(root, { every, signal, fields }) {
   };
   const mark = () => {
     slider.value = Math.min(1, (at - from) / (to - from)) * ticks;
-    slider.setAttribute('aria-valuetext', at >= to ? 'latest' : stamp(at));
+    slider.setAttribute('aria-valuetext', at >= to ? 'latest' : instant(at));
   };
 
   let waiting;
   slider.addEventListener('input', () => {
     clearTimeout(waiting);
     at = Number(slider.value) === ticks ? Infinity : from + (slider.value / ticks) * (to - from);
-    field.value = at === Infinity ? 'latest' : stamp(at);
+    field.value = at === Infinity ? 'latest' : instant(at);
     waiting = setTimeout(() => choose(field.value, true), 150);
   });
 
@@ -137,7 +150,7 @@ export default function time(root, { every, signal, fields }) {
 
 const number = (text) => text.split('/').reduce((sum, part) => sum * 2 ** 32 + parseInt(part, 16), 0);
 const lower = (a, b) => number(a) <= number(b);
-const stamp = (t) => `${new Date(t * 1000).toISOString().slice(0, 23).replace('T', ' ')}+00`;
+const instant = (t) => stamp(t, new Date(t * 1000).toISOString().slice(19, 23));
 
 // resolve has what was typed read as everpage sql reads it.
 const resolve = (text, branch) => (text === 'latest' ? ask('lsn', { branch }) : ask('moment', { text, branch }));
@@ -151,8 +164,8 @@ function show(found, before, elsewhere, side, choose, look) {
   const at = `--lsn ${found.lsn}${elsewhere ? ` --branch ${found.branch}` : ''}`;
   const rows = found.around.map((e, i) => h('tr', { class: i < before ? '' : 'after' },
     h('td', {}, i < before ? 'before' : 'after'),
-    h('td', {}, h('time', {}, e.time)),
-    h('td', {}, e.name ? `${e.kind} “${e.name}”` : `${e.kind}${e.xid ? ` of transaction ${e.xid}` : ''}`),
+    h('td', {}, h('time', {}, exact(e.time))),
+    h('td', {}, e.name ? `${e.kind} “${e.name}”` : [e.kind, e.xid > 0 && [' of transaction ', e.kind.startsWith('commit') ? h('a', { href: transactionLink(e.xid, elsewhere && found.branch) }, String(e.xid)) : String(e.xid)]]),
     h('td', { class: 'lsn' }, e.end_lsn),
     ['before', 'after'].map((to) => h('td', {}, h('button', { type: 'button', 'aria-label': `Go to just ${to} transaction ${e.xid}`, onclick: () => choose(`${to} transaction ${e.xid}`) }, `Just ${to}`)))));
   return [
@@ -161,35 +174,10 @@ function show(found, before, elsewhere, side, choose, look) {
       found.warning && h('p', { class: 'problem', role: 'alert' }, sentence(found.warning)),
       rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'Event', 'LSN', '', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'There are no commits near the target.')),
     h('section', {}, h('h2', {}, 'Use this target'),
-      start(found, elsewhere, side, look), h('p', {}, 'From a terminal:'), command(`everpage clone create ${side} ${at}`),
+      h('p', {}, 'A clone is a writable server at this target. It starts within a second, on the console’s machine.'),
+      cloneForm({ lsn: found.lsn, branch: elsewhere ? found.branch : '' }, side, 'Start a clone', look), h('p', {}, 'From a terminal:'), command(`everpage clone create ${side} ${at}`),
       !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql "host=127.0.0.1 port=5433 dbname='postgres@${found.lsn}'"`)],
       h('p', {}, 'To restore a data directory:'), command(`everpage restore /srv/${side} ${at}`),
       h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Inspect pages at this target'))),
   ];
 }
-
-// start is a form that starts a clone of a moment on the machine where the console runs, and tells how to connect.
-function start(found, elsewhere, side, look) {
-  const name = h('input', { id: 'clone', value: side, required: true, pattern: '[A-Za-z0-9][A-Za-z0-9._\\-]*', maxlength: 63, autocomplete: 'off', spellcheck: 'false' });
-  const button = h('button', {}, 'Start a clone');
-  const result = h('div', { 'aria-live': 'polite' });
-  const submit = async (e) => {
-    e.preventDefault();
-    button.disabled = true;
-    result.replaceChildren(h('p', { class: 'quiet' }, 'Starting…'));
-    try {
-      const made = await act('clone', { name: name.value, lsn: found.lsn, branch: elsewhere ? found.branch : '' });
-      result.replaceChildren(h('p', {}, `The clone ${made.name} started in ${made.seconds.toFixed(1)} seconds. Connect with:`), command(`psql ${quote(made.uri)}`),
-        h('p', {}, 'It runs until you delete it:'), h('div', { class: 'command' }, h('code', {}, `everpage clone rm ${made.name}`)));
-      look().catch(() => {}); // it is looked for again
-    } catch (error) {
-      result.replaceChildren(h('p', { class: 'problem', role: 'alert' }, sentence(error.message)));
-    } finally {
-      button.disabled = false;
-    }
-  };
-  return [h('p', {}, 'A clone is a writable server at this target. It starts within a second, on the console’s machine.'),
-    h('form', { class: 'start', onsubmit: submit }, h('label', { for: 'clone' }, 'Name'), name, button), result];
-}
-
-const quote = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);

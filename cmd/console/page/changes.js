@@ -1,0 +1,34 @@
+// The parts of the output of "everpage changes" and "everpage undo" that several views show.
+import { h, problem, sentence } from './dom.js';
+
+export const transactionLink = (xid, branch) => `#transaction?xid=${xid}${branch ? `&branch=${branch}` : ''}`;
+
+const identifier = (name) => (/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
+
+// fullName qualifies a table with its database, as the commands accept it. Either may be missing.
+export const fullName = ({ database, table }) => [database && identifier(database), table].filter(Boolean).join('.');
+
+export const nameOf = (x) => h('bdi', {}, fullName(x));
+
+export const counts = (total) => ['inserted', 'updated', 'deleted'].filter((kind) => total[kind] > 0)
+  .map((kind) => `${total[kind].toLocaleString('en')} ${kind}`).join(', ') || 'no rows';
+
+export const totalOf = (total) => [nameOf(total), ': ', counts(total)];
+
+const verbs = { create: 'Created', drop: 'Dropped', truncate: 'Truncated', rewrite: 'Rewrote', alter: 'Altered', attach: 'Attached', detach: 'Detached', ddl: 'DDL in' };
+
+export const eventOf = (e) => [verbs[e.kind] ?? e.kind, ' ', e.object && `${e.object} `, nameOf(e)];
+
+// lines shows the first few of a list, one on a line, and says how many follow.
+export const lines = (list, describe, most) => [list.slice(0, most).map((x) => h('div', {}, describe(x))),
+  list.length > most && h('div', { class: 'quiet' }, `and ${(list.length - most).toLocaleString('en')} more`)];
+
+// partial reports whether an answer lacks something. Such an answer must never be read as "no changes".
+export const partial = (answer) => answer.incomplete || answer.gaps?.length > 0 || answer.unreadable.length > 0;
+
+// missing tells what an answer lacks.
+export const missing = (answer) => partial(answer) && problem(h('p', {}, h('strong', {}, 'This result is incomplete.')),
+  (answer.gaps ?? []).map((g) => h('p', {}, `The history from ${g.from_lsn} to ${g.to_lsn} was not searched.`)),
+  answer.unreadable.map((u) => h('p', {}, 'Could not read ', nameOf(u), `: ${u.reason}.`)));
+
+export const notes = (answer) => answer.notes.length > 0 && h('ul', { class: 'notes' }, answer.notes.map((note) => h('li', {}, sentence(note))));

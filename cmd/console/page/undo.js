@@ -1,0 +1,96 @@
+// The undo script of a transaction. The console only downloads it; running it is up to the user.
+import { acting, call, command, count, h, problem, put, quote, sentence, table, working } from './dom.js';
+import { fullName, notes, totalOf, transactionLink } from './changes.js';
+import { value } from './rows.js';
+
+// undo returns the elements "form" and "outcome". offer lets the form choose among the tables that were changed.
+export function undo(xid, branch, signal) {
+  let tables = [];
+  const which = h('select', { 'aria-label': 'Tables to undo', hidden: true });
+  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1] }); } },
+    which, h('button', { id: 'undo' }, 'Download the undo script'));
+  const outcome = h('div', { class: 'outcome', 'aria-live': 'polite' });
+  const offer = (found) => {
+    tables = found.tables;
+    put(which, tables.map(fullName), () => [h('option', {}, 'All tables'), tables.map((t) => h('option', {}, fullName(t)))]);
+    which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
+  };
+
+  const fileOf = (way) => `undo-${xid}${way.table ? '-one-table' : ''}${way.merge ? '-merge' : ''}${way.skip ? '-skip-conflicts' : ''}.sql`;
+  const lineOf = (way) => command([`everpage undo --xid ${xid}`, branch && `--branch ${branch}`, way.table && `--table ${quote(fullName(way.table))}`,
+    way.merge && '--merge', way.skip && '--skip-conflicts', `--file ${fileOf(way)}`].filter(Boolean).join(' '));
+  const show = (...children) => outcome.replaceChildren(h('section', {}, children));
+
+  let running;
+  let address; // of the script in the browser's memory
+  const forget = () => address && URL.revokeObjectURL(address);
+  signal.addEventListener('abort', forget);
+
+  // A way is { table, merge, skip }, as the flags of "everpage undo".
+  const run = async (way) => {
+    running?.abort();
+    forget();
+    const mine = new AbortController();
+    const stop = AbortSignal.any([signal, mine.signal]);
+    running = mine;
+    show(working('Rehearsing the undo on a clone of the latest state', () => { mine.abort(); outcome.replaceChildren(); }));
+    try {
+      const fields = { xid, branch: branch || 'main', table: way.table && fullName(way.table), merge: Boolean(way.merge), 'skip-conflicts': Boolean(way.skip) };
+      const parts = await (await call('script', fields, acting(stop))).formData(); // fails unless all of it arrives
+      if (stop.aborted) return;
+      const report = JSON.parse(parts.get('report'));
+      if (report.conflict_count > report.skipped) show(blocked(report, way));
+      else if (!parts.has('script')) throw new Error('the command failed after the rehearsal');
+      else if (written(report) === 0) show(h('h2', {}, 'The undo would write no rows'), affected(report), notes(report));
+      else download(report, way, parts.get('script'));
+    } catch (e) {
+      if (stop.aborted) return;
+      show(h('h2', {}, 'No script was written'), problem(h('p', {}, sentence(e.message))), h('p', {}, 'The same from a terminal:'), lineOf(way));
+    }
+  };
+
+  const download = (report, way, script) => {
+    address = URL.createObjectURL(script);
+    const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
+    show(h('h2', {}, 'The undo script is ready'),
+      h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
+      h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))),
+      h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
+      command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`), affected(report), notes(report));
+    link.click();
+  };
+
+  const blocked = (report, way) => {
+    const choice = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
+      h('p', {}, h('button', { type: 'button', onclick: () => run(next) }, label)), lineOf(next));
+    const merge = report.with_merge;
+    return [
+      h('h2', {}, 'No script was written'),
+      problem(h('p', {}, `The undo is in conflict with later changes in ${count(report.conflict_count, 'row')}.`)),
+      affected(report), notes(report), h('h3', {}, 'How to continue'),
+      merge?.merged > 0 && choice('Download with --merge',
+        `Revert the columns that still hold the transaction’s values, and keep the others. This merges ${count(merge.merged, 'row')}, and leaves ${merge.conflicts ? count(merge.conflicts, 'row') : 'none'} in conflict.`, { ...way, merge: true }),
+      merge?.merged === 0 && h('p', {}, '--merge resolves none of the conflicts.'),
+      choice(`Download with ${way.merge ? '--merge ' : ''}--skip-conflicts`, `Undo ${count(written(report), 'row')}, and leave the ${count(report.conflict_count, 'row')} in conflict alone.`, { ...way, skip: true }),
+    ];
+  };
+
+  const listed = (title, list, total) => total > 0 && [
+    h('h3', {}, title, list.length < total && h('span', { class: 'quiet' }, ` · the first ${list.length} of ${total.toLocaleString('en')}`)),
+    table(title, ['Table', 'Key', 'Reason', 'Later transaction'], list.map((c) => h('tr', {},
+      h('td', {}, c.table),
+      h('td', {}, Object.entries(c.key).map(([name, text]) => h('div', {}, h('bdi', {}, name), ' = ', value(text)))),
+      h('td', {}, c.reason),
+      h('td', {}, c.xid ? h('a', { href: transactionLink(c.xid, branch) }, String(c.xid)) : 'unknown')))),
+  ];
+  const affected = (report) => [
+    listed(report.skipped ? 'Rows in conflict that are left alone' : 'Rows in conflict', report.conflicts, report.conflict_count),
+    listed('Rows that are merged with later changes', report.merged, report.merged_count),
+  ];
+  return { form, outcome, offer };
+}
+
+const written = (report) => report.tables.reduce((n, t) => n + t.inserted + t.updated + t.deleted, 0);
+
+// connection keeps psql from reading a database's name as an option or a connection string.
+const connection = (database) => (/^\w+$/.test(database) ? database : `dbname='${database.replace(/['\\]/g, '\\$&')}'`);
