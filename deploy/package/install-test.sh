@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# install-test.sh   install from a fresh clone of the last commit, delete the clone, and run the demo (nodes, a real
-#                   primary, a clone before an accident, queries) with the installed program from another directory.
+# install-test.sh   install from a fresh clone of the last commit, delete the clone, and run the demo (a node, a real
+#                   primary, an accident and its undo) with the installed program from another directory.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 checkout=$PWD
