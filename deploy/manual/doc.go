@@ -4,16 +4,18 @@
 // the guides name. A machine is a set of Linux namespaces with its own address, processes, /etc and /var/lib (see
 // testdata/machine.sh), so the test needs root and touches nothing outside of its temporary directory. The guides run
 // in the order of the list "guides", each on the state that the previous one left. With -v the test prints every
-// command and its output.
+// command and its output, and -last-guide stops it early.
 //
 // Two kinds of fenced block are run:
 //
 //	sh        one command per line, run as root on node1
 //	console   "node1# COMMAND" runs as root on node1 and "db$ COMMAND" as postgres on db; other lines are output
 //
-// A command continues after a backslash and through a here-document. It must exit with 0. A command that ends with &
-// stays in the background, and the next one starts when it is ready. Each shown line of output must appear in the real
-// output, in order; see matchOutput. Commands that only report a state are repeated until they show it.
+// A command continues after a backslash and through a here-document. It must exit with 0, or with the code that a
+// following "echo $?" shows. A command that ends with & stays in the background, and the next one starts when it is
+// ready. After a command that may have written to the primary, the next one starts when node1 has that WAL. Each shown
+// line of output must appear in the real output, in order; see matchOutput. Commands that only report a state are
+// repeated until they show it.
 //
 // The test departs from the text in three ways: the values in "examples" are replaced, testdata/systemctl stands in
 // for systemd, and scp copies between the machines without SSH.

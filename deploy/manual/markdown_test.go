@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -36,6 +37,8 @@ type command struct {
 	prompt string // such as "node1#"
 	text   string
 	output []string
+	// exitCode is 0, unless the page shows another as the output of "echo $?".
+	exitCode int
 }
 
 var (
@@ -104,6 +107,15 @@ func (b block) commands() ([]command, error) {
 				continue
 			}
 			c.prompt, c.text = m[1], m[2]
+		}
+		if c.text == "echo $?" && len(list) > 0 && i+1 < len(b.lines) {
+			i++
+			code, err := strconv.Atoi(b.lines[i])
+			if err != nil {
+				return nil, fmt.Errorf("line %d: %q is not an exit code", c.line+1, b.lines[i])
+			}
+			list[len(list)-1].exitCode = code
+			continue
 		}
 		for strings.HasSuffix(c.text, `\`) && i+1 < len(b.lines) {
 			i++
@@ -207,6 +219,8 @@ EOF
 done
 node1# everpage status \
     --watch
+node1# echo $?
+7
 '''
 ## The 'wal fetch' command
 `, "'''", "```")
@@ -219,8 +233,8 @@ node1# everpage status \
 	}
 	got, err := p.blocks[0].commands()
 	want := []command{
-		{4, "db$", "psql <<'EOF'\nnode1# not a prompt\nEOF", []string{"done"}},
-		{8, "node1#", "everpage status \\\n    --watch", nil},
+		{4, "db$", "psql <<'EOF'\nnode1# not a prompt\nEOF", []string{"done"}, 0},
+		{8, "node1#", "everpage status \\\n    --watch", nil, 7},
 	}
 	if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("commands are %v, %v; want %v", got, err, want)

@@ -22,10 +22,19 @@ var token = regexp.MustCompile(`(\b` + lsnPattern + `\b)|(` + timePattern + `)|(
 
 var tokenPatterns = []string{lsnPattern, timePattern, quantityPattern, rolePattern, `\d+`, `.*`}
 
+var number = regexp.MustCompile(`\b\d+\b`)
+
+// These say which tokens of a command's output may differ from the page's.
+func anyToken(string) bool { return true }
+func noToken(string) bool  { return false }
+func noCount(token string) bool {
+	return number.FindString(token) != token || exampleXID.MatchString(token)
+}
+
 // matchOutput reports the first shown line that the real output lacks. Lines must come in order, others may stand
-// between them, spacing does not count, and an ellipsis stands for any text. With exact set, nothing else may differ.
-// Otherwise a token stands for any value of its kind, and the result maps it to the first real value in its place.
-func matchOutput(shown []string, output string, exact bool) (map[string]string, error) {
+// between them, spacing does not count, and an ellipsis stands for any text. A token that varies stands for any value
+// of its kind, and the result maps it to the first real value in its place.
+func matchOutput(shown []string, output string, varies func(token string) bool) (map[string]string, error) {
 	values := map[string]string{}
 	rest := strings.Split(output, "\n")
 	for _, line := range shown {
@@ -36,7 +45,7 @@ func matchOutput(shown []string, output string, exact bool) (map[string]string, 
 		pattern, tokens, end := "^", []string{""}, 0
 		for _, m := range token.FindAllStringSubmatchIndex(want, -1) {
 			for kind, p := range tokenPatterns {
-				if m[2*kind+2] >= 0 && (!exact || p == `.*`) {
+				if m[2*kind+2] >= 0 && (p == `.*` || varies(want[m[0]:m[1]])) {
 					pattern += regexp.QuoteMeta(want[end:m[0]]) + "(" + p + ")"
 					tokens, end = append(tokens, want[m[0]:m[1]]), m[1]
 				}
@@ -62,25 +71,29 @@ func matchOutput(shown []string, output string, exact bool) (map[string]string, 
 func TestMatchOutput(t *testing.T) {
 	const output = "NODE   SHARDS\nnode1  64  12 kB\ncommit 739 at 0/3000A28, 2026-12-26 01:02:03.5 UTC\n 1000\n"
 	for _, c := range []struct {
-		shown     string
-		exact, ok bool
+		shown  string
+		varies func(string) bool
+		ok     bool
 	}{
-		{"NODE SHARDS\n...\nnode1 64 1.5 GB", false, true},
-		{"node1 ...", false, true},
-		{"node1 63 ...", false, false},
-		{"node1 ... 2 kB", false, true},
-		{"... 4 12 kB", false, false},
-		{"node2 ...", false, false},
-		{"node1", false, false},
-		{"node1 ...\nNODE SHARDS", false, false},
-		{"1000", true, true},
-		{"1001", true, false},
+		{"NODE SHARDS\n...\nnode1 64 1.5 GB", anyToken, true},
+		{"node1 ...", anyToken, true},
+		{"node1 63 ...", anyToken, false},
+		{"node1 ... 2 kB", anyToken, true},
+		{"... 4 12 kB", anyToken, false},
+		{"node2 ...", anyToken, false},
+		{"node1", anyToken, false},
+		{"node1 ...\nNODE SHARDS", anyToken, false},
+		{"1000", noToken, true},
+		{"1001", noToken, false},
+		{"1001", noCount, false},
+		{"commit 4712 at 0/1, ...", noCount, true},
+		{"commit 740 at 0/1, ...", noCount, false},
 	} {
-		if _, err := matchOutput(strings.Split(c.shown, "\n"), output, c.exact); (err == nil) != c.ok {
+		if _, err := matchOutput(strings.Split(c.shown, "\n"), output, c.varies); (err == nil) != c.ok {
 			t.Errorf("%q: got %v, want a match: %v", c.shown, err, c.ok)
 		}
 	}
-	got, err := matchOutput([]string{"commit 4711 at 0/16B3740, 2026-03-01 12:00:00 UTC"}, output, false)
+	got, err := matchOutput([]string{"commit 4711 at 0/16B3740, 2026-03-01 12:00:00 UTC"}, output, anyToken)
 	want := map[string]string{"4711": "739", "0/16B3740": "0/3000A28", "2026-03-01 12:00:00": "2026-12-26 01:02:03.5"}
 	if err != nil || !maps.Equal(got, want) {
 		t.Errorf("got %v, %v; want %v", got, err, want)
