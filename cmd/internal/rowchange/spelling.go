@@ -11,8 +11,18 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )
+
+// Spell returns a table name that the user typed in UTF-8 as the catalogs have it at a position.
+func (s *Source) Spell(ctx context.Context, name pgcatalog.RelName, at pageapi.Position) (pgcatalog.RelName, error) {
+	m, err := s.moment(ctx, at.Branch, at.LSN)
+	if err != nil {
+		return name, err
+	}
+	return s.spell(ctx, name, m)
+}
 
 // spell returns a name that the user typed in UTF-8 as the catalogs have it at one of the moments. Only a name outside
 // ASCII that is not found as it is needs a clone, which converts it to the encodings of the databases.
