@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -31,8 +30,8 @@ const (
 
 // undone is what undo prints.
 type undone struct {
-	Mode string             `json:"mode"` // a run that conflicts stop was a rehearsal
-	XIDs []pg.TransactionID `json:"xids"`
+	Mode string // a run that conflicts stop was a rehearsal
+	XIDs []pg.TransactionID
 	*undo.Report
 }
 
@@ -73,7 +72,8 @@ A row that a later transaction changed, or that a constraint keeps from being re
 conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that still
 hold the transaction's values and keeps the others. --skip-conflicts leaves the remaining ones.
 
-DDL other than TRUNCATE is not undone; see "everpage rescue".`,
+DDL other than TRUNCATE is not undone; see "everpage rescue". The history cannot show changes to
+unlogged and foreign tables: if the database has any, the undo warns that it may be incomplete.`,
 		Example: `  # Rehearse, then apply
   everpage undo --xid 4711
   everpage undo --xid 4711 --into 'host=db.example dbname=shop' --apply
@@ -195,9 +195,14 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 		out = cmd.ErrOrStderr()
 	}
 	if u.apply {
-		err = u.applyTo(ctx, input, &v, cmd.ErrOrStderr())
+		err = u.applyTo(ctx, g, input, &v, cmd.ErrOrStderr())
 	} else {
+		stop := showElapsed(g, "rehearsing on a clone")
 		err = input.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, input, conn, &v, cmd.OutOrStdout()) })
+		stop()
+	}
+	if v.Report != nil {
+		defer v.Close()
 	}
 	if err != nil {
 		return err
@@ -212,12 +217,13 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }
 
-func (u *undoFlags) applyTo(ctx context.Context, input *undo.Input, v *undone, stderr io.Writer) error {
+func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Input, v *undone, stderr io.Writer) error {
 	conn, err := connectInto(ctx, u.into, stderr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(ctx)
+	defer showElapsed(g, "applying")()
 	program, err := input.Prepare(ctx, conn, u.Options)
 	if err != nil {
 		return err
@@ -246,10 +252,12 @@ func (u *undoFlags) rehearse(ctx context.Context, input *undo.Input, conn *pgcon
 func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
 	switch g.output {
 	case "json":
-		e := json.NewEncoder(w)
-		e.SetIndent("", "  ")
-		return e.Encode(v)
+		if u.file != "-" { // or else standard error is the JSON
+			defer v.PrintWarning(cmd.ErrOrStderr())
+		}
+		return v.PrintJSON(w, v.Mode, v.XIDs)
 	case "csv":
+		defer v.PrintWarning(cmd.ErrOrStderr())
 		if err := v.PrintCSV(w, u.rows.protectFormulas); err != nil {
 			return err
 		}
@@ -259,15 +267,18 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 		return nil
 	}
 
-	what, rows := "transaction "+strings.Trim(fmt.Sprint(v.XIDs), "[]"), count(int(v.Rows()), "row")
+	what, rows := undo.Describe(v.XIDs), count(int(v.Rows()), "row")
 	switch {
 	case v.Blocked():
 		fmt.Fprintf(w, "The undo of %s is in conflict with later changes.\n", what)
+	case v.UndoXID != 0:
+		fmt.Fprintf(w, "Undid %s in transaction %d: %s written.\n", what, v.UndoXID, rows)
 	case v.Mode == undoApplied:
 		fmt.Fprintf(w, "Undid %s: %s written.\n", what, rows)
 	default:
 		fmt.Fprintf(w, "Rehearsed the undo of %s on a clone: it writes %s. The database is not changed.\n", what, rows)
 	}
+	v.PrintWarning(w)
 	if err := v.Print(w); err != nil {
 		return err
 	}
@@ -283,12 +294,13 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	case v.Mode == undoScript && u.file != "-":
 		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", shellQuote(u.file), shellQuote(v.Database))
 	case v.Mode == undoRehearsal && v.Rows() > 0:
-		fmt.Fprintf(w, "\nTo apply it, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
+		fmt.Fprintf(w, "\nTo apply it as a superuser, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
 	}
 	return nil
 }
 
-// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password.
+// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password, and
+// what the environment sets.
 func repeatUndo(cmd *cobra.Command) string {
 	line := cmd.CommandPath()
 	for _, first := range []bool{true, false} {
@@ -297,7 +309,9 @@ func repeatUndo(cmd *cobra.Command) string {
 			if list, ok := f.Value.(pflag.SliceValue); ok {
 				values = list.GetSlice()
 			}
+			_, inherited, ok := fromEnv(f.Name)
 			switch {
+			case ok && inherited == f.Value.String():
 			case first != (f.Name == "xid"), f.Name == "into", f.Name == "apply", f.Name == "file":
 			case f.Value.Type() == "bool":
 				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"everpage/deploy/nodetest"
@@ -40,6 +41,8 @@ type undoReport struct {
 	Skipped           int
 	WithMerge         struct{ Merged, Conflicts int } `json:"with_merge"`
 	Notes             []string
+	Unreadable        []struct{ Table, Reason string }
+	UndoXID           json.Number `json:"undo_xid"`
 }
 
 // commit runs statements in one transaction, and returns its xid.
@@ -139,6 +142,7 @@ func TestUndo(t *testing.T) {
 	cases := map[string]func(undoScene){
 		"exact": undoScene.testExact, "later": undoScene.testLaterWork, "constraints": undoScene.testConstraints, "several": undoScene.testSeveral,
 		"refusals": undoScene.testRefusals, "concurrent": undoScene.testConcurrent, "latin1": undoScene.testEncoding,
+		"types": undoScene.testTypes, "unlogged": undoScene.testUnlogged, "between": undoScene.testWorkInBetween,
 	}
 	for _, major := range []pg.Major{pgtest.DefaultMajor, pg.MajorFirst, pg.MajorLast} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
@@ -255,7 +259,13 @@ func (s undoScene) testLaterWork() {
 	s.Log(r.Stdout)
 	s.wantContent(before)
 
+	r = s.node.Run(s.Context(), s.args(xid, "--merge", "-o", "csv")...)
+	if line := `merged,public.orders,"{""id"": ""1""}",a later transaction overwrote stamp,` + other + "\n"; strings.Count(r.Stdout, "\n") != 6 || !strings.Contains(r.Stdout, line) {
+		s.Errorf("the CSV lacks %s%s%s", line, r.Stdout, r.Stderr)
+	}
+
 	v = s.undo(0, xid, s.into("--merge", "--skip-conflicts")...)
+	s.want("select pg_xact_status('"+v.UndoXID.String()+"') = 'committed' and "+v.UndoXID.String()+" > "+gone, "t")
 	s.wantConflicts(v.Merged, "orders 1 "+other, "orders 2 "+same)
 	if v.Mode != "applied" || v.Skipped != 3 {
 		s.Errorf("the report is %+v", v)
@@ -303,9 +313,9 @@ func (s undoScene) testSeveral() {
 
 	// Work between two undone transactions is a conflict, even if it wrote the same value.
 	first = s.commit("update c set w = 5 where id = 1")
-	s.commit("update c set w = 5 where id = 1")
+	between := s.commit("update c set w = 5 where id = 1")
 	second = s.commit("update c set new = 8 where id = 1")
-	s.wantConflicts(s.undo(7, first, s.into("--xid", second)...).Conflicts, "c 1")
+	s.wantConflicts(s.undo(7, first, s.into("--xid", second)...).Conflicts, "c 1 "+between)
 
 	s.commit("create table p (id int primary key) partition by range (id); create table p1 partition of p for values from (0) to (9); create table p2 partition of p default; insert into p values (1)")
 	move := s.commit("update p set id = 10")
@@ -380,15 +390,30 @@ func (s undoScene) testConcurrent() {
 		}
 	}
 	exec("begin; insert into child values (1)")
-	args, done := s.args(xid, s.into()...), make(chan nodetest.Result)
-	ctx, kill := context.WithCancel(s.Context())
-	defer kill()
-	go func() { done <- s.node.Run(ctx, args...) }()
-	waiting(true)
-	kill()
-	<-done
-	waiting(false)
-	s.wantContent(before)
+	into := func(timeout string) []string {
+		return []string{"--apply", "--into", s.primary.ConnString(s.database) + " options='-c lock_timeout=" + timeout + "'"}
+	}
+	s.refused(xid, "Another transaction holds a lock", into("1ms")...)
+
+	// The end of a context sends SIGKILL. The server must notice that, for the lock time-out does not end its wait.
+	args, done := s.args(xid, into("1d")...), make(chan nodetest.Result)
+	for _, run := range []func(context.Context){
+		func(ctx context.Context) { s.node.Run(ctx, args...) },
+		func(ctx context.Context) {
+			_, _ = s.primary.Client(ctx, "psql", "-X", "-c", "set lock_timeout = '1d'", "-f", script, s.database)
+		},
+	} {
+		s.primary.MustSQL(s, s.database, "vacuum full a")
+		ctx, kill := context.WithCancel(s.Context())
+		var running sync.WaitGroup
+		running.Go(func() { run(ctx) })
+		waiting(true)
+		s.want("select pg_relation_size('a')", "8192") // it has written the row
+		kill()
+		running.Wait()
+		waiting(false)
+		s.wantContent(before)
+	}
 
 	go func() { done <- s.node.Run(s.Context(), args...) }()
 	waiting(true)

@@ -3,34 +3,45 @@ package undo
 import (
 	"context"
 
+	"everpage/cmd/internal/rowchange"
 	"everpage/pageapi"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// maxSearches bounds the searches of the history for one report. Each reads some dozens of pages.
+// maxSearches bounds each kind of search of the history for one list. A search reads some dozens of pages.
 const maxSearches = 100
+
+// origin is the tuple that a transaction wrote, of a row that is gone.
+type origin struct {
+	position        int // in its list
+	transaction     *rowchange.Transaction
+	database, table pg.Oid
+	tid             heap.TID
+}
 
 // NameTransactions completes the report from the history. It finds the transactions that removed rows,
 // and replaces the IDs of subtransactions with those of their transactions.
-func (in *Input) NameTransactions(ctx context.Context, r *Report) (err error) {
-	searches := 0
+func (in *Input) NameTransactions(ctx context.Context, r *Report) error {
 	parents := map[pg.TransactionID]pg.TransactionID{0: 0}
-	for _, list := range [][]Conflict{r.Conflicts, r.Merged} {
-		for i := 0; i < len(list) && searches < maxSearches; i++ {
-			c := &list[i]
-			if o := c.origin; o != nil {
-				searches++
-				if c.XID, err = in.source.Deleter(ctx, o.transaction, o.database, o.table, o.tid, in.now); err != nil {
-					return err
-				}
+	for _, l := range []*list{&r.conflicts, &r.merged} {
+		l.deleters, l.parents = map[int]pg.TransactionID{}, parents
+		for _, o := range l.gone {
+			xid, err := in.source.Deleter(ctx, o.transaction, o.database, o.table, o.tid, in.now)
+			if err != nil {
+				return err
 			}
-			if _, ok := parents[c.XID]; !ok {
-				searches++
-				if parents[c.XID], err = in.parent(ctx, c.XID); err != nil {
-					return err
-				}
+			l.deleters[o.position], l.xids = xid, append(l.xids, xid)
+		}
+		for _, xid := range l.xids {
+			if _, ok := parents[xid]; ok {
+				continue
 			}
-			c.XID = parents[c.XID]
+			parent, err := in.parent(ctx, xid)
+			if err != nil {
+				return err
+			}
+			parents[xid] = parent
 		}
 	}
 	return nil

@@ -27,6 +27,7 @@ type table struct {
 	constraints []*constraint // its unique indexes and exclusion constraints, and the foreign keys from and to it
 	triggers    []string      // descriptions of the triggers and rules that fire in a replica session
 	sequences   []sequence
+	typeCheck   string // a condition under which the parts of its columns are unchanged; empty if there are none
 }
 
 type column struct {
@@ -37,7 +38,9 @@ type column struct {
 	collate   string
 	generated bool
 	always    bool // GENERATED ALWAYS AS IDENTITY
-	names     bool // its type is or contains regclass or a similar one, whose output depends on the search path
+	typeOID   string
+	userType  bool // its type is not built in
+	parts     []part
 }
 
 func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
@@ -91,10 +94,6 @@ func (c *catalog) query(ctx context.Context, sql string) ([][]string, error) {
 
 // describe reads the definition of a batch's table, and fails if the batch's rows no longer fit it.
 func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
-	refuse := func(format string, args ...any) error {
-		return fmt.Errorf("cannot undo transaction %d: %s; this recovers the table as it was: %s",
-			b.transaction.XID, fmt.Sprintf(format, args...), rescueCommand(b.transaction, b.table.String()))
-	}
 	if b.table.Materialized {
 		return nil, fmt.Errorf("cannot undo transaction %d: %s is a materialized view; select the tables with --table, and refresh it afterwards",
 			b.transaction.XID, b.table)
@@ -109,9 +108,9 @@ func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
 	case err != nil:
 		return nil, err
 	case len(found) == 0:
-		return nil, refuse("table %s has been dropped since", b.table)
+		return nil, b.refuse("table %s has been dropped since", b.table)
 	case found[0][3] != strconv.Itoa(len(leaves)):
-		return nil, refuse("table %s or one of its partitions has been attached, detached or dropped since", b.table)
+		return nil, b.refuse("table %s or one of its partitions has been attached, detached or dropped since", b.table)
 	}
 	t.name, t.relation, t.from, t.schema = found[0][0], found[0][1], found[0][2], found[0][4]
 
@@ -132,14 +131,23 @@ func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
 		}
 	}
 
+	parts, err := c.query(ctx, strings.ReplaceAll(partsQuery, "$1", "'"+t.oid+"'::oid"))
+	if err != nil {
+		return nil, err
+	}
+	for _, row := range parts {
+		t.addPart(row)
+		t.typeCheck = c.checks[len(c.checks)-1]
+	}
+
 	for _, now := range t.columns {
 		i := slices.IndexFunc(b.table.Columns, func(c rowchange.Column) bool { return c.Number == now.number })
 		switch {
 		case i < 0:
 		case b.table.Columns[i].Type != now.typ:
-			return nil, refuse("column %s of table %s was of type %s, and is of type %s now", now.quoted(), t.name, b.table.Columns[i].Type, now.typ)
+			return nil, b.refuse("column %s of table %s was of type %s, and is of type %s now", now.quoted(), t.name, b.table.Columns[i].Type, now.typ)
 		case now.generated && !b.table.Columns[i].Generated:
-			return nil, refuse("column %s of table %s is generated now", now.quoted(), t.name)
+			return nil, b.refuse("column %s of table %s is generated now", now.quoted(), t.name)
 		}
 	}
 	return t, nil
@@ -158,7 +166,7 @@ func numbers(text string) (list []int) {
 func (t *table) addColumn(r []string) {
 	t.columns = append(t.columns, column{
 		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
-		names: r[7] == "t",
+		typeOID: r[7], userType: integer([]byte(r[7])) >= uint64(pg.FirstNormalOid),
 	})
 }
 
@@ -223,10 +231,7 @@ var (
 	columnsQuery = `SELECT attnum, attname, format_type(atttypid, atttypmod),
 			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
 				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
-			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a',
-			(WITH RECURSIVE t(id) AS (SELECT atttypid UNION SELECT part FROM t JOIN pg_type y ON y.oid = id,
-					LATERAL (VALUES (y.typbasetype), (y.typelem) UNION ALL SELECT f.atttypid FROM pg_attribute f WHERE f.attrelid = y.typrelid) p (part))
-				SELECT bool_or(typname LIKE 'reg%' AND typnamespace = 'pg_catalog'::regnamespace) FROM t JOIN pg_type ON oid = id)
+			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid
 		FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`
 
 	// indexesQuery has a row for each key column of the unique and exclusion indexes, the primary key first.

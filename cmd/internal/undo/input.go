@@ -15,7 +15,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strconv"
@@ -27,7 +26,6 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
-	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -36,6 +34,7 @@ const (
 	insertRow = 'i'
 	updateRow = 'u'
 	deleteRow = 'd'
+	keepRow   = 'k' // the transaction wrote the values that the row had; an older one needs to know who wrote those
 )
 
 // Input is the changed rows of some transactions, in a temporary file. The caller closes it.
@@ -46,6 +45,8 @@ type Input struct {
 	transactions []*rowchange.Transaction // newest first
 	batches      []*batch                 // in the order of transactions
 	notes        []string
+	unreadable   []rowout.Unreadable // tables that the transactions may have changed too
+	pasts        map[pg.LSN]*past
 	file         *os.File
 }
 
@@ -66,11 +67,11 @@ type batch struct {
 // now is the latest position of their branch. progress is called with the number of rows so far.
 func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, xids []pg.TransactionID, tables []pgcatalog.RelName,
 	progress func(rows int64)) (_ *Input, err error) {
-	in := &Input{source: source, now: now}
+	in := &Input{source: source, now: now, pasts: map[pg.LSN]*past{}}
 	if err := in.find(ctx, xids); err != nil {
 		return nil, err
 	}
-	if in.file, err = os.CreateTemp("", "everpage-undo-"); err != nil {
+	if in.file, err = temporaryFile(); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -78,16 +79,20 @@ func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, x
 			in.Close()
 		}
 	}()
-	if err := os.Remove(in.file.Name()); err != nil { // so that no rows stay behind if the process is killed
-		return nil, err
-	}
 
 	w := bufio.NewWriterSize(in.file, 1<<16)
 	var line []byte
 	var size, rows int64
+	tops := map[pg.TransactionID]pg.TransactionID{}
 	for _, t := range in.transactions {
+		for _, xid := range t.Subtransactions {
+			tops[xid] = t.XID
+		}
+	}
+	for i, t := range in.transactions {
 		var b *batch
-		report, err := source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) (err error) {
+		filter := rowchange.Filter{Tables: tables, Unchanged: i < len(in.transactions)-1}
+		report, err := source.Changes(ctx, t, filter, func(c rowchange.Change) (err error) {
 			if root := c.Table.Root; root != nil && c.Kind != rowchange.Update && !selects(tables, root) {
 				return fmt.Errorf("cannot undo transaction %d in partition %s alone: rows may have moved between partitions, and would be lost or duplicated; give --table the partitioned table %s",
 					t.XID, rowout.Escape(c.Table.String()), rowout.Escape(root.String()))
@@ -97,7 +102,7 @@ func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, x
 					return err
 				}
 			}
-			line = b.appendRow(line[:0], c)
+			line = b.appendRow(line[:0], c, cmp.Or(tops[c.OldXmin], c.OldXmin))
 			size += int64(len(line))
 			b.end = size
 			if rows++; rows%1024 == 0 {
@@ -113,8 +118,36 @@ func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, x
 			return nil, err
 		}
 	}
+	in.dropIdleBatches()
+	for _, t := range in.transactions {
+		if len(tables) == 0 && len(in.batches) > 0 {
+			if err := in.findUnreadable(ctx, t); err != nil {
+				return nil, err
+			}
+		}
+	}
 	return in, w.Flush()
 }
+
+// dropIdleBatches removes the batches that change no row, and that no older batch depends on.
+func (in *Input) dropIdleBatches() {
+	changed := map[pg.Oid]bool{}
+	for i, b := range slices.Backward(in.batches) {
+		if b.inserts+b.deletes > 0 || b.actions[updateRow] {
+			changed[b.table.OID] = true
+		} else if !changed[b.table.OID] {
+			in.batches = slices.Delete(in.batches, i, i+1)
+		}
+	}
+}
+
+// refuse returns the error for a batch that cannot be undone exactly.
+func (b *batch) refuse(format string, args ...any) error {
+	return fmt.Errorf("cannot undo transaction %d: %s; this recovers the table as it was: %s",
+		b.transaction.XID, fmt.Sprintf(format, args...), b.rescueCommand())
+}
+
+func (b *batch) rescueCommand() string { return rescueCommand(b.transaction, b.table.String()) }
 
 // selects reports whether a list of --table names is empty or has the table itself.
 func selects(names []pgcatalog.RelName, t *rowchange.Table) bool {
@@ -227,8 +260,9 @@ func (in *Input) review(t *rowchange.Transaction, report *rowchange.Report, sele
 	return refusal
 }
 
-// appendRow appends a change as a line of COPY text, with the columns that step.stagingColumns declares.
-func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
+// appendRow appends a change as a line of COPY text, with the columns that step.stagingColumns declares. prior is the
+// transaction that wrote the old version.
+func (b *batch) appendRow(line []byte, c rowchange.Change, prior pg.TransactionID) []byte {
 	action := byte(updateRow)
 	switch c.Kind {
 	case rowchange.Insert:
@@ -237,6 +271,10 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 	case rowchange.Delete:
 		action = insertRow
 		b.inserts++
+	case rowchange.Update:
+		if slices.EqualFunc(c.Old, c.New, rowout.Equal) {
+			action = keepRow
+		}
 	}
 	b.rows++
 	b.actions[action], b.leaves[c.Table.OID] = true, true
@@ -245,7 +283,9 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 	}
 
 	line = append(strconv.AppendInt(line, b.rows, 10), '\t', action, '\t')
-	line = appendPlace(appendPlace(line, c.Table, c.NewTID), cmp.Or(c.Moved, c.Table), c.OldTID)
+	for _, n := range [...]uint64{uint64(c.Table.OID), uint64(c.NewTID.Block)<<16 | uint64(c.NewTID.Item), uint64(prior)} {
+		line = append(strconv.AppendUint(line, n, 10), '\t')
+	}
 	mask := len(line)
 	for i := range b.table.Columns {
 		bit := byte('0')
@@ -266,12 +306,6 @@ func (b *batch) appendRow(line []byte, c rowchange.Change) []byte {
 		line = appendField(appendField(line, before), after)
 	}
 	return append(line, '\n')
-}
-
-// appendPlace appends two fields that say where a tuple was.
-func appendPlace(line []byte, table *rowchange.Table, tid heap.TID) []byte {
-	line = append(strconv.AppendUint(line, uint64(table.OID), 10), '\t')
-	return append(strconv.AppendUint(line, uint64(tid.Block)<<16|uint64(tid.Item), 10), '\t')
 }
 
 // appendField appends a tab and a value. No server encoding has ASCII bytes inside of other characters.
@@ -301,8 +335,4 @@ func appendField(line, value []byte) []byte {
 		}
 		value = value[i+1:]
 	}
-}
-
-func (in *Input) data(b *batch) io.Reader {
-	return io.NewSectionReader(in.file, b.start, b.end-b.start)
 }

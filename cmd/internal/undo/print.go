@@ -2,6 +2,8 @@ package undo
 
 import (
 	"bufio"
+	"bytes"
+	"encoding/json"
 	"fmt"
 	"io"
 	"strconv"
@@ -9,7 +11,17 @@ import (
 	"text/tabwriter"
 
 	"everpage/cmd/internal/rowout"
+	"everpage/wal/pg"
 )
+
+// Describe names some transactions: "transaction 750", or "transactions 750, 752".
+func Describe(xids []pg.TransactionID) string {
+	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(xids), "[]"), " ", ", ")
+	if len(xids) == 1 {
+		return "transaction " + list
+	}
+	return "transactions " + list
+}
 
 // Rows counts the rows that are written.
 func (r *Report) Rows() (n int64) {
@@ -32,12 +44,16 @@ func (r *Report) Print(w io.Writer) error {
 			return err
 		}
 	}
+	title := "Rows in conflict that are left alone"
 	if r.Blocked() {
-		printRows(b, "Rows in conflict with later changes", r.Conflicts, r.ConflictCount)
-	} else {
-		printRows(b, "Rows in conflict that are left alone", r.Conflicts, r.ConflictCount)
+		title = "Rows in conflict with later changes"
 	}
-	printRows(b, "Rows that are merged with later changes", r.Merged, r.MergedCount)
+	if err := r.conflicts.print(b, title, r.ConflictCount); err != nil {
+		return err
+	}
+	if err := r.merged.print(b, "Rows that are merged with later changes", r.MergedCount); err != nil {
+		return err
+	}
 	for i, note := range r.Notes {
 		if i == 0 {
 			fmt.Fprintln(b)
@@ -47,12 +63,19 @@ func (r *Report) Print(w io.Writer) error {
 	return b.Flush()
 }
 
-func printRows(w io.Writer, title string, list []Conflict, total int64) {
+// PrintWarning says so if the undo may be incomplete.
+func (r *Report) PrintWarning(w io.Writer) {
+	if len(r.Unreadable) > 0 {
+		fmt.Fprintf(w, "WARNING: %s\nHINT: %s\n", rowout.Escape(incomplete(r.Unreadable)), incompleteHint)
+	}
+}
+
+func (l *list) print(w io.Writer, title string, total int64) error {
 	if total == 0 {
-		return
+		return nil
 	}
 	fmt.Fprintf(w, "\n%s: %d\n", title, total)
-	for _, c := range list {
+	err := l.each(func(c conflict) error {
 		key := make([]string, len(c.Key.Names))
 		for i, name := range c.Key.Names {
 			key[i] = rowout.Escape(name) + "=" + rowout.Value(c.Key.Values[i])
@@ -61,11 +84,50 @@ func printRows(w io.Writer, title string, list []Conflict, total int64) {
 		if c.XID != 0 {
 			fmt.Fprintf(w, " (transaction %d)", c.XID)
 		}
-		fmt.Fprintln(w)
-	}
-	if more := total - int64(len(list)); more > 0 {
+		_, err := fmt.Fprintln(w)
+		return err
+	})
+	if more := total - int64(l.length); more > 0 {
 		fmt.Fprintf(w, "  and %d more; -o json and -o csv list all\n", more)
 	}
+	return err
+}
+
+// PrintJSON writes one object, with a line for each listed row.
+func (r *Report) PrintJSON(w io.Writer, mode string, xids []pg.TransactionID) error {
+	head, err := json.MarshalIndent(struct {
+		Mode string             `json:"mode"`
+		XIDs []pg.TransactionID `json:"xids"`
+		*Report
+	}{mode, xids, r}, "", "  ")
+	if err != nil {
+		return err
+	}
+	b := bufio.NewWriterSize(w, 1<<16) // it keeps its first error
+	b.Write(bytes.TrimSuffix(head, []byte("\n}")))
+	write := func(name string, l *list) error {
+		fmt.Fprintf(b, ",\n  %q: [", name)
+		separator, end := "\n    ", "]"
+		err := l.each(func(c conflict) error {
+			line, err := json.Marshal(c)
+			if err == nil {
+				b.WriteString(separator)
+				_, err = b.Write(line)
+			}
+			separator, end = ",\n    ", "\n  ]"
+			return err
+		})
+		b.WriteString(end)
+		return err
+	}
+	if err := write("conflicts", &r.conflicts); err != nil {
+		return err
+	}
+	if err := write("merged", &r.merged); err != nil {
+		return err
+	}
+	b.WriteString("\n}\n")
+	return b.Flush()
 }
 
 // PrintCSV writes a line for each listed row. Its key is a JSON object.
@@ -75,8 +137,8 @@ func (r *Report) PrintCSV(w io.Writer, protectFormulas bool) error {
 	if err := out.Strings("status", "table", "key", "reason", "xid"); err != nil {
 		return err
 	}
-	write := func(status string, list []Conflict) error {
-		for _, c := range list {
+	write := func(status string, l *list) error {
+		return l.each(func(c conflict) error {
 			key, err := c.Key.MarshalJSON()
 			if err != nil {
 				return err
@@ -85,16 +147,13 @@ func (r *Report) PrintCSV(w io.Writer, protectFormulas bool) error {
 			if c.XID != 0 {
 				xid = strconv.AppendUint(nil, uint64(c.XID), 10)
 			}
-			if err := out.Write([]byte(status), []byte(c.Table), key, []byte(c.Reason), xid); err != nil {
-				return err
-			}
-		}
-		return nil
+			return out.Write([]byte(status), []byte(c.Table), key, []byte(c.Reason), xid)
+		})
 	}
-	if err := write("conflict", r.Conflicts); err != nil {
+	if err := write("conflict", &r.conflicts); err != nil {
 		return err
 	}
-	if err := write("merged", r.Merged); err != nil {
+	if err := write("merged", &r.merged); err != nil {
 		return err
 	}
 	return b.Flush()

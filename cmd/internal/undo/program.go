@@ -2,11 +2,11 @@ package undo
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -19,6 +19,7 @@ import (
 // Temporary tables that all steps share.
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
+	namesTable     = "pg_temp.everpage_names"
 	restoredTable  = "pg_temp.everpage_restored"
 	xidsTable      = "pg_temp.everpage_xids"
 )
@@ -78,14 +79,21 @@ func (in *Input) Prepare(ctx context.Context, conn *pgconn.PgConn, o Options) (p
 			return nil, err
 		}
 		s := newStep(i, b, now)
+		s.filtered = o.Where != ""
 		for _, k := range now.constraints {
 			if s.recomputes(k, o.Merge) {
-				return nil, fmt.Errorf("cannot undo transaction %d: constraint %s is on a generated column whose new values cannot be checked; this recovers the table as it was: %s",
-					b.transaction.XID, k.name, rescueCommand(b.transaction, b.table.String()))
+				return nil, b.refuse("constraint %s is on a generated column whose new values cannot be checked", k.name)
 			}
 			if k.temporal && (s.addsKeys(k.child) || s.removesKeys(k.parent)) {
-				return nil, fmt.Errorf("cannot undo transaction %d: the temporal foreign key %s cannot be checked; this recovers the table as it was: %s",
-					b.transaction.XID, k.name, rescueCommand(b.transaction, b.table.String()))
+				return nil, b.refuse("the temporal foreign key %s cannot be checked", k.name)
+			}
+		}
+		if err := in.compareTypes(ctx, s); err != nil {
+			return nil, err
+		}
+		for _, newer := range p.steps {
+			if newer.now.oid == now.oid {
+				newer.older, s.newer = true, true
 			}
 		}
 		p.steps = append(p.steps, s)
@@ -102,7 +110,8 @@ func (in *Input) Prepare(ctx context.Context, conn *pgconn.PgConn, o Options) (p
 
 // block runs PL/pgSQL statements.
 func block(statements string) string {
-	return sqlscript.Do("#variable_conflict use_column\nDECLARE\n    everpage_count bigint;\n    everpage_again boolean;\nBEGIN\n" + statements + "END")
+	return sqlscript.Do("#variable_conflict use_column\nDECLARE\n    everpage_count bigint;\n    everpage_again boolean;\n" +
+		"    everpage_name text;\n    everpage_xid xid;\nBEGIN\n" + statements + "END")
 }
 
 // begin starts the transaction, and checks that the server is one on which the transactions ran.
@@ -156,20 +165,40 @@ PERFORM pg_catalog.set_config('search_path',
     pg_catalog.concat_ws(', ', 'pg_catalog', nullif(pg_catalog.btrim(pg_catalog.current_setting('search_path')), '')), true);
 `
 
+const useCatalogPath = "SET LOCAL search_path = pg_catalog;\n"
+
+func stillHolds(check, object string) string {
+	return "IF NOT " + check + " THEN\n    " +
+		raise("the definition of a "+object+" has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"
+}
+
+// checkTypes fails if a staged text may have changed its meaning. No lock on a table prevents that, so it runs both
+// before the texts are read and after the last write.
+func (p *Program) checkTypes() string {
+	sql := useCatalogPath
+	for _, s := range p.steps {
+		if s.now.typeCheck != "" {
+			sql += stillHolds(s.now.typeCheck, "type") + s.checkNames()
+		}
+	}
+	return sql
+}
+
 // load begins the transaction, stages the rows, and locks the tables.
 func (p *Program) load(to sink) error {
 	sql := p.begin() + ";\n" +
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid) ON COMMIT DROP;\n" +
-		"CREATE TEMPORARY TABLE " + restoredTable + " (rel oid, tid bigint) ON COMMIT DROP;\nCREATE INDEX ON " + restoredTable + " (tid, rel);\n" +
-		"CREATE TEMPORARY TABLE " + xidsTable + " (xid xid) ON COMMIT DROP"
-	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(func(c column) bool { return c.names })) > 0 }) {
+		"CREATE TEMPORARY TABLE " + restoredTable + " (rel oid, tid tid, writer xid, PRIMARY KEY (tid, rel)) ON COMMIT DROP;\n" +
+		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" +
+		"CREATE TEMPORARY TABLE " + xidsTable + " (xid xid, top xid) ON COMMIT DROP"
+	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(column.qualified)) > 0 }) {
 		sql += ";\nCREATE OR REPLACE FUNCTION " + printFunction +
 			"(anyelement) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog AS 'SELECT concat($1)'"
 	}
 	var xids strings.Builder
 	for _, t := range p.input.transactions {
 		for _, xid := range append(slices.Clone(t.Subtransactions), t.XID) {
-			fmt.Fprintln(&xids, xid)
+			fmt.Fprintf(&xids, "%d\t%d\n", xid, t.XID)
 		}
 	}
 	if err := to.exec(sql); err != nil {
@@ -179,14 +208,21 @@ func (p *Program) load(to sink) error {
 		return err
 	}
 	var locks []string
-	filters, analyze := "", "ANALYZE "+xidsTable+";\n"
+	var filters, relabel string
+	analyze := "ANALYZE " + xidsTable + ";\n"
 	for _, s := range p.steps {
 		if err := to.exec("CREATE TEMPORARY TABLE " + s.staged + " (" + s.stagingColumns() + ") ON COMMIT DROP"); err != nil {
 			return err
 		}
-		if err := to.copy("COPY "+s.staged+" FROM stdin", p.input.data(s.batch)); err != nil {
+		if err := to.copy("COPY "+s.staged+" FROM stdin", p.input.stagedRows(s)); err != nil {
 			return err
 		}
+		if len(s.names) > 0 {
+			if err := to.copy("COPY "+namesTable+" FROM stdin", bytes.NewReader(s.names)); err != nil {
+				return err
+			}
+		}
+		relabel += s.relabel()
 		locks = append(locks, "LOCK TABLE "+s.now.from+" IN "+s.lockMode()+" MODE;\n")
 		analyze += "ANALYZE " + s.staged + " (n, action);\n"
 		if p.Where != "" {
@@ -194,9 +230,9 @@ func (p *Program) load(to sink) error {
 		}
 	}
 	slices.Sort(locks)
-	sql = useDatabasePath + filters + "SET LOCAL search_path = pg_catalog;\n" + analyze + strings.Join(slices.Compact(locks), "")
+	sql = "ANALYZE " + namesTable + ";\n" + p.checkTypes() + relabel + useDatabasePath + filters + useCatalogPath + analyze + strings.Join(slices.Compact(locks), "")
 	for _, check := range p.checks {
-		sql += "IF NOT " + check + " THEN\n    " + raise("the definition of a table has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"
+		sql += stillHolds(check, "table")
 	}
 	if p.userPath {
 		sql += useDatabasePath
@@ -217,16 +253,14 @@ func (p *Program) rounds(merge bool) (check, write string) {
 			check += s.match(merge)
 			write += s.write()
 			verify += s.verify()
-			if t != p.input.transactions[len(p.input.transactions)-1] {
-				verify += s.recordRestored()
-			}
 		}
 		check, write = check+r.resolve(), write+verify
 	}
 	for _, s := range p.steps {
 		write = s.checkMoves() + write + s.raiseSequences()
 	}
-	return check + fmt.Sprintf("ANALYZE %[1]s;\nDELETE FROM %[1]s m WHERE merged AND EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged);\n", conflictsTable), write
+	return check + fmt.Sprintf("ANALYZE %[1]s;\nDELETE FROM %[1]s m WHERE merged AND EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged);\n", conflictsTable),
+		write + p.checkTypes()
 }
 
 // scriptExamples is how many rows of each table a script's messages show.
@@ -254,11 +288,8 @@ END IF;
 // commit some of them.
 func (p *Program) WriteScript(w io.Writer) error {
 	s := script{bufio.NewWriterSize(w, 1<<16)}
-	var xids []string
-	for _, t := range p.input.transactions {
-		xids = append(xids, strconv.FormatUint(uint64(t.XID), 10))
-	}
-	fmt.Fprintf(s.w, "-- Written by everpage undo, for transaction %s. Run it with: psql -X -f FILE DATABASE\n\\set ON_ERROR_STOP on\n", commas(xids...))
+	what := Describe(p.input.XIDs())
+	fmt.Fprintf(s.w, "-- Written by everpage undo, for %s. Run it with: psql -X -f FILE DATABASE\n\\set ON_ERROR_STOP on\n\\set QUIET on\n", what)
 	if len(p.steps) == 0 {
 		return s.w.Flush()
 	}
@@ -275,9 +306,16 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if p.Merge {
 		check += p.announce("NOTICE", true, "rows that are merged with later changes", details)
 	}
+	for _, note := range p.notes() {
+		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
+	}
+	if len(p.input.unreadable) > 0 {
+		write += "RAISE WARNING USING MESSAGE = " + session.Literal(incomplete(p.input.unreadable)) + ", HINT = " + session.Literal(incompleteHint) + ";\n"
+	}
 	if err := s.exec(block(check+write) + ";\nCOMMIT"); err != nil {
 		return err
 	}
+	fmt.Fprintf(s.w, "\\echo Undid %s.\n", what)
 	return s.w.Flush()
 }
 

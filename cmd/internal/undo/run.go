@@ -11,7 +11,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowout"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/sqlscript"
@@ -20,18 +19,27 @@ import (
 	"everpage/wal/pg"
 )
 
-// Report tells what a program did, or would do. Its texts are in UTF-8.
+// Report tells what a program did, or would do. Its texts are in UTF-8. The caller closes it.
 type Report struct {
-	Database string `json:"database,omitempty"`
+	Database string           `json:"database,omitempty"`
+	UndoXID  pg.TransactionID `json:"undo_xid,omitempty"` // of the program's own transaction, if it committed
 	// Tables counts the rows that are written. If there are conflicts, it is what SkipConflicts writes.
 	Tables        []rowout.Total `json:"tables"`
-	Conflicts     []Conflict     `json:"conflicts"`
-	Merged        []Conflict     `json:"merged"`
 	ConflictCount int64          `json:"conflict_count"`
 	MergedCount   int64          `json:"merged_count"`
 	Skipped       int64          `json:"skipped"`
 	WithMerge     *Forecast      `json:"with_merge,omitempty"` // set if there are conflicts and Merge is off
 	Notes         []string       `json:"notes"`
+	// Unreadable are the tables that the transactions may have changed too, and that are not undone.
+	Unreadable []rowout.Unreadable `json:"unreadable"`
+
+	conflicts, merged list
+}
+
+// Close removes the temporary files.
+func (r *Report) Close() {
+	r.conflicts.close()
+	r.merged.close()
 }
 
 // Blocked reports whether conflicts kept the program from writing.
@@ -41,23 +49,6 @@ func (r *Report) Blocked() bool { return r.ConflictCount > r.Skipped }
 type Forecast struct {
 	Merged    int64 `json:"merged"`
 	Conflicts int64 `json:"conflicts"`
-}
-
-// Conflict is a row that later work affects.
-type Conflict struct {
-	Table  string           `json:"table"`
-	Key    rowout.Object    `json:"key"` // the whole row, if the table has no key
-	Reason string           `json:"reason"`
-	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
-
-	origin *origin // set if the row is gone
-}
-
-// origin is the tuple that a transaction wrote.
-type origin struct {
-	transaction     *rowchange.Transaction
-	database, table pg.Oid
-	tid             heap.TID
 }
 
 // Rehearse runs the program and rolls it back.
@@ -70,8 +61,13 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*Report, erro
 	return p.run(ctx, conn, true)
 }
 
-func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (*Report, error) {
-	r := &Report{Tables: []rowout.Total{}, Conflicts: []Conflict{}, Merged: []Conflict{}, Notes: p.notes()}
+func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ *Report, err error) {
+	r := &Report{Tables: []rowout.Total{}, Notes: p.notes(), Unreadable: append([]rowout.Unreadable{}, p.input.unreadable...)}
+	defer func() {
+		if err != nil {
+			r.Close()
+		}
+	}()
 	if len(p.steps) > 0 {
 		db := database{ctx, conn}
 		r.Database = p.database
@@ -82,9 +78,8 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (*R
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
-		} else if err := db.exec("COMMIT"); err != nil {
-			// Not wrapped: an interruption at this point must not read as if nothing had happened.
-			return nil, fmt.Errorf("COMMIT failed, and the undo may or may not have taken effect; look for it with \"everpage changes\": %v", explain(ctx, conn, err))
+		} else if r.UndoXID, err = db.commit(); err != nil {
+			return nil, err
 		}
 	}
 	if len(r.Tables) == 0 && r.ConflictCount == 0 {
@@ -115,12 +110,9 @@ func (p *Program) execute(db database, r *Report) (err error) {
 		if err := db.addTotal(r, s); err != nil {
 			return err
 		}
-		if r.Conflicts, err = db.list(r.Conflicts, s, false, p.Limit); err != nil {
-			return err
-		}
-		if r.Merged, err = db.list(r.Merged, s, true, p.Limit); err != nil {
-			return err
-		}
+	}
+	if err := p.listRows(db, r); err != nil {
+		return err
 	}
 	switch {
 	case !r.Blocked():
@@ -163,7 +155,7 @@ func (p *Program) notes() []string {
 	return notes
 }
 
-// convert replaces every text of the report.
+// convert replaces the texts of the report, apart from those of its lists.
 func (r *Report) convert(display func(string) string) {
 	r.Database = display(r.Database)
 	for i := range r.Tables {
@@ -172,16 +164,8 @@ func (r *Report) convert(display func(string) string) {
 	for i := range r.Notes {
 		r.Notes[i] = display(r.Notes[i])
 	}
-	for _, list := range [][]Conflict{r.Conflicts, r.Merged} {
-		for i := range list {
-			c := &list[i]
-			c.Table, c.Reason = display(c.Table), display(c.Reason)
-			for j, value := range c.Key.Values {
-				if c.Key.Names[j] = display(c.Key.Names[j]); value != nil {
-					c.Key.Values[j] = append([]byte{}, display(string(value))...)
-				}
-			}
-		}
+	for i, u := range r.Unreadable {
+		r.Unreadable[i].Database, r.Unreadable[i].Table = display(u.Database), display(u.Table)
 	}
 }
 
@@ -213,6 +197,20 @@ func (d database) exec(sql string) error { return session.Exec(d.ctx, d.conn, sq
 func (d database) copy(sql string, data io.Reader) error {
 	_, err := d.conn.CopyFrom(d.ctx, data, sql)
 	return err
+}
+
+// commit ends the transaction, and returns its ID.
+func (d database) commit() (pg.TransactionID, error) {
+	xid, err := session.Query(d.ctx, d.conn, "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.xid")
+	if err != nil {
+		return 0, fmt.Errorf("nothing was written: %w", explain(d.ctx, d.conn, err))
+	}
+	if err := d.exec("COMMIT"); err != nil {
+		// Not wrapped: an interruption at this point must not read as if nothing had happened.
+		return 0, fmt.Errorf("COMMIT failed (%v), and the undo may or may not have taken effect; if it has, this shows it: everpage changes --xid %s",
+			explain(d.ctx, d.conn, err), xid[0][0])
+	}
+	return pg.TransactionID(integer([]byte(xid[0][0]))), nil
 }
 
 // count counts the rows of a table for which each condition holds.
@@ -250,33 +248,61 @@ func (d database) addTotal(r *Report, s *step) error {
 	return nil
 }
 
-// list appends a step's merged rows, or those in conflict, until the list has limit entries.
-func (d database) list(list []Conflict, s *step, merged bool, limit int) ([]Conflict, error) {
+// listRows fills the lists of a report.
+func (p *Program) listRows(db database, r *Report) (err error) {
+	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error { return p.input.source.Clone(db.ctx, p.input.now, fn) })
+	defer func() { err = errors.Join(err, decoder.Close(), r.conflicts.flush(), r.merged.flush()) }()
+	for _, s := range p.steps {
+		if r.ConflictCount > 0 {
+			if err := p.list(db, decoder, &r.conflicts, s, false); err != nil {
+				return err
+			}
+		}
+		if r.MergedCount > 0 {
+			if err := p.list(db, decoder, &r.merged, s, true); err != nil {
+				return err
+			}
+		}
+	}
+	r.Notes = append(r.Notes, decoder.Notes()...)
+	return nil
+}
+
+// list appends a step's merged rows, or those in conflict, until the list has p.Limit entries.
+func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, merged bool) (err error) {
 	columns, values := s.identity()
 	sql := fmt.Sprintf("SELECT %s FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n",
 		commas(append([]string{"c.reason", "coalesce(c.xid, '0')", "s.source_table", "s.source_tid"}, values...)...), conflictsTable, s.staged, s.id, merged)
-	if limit >= 0 {
-		sql += fmt.Sprintf(" LIMIT %d", limit-len(list))
+	if p.Limit >= 0 {
+		sql += fmt.Sprintf(" LIMIT %d", p.Limit-l.length)
 	}
-	table := s.tableName()
-	rows := d.conn.ExecParams(d.ctx, sql, nil, nil, nil, nil)
-	for rows.NextRow() {
-		v := rows.Values()
-		number := func(i int) uint64 {
-			n, _ := strconv.ParseUint(string(v[i]), 10, 64) // the server printed an integer
-			return n
+	names := append(each(columns, func(c column) string { return c.name }), s.tableName())
+	var v [][]byte
+	rows := db.conn.ExecParams(db.ctx, sql, nil, nil, nil, nil)
+	defer func() {
+		_, failure := rows.Close()
+		err = errors.Join(err, failure)
+	}()
+	for first := true; rows.NextRow(); first = false {
+		for i := 0; first && i < len(names); i++ {
+			if names[i], err = decoder.Text(p.encoding, names[i]); err != nil {
+				return err
+			}
 		}
-		c := Conflict{Table: table, Reason: string(v[0]), XID: pg.TransactionID(number(1))}
-		c.Key.Names = each(columns, func(c column) string { return c.name })
-		for _, value := range v[4:] {
-			c.Key.Values = append(c.Key.Values, slices.Clone(value))
+		if v, err = decoder.Values(v[:0], p.encoding, rows.Values()); err != nil {
+			return err
 		}
-		if c.Reason == reasonGone || c.Reason == reasonGoneKeyless {
-			tid := heap.TID{Block: pg.BlockNumber(number(3) >> 16), Item: pg.OffsetNumber(number(3))}
-			c.origin = &origin{s.transaction, s.table.DatabaseOID, pg.Oid(number(2)), tid}
+		c := conflict{
+			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[4:]},
+			Reason: string(v[0]), XID: pg.TransactionID(integer(v[1])),
 		}
-		list = append(list, c)
+		if (c.Reason == reasonGone || c.Reason == reasonGoneKeyless) && len(l.gone) < maxSearches {
+			tid := heap.TID{Block: pg.BlockNumber(integer(v[3]) >> 16), Item: pg.OffsetNumber(integer(v[3]))}
+			l.gone = append(l.gone, origin{l.length, s.transaction, s.table.DatabaseOID, pg.Oid(integer(v[2])), tid})
+		}
+		if err := l.add(c); err != nil {
+			return err
+		}
 	}
-	_, err := rows.Close()
-	return list, err
+	return nil
 }

@@ -14,11 +14,16 @@ import (
 
 // step generates the PL/pgSQL statements that undo one batch. They use three temporary tables:
 //
-//   - staged has the batch: for column 3, the text before (old3, if it changed) and after (new3) the transaction.
+//   - staged has the batch: for column 3, the text before (old3, if it changed) and after (new3) the transaction,
+//     and the transaction that wrote the old version (prior).
 //   - plan has the rows to write: where they are, whether to revert column 3 (revert3), and its text now (before3) and
 //     after the undo (after3). Besides insertRow, updateRow and deleteRow its action may be 'r', for a row that is
 //     updated by deleting and inserting it.
 //   - written has the place and a digest of each row that was written.
+//
+// A row is the version that a transaction left if its xmin is that transaction's. When several are undone, the program's
+// own writes hide that, so restoredTable has the xmin that each such row stands for. It goes by the row's place, which
+// cannot be reused while the program's transaction is open.
 //
 // The statements may run under the database's search path, after pg_catalog. They therefore qualify function names, and
 // use unqualified operators only where pg_catalog has an exact match.
@@ -28,6 +33,9 @@ type step struct {
 	now                   *table
 	key                   *constraint // nil if there is none
 	staged, plan, written string
+	filtered              bool   // by Options.Where
+	newer, older          bool   // such a transaction has a step for the same table
+	names                 []byte // its rows of namesTable, as COPY text
 }
 
 func newStep(id int, b *batch, now *table) *step {
@@ -96,7 +104,7 @@ func field(prefix string) func(column) string {
 // test is false for a composite value whose fields are NULL.
 func printed(c column) string {
 	function := "pg_catalog.concat"
-	if c.names {
+	if c.qualified() {
 		function = printFunction
 	}
 	return fmt.Sprintf(`(CASE WHEN t.%[1]s IS DISTINCT FROM NULL THEN %[2]s(t.%[1]s) END COLLATE "C")`, c.quoted(), function)
@@ -127,14 +135,6 @@ func textArray(items []string) string {
 	return "(ARRAY[" + commas(items...) + `]::pg_catalog.text[] COLLATE "C")`
 }
 
-func (s *step) stagingColumns() string {
-	list := []string{"n bigint", `action "char"`, "source_table oid", "source_tid bigint", "prior_table oid", "prior_tid bigint", "changed varbit"}
-	for _, c := range s.table.Columns {
-		list = append(list, fmt.Sprintf(`old%[1]d text COLLATE "C", new%[1]d text COLLATE "C"`, c.Number))
-	}
-	return commas(list...)
-}
-
 // filter removes the staged rows for which a condition held neither before nor after the transaction.
 func (s *step) filter(condition string) string {
 	version := func(except byte, value func(column) string) string {
@@ -145,12 +145,34 @@ func (s *step) filter(condition string) string {
 		return fmt.Sprintf("CASE WHEN %s THEN s.old%[2]d ELSE s.new%[2]d END", s.changed(c), c.number)
 	})
 	return "EXECUTE " + session.Literal(fmt.Sprintf(
-		"WITH selected AS MATERIALIZED (SELECT %s AS n FROM (%s UNION ALL %s) %s WHERE (%s\n)) DELETE FROM %s s WHERE NOT EXISTS (SELECT FROM selected WHERE n = s.n)",
+		"WITH selected AS MATERIALIZED (SELECT %s AS n FROM (%s UNION ALL %s) %s WHERE (%s\n)) DELETE FROM %s s WHERE action <> 'k' AND NOT EXISTS (SELECT FROM selected WHERE n = s.n)",
 		rowNumber, before, version(insertRow, field("s.new")), pgx.Identifier{s.now.relation}.Sanitize(), condition, s.staged)) + ";\n"
 }
 
 // ours tests whether a transaction is one of those that are undone, or the one that undoes them.
 func ours(xid string) string { return "(" + xid + " IN (SELECT xid FROM " + xidsTable + "))" }
+
+// own tests whether a transaction is the step's, or one of its subtransactions.
+func (s *step) own(xid string) string {
+	return fmt.Sprintf("(%s IN (SELECT xid FROM %s WHERE top = '%d'))", xid, xidsTable, s.transaction.XID)
+}
+
+// writer is the transaction whose version row t is, or has been restored to.
+func (s *step) writer() string {
+	if !s.newer {
+		return "t.xmin"
+	}
+	return "coalesce((SELECT r.writer FROM " + restoredTable + " r WHERE r.tid = t.ctid AND r.rel = t.tableoid), t.xmin)"
+}
+
+// restore records the rows of a table with the columns rel, tid and prior as restored.
+func (s *step) restore(table, condition string) string {
+	if !s.older {
+		return ""
+	}
+	return fmt.Sprintf("INSERT INTO %s SELECT rel, tid, prior FROM %s s WHERE %s\n    ON CONFLICT (tid, rel) DO UPDATE SET writer = excluded.writer;\n",
+		restoredTable, table, condition)
+}
 
 // matches is the FROM clause that pairs each staged row s with the table's row t.
 func (s *step) matches() string {
@@ -168,22 +190,20 @@ func (s *step) matches() string {
 	// The table is locked. Equal rows are paired by number, beginning with those that the transaction wrote.
 	stored := s.columns(s.stored)
 	staged, current := textArray(each(stored, field("s.new")))+"::pg_catalog.text", textArray(each(stored, printed))+"::pg_catalog.text"
-	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY n) AS nth FROM %[3]s s WHERE action <> 'i') s
+	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY action = 'k', n) AS nth FROM %[3]s s WHERE action <> 'i') s
     JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY NOT %[5]s) AS nth
         FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE action <> 'i')) m USING (whole, nth)
-    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, ours("t.xmin"))
+    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.own(s.writer()))
 }
 
 // match locks the rows and fills the plan. A row that is not the version that the transaction wrote is a conflict,
 // unless it can be merged.
 func (s *step) match(merge bool) string {
-	// A row that this program has rewritten is the transaction's only if the newer transaction began from that tuple.
-	intact := allOf(ours("t.xmin"), anyOf("t.xmin <> (SELECT xmin FROM "+xidsTable+" WHERE xid = '0')",
-		"EXISTS (SELECT FROM "+restoredTable+" r WHERE r.rel = s.source_table AND r.tid = s.source_tid)"))
-	list := []string{
-		"s.n", "s.action", "s.changed", "t.tableoid AS rel", "t.ctid AS tid", "t.xmin AS writer",
-		allOf(each(s.columns(s.stored), unchanged)...) + " AS same", intact + " AS intact",
+	same := "true" // only a row that is to be deleted is compared as a whole
+	if s.actions[deleteRow] {
+		same = anyOf("s.action <> 'd'", allOf(each(s.columns(s.stored), unchanged)...))
 	}
+	list := []string{"s.n", "s.action", "s.prior", "s.changed", "t.tableoid AS rel", "t.ctid AS tid", s.writer() + " AS writer", same + " AS same"}
 	for _, c := range s.now.columns {
 		after := printed(c)
 		if s.touched(c.number) {
@@ -199,14 +219,17 @@ func (s *step) match(merge bool) string {
 		}
 	}
 	sql := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s;\n", s.plan, strings.Join(list, ",\n    "), s.matches())
+	if s.actions[keepRow] {
+		sql += s.restore(s.plan, "action = 'k' AND "+s.own("writer")) + "DELETE FROM " + s.plan + " WHERE action = 'k';\n"
+	}
 	sql += "ANALYZE " + s.plan + " (n);\n"
 
 	gone := reasonGone
 	if s.key == nil {
 		gone = reasonGoneKeyless
 	}
-	sql += fmt.Sprintf(`IF (SELECT pg_catalog.count(*) FROM %[1]s) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action <> 'i') THEN
-    INSERT INTO %[3]s SELECT %[4]d, n, false, %[5]s FROM %[2]s s WHERE action <> 'i' AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
+	sql += fmt.Sprintf(`IF (SELECT pg_catalog.count(*) FROM %[1]s) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('u', 'd')) THEN
+    INSERT INTO %[3]s SELECT %[4]d, n, false, %[5]s FROM %[2]s s WHERE action IN ('u', 'd') AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;
 `, s.plan, s.staged, conflictsTable, s.id, session.Literal(gone))
 
@@ -218,26 +241,24 @@ END IF;
 	overwritten := textArray(each(reverted, func(c column) string {
 		return fmt.Sprintf("CASE WHEN %s AND NOT revert%d THEN %s END", s.changed(c), c.number, session.Literal(c.name))
 	}))
+	intact := allOf(append(each(reverted, func(c column) string { return anyOf(field("revert")(c), "NOT "+s.changed(c)) }), "same", s.own("writer"))...)
 	sql += fmt.Sprintf(`WITH later AS (
     INSERT INTO %[1]s SELECT %[2]d, n, %[3]s,
         coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(%[4]s, ', '), ''), 'a later transaction updated the row'),
-        CASE WHEN NOT %[5]s THEN writer END
-    FROM %[6]s s WHERE NOT (same AND intact) RETURNING n, merged)
+        CASE WHEN writer NOT IN (SELECT xid FROM %[7]s WHERE top IS NULL OR top = '%[8]d') THEN writer END
+    FROM %[6]s s WHERE NOT %[5]s RETURNING n, merged)
 DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged;
-`, conflictsTable, s.id, merged, overwritten, ours("writer"), s.plan)
+`, conflictsTable, s.id, merged, overwritten, intact, s.plan, xidsTable, s.transaction.XID)
+	if merge && s.older { // a merged row remains the work of its later writer
+		sql += "UPDATE " + s.plan + " s SET prior = writer WHERE NOT " + intact + ";\n"
+	}
 
 	if s.actions[insertRow] {
 		known := s.columns(s.known)
 		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE action = 'i';\n", s.plan,
-			commas(append(each(known, field("after")), "n", "action")...), commas(append(each(known, field("old")), "n", "action")...), s.staged)
+			commas(append(each(known, field("after")), "n", "action", "prior")...), commas(append(each(known, field("old")), "n", "action", "prior")...), s.staged)
 	}
 	return sql + "ANALYZE " + s.plan + " (n, action, rel, tid);\n"
-}
-
-// recordRestored notes the tuples that the step has brought back without a conflict.
-func (s *step) recordRestored() string {
-	return fmt.Sprintf("INSERT INTO %s SELECT prior_table, prior_tid FROM %s WHERE action <> 'd' EXCEPT\n"+
-		"    SELECT prior_table, prior_tid FROM %[2]s JOIN %s c USING (n) WHERE c.step = %d;\n", restoredTable, s.staged, conflictsTable, s.id)
 }
 
 // checkMoves fails if the plan may have only one half of a row's move to another partition. A move changes the key, so it
@@ -262,22 +283,30 @@ func (s *step) write() string {
 	const planned = "t.tableoid = p.rel AND t.ctid = p.tid"
 	value := func(c column) string { return c.typed(field("p.after")(c)) }
 	whole, stored := s.columns(func(c column) bool { return s.carried(c) && !c.generated }), s.columns(s.stored)
-	record := func(statement string, columns []column) string {
-		return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s)\nINSERT INTO %s SELECT * FROM w;\n", statement, digest(columns, printed), s.written)
+	record := func(statement, returning, selected string, columns []column) string {
+		return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s%s)\nINSERT INTO %s SELECT *%s FROM w;\n",
+			statement, digest(columns, printed), returning, s.written, selected)
 	}
 	insert := func(action byte, columns []column) string {
 		names := ""
 		if len(columns) > 0 {
 			names = "(" + commas(each(columns, column.quoted)...) + ") "
 		}
-		return record(fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE action = '%c'",
-			s.now.name, names, commas(each(columns, value)...), s.plan, action), columns)
+		rows := fmt.Sprintf("%s p WHERE action = '%c'", s.plan, action)
+		statement := fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s", s.now.name, names, commas(each(columns, value)...), rows)
+		if !s.older {
+			return record(statement, "", "", columns)
+		}
+		// INSERT cannot return a column of the plan, so each transaction that is undone gets a statement, and all others one.
+		group := "CASE WHEN " + ours("prior") + " THEN prior END"
+		return fmt.Sprintf("FOR everpage_xid IN SELECT DISTINCT %s FROM %s LOOP\n%sEND LOOP;\n", group, rows,
+			record(statement+" AND "+group+" IS NOT DISTINCT FROM everpage_xid", "", ", everpage_xid", columns))
 	}
 	wrong := raise(fmt.Sprintf("table %s did not store the rows exactly as they were", s.now.name),
 		"A trigger or rule that is enabled ALWAYS or REPLICA may have changed them. Disable it, and try again.")
 
 	replace := s.markReplaced()
-	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint) ON COMMIT DROP;\n" + replace
+	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint, prior pg_catalog.xid) ON COMMIT DROP;\n" + replace
 	if s.actions[deleteRow] || replace != "" {
 		sql += fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE p.action IN ('d', 'r') AND %[3]s;
 GET DIAGNOSTICS everpage_count = ROW_COUNT;
@@ -288,9 +317,9 @@ IF everpage_count <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('d'
 		return fmt.Sprintf("%s = CASE WHEN p.revert%d THEN %s ELSE t.%[1]s::%[4]s END", c.quoted(), c.number, value(c), c.base)
 	})
 	if len(set) > 0 {
-		sql += record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned), whole)
+		sql += record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned), ", p.prior", "", whole)
 	} else { // the columns have been dropped, or their rows are replaced
-		sql += "DELETE FROM " + s.plan + " WHERE action = 'u';\n"
+		sql += s.restore(s.plan, "action = 'u'") + "DELETE FROM " + s.plan + " WHERE action = 'u';\n"
 	}
 	if replace != "" {
 		sql += insert('r', whole)
@@ -308,7 +337,7 @@ IF everpage_count <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('d'
 	return sql + fmt.Sprintf(`ANALYZE %s (rel, tid);
 IF EXISTS (SELECT pg_catalog.count(*), pg_catalog.sum(w.digest) FROM %s
     EXCEPT SELECT pg_catalog.count(*), pg_catalog.sum(%s) FROM %s WHERE action <> 'd') THEN %s END IF;
-`, s.written, written, expected, s.plan, wrong)
+`, s.written, written, expected, s.plan, wrong) + s.restore(s.written, "prior IS NOT NULL")
 }
 
 // markReplaced selects the updates that UPDATE cannot do: of an identity column that is GENERATED ALWAYS, and to a unique
