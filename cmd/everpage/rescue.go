@@ -30,11 +30,25 @@ type rescued struct {
 	LSN pg.LSN `json:"lsn"`
 }
 
+// escapedError makes a message that has users' names or values safe for a terminal. It keeps the line breaks.
+type escapedError struct{ err error }
+
+func (e escapedError) Unwrap() error { return e.err }
+
+func (e escapedError) Error() string {
+	lines := strings.Split(e.err.Error(), "\n")
+	for i, line := range lines {
+		lines[i] = rowout.Escape(line)
+	}
+	return strings.Join(lines, "\n")
+}
+
 // rescueFlags are the flags of rescue.
 type rescueFlags struct {
 	tables, as, schemas, columns []string
 	each                         rescue.Request // what applies to every table
 	definition, emptyUnlogged    bool
+	allowPartial                 bool
 	at                           targetFlags
 	on                           cloneFlags
 	database, file, into         string
@@ -66,9 +80,9 @@ loaded in one transaction. --as is then given once for each, in the same order.
 
 --definition brings a dropped table back whole, under its own name: with its keys, indexes,
 defaults, sequences, owner, grants, policies, triggers, comments, partitions and inheritance
-children, and with the views and foreign keys that were dropped with it. Those that the destination
-has are left alone. Triggers do not fire for the rescued rows. --schema does the same for a schema.
-Both need pg_dump of the primary's major version.
+children, and with the views and foreign keys that were dropped with it. If one of them cannot be
+restored, nothing is written unless you specify --allow-partial. Triggers do not fire for the
+rescued rows. --schema does the same for a schema. Both need pg_dump of the primary's major version.
 
 --column adds a dropped column to the current table, and fills it by the table's former primary key.
 Rows that have no counterpart are reported.`,
@@ -92,7 +106,10 @@ Rows that have no counterpart are reported.`,
 			if err := r.check(); err != nil {
 				return usageError{err}
 			}
-			return r.run(cmd.Context(), g, cmd.OutOrStdout(), cmd.ErrOrStderr())
+			if err := r.run(cmd.Context(), g, cmd.OutOrStdout(), cmd.ErrOrStderr()); err != nil {
+				return escapedError{err}
+			}
+			return nil
 		},
 	}
 	f := c.Flags()
@@ -101,6 +118,7 @@ Rows that have no counterpart are reported.`,
 	f.BoolVar(&r.definition, "definition", false, "bring the table back under its own name, with its definition and the objects that were dropped with it")
 	f.StringArrayVar(&r.schemas, "schema", nil, "`name` of a schema to bring back whole, such as shop.sales; implies --definition (can be repeated)")
 	f.BoolVar(&r.emptyUnlogged, "empty-unlogged", false, "with --definition: create unlogged tables without their rows, instead of failing")
+	f.BoolVar(&r.allowPartial, "allow-partial", false, "with --definition: leave out and list the views, foreign keys and other objects that cannot be restored, instead of failing")
 	f.StringArrayVar(&r.columns, "column", nil, "`name` of a dropped column to add to the current table (can be repeated)")
 	f.StringVar(&r.database, "database", "", "`name` of the table's database, if several databases have such a table")
 	f.StringVar(&r.file, "file", "", "write a script for psql to this `file` (-: standard output)")
@@ -139,6 +157,8 @@ func (r *rescueFlags) check() error {
 		return errors.New("--column requires exactly one --table")
 	case r.emptyUnlogged && !r.definition:
 		return errors.New("--empty-unlogged requires --definition or --schema")
+	case r.allowPartial && !r.definition:
+		return errors.New("--allow-partial requires --definition or --schema")
 	case (r.file == "") == (r.into == ""):
 		return errors.New("specify exactly one destination: a script with --file, or a database with --into")
 	case r.each.Append && r.into == "":
@@ -212,7 +232,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 
 // batch takes the database out of the names, and sets r.database if one of them tells it.
 func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position) (_ *rescue.Batch, err error) {
-	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, SkipConflicts: r.each.SkipConflicts}
+	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, AllowPartial: r.allowPartial, SkipConflicts: r.each.SkipConflicts}
 	in := func(database, name string) error {
 		if r.database = cmp.Or(r.database, database); database != "" && database != r.database {
 			return usageError{fmt.Errorf("%s is in database %s, not in %s: one rescue reads one database", name, database, r.database)}

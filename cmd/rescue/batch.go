@@ -21,6 +21,7 @@ type Batch struct {
 	Definitions   *Dumper
 	Schemas       []string
 	EmptyUnlogged bool // create unlogged tables without rows, instead of failing
+	AllowPartial  bool // leave out the objects that cannot be restored, instead of failing
 	SkipConflicts bool // keep large objects that differ, and add violated foreign keys as NOT VALID, instead of failing
 
 	// Columns are added to the one table of the batch, instead of copying that table.
@@ -61,18 +62,11 @@ func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, t
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(encoding)); err != nil {
 		return nil, err
 	}
-	if to.connected() { // prepare may ask for tables by name
-		if err := to.exec(ctx, sqlscript.Begin(encoding)); err != nil {
-			return nil, err
-		}
-	}
 	if err := m.prepare(ctx, from, encoding); err != nil {
 		return nil, err
 	}
-	if !to.connected() { // a refused rescue writes no script at all
-		if err := to.exec(ctx, sqlscript.Begin(encoding)); err != nil {
-			return nil, err
-		}
+	if err := to.exec(ctx, sqlscript.Begin(encoding)); err != nil {
+		return nil, err
 	}
 	result, err := m.load(ctx)
 	if err != nil {

@@ -34,7 +34,8 @@ func (s *source) queryObjects(ctx context.Context, sql string, objects []objectI
 	return err
 }
 
-// cascade returns the objects that DROP ... CASCADE of the given ones removes, including those.
+// cascade returns the objects that DROP ... CASCADE of the given ones removes, including those. It leaves out
+// temporary tables, which ended with their sessions.
 func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]bool, error) {
 	dropped := map[objectID]bool{}
 	return dropped, s.queryObjects(ctx, `WITH RECURSIVE dropped AS (SELECT * FROM `+objectsItem+`
@@ -42,7 +43,8 @@ func (s *source) cascade(ctx context.Context, roots ...objectID) (map[objectID]b
 			SELECT classid, objid, objsubid FROM pg_depend WHERE (refclassid, refobjid) = (o.classid, o.objid) AND o.objsubid IN (0, refobjsubid)
 			UNION ALL SELECT refclassid, refobjid, refobjsubid FROM pg_depend
 				WHERE (classid, objid) = (o.classid, o.objid) AND o.objsubid IN (0, objsubid) AND deptype IN ('i', 'e')) next)
-		TABLE dropped`, roots, func(o objectID, _ []string) { dropped[o] = true })
+		SELECT * FROM dropped WHERE NOT EXISTS (SELECT FROM pg_class c WHERE (c.tableoid, c.oid) = (classid, objid) AND relpersistence = 't')`,
+		roots, func(o objectID, _ []string) { dropped[o] = true })
 }
 
 // wholes maps those objects that are a part of a relation or a type, such as indexes and constraints, to the whole.
@@ -80,8 +82,37 @@ const inlineQuery = `SELECT o.*, 'pg_class'::regclass::oid, adrelid,
 	UNION ALL SELECT o.*, CASE contypid WHEN 0 THEN 'pg_class' ELSE 'pg_type' END::regclass::oid, greatest(conrelid, contypid),
 			format('ALTER %s ADD CONSTRAINT %I %s;', CASE contypid WHEN 0 THEN 'TABLE ' || conrelid::regclass ELSE 'DOMAIN ' || contypid::regtype END,
 				conname, pg_get_constraintdef(c.oid))
+			|| format('COMMENT ON CONSTRAINT %I ON %s IS %L;', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE 'DOMAIN ' || contypid::regtype END,
+				obj_description(c.oid, 'pg_constraint'))
 		FROM ` + objectsItem + ` JOIN pg_constraint c ON (c.tableoid, c.oid) = (classid, objid) WHERE contype = 'c' AND conislocal
 	ORDER BY 1, 2`
+
+// omissions returns the data of an object that its definition does not bring back, other than the rows of a table.
+func (s *source) omissions(ctx context.Context, e *entry) (list []string, err error) {
+	switch e.kind {
+	case "SEQUENCE": // that of an unlogged table starts again with its table
+		return firsts(session.Query(ctx, s.conn, `SELECT format('the value of unlogged sequence %s, which is not in the WAL', oid::regclass)
+			FROM pg_class s WHERE oid = $1::oid AND relpersistence = 'u' AND NOT EXISTS (SELECT FROM pg_depend JOIN pg_class t ON t.oid = refobjid
+				WHERE (classid, objid, refclassid) = (s.tableoid, s.oid, t.tableoid) AND t.relpersistence = 'u')`, e.object.oid))
+	case "EXTENSION":
+		tables, err := session.Query(ctx, s.conn, `SELECT c.oid::regclass, condition
+			FROM pg_extension x, unnest(extconfig, extcondition) t (oid, condition) JOIN pg_class c USING (oid)
+			WHERE x.oid = $1::oid AND relkind <> 'S' ORDER BY c.oid`, e.object.oid)
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range tables {
+			rows, err := session.Query(ctx, s.conn, "SELECT WHERE EXISTS (SELECT FROM "+t[0]+" "+t[1]+"\n)")
+			if err != nil {
+				return nil, err
+			}
+			if len(rows) > 0 {
+				list = append(list, "the rows of the extension's table "+t[0]+", which --append brings back")
+			}
+		}
+	}
+	return list, nil
+}
 
 // publicSchema returns an entry that creates the schema public with its privileges and comment, or nil if the source has
 // none. pg_dump expects that schema to exist, and writes only how it differs from the one of a new database.

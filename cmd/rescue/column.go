@@ -123,6 +123,9 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 	} else if err != nil {
 		return err
 	}
+	if err := c.sink.exec(ctx, checkColumns(c.target(), c.key, "it is a part of the key, so rescue into a new table and merge manually")); err != nil {
+		return err
+	}
 	unmatched := func(kind, from, other string) string {
 		return fmt.Sprintf(unmatchedQuery, kind, session.Literal("("+strings.Join(key, ", ")+")="), keyColumns, from, other, match)
 	}

@@ -50,11 +50,6 @@ func (d *database) query(ctx context.Context, sql string) ([][]string, error) {
 	return session.Query(ctx, d.to, sql)
 }
 
-func (d *database) has(ctx context.Context, relation string) (bool, error) {
-	rows, err := session.Query(ctx, d.to, "SELECT WHERE to_regclass($1) IS NOT NULL", relation)
-	return len(rows) > 0, err
-}
-
 func (d *database) fill(ctx context.Context, j *job) (err error) {
 	if j.Append {
 		err = (&appender{job: j, conn: d.to}).run(ctx)

@@ -50,7 +50,7 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 	if err != nil {
 		return err
 	}
-	if r.selection, err = selectDefinitions(ctx, from, r.sink, entries, roots); err != nil {
+	if r.selection, err = selectDefinitions(ctx, from, entries, roots); err != nil {
 		return err
 	}
 	for _, t := range named {
@@ -61,10 +61,10 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 			r.result.Table, r.result.As = t.schema+"."+t.name, t.schema+"."+t.name
 		}
 	}
-	if err := r.describeTables(ctx); err != nil {
+	if err := r.plan(ctx); err != nil {
 		return err
 	}
-	return r.plan(ctx)
+	return r.describeTables(ctx)
 }
 
 func (r *restorer) describeTables(ctx context.Context) (err error) {
@@ -72,6 +72,9 @@ func (r *restorer) describeTables(ctx context.Context) (err error) {
 	for _, m := range r.filled() {
 		if m.columns, err = columnsOf(ctx, r.source.conn, m.oid); err != nil {
 			return err
+		}
+		if m.derived {
+			r.preData = append(r.preData, step{"table " + m.quoted(), checkColumns(m.quoted(), m.columns, "rescue only the rows, without --definition")})
 		}
 		m.columns = slices.DeleteFunc(m.columns, func(c column) bool { return c.generated })
 		if m.unlogged && !m.partitioned {
@@ -107,6 +110,11 @@ func (r *restorer) plan(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
+		omits, err := r.source.omissions(ctx, e)
+		if err != nil {
+			return err
+		}
+		r.unitOf(e).omits = append(r.unitOf(e).omits, omits...)
 		if i < len(preData) {
 			r.preData = append(r.preData, r.step(e, sql))
 		} else {
@@ -120,7 +128,7 @@ func (r *restorer) plan(ctx context.Context) (err error) {
 			return err
 		}
 		if name := r.namings[e.object].identity; len(populated) > 0 {
-			refresh = append(refresh, r.step(e, "SET LOCAL search_path TO DEFAULT;\nREFRESH MATERIALIZED VIEW "+name+";\nSET LOCAL search_path = pg_catalog;"))
+			refresh = append(refresh, r.step(e, fmt.Sprintf(refreshView, name)))
 		}
 	}
 	if len(refresh) > 0 {
@@ -204,6 +212,9 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 	if err := r.run(ctx, r.postData); err != nil {
 		return nil, err
 	}
+	if err := r.checkComplete(ctx); err != nil { // only now is it known whether indexes are valid
+		return nil, err
+	}
 	outcomes, err := r.sink.query(ctx, outcomesQuery)
 	if err != nil {
 		return nil, err
@@ -225,9 +236,21 @@ func (r *restorer) decide(ctx context.Context) error {
 		}
 		slices.Sort(needs)
 		name := r.namings[u.object]
-		rows = append(rows, fmt.Sprintf("\n    (%d, '%s', '{%s}', %s, %s)", u.id, u.role, strings.Join(needs, ","), session.Literal(name.label), name.address))
+		rows = append(rows, fmt.Sprintf("\n    (%d, '%s', '{%s}', ARRAY[%s]::text[], %s, %s)",
+			u.id, u.role, strings.Join(needs, ","), literals(u.omits), session.Literal(name.label), name.address))
 	}
-	return r.sink.exec(ctx, setUp+"INSERT INTO pg_temp.everpage_units VALUES"+strings.Join(rows, ",")+";\n"+sqlscript.Do(decideUnits))
+	if err := r.sink.exec(ctx, setUp+"INSERT INTO pg_temp.everpage_units VALUES"+strings.Join(rows, ",")+";\n"+sqlscript.Do(decideUnits)); err != nil {
+		return err
+	}
+	return r.checkComplete(ctx)
+}
+
+// checkComplete has the destination fail if anything is left out that the user did not accept.
+func (r *restorer) checkComplete(ctx context.Context) error {
+	if r.AllowPartial {
+		return nil
+	}
+	return r.sink.exec(ctx, sqlscript.Do(requireAll))
 }
 
 func (r *restorer) run(ctx context.Context, steps []step) error {
@@ -244,7 +267,7 @@ func (r *restorer) run(ctx context.Context, steps []step) error {
 // fill copies the rows of a table, which has no triggers or rules yet.
 func (r *restorer) fill(ctx context.Context, m *member) error {
 	into := m
-	for p := m.parent; p != nil && !p.kept(); p = p.parent {
+	for p := m.parent; p != nil; p = p.parent {
 		if p.hashed { // the hash of an enum value changes when the type is created again
 			into = p
 		}
@@ -265,7 +288,8 @@ const setUp = `SET LOCAL check_function_bodies = off;
 SET LOCAL default_tablespace = '';
 SET LOCAL default_table_access_method = heap;
 CREATE TEMPORARY TABLE everpage_units (
-    id int PRIMARY KEY, role text, needs int[], label text, type text, names text[], arguments text[], state text, missing text) ON COMMIT DROP;
+    id int PRIMARY KEY, role text, needs int[], omits text[], label text, type text, names text[], arguments text[],
+    state text, missing text) ON COMMIT DROP;
 CREATE PROCEDURE pg_temp.everpage_create(unit int, statements text) LANGUAGE plpgsql AS $$
 BEGIN
     IF (SELECT state FROM pg_temp.everpage_units WHERE id = unit) = 'created' THEN
@@ -305,11 +329,11 @@ BEGIN
             WHEN undefined_object OR undefined_table OR undefined_column OR undefined_function OR invalid_schema_name OR invalid_parameter_value THEN CONTINUE;
         END;
         IF u.role = 'table' THEN
-            RAISE '% already exists in the destination: rename it, or rescue only the rows, without --definition', u.label;
+            RAISE '% already exists in the destination: drop or rename it, rescue only the missing tables with --table, or only rows, without --definition', u.label;
         END IF;
         UPDATE pg_temp.everpage_units SET state = 'left alone' WHERE id = u.id;
     END LOOP;
-    UPDATE pg_temp.everpage_units SET state = 'not created' WHERE state IS NULL AND role IN ('external', 'reported');
+    UPDATE pg_temp.everpage_units SET state = 'not created' WHERE state IS NULL AND role IN ('external', 'lost');
     LOOP
         UPDATE pg_temp.everpage_units a SET state = 'not created', missing = coalesce(b.missing, b.label) FROM pg_temp.everpage_units b
             WHERE a.state IS NULL AND b.id = ANY (a.needs) AND b.state = 'not created';
@@ -326,10 +350,37 @@ BEGIN
     END LOOP;
 END`
 
-const outcomesQuery = `SELECT state AS outcome, label || CASE WHEN missing IS NOT NULL THEN ', which needs ' || missing
-        WHEN state = 'created' AND type = 'extension' THEN ', with only its initial rows and privileges'
-        WHEN state = 'not created' AND type = 'table column' THEN ', which --column brings back' ELSE '' END AS object
-    FROM pg_temp.everpage_units WHERE state = 'created' OR role IN ('dependent', 'reported') ORDER BY 1, 2`
+// outcomesQuery lists what happens to the objects. One that exists although it needs a created one is not the original,
+// but another object of its name: a view or a sequence that has followed a renamed table, for example.
+const outcomesQuery = `SELECT o.* FROM pg_temp.everpage_units u, LATERAL (
+        SELECT state = 'left alone' AND EXISTS (SELECT FROM pg_temp.everpage_units WHERE id = ANY (u.needs) AND state = 'created')) t (taken), LATERAL (
+        SELECT CASE WHEN taken THEN 'not created' ELSE state END, label || CASE
+                WHEN taken THEN ', because another object has its name now'
+                WHEN missing IS NOT NULL THEN ', which needs ' || missing
+                WHEN state = 'created' AND type = 'extension' THEN ', with only its initial rows and privileges'
+                WHEN state = 'not created' AND type = 'table column' THEN ', which --column brings back' ELSE '' END
+            WHERE state = 'created' OR role IN ('dependent', 'lost')
+        UNION ALL SELECT 'not created', unnest(omits) WHERE state = 'created'
+        UNION ALL SELECT 'not created', label || ' on all current partitions, without which it is invalid'
+            WHERE state = 'created' AND type = 'index' AND EXISTS (SELECT FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+                JOIN pg_namespace n ON n.oid = relnamespace WHERE relname = names[2] AND nspname = names[1] AND NOT indisvalid)) o (outcome, object)
+    ORDER BY 1, 2`
+
+const requireAll = `DECLARE
+    omitted text := (SELECT string_agg(object, E'\n' ORDER BY object) FROM (` + outcomesQuery + `) o WHERE outcome = 'not created');
+BEGIN
+    IF omitted IS NOT NULL THEN
+        RAISE 'not everything can be restored, so nothing was written: add missing tables with --table, rename objects that are in the way, or restore the rest with --allow-partial'
+            USING DETAIL = E'These cannot be restored:\n' || omitted;
+    END IF;
+END`
+
+// refreshView takes the name of a materialized view. Its query runs as its owner, who may be subject to policies.
+const refreshView = `SET LOCAL search_path TO DEFAULT;
+SET LOCAL row_security = on;
+REFRESH MATERIALIZED VIEW %s;
+SET LOCAL row_security = off;
+SET LOCAL search_path = pg_catalog;`
 
 // addForeignKey takes the statement that adds a foreign key, and the key's label.
 const addForeignKey = `DECLARE

@@ -21,10 +21,11 @@ type Dumper struct {
 	config  *pgconn.Config
 }
 
-// NewDumper finds the pg_dump of the source's major version: in bin, which has the source's server, or on PATH. config
-// is that of a superuser, with session.Params.
+// NewDumper finds the pg_dump of the source's major version: in bin, which has the source's server, where packages
+// install it, or on PATH. config is that of a superuser, with session.Params.
 func NewDumper(ctx context.Context, bin string, major int, config *pgconn.Config, database string) (*Dumper, error) {
-	for _, program := range []string{filepath.Join(bin, "pg_dump"), "pg_dump"} {
+	for _, dir := range []string{bin, fmt.Sprintf("/usr/lib/postgresql/%d/bin", major), fmt.Sprintf("/usr/pgsql-%d/bin", major), ""} {
+		program := filepath.Join(dir, "pg_dump")
 		out, err := exec.CommandContext(ctx, program, "--version").Output()
 		if err != nil {
 			continue

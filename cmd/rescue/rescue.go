@@ -99,12 +99,10 @@ type sink interface {
 	// fill creates or appends to the target table of a job.
 	fill(ctx context.Context, j *job) error
 
-	// connected reports whether statements run at once. Otherwise the following methods cannot see the destination.
+	// connected reports whether statements run at once. Otherwise query cannot see the destination.
 	connected() bool
 	// query returns the rows of a query. A script returns none, and has psql print them.
 	query(ctx context.Context, sql string) ([][]string, error)
-	// has reports whether the destination is known to have a relation of the given quoted name.
-	has(ctx context.Context, relation string) (bool, error)
 }
 
 // job is the rescue of one table. Its texts are in the encoding of the source's session.

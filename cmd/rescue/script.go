@@ -62,8 +62,6 @@ func (s *script) query(ctx context.Context, sql string) ([][]string, error) {
 	return nil, s.exec(ctx, sql)
 }
 
-func (s *script) has(context.Context, string) (bool, error) { return false, nil }
-
 func (s *script) fill(ctx context.Context, j *job) error { return j.create(ctx) }
 
 func (s *script) copy(ctx context.Context, table string, columns []string, query string) (int64, error) {

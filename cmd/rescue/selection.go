@@ -18,6 +18,7 @@ type unit struct {
 	object objectID
 	role   role
 	needs  map[*unit]bool
+	omits  []string // what it lacks if it is created
 }
 
 // role says what happens to a unit that the destination lacks. One that the destination has is left alone.
@@ -28,7 +29,7 @@ const (
 	roleDependent    role = "dependent"    // it went with the tables, and is created if all that it needs is there
 	rolePrerequisite role = "prerequisite" // it is created if a created unit needs it
 	roleExternal     role = "external"     // it is never created
-	roleReported     role = "reported"     // it went with the tables and is not created, which the user is told
+	roleLost         role = "lost"         // it went with the tables, but cannot be created
 )
 
 // externalKinds are never created merely because something needs them: they have data, or connect to other servers.
@@ -40,13 +41,8 @@ type member struct {
 	parent   *member // if it is a partition of another member
 	hashed   bool    // it is partitioned by hash
 	unlogged bool
-	named    bool // by the user
-	exists   bool // in the destination
+	derived  bool // it takes columns from a table that it inherits from, or from a type
 }
-
-// kept reports whether the destination's table of this name is left alone. A table cannot return whole without one of its
-// partitions, so these are kept only with their parent.
-func (m *member) kept() bool { return m.exists && !m.named && (m.parent == nil || m.parent.kept()) }
 
 // selection picks what a rescue needs from the definitions of a whole database.
 type selection struct {
@@ -64,8 +60,8 @@ type selection struct {
 	used    []*unit          // what went with the tables, and what that needs
 }
 
-// selectDefinitions selects from entries what went with the roots. to tells which tables the destination has.
-func selectDefinitions(ctx context.Context, from *source, to sink, entries []*entry, roots []objectID) (_ *selection, err error) {
+// selectDefinitions selects from entries what went with the roots.
+func selectDefinitions(ctx context.Context, from *source, entries []*entry, roots []objectID) (_ *selection, err error) {
 	s := &selection{source: from, roots: roots, byID: map[int]*entry{}, byObject: map[objectID]*entry{}, members: map[objectID]*member{}, units: map[*entry]*unit{}}
 	if s.dropped, err = from.cascade(ctx, roots...); err != nil {
 		return nil, err
@@ -76,7 +72,7 @@ func selectDefinitions(ctx context.Context, from *source, to sink, entries []*en
 	if s.wholes, err = from.wholes(ctx, slices.Collect(maps.Keys(s.byObject))); err != nil {
 		return nil, err
 	}
-	if err := s.findMembers(ctx, to); err != nil {
+	if err := s.findMembers(ctx); err != nil {
 		return nil, err
 	}
 	return s, s.findUnits(ctx)
@@ -121,7 +117,7 @@ func (s *selection) index(ctx context.Context, entries []*entry) error {
 	})
 }
 
-func (s *selection) findMembers(ctx context.Context, to sink) error {
+func (s *selection) findMembers(ctx context.Context) error {
 	var tables []objectID
 	for _, e := range s.entries {
 		if e.kind == "TABLE" && s.dropped[e.object] {
@@ -130,21 +126,16 @@ func (s *selection) findMembers(ctx context.Context, to sink) error {
 	}
 	parents := map[*member]objectID{}
 	err := s.source.queryObjects(ctx, `SELECT o.*, nspname, relname, relkind = 'p', relpersistence = 'u',
-			(SELECT partstrat = 'h' FROM pg_partitioned_table WHERE partrelid = objid), (SELECT inhparent FROM pg_inherits WHERE inhrelid = objid AND relispartition)
+			(SELECT partstrat = 'h' FROM pg_partitioned_table WHERE partrelid = objid), (SELECT inhparent FROM pg_inherits WHERE inhrelid = objid AND relispartition),
+			reloftype <> 0 OR NOT relispartition AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = objid)
 		FROM `+objectsItem+` JOIN pg_class c ON c.oid = objid JOIN pg_namespace n ON n.oid = relnamespace`, tables, func(o objectID, r []string) {
-		m := &member{table: &table{oid: o.oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, unlogged: r[3] == "t", hashed: r[4] == "t", named: slices.Contains(s.roots, o)}
+		m := &member{table: &table{oid: o.oid, schema: r[0], name: r[1], partitioned: r[2] == "t"}, unlogged: r[3] == "t", hashed: r[4] == "t", derived: r[6] == "t"}
 		s.members[o], parents[m] = m, relationID(r[5])
 	})
-	if err != nil {
-		return err
-	}
 	for m, parent := range parents {
 		m.parent = s.members[parent]
-		if m.exists, err = to.has(ctx, m.quoted()); err != nil {
-			return err
-		}
 	}
-	return nil
+	return err
 }
 
 // wholeOf returns the entry that e is a part of, or nil if e stands for a unit.
@@ -156,10 +147,7 @@ func (s *selection) wholeOf(e *entry) *entry {
 		return s.byID[e.dependencies[0]]
 	}
 	whole := s.byObject[s.wholes[e.object]]
-	if whole == nil || !s.dropped[e.object] {
-		return whole
-	}
-	if m := s.members[whole.object]; !s.dropped[whole.object] || m != nil && m.kept() && e.kind == "FK CONSTRAINT" {
+	if whole != nil && s.dropped[e.object] && !s.dropped[whole.object] {
 		return nil // it was dropped from a table that remains
 	}
 	return whole
@@ -176,10 +164,8 @@ func (s *selection) unitOf(e *entry) *unit {
 }
 
 func (s *selection) roleOf(e *entry) role {
-	switch m := s.members[e.object]; {
-	case m != nil && m.kept():
-		return roleReported
-	case m != nil, e.object.class == relationClass && slices.Contains(s.roots, e.object):
+	switch {
+	case s.members[e.object] != nil, e.object.class == relationClass && slices.Contains(s.roots, e.object):
 		return roleTable
 	case s.dropped[e.object]:
 		return roleDependent
@@ -189,13 +175,14 @@ func (s *selection) roleOf(e *entry) role {
 	return rolePrerequisite
 }
 
-func (u *unit) creatable() bool { return u.role != roleExternal && u.role != roleReported }
+func (u *unit) creatable() bool { return u.role != roleExternal && u.role != roleLost }
 
 func (s *selection) findUnits(ctx context.Context) error {
 	for _, e := range s.entries {
 		u := s.unitOf(e)
 		for _, id := range e.dependencies {
-			if d := s.byID[id]; d != nil && u.creatable() && s.unitOf(d) != u && s.unitOf(d).object.class != noClass {
+			// A foreign key comes after the indexes of all partitions that it refers to, but needs none of them.
+			if d := s.byID[id]; d != nil && d.kind != "INDEX ATTACH" && u.creatable() && s.unitOf(d) != u && s.unitOf(d).object.class != noClass {
 				u.needs[s.unitOf(d)] = true
 			}
 		}
@@ -220,7 +207,7 @@ func (s *selection) findUnits(ctx context.Context) error {
 			return err
 		}
 		s.lastID++
-		lost := &unit{id: s.lastID, object: o, role: roleReported}
+		lost := &unit{id: s.lastID, object: o, role: roleLost}
 		use(lost)
 		for user := range users {
 			if e := s.byObject[user]; e != nil && s.unitOf(e).creatable() {
@@ -240,7 +227,7 @@ func (s *selection) findUnits(ctx context.Context) error {
 // filled returns the tables that are created, in pg_dump's order.
 func (s *selection) filled() (members []*member) {
 	for _, e := range s.entries {
-		if m := s.members[e.object]; m != nil && !m.kept() {
+		if m := s.members[e.object]; m != nil {
 			members = append(members, m)
 		}
 	}
@@ -257,7 +244,7 @@ func (s *selection) ordered() (preData, postData []*entry) {
 	indexed := 0 // the entries of postData up to the last index
 	for _, e := range s.entries {
 		switch {
-		case !used[s.unitOf(e)], e.kind == "INDEX ATTACH" && s.joinsExisting(e):
+		case !used[s.unitOf(e)], e.kind == "INDEX ATTACH" && s.unitOf(e).role == roleTable && s.joinsExisting(e):
 		case e.kind == "TABLE ATTACH" && s.joinsExisting(e):
 			attach = append(attach, e)
 		case e.kind == "ACL", e.kind == "DEFAULT ACL", s.byID[s.unitOf(e).id].kind == "EVENT TRIGGER":

@@ -86,6 +86,17 @@ create trigger stamp before update on other.people for each row execute function
 create table other.parents (id int primary key, body oid); create table other.children (id int primary key references other.parents, body oid);
 insert into other.parents values (1, 70001), (2, null); insert into other.children values (1, 70001), (2, null);
 
+create schema tools; create function tools.half(int) returns int immutable return $1 / 2;
+create table other.parts (id int primary key constraint low check (tools.half(id) < 9)) partition by list (id); comment on constraint low on other.parts is 'l';
+create table other.parts_1 partition of other.parts for values in (1); create table other.parts_2 partition of other.parts for values in (2);
+create index halves on other.parts (tools.half(id)); create table other.uses (part int references other.parts);
+create table other.secrets (a int); insert into other.secrets values (1), (2); alter table other.secrets enable row level security;
+create policy one on other.secrets using (a = 1); grant select on other.secrets to web; grant usage on schema other to web;
+create materialized view other.seen as table other.secrets; alter materialized view other.seen owner to web; refresh materialized view other.seen;
+create table other.rates (rate numeric(5, 2), n int, code varchar(2)); create table other.old_rates () inherits (other.rates); insert into other.old_rates values (1.25);
+create table other.hours (at timestamp primary key, v int); insert into other.hours values ('2020-01-01 01:00', 1), ('2020-01-01 02:00', 2);
+create table other.counted (id serial); insert into other.counted default values;
+
 alter default privileges grant all on tables to intruder; alter default privileges grant all on sequences to intruder;
 grant execute on function first_order to public; alter default privileges grant usage on schemas to intruder;
 -- pg_dump 14 omits the initial privileges of public, but only while that schema has its first OID.
@@ -183,7 +194,8 @@ func testRescueDefinitions(t *testing.T, config pgtest.Config) {
 
 	// Each case starts from the database as it was, and the last ones leave it changed.
 	_ = t.Run("table", d.testTable) && t.Run("partitions", d.testPartitions) && t.Run("schema", d.testSchema) && t.Run("several", d.testSeveral) &&
-		t.Run("incomplete", d.testIncomplete) && t.Run("column", d.testColumn) && t.Run("encoding", d.testEncoding)
+		t.Run("changed", d.testChanged) && t.Run("incomplete", d.testIncomplete) && t.Run("column", d.testColumn) && t.Run("encoding", d.testEncoding) &&
+		t.Run("omitted data", d.testOmittedData)
 }
 
 func (d *definitionScene) testTable(t *testing.T) {
@@ -202,9 +214,13 @@ func (d *definitionScene) testTable(t *testing.T) {
 	refused(t, d.node, 1, []string{"view desk.pen_count needs table desk.pens"}, d.command("--table", "pen_count", "--definition", "--into", asOwner)...)
 	d.node.Must(t, d.command("--table", "pens", "--definition", "--into", asOwner)...)
 
-	// The script leaves a view alone that is there when it runs.
+	// The script looks at the destination when it runs.
+	script := d.node.Must(t, d.command("--table", "orders", "--definition", "--file", "-")...)
 	d.sql(t, "drop table orders cascade; create view both_sides as select 1 as id")
-	if out := d.script(t, "shop", "--table", "orders", "--definition", "--inserts"); !strings.Contains(out, "left alone|view public.both_sides") {
+	if out, err := d.primary.Psql(t.Context(), "shop", script, nil); err == nil || !strings.Contains(err.Error(), "not everything can be restored") {
+		t.Errorf("the script printed %q, error %v", out, err)
+	}
+	if out := d.script(t, "shop", "--table", "orders", "--definition", "--inserts", "--allow-partial"); !strings.Contains(out, "not created|view public.both_sides") {
 		t.Errorf("the script printed:\n%s", out)
 	}
 	d.want(t, "table both_sides", "1")
@@ -226,13 +242,14 @@ func (d *definitionScene) testSchema(t *testing.T) {
 	d.wantDump(t, "shop", d.was)
 	d.want(t, "select count(*) from moods", "3")
 
-	// Tables that are there stay as they are.
-	d.sql(t, "drop table events_1, "+oddTable+" cascade")
-	if v := d.connect(t, "--schema", "public", "--table", oddTable, "--database", "shop"); v.Rows != 10 || !slices.Contains(v.Existing, "table public.orders") {
+	// The application has created its table again, empty.
+	d.sql(t, "drop schema desk cascade; create schema desk authorization clerk; create table desk.pens (id int)")
+	refused(t, d.node, 1, []string{"table desk.pens already exists"}, d.command("--schema", "desk", d.into[0], d.into[1])...)
+	d.sql(t, "drop table desk.pens; revoke all on schema desk from intruder")
+	if v := d.connect(t, "--schema", "desk"); v.Rows != 1 || !slices.Equal(v.Existing, []string{"schema desk"}) {
 		t.Errorf("%+v", v)
 	}
-	d.wantDump(t, "shop", d.was)
-	refused(t, d.node, 3, []string{"schema nowhere did not exist"}, d.command("--schema", "nowhere", "--file", "-")...)
+	refused(t, d.node, 3, []string{`schema "no\x1bwhere" did not exist`}, d.command("--schema", "\"no\x1bwhere\"", "--file", "-")...)
 }
 
 func (d *definitionScene) testSeveral(t *testing.T) {
@@ -248,10 +265,65 @@ func (d *definitionScene) testSeveral(t *testing.T) {
 	refused(t, d.node, 2, []string{"one database"}, d.command("--table", "shop.other.parents", "--table", "postgres.public.x", "--file", "-")...)
 }
 
+// What remains of the database is not as it was, or only a part of it depends on what was dropped.
+func (d *definitionScene) testChanged(t *testing.T) {
+	fails := func(text string, args ...string) {
+		t.Helper()
+		refused(t, d.node, 1, []string{text}, d.command(append(args, d.into...)...)...)
+	}
+	d.sql(t, "drop schema tools cascade; drop table other.secrets cascade; create table other.parts_3 partition of other.parts for values in (3)")
+	fails("index other.halves on all current partitions", "--schema", "tools")
+	d.sql(t, "alter table other.parts detach partition other.parts_3; drop table other.parts_3")
+	d.connect(t, "--schema", "tools", "--table", "secrets")
+	d.wantDump(t, "shop", d.was)
+	d.want(t, "select sum(a) from other.seen", "1")
+	d.want(t, "select indisvalid from pg_index where indexrelid = 'other.halves'::regclass", "t")
+
+	d.sql(t, "alter table other.parts detach partition other.parts_1; drop table other.parts_1, other.parts_2 cascade")
+	d.sql(t, "drop table other.old_rates; alter table other.rates alter rate type numeric(5, 0), alter n type bigint, alter code type varchar(3)")
+	fails("column rate of other.old_rates", "--table", "old_rates", "--definition")
+	d.sql(t, "alter table other.rates alter rate type numeric(5, 2)")
+	d.connect(t, "--table", "old_rates", "--table", "parts_2", "--definition")
+	d.want(t, "select rate from other.rates", "1.25")
+	d.want(t, "select count(*) from pg_constraint where conname = 'uses_part_fkey'", "1")
+
+	d.sql(t, "alter table other.counted rename to broken")
+	fails("sequence other.counted_id_seq, because another object", "--table", "counted", "--definition")
+
+	d.sql(t, "alter table other.hours drop v, alter at type timestamptz using at at time zone 'Europe/Berlin'")
+	fails("column at of other.hours", "--table", "hours", "--column", "v")
+}
+
+// Data that no definition has is never left out silently. A temporary table is not missed.
+func (d *definitionScene) testOmittedData(t *testing.T) {
+	d.sql(t, `create schema addon; create extension bloom schema addon; create table addon.jobs as select 1 as a; alter extension bloom add table addon.jobs;
+		update pg_extension set extconfig = array['addon.jobs'::regclass], extcondition = '{where a > 0}' where extname = 'bloom';
+		create type addon.size as enum ('s')`)
+	want := []string{"the rows of the extension's table addon.jobs, which --append brings back"}
+	if d.primary.Major() >= 15 {
+		d.sql(t, "create unlogged sequence addon.numbers")
+		want = append(want, "the value of unlogged sequence addon.numbers, which is not in the WAL")
+	}
+	conn, err := d.primary.Conn(t.Context(), "shop")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := conn.Exec(t.Context(), "create temporary table sizes (s addon.size)"); err != nil {
+		t.Fatal(err)
+	}
+	d.before = caughtUp(t, d.node, d.primary).String()
+	d.sql(t, "drop schema addon cascade")
+	conn.Close(t.Context())
+	if v := d.connect(t, "--schema", "addon", "--allow-partial"); !slices.Equal(v.Lacks, want) {
+		t.Errorf("lacks %q, want %q", v.Lacks, want)
+	}
+}
+
 func (d *definitionScene) testIncomplete(t *testing.T) {
 	d.sql(t, "drop table other.children, other.parents")
 	refused(t, d.node, 1, []string{"needs table other.parents"}, d.command("--table", "children", "--definition", d.into[0], d.into[1])...)
-	if v := d.connect(t, "--table", "parents", "--definition"); len(v.Lacks) != 1 || !strings.Contains(v.Lacks[0], "needs table other.children") {
+	refused(t, d.node, 1, []string{"children_id_fkey", "--allow-partial"}, d.command("--table", "parents", "--definition", d.into[0], d.into[1])...)
+	if v := d.connect(t, "--table", "parents", "--definition", "--allow-partial"); len(v.Lacks) != 1 || !strings.Contains(v.Lacks[0], "needs table other.children") {
 		t.Errorf("%+v", v)
 	}
 
@@ -265,7 +337,7 @@ func (d *definitionScene) testIncomplete(t *testing.T) {
 
 	d.sql(t, "drop schema scratch cascade")
 	refused(t, d.node, 1, []string{"scratch.cache", "--empty-unlogged"}, d.command("--schema", "scratch", "--file", "-")...)
-	lacks := fmt.Sprint(d.connect(t, "--schema", "scratch", "--empty-unlogged").Lacks)
+	lacks := fmt.Sprint(d.connect(t, "--schema", "scratch", "--empty-unlogged", "--allow-partial").Lacks)
 	for _, text := range []string{"scratch.cache", "column color of table other.paints, which --column", "index other.paints_color, which needs column color"} {
 		if !strings.Contains(lacks, text) {
 			t.Errorf("%q is not among %s", text, lacks)
