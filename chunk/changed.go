@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/blocklist"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
@@ -201,7 +203,44 @@ func (x *changeSearch) report(k placement.Chunk, lo, hi pg.BlockNumber) error {
 	return x.fn(k.RelFileLocator, lo, hi-lo)
 }
 
+// listed returns a superset of the blocks that changed in a part of the range. It returns nil if the stored lists do not
+// cover that part, or if the chunks are smaller than its WAL, so that a scan of them is cheaper.
+func (x *changeSearch) listed(part branchPart) (*blocklist.Union, error) {
+	sizes, total := map[pg.Oid]uint32{}, uint64(0)
+	for k, n := range x.blocks {
+		sizes[k.Rel], total = max(sizes[k.Rel], k.Segment*x.s.opt.SegmentBlocks+n), total+uint64(n)
+	}
+	if total*pg.BlockSize < uint64(part.at-part.after) {
+		return nil, nil
+	}
+	u := blocklist.NewUnion(part.after, part.at, sizes)
+	const reach = 32 << 20 // a list is stored with the record after it, which may follow a segment switch
+	for at := part.at + reach; at > part.after; at -= min(at, at%blocklist.ObjectBytes+1) {
+		p := metaPrefix(part.branch, blocklist.MetaKind, blocklist.ID(at))
+		for x.r.seek(&p, at); ; {
+			v, ok, err := x.r.next()
+			if err = errors.Join(err, x.ctx.Err()); err != nil {
+				return nil, err
+			} else if !ok {
+				break
+			}
+			if more, err := u.Add(v.lsn, format.Body(v.value)); err != nil {
+				return nil, x.r.corrupt(&p, v.lsn, err)
+			} else if u.Complete() {
+				return u, nil
+			} else if !more {
+				return nil, nil
+			}
+		}
+	}
+	return nil, nil
+}
+
 func (x *changeSearch) search(part branchPart) error {
+	listed, err := x.listed(part)
+	if err != nil {
+		return err
+	}
 	for _, k := range x.chunks {
 		shard := placement.ShardOf(k, x.s.opt.Shards)
 		have := part.cover.chunk(k, shard)
@@ -215,10 +254,15 @@ func (x *changeSearch) search(part branchPart) error {
 				return err
 			}
 		}
-		if have.From < part.at {
-			if err := x.searchTables(part, k); err != nil {
-				return err
-			}
+		switch {
+		case have.From >= part.at:
+		case listed != nil:
+			err = x.searchListed(part, first, listed.Blocks(k.Rel, first.Block, first.Block+x.blocks[k]))
+		default:
+			err = x.searchTables(part, k)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	for _, mem := range x.r.st.mems {
@@ -251,6 +295,21 @@ func (x *changeSearch) searchSource(part branchPart, k placement.Chunk, notHere 
 		return errors.Join(notHere, err)
 	}
 	return x.report(k, notHere.Key.Block, notHere.Key.Block+x.blocks[k])
+}
+
+// searchListed looks up some blocks of a page's file.
+func (x *changeSearch) searchListed(part branchPart, key pg.PageKey, blocks iter.Seq[pg.BlockNumber]) error {
+	for key.Block = range blocks {
+		p := x.s.pagePrefix(part.branch, key)
+		v, ok, err := x.r.newest(&p, part.at)
+		if err == nil && ok && v.lsn > part.after {
+			err = x.fn(key.RelFileLocator, key.Block, 1)
+		}
+		if err = errors.Join(err, x.ctx.Err()); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (x *changeSearch) searchTables(part branchPart, k placement.Chunk) error {

@@ -6,7 +6,11 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/chunk/internal/blocklist"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
@@ -148,5 +152,67 @@ func (x *world) compareFleetChanges(shard placement.Shard, at pg.LSN) {
 	case errors.Is(err, ErrBelowHorizon) && !x.retained(q.After, at):
 	case answerable || !errors.Is(err, ErrNotHere):
 		x.t.Fatalf("changes of shard %d in (%s, %s]: %v", shard, q.After, at, err)
+	}
+}
+
+// The stored lists narrow a search to the blocks near its range, also across the boundary of two objects. Where a restart
+// of the writer left a hole, the search scans. Both ways give the same blocks.
+func TestChangedBlocksUsesLists(t *testing.T) {
+	const blocks, spacing = 2000, 64
+	const start = blocklist.ObjectBytes - blocks/2*spacing
+	opt := testOptions(vfs.NewMem())
+	s, err := Open(opt)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	file := pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
+	lsn := func(block uint32) pg.LSN { return start + pg.LSN(block)*spacing }
+	for _, part := range [][2]uint32{{0, 1500}, {1500, blocks}} {
+		w, err := s.Writer(testBranch)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for block := part[0]; block < part[1]; block++ {
+			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			if err := w.Delta(key, lsn(block), Origin{}, BaseInit, make([]byte, 8)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := w.Commit(Progress{Start: start, Consistent: start, Readable: lsn(part[1] - 1), Resume: lsn(part[1] - 1)}); err != nil {
+			t.Fatal(err)
+		}
+		w.Close()
+	}
+	for after, listed := range map[uint32]bool{100: true, 950: true, 1450: false, 1700: true, 1899: false} {
+		q := ChangeQuery{Branch: testBranch, After: lsn(after), At: lsn(after + 100)}
+		var got []uint32
+		if err := s.ChangedBlocks(t.Context(), q, func(_ pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
+			for i := range n {
+				got = append(got, first+i)
+			}
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		slices.Sort(got)
+		if got = slices.Compact(got); len(got) != 100 || got[0] != after+1 || got[99] != after+100 {
+			t.Errorf("after block %d: got %v", after, got)
+		}
+
+		x := changeSearch{ChangeQuery: q, ctx: t.Context(), s: s, blocks: map[placement.Chunk]uint32{}}
+		if err := errors.Join(x.open(s.branch(testBranch)), x.findChunks()); err != nil {
+			t.Fatal(err)
+		}
+		u, err := x.listed(x.parts[0])
+		x.close()
+		if err != nil || (u != nil) != listed {
+			t.Fatalf("after block %d: got the lists %v, %v", after, u, err)
+		}
+		if listed {
+			if n := len(slices.Collect(u.Blocks(file.Rel, 0, blocks))); n > 100+2*int(opt.testListStep)/spacing {
+				t.Errorf("after block %d: %d blocks are looked up", after, n)
+			}
+		}
 	}
 }

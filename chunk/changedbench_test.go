@@ -9,15 +9,16 @@ import (
 )
 
 // BenchmarkChangedBlocks searches 1 MiB of WAL that lies under 5 GiB of later WAL, in a fully compacted table of
-// 256 MiB. The later WAL changes all of the table's pages at random.
+// 256 MiB or a tenth of that. The later WAL changes all of the table's pages at random.
 func BenchmarkChangedBlocks(b *testing.B) {
-	b.Run("images", func(b *testing.B) { benchmarkChangedBlocks(b, 4, 3) })
-	b.Run("deltas", func(b *testing.B) { benchmarkChangedBlocks(b, 100, 50) })
+	b.Run("images", func(b *testing.B) { benchmarkChangedBlocks(b, 32<<10, 4, 3) })
+	b.Run("deltas", func(b *testing.B) { benchmarkChangedBlocks(b, 32<<10, 100, 50) })
+	b.Run("deltas-tenth", func(b *testing.B) { benchmarkChangedBlocks(b, 32<<10/10, 100, 50) })
 }
 
 // benchmarkChangedBlocks gives each page so many later versions on average, of which every nth is an image.
-func benchmarkChangedBlocks(b *testing.B, versions, nth int) {
-	const pages, changed = 32 << 10, 128
+func benchmarkChangedBlocks(b *testing.B, pages, versions, nth int) {
+	const changed = 128
 	const start, window, later = pg.LSN(1 << 32), 1 << 20, 5 << 30
 	s, err := Open(Options{Dir: b.TempDir(), Redoer: toyRedo{}})
 	if err != nil {
@@ -52,6 +53,7 @@ func benchmarkChangedBlocks(b *testing.B, versions, nth int) {
 		write(block, start, true)
 	}
 	after := start + 100<<20
+	write(0, after, true)
 	for i := range pg.LSN(changed) {
 		write(rng.IntN(pages), after+(i+1)*window/changed, true)
 	}

@@ -40,6 +40,7 @@ type Import struct {
 	brings   Coverage  // what the layers answer, once they reach what the store has itself
 	base     *Progress // small only: that of the first layer
 	progress *Progress // small only
+	noted    pg.LSN    // small only: Progress.Noted of all layers together
 	err      error
 }
 
@@ -271,6 +272,9 @@ func (im *Import) accept(l Layer) error {
 	if im.parts == 0 {
 		im.l.Lo, im.l.Pins = l.Lo, l.Pins
 		im.brings, im.base = Coverage{Owned: true, Complete: true, From: l.Lo, pins: pinSetOf(l.Leased)}, l.Progress
+	}
+	if l.Metadata { // an earlier layer may come from a node that had fewer notes than the one that wrote the last
+		im.noted = max(im.noted, l.Progress.NotedAfter())
 	}
 	im.progress = l.Progress
 	return nil
@@ -736,7 +740,7 @@ func (im *Import) finishMetadata() error {
 		}
 	}
 	p := *im.progress
-	p.Note, p.Copied = slices.Clone(p.Note), p.Resume
+	p.Note, p.Copied, p.Noted = slices.Clone(p.Note), p.Resume, im.noted
 	// The last layer may come from a node that had not yet heard of a pin's end.
 	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), func(at pg.LSN) bool { return !im.base.Retains(at) })
 	bp := branchProgress{b: b, p: &p, high: p.Readable}

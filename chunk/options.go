@@ -43,6 +43,7 @@ type Options struct {
 	testCompression *block.CompressionProfile
 	testBlockSize   int
 	testBatch       int    // versions in a writer's full batch
+	testListStep    pg.LSN // blocklist.Step
 	testNested      uint32 // maxNested
 	testForward     func(b *branchState, key pg.PageKey, lsn pg.LSN, page pg.Page)
 	testStep        func() // is called whenever other tables are there, before iterators see what new ones hold; the database's lock is held
@@ -124,6 +125,10 @@ type Progress struct {
 
 	// Note is the writer's own: it comes back from Progress as it was committed.
 	Note []byte
+
+	// Noted is the LSN after which no note of a transaction is missing; see NotedAfter. Older releases take no notes, and
+	// drop this field.
+	Noted pg.LSN `json:",omitempty"`
 
 	// Tracker is the state of the writer's notable.Tracker. Older releases drop it.
 	Tracker []byte `json:",omitempty"`

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/blocklist"
 	"everpage/chunk/memtable"
 
 	"everpage/cluster/placement"
@@ -41,6 +42,7 @@ type Writer struct {
 	heldAt  map[format.Prefix]int
 	heldBuf []byte
 
+	listed  blocklist.Builder
 	counted counters
 	batches
 }
@@ -74,7 +76,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions), filling: &batch{}}}, nil
+	return &Writer{s: s, b: b, listed: blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)}, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions), filling: &batch{}}}, nil
 }
 
 // Close gives up the branch. What was not committed is not visible, and must be fed again.
@@ -140,6 +142,11 @@ func (w *Writer) at(lsn pg.LSN) error {
 		clear(w.b.sizes)
 		w.b.mu.Unlock()
 		w.memo.clear()
+	}
+	if w.listed.Due(lsn) {
+		if list := w.listed.Next(lsn); list != nil {
+			return w.Meta(blocklist.MetaKind, blocklist.ID(lsn), lsn, list)
+		}
 	}
 	return nil
 }
@@ -256,6 +263,9 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 		if err := mark(w, *key, origin); err != nil {
 			return err
 		}
+	}
+	if key.Fork == pg.MainFork && key.Spc != 0 {
+		w.listed.Add(key.Rel, key.Block)
 	}
 	c := w.chunkOf(key)
 	if !c.kept {

@@ -34,11 +34,11 @@ func RowsOf(rec *wal.Record) (n RowCounts) {
 	return n
 }
 
-// InsertsTemporary reports whether a record of pg_class inserts the row of a temporary relation.
-func InsertsTemporary(rec *wal.Record) bool {
+// InsertedRelation returns the OID of the relation whose row a record of pg_class inserts, or 0 if it cannot tell.
+func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
 	b := rec.Block(0)
 	if rec.Rmgr != wal.RmHeap || rec.Info&heapOpMask != heapInsert || b == nil {
-		return false
+		return 0, false
 	}
 	// The data is xl_heap_header, which ends with t_hoff, and then the tuple without its fixed header.
 	const header, fixed = 5, 23
@@ -54,7 +54,10 @@ func InsertsTemporary(rec *wal.Record) bool {
 	if rec.Major >= 18 { // which added relallfrozen
 		relpersistence += 4
 	}
-	return len(row) > relpersistence && row[relpersistence] == 't'
+	if len(row) <= relpersistence {
+		return 0, false
+	}
+	return binary.LittleEndian.Uint32(row), row[relpersistence] == 't'
 }
 
 // Completion is the content of a commit or abort record.

@@ -128,6 +128,7 @@ func (p *Pipeline) load(store *chunk.Store) error {
 			return err
 		}
 	}
+	p.progress.Noted = p.progress.NotedAfter()
 	p.tracker = notable.Resume(p.progress.Tracker, p.progress.Resume, pg.TransactionID(state.NextXID), p.w.Meta)
 	return store.MetaAll(p.opts.Branch, redo.MetaOrigin, at, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		if len(value) != 8 {

@@ -3,6 +3,7 @@ package ingest_test
 import (
 	"bytes"
 	"context"
+	"io"
 	"reflect"
 	"slices"
 	"testing"
@@ -17,42 +18,52 @@ import (
 	"everpage/wal/pg"
 )
 
-func notes(t *testing.T, store *chunk.Store, branch uint32, at pg.LSN) (list []notable.Note, gaps []notable.Range) {
+func notes(t *testing.T, store *chunk.Store, branch uint32, at pg.LSN) (list []notable.Note, gap pg.LSN) {
 	t.Helper()
-	after := store.Oldest(branch)
-	err := store.Notes(t.Context(), branch, after, at, func(n notable.Note) bool {
+	gap, err := store.Notes(t.Context(), branch, store.Oldest(branch), at, func(n notable.Note) bool {
 		list = append(list, n)
 		return true
 	})
-	if err == nil {
-		gaps, err = store.NoteGaps(t.Context(), branch, after, at)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return list, gaps
+	return list, gap
 }
 
-// Notes are the same after interruptions, in a copy of the metadata, and on a fork. Without the tracker's state, as an
-// older release leaves a branch, the history since the last coverage mark is a gap.
+// Notes are the same after interruptions, in a copy of the metadata, and on a fork. The history that an older release
+// ingested or exported is a gap.
 func TestNotesDependOnlyOnTheWAL(t *testing.T) {
 	r := randtest.New(t)
 	src := corpus(t, workload.Mixed)
 	whole := open(t, t.TempDir(), src.Control.Major)
 	defer whole.Close()
 	imported(t, src, whole)
-	progress, err := drain(t, src, whole, ingest.Options{})
+	temporary := map[pg.Oid]bool{}
+	progress, err := drain(t, src, whole, ingest.Options{Watch: func(rec *wal.Record, _ *redo.Changes) error {
+		const pgClass = 1259
+		if rec.Rmgr == wal.RmHeap && len(rec.Blocks) > 0 && rec.Blocks[0].Rel == pgClass {
+			rel, is := redo.InsertedRelation(rec)
+			temporary[rel] = is
+		}
+		return nil
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, gaps := notes(t, whole, branch, progress.Readable)
-	if len(want) < 10 || len(gaps) > 0 || slices.ContainsFunc(want, func(n notable.Note) bool { return n.Partial }) {
-		t.Fatalf("the gaps are %v, and the notes %+v", gaps, want)
+	// A restart forgets which relations are temporary, so their DDL may get a note.
+	lasting := func(list []notable.Note) []notable.Note {
+		return slices.DeleteFunc(list, func(n notable.Note) bool {
+			return slices.ContainsFunc(n.Relations, func(rel pg.Oid) bool { return temporary[rel] })
+		})
+	}
+	want, gap := notes(t, whole, branch, progress.Readable)
+	if want = lasting(want); len(want) < 10 || gap != 0 || slices.ContainsFunc(want, func(n notable.Note) bool { return n.Partial }) {
+		t.Fatalf("the gap ends at %s, and the notes are %+v", gap, want)
 	}
 	same := func(what string, store *chunk.Store, branch uint32, at pg.LSN, want []notable.Note) {
 		t.Helper()
-		if got, gaps := notes(t, store, branch, at); !reflect.DeepEqual(got, want) || len(gaps) > 0 {
-			t.Errorf("%s: %d notes, want %d that are the same; the gaps are %v", what, len(got), len(want), gaps)
+		if got, gap := notes(t, store, branch, at); !reflect.DeepEqual(lasting(got), want) || gap != 0 {
+			t.Errorf("%s: %d notes, want %d that are the same; the gap ends at %s", what, len(got), len(want), gap)
 		}
 	}
 
@@ -101,11 +112,34 @@ func TestNotesDependOnlyOnTheWAL(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	progress.Tracker = nil
+	progress.Noted, progress.Tracker = 0, nil // as an older release leaves it
 	if err := w.Commit(progress); err != nil {
 		t.Fatal(err)
 	}
-	if _, gaps := notes(t, whole, branch, progress.Readable); len(gaps) != 1 || gaps[0].At != progress.Resume {
-		t.Errorf("without the tracker's state, the gaps are %v; want one up to %s", gaps, progress.Resume)
+	if _, gap := notes(t, whole, branch, progress.Readable); gap != progress.Resume {
+		t.Errorf("after an older release, the gap ends at %s, want %s", gap, progress.Resume)
+	}
+
+	// During a rolling upgrade, the layers of one backup come from both releases in turn.
+	export := func(from *chunk.Store, branch uint32, lo, hi pg.LSN) io.Reader {
+		var layer bytes.Buffer
+		if _, err := from.ExportMetadata(t.Context(), branch, lo, hi, &layer); err != nil {
+			t.Fatal(err)
+		}
+		return &layer
+	}
+	lo, hi := older[3].End, older[1].End
+	mixed := open(t, t.TempDir(), src.Control.Major)
+	defer mixed.Close()
+	if _, err := mixed.ImportMetadata(t.Context(), branch, export(store, branch, 0, lo), export(whole, branch, lo, hi), export(store, branch, hi, 0)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := mixed.ImportMetadata(t.Context(), child, export(store, child, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	for b, at := range map[uint32]pg.LSN{branch: progress.Readable, child: older[0].End} {
+		if _, gap := notes(t, mixed, b, at); gap != hi {
+			t.Errorf("branch %d of a mixed backup: the gap ends at %s, want %s", b, gap, hi)
+		}
 	}
 }

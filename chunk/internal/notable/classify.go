@@ -1,7 +1,10 @@
 package notable
 
 import (
+	"slices"
+
 	"everpage/redo"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -37,29 +40,59 @@ func roleOf(file pg.Oid) role {
 	return definition
 }
 
-// classify reports whether a committed transaction ran DDL, other than creating and dropping temporary tables, and how
-// many tuples of user data it wrote.
-func classify(x *tally, o *redo.Completion) (ddl bool, written int64) {
+// temporaries remembers recently created temporary relations, in slots chosen by their OIDs. It is not part of the
+// tracker's state: a relation that it lacks causes superfluous notes at worst, which readers drop.
+type temporaries struct{ slots *[1 << 15]relationID }
+
+type relationID struct{ db, rel pg.Oid }
+
+// created handles an insertion into pg_class. A permanent relation may reuse the OID of a temporary one.
+func (t *temporaries) created(rec *wal.Record) {
+	switch rel, temporary := redo.InsertedRelation(rec); {
+	case rel == 0:
+		t.clear()
+	case temporary:
+		*t.slot(rel) = relationID{rec.Blocks[0].DB, rel}
+	case t.slot(rel).rel == rel:
+		*t.slot(rel) = relationID{}
+	}
+}
+
+func (t *temporaries) clear() { t.slots = nil }
+
+func (t *temporaries) slot(rel pg.Oid) *relationID {
+	if t.slots == nil {
+		t.slots = new([1 << 15]relationID)
+	}
+	return &t.slots[rel%pg.Oid(len(t.slots))]
+}
+
+// classify reports whether a committed transaction ran DDL on anything but temporary tables, and how many tuples of user
+// data it wrote.
+func classify(x *tally, o *redo.Completion, temporary *temporaries) (ddl bool, written int64) {
 	var seen [definition + 1]bool
-	dropped := 0
+	var class *entry
 	for i := range x.files {
 		f := &x.files[i]
 		r := roleOf(f.Rel)
 		seen[r] = true
 		if r == userData {
-			written += f.Inserted + f.Updated + f.Deleted
+			written += f.rows()
 		} else if f.Rel == pgClass {
-			dropped += int(f.Deleted)
+			class = f
 		}
 	}
 	switch {
 	case o.DropsFiles, seen[definition]:
 		return true, written
 	case seen[relation]:
-		// A commit record lists no files of temporary relations. So if it lists none, and every relation that it
-		// invalidates was dropped or was created as a temporary one, no permanent table changed.
-		temporary := max(x.temporary, dropped)
-		return temporary == 0 || len(o.Relations) > temporary, written
+		// A commit record lists no files of temporary relations. So if it lists none, and the relations that it
+		// invalidates were all dropped or are all temporary, no permanent table changed.
+		if class == nil || len(o.Relations) == 0 {
+			return true, written
+		}
+		unknown := func(rel pg.Oid) bool { return *temporary.slot(rel) != relationID{o.Database, rel} }
+		return int64(len(o.Relations)) > class.Deleted && slices.ContainsFunc(o.Relations, unknown), written
 	}
 	return o.Invalidates && (seen[userData] || x.partial), written
 }

@@ -1,8 +1,6 @@
 package notable
 
 import (
-	"cmp"
-	"maps"
 	"slices"
 
 	"everpage/redo"
@@ -11,10 +9,9 @@ import (
 )
 
 const (
-	coverageStep = 16 << 20 // bytes of WAL between two versions of CoverageID
-	maxEntries   = 1 << 14  // pairs of an open transaction or subtransaction and a file
-	maxListed    = 1 << 13  // files of a tally, and relations of a note
-	maxSearched  = 8        // files of a tally that are found without an index
+	maxEntries  = 1 << 14 // pairs of an open transaction or subtransaction and a file
+	maxListed   = 1 << 13 // files of a tally, and relations of a note
+	maxSearched = 8       // files of a tally that are found without an index
 )
 
 // Store writes a version of a metadata object, as chunk.Writer.Meta does.
@@ -23,73 +20,46 @@ type Store func(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) erro
 // Tracker counts the tuples that open transactions write, and stores a Note when one that stands out commits. WAL does
 // not name the parent of a subtransaction until the commit, so each is counted by itself.
 type Tracker struct {
-	store     Store
-	since, at pg.LSN // it has seen every record that ends in (since, at]
-	open      map[pg.TransactionID]*tally
-	entries   int // files of all tallies
+	store   Store
+	at      pg.LSN // the end of the last record
+	open    map[pg.TransactionID]*tally
+	entries int // files of all tallies
 	// Transactions that precede lost, unless it is 0, may have records that were not seen or were forgotten.
 	lost pg.TransactionID
+
+	temporary temporaries
+
+	log     []byte // the state
+	changed []entryRef
 
 	last    *tally // of the previous heap record
 	free    []*tally
 	outcome redo.Completion
+	files   []File
 	buf     []byte
 }
 
 // tally is what one transaction or subtransaction has written.
 type tally struct {
-	xid       pg.TransactionID
-	first     pg.LSN
-	partial   bool
-	temporary int // rows of temporary relations that it inserted into pg_class
-	files     []File
-	index     map[pg.RelFileLocator]int // into files, if there are many
+	xid     pg.TransactionID
+	first   pg.LSN
+	partial bool
+	logged  bool // the state has it
+	files   []entry
+	index   map[pg.RelFileLocator]int // into files, if there are many
 }
 
-// Resume continues after the record that ends at an LSN. If state is not what State returned there, the transactions that
-// are open, which precede nextXID, get partial notes.
-func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tracker {
-	t := &Tracker{store: store, since: at, at: at, open: map[pg.TransactionID]*tally{}, lost: max(nextXID, pg.FirstNormalXID)}
-	d := newDecoder(state)
-	since, end, lost := d.lsn(), d.lsn(), d.u32()
-	open, entries := map[pg.TransactionID]*tally{}, 0
-	for range d.length() {
-		x := &tally{xid: d.u32(), first: d.lsn(), partial: d.number() != 0, temporary: int(d.number()), files: d.files()}
-		open[x.xid], entries = x, entries+len(x.files)
-	}
-	if d.err != nil || at < since || at > end {
-		return t
-	}
-	t.since = since // the state of a later LSN, as a fork inherits it, still proves that the notes so far are there
-	if at == end {
-		t.open, t.entries, t.lost = open, entries, lost
-	}
-	return t
-}
-
-// State encodes the tracker for Resume. No record may end between the last one that it saw and the given LSN.
-func (t *Tracker) State(at pg.LSN) []byte {
-	b := appendNumbers(nil, formatVersion, uint64(t.since), uint64(at), uint64(t.lost), uint64(len(t.open)))
-	for _, xid := range slices.Sorted(maps.Keys(t.open)) {
-		x := t.open[xid]
-		b = appendFiles(appendNumbers(b, uint64(xid), uint64(x.first), bit(x.partial), uint64(x.temporary)), x.files)
-	}
-	return b
+type entry struct {
+	File
+	changed bool // since the last State
 }
 
 // Record counts a record, unless the tracker is already past it.
 func (t *Tracker) Record(rec *wal.Record) error {
-	previous := t.at
-	if rec.End <= previous {
+	if rec.End <= t.at {
 		return nil
 	}
 	t.at = rec.End
-	if rec.End/coverageStep != previous/coverageStep {
-		t.buf = appendNumbers(t.buf[:0], formatVersion, uint64(max(t.since, previous-previous%coverageStep)))
-		if err := t.store(MetaKind, [2]uint32{CoverageID}, rec.End, t.buf); err != nil {
-			return err
-		}
-	}
 	switch rec.Rmgr {
 	case wal.RmHeap, wal.RmHeap2:
 		if n := redo.RowsOf(rec); n != (redo.RowCounts{}) && rec.XID != 0 {
@@ -99,6 +69,8 @@ func (t *Tracker) Record(rec *wal.Record) error {
 		if t.outcome.Decode(rec) {
 			return t.end(rec, &t.outcome)
 		}
+	case wal.RmDatabase:
+		t.temporary.clear()
 	case wal.RmXLOG:
 		if oldest := redo.OldestActive(rec); oldest != 0 {
 			t.expire(oldest)
@@ -124,13 +96,16 @@ func (t *Tracker) count(rec *wal.Record, n redo.RowCounts) {
 		}
 		t.last = x
 	}
-	if file.Rel == pgClass && redo.InsertsTemporary(rec) {
-		x.temporary++
+	if file.Rel == pgClass && n.Inserted > 0 {
+		t.temporary.created(rec)
 	}
-	if x.add(file, n) {
-		if t.entries++; t.entries > maxEntries {
-			t.evict()
-		}
+	known := len(x.files)
+	i := x.add(file, n)
+	if e := &x.files[i]; !e.changed {
+		e.changed, t.changed = true, append(t.changed, entryRef{x.xid, x, i})
+	}
+	if t.entries += len(x.files) - known; t.entries > maxEntries {
+		t.evict()
 	}
 }
 
@@ -145,31 +120,32 @@ func (t *Tracker) begin(xid pg.TransactionID, first pg.LSN) *tally {
 	return x
 }
 
-// add reports whether the file is new to the tally.
-func (x *tally) add(file *pg.RelFileLocator, n redo.RowCounts) bool {
-	if f := x.find(file); f != nil {
-		f.Inserted = max(0, f.Inserted+n.Inserted)
-		f.Updated += n.Updated
-		f.Deleted += n.Deleted
-		return false
+// add returns the index of the entry that changed. If the tally is full, it becomes partial, which any entry records.
+func (x *tally) add(file *pg.RelFileLocator, n redo.RowCounts) int {
+	i := x.find(file)
+	if i < 0 {
+		if i = len(x.files); i >= maxListed {
+			x.partial = true
+			return 0
+		}
+		x.files = append(x.files, entry{File: File{RelFileLocator: *file}})
 	}
-	if len(x.files) >= maxListed {
-		x.partial = true
-		return false
-	}
-	n.Inserted = max(0, n.Inserted)
-	x.files = append(x.files, File{*file, n})
-	return true
+	f := &x.files[i]
+	f.Inserted = max(0, f.Inserted+n.Inserted)
+	f.Updated += n.Updated
+	f.Deleted += n.Deleted
+	return i
 }
 
-func (x *tally) find(file *pg.RelFileLocator) *File {
+// find returns the index of a file's entry, or -1.
+func (x *tally) find(file *pg.RelFileLocator) int {
 	if len(x.files) <= maxSearched {
 		for i := range x.files {
 			if f := &x.files[i]; f.Rel == file.Rel && f.DB == file.DB && f.Spc == file.Spc {
-				return f
+				return i
 			}
 		}
-		return nil
+		return -1
 	}
 	if x.index == nil {
 		x.index = map[pg.RelFileLocator]int{}
@@ -178,21 +154,28 @@ func (x *tally) find(file *pg.RelFileLocator) *File {
 		x.index[x.files[i].RelFileLocator] = i
 	}
 	if i, ok := x.index[*file]; ok {
-		return &x.files[i]
+		return i
 	}
-	return nil
+	return -1
 }
 
-// remove forgets a tally, and keeps a few small ones for reuse.
-func (t *Tracker) remove(x *tally) {
+// detach takes a tally out of the open ones.
+func (t *Tracker) detach(x *tally) {
 	delete(t.open, x.xid)
 	t.entries -= len(x.files)
 	t.last = nil
+	t.logRemoval(x)
+}
+
+func (t *Tracker) remove(x *tally) {
+	t.detach(x)
 	t.recycle(x)
 }
 
+// recycle empties a tally, and keeps it for reuse if it is small.
 func (t *Tracker) recycle(x *tally) {
-	if len(t.free) < 1024 && cap(x.files) <= 2*maxSearched {
+	x.files = x.files[:0]
+	if len(t.free) < maxEntries/2 && cap(x.files) <= 2*maxSearched {
 		t.free = append(t.free, x)
 	}
 }
@@ -200,13 +183,22 @@ func (t *Tracker) recycle(x *tally) {
 // evict forgets half of the entries: first the tallies with few rows, and of those the oldest. Typically they are
 // subtransactions of a loop with an exception handler.
 func (t *Tracker) evict() {
-	large := func(x *tally) uint64 { return bit(rows(x.files) >= MinRows) }
-	for _, x := range slices.SortedFunc(maps.Values(t.open), func(a, b *tally) int {
-		return cmp.Or(cmp.Compare(large(a), large(b)), int(int32(a.xid-b.xid)))
-	}) {
+	// Sorting plain numbers is several times faster. Open transactions are within 2^31 of each other.
+	origin := t.last.xid + 1<<31
+	order := make([]uint64, 0, len(t.open))
+	for xid, x := range t.open {
+		var rows int64
+		for i := range x.files {
+			rows += x.files[i].rows()
+		}
+		order = append(order, bit(rows >= MinRows)<<32|uint64(xid-origin))
+	}
+	slices.Sort(order)
+	for _, key := range order {
 		if t.entries <= maxEntries/2 {
 			return
 		}
+		x := t.open[uint32(key)+origin]
 		if !t.isLost(x.xid) {
 			t.lost = max(x.xid+1, pg.FirstNormalXID)
 		}
@@ -233,9 +225,7 @@ func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
 	if sum == nil {
 		sum = t.begin(o.XID, rec.Start)
 	} else {
-		delete(t.open, o.XID)
-		t.entries -= len(sum.files)
-		t.last = nil
+		t.detach(sum)
 	}
 	defer t.recycle(sum)
 	for _, xid := range o.Subtransactions {
@@ -244,7 +234,7 @@ func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
 			sum.partial = sum.partial || t.isLost(xid)
 			continue
 		}
-		sum.first, sum.partial, sum.temporary = min(sum.first, x.first), sum.partial || x.partial, sum.temporary+x.temporary
+		sum.first, sum.partial = min(sum.first, x.first), sum.partial || x.partial
 		for i := range x.files {
 			sum.add(&x.files[i].RelFileLocator, x.files[i].RowCounts)
 		}
@@ -253,14 +243,18 @@ func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
 	if !o.Commit {
 		return nil
 	}
-	ddl, written := classify(sum, o)
+	ddl, written := classify(sum, o, &t.temporary)
 	if !ddl && !sum.partial && written < MinRows {
 		return nil
 	}
+	t.files = t.files[:0]
+	for i := range sum.files {
+		t.files = append(t.files, sum.files[i].File)
+	}
 	n := Note{
-		XID: o.XID, Time: o.Time, First: sum.first, Start: rec.Start, DDL: ddl, Files: sum.files,
+		XID: o.XID, Time: o.Time, First: sum.first, Start: rec.Start, DDL: ddl, Files: t.files,
 		Partial: sum.partial || len(o.Relations) > maxListed, Database: o.Database, Relations: o.Relations[:min(len(o.Relations), maxListed)],
 	}
 	t.buf = n.append(t.buf[:0])
-	return t.store(MetaKind, [2]uint32{NotesID}, rec.End, t.buf)
+	return t.store(MetaKind, [2]uint32{}, rec.End, t.buf)
 }

@@ -2,7 +2,9 @@ package notable
 
 import (
 	"encoding/binary"
+	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
 
 	"everpage/redo"
@@ -27,10 +29,7 @@ func newFeed(t *testing.T) *feed {
 }
 
 func (f *feed) resume(state []byte, nextXID pg.TransactionID) {
-	f.tracker = Resume(state, f.at, nextXID, func(_ redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) error {
-		if id[0] != NotesID {
-			return nil
-		}
+	f.tracker = Resume(state, f.at, nextXID, func(_ redo.MetaKind, _ [2]uint32, lsn pg.LSN, value []byte) error {
 		n, err := DecodeNote(lsn, value)
 		f.notes = append(f.notes, n)
 		return err
@@ -45,9 +44,14 @@ func (f *feed) record(rec wal.Record) {
 	}
 }
 
+func (f *feed) write(xid pg.TransactionID, file pg.RelFileLocator, info uint8, data []byte) {
+	block := wal.Block{PageKey: pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}}, Data: data}
+	f.record(wal.Record{Rmgr: wal.RmHeap, Info: info, XID: xid, Blocks: []wal.Block{block}})
+}
+
 func (f *feed) insert(xid pg.TransactionID, rows int) {
 	for range rows {
-		f.record(wal.Record{Rmgr: wal.RmHeap, XID: xid, Blocks: []wal.Block{{PageKey: pg.PageKey{RelFork: pg.RelFork{RelFileLocator: orders}}}}})
+		f.write(xid, orders, 0, nil)
 	}
 }
 
@@ -79,16 +83,12 @@ func TestStaleStateMakesOpenTransactionsPartial(t *testing.T) {
 	f := newFeed(t)
 	state := f.tracker.State(f.at)
 	f.insert(700, 500)
-	resumed := f.at
 	f.resume(state, 701)
 	f.insert(701, 1)
 	f.commit(701)
 	f.commit(700)
 	if len(f.notes) != 1 || f.notes[0].XID != 700 || !f.notes[0].Partial {
 		t.Errorf("got %+v, want a partial note of 700", f.notes)
-	}
-	if got, want := Tail(f.tracker.State(f.at), f.at), (Range{resumed, f.at}); got != want {
-		t.Errorf("the tail is %v, want %v", got, want)
 	}
 }
 
@@ -124,22 +124,109 @@ func TestCheckpointForgetsCrashedTransactions(t *testing.T) {
 	}
 }
 
+// Saving the state writes what changed since the last time, however much else is open.
+func TestStateCostsWhatChanged(t *testing.T) {
+	f := newFeed(t)
+	for i := range pg.Oid(5000) {
+		f.insert(1000+i, 1)
+		f.write(700, pg.RelFileLocator{Rel: 30000 + i}, 0, nil)
+	}
+	const batches = 20_000
+	state, written := f.tracker.State(f.at), 0
+	for i := range pg.TransactionID(batches) {
+		f.write(700, pg.RelFileLocator{Rel: 30000}, 0, nil)
+		f.insert(10_000+i, 1)
+		f.commit(10_000 + i - 1)
+		next := f.tracker.State(f.at)
+		if written += len(next); &next[0] == &state[0] {
+			written -= len(state)
+		}
+		if state = next; len(state) > 1<<19 {
+			t.Fatalf("the state has grown to %d bytes", len(state))
+		}
+	}
+	if written/batches > 200 {
+		t.Errorf("%d bytes were written for each batch, with a state of %d", written/batches, len(state))
+	}
+}
+
+// A tracker that restarts from its state at random takes the same notes as one that never does.
+func TestResumeChangesNoNote(t *testing.T) {
+	for seed := range uint64(20) {
+		var notes [2][]Note
+		for i := range notes {
+			f, rng := newFeed(t), rand.New(rand.NewPCG(seed, 0))
+			next, open := pg.TransactionID(700), []pg.TransactionID{}
+			var state, saved []byte
+			for range 5000 {
+				switch n := rng.IntN(100); {
+				case n < 10 || len(open) < 3:
+					next, open = next+1, append(open, next)
+				case n < 70:
+					xid, file := open[rng.IntN(len(open))], pg.RelFileLocator{Rel: 20000 + rng.Uint32N(12)}
+					for range rng.IntN(40) {
+						f.write(xid, file, 0, nil)
+					}
+				case n < 76:
+					rng.Shuffle(len(open), func(a, b int) { open[a], open[b] = open[b], open[a] })
+					end := 1 + rng.IntN(3)
+					f.commit(open[0], open[1:end]...)
+					open = open[end:]
+				default:
+					if !slices.Equal(state, saved) {
+						t.Fatal("an earlier state was modified")
+					}
+					state = f.tracker.State(f.at)
+					if saved = slices.Clone(state); n == 99 && i == 1 {
+						f.resume(state, next)
+					}
+				}
+			}
+			notes[i] = f.notes
+		}
+		if len(notes[0]) < 50 || !reflect.DeepEqual(notes[0], notes[1]) {
+			t.Fatalf("seed %d: %d notes with restarts differ from the %d without", seed, len(notes[1]), len(notes[0]))
+		}
+	}
+}
+
 func TestTemporaryTablesAreNotDDL(t *testing.T) {
-	class := func(n redo.RowCounts) []File { return []File{{pg.RelFileLocator{Rel: pgClass}, n}} }
+	f := newFeed(t)
+	class := pg.RelFileLocator{DB: 5, Rel: pgClass}
+	create := func(rel pg.Oid, persistence byte) {
+		const header = 6 // xl_heap_header, and the padding up to t_hoff
+		data := make([]byte, header+140)
+		data[4], data[header+114] = 24, persistence
+		binary.LittleEndian.PutUint32(data[header:], rel)
+		f.write(700, class, 0, data)
+	}
+	const temporary, index, permanent, reused = 20001, 20002, 20003, 20004
+	create(temporary, 't')
+	create(index, 't')
+	create(permanent, 'p')
+	create(reused, 't')
+	create(reused, 'p')
 	for name, c := range map[string]struct {
-		tally
-		relations  int
+		redo.RowCounts
+		relations  []pg.Oid
 		files, ddl bool
 	}{
-		"create temporary":      {tally{temporary: 2, files: class(redo.RowCounts{Inserted: 2})}, 2, false, false},
-		"drop temporary":        {tally{files: class(redo.RowCounts{Deleted: 2})}, 2, false, false},
-		"drop":                  {tally{files: class(redo.RowCounts{Deleted: 2})}, 2, true, true},
-		"create":                {tally{files: class(redo.RowCounts{Inserted: 1})}, 1, false, true},
-		"alter beside the same": {tally{temporary: 1, files: class(redo.RowCounts{Inserted: 1, Updated: 1, Deleted: 1})}, 2, false, true},
-		"analyze":               {tally{}, 1, false, false},
+		"create temporary":      {redo.RowCounts{Inserted: 2}, []pg.Oid{temporary, index}, false, false},
+		"index temporary":       {redo.RowCounts{Inserted: 1}, []pg.Oid{temporary, index}, false, false},
+		"truncate temporary":    {redo.RowCounts{Updated: 2}, []pg.Oid{temporary, index}, false, false},
+		"drop old temporary":    {redo.RowCounts{Deleted: 2}, []pg.Oid{17000, 17001}, false, false},
+		"drop":                  {redo.RowCounts{Deleted: 1}, []pg.Oid{permanent}, true, true},
+		"create":                {redo.RowCounts{Inserted: 1}, []pg.Oid{permanent}, false, true},
+		"alter beside the same": {redo.RowCounts{Inserted: 1, Updated: 1, Deleted: 1}, []pg.Oid{temporary, permanent}, false, true},
+		"alter with a used OID": {redo.RowCounts{Updated: 1}, []pg.Oid{reused}, false, true},
+		"analyze":               {redo.RowCounts{}, []pg.Oid{permanent}, false, false},
 	} {
-		o := &redo.Completion{Invalidates: true, DropsFiles: c.files, Relations: make([]pg.Oid, c.relations)}
-		if ddl, _ := classify(&c.tally, o); ddl != c.ddl {
+		x := &tally{}
+		if c.RowCounts != (redo.RowCounts{}) {
+			x.add(&class, c.RowCounts)
+		}
+		o := &redo.Completion{Invalidates: true, DropsFiles: c.files, Database: class.DB, Relations: c.relations}
+		if ddl, _ := classify(x, o, &f.tracker.temporary); ddl != c.ddl {
 			t.Errorf("%s: DDL is %t", name, ddl)
 		}
 	}

@@ -27,7 +27,7 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 		return nil, err
 	}
 	resp, after, items := &pb.ListNotableResponse{}, pg.LSN(r.After), 0
-	if err := a.n.store.Notes(ctx, at.Branch, after, at.LSN, func(n chunk.Note) bool {
+	gap, err := a.n.store.Notes(ctx, at.Branch, after, at.LSN, func(n chunk.Note) bool {
 		if items >= maxNotableItems {
 			resp.Next = uint64(n.End)
 			return false
@@ -37,15 +37,12 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 			items += 1 + len(n.Files) + len(n.Relations)
 		}
 		return true
-	}); err != nil {
-		return nil, err
-	}
-	gaps, err := a.n.store.NoteGaps(ctx, at.Branch, max(after, pg.LSN(resp.Next)), at.LSN)
+	})
 	if err != nil {
 		return nil, err
 	}
-	for _, g := range gaps {
-		resp.Gaps = append(resp.Gaps, &pb.LSNRange{After: uint64(g.After), At: uint64(g.At)})
+	if from := max(after, pg.LSN(resp.Next)); from < gap {
+		resp.Gaps = []*pb.LSNRange{{After: uint64(from), At: uint64(gap)}}
 	}
 	return resp, nil
 }
