@@ -102,8 +102,11 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 		case found.Load() == 0 && len(report.Events) == 0:
 			return w.FinishReport(report)
 		}
-		return w.FinishReport(report, fmt.Sprintf("everpage changes %s --from %s --to %s --branch %d%s",
-			shellQuote(table.String()), span.From, span.To, span.Branch, inheritedFlags(cmd)))
+		next := fmt.Sprintf("everpage changes %s --from %s --to %s", shellQuote(table.String()), span.From, span.To)
+		if cmd.Flags().Changed("branch") {
+			next += fmt.Sprint(" --branch ", span.Branch)
+		}
+		return w.FinishReport(report, next+inheritedFlags(cmd))
 	})
 }
 

@@ -171,6 +171,15 @@ create table emptied (like rewritten including all); insert into emptied table r
 create table swapped (like rewritten including all); insert into swapped table rewritten; create table swapped_new (like swapped including all);
 create table dropped as select * from rewritten;
 create table altered (id int primary key, gone int, v int); insert into altered select i, i, i from generate_series(1, 10) i;
+create table parent (id int primary key, v int); create table child (primary key (id)) inherits (parent);
+create table grandchild () inherits (child); create table adopted (like parent);
+insert into parent values (1, 0); insert into child values (1, 0), (2, 0); insert into grandchild values (3, 0); insert into adopted values (4, 0);
+create table tenants (id int, v text, tenant int) partition by list (tenant);
+create table tenant1 partition of tenants (primary key (id)) for values in (1);
+create table tenant2 partition of tenants (primary key (id)) for values in (2);
+create table tenant3 partition of tenants (primary key (id)) for values in (3);
+insert into tenants values (7, 'a', 1), (7, 'c', 2), (8, 'moves', 1), (9, 'x', 1), (9, 'y', 2);
+create type mood as enum ('ok'); create table filled (id int primary key, m mood); insert into filled values (1, 'ok');
 create unlogged table cached as select 1 as id;`
 
 const diffWork = `
@@ -186,6 +195,10 @@ delete from keyless where ctid = '(0,1)'; update keyless set id = 9 where id = 8
 update rewritten set v = 0 where id = 1; alter table rewritten alter v type bigint;
 truncate emptied; insert into emptied values (1, 1), (2, 0), (501, 0);
 drop table dropped;
+update parent set v = 1 where id in (1, 3); delete from child where id = 2; insert into parent values (2, 5); alter table adopted inherit parent;
+update tenants set v = 'z' where (id, tenant) = (7, 1); update tenants set v = 'b' where (id, tenant) = (7, 2);
+update tenants set tenant = 2 where id = 8; delete from tenants where id = 9; insert into tenants values (9, 'z', 3);
+alter type mood rename value 'ok' to 'fine'; alter table filled add c int default 5; alter table filled alter id type bigint;
 alter table altered drop gone, add added int default 5; alter table altered rename v to w;
 update altered set w = 0 where id = 1; update altered set added = 6 where id = 2;
 insert into swapped_new table swapped; update swapped_new set v = 0 where id = 1; delete from swapped_new where id = 2;
@@ -217,6 +230,11 @@ func TestDiff(t *testing.T) {
 		t.Errorf("orders: %q", r.Notes)
 	}
 	d.check(t, "parts", "+1 ~2 -101")
+	d.check(t, "parent", "+3 ~2 -2")
+	d.check(t, "tenants", "+1 ~3 -2")
+	if notes := fmt.Sprint(d.run(t, "filled", "+0 ~1 -0").Notes); !strings.Contains(notes, "enum type") || !strings.Contains(notes, "a column was added") {
+		t.Errorf("filled: %s", notes)
+	}
 	d.check(t, "keyless", "+3 ~0 -4")
 	d.check(t, "emptied", "+1 ~1 -498")
 	d.check(t, "swapped", "+0 ~1 -1")
@@ -259,6 +277,8 @@ func TestDiffAcrossFailover(t *testing.T) {
 	p.primary.MustSQL(t, "postgres", "update orders set v = 1 where id = 1")
 	p.cut()
 	p.primary.MustSQL(t, "postgres", "update orders set v = 2 where id = 2")
+	p.primary.MustSQL(t, "postgres", "do $$ begin for i in 1..200 loop insert into log values (i); commit; end loop; end $$")
+	lost := p.primary.MustSQL(t, "postgres", "select xmin from log where i = 200")[0][0]
 	waitReadable(t, n, flushed(t, p.primary))
 	if err := p.primary.Stop(t.Context(), pgtest.Fast); err != nil {
 		t.Fatal(err)
@@ -266,9 +286,20 @@ func TestDiffAcrossFailover(t *testing.T) {
 	p.promote()
 	onBranch(t, n, 2, 2)
 	p.primary.MustSQL(t, "postgres", "delete from orders where id = 500")
+	// The xid of this subtransaction is also that of a lost transaction.
+	sub := p.primary.MustSQL(t, "postgres", "begin; savepoint s; insert into log values (-1), (-1); commit", "select xmin from log where i = -1")[0][0]
 	d := newDiffScene(t, n, first, caughtUp(t, n, p.primary))
 	if r := d.check(t, "orders", "+0 ~1 -2"); !wholeTableNote(r) || r.Branch != 2 {
 		t.Errorf("branch %d, notes %q", r.Branch, r.Notes)
+	}
+	for xid, want := range map[string]string{sub: "branch 2: +2 ~0 -0, 0 notes", lost: "branch 1: +1 ~0 -0, 1 notes"} {
+		var r diffResult
+		if err := n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...); err != nil {
+			t.Fatal(err)
+		}
+		if got := fmt.Sprintf("branch %d: %s, %d notes", r.Branch, r.summary(), len(r.Notes)); got != want {
+			t.Errorf("transaction %s: got %s, want %s", xid, got, want)
+		}
 	}
 	d.flags[1] = second.String()
 	if r := d.run(t, "orders", "+0 ~1 -1"); wholeTableNote(r) {

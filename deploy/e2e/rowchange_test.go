@@ -3,6 +3,7 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -60,7 +61,12 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		create function inner_f(int) returns int immutable language sql as 'select $1';
 		create function outer_f(int) returns int immutable language sql as 'select inner_f($1)';
 		create index on t (outer_f(id));
-		create table p (id int) partition by list (id); create table café (id int)`)
+		create table p (id int) partition by list (id); create table café (id int);
+		create table parent (id int); create table child () inherits (parent);
+		create table k (id int, tenant int) partition by list (tenant);
+		create table k1 partition of k (primary key (id)) for values in (1); create table k2 partition of k (primary key (id)) for values in (2);
+		insert into k values (1, 1), (2, 1), (3, 1)`)
+	commit("insert into child values (1)")
 	wantOf := map[string]string{}
 	for sql, want := range map[string]string{
 		"analyze t":                   "",
@@ -70,7 +76,11 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		wantOf[commit(sql)] = want
 	}
 	wantOf[commit("update t set v = null where id = 1")] = "t +0 ~1 -0"
+	// Rows 1 and 2 move; the two rows 3 have nothing to do with each other.
+	wantOf[commit("update k set id = id where id = 2; update k set tenant = 2 where id < 3; delete from k where id = 3; insert into k values (3, 2)")] =
+		"k1 +0 ~0 -1, k2 +1 ~2 -0"
 	s.MustSQL(t, "shop", "vacuum full pg_class", "vacuum full pg_attribute")
+	commit("delete from t where id in (2, 3, 4); insert into t values (2, 'other'), (3, repeat('x', 500)), (101, null)")
 	commit("savepoint s; delete from t where id > 10")
 	s.MustSQL(t, "shop", "vacuum t") // truncates the file
 	commit("alter table t rename to u; insert into u values (0)")
@@ -91,8 +101,9 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		}
 	}
 	for _, c := range []struct{ table, to, want string }{
-		{"u", to, "[create t, u +100 ~0 -0|u +0 ~1 -0|u +0 ~0 -90|alter u, u +1 ~0 -0]"},
+		{"u", to, "[create t, u +100 ~0 -0|u +0 ~1 -0|u +1 ~1 -1|u +0 ~0 -91|alter u, u +1 ~0 -0]"},
 		{"p", to, "[create p|create p1, p1 +2 ~0 -0|p1 +1 ~0 -0|drop p1, p1 +0 ~0 -3]"},
+		{"parent", to, "[create parent, create child|child +1 ~0 -0]"},
 		{"brief", to, "[create brief, brief +1 ~0 -0|drop brief, brief +0 ~0 -1]"},
 		{"café", to, `[create "café"|"café" +1 ~0 -0]`},
 		{"shop.public.p", end, "[create p|create p1, p1 +2 ~0 -0|p1 +1 ~0 -0|drop p1, p1 +0 ~0 -3]"},
@@ -106,5 +117,21 @@ func TestChangesFollowCatalogs(t *testing.T) {
 		if text := "[" + strings.Join(got, "|") + "]"; text != c.want {
 			t.Errorf("changes %s: got %s, want %s", c.table, text, c.want)
 		}
+	}
+
+	space := filepath.Join(filepath.Dir(s.DataDir()), "space")
+	if err := s.MakeDir(space); err != nil {
+		t.Fatal(err)
+	}
+	s.MustSQL(t, "postgres", "create tablespace space location '"+space+"'", "create database moving")
+	s.MustSQL(t, "moving", "create table m (id int)")
+	s.MustSQL(t, "postgres", "alter database moving set tablespace space")
+	moved := caughtUp(t, n, s).String()
+	s.MustSQL(t, "moving", "insert into m values (1)")
+	caughtUp(t, n, s)
+	refused(t, n, 2, []string{"moved to another tablespace"}, append([]string{"changes", "m", "--from", end}, common...)...)
+	var list struct{ Transactions []rowchangeSummary }
+	if changes(&list, "m", "--from", moved); fmt.Sprint(list.Transactions) != "[m +1 ~0 -0]" {
+		t.Errorf("after the move: %s", list.Transactions)
 	}
 }

@@ -18,6 +18,7 @@ type Relation struct {
 	Method       pg.Oid            // relam
 	File         pg.RelFileLocator // Rel is 0 without storage
 	Parent       pg.Oid            // the partitioned table of a partition
+	Inherits     []pg.Oid          // the parents of a table that inherits without being a partition
 	// Copied tells that File was filled as a transient table (make_new_heap), as by VACUUM FULL and unlike by TRUNCATE.
 	// It is reliable only at the commit that gave the relation its file: the evidence is a dead row of pg_class.
 	Copied bool
@@ -54,8 +55,12 @@ func (n *Names) Relations(ctx context.Context, db pg.Oid) (map[pg.Oid]*Relation,
 		return nil, fmt.Errorf("pg_class of database %s has no row for pg_inherits", quoted(d.database))
 	}
 	return all, d.scan(ctx, inherits.File, 8, func(t heapTuple) {
-		if child := oidAt(t.data); t.visible && partitions[child] {
-			all[child].Parent = oidAt(t.data[4:])
+		switch child, parent := all[oidAt(t.data)], oidAt(t.data[4:]); {
+		case !t.visible || child == nil:
+		case partitions[child.Oid]:
+			child.Parent = parent
+		default:
+			child.Inherits = append(child.Inherits, parent)
 		}
 	})
 }

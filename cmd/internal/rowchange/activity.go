@@ -3,6 +3,7 @@ package rowchange
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -15,8 +16,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// Transactions lists the transactions that committed in (from, to] and changed a table or its partitions. It follows
-// the table through renames, and includes other tables that had its name. Most counts need no clone.
+// Transactions lists the transactions that committed in (from, to] and changed a table, its partitions or its
+// inheritance children. It follows the table through renames, and includes other tables that had its name. Most counts need
+// no clone.
 func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName) (*TableHistory, error) {
 	c, err := s.newComparison(ctx, Span{Branch: branch, From: from, To: to}, false)
 	if err != nil {
@@ -33,6 +35,9 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 		return nil, err
 	}
 	if err := t.findFirstWrite(ctx); err != nil {
+		return nil, err
+	}
+	if err := t.refuseMovedDatabase(ctx); err != nil {
 		return nil, err
 	}
 	if err := t.run(ctx); err != nil {
@@ -164,6 +169,8 @@ func (t *tally) clampToDatabase(ctx context.Context, alive pg.LSN) error {
 		if err != nil {
 			return err
 		}
+		t.history.Notes = append(t.history.Notes, fmt.Sprintf("the table's database was created at %s; "+
+			"for an earlier database of the same name, end the span before that", created))
 		if t.before, err = t.source.moment(ctx, branch, created); err != nil {
 			return err
 		}
@@ -195,6 +202,49 @@ func (t *tally) findFirstWrite(ctx context.Context) error {
 		t.since, err = t.source.FirstWrite(ctx, t.after.at.Branch, oldest, t.before.at.LSN)
 	}
 	return err
+}
+
+// refuseMovedDatabase fails if the table's database changed its tablespace in the window. That gives all relations other
+// files, and leaves no trace in the database's own catalogs.
+func (t *tally) refuseMovedDatabase(ctx context.Context) error {
+	d, err := openDatabase(ctx, t.before, t.after, t.db)
+	if err != nil {
+		return err
+	}
+	moved := pageapi.Errorf(pageapi.Invalid, "the table's database was moved to another tablespace in this span; "+
+		"use --to for the time before the move began, and --from for the time after it ended")
+	if p := d.pair(pgClass); p.both() && p.old.File.Spc != p.new.File.Spc {
+		return moved
+	}
+	positions := []pg.LSN{t.before.at.LSN} // it may have moved back
+	err = t.catalogVersions(ctx, d.pair(pgDatabase), func(v version) {
+		if v.born != nil && oidAt(v.tuple, 0) == t.db {
+			positions = append(positions, v.born.End)
+		}
+	})
+	if err != nil || len(positions) == 1 {
+		return err
+	}
+	tablespaces := map[string]bool{}
+	for _, lsn := range positions {
+		r, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(t.source.Pages.Past(t.after.at.Branch)), lsn, 0)
+		if err != nil {
+			return err
+		}
+		err = r.Scan(ctx, pgDatabase, []string{"oid", "dattablespace"}, func(v [][]byte) error {
+			if binary.LittleEndian.Uint32(v[0]) == t.db {
+				tablespaces[string(v[1])] = true
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if len(tablespaces) > 1 {
+		return moved
+	}
+	return nil
 }
 
 // stretch is the part of the window in which a file held rows of the table.
@@ -421,10 +471,10 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 			return
 		}
 		if v.born != nil {
-			t.ledger(v.born, r.Oid).add(t.layout(r.Oid, v.born.End).digest(v.tuple))
+			t.ledger(v.born, r.Oid).add(t.layout(r.Oid, v.born.End), v.tuple)
 		}
 		if v.died != nil {
-			t.ledger(v.died, r.Oid).remove(t.layout(r.Oid, v.died.End).digest(v.tuple), hasSuccessor(v.tid, v.tuple))
+			t.ledger(v.died, r.Oid).remove(t.layout(r.Oid, v.died.End), v.tuple, hasSuccessor(v.tid, v.tuple))
 		}
 	}))
 }
@@ -461,7 +511,9 @@ func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error)
 	}
 	for _, c := range []catalog{d.old, d.new} {
 		for _, r := range c.relations {
-			children[r.Parent] = append(children[r.Parent], r.Oid)
+			for _, parent := range append([]pg.Oid{r.Parent}, r.Inherits...) {
+				children[parent] = append(children[parent], r.Oid)
+			}
 		}
 	}
 	commits := map[pg.LSN]pageapi.Commit{}

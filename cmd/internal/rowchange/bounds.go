@@ -10,30 +10,44 @@ import (
 // Find returns the newest committed transaction of a branch that has an xid, or a subtransaction with it. Branch 0 is
 // main, or else the only other branch that has the transaction.
 func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
-	r, err := s.Pages.Resolve(ctx, pageapi.Target{Branch: branch, XID: &xid, Anywhere: branch == 0})
-	var commit pageapi.Commit
-	switch {
-	case err == nil:
-		branch = r.Branch
-		commit, err = commitIn(r, xid)
-	case pageapi.CodeOf(err) == pageapi.NotFound:
-		var now *moment
-		if now, err = s.moment(ctx, branch, 0); err == nil {
-			branch = now.at.Branch
-			commit, err = s.parentCommit(ctx, now, xid)
+	t, err := s.findCommit(ctx, branch, xid)
+	if err != nil {
+		return nil, err
+	}
+	if t.Subtransactions, err = s.subtransactions(ctx, t.Branch, pageapi.Commit{XID: t.XID, Start: t.Start, End: t.End}); err != nil {
+		return nil, err
+	}
+	if t.First, err = s.FirstWrite(ctx, t.Branch, t.XID, t.Start); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// findCommit looks for a transaction of the branch, then for a subtransaction, and only then on other branches, which
+// assign the same xids to other transactions.
+func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
+	missing := func(err error) bool { return pageapi.CodeOf(err) == pageapi.NotFound }
+	r, err := s.Pages.Resolve(ctx, pageapi.Target{Branch: branch, XID: &xid})
+	if missing(err) {
+		now, failure := s.moment(ctx, branch, 0)
+		if failure != nil {
+			return nil, failure
+		}
+		var c pageapi.Commit
+		if c, err = s.parentCommit(ctx, now, xid); !missing(err) {
+			return &Transaction{XID: c.XID, Branch: now.at.Branch, Start: c.Start, End: c.End, Time: c.Time}, err
+		}
+	}
+	if branch == 0 {
+		if other, failure := s.Pages.Resolve(ctx, pageapi.Target{XID: &xid, Anywhere: true}); err == nil || !missing(failure) {
+			r, err = other, failure
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	t := &Transaction{XID: commit.XID, Branch: branch, Start: commit.Start, End: commit.End, Time: commit.Time}
-	if t.Subtransactions, err = s.subtransactions(ctx, branch, commit); err != nil {
-		return nil, err
-	}
-	if t.First, err = s.FirstWrite(ctx, branch, t.XID, t.Start); err != nil {
-		return nil, err
-	}
-	return t, nil
+	c, err := commitIn(r, xid)
+	return &Transaction{XID: xid, Branch: r.Branch, Start: c.Start, End: c.End, Time: c.Time, Note: r.Note}, err
 }
 
 func commitIn(r *pageapi.Resolution, xid pg.TransactionID) (pageapi.Commit, error) {

@@ -23,6 +23,7 @@ const (
 	pgType                pg.Oid = 1247
 	pgAttribute           pg.Oid = 1249
 	pgClass               pg.Oid = 1259
+	pgDatabase            pg.Oid = 1262
 	pgAm                  pg.Oid = 2601
 	pgAttrdef             pg.Oid = 2604
 	pgConstraint          pg.Oid = 2606
@@ -34,6 +35,7 @@ const (
 	pgStatistic           pg.Oid = 2619
 	pgLargeobjectMetadata pg.Oid = 2995
 	pgStatisticExtData    pg.Oid = 3429
+	pgEnum                pg.Oid = 3501
 )
 
 // catalog is pg_class of one database at one moment. It is empty if the database does not exist.
@@ -68,14 +70,11 @@ func (c catalog) root(r *pgcatalog.Relation) *pgcatalog.Relation {
 	return r
 }
 
-// under reports whether a relation is one of the given tables or a partition of one.
+// under reports whether a relation is one of the given tables or a partition of one, or inherits from one.
 func (c catalog) under(oid pg.Oid, tables map[pg.Oid]bool) bool {
-	for r := c.relations[oid]; r != nil; r = c.relations[r.Parent] {
-		if tables[r.Oid] {
-			return true
-		}
-	}
-	return false
+	r := c.relations[oid]
+	return r != nil && (tables[oid] || c.under(r.Parent, tables) ||
+		slices.ContainsFunc(r.Inherits, func(parent pg.Oid) bool { return c.under(parent, tables) }))
 }
 
 func nameOf(r *pgcatalog.Relation) string {
@@ -211,9 +210,9 @@ func (d *database) contained(p relationPair) relationPair {
 	return p
 }
 
-// files returns the files of the selected tables, and that of pg_attribute.
+// files returns the files of the selected tables, and those of the catalogs that are compared with them.
 func (d *database) files() (files []pg.RelFileLocator) {
-	for _, p := range append(d.tables(), d.pair(pgAttribute)) {
+	for _, p := range append(d.tables(), d.pair(pgAttribute), d.pair(pgEnum)) {
 		if p.latest().File.Rel != 0 {
 			files = append(files, p.latest().File)
 		}
@@ -236,17 +235,18 @@ func oidAt(t heap.Tuple, offset int) pg.Oid {
 	return 0
 }
 
-// changedRows returns the first columns of the rows of a system catalog that differ, as OIDs. A catalog that was itself
-// rewritten is compared by the rows' xmin, which VACUUM FULL keeps.
-func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oid]bool, error) {
-	type row struct {
-		oid  pg.Oid
-		xmin pg.TransactionID
-	}
-	rows := map[row]int{}
+// catalogRow identifies a version of a row of a system catalog by its first column and its xmin, which VACUUM FULL keeps.
+type catalogRow struct {
+	oid  pg.Oid
+	xmin pg.TransactionID
+}
+
+// rowBalance returns by how many the rows of a system catalog have become more or fewer, where that is not 0.
+func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalogRow]int, error) {
+	rows := map[catalogRow]int{}
 	count := func(n int) tupleFunc {
 		return func(_ heap.TID, t heap.Tuple) error {
-			rows[row{oidAt(t, 0), t.Xmin()}] += n
+			rows[catalogRow{oidAt(t, 0), t.Xmin()}] += n
 			return nil
 		}
 	}
@@ -259,11 +259,16 @@ func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oi
 	if err != nil {
 		return nil, fmt.Errorf("could not read %s: %w", nameOf(p.latest()), err)
 	}
+	maps.DeleteFunc(rows, func(_ catalogRow, n int) bool { return n == 0 })
+	return rows, nil
+}
+
+// changedRows returns the first columns of the rows of a system catalog that differ, as OIDs.
+func (c *comparison) changedRows(ctx context.Context, p relationPair) (map[pg.Oid]bool, error) {
+	rows, err := c.rowBalance(ctx, p)
 	oids := map[pg.Oid]bool{}
-	for r, n := range rows {
-		if n != 0 {
-			oids[r.oid] = true
-		}
+	for r := range rows {
+		oids[r.oid] = true
 	}
-	return oids, nil
+	return oids, err
 }

@@ -18,7 +18,11 @@ import (
 // Changes calls fn for each row that a transaction changed, one table or partition tree after another. fn may keep the
 // values.
 func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
-	return s.compare(ctx, Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}, true, f, fn)
+	report, err := s.compare(ctx, Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}, true, f, fn)
+	if err == nil && t.Note != "" {
+		report.Notes = slices.Insert(report.Notes, 0, t.Note)
+	}
+	return report, err
 }
 
 // Between is Changes for the rows that differ between two positions. Rows are paired by key. The rows of a partition
@@ -140,6 +144,9 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 			}
 		}
 	}
+	if len(names) == 1 && len(databases) > 1 {
+		c.report.Notes = append(c.report.Notes, "the table is in another database than at the start, so all its rows count as deleted and inserted")
+	}
 	var files []pg.RelFileLocator
 	for _, d := range databases {
 		files = append(files, d.files()...)
@@ -151,12 +158,45 @@ func (c *comparison) namedTables(ctx context.Context, since pg.LSN, names []pgca
 		if err := c.compareDatabase(ctx, databases[db]); err != nil {
 			return err
 		}
+		if err := c.noteAlteredTypes(ctx, databases[db]); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
+// writtenFiles returns the files that the transaction may have changed rows in, or nil if the nodes have no complete note
+// of it. That spares the search of indexes, and of the tables that only concurrent transactions wrote.
+func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocator, err error) {
+	if !c.oneCommit {
+		return nil, nil
+	}
+	notes, err := c.source.Pages.Notable(ctx, c.after.at, c.before.at.LSN, 0)
+	if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
+		return nil, ctx.Err()
+	}
+	note, db := notes.Transactions[0], pg.Oid(0)
+	for _, f := range note.Files {
+		files, db = append(files, f.File), max(db, f.File.DB)
+	}
+	if note.Partial || note.DDL || note.End != c.after.at.LSN || db == 0 {
+		return nil, nil
+	}
+	catalog, err := c.after.catalog(ctx, db)
+	for _, r := range catalog.relations { // notes count only the records of heap
+		if isTable(r) && r.File.Rel != 0 && r.Method != heapMethod && !slices.Contains(files, r.File) {
+			files = append(files, r.File)
+		}
+	}
+	return files, err
+}
+
 func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
-	if err := c.findCandidates(ctx, since, nil); err != nil {
+	files, err := c.writtenFiles(ctx)
+	if err != nil {
+		return err
+	}
+	if err := c.findCandidates(ctx, since, files); err != nil {
 		return err
 	}
 	written := map[pg.Oid]bool{}

@@ -24,14 +24,15 @@ func (d digest) compare(o digest) int {
 
 var digestSeed = maphash.MakeSeed()
 
-// layout says how a table's tuples are stored. Its slices are indexed by attnum - 1.
+// layout says how a table's tuples are stored. Columns are indexed by attnum - 1.
 type layout struct {
 	columns []heap.Column
 	dropped []bool
+	key     []int    // the columns of the primary key
 	missing [][]byte // the stored values of columns that a tuple is too old to have
 }
 
-// layouts reads pg_attribute for some tables of a database.
+// layouts reads pg_attribute and pg_index for some tables of a database.
 func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]*layout, error) {
 	const arrayHeader = 20 // of an array of one dimension without NULLs, after the varlena header
 	r, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(m.past), m.at.LSN, db)
@@ -40,7 +41,7 @@ func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Tabl
 	}
 	le, layouts := binary.LittleEndian, map[pg.Oid]*layout{}
 	names := []string{"attrelid", "attnum", "attlen", "attalign", "attisdropped", "attmissingval"}
-	return layouts, r.Scan(ctx, pgAttribute, names, func(v [][]byte) error {
+	err = r.Scan(ctx, pgAttribute, names, func(v [][]byte) error {
 		table, i := le.Uint32(v[0]), int(int16(le.Uint16(v[1])))-1
 		if tables[table] == nil || i < 0 {
 			return nil
@@ -58,6 +59,38 @@ func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Tabl
 		}
 		return nil
 	})
+	if err != nil {
+		return nil, err
+	}
+	return layouts, r.Scan(ctx, pgIndex, []string{"indrelid", "indisprimary", "indnkeyatts", "indkey"}, func(v [][]byte) error {
+		l, count := layouts[le.Uint32(v[0])], int(le.Uint16(v[2]))
+		if l != nil && v[1][0] != 0 && len(v[3]) >= arrayHeader+2*count {
+			for i := range count {
+				l.key = append(l.key, int(le.Uint16(v[3][arrayHeader+2*i:]))-1)
+			}
+		}
+		return nil
+	})
+}
+
+// keyDigest is a hash of the stored values of a tuple's primary key, or 0 if it has none.
+func (l *layout) keyDigest(t heap.Tuple) uint64 {
+	if l == nil || len(l.key) == 0 {
+		return 0
+	}
+	values := make([][]byte, len(l.columns))
+	if t.Deform(l.columns, values) != nil {
+		return 0
+	}
+	var h maphash.Hash
+	h.SetSeed(digestSeed)
+	for _, i := range l.key {
+		if i < 0 || i >= len(values) || values[i] == nil {
+			return 0
+		}
+		h.Write(values[i]) // a value has a fixed length, or begins with its length
+	}
+	return h.Sum64()
 }
 
 // digest is the same for tuples that differ only in dropped columns, in whether they store a later column's default, or in

@@ -161,6 +161,31 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 	return nil
 }
 
+// noteAlteredTypes adds a note if a type was changed in a way that changes how stored values read.
+func (c *comparison) noteAlteredTypes(ctx context.Context, d *database) error {
+	attributes, err := c.changedRows(ctx, d.pair(pgAttribute))
+	if err != nil {
+		return err
+	}
+	altered := false
+	for oid := range attributes {
+		altered = altered || d.pair(oid).both() && d.pair(oid).new.Kind == 'c'
+	}
+	labels, err := c.rowBalance(ctx, d.pair(pgEnum))
+	if err != nil {
+		return err
+	}
+	changed := map[pg.Oid]bool{}
+	for r := range labels { // a renamed label has an old and a new row
+		altered, changed[r.oid] = altered || changed[r.oid], true
+	}
+	if altered {
+		c.report.Notes = append(c.report.Notes, "a composite type or the label of an enum type was changed; "+
+			"rows that only read differently for that reason are listed only if they were written again")
+	}
+	return nil
+}
+
 // dropTemporarySchemas removes the schemas that sessions make for their temporary tables from a set of OIDs.
 func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, oids map[pg.Oid]bool) error {
 	if len(oids) == 0 {

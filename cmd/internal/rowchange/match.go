@@ -22,7 +22,9 @@ const matchMemory = 32 << 20
 type matcher struct {
 	key, rest         []int // the columns that both sides have
 	columns           []Column
-	unchanged         bool // as in Filter
+	onlyUnique        bool     // different rows are paired only if no other row has their key
+	shared            [][]byte // a row with the latest key that several rows of one side had
+	unchanged         bool     // as in Filter
 	deleted, inserted sorter
 }
 
@@ -100,10 +102,23 @@ func (m *matcher) order(before, after *cursor) int {
 	if order > 0 {
 		smaller = after
 	}
+	if m.onlyUnique && m.keyIsShared(before, after) {
+		return order
+	}
 	if len(m.key) == 0 || smaller.next != nil && compareColumns(m.key, smaller.row.values, smaller.next.values) == 0 {
 		return order
 	}
 	return 0
+}
+
+// keyIsShared reports whether one side has or had several rows with the key that the next row of both has.
+func (m *matcher) keyIsShared(before, after *cursor) bool {
+	for _, c := range []*cursor{before, after} {
+		if c.next != nil && compareColumns(m.key, c.row.values, c.next.values) == 0 {
+			m.shared = c.row.values
+		}
+	}
+	return m.shared != nil && compareColumns(m.key, m.shared, before.row.values) == 0
 }
 
 // close removes the temporary files.

@@ -31,6 +31,7 @@ type Transaction struct {
 	First           pg.LSN // all its writes end after this LSN; 0 if it began before the retained history
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
+	Note            string // says so if it was found on another branch than main
 }
 
 // Span is two positions of a branch to compare.
@@ -154,15 +155,15 @@ type Report struct {
 
 // Filter selects tables. The zero value selects those of all databases.
 type Filter struct {
-	// Tables are looked up at both positions. A partitioned table stands for its partitions. A name that exists at
-	// neither position is a pgcatalog.ErrNoRelation.
+	// Tables are looked up at both positions. A table includes its partitions and the tables that inherit from it. A
+	// name that exists at neither position is a pgcatalog.ErrNoRelation.
 	Tables []pgcatalog.RelName
 	// Unchanged adds the rows that were written again with the same values, as Updates whose Old and New are equal.
 	Unchanged bool
 }
 
-// Activity is what one transaction did to a table. Its counts are net, but rows are not paired by key: unlike in Changes,
-// a row that was replaced or moved may count as deleted and inserted.
+// Activity is what one transaction did to a table. Its counts are net, but only rows of one partition that were deleted
+// and inserted with the same primary key are paired: unlike in Changes, a row that moved counts as deleted and inserted.
 type Activity struct {
 	XID        pg.TransactionID
 	Start, End pg.LSN // of its commit record

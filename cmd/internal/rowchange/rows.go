@@ -20,6 +20,7 @@ const batchRows = 4096
 type leaf struct {
 	relationPair
 	gone, fresh tidSet
+	moved       tidSet // for one commit: those of gone whose rows went to another partition
 	table       *Table // set once it has changes
 }
 
@@ -28,7 +29,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	d := p.database
 	var groups [][]*leaf // rows are paired within each
 	for _, pair := range pairs {
-		l := &leaf{relationPair: pair, gone: tidSet{}, fresh: tidSet{}}
+		l := &leaf{relationPair: pair, gone: tidSet{}, fresh: tidSet{}, moved: tidSet{}}
 		err := c.scanLeaf(ctx, p, l)
 		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
@@ -53,14 +54,30 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 		if err := c.failed(ctx, d, c.emitUnchained(ctx, p, group), group...); err != nil {
 			return err
 		}
+		for _, l := range group {
+			c.noteLostDefault(l)
+		}
 	}
 	return nil
+}
+
+// noteLostDefault explains the rows that differ by a column that was added before a rewrite. The rewrite stores the
+// column's default in every row, and removes it from pg_attribute.
+func (c *comparison) noteLostDefault(l *leaf) {
+	if _, listed := c.counts[l.table]; !listed || !l.both() || l.sameFile() {
+		return
+	}
+	const note = "a column was added and the table was rewritten, so rows that have a value in that column count as changed, even if it is the default"
+	if slices.ContainsFunc(l.table.Columns, func(c Column) bool { return c.Added && c.Missing == nil }) && !slices.Contains(c.report.Notes, note) {
+		c.report.Notes = append(c.report.Notes, note)
+	}
 }
 
 // exchangeRows reports whether a row that left one partition is recognized in another.
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.root(l.old).Oid == d.new.root(l.new).Oid }
-	return (d.contents != nil || stayed(a) && stayed(b)) && slices.Equal(a.table.Key, b.table.Key) &&
+	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
+	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && slices.Equal(a.table.Key, b.table.Key) &&
 		slices.EqualFunc(a.table.Columns, b.table.Columns, func(x, y Column) bool {
 			return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
 		})
@@ -111,7 +128,7 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 }
 
 func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh tupleFunc) error {
-	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}}
+	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}, moved: l.moved}
 	successors := tidSet{}
 	var chains []chain
 	flush := func() error {
@@ -130,7 +147,9 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 	}
 	err := c.eachDifference(ctx, l.new.File, func(tid heap.TID, t heap.Tuple) error {
 		if !hasSuccessor(tid, t) {
-			l.gone.add(tid)
+			if l.gone.add(tid); movedAway(t) {
+				l.moved.add(tid)
+			}
 			return nil
 		}
 		updater, err := c.after.updater(ctx, t)
@@ -175,39 +194,59 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 	return nil
 }
 
-// emitUnchained emits the remaining tuples of some tables. If there are old and new ones, they are paired by key.
+// emitUnchained emits the remaining tuples of some tables. A key is unique only within its table, so rows are paired there
+// first. What is left is paired across the tables where the key leaves no doubt.
 func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
-	printAll := func(fn func(Change) error) error {
-		for _, l := range group {
-			err := p.each(ctx, earlier, l.table, l.gone, func(r storedRow) error {
-				return fn(Change{Table: l.table, Kind: Delete, Old: r.values, OldTID: r.tid, OldXmin: r.xmin})
-			})
-			if err != nil {
-				return err
+	leaves := func(l *leaf) bool { return len(l.moved) > 0 || !c.oneCommit && len(l.gone) > 0 }
+	var across *matcher
+	if len(group) > 1 && slices.ContainsFunc(group, leaves) && slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
+		across = c.matcher(group[0].table)
+		across.onlyUnique = true
+		defer across.close()
+	}
+	for _, l := range group {
+		err := c.pairWithin(ctx, p, l, func(change Change) error {
+			if across == nil || change.Kind == Update || change.Kind == Delete && c.oneCommit && !l.moved.has(change.OldTID) {
+				return c.emit(change)
 			}
-			err = p.each(ctx, later, l.table, l.fresh, func(r storedRow) error {
-				return fn(Change{Table: l.table, Kind: Insert, New: r.values, NewTID: r.tid})
-			})
-			if err != nil {
-				return err
-			}
+			return across.add(change)
+		})
+		if err != nil {
+			return err
 		}
+	}
+	if across == nil {
 		return nil
 	}
-	if !slices.ContainsFunc(group, func(l *leaf) bool { return len(l.gone) > 0 }) ||
-		!slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
-		return printAll(c.emit)
-	}
-	t := group[0].table
-	key := t.Key
-	if slices.ContainsFunc(key, func(i int) bool { return t.Columns[i].Added }) {
-		key = nil
-	}
-	m := newMatcher(key, t.Columns)
+	return across.flush(c.emit)
+}
+
+func (c *comparison) matcher(t *Table) *matcher {
+	m := newMatcher(t.Key, t.Columns)
 	m.unchanged = c.unchanged
+	return m
+}
+
+// pairWithin calls fn for the remaining tuples of a table. If there are old and new ones, they are paired by key.
+func (c *comparison) pairWithin(ctx context.Context, p *printer, l *leaf, fn func(Change) error) error {
+	printAll := func(fn func(Change) error) error {
+		err := p.each(ctx, earlier, l.table, l.gone, func(r storedRow) error {
+			return fn(Change{Table: l.table, Kind: Delete, Old: r.values, OldTID: r.tid, OldXmin: r.xmin})
+		})
+		if err != nil {
+			return err
+		}
+		return p.each(ctx, later, l.table, l.fresh, func(r storedRow) error {
+			return fn(Change{Table: l.table, Kind: Insert, New: r.values, NewTID: r.tid})
+		})
+	}
+	if len(l.gone) == 0 || len(l.fresh) == 0 {
+		return printAll(fn)
+	}
+	m := c.matcher(l.table)
 	defer m.close()
 	if err := printAll(m.add); err != nil {
 		return err
 	}
-	return m.flush(c.emit)
+	return m.flush(fn)
 }

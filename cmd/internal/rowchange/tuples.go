@@ -26,6 +26,11 @@ func (s tidSet) add(t heap.TID) {
 	bits[t.Item/64] |= 1 << (t.Item % 64)
 }
 
+func (s tidSet) has(t heap.TID) bool {
+	bits := s[t.Block]
+	return bits != nil && bits[t.Item/64]&(1<<(t.Item%64)) != 0
+}
+
 func (s tidSet) subtract(other tidSet) {
 	for block, theirs := range other {
 		if bits := s[block]; bits != nil {
@@ -196,6 +201,9 @@ func hasSuccessor(tid heap.TID, t heap.Tuple) bool {
 	return next != tid && next.Item <= maxItems
 }
 
+// movedAway reports whether the updater of a tuple moved the row to another partition (MovedPartitionsOffsetNumber).
+func movedAway(t heap.Tuple) bool { return t.Ctid().Item == 0xfffd }
+
 // chain is a row that one transaction updated, on the way from its old version to its new one.
 type chain struct {
 	old, next heap.TID
@@ -208,6 +216,7 @@ type follower struct {
 	after *moment
 	file  pg.RelFileLocator
 	pages map[pg.BlockNumber]pg.Page
+	moved tidSet // receives the old versions of the rows that went on to another partition
 }
 
 // follow returns the TIDs of the old and new versions of the rows that still exist, and those of the deleted ones.
@@ -238,7 +247,9 @@ func (f *follower) follow(ctx context.Context, chains []chain) (olds, news, dele
 				c.next = t.Ctid()
 				open = append(open, c)
 			default:
-				deleted = append(deleted, c.old)
+				if deleted = append(deleted, c.old); movedAway(t) {
+					f.moved.add(c.old)
+				}
 			}
 		}
 		chains = open

@@ -29,8 +29,10 @@ type window struct {
 	commits       map[pg.TransactionID]*pageapi.Commit // by xid, of subtransactions too
 }
 
-// blocksAtOnce bounds the page histories that are read concurrently.
-const blocksAtOnce = 8
+const (
+	blocksAtOnce   = 8    // bounds the page histories that are read concurrently
+	versionsAtOnce = 8192 // are held before the next block is read
+)
 
 // eachVersion calls fn for the versions in some blocks of a file that exists from one LSN of the window to another.
 func (w *window) eachVersion(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber, from, to pg.LSN, fn func(version)) error {
@@ -53,20 +55,31 @@ func (w *window) eachVersion(ctx context.Context, file pg.RelFileLocator, blocks
 			if err != nil {
 				return err
 			}
-			found = append(found, versions...)
-		}
-		if err := w.attribute(ctx, found); err != nil {
-			return err
-		}
-		for _, v := range found {
-			for _, c := range []**pageapi.Commit{&v.born, &v.died} {
-				if *c != nil && ((*c).End <= from || (*c).End > to) {
-					*c = nil
-				}
+			if found = append(found, versions...); len(found) < versionsAtOnce && i < len(blocks)-1 {
+				continue
 			}
-			if v.born != nil || v.died != nil {
-				fn(v)
+			if err := w.pass(ctx, found, from, to, fn); err != nil {
+				return err
 			}
+			found = nil
+		}
+	}
+	return nil
+}
+
+// pass calls fn for the versions that were written or deleted by a transaction that committed in (from, to].
+func (w *window) pass(ctx context.Context, versions []version, from, to pg.LSN, fn func(version)) error {
+	if err := w.attribute(ctx, versions); err != nil {
+		return err
+	}
+	for _, v := range versions {
+		for _, c := range []**pageapi.Commit{&v.born, &v.died} {
+			if *c != nil && ((*c).End <= from || (*c).End > to) {
+				*c = nil
+			}
+		}
+		if v.born != nil || v.died != nil {
+			fn(v)
 		}
 	}
 	return nil
