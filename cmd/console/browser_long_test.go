@@ -450,6 +450,7 @@ func TestConsoleAfterFailover(t *testing.T) {
 	b.do(chromedp.SetValue(`#moment`, lost), chromedp.Click(`.ask button`))
 	b.until(fmt.Sprintf(`[...document.querySelectorAll('.command code')].some((c) => c.textContent === 'everpage restore /srv/after --lsn %s --branch %d --server %s')`, point.LSN, point.Branch, node.Address()))
 	b.picture("failover")
+	b.until(fmt.Sprintf(`document.querySelector('a[href="#transaction?xid=%s&branch=%d"]')`, lost, point.Branch))
 	b.do(chromedp.Click(`.time section a[href^="#pages"]`))
 	b.until(`document.querySelector('.page h2')?.textContent === 'postgres.public.log' && !!document.querySelector('.picture .tuple')`)
 }
@@ -546,6 +547,13 @@ func TestConsoleWithOtherRoles(t *testing.T) {
 				continue
 			}
 			b.until(`!!document.querySelector('.time table, .picture .tuple, .sizes tbody tr') && document.getElementById('trouble').hidden`)
+		}
+		if c.others == "" {
+			b.do(chromedp.Click(`nav a[href="#time"]`))
+			b.shows(".notable", "Searched from")
+		} else {
+			b.do(chromedp.Navigate(strings.Split(link, "#")[0] + "#transaction?xid=1000"))
+			b.until(fmt.Sprintf(`document.title.startsWith('Transaction') && document.querySelector('h1')?.textContent === %q`, c.others))
 		}
 		stop()
 	}

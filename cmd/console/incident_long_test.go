@@ -67,7 +67,6 @@ func newIncident(t *testing.T) *incident {
 		"create table orders (id int primary key, customer text, status text, amount numeric(8, 2), note text)",
 		"insert into orders select i, 'customer ' || i % 40, (array['paid', 'shipped', 'open'])[i % 3 + 1], i * 1.25, "+
 			"case when i % 4 = 0 then 'leave at the door' end from generate_series(1, 1200) i",
-		"create table coupons (code text primary key, percent int)", "insert into coupons values ('WELCOME', 10), ('SPRING', 15)",
 		"create table "+oddTable+` (id int primary key, "<b>v</b>" text, "__proto__" text)`,
 		"insert into "+oddTable+" values (1, null), (2, 'NULL'), (3, ''), (4, repeat('long ', 100))")
 	in.node = nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--store", "file://" + t.TempDir()}})
@@ -76,7 +75,7 @@ func newIncident(t *testing.T) *incident {
 		return in.primary.MustSQL(t, "shop", "begin", strings.Join(sql, ";"), "select set_config('my.xid', pg_current_xact_id()::xid::text, false)",
 			"commit", "select current_setting('my.xid')")[0][0]
 	}
-	commit("create index on orders (customer)")
+	commit("create table coupons (code text primary key, percent int)", "insert into coupons values ('WELCOME', 10), ('SPRING', 15)")
 	in.update = commit("update orders set status = 'cancelled', note = null")
 	commit("insert into orders values (1201, 'customer 1', 'open', 20)")
 	in.later = commit("update orders set amount = 99 where id = 7")
@@ -154,7 +153,6 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.do(chromedp.Click(`.actions section:first-child button`))
 	b.shows(".actions", "The clone before-"+in.update+" started")
 	uri := strings.Trim(strings.TrimPrefix(text(b, ".actions .command code"), "psql "), "'")
-	uri = strings.Replace(uri, "/postgres?", "/shop?", 1)
 	if n, err := pgtest.Query(t.Context(), uri, "select count(*) from orders where status <> 'cancelled'"); err != nil || n != "1200" {
 		t.Errorf("the clone at %s has %s orders that are not cancelled: %v", uri, n, err)
 	}
@@ -172,7 +170,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -X -f "+file+" shop")
 	b.picture("incident-script")
 	var script []byte
-	eventually(t, func() (_ bool, _ string) {
+	eventually(t, func() (bool, string) {
 		var err error
 		script, err = os.ReadFile(filepath.Join(downloads, file))
 		return err == nil && strings.HasSuffix(string(script), "COMMIT;\n"), fmt.Sprint("the download: ", err)
@@ -191,7 +189,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.picture("incident-values")
 
 	open("relations")
-	b.shows(".sizes", "shop.public.coupons (dropped)")
+	b.shows(".sizes", "shop.public.coupons (dropped)", "shop.public.coupons_pkey (dropped)")
 	b.picture("incident-relations")
 	select {
 	case c := <-b.complaints:
@@ -204,6 +202,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.shows(".summary", "Dropped shop.public.coupons", "--table shop.public.coupons", `--table $'shop.public."<img src=x>\047\012\342\200\256gnp"'`)
 	b.do(chromedp.Click(`#undo`))
 	b.shows(".outcome", "No script was written", "Cannot undo transaction "+in.drop)
+	b.shows(".outcome .problem .command", "everpage rescue --table", server)
 	b.picture("incident-drop")
 	open("transaction?xid=1;x")
 	b.shows(".transaction", "as numbers")

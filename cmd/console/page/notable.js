@@ -39,6 +39,7 @@ export function notable({ signal, report }) {
       const x = width * Math.max(0, Math.min(1, (seconds(t.time) - from) / (to - from)));
       const lane = taken.findIndex((others) => others.every((other) => Math.abs(other - x) >= markSize));
       mark.hidden = lane < 0;
+      mark.classList.toggle('lowest', lane === 0);
       taken[lane]?.push(x);
       Object.assign(mark.style, { left: `${x}px`, bottom: `${lane * markSize}px` });
     }

@@ -1,5 +1,6 @@
 // Relations: where writes and full-page images go, how relations grow, and what their history costs.
 import { ask, breakable, count, h, moment, put, seconds, sentence, size } from './dom.js';
+import { fullName } from './changes.js';
 import { walChart } from './charts.js';
 
 const pageSize = 8192;
@@ -120,26 +121,25 @@ function gather(list) {
 // transactions that removed files, until all the given files have a name.
 async function formerNames(files, current, past, main, signal) {
   const here = new Set(current.map((r) => r.name));
-  const existing = new Set(current.map((r) => r.relation));
-  const names = new Map();
-  const learn = (list) => {
-    for (const r of list) {
-      if (r.relation && !here.has(r.name)) names.set(r.name, `${r.relation} (${existing.has(r.relation) ? 'earlier file' : 'dropped'})`);
-    }
-  };
-  const complete = () => files.every((file) => !/^\d/.test(file) || here.has(file) || names.has(file));
+  const gone = new Map();
+  const dropped = new Set();
+  const learn = (list) => list.filter((r) => r.relation && !here.has(r.name)).forEach((r) => gone.set(r.name, r));
+  const complete = () => files.every((file) => !/^\d/.test(file) || here.has(file) || gone.has(file));
+  if (complete()) return gone;
   learn(past);
-  if (complete()) return names;
   try {
     const { transactions } = await ask('changes', { from: main.oldest_lsn }, { signal });
+    const drops = (t) => t.events.filter((e) => e.kind === 'drop');
+    for (const e of transactions.flatMap(drops)) dropped.add(fullName(e));
     const removals = transactions.filter((t) => t.events.some((e) => ['drop', 'truncate', 'rewrite'].includes(e.kind)));
-    const drops = (t) => t.events.some((e) => e.kind === 'drop');
-    for (const t of removals.reverse().sort((a, b) => drops(b) - drops(a)).slice(0, lookups)) {
-      learn(await ask('relations', { lsn: t.before_lsn }, { signal }));
+    for (const t of removals.reverse().sort((a, b) => Math.sign(drops(b).length) - Math.sign(drops(a).length)).slice(0, lookups)) {
       if (complete()) break;
+      learn(await ask('relations', { lsn: t.before_lsn }, { signal }));
     }
   } catch { /* the remaining files are listed by number */ }
-  return names;
+  const existing = new Set(current.map((r) => r.relation));
+  const fate = (r) => (existing.has(r.relation) ? 'earlier file' : dropped.has(r.relation) || dropped.has(r.of) ? 'dropped' : 'dropped or renamed');
+  return new Map([...gone].map(([file, r]) => [file, `${r.relation} (${fate(r)})`]));
 }
 
 // join puts the figures of each relation together. Bloat is born where a table takes a fifth more for each row than it did, and a megabyte more in all.

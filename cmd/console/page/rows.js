@@ -22,7 +22,8 @@ const differs = (row, column) => row.kind === 'update' && get(row.old, column) !
 
 function cell(row, column) {
   const [before, after] = [get(row.old, column), get(row.new, column)];
-  if (row.kind === 'update' && before === after) return h('td', {}, before !== undefined && value(before));
+  if (row.kind !== 'update') return h('td', {}, (before !== undefined && value(before)) || (after !== undefined && value(after)));
+  if (before === after) return h('td', {}, before !== undefined && value(before));
   return h('td', {}, before !== undefined && h('del', { title: 'Old value' }, value(before)), after !== undefined && h('ins', { title: 'New value' }, value(after)));
 }
 
@@ -39,7 +40,7 @@ export function rowTables(found) {
       h('p', { class: 'quiet' }, `${counts(total)}. `, rows.length < all && `Showing the first ${rows.length.toLocaleString('en')} of ${count(all, 'row')}. `,
         changed.length > 0 && [rows.length < all ? 'Changed in these: ' : 'Changed: ', changed.map((column, i) => [i > 0 && ', ', h('bdi', {}, column)]), '.']),
       table(`Rows of ${fullName(total)}`, ['', ...columns.map((column) => h(changed.includes(column) ? 'strong' : 'span', {}, column))],
-        rows.map((r) => h('tr', {}, h('th', { scope: 'row', class: 'quiet' }, r.kind), columns.map((column) => cell(r, column))))),
+        rows.map((r) => h('tr', { class: r.kind }, h('th', { scope: 'row', class: 'quiet' }, r.kind), columns.map((column) => cell(r, column))))),
     ];
   });
 }

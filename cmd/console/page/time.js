@@ -14,9 +14,10 @@ export default function time(root, { every, report, signal, fields }) {
   const answer = h('div', { 'aria-live': 'polite' });
   const slider = h('input', { type: 'range', 'aria-label': 'Point in time', min: 0, max: ticks, value: ticks });
   const branches = h('div', { class: 'branches' });
-  const branch = h('select', { 'aria-label': 'Branch', onchange: () => { choose(field.value || 'latest'); search(); } });
+  const branch = h('select', { 'aria-label': 'Branch', onchange: () => { choose(field.value || 'latest'); search(); draw(); } });
   const which = h('div', {});
   const axis = h('div', { class: 'axis', 'aria-hidden': 'true' });
+  const middle = h('span');
   const marks = h('div', { class: 'marks' });
   const kinds = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
   const standing = notable({ signal, report });
@@ -56,9 +57,9 @@ export default function time(root, { every, report, signal, fields }) {
   let searched = -Infinity; // when transactions were asked for
   const search = () => {
     searched = Date.now();
-    const on = known.find((b) => (branch.value ? String(b.number) === branch.value : b.alias === 'main'));
-    if (on) standing.search(on);
+    if (marked()) standing.search(marked());
   };
+  const marked = () => known.find((b) => (branch.value ? String(b.number) === branch.value : b.alias === 'main'));
   let counted = -Infinity; // when WAL was asked for
   const showKinds = async () => {
     if (Date.now() - counted < 10000) return;
@@ -92,7 +93,8 @@ export default function time(root, { every, report, signal, fields }) {
     const share = (t) => `${(100 * (t - from)) / (to - from)}%`;
     mark();
     standing.place(from, to);
-    put(branches, known.map((b) => [b.number, b.alias, b.oldest_time, b.newest_time, b.holes]), () => known.map((b) => {
+    const listed = known.toSorted((a, b) => (b === marked()) - (a === marked())); // next to its marks
+    put(branches, listed.map((b) => [b.number, b.alias, b.oldest_time, b.newest_time, b.holes]), () => listed.map((b) => {
       const start = seconds(b.oldest_time);
       const bar = h('div', { class: b.alias === 'main' ? 'bar main' : 'bar', style: { marginLeft: share(start), width: share(from + Math.max(seconds(b.newest_time) - start, (to - from) / 200)) } });
       const notes = [b.parent && `forked from branch ${b.parent}`, b.lost_count > 0 && `${count(b.lost_count, 'commit')} only on this branch`, b.holes.length > 0 && `has a gap: ${b.holes[0]}`, b.horizon_lsn !== '0/0' && 'older history was removed'];
@@ -111,10 +113,11 @@ export default function time(root, { every, report, signal, fields }) {
       copies.length > 0 && h('p', { class: 'chips' }, h('span', { class: 'clone' }, copies.length === 1 ? 'Clone' : 'Clones'),
         copies.slice(0, 12).map((c) => h('button', { type: 'button', title: `${c.state}, ${size(c.bytes)} on disk`, onclick: () => choose(c.lsn, false, c.branch) }, c.name))),
     ]);
-    put(axis, [first, last], () => [h('span', {}, moment(first)), h('span', {}, span(to - from)), h('span', {}, moment(last))]);
+    put(axis, [first, last], () => [h('span', {}, moment(first)), middle, h('span', {}, moment(last))]);
   };
   const mark = () => {
     slider.value = Math.min(1, (at - from) / (to - from)) * ticks;
+    middle.textContent = at >= to ? span(to - from) : `Target: ${stamp(at)}`;
     slider.setAttribute('aria-valuetext', at >= to ? 'latest' : instant(at));
   };
 
@@ -123,6 +126,7 @@ export default function time(root, { every, report, signal, fields }) {
     clearTimeout(waiting);
     at = Number(slider.value) === ticks ? Infinity : from + (slider.value / ticks) * (to - from);
     field.value = at === Infinity ? 'latest' : instant(at);
+    mark();
     waiting = setTimeout(() => choose(field.value, true), 150);
   });
 

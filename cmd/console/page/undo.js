@@ -45,7 +45,7 @@ export function undo(xid, branch, signal) {
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
-      show(h('h2', {}, 'No script was written'), problem(h('p', {}, sentence(e.message))), h('p', {}, 'The same from a terminal:'), lineOf(way));
+      show(h('h2', {}, 'No script was written'), refusal(e.message), h('p', {}, 'The same from a terminal:'), lineOf(way));
     }
   };
 
@@ -88,6 +88,15 @@ export function undo(xid, branch, signal) {
     listed('Rows that are merged with later changes', report.merged, report.merged_count),
   ];
   return { form, outcome, offer };
+}
+
+// remedy matches the command that ends a refusal. It is strict, so that a name in the message cannot pass for a command.
+const remedy = /: (everpage (?:rescue|clone create before)(?: --table '[ -&(-~]*'| --(?:xid|branch) \d+| --before| --definition| --file \w+\.sql)+)$/;
+
+function refusal(message) {
+  const found = message.match(remedy);
+  if (found) return problem(h('p', {}, sentence(message.slice(0, found.index)).replace(/\.$/, ':')), command(found[1]));
+  return problem(h('p', {}, message.includes(': everpage ') ? message : sentence(message)));
 }
 
 const written = (report) => report.tables.reduce((n, t) => n + t.inserted + t.updated + t.deleted, 0);
