@@ -16,7 +16,7 @@ export function cloneForm(at, suggested, label, started = async () => {}) {
         h('p', {}, 'It runs until you delete it:'), h('div', { class: 'command' }, h('code', {}, `everpage clone rm ${made.name}`)));
       started().catch(() => {}); // it is looked for again
     } catch (error) {
-      result.replaceChildren(problem(h('p', {}, 'Could not start the clone. ', sentence(error.message))));
+      result.replaceChildren(problem(h('p', {}, sentence(`could not start the clone: ${error.message}`))));
     } finally {
       button.disabled = false;
     }

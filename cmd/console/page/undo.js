@@ -16,7 +16,7 @@ export function undo(xid, branch, signal) {
     which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
   };
 
-  const fileOf = (way) => `undo-${xid}${way.table ? '-one-table' : ''}${way.merge ? '-merge' : ''}${way.skip ? '-skip-conflicts' : ''}.sql`;
+  const fileOf = (way) => `undo-${xid}${way.table ? `-table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}` : ''}${way.merge ? '-merge' : ''}${way.skip ? '-skip-conflicts' : ''}.sql`;
   const lineOf = (way) => command([`everpage undo --xid ${xid}`, branch && `--branch ${branch}`, way.table && `--table ${quote(fullName(way.table))}`,
     way.merge && '--merge', way.skip && '--skip-conflicts', `--file ${fileOf(way)}`].filter(Boolean).join(' '));
   const show = (...children) => outcome.replaceChildren(h('section', {}, children));
@@ -96,7 +96,7 @@ const remedy = /: (everpage (?:rescue|clone create before)(?: --table '[ -&(-~]*
 function refusal(message) {
   const found = message.match(remedy);
   if (found) return problem(h('p', {}, sentence(message.slice(0, found.index)).replace(/\.$/, ':')), command(found[1]));
-  return problem(h('p', {}, message.includes(': everpage ') ? message : sentence(message)));
+  return problem(h('p', {}, message.includes(': everpage ') ? sentence(message).replace(/\.$/, '') : sentence(message)));
 }
 
 const written = (report) => report.tables.reduce((n, t) => n + t.inserted + t.updated + t.deleted, 0);
