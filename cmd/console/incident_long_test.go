@@ -67,6 +67,7 @@ func newIncident(t *testing.T) *incident {
 		"create table orders (id int primary key, customer text, status text, amount numeric(8, 2), note text)",
 		"insert into orders select i, 'customer ' || i % 40, (array['paid', 'shipped', 'open'])[i % 3 + 1], i * 1.25, "+
 			"case when i % 4 = 0 then 'leave at the door' end from generate_series(1, 1200) i",
+		"create unlogged table cart (id int)",
 		"create table "+oddTable+` (id int primary key, "<b>v</b>" text, "__proto__" text)`,
 		"insert into "+oddTable+" values (1, null), (2, 'NULL'), (3, ''), (4, repeat('long ', 100))")
 	in.node = nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--store", "file://" + t.TempDir()}})
@@ -167,13 +168,14 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.picture("incident-conflict")
 	b.do(chromedp.Click(`.way button`))
 	file := "undo-" + in.update + "-merge.sql"
-	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -X -f "+file+" shop")
+	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -X -f "+file+" shop",
+		"The undo may be incomplete", "shop.public.cart")
 	b.picture("incident-script")
 	var script []byte
 	eventually(t, func() (bool, string) {
 		var err error
 		script, err = os.ReadFile(filepath.Join(downloads, file))
-		return err == nil && strings.HasSuffix(string(script), "COMMIT;\n"), fmt.Sprint("the download: ", err)
+		return err == nil && strings.Contains(string(script), "\nCOMMIT;\n"), fmt.Sprint("the download: ", err)
 	})
 
 	// Names and values stay text, and NULL is not 'NULL'.

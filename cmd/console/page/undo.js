@@ -1,6 +1,6 @@
 // The undo script of a transaction. The console only downloads it; running it is up to the user.
 import { acting, call, command, count, h, problem, put, quote, sentence, table, working } from './dom.js';
-import { fullName, notes, totalOf, transactionLink } from './changes.js';
+import { fullName, nameOf, notes, totalOf, transactionLink } from './changes.js';
 import { value } from './rows.js';
 
 // undo returns the elements "form" and "outcome". offer lets the form choose among the tables that were changed.
@@ -41,7 +41,7 @@ export function undo(xid, branch, signal) {
       const report = JSON.parse(parts.get('report'));
       if (report.conflict_count > report.skipped) show(blocked(report, way));
       else if (!parts.has('script')) throw new Error('the command failed after the rehearsal');
-      else if (written(report) === 0) show(h('h2', {}, 'The undo would write no rows'), affected(report), notes(report));
+      else if (written(report) === 0) show(h('h2', {}, 'The undo would write no rows'), unknown(report), affected(report), notes(report));
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
@@ -54,7 +54,7 @@ export function undo(xid, branch, signal) {
     const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
     show(h('h2', {}, 'The undo script is ready'),
       h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
-      h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))),
+      h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
       command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`), affected(report), notes(report));
     link.click();
@@ -67,7 +67,7 @@ export function undo(xid, branch, signal) {
     return [
       h('h2', {}, 'No script was written'),
       problem(h('p', {}, `The undo is in conflict with later changes in ${count(report.conflict_count, 'row')}.`)),
-      affected(report), notes(report), h('h3', {}, 'How to continue'),
+      affected(report), unknown(report), notes(report), h('h3', {}, 'How to continue'),
       merge?.merged > 0 && choice('Download with --merge',
         `Revert the columns that still hold the transaction’s values, and keep the others. This merges ${count(merge.merged, 'row')}, and leaves ${merge.conflicts ? count(merge.conflicts, 'row') : 'none'} in conflict.`, { ...way, merge: true }),
       merge?.merged === 0 && h('p', {}, '--merge resolves none of the conflicts.'),
@@ -98,6 +98,11 @@ function refusal(message) {
   if (found) return problem(h('p', {}, sentence(message.slice(0, found.index)).replace(/\.$/, ':')), command(found[1]));
   return problem(h('p', {}, message.includes(': everpage ') ? sentence(message).replace(/\.$/, '') : sentence(message)));
 }
+
+// unknown warns of the tables that the transaction may have changed without a trace in the history.
+const unknown = (report) => report.unreadable.length > 0 && problem(
+  h('p', {}, h('strong', {}, 'The undo may be incomplete.'), ' The history cannot show changes to these tables, so check them yourself:'),
+  h('ul', {}, report.unreadable.map((u) => h('li', {}, nameOf(u), `: ${u.reason}`))));
 
 const written = (report) => report.tables.reduce((n, t) => n + t.inserted + t.updated + t.deleted, 0);
 
