@@ -39,7 +39,7 @@ type LSNRange struct{ After, At pg.LSN }
 // Notable is the answer of Client.Notable. Both lists are in WAL order.
 type Notable struct {
 	Transactions []NotableTransaction
-	Gaps         []LSNRange // they have commits, but an older release ingested them and took no notes
+	Gaps         []LSNRange // they have commits whose notes may be missing, because an older release handled them
 }
 
 // notableTimeout bounds each call of ListNotable.

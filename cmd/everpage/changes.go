@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -135,7 +136,7 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Clie
 		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas)
 		list.PrintRemarks(cmd.ErrOrStderr())
 	} else {
-		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what, f.afterList(cmd, list)) })
+		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what, f.afterList(cmd, client, list)) })
 	}
 	if err != nil {
 		return err
@@ -182,8 +183,8 @@ func showElapsed(g *globals, what string) (stop func()) {
 }
 
 // afterList suggests commands for the transaction that is most likely an accident.
-func (f *changesFlags) afterList(cmd *cobra.Command, list *changelist.List) []string {
-	t := list.Suspect()
+func (f *changesFlags) afterList(cmd *cobra.Command, client *pageapi.Client, list *changelist.List) []string {
+	t, _ := list.Suspect()
 	if t == nil {
 		return nil
 	}
@@ -193,15 +194,24 @@ func (f *changesFlags) afterList(cmd *cobra.Command, list *changelist.List) []st
 	case lost && loss.Table == "":
 		return []string{"everpage clone create before-accident --before" + target}
 	case lost && loss.Kind == string(rowchange.Dropped):
-		return []string{"everpage changes" + target, rescueCommand(loss.Database, loss.Table, target)}
+		return []string{"everpage changes" + target, rescueCommand(cmd, client, list.Branch, t, target)}
 	case lost || len(t.Events) == 0:
 		return []string{"everpage changes" + target, "everpage undo" + target}
 	}
 	return []string{"everpage changes" + target}
 }
 
-func rescueCommand(database, table, target string) string {
-	return "everpage rescue --table " + shellQuote(changelist.FullName(database, table)) + " --definition --before" + target + " --file rescue.sql"
+// rescueCommand brings back the tables that a transaction dropped.
+func rescueCommand(cmd *cobra.Command, client *pageapi.Client, branch uint32, t *changelist.Transaction, target string) string {
+	schemas, tables := t.Dropped(cmd.Context(), client, branch)
+	command := "everpage rescue"
+	for _, schema := range schemas {
+		command += " --schema " + shellQuote(schema)
+	}
+	for _, table := range tables {
+		command += " --table " + shellQuote(table)
+	}
+	return command + " --definition --before" + target + " --file rescue.sql"
 }
 
 // xidFlags are the flags by which another command finds a transaction.
@@ -267,16 +277,24 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 		if err != nil {
 			return w.Abort(relationError(err))
 		}
-		return w.FinishReport(report, afterRows(report, tables, f.xidFlags(cmd, t.XID, t.Branch))...)
+		if slices.ContainsFunc(report.Events, func(e rowchange.Event) bool { return e.Kind == rowchange.Altered }) {
+			report.Notes = append(report.Notes, `if a column was dropped, "everpage rescue --column" brings it back`)
+		}
+		return w.FinishReport(report, f.afterRows(cmd, client, t, report, tables)...)
 	})
 }
 
 // afterRows suggests the command that brings back what a transaction changed.
-func afterRows(report *rowchange.Report, tables []pgcatalog.RelName, target string) []string {
+func (f *changesFlags) afterRows(cmd *cobra.Command, client *pageapi.Client, t *rowchange.Transaction, report *rowchange.Report, tables []pgcatalog.RelName) []string {
+	target := f.xidFlags(cmd, t.XID, t.Branch)
+	drops := changelist.Transaction{Before: t.Start, Commit: t.End}
 	for _, e := range report.Events {
 		if e.Kind == rowchange.Dropped && e.Table != "" {
-			return []string{rescueCommand(e.Database, e.Table, target)}
+			drops.Events = append(drops.Events, changelist.Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: e.Table}})
 		}
+	}
+	if len(drops.Events) > 0 {
+		return []string{rescueCommand(cmd, client, t.Branch, &drops, target)}
 	}
 	if len(report.Tables) == 0 {
 		return nil

@@ -2,6 +2,8 @@ package pgcatalog
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"everpage/wal/pg"
 )
@@ -21,6 +23,25 @@ func (n *Names) ByOid(ctx context.Context, db, rel pg.Oid) (named Named, ok bool
 	}
 	named, err = d.named(ctx, row)
 	return named, err == nil, err
+}
+
+// After returns the names at a later LSN, where the given transaction commits, without reading again what DDL on ordinary
+// relations leaves alone. In between, no database or schema may have changed, and no system catalog may have got a new
+// file. src replaces the source. The result and n must be used by the same goroutine.
+func (n *Names) After(src Source, at pg.LSN, xid pg.TransactionID) *Names {
+	later := &Names{src: src, at: at, cluster: n.cluster, databases: n.databases, open: map[pg.Oid]*namesOf{}}
+	for db, d := range n.open {
+		k := *d.catalog
+		k.src, k.at, k.clog, k.committedBy[xid] = src, at, map[uint32]pg.Page{}, at
+		later.open[db] = &namesOf{&k, d.database, d.schemas}
+	}
+	return later
+}
+
+// HasSchema reports whether a database has a schema of that name.
+func (n *Names) HasSchema(ctx context.Context, db pg.Oid, schema string) (bool, error) {
+	d, err := n.database(ctx, db)
+	return err == nil && slices.Contains(slices.Collect(maps.Values(d.schemas)), schema), err
 }
 
 // DatabaseNames returns every visible row of pg_database, including that of a database that is being dropped.

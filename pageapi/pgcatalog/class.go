@@ -126,9 +126,15 @@ func (k *catalog) byFile(ctx context.Context, file pg.RelFileLocator) (row class
 
 // locate finds the file of a catalog.
 func (k *catalog) locate(ctx context.Context, oid pg.Oid) (pg.RelFileLocator, error) {
+	if file, ok := k.located[oid]; ok {
+		return file, nil
+	}
 	r, ok, err := k.byOid(ctx, oid)
 	if err == nil && (!ok || r.node == 0) {
 		err = fmt.Errorf("pg_class of database %d has no row for catalog %d", k.db.DB, oid)
+	}
+	if err == nil && k.located != nil {
+		k.located[oid] = r.file(k.db.DB)
 	}
 	return r.file(k.db.DB), err
 }

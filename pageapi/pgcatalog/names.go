@@ -93,6 +93,7 @@ func (n *Names) database(ctx context.Context, db pg.Oid) (*namesOf, error) {
 	if err != nil {
 		return nil, err
 	}
+	k.committedBy, k.located = map[pg.TransactionID]pg.LSN{}, map[pg.Oid]pg.RelFileLocator{}
 	d := &namesOf{catalog: k, database: n.databases[db]}
 	if d.schemas, err = d.readSchemas(ctx); err != nil {
 		return nil, fmt.Errorf("could not read the schemas of database %s: %w", quoted(d.database), err)

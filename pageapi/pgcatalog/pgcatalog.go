@@ -95,6 +95,10 @@ type catalog struct {
 	clog   map[uint32]pg.Page // the pages of pg_xact that were read
 	maps   map[pg.Oid]pg.Oid  // file numbers of the mapped catalogs in db
 	shared map[pg.Oid]pg.Oid  // and of the shared ones
+
+	// Names.After shares these between LSNs. They are nil unless a Names has the catalog.
+	committedBy map[pg.TransactionID]pg.LSN  // an LSN at which each is known to have committed
+	located     map[pg.Oid]pg.RelFileLocator // the files of catalogs that are not mapped
 }
 
 // openCatalog opens the catalogs of a database.

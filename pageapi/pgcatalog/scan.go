@@ -99,6 +99,9 @@ func (k *catalog) committed(ctx context.Context) func(pg.TransactionID) (bool, e
 		if xid < pg.FirstNormalXID {
 			return xid != 0, nil
 		}
+		if by, ok := k.committedBy[xid]; ok && by <= k.at {
+			return true, nil
+		}
 		n := xid / pg.XactsPerPage
 		page, ok := k.clog[n]
 		if !ok {
@@ -109,6 +112,10 @@ func (k *catalog) committed(ctx context.Context) func(pg.TransactionID) (bool, e
 			}
 			k.clog[n] = page
 		}
-		return heap.StatusOf(page, xid) == heap.Committed, nil
+		committed := heap.StatusOf(page, xid) == heap.Committed
+		if committed && k.committedBy != nil {
+			k.committedBy[xid] = k.at
+		}
+		return committed, nil
 	}
 }

@@ -38,7 +38,8 @@ type Transaction struct {
 	Tables  []rowout.Total   `json:"tables"`
 	Partial bool             `json:"partial,omitempty"` // it may have done more
 
-	damage error // of a catalog that it needs
+	droppedSchemas, droppedTables []string // see Dropped
+	damage                        error    // of a catalog that it needs
 }
 
 // Event is a change that is not one of rows.
@@ -71,7 +72,7 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 	l := newList(span)
 	for _, g := range notes.Gaps {
 		l.Gaps = append(l.Gaps, Gap{g.After, g.At})
-		l.Notes = append(l.Notes, fmt.Sprintf("the history from %s to %s was not searched: an older release ingested it", g.After, g.At))
+		l.Notes = append(l.Notes, fmt.Sprintf("the history from %s to %s may lack transactions: an older release ingested or backed up part of it", g.After, g.At))
 	}
 	described, err := describeAll(ctx, c, span.Branch, notes, progress)
 	if err != nil {
@@ -126,7 +127,7 @@ func (l *List) Incomplete() error {
 	if len(l.Gaps) == 0 {
 		return rowout.Incomplete(l.Unreadable)
 	}
-	return fmt.Errorf("the list is incomplete: an older release ingested part of the span, and took no notes; "+
+	return fmt.Errorf("the list is incomplete: an older release, which takes no notes, ingested or backed up part of the span; "+
 		"use --from %s to search the history after it, or \"everpage changes TABLE\", which needs no notes", l.Gaps[len(l.Gaps)-1].To)
 }
 
@@ -141,11 +142,29 @@ func (t *Transaction) rows() (inserted, modified int64) {
 // Loss returns the first event by which a transaction removed a table or a database, or all rows of a table.
 func (t *Transaction) Loss() (Event, bool) {
 	for _, e := range t.Events {
-		if removes(e) && slices.Contains([]string{"", "table", "partitioned table", "database"}, e.Object) {
+		if removes(e) && (e.Object == "" || e.Object == "database" || isTable(e.Object)) {
 			return e, true
 		}
 	}
 	return Event{}, false
+}
+
+// Dropped returns the qualified names by which rescue brings back the tables that a transaction dropped: the schemas that
+// went with them, and the tables of other schemas, without their partitions. If the transaction's note does not tell, the
+// tables are those of its events.
+func (t *Transaction) Dropped(ctx context.Context, c *pageapi.Client, branch uint32) (schemas, tables []string) {
+	l, err := Notable(ctx, c, rowout.Span{Branch: branch, From: t.Before, To: t.Commit}, MinRows, func(int, int) {})
+	if err == nil && len(l.Transactions) == 1 {
+		if noted := l.Transactions[0]; len(noted.droppedSchemas)+len(noted.droppedTables) > 0 {
+			return noted.droppedSchemas, noted.droppedTables
+		}
+	}
+	for _, e := range t.Events {
+		if e.Kind == string(rowchange.Dropped) && (e.Object == "" || isTable(e.Object)) {
+			tables = append(tables, FullName(e.Database, e.Table))
+		}
+	}
+	return nil, tables
 }
 
 func removes(e Event) bool {
@@ -189,17 +208,16 @@ func (l *List) Limit(n int) {
 	l.Transactions, l.Omitted = kept, l.Omitted+len(l.Transactions)-n
 }
 
-// Suspect returns the transaction that is most likely an accident: the latest that removed a table or modified many rows,
-// or else the latest of all. It returns nil if the list is empty.
-func (l *List) Suspect() *Transaction {
+// Suspect returns the transaction that is most likely an accident, or nil if the list is empty, and says how it was chosen.
+func (l *List) Suspect() (_ *Transaction, which string) {
 	for i, t := range slices.Backward(l.Transactions) {
 		_, lost := t.Loss()
 		if _, modified := t.rows(); lost || modified >= MinRows {
-			return &l.Transactions[i]
+			return &l.Transactions[i], "the latest transaction that removed a table or changed many rows"
 		}
 	}
 	if len(l.Transactions) == 0 {
-		return nil
+		return nil, ""
 	}
-	return &l.Transactions[len(l.Transactions)-1]
+	return &l.Transactions[len(l.Transactions)-1], "the latest transaction"
 }

@@ -75,7 +75,9 @@ func (l *List) Print(w io.Writer, what string, next []string) error {
 		fmt.Fprintln(out)
 	}
 	l.PrintRemarks(out)
-	if len(next) > 0 {
+	if _, which := l.Suspect(); len(next) > 0 && len(l.Transactions) > 1 {
+		fmt.Fprintf(out, "\nNext, for %s:\n", which)
+	} else if len(next) > 0 {
 		fmt.Fprintln(out, "\nNext:")
 	}
 	for _, command := range next {

@@ -22,7 +22,7 @@ import (
 // Each note with DDL costs some round trips, so consecutive runs of notes are resolved side by side.
 const (
 	workers   = 8
-	ddlPerRun = 16
+	ddlPerRun = 64
 )
 
 // describeAll returns a transaction for each note.
@@ -102,12 +102,41 @@ func (r *resolver) at(ctx context.Context, lsn pg.LSN) (*catalogs, error) {
 	if c := r.current; c != nil && !slices.ContainsFunc(r.gaps, func(g pageapi.LSNRange) bool { return g.After < lsn && g.At > c.at }) {
 		return c, nil
 	}
-	names, err := pgcatalog.OpenNames(ctx, &pageCache{r.source, map[pg.PageKey][]byte{}}, lsn)
+	names, err := pgcatalog.OpenNames(ctx, r.cached(), lsn)
 	if err != nil {
 		return nil, err
 	}
 	r.current = &catalogs{names, lsn, map[pg.RelFileLocator]*pgcatalog.Named{}}
 	return r.current, nil
+}
+
+func (r *resolver) cached() pgcatalog.Source { return &pageCache{r.source, map[pg.PageKey][]byte{}} }
+
+// after returns the catalogs after a transaction with DDL. If that changed only ordinary relations, most of what is known
+// of the catalogs before it stays right.
+func (r *resolver) after(ctx context.Context, before *catalogs, note *pageapi.NotableTransaction) (*catalogs, error) {
+	r.current = nil
+	if note.Partial || len(note.Relations) == 0 || note.Relations[0] < pg.FirstNormalOid {
+		return r.at(ctx, note.End)
+	}
+	for _, f := range note.Files {
+		named, err := before.byFile(ctx, f.File)
+		if err != nil {
+			return nil, err
+		}
+		rewritten := named == nil && f.File.Spc == pg.GlobalTablespace // Relations never lists a shared catalog
+		if rewritten || isCatalog(named) && (named.Relation == "pg_database" || named.Relation == "pg_namespace") {
+			return r.at(ctx, note.End)
+		}
+	}
+	files := maps.Clone(before.files)
+	maps.DeleteFunc(files, func(_ pg.RelFileLocator, named *pgcatalog.Named) bool { return !isCatalog(named) })
+	r.current = &catalogs{before.After(r.cached(), note.End, note.XID), note.End, files}
+	return r.current, nil
+}
+
+func isCatalog(n *pgcatalog.Named) bool {
+	return n != nil && n.Schema == "pg_catalog" && n.Oid < pg.FirstNormalOid
 }
 
 // byFile returns nil if no relation has the file.
@@ -157,8 +186,7 @@ func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransactio
 	before, err := r.at(ctx, note.Start)
 	after := before
 	if err == nil && note.DDL {
-		r.current = nil
-		after, err = r.at(ctx, note.End)
+		after, err = r.after(ctx, before, note)
 	}
 	if err != nil {
 		return t, err
@@ -254,9 +282,24 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 			continue
 		}
 		t.Events = append(t.Events, newEvent(c.kind, c.Database, nameOf(c.Named), c.Kind))
+		if c.kind != rowchange.Dropped || !isTable(c.Kind) {
+			continue
+		}
+		switch kept, err := after.HasSchema(ctx, note.Database, c.Schema); {
+		case err != nil:
+			return err
+		case !kept:
+			if schema := (pgcatalog.RelName{Schema: c.Database, Relation: c.Schema}).String(); !slices.Contains(t.droppedSchemas, schema) {
+				t.droppedSchemas = append(t.droppedSchemas, schema)
+			}
+		case !c.Partition || kinds[c.Of] != rowchange.Dropped:
+			t.droppedTables = append(t.droppedTables, c.String())
+		}
 	}
 	return nil
 }
+
+func isTable(kind string) bool { return kind == "table" || kind == "partitioned table" }
 
 func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowchange.EventKind {
 	switch {
