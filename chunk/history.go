@@ -3,6 +3,7 @@ package chunk
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"everpage/chunk/format"
 
@@ -52,9 +53,16 @@ func (k VersionKind) String() string {
 	return fmt.Sprintf("kind%d", uint8(k))
 }
 
-// History calls fn for each version of a page that the store holds, newest first, also for those that a truncation cut off (see Sizes) and those that
-// the base import brought. Versions of a copied database's pages are those of the copy only.
+// History is HistoryAt at the newest readable LSN.
 func (s *Store) History(ctx context.Context, branch uint32, key pg.PageKey, fn func(v Version) error) error {
+	return s.HistoryAt(ctx, branch, key, math.MaxUint64, fn)
+}
+
+// HistoryAt calls fn for each retained version of a page at or below an LSN, newest first, also for those that a
+// truncation cut off (see Sizes) and those that the base import brought. Versions of a copied database's pages are those
+// of the copy only. Versions that were evicted, or have not arrived yet, come from the source; without an error, none
+// is missing.
+func (s *Store) HistoryAt(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN, fn func(v Version) error) error {
 	hi, err := s.readable(branch)
 	if err != nil {
 		return err
@@ -64,40 +72,93 @@ func (s *Store) History(ctx context.Context, branch uint32, key pg.PageKey, fn f
 		return err
 	}
 	defer r.release()
-	if err := r.history(view.cover, branch, key, hi, fn); err != nil {
-		return err
-	}
-	for _, a := range view.up {
-		if err := r.history(a.cover, a.b.num, key, a.at, fn); err != nil {
+	h := &historyWalk{r: r, view: view, key: key, fn: fn, oldest: s.Oldest(branch), last: math.MaxUint64}
+	for _, line := range append([]ancestor{{s.branch(branch), hi, view.cover}}, view.up...) {
+		if err := h.walk(line.b.num, line.cover, min(at, line.at)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// history is that of one branch.
-func (r *reader) history(cover *cover, branch uint32, key pg.PageKey, hi pg.LSN, fn func(v Version) error) error {
-	have, shard := r.s.coverageOf(cover, key)
-	if !have.answers(hi) {
-		return &NotHereError{Branch: branch, Key: key, Shard: shard, At: hi, Have: have}
+// historyWalk is one call of Store.HistoryAt.
+type historyWalk struct {
+	r      *reader
+	view   view
+	key    pg.PageKey
+	fn     func(Version) error
+	oldest pg.LSN // that is readable
+	last   pg.LSN // of the version that was listed last
+	delta  redo.Delta
+}
+
+// walk lists the versions that one branch of the lineage has at or below an LSN.
+func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
+	r, fork := h.r, h.r.lines[branch].at
+	if hi <= fork {
+		return nil
 	}
-	p := r.s.pagePrefix(branch, key)
+	have, shard := r.s.coverageOf(cover, h.key)
+	if !have.Owned {
+		return &NotHereError{Branch: branch, Key: h.key, Shard: shard, At: hi, Have: have}
+	}
+	p := r.s.pagePrefix(branch, h.key)
 	r.seek(&p, hi)
-	var delta redo.Delta
-	for based := false; ; {
+	for based := false; !based; {
 		v, ok, err := r.next()
-		if err != nil || !ok || based {
+		if err != nil {
 			return err
+		}
+		if !ok || v.lsn <= have.From && !have.answers(hi) {
+			break
 		}
 		based = v.lsn <= have.From && ends(v.value[0]) // what lies below is not of this history, should it be here
-		h := Version{LSN: v.lsn, Kind: VersionKind(v.value[0]), Origin: originOf(v.value), Bytes: len(format.Body(v.value))}
-		if h.Kind == KindDamaged || h.Kind == KindMissing {
-			h.Reason = damaged(branch, key, v).Reason
-		} else if h.Kind != KindImage && redo.DecodeDelta(format.Body(v.value), &delta) == nil {
-			h.XID = delta.XID
-		}
-		if err := fn(h); err != nil {
+		if err := h.list(branch, v); err != nil {
 			return err
 		}
 	}
+	if have.answers(hi) && have.From <= max(h.oldest, fork) {
+		return nil
+	}
+	return h.fetch(branch, have, min(hi, max(have.From, h.oldest)))
+}
+
+// fetch continues a walk with the source's versions at or below an LSN.
+func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
+	for h.last > h.oldest {
+		if at = min(at, h.last-1); at <= h.r.lines[branch].at {
+			return nil
+		}
+		fetched, err := h.r.fetch(h.view, branch, h.key, have, at, at)
+		if err != nil {
+			return err
+		}
+		for _, v := range fetched {
+			if err := h.list(branch, version{lsn: v.LSN, value: v.Value}); err != nil {
+				return err
+			}
+		}
+		if len(fetched) > 0 && ends(fetched[len(fetched)-1].Value[0]) {
+			continue
+		}
+		// The page begins here or in the parent, or it was cut off: an image layer leaves such pages out.
+		fork, _ := forkOf(h.key)
+		size, err := h.r.sizeAt(branch, fork, at)
+		if err != nil || size.lastShrink() <= h.oldest {
+			return err
+		}
+		at = size.lastShrink() - 1
+	}
+	return nil
+}
+
+func (h *historyWalk) list(branch uint32, v version) error {
+	h.last = v.lsn
+	entry := Version{LSN: v.lsn, Kind: VersionKind(v.value[0]), Origin: originOf(v.value), Bytes: len(format.Body(v.value))}
+	if entry.Kind == KindDamaged || entry.Kind == KindMissing {
+		entry.Reason = damaged(branch, h.key, v).Reason
+	} else if entry.Kind != KindImage && redo.DecodeDelta(format.Body(v.value), &h.delta) == nil {
+		entry.XID = h.delta.XID
+	}
+	return h.fn(entry)
 }

@@ -273,10 +273,7 @@ func (p *pages) History(ctx context.Context, at pageapi.Position, key pg.PageKey
 	if err != nil {
 		return err
 	}
-	return coded(p.store.History(ctx, at.Branch, key, func(v chunk.Version) error {
-		if v.LSN > at.LSN {
-			return nil
-		}
+	return coded(p.store.HistoryAt(ctx, at.Branch, key, at.LSN, func(v chunk.Version) error {
 		record := "import"
 		if v.Origin.Rmgr != ingest.ImportOrigin {
 			rmgr := wal.Rmgr(v.Origin.Rmgr)
