@@ -16,6 +16,11 @@ func hold(ctx context.Context, c *pageapi.Client, pos pageapi.Position) (release
 	if err != nil {
 		return nil, err
 	}
+	return keepLease(ctx, c, l), nil
+}
+
+// keepLease renews a lease until release is called.
+func keepLease(ctx context.Context, c *pageapi.Client, l pageapi.Lease) (release func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan struct{})
 	go func() {
@@ -41,5 +46,5 @@ func hold(ctx context.Context, c *pageapi.Client, pos pageapi.Position) (release
 		short, end := context.WithTimeout(context.WithoutCancel(ctx), restoreLease/12)
 		defer end()
 		_, _ = c.Lease(short, l, 0) // it ends by itself
-	}, nil
+	}
 }

@@ -108,22 +108,24 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 		return err
 	}
 	ctx := cmd.Context()
-	span, err := h.span.resolve(ctx, g, client, wholeHistory)
+	held, err := h.span.hold(ctx, g, client, wholeHistory, "row history")
 	if err != nil {
 		return err
 	}
+	defer held.release()
+	span := held.Span
 	p := newProgress(os.Stderr, g.quiet)
 	history, err := rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
 		Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
 		Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
 	})
 	p.done()
-	switch {
-	case errors.Is(err, pgcatalog.ErrNoRelation):
-		return pageapi.Errorf(pageapi.NotFound, "%w", err)
-	case errors.Is(err, pgcatalog.ErrAmbiguous), errors.Is(err, rowhistory.ErrKey):
+	if errors.Is(err, rowhistory.ErrKey) {
 		return usageError{err}
-	case err != nil:
+	} else if err != nil {
+		return relationError(err)
+	}
+	if err := held.confirm(ctx, g); err != nil {
 		return err
 	}
 	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
@@ -131,6 +133,10 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 		if err != nil {
 			return err
 		}
-		return history.Print(cmd.OutOrStdout(), span, options, inheritedFlags(cmd))
+		flags := inheritedFlags(cmd)
+		if h.span.branch != "" || h.span.to != "" { // either can select another branch than main
+			flags = fmt.Sprint(" --branch ", span.Branch, flags)
+		}
+		return history.Print(cmd.OutOrStdout(), span, options, flags)
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"everpage/cmd/internal/rowout"
 	"everpage/cmd/values"
 	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -113,21 +114,42 @@ func defaultFrom(ctx context.Context, c *pageapi.Client, span *rowout.Span, leng
 	return err
 }
 
+// oldestLSN returns the oldest readable LSN of a branch that garbage collection has not announced to delete.
 func oldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, error) {
-	admin, address, err := c.Admin(ctx)
+	lineage, err := lineageOf(ctx, c, branch)
 	if err != nil {
 		return 0, err
+	}
+	oldest := lineage[0].OldestLsn
+	for _, b := range lineage {
+		if b.PlannedLsn > b.ForkLsn {
+			return pg.LSN(max(oldest, b.PlannedLsn)), nil
+		}
+	}
+	return pg.LSN(oldest), nil
+}
+
+// lineageOf returns a readable branch, its parent, and so on.
+func lineageOf(ctx context.Context, c *pageapi.Client, branch uint32) (lineage []*pb.BranchInfo, err error) {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return nil, err
 	}
 	branches, err := branchesOf(ctx, admin, address)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
+	byNumber := map[uint32]*pb.BranchInfo{}
 	for _, b := range branches {
-		if b.Number == branch && b.OldestLsn != 0 {
-			return pg.LSN(b.OldestLsn), nil
-		}
+		byNumber[b.Number] = b
 	}
-	return 0, pageapi.Errorf(pageapi.OutOfWindow, "branch %d has no readable history yet", branch)
+	if byNumber[branch].GetOldestLsn() == 0 {
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "branch %d has no readable history yet", branch)
+	}
+	for b := byNumber[branch]; b != nil && len(lineage) < len(branches); b = byNumber[b.Parent] {
+		lineage = append(lineage, b)
+	}
+	return lineage, nil
 }
 
 // commitTimeAt returns the time of the last commit at an LSN, or else of the next one, or else zero.

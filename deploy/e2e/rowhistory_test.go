@@ -2,8 +2,11 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"os/exec"
 	"reflect"
 	"slices"
 	"strings"
@@ -71,6 +74,14 @@ create domain counter as int not null;
 create table plain (id uuid, filler bool default false, n counter default 0);
 insert into plain select md5(i::text)::uuid, i > 1 from generate_series(1, 1000) i;
 call audited('plain');
+create table wide (k text primary key, filler bool default false, n int default 0);
+call audited('wide');
+create type spot as (x int, y int);
+create type hue as enum ('red');
+create domain spots as spot[];
+create table shaped (id int primary key, filler bool default false, s spots default '{"(1,1)"}', h hue default 'red');
+insert into shaped values (1);
+call audited('shaped');
 create unlogged table volatile (id int primary key);
 create table twice as select 1 as id from generate_series(1, 2);
 `
@@ -161,28 +172,26 @@ func (s *rowHistoryScene) ddl(t *testing.T, table, sql string) {
 	s.primary.MustSQL(t, "shop", fmt.Sprintf("call audit_all('%[1]s', 'gone'); %[2]s; call audit_all('%[1]s', 'rewritten')", table, sql))
 }
 
-func checkRowHistory(t *testing.T, major int) {
-	bin, err := pgtest.Fetch(t.Context(), major)
+var rowHistorySettings = map[string]string{"autovacuum": "off"}
+
+// read makes the scene read through a node.
+func (s *rowHistoryScene) read(t *testing.T, n *nodetest.Node) {
+	bin, err := pgtest.Fetch(t.Context(), s.primary.Major())
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &rowHistoryScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(map[string]string{"autovacuum": "off"})})}
-	s.common = []string{"--clones", newCloneHome(t, s.node).Dir, "--pg-bin", bin}
-	s.primary.MustSQL(t, "postgres", "create database shop", "create database latin encoding 'latin1' locale 'C' template template0")
-	s.primary.MustSQL(t, "shop", rowAuditSchema, "vacuum freeze orders")
-	s.primary.MustSQL(t, "latin", `create table words (word text primary key, n int); insert into words values (E'\xe4', 1)`)
-	attach(t, s.node, s.primary)
+	s.node, s.common = n, []string{"--clones", newCloneHome(t, n).Dir, "--pg-bin", bin}
+}
 
-	from, to := s.writeOrders(t)
-	s.writeEvents(t)
-	s.writeBusy(t)
-	const first = "id=c4ca4238-a0b9-2382-0dcc-509a6f75849b"
-	s.primary.MustSQL(t, "shop", "update plain set n = 1", "delete from plain", "vacuum plain", "insert into plain values (md5('1')::uuid)",
-		"call audit_all('plain', 'gone'); drop table plain",
-		`create function refuse() returns event_trigger language plpgsql as 'begin raise ''no DDL''; end';
-		create event trigger refuse on ddl_command_start execute function refuse(); alter event trigger refuse enable always`)
-	caughtUp(t, s.node, s.primary)
+// auditedRow is a row and its versions according to the audit table.
+type auditedRow struct {
+	name     string
+	args     []string
+	versions []rowVersion
+}
 
+// auditedRows returns the rows that writeOrders and writeOthers have changed.
+func (s *rowHistoryScene) auditedRows(t *testing.T) (rows []auditedRow) {
 	for _, c := range []struct {
 		least int // versions, so that an empty oracle does not pass
 		args  []string
@@ -192,25 +201,99 @@ func checkRowHistory(t *testing.T, major int) {
 		{7, []string{"events", "id=1"}},
 		{4, []string{"events", "id=1", "region=a"}},
 		{50, []string{"busy", "name=m", "amount=1.5"}},
-		{5, []string{"plain", first}},
+		{5, []string{"plain", "id=c4ca4238-a0b9-2382-0dcc-509a6f75849b"}},
+		{3, []string{"wide", "k=" + s.primary.MustSQL(t, "shop", "select "+wideKey+" || 'a'")[0][0]}},
+		{6, []string{"shaped", "id=1"}},
 	} {
-		t.Run(strings.Join(c.args, " "), func(t *testing.T) {
-			want := s.audited(t, c.args[0], c.args[1:]...)
-			if len(want) < c.least {
-				t.Fatalf("the audit table has %d versions, want at least %d", len(want), c.least)
-			}
-			if notes := s.compare(t, want, c.args...); strings.Contains(notes, "every page") != (c.args[0] == "plain") {
+		row := auditedRow{fmt.Sprintf("%.40s", strings.Join(c.args, " ")), c.args, s.audited(t, c.args[0], c.args[1:]...)}
+		if len(row.versions) < c.least {
+			t.Fatalf("%s: the audit table has %d versions, want at least %d", row.name, len(row.versions), c.least)
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+func (s *rowHistoryScene) compareRows(t *testing.T, rows []auditedRow, args ...string) {
+	for _, row := range rows {
+		t.Run(row.name, func(t *testing.T) {
+			notes := s.compare(t, row.versions, slices.Concat(row.args, args)...)
+			if strings.Contains(notes, "every page") != (row.args[0] == "plain") {
 				t.Errorf("notes: %q", notes)
 			}
 		})
 	}
+}
+
+// checkLeases checks how many leases the command holds while it runs, and that it releases them.
+func (s *rowHistoryScene) checkLeases(t *testing.T, want int) {
+	count := func() int { return strings.Count(s.node.Must(t, "status"), "row history") }
+	// The output is larger than a pipe's buffer, so the command cannot end before it is read.
+	cmd := exec.CommandContext(t.Context(), everpage, s.args("orders", "id=42", "-o", "csv", "--server", s.node.Address())...)
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	_, readErr := out.Read(make([]byte, 1))
+	held := count()
+	_, copyErr := io.Copy(io.Discard, out)
+	if err := errors.Join(readErr, copyErr, cmd.Wait()); err != nil {
+		t.Fatal(err)
+	}
+	if left := count(); held != want || left != 0 {
+		t.Errorf("%d leases during the command and %d after it, want %d and 0", held, left, want)
+	}
+}
+
+func checkRowHistory(t *testing.T, major int) {
+	s := &rowHistoryScene{primary: pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(rowHistorySettings)})}
+	s.read(t, newNode(t))
+	s.primary.MustSQL(t, "postgres", "create database shop", "create database latin encoding 'latin1' locale 'C' template template0")
+	s.primary.MustSQL(t, "shop", rowAuditSchema, "vacuum freeze orders")
+	s.primary.MustSQL(t, "latin", `create table U&"w\00f6rter" (U&"w\00f6rd" text primary key, n int); insert into U&"w\00f6rter" values (E'\xe4', 1)`)
+	attach(t, s.node, s.primary)
+
+	from, to := s.writeOrders(t)
+	s.writeOthers(t)
+	created := s.writeRoaming(t)
+	s.primary.MustSQL(t, "shop", `create function refuse() returns event_trigger language plpgsql as 'begin raise ''no DDL''; end';
+		create event trigger refuse on ddl_command_start execute function refuse(); alter event trigger refuse enable always`)
+	s.primary.MustSQL(t, "postgres", "alter database latin allow_connections false")
+	caughtUp(t, s.node, s.primary)
+
+	s.compareRows(t, s.auditedRows(t))
+	t.Run("leases", func(t *testing.T) { s.checkLeases(t, 1) })
+	t.Run("a database that moved away and back, and was dropped", func(t *testing.T) {
+		for _, c := range []struct {
+			args []string
+			want string
+		}{
+			{[]string{"--from", created[0], "--to", created[1]}, "insert 1, update 2, delete 2"},
+			{[]string{"--from", created[1]}, "insert 3, delete 3"},
+		} {
+			var got struct{ Versions []rowVersion }
+			if err := s.node.JSON(t.Context(), &got, s.args(append(c.args, "roaming.public.visits", "id=1")...)...); err != nil {
+				t.Error(err)
+			}
+			var list []string
+			for _, v := range got.Versions {
+				list = append(list, v.Kind+" "+*v.Row["n"])
+			}
+			if text := strings.Join(list, ", "); text != c.want {
+				t.Errorf("%v: %q, want %q", c.args, text, c.want)
+			}
+		}
+	})
 	t.Run("a transaction that wrote before the span", func(t *testing.T) {
 		all := s.audited(t, "orders", "id=42")
 		s.compare(t, []rowVersion{{Kind: "existing", Row: all[0].Row}, all[1]}, "orders", "id=42", "--from", from, "--to", to)
 		s.compare(t, []rowVersion{{Kind: "existing", Row: all[0].Row}}, "orders", "id=42", "--to", from)
 	})
 	t.Run("output", func(t *testing.T) {
-		if out := s.node.Must(t, s.args("words", "word=ä", "-o", "csv")...); out != "xid,time,commit_lsn,kind,note,row.word,row.n\n,,,existing,,ä,1\n" {
+		if out := s.node.Must(t, s.args("wörter", "wörd=ä", "-o", "csv")...); out != "xid,time,commit_lsn,kind,note,row.wörd,row.n\n,,,existing,,ä,1\n" {
 			t.Errorf("CSV:\n%s", out)
 		}
 		out := s.node.Must(t, s.args("orders", "ID=42")...)
@@ -295,6 +378,48 @@ func (s *rowHistoryScene) killSpeculativeTuple(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.primary.MustSQL(t, "shop", "drop index waiting")
+}
+
+// wideKey is stored in the TOAST table, and fits into an index entry.
+const wideKey = "(select string_agg(md5(i::text), '') from generate_series(1, 70) i)"
+
+func (s *rowHistoryScene) writeOthers(t *testing.T) {
+	sql := func(statements ...string) { t.Helper(); s.primary.MustSQL(t, "shop", statements...) }
+	s.writeEvents(t)
+	s.writeBusy(t)
+	sql("update plain set n = 1", "delete from plain", "vacuum plain", "insert into plain values (md5('1')::uuid)",
+		"call audit_all('plain', 'gone'); drop table plain")
+	// Another row with an external key stays on the page.
+	sql("insert into wide select "+wideKey+" || last from unnest('{a,b,c}'::text[]) last", "update wide set n = 1",
+		"delete from wide where k like '%a'", "vacuum (index_cleanup on) wide",
+		"delete from wide where k like '%b'", "vacuum (index_cleanup on) wide")
+	// Types change under the table.
+	sql(`update shaped set s = '{"(1,2)"}'`, "alter type hue add value 'blue'", "update shaped set h = 'blue'")
+	s.ddl(t, "shaped", "alter type spot drop attribute y")
+	sql("alter type hue rename value 'red' to 'pink'")
+	s.ddl(t, "shaped", "alter type hue rename value 'blue' to 'navy'")
+	s.ddl(t, "shaped", "alter type spot add attribute z text")
+}
+
+// writeRoaming returns a span in which a row comes and goes while its database is in another tablespace.
+func (s *rowHistoryScene) writeRoaming(t *testing.T) (span [2]string) {
+	whenUnused := func(sql string) {
+		t.Helper()
+		if err := s.primary.WaitTrue(t.Context(), "select not exists (select from pg_stat_activity where datname = 'roaming')"); err != nil {
+			t.Fatal(err)
+		}
+		s.primary.MustSQL(t, "postgres", sql)
+	}
+	s.primary.MustSQL(t, "postgres", "set allow_in_place_tablespaces = on", "create tablespace away location ''", "create database roaming")
+	s.primary.MustSQL(t, "roaming", "create table visits (id int primary key, n int)")
+	span[0] = caughtUp(t, s.node, s.primary).String()
+	whenUnused("alter database roaming set tablespace away")
+	s.primary.MustSQL(t, "roaming", "insert into visits values (1, 1)", "update visits set n = 2", "delete from visits", "vacuum visits")
+	whenUnused("alter database roaming set tablespace pg_default")
+	span[1] = caughtUp(t, s.node, s.primary).String()
+	s.primary.MustSQL(t, "roaming", "insert into visits values (1, 3)")
+	whenUnused("drop database roaming")
+	return span
 }
 
 func (s *rowHistoryScene) writeEvents(t *testing.T) {

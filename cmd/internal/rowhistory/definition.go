@@ -17,6 +17,7 @@ import (
 // OIDs of system catalogs, access methods, types and collations.
 const (
 	pgType, pgAttribute, pgClass, pgIndex, pgInherits, pgOpclass pg.Oid = 1247, 1249, 1259, 2610, 2611, 2616
+	pgDatabase, pgEnum, pgRange                                  pg.Oid = 1262, 3501, 3541
 
 	heapMethod, btreeMethod pg.Oid = 2, 403
 
@@ -37,6 +38,7 @@ type definition struct {
 	tree       []pg.Oid // the table and all its descendants; empty if it does not exist
 	leaves     []leaf
 	inherits   pg.RelFileLocator // of pg_inherits
+	databases  pg.RelFileLocator // of pg_database
 	unreadable string            // why, if one of the leaves cannot be read
 	// era changes every 2^30 transactions, so that transaction IDs are unambiguous within a period.
 	era uint64
@@ -48,9 +50,13 @@ type column struct {
 	name      string
 	typ, base pg.Oid // base is typ, unless that is a domain
 	collation pg.Oid
+	shape     shape
 	hidden    bool   // dropped, or virtual
 	missing   []byte // the stored value for tuples that are older than the column
 }
+
+// printsAs reports whether the values of a column have the same text in a later form of it.
+func (c column) printsAs(later column) bool { return c.typ == later.typ && c.shape.within(later.shape) }
 
 // leaf is a table or partition that stores rows.
 type leaf struct {
@@ -96,7 +102,7 @@ func (d *definition) columnNames() []string {
 func (d *definition) printableAt(host *definition) bool {
 	for _, c := range d.columns {
 		i := host.position(c.number)
-		kept := i >= 0 && host.columns[i].typ == c.typ && host.columns[i].collation == c.collation
+		kept := i >= 0 && c.printsAs(host.columns[i]) && host.columns[i].collation == c.collation
 		if !kept && (c.typ >= pg.FirstNormalOid || c.collation > defaultCollation) {
 			return false
 		}
@@ -134,22 +140,22 @@ func (r *reader) define(ctx context.Context, at pg.LSN) (*definition, error) {
 	if err != nil {
 		return nil, err
 	}
-	var tablespace pg.Oid
-	for _, db := range cluster.Databases {
-		if db.DB == r.database {
-			tablespace = db.Spc
-		}
+	names, err := pgcatalog.OpenNames(ctx, r.catalogs, at)
+	if err != nil {
+		return nil, err
 	}
-	if tablespace == 0 {
-		return &definition{}, nil
-	}
-	// The files of a database that is being created are incomplete, and only pg_database tells.
-	shared, err := pgcatalog.OpenNames(ctx, r.catalogs, at)
-	if err != nil || shared.Database(r.database) == "" {
+	databases, exists, err := names.ByOid(ctx, r.database, pgDatabase)
+	if err != nil || !exists {
 		return &definition{}, err
 	}
 	s := &catalogScan{}
 	s.reader, s.err = pgcatalog.OpenReader(ctx, r.catalogs, at, r.database)
+	var tablespace pg.Oid
+	s.each(ctx, pgDatabase, "oid dattablespace", func(v [][]byte) {
+		if le.Uint32(v[0]) == r.database {
+			tablespace = le.Uint32(v[1])
+		}
+	})
 	classes := map[pg.Oid]class{}
 	s.each(ctx, pgClass, "oid relname reltablespace relfilenode reltoastrelid relam relkind relpersistence", func(v [][]byte) {
 		file := pg.RelFileLocator{Spc: cmp.Or(le.Uint32(v[2]), tablespace), DB: r.database, Rel: le.Uint32(v[3])}
@@ -158,8 +164,12 @@ func (r *reader) define(ctx context.Context, at pg.LSN) (*definition, error) {
 	if _, ok := classes[r.table]; !ok {
 		return &definition{}, s.err
 	}
-	d := &definition{inherits: classes[pgInherits].file, era: uint64(cluster.Control.Copy.NextXID) >> 30, tree: s.tree(ctx, r.table)}
+	d := &definition{
+		tree: s.tree(ctx, r.table), inherits: classes[pgInherits].file, databases: databases.File,
+		era: uint64(cluster.Control.Copy.NextXID) >> 30,
+	}
 	columns := s.columns(ctx, d.tree)
+	s.setShapes(ctx, columns[r.table])
 	indexes := s.indexes(ctx, classes, columns)
 	if s.err != nil {
 		return nil, fmt.Errorf("could not read the system catalogs at %s: %w", at, s.err)

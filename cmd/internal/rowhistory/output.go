@@ -166,7 +166,7 @@ func (r *report) printTable(w io.Writer, key []Condition, previous rowout.Object
 		fmt.Fprintln(w, "note:", rowout.Escape(note))
 	}
 	if last != 0 {
-		fmt.Fprintf(w, "\nNext:\n  everpage changes --xid %d --branch %d%s\n", last, r.Branch, rowout.Escape(flags))
+		fmt.Fprintf(w, "\nNext:\n  everpage changes --xid %d%s\n", last, rowout.Escape(flags))
 	}
 	return nil
 }

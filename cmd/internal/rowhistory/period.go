@@ -23,7 +23,8 @@ type period struct {
 //
 // Bisection finds the changes of the definition. It would miss one that was taken back, but files are never taken into
 // use again, and columns come back only under their old types. That leaves the table's own creation and removal, which
-// named separates, and partitions that came and went, which have left tuples in pg_inherits.
+// named separates, partitions that came and went, which have left tuples in pg_inherits, and a database that moved to
+// another tablespace and back, which has left some in pg_database. A name that was changed and changed back may be missed.
 func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
 	periods, err := r.divide(ctx, r.From, []pg.LSN{max(named, r.From), r.To})
 	if err != nil {
@@ -31,7 +32,7 @@ func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
 	}
 	for i := 0; i < len(periods); i++ {
 		p := periods[i]
-		probes, err := r.attachments(ctx, p)
+		probes, err := r.revisions(ctx, p)
 		if err != nil {
 			return nil, err
 		}
@@ -94,37 +95,22 @@ func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*p
 	return periods, nil
 }
 
-// attachments returns the LSNs around the commits in a period that added or removed one of the table's descendants.
-func (r *reader) attachments(ctx context.Context, p *period) ([]pg.LSN, error) {
+// revisions returns the LSNs around the commits in a period that added or removed one of the table's descendants, or
+// that changed the row of its database.
+func (r *reader) revisions(ctx context.Context, p *period) ([]pg.LSN, error) {
 	if !p.exists() {
 		return nil, nil
 	}
-	windows := map[pg.BlockNumber][]window{}
-	if err := r.addChanged(ctx, p, p.inherits, windows); err != nil {
-		return nil, err
-	}
-	for block := range windows {
-		windows[block] = []window{p.whole()}
-	}
-	tuples, err := r.collect(ctx, p, &leaf{name: "pg_inherits", file: p.inherits}, windows, func(tuples []heap.Tuple) ([]bool, error) {
-		matches := make([]bool, len(tuples))
-		for i, t := range tuples {
-			data, err := t.Data()
-			if err != nil {
-				return nil, err
-			}
-			matches[i] = len(data) >= 8 && slices.Contains(p.tree, le.Uint32(data[4:])) // inhparent
-		}
-		return matches, nil
-	})
+	children, err := r.changedRows(ctx, p, &leaf{name: "pg_inherits", file: p.inherits}, 4, p.tree) // by inhparent
 	if err != nil {
 		return nil, err
 	}
-	if tuples, err = r.date(ctx, p, tuples); err != nil {
+	databases, err := r.changedRows(ctx, p, &leaf{name: "pg_database", file: p.databases}, 0, []pg.Oid{r.database})
+	if err != nil {
 		return nil, err
 	}
 	var commits []pg.LSN
-	for _, t := range tuples {
+	for _, t := range slices.Concat(children, databases) {
 		for _, at := range []pg.LSN{t.born.Start, t.born.End, t.died.End} {
 			if at > p.from {
 				commits = append(commits, at)
@@ -133,6 +119,32 @@ func (r *reader) attachments(ctx context.Context, p *period) ([]pg.LSN, error) {
 	}
 	slices.Sort(commits)
 	return slices.Compact(commits), nil
+}
+
+// changedRows returns the committed tuples on a catalog's changed pages that have one of some OIDs at an offset.
+func (r *reader) changedRows(ctx context.Context, p *period, catalog *leaf, offset int, oids []pg.Oid) ([]*tuple, error) {
+	windows := map[pg.BlockNumber][]window{}
+	if err := r.addChanged(ctx, p, catalog.file, windows); err != nil {
+		return nil, err
+	}
+	for block := range windows {
+		windows[block] = []window{p.whole()}
+	}
+	tuples, err := r.collect(ctx, p, catalog, windows, func(tuples []heap.Tuple) ([]bool, error) {
+		matches := make([]bool, len(tuples))
+		for i, t := range tuples {
+			data, err := t.Data()
+			if err != nil {
+				return nil, err
+			}
+			matches[i] = len(data) >= offset+4 && slices.Contains(oids, le.Uint32(data[offset:]))
+		}
+		return matches, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return r.date(ctx, p, tuples)
 }
 
 // pageCache keeps catalog pages for bisection, which reads the same ones at many LSNs.

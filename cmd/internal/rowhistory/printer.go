@@ -50,7 +50,9 @@ func openPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*
 		return nil, err
 	}
 	defer first.Close(ctx)
-	rows, err := session.Query(ctx, first, "SELECT datname FROM pg_database WHERE oid = $1", fmt.Sprint(database))
+	// The database may refuse connections, as it does just before it is dropped.
+	rows, err := session.Query(ctx, first, "UPDATE pg_database SET datallowconn = true, datconnlimit = -1 WHERE oid = $1 RETURNING datname",
+		fmt.Sprint(database))
 	if err != nil || len(rows) == 0 {
 		return nil, cmp.Or(err, fmt.Errorf("database %d does not exist in the clone", database))
 	}

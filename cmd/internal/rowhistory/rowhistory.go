@@ -15,10 +15,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rowchange"
+	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -37,7 +39,7 @@ type Request struct {
 	Key      []Condition
 	Branch   uint32
 	From, To pg.LSN
-	// Progress, if set, is told how many bytes have been read of a table that is searched without an index.
+	// Progress is told how many bytes of pages the current step of the search has read.
 	Progress func(done, total int64)
 }
 
@@ -83,10 +85,14 @@ type reader struct {
 	history  History
 }
 
-// Read returns all versions of a row, or an error.
+// Read returns all versions of a row, or an error. The caller must keep garbage collection away from the span.
 func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, error) {
 	r := &reader{Request: req, pages: src.Pages, past: src.Pages.Past(req.Branch), history: History{Key: req.Key}}
 	r.catalogs = &pageCache{Source: datadir.CatalogSource(r.past), pages: map[pg.PageKey]cachedPage{}}
+	var err error
+	if r.Table, err = src.Spell(ctx, r.Table, r.at(r.To)); err != nil {
+		return nil, err
+	}
 	named, err := r.findTable(ctx)
 	if err != nil {
 		return nil, err
@@ -95,7 +101,7 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 	if err != nil {
 		return nil, err
 	}
-	if err := r.findKey(periods); err != nil {
+	if err := r.findKey(ctx, src, periods); err != nil {
 		return nil, err
 	}
 	todo := slices.DeleteFunc(slices.Clone(periods), func(p *period) bool { return r.keyOf(p) == nil })
@@ -107,12 +113,7 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 	}
 	for newest := true; len(todo) > 0; newest = false {
 		host := todo[len(todo)-1]
-		err := src.Clone(ctx, r.at(host.to), func(config *pgconn.Config) error {
-			out, err := openPrinter(ctx, config, r.database)
-			if err != nil {
-				return err
-			}
-			defer out.conn.Close(ctx)
+		err := r.withPrinter(ctx, src, host.to, func(out *printer) error {
 			r.history.Encoding = out.conn.ParameterStatus("server_encoding")
 			for ; len(todo) > 0 && todo[len(todo)-1].printableAt(host.definition); todo = todo[:len(todo)-1] {
 				p := todo[len(todo)-1]
@@ -136,6 +137,18 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 		return nil, err
 	}
 	return &r.history, nil
+}
+
+// withPrinter runs fn with a printer on a new clone.
+func (r *reader) withPrinter(ctx context.Context, src *rowchange.Source, at pg.LSN, fn func(*printer) error) error {
+	return src.Clone(ctx, r.at(at), func(config *pgconn.Config) error {
+		out, err := openPrinter(ctx, config, r.database)
+		if err != nil {
+			return err
+		}
+		defer out.conn.Close(ctx)
+		return fn(out)
+	})
 }
 
 func (r *reader) at(lsn pg.LSN) pageapi.Position { return pageapi.Position{Branch: r.Branch, LSN: lsn} }
@@ -186,7 +199,7 @@ func (r *reader) findTable(ctx context.Context) (pg.LSN, error) {
 }
 
 // findKey looks the key's columns up in the table's last definition. From there they are followed by number.
-func (r *reader) findKey(periods []*period) error {
+func (r *reader) findKey(ctx context.Context, src *rowchange.Source, periods []*period) error {
 	var last *period
 	for _, p := range periods {
 		if p.exists() {
@@ -197,7 +210,17 @@ func (r *reader) findKey(periods []*period) error {
 		return fmt.Errorf("%w: %s did not exist from %s to %s", pgcatalog.ErrNoRelation, r.history.Table, r.From, r.To)
 	}
 	for _, k := range r.Key {
-		i := slices.IndexFunc(last.columns, func(c column) bool { return c.name == k.Column })
+		i := slices.Index(last.columnNames(), k.Column)
+		if i < 0 && utf8.RuneCountInString(k.Column) < len(k.Column) { // the database may have another encoding
+			err := r.withPrinter(ctx, src, last.to, func(out *printer) error {
+				name, err := session.Encode(ctx, out.conn, k.Column)
+				i = slices.Index(last.columnNames(), name)
+				return err
+			})
+			if err != nil {
+				return err
+			}
+		}
 		if i < 0 {
 			return fmt.Errorf("%w: %s has no stored column %q; it has %q", ErrKey, r.history.Table, k.Column, last.columnNames())
 		}
@@ -263,6 +286,9 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error 
 			}
 			if ok, err := k.matchesRow(ctx, row); err != nil {
 				return err
+			} else if ok && t.died.End == 0 && t.seen != p.to { // only the tuples that have the key are followed to their end
+				return fmt.Errorf("tuple %s of table %s disappeared after %s without a committed deletion; the table or its index may be corrupt",
+					t.tid, t.leaf.name, t.seen)
 			} else if ok {
 				rows, visible, p.tuples = append(rows, row), append(visible, t), append(p.tuples, t)
 				for _, v := range row {

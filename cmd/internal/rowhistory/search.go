@@ -95,9 +95,7 @@ func (r *reader) scan(ctx context.Context, p *period, l *leaf, match matcher) (m
 				windows[first+i] = []window{p.whole()}
 			}
 		}
-		if r.Progress != nil {
-			r.Progress(int64(first+n)*pg.BlockSize, int64(size)*pg.BlockSize)
-		}
+		r.Progress(int64(first+n)*pg.BlockSize, int64(size)*pg.BlockSize)
 	}
 	return windows, nil
 }
@@ -150,8 +148,9 @@ func matching(page pg.Page, match matcher) (items []pg.OffsetNumber, tuples []he
 // collect returns the wanted tuples that pages had in their windows.
 func (r *reader) collect(ctx context.Context, p *period, l *leaf, windows map[pg.BlockNumber][]window, match matcher) ([]*tuple, error) {
 	var (
-		mu  sync.Mutex
-		all []*tuple
+		mu   sync.Mutex
+		all  []*tuple
+		done int64
 	)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelReads)
@@ -160,7 +159,8 @@ func (r *reader) collect(ctx context.Context, p *period, l *leaf, windows map[pg
 			found, err := r.collectPage(ctx, p, l, block, list, match)
 			mu.Lock()
 			defer mu.Unlock()
-			all = append(all, found...)
+			all, done = append(all, found...), done+1
+			r.Progress(done*pg.BlockSize, int64(len(windows))*pg.BlockSize)
 			return err
 		})
 	}

@@ -1,11 +1,11 @@
 package rowhistory
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rowout"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -121,6 +121,8 @@ func appendRedefined(versions []Version, before, after state) []Version {
 		return append(versions, after.version(Update, commit, ""))
 	case !sameColumns(before.period, after.period):
 		return append(versions, after.version(Rewritten, commit, "the table's columns changed"))
+	case !slices.EqualFunc(before.tuple.text, after.tuple.text, rowout.Equal):
+		return append(versions, after.version(Rewritten, commit, "the type of a column was altered"))
 	case before.tuple.leaf.file != after.tuple.leaf.file:
 		return append(versions, after.version(Rewritten, commit, "the table was rewritten"))
 	}
@@ -144,10 +146,7 @@ func sameColumns(a, b *period) bool {
 func changed(before, after state) bool {
 	for i, c := range before.period.columns {
 		j := after.period.position(c.number)
-		if j < 0 || after.period.columns[j].typ != c.typ {
-			continue
-		}
-		if x, y := before.tuple.text[i], after.tuple.text[j]; (x == nil) != (y == nil) || !bytes.Equal(x, y) {
+		if j >= 0 && c.printsAs(after.period.columns[j]) && !rowout.Equal(before.tuple.text[i], after.tuple.text[j]) {
 			return true
 		}
 	}

@@ -84,10 +84,7 @@ func (r *reader) date(ctx context.Context, p *period, tuples []*tuple) ([]*tuple
 				continue
 			}
 		}
-		if t.died = o.commits[deleter]; t.died.End == 0 && t.seen != p.to {
-			return nil, fmt.Errorf("tuple %s of table %s disappeared after %s without a committed deletion; the table or its index may be corrupt",
-				t.tid, t.leaf.name, t.seen)
-		}
+		t.died = o.commits[deleter]
 		committed = append(committed, t)
 	}
 	slices.SortFunc(committed, func(a, b *tuple) int { return cmp.Compare(a.born.End, b.born.End) })
