@@ -290,6 +290,10 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 		} else if m != nil {
 			fmt.Fprintln(w, "\n--merge resolves none of the conflicts.")
 		}
+		if v.Rows() == 0 {
+			fmt.Fprintln(w, "\n--skip-conflicts undoes no row. If the transaction was undone already, nothing is left to do.")
+			break
+		}
 		fmt.Fprintf(w, "\n--skip-conflicts undoes %s, and leaves %d alone:\n  %s --skip-conflicts\n", rows, v.ConflictCount, again)
 	case v.Mode == undoScript && u.file != "-":
 		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", shellQuote(u.file), shellQuote(v.Database))

@@ -174,10 +174,12 @@ const undoHostileTable = `"a ""b"";` + "\n" + `\! :x $do$ %s"`
 func (s undoScene) testExact() {
 	s.commit(`
 create type pair as (a int, b text); create type mood as enum ('ok', 'bad'); create domain sure as mood not null;
+create type aliases as (a aclitem, b regcollation, c regconfig, d regdictionary, e regnamespace, f regoper, g regoperator, h regproc, i regprocedure, j regrole, k regtype);
 create table kinds (id int primary key, f float8, n numeric, m money, x xml, a text[], c char(4), b bytea, i interval, t text, r regclass,
-	j json, p point, o box, z timestamptz, pair pair, sure sure, yes bool, big text);
+	j json, p point, o box, z timestamptz, pair pair, sure sure, yes bool, big text, aliases aliases);
 insert into kinds select i, 0.1::float8 + 0.2, 1.0, 12.34, 'a<b/>', array[null, 'NULL'], 'a', '\x00ff', '-1 day +2 hours', E'\\.\n\\! x\r''$do$\t\\N\032', 'kinds',
-	'{"a":  1}', '(1,2)', '(0,0),(1,4)', '2020-03-04 05:06+07', '(,)', 'ok', true, (select string_agg(md5(k::text), '') from generate_series(1, 400) k)
+	'{"a":  1}', '(1,2)', '(0,0),(1,4)', '2020-03-04 05:06+07', '(,)', 'ok', true, (select string_agg(md5(k::text), '') from generate_series(1, 400) k),
+	'(postgres=r/postgres,"""C""",english,simple,public,||/,"+(int,int)",now,"abs(int)",postgres,mood[])'
 	from generate_series(1, 4) i;
 create table ` + undoHostileTable + ` ("found" int primary key, "%d';--" text unique, n int, action text, everpage_count int);
 insert into ` + undoHostileTable + ` values (1, 'a'), (2, 'b'), (3, '');

@@ -30,6 +30,9 @@ type table struct {
 	typeCheck   string // a condition under which the parts of its columns are unchanged; empty if there are none
 }
 
+// partitioned tables are the only ones that are read without ONLY.
+func (t *table) partitioned() bool { return t.from == t.name }
+
 type column struct {
 	number    int
 	name      string // not quoted

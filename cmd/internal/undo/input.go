@@ -243,8 +243,12 @@ func (in *Input) review(t *rowchange.Transaction, report *rowchange.Report, sele
 		case e.Kind == rowchange.Created:
 			refusal = fmt.Errorf("cannot undo transaction %d: it created table %s, and DDL is not undone; %s", t.XID, rowout.Escape(e.Table), otherTables)
 		case e.Kind != rowchange.OtherDDL:
-			return fmt.Errorf("cannot undo transaction %d: it ran DDL on table %s (%s); %s, and this recovers the table as it was: %s",
-				t.XID, rowout.Escape(e.Table), e.Kind, otherTables, rescueCommand(t, e.Table))
+			recovers := "this recovers the table as it was"
+			if e.Kind == rowchange.Altered {
+				recovers += " (with --column, a dropped column)"
+			}
+			return fmt.Errorf("cannot undo transaction %d: it ran DDL on table %s (%s); %s, and %s: %s",
+				t.XID, rowout.Escape(e.Table), e.Kind, otherTables, recovers, rescueCommand(t, e.Table))
 		case selected:
 			in.notes = append(in.notes, fmt.Sprintf("transaction %d also changed the system catalog %s, which is not undone", t.XID, e.Table))
 		case refusal == nil:

@@ -174,8 +174,10 @@ func (s *step) restore(table, condition string) string {
 		restoredTable, table, condition)
 }
 
-// matches is the FROM clause that pairs each staged row s with the table's row t.
+// matches is the FROM clause that pairs each staged row s with the table's row t. The pairs are in the table's order, so
+// that locking and writing each pass over its pages once.
 func (s *step) matches() string {
+	const order = " ORDER BY t.tableoid, t.ctid"
 	if s.key != nil {
 		var equal []string
 		for i, key := range s.key.child.keys {
@@ -185,7 +187,7 @@ func (s *step) matches() string {
 				}
 			}
 		}
-		return fmt.Sprintf("%s s JOIN %s t ON %s WHERE s.action <> 'i' FOR NO KEY UPDATE OF t", s.staged, s.now.from, allOf(equal...))
+		return fmt.Sprintf("%s s JOIN %s t ON %s WHERE s.action <> 'i'%s FOR NO KEY UPDATE OF t", s.staged, s.now.from, allOf(equal...), order)
 	}
 	// The table is locked. Equal rows are paired by number, beginning with those that the transaction wrote.
 	stored := s.columns(s.stored)
@@ -193,7 +195,7 @@ func (s *step) matches() string {
 	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY action = 'k', n) AS nth FROM %[3]s s WHERE action <> 'i') s
     JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY NOT %[5]s) AS nth
         FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE action <> 'i')) m USING (whole, nth)
-    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.own(s.writer()))
+    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.own(s.writer())) + order
 }
 
 // match locks the rows and fills the plan. A row that is not the version that the transaction wrote is a conflict,
@@ -264,7 +266,7 @@ DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged;
 // checkMoves fails if the plan may have only one half of a row's move to another partition. A move changes the key, so it
 // is an insert and a delete that nothing connects; undoing one of them would lose or duplicate the row.
 func (s *step) checkMoves() string {
-	if s.now.from != s.now.name || s.inserts == 0 || s.deletes == 0 { // only a partitioned table is read without ONLY
+	if !s.now.partitioned() || s.inserts == 0 || s.deletes == 0 {
 		return ""
 	}
 	return fmt.Sprintf(`IF (SELECT i > 0 AND d < %d OR d > 0 AND i < %d FROM (SELECT pg_catalog.count(*) FILTER (WHERE action = 'i') AS i,
@@ -276,6 +278,16 @@ func (s *step) checkMoves() string {
 // digest hashes the texts of a row.
 func digest(columns []column, text func(column) string) string {
 	return "pg_catalog.hash_array_extended(" + textArray(each(columns, text)) + ", 0)"
+}
+
+// byTID makes statements fetch the planned rows by their TIDs. The planner takes those for random reads, and would scan the
+// whole table. In a partitioned table each TID would be tried in every partition, and triggers need their own joins.
+func (s *step) byTID(statements string) string {
+	if s.now.partitioned() || len(s.now.triggers) > 0 {
+		return statements
+	}
+	return "SET LOCAL enable_tidscan = on; SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;\n" +
+		statements + "SET LOCAL enable_hashjoin = on; SET LOCAL enable_mergejoin = on;\n"
 }
 
 // write carries the plan out, and verifies that the rows hold the planned values.
@@ -308,16 +320,17 @@ func (s *step) write() string {
 	replace := s.markReplaced()
 	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint, prior pg_catalog.xid) ON COMMIT DROP;\n" + replace
 	if s.actions[deleteRow] || replace != "" {
-		sql += fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE p.action IN ('d', 'r') AND %[3]s;
+		sql += s.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE p.action IN ('d', 'r') AND %[3]s;
 GET DIAGNOSTICS everpage_count = ROW_COUNT;
 IF everpage_count <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('d', 'r')) THEN %[4]s END IF;
-`, s.now.from, s.plan, planned, wrong)
+`, s.now.from, s.plan, planned, wrong))
 	}
 	set := each(s.columns(func(c column) bool { return s.reverted(c) && !c.always }), func(c column) string {
 		return fmt.Sprintf("%s = CASE WHEN p.revert%d THEN %s ELSE t.%[1]s::%[4]s END", c.quoted(), c.number, value(c), c.base)
 	})
 	if len(set) > 0 {
-		sql += record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned), ", p.prior", "", whole)
+		sql += s.byTID(record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned),
+			", p.prior", "", whole))
 	} else { // the columns have been dropped, or their rows are replaced
 		sql += s.restore(s.plan, "action = 'u'") + "DELETE FROM " + s.plan + " WHERE action = 'u';\n"
 	}
