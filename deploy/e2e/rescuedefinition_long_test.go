@@ -51,12 +51,13 @@ func TestRescueInEachSituation(t *testing.T) {
 		}
 		s.primary.MustSQL(t, "postgres", "create database shop")
 		d.sql(t, definitionSchema, `
+			truncate scratch.cache; -- a crash or a failover would empty it
 			create table other.notes (id int primary key, body text); grant insert on other.mails to owner;
 			insert into other.notes select i, (select string_agg(md5(i || '-' || j), '') from generate_series(1, i % 200) j) from generate_series(1, 1000) i;
 			insert into orders (customer, note) select 1 + id % 2, body from other.notes;
 			select setval(format('%I.%I', schemaname, sequencename), last_value) from pg_sequences where last_value is not null`)
 		oldest := caughtUp(t, s.node, s.primary)
-		d.sql(t, "update other.notes set body = reverse(body) where id % 3 = 0; delete from orders where id % 7 = 0; refresh materialized view sums")
+		d.sql(t, "update other.notes set body = reverse(body) where id % 3 = 0; delete from only orders where id % 7 = 0; refresh materialized view sums")
 		const digests = `select (select md5(string_agg(o::text, ',' order by id, number)) from orders o),
 			(select md5(string_agg(n::text, ',' order by id)) from other.notes n), (select sum from sums)`
 		was, sums := d.dump(t, "shop"), fmt.Sprint(s.primary.MustSQL(t, "shop", digests))
