@@ -45,7 +45,7 @@ export function undo(xid, branch, signal) {
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
-      show(h('h2', {}, 'No script was written'), refusal(e.message), h('p', {}, 'The same from a terminal:'), lineOf(way));
+      show(h('h2', {}, 'No script was written'), refusal(e.message), h('p', {}, 'To try the undo from a terminal:'), lineOf(way));
     }
   };
 
