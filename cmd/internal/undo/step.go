@@ -50,8 +50,8 @@ func newStep(id int, b *batch, now *table) *step {
 }
 
 // position returns the index in the batch of the column with a number, or -1 if it was added later.
-func (s *step) position(number int) int {
-	return slices.IndexFunc(s.table.Columns, func(c rowchange.Column) bool { return c.Number == number })
+func (b *batch) position(number int) int {
+	return slices.IndexFunc(b.table.Columns, func(c rowchange.Column) bool { return c.Number == number })
 }
 
 func (s *step) known(c column) bool { return s.position(c.number) >= 0 }
@@ -152,9 +152,9 @@ func (s *step) filter(condition string) string {
 // ours tests whether a transaction is one of those that are undone, or the one that undoes them.
 func ours(xid string) string { return "(" + xid + " IN (SELECT xid FROM " + xidsTable + "))" }
 
-// own tests whether a transaction is the step's, or one of its subtransactions.
-func (s *step) own(xid string) string {
-	return fmt.Sprintf("(%s IN (SELECT xid FROM %s WHERE top = '%d'))", xid, xidsTable, s.transaction.XID)
+// own tests whether a transaction is the batch's, or one of its subtransactions.
+func (b *batch) own(xid string) string {
+	return fmt.Sprintf("(%s IN (SELECT xid FROM %s WHERE top = '%d'))", xid, xidsTable, b.transaction.XID)
 }
 
 // writer is the transaction whose version row t is, or has been restored to.
@@ -282,8 +282,8 @@ func digest(columns []column, text func(column) string) string {
 
 // byTID makes statements fetch the planned rows by their TIDs. The planner takes those for random reads, and would scan the
 // whole table. In a partitioned table each TID would be tried in every partition, and triggers need their own joins.
-func (s *step) byTID(statements string) string {
-	if s.now.partitioned() || len(s.now.triggers) > 0 {
+func (t *table) byTID(statements string) string {
+	if t.partitioned() || len(t.triggers) > 0 {
 		return statements
 	}
 	return "SET LOCAL enable_tidscan = on; SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;\n" +
@@ -320,7 +320,7 @@ func (s *step) write() string {
 	replace := s.markReplaced()
 	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint, prior pg_catalog.xid) ON COMMIT DROP;\n" + replace
 	if s.actions[deleteRow] || replace != "" {
-		sql += s.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE p.action IN ('d', 'r') AND %[3]s;
+		sql += s.now.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE p.action IN ('d', 'r') AND %[3]s;
 GET DIAGNOSTICS everpage_count = ROW_COUNT;
 IF everpage_count <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('d', 'r')) THEN %[4]s END IF;
 `, s.now.from, s.plan, planned, wrong))
@@ -329,7 +329,7 @@ IF everpage_count <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE action IN ('d'
 		return fmt.Sprintf("%s = CASE WHEN p.revert%d THEN %s ELSE t.%[1]s::%[4]s END", c.quoted(), c.number, value(c), c.base)
 	})
 	if len(set) > 0 {
-		sql += s.byTID(record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned),
+		sql += s.now.byTID(record(fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE p.action = 'u' AND %s", s.now.from, commas(set...), s.plan, planned),
 			", p.prior", "", whole))
 	} else { // the columns have been dropped, or their rows are replaced
 		sql += s.restore(s.plan, "action = 'u'") + "DELETE FROM " + s.plan + " WHERE action = 'u';\n"
