@@ -18,15 +18,14 @@ type order map[string]string
 
 var orderColumns = []string{"id", "customer", "state", "total", "changed", "note", "details"}
 
-// selectOrders is a query for the orders with the numbers first to last.
-func selectOrders(first, last int) string {
-	return fmt.Sprintf("select %s from orders where id = any (array(select key(generate_series(%d, %d))))",
-		strings.Join(orderColumns, ", "), first, last)
+// numbered is a condition for the orders with the numbers from first to last, in steps. Orders are numbered from 1.
+func numbered(first, last, step int) string {
+	return fmt.Sprintf("id = any (array(select key(generate_series(%d, %d, %d))))", first, last, step)
 }
 
 // readOrders returns orders of the primary by their id.
-func (s *shop) readOrders(ctx context.Context, first, last int) (map[string]order, error) {
-	rows, err := s.primary.SQL(ctx, "postgres", selectOrders(first, last))
+func (s *shop) readOrders(ctx context.Context, condition string) (map[string]order, error) {
+	rows, err := s.primary.SQL(ctx, "postgres", "select "+strings.Join(orderColumns, ", ")+" from orders where "+condition)
 	orders := map[string]order{}
 	for _, r := range rows {
 		orders[r[0]] = order{}

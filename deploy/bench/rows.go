@@ -18,11 +18,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// Orders are numbered from 1. The small transaction changes the first ones, and the row with many versions follows them.
 const (
 	smallRows   = 1000
 	rowVersions = 1000
-	busyOrder   = smallRows + 1
+	busyOrder   = 1 // the number of the order with many versions
 )
 
 // rowsRun is the measurements on one shop.
@@ -97,9 +96,9 @@ func (r *rowsRun) measure(ctx context.Context, what string, seconds float64, not
 	r.add(what+", first run", goal, max(first.Median, repeated.Median) <= seconds, baseline.Median/first.Median, note, first, peers...)
 }
 
-// addOne is a statement that adds 1 to the totals of the orders with the numbers first to last.
-func addOne(first, last int) string {
-	return fmt.Sprintf("update orders set total = total + 1 where id = any (array(select key(generate_series(%d, %d))));", first, last)
+// addOne is a statement that adds 1 to the totals of some orders.
+func addOne(condition string) string {
+	return "update orders set total = total + 1 where " + condition + ";"
 }
 
 const selectXID = "select pg_current_xact_id()::xid;"
@@ -109,18 +108,20 @@ func (r *rowsRun) smallTransaction(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	before, err := r.readOrders(ctx, 1, smallRows)
+	step := r.orders/smallRows - 1
+	spread := numbered(step, step*smallRows, step)
+	before, err := r.readOrders(ctx, spread)
 	if err != nil {
 		return err
 	}
 	if r.start, err = r.caughtUp(ctx); err != nil {
 		return err
 	}
-	xid, err := r.primary.Value(ctx, "postgres", addOne(1, smallRows)+selectXID)
+	xid, err := r.primary.Value(ctx, "postgres", addOne(spread)+selectXID)
 	if err != nil {
 		return err
 	}
-	after, err := r.readOrders(ctx, 1, smallRows)
+	after, err := r.readOrders(ctx, spread)
 	if err != nil {
 		return err
 	}
@@ -129,7 +130,7 @@ func (r *rowsRun) smallTransaction(ctx context.Context) (err error) {
 		r.byHand, err = r.compareByHand(ctx)
 		r.fail(err)
 	}
-	r.measure(ctx, "a transaction of 1,000 rows", 3, fmt.Sprintf("`changes --xid` with all rows in JSON, on a database of %.0f MB (%s). "+
+	r.measure(ctx, "a transaction of 1,000 rows", 3, fmt.Sprintf("`changes --xid` with all rows in JSON. They are spread over a database of %.0f MB (%s). "+
 		"Before every first run the node is restarted and its files are removed from the page cache. Every result is checked against "+
 		"the primary. The baseline runs `everpage restore` to the moment before, copies the table out of both servers, and sorts and "+
 		"compares the files. The ratio is the speedup", size/1e6, r.scripts.origin), r.small, r.byHand)
@@ -169,7 +170,7 @@ func (r *rowsRun) compareByHand(ctx context.Context) (m measured, err error) {
 }
 
 func (r *rowsRun) readBusy(ctx context.Context) (order, error) {
-	orders, err := r.readOrders(ctx, busyOrder, busyOrder)
+	orders, err := r.readOrders(ctx, numbered(busyOrder, busyOrder, 1))
 	if err != nil || len(orders) != 1 {
 		return nil, errors.Join(fmt.Errorf("could not read order %d", busyOrder), err)
 	}
@@ -181,7 +182,7 @@ func (r *rowsRun) versions(ctx context.Context) (err error) {
 		return err
 	}
 	if _, err := r.primary.SQL(ctx, "postgres",
-		fmt.Sprintf("do $$ begin for i in 1..%d loop %s commit; end loop; end $$", rowVersions, addOne(busyOrder, busyOrder))); err != nil {
+		fmt.Sprintf("do $$ begin for i in 1..%d loop %s commit; end loop; end $$", rowVersions, addOne(numbered(busyOrder, busyOrder, 1)))); err != nil {
 		return err
 	}
 	last, err := r.readBusy(ctx)
@@ -240,7 +241,7 @@ func (r *rowsRun) underLoad(ctx context.Context) error {
 // longTransaction changes the last orders in one transaction, half of them before it calls meanwhile and half after.
 func (r *rowsRun) longTransaction(ctx context.Context, meanwhile func() error) (q question, err error) {
 	first, middle := r.orders-smallRows+1, r.orders-smallRows/2
-	before, err := r.readOrders(ctx, first, r.orders)
+	before, err := r.readOrders(ctx, numbered(first, r.orders, 1))
 	if err != nil {
 		return q, err
 	}
@@ -249,7 +250,7 @@ func (r *rowsRun) longTransaction(ctx context.Context, meanwhile func() error) (
 		return q, err
 	}
 	defer conn.Close(ctx)
-	results, err := conn.Exec(ctx, "begin;"+selectXID+addOne(first, middle)).ReadAll()
+	results, err := conn.Exec(ctx, "begin;"+selectXID+addOne(numbered(first, middle, 1))).ReadAll()
 	if err != nil {
 		return q, err
 	}
@@ -257,10 +258,10 @@ func (r *rowsRun) longTransaction(ctx context.Context, meanwhile func() error) (
 	if err := meanwhile(); err != nil {
 		return q, err
 	}
-	if err := conn.Exec(ctx, addOne(middle+1, r.orders)+"commit").Close(); err != nil {
+	if err := conn.Exec(ctx, addOne(numbered(middle+1, r.orders, 1))+"commit").Close(); err != nil {
 		return q, err
 	}
-	after, err := r.readOrders(ctx, first, r.orders)
+	after, err := r.readOrders(ctx, numbered(first, r.orders, 1))
 	r.listed = append(r.listed, xid)
 	return showTransaction(xid, before, after), err
 }
