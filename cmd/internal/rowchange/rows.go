@@ -102,6 +102,7 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	into := func(set tidSet) tupleFunc {
 		return func(tid heap.TID, _ heap.Tuple) error {
+			c.clones.launch(ctx)
 			set.add(tid)
 			return nil
 		}
@@ -146,6 +147,7 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 		return c.emitUpdates(ctx, p, l, olds, news)
 	}
 	err := c.eachDifference(ctx, l.new.File, func(tid heap.TID, t heap.Tuple) error {
+		c.clones.launch(ctx)
 		if !hasSuccessor(tid, t) {
 			if l.gone.add(tid); movedAway(t) {
 				l.moved.add(tid)
