@@ -208,11 +208,11 @@ func (k *Checker) checkXID(ctx context.Context, c Commit, xid uint32, clones *co
 }
 
 // inDoubt reports whether an answer names only tables that the transaction may have written to, for all that pages can
-// tell: one of another access method that changed meanwhile, or an unlogged one if it changed nothing else.
+// tell: one of another access method that changed meanwhile, or that or an unlogged one if it changed nothing else.
 func (c Commit) inDoubt(a answer, clones *comparison) bool {
 	for _, u := range a.Unreadable {
-		name := qualified(u.Table)
-		if (name != "public.other_method" || !c.overlaps) && (name != "public.unlogged" || len(clones.changed()) > 0) {
+		name, traceless := qualified(u.Table), len(clones.changed()) == 0
+		if (name != "public.other_method" || !c.overlaps && !traceless) && (name != "public.unlogged" || !traceless) {
 			return false
 		}
 	}
