@@ -227,7 +227,7 @@ func (s *rowHistoryScene) compareRows(t *testing.T, rows []auditedRow, args ...s
 
 // checkLeases checks how many leases the command holds while it runs, and that it releases them.
 func (s *rowHistoryScene) checkLeases(t *testing.T, want int) {
-	count := func() int { return strings.Count(s.node.Must(t, "status"), "row history") }
+	count := func() int { return strings.Count(s.node.Must(t, "status", "-o", "json"), `"holder": "row history"`) }
 	// The output is larger than a pipe's buffer, so the command cannot end before it is read.
 	cmd := exec.CommandContext(t.Context(), everpage, s.args("orders", "id=42", "-o", "csv", "--server", s.node.Address())...)
 	out, err := cmd.StdoutPipe()
@@ -243,9 +243,10 @@ func (s *rowHistoryScene) checkLeases(t *testing.T, want int) {
 	if err := errors.Join(readErr, copyErr, cmd.Wait()); err != nil {
 		t.Fatal(err)
 	}
-	if left := count(); held != want || left != 0 {
-		t.Errorf("%d leases during the command and %d after it, want %d and 0", held, left, want)
+	if held != want {
+		t.Errorf("the command held %d leases, want %d", held, want)
 	}
+	eventually(t, "the leases have ended", func() (bool, string) { n := count(); return n == 0, fmt.Sprint(n, " are left") })
 }
 
 func checkRowHistory(t *testing.T, major int) {
