@@ -88,7 +88,15 @@ unlogged and foreign tables: if the database has any, the undo warns that it may
 			if err := u.check(cmd.Flags()); err != nil {
 				return usageError{err}
 			}
-			return u.run(cmd, g)
+			err := u.run(cmd, g)
+			if _, ok := errors.AsType[undo.Refusal](err); ok {
+				flags := inheritedFlags(cmd)
+				if u.branch != "main" {
+					flags += " --branch " + shellQuote(u.branch)
+				}
+				return fmt.Errorf("%w%s", err, flags)
+			}
+			return err
 		},
 	}
 	f := c.Flags()

@@ -354,6 +354,19 @@ create function stamp() returns trigger language plpgsql as 'begin new.v = 99; r
 	s.refused(xid, "did not store the rows exactly", s.into()...)
 	s.commit("alter table t alter v type bigint")
 	s.refused(xid, "was of type integer, and is of type bigint now", s.into()...)
+
+	// The command that a refusal proposes brings a dropped table back whole.
+	drop := s.commit("drop table t")
+	s.refused(xid, "--table 'refusals.public.t' --xid "+xid+" --before --file rescued.sql --definition", s.into()...)
+	r := s.node.Run(s.Context(), s.args(drop, s.into()...)...)
+	_, command, _ := strings.Cut(r.Stderr, "this brings it back: everpage ")
+	file := filepath.Join(s.TempDir(), "rescued.sql")
+	s.node.Must(s, strings.Fields(strings.NewReplacer("'", "", "rescued.sql", file).Replace(command))...)
+	if err := s.psql(file); err != nil {
+		s.Fatal(err)
+	}
+	s.wantRows("t", "(1,3,)")
+	s.want("select count(*) from pg_constraint where conname = 't_pkey'", "1")
 }
 
 func (s undoScene) testConcurrent() {

@@ -111,7 +111,7 @@ func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
 	case err != nil:
 		return nil, err
 	case len(found) == 0:
-		return nil, b.refuse("table %s has been dropped since", b.table)
+		return nil, Refusal{fmt.Errorf("%w --definition", b.refuse("table %s has been dropped since", b.table))}
 	case found[0][3] != strconv.Itoa(len(leaves)):
 		return nil, b.refuse("table %s or one of its partitions has been attached, detached or dropped since", b.table)
 	}

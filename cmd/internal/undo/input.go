@@ -143,11 +143,31 @@ func (in *Input) dropIdleBatches() {
 
 // refuse returns the error for a batch that cannot be undone exactly.
 func (b *batch) refuse(format string, args ...any) error {
-	return fmt.Errorf("cannot undo transaction %d: %s; this recovers the table as it was: %s",
-		b.transaction.XID, fmt.Sprintf(format, args...), b.rescueCommand())
+	return Refusal{fmt.Errorf("cannot undo transaction %d: %s; this recovers the table as it was: %s",
+		b.transaction.XID, fmt.Sprintf(format, args...), b.rescueCommand())}
 }
 
-func (b *batch) rescueCommand() string { return rescueCommand(b.transaction, b.table.String()) }
+// Refusal is an error whose message ends with a command, to which the caller may append flags.
+type Refusal struct{ error }
+
+// refuseDrop returns the error for a transaction that dropped tables, or nil.
+func refuseDrop(t *rowchange.Transaction, events []rowchange.Event) error {
+	dropped := slices.DeleteFunc(slices.Clone(events), func(e rowchange.Event) bool { return e.Kind != rowchange.Dropped })
+	if len(dropped) == 0 {
+		return nil
+	}
+	e := dropped[0]
+	help := "this brings it back: " + rescueCommand(t, e.Database, e.Table) + " --definition"
+	if len(dropped) > 1 || slices.ContainsFunc(events, func(e rowchange.Event) bool { return e.Table == "pg_catalog.pg_namespace" }) {
+		help = fmt.Sprintf(`this prints the "everpage rescue" command for all that it dropped: everpage changes --xid %d`, t.XID)
+	}
+	return Refusal{fmt.Errorf("cannot undo transaction %d: it dropped table %s, and DDL is not undone; %s, and %s",
+		t.XID, rowout.Escape(e.Table), otherTables, help)}
+}
+
+func (b *batch) rescueCommand() string {
+	return rescueCommand(b.transaction, b.table.Database, b.table.String())
+}
 
 // selects reports whether a list of --table names is empty or has the table itself.
 func selects(names []pgcatalog.RelName, t *rowchange.Table) bool {
@@ -229,10 +249,14 @@ func (in *Input) newBatch(t *rowchange.Transaction, table *rowchange.Table, star
 	return b, nil
 }
 
+const otherTables = "--table undoes its changes to other tables"
+
 // review refuses a transaction that did more than change readable rows. If the user selected tables, DDL on other
 // objects is left as it is.
 func (in *Input) review(t *rowchange.Transaction, report *rowchange.Report, selected bool) error {
-	const otherTables = "--table undoes its changes to other tables"
+	if err := refuseDrop(t, report.Events); err != nil {
+		return err
+	}
 	var refusal error
 	for _, e := range report.Events {
 		switch {
@@ -247,8 +271,8 @@ func (in *Input) review(t *rowchange.Transaction, report *rowchange.Report, sele
 			if e.Kind == rowchange.Altered {
 				recovers += " (with --column, a dropped column)"
 			}
-			return fmt.Errorf("cannot undo transaction %d: it ran DDL on table %s (%s); %s, and %s: %s",
-				t.XID, rowout.Escape(e.Table), e.Kind, otherTables, recovers, rescueCommand(t, e.Table))
+			return Refusal{fmt.Errorf("cannot undo transaction %d: it ran DDL on table %s (%s); %s, and %s: %s",
+				t.XID, rowout.Escape(e.Table), e.Kind, otherTables, recovers, rescueCommand(t, e.Database, e.Table))}
 		case selected:
 			in.notes = append(in.notes, fmt.Sprintf("transaction %d also changed the system catalog %s, which is not undone", t.XID, e.Table))
 		case refusal == nil:

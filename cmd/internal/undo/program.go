@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/sqlscript"
+	"everpage/pageapi/pgcatalog"
 )
 
 // Temporary tables that all steps share.
@@ -336,7 +337,8 @@ func (s script) copy(sql string, data io.Reader) error {
 	return err
 }
 
-// rescueCommand is the command that recovers a table as it was before a transaction.
-func rescueCommand(t *rowchange.Transaction, table string) string {
-	return fmt.Sprintf("everpage rescue --table '%s' --xid %d --before --file rescued.sql", strings.ReplaceAll(table, "'", `'\''`), t.XID)
+// rescueCommand is the command that recovers a table as it was before a transaction. table is named as in psql.
+func rescueCommand(t *rowchange.Transaction, database, table string) string {
+	name := pgcatalog.RelName{Database: database}.String() + "." + table
+	return fmt.Sprintf("everpage rescue --table '%s' --xid %d --before --file rescued.sql", strings.ReplaceAll(name, "'", `'\''`), t.XID)
 }
