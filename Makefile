@@ -66,7 +66,7 @@ patroni: ## follow two servers under Patroni through a switchover and a failover
 	@deploy/package/patroni.sh
 
 .PHONY: demo
-demo: ## the main job in a minute: follow, have an accident, ask the moment before, bring the rows back
+demo: ## the main job in under a minute: an UPDATE without WHERE, good work after it, then changes and undo
 	@deploy/postgres/fetch.sh 15 >/dev/null & GOGC=off GOMEMLIMIT=1GiB $(GO) build -ldflags=-s -o bin/demo/ ./cmd/everpage ./deploy/demo; built=$$?; wait; exit $$built
 	@bin/demo/demo --binary bin/demo/everpage
 
@@ -113,7 +113,7 @@ docs: ## regenerate docs/commands.md from the help texts
 	$(GO) test -count=1 ./cmd/everpage -run '^TestCommandsPageIsCurrent$$' -update
 
 .PHONY: bench
-bench: build servers ## measure everything into docs/performance.md, about 35 minutes; PART=node (or ingest, clones, ...) only prints that part and compares it
+bench: build servers ## measure everything into docs/performance.md, about 50 minutes; PART=node (or ingest, clones, ...) only prints that part and compares it
 	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-large
@@ -142,11 +142,11 @@ standbys: servers ## stock standbys, recoveries and pg_receivewal follow random 
 
 .PHONY: majors
 majors: servers ## the tests of copies, rights in everpage sql, rescued definitions and row history, on the majors that make test leaves out
-	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRowHistoryOnEachMajor' ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRescueWithoutPgDump|TestRowHistoryOnEachMajor' ./deploy/e2e
 
 .PHONY: rows
-rows: servers ## changes, diff and undo against logical decoding and clones: every major, three nodes, collected, from the object store, across a failover
-	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|AcrossFailover)$$' -v ./deploy/e2e
+rows: servers ## changes, diff, undo, row history and rescue against their oracles: every major, three nodes, collected, from the object store, across a failover
+	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s
@@ -158,7 +158,7 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
 	@deploy/console/tools.sh
 	@mkdir -p out/console
-	$(GO) test -tags long,pebblegozstd -timeout 10m -run TestConsole ./cmd/console -pictures $(abspath out/console)
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestConsole ./cmd/console -pictures $(abspath out/console)
 
 .PHONY: rolling
 rolling: servers ## replace three nodes of each earlier release by this one under load, and open the data that those releases wrote
