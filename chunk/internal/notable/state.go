@@ -27,16 +27,17 @@ type entryRef struct {
 // Resume continues after the record that ends at an LSN. If state is not what State returned there, the transactions that
 // are open, which precede nextXID, get partial notes.
 func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tracker {
-	t := &Tracker{store: store, at: at, open: map[pg.TransactionID]*tally{}}
+	t := &Tracker{store: store, at: at}
 	d, end := newDecoder(state), pg.LSN(0)
 	for len(d.b) > 0 {
 		switch d.number() {
 		case logEntry:
 			xid, first, partial, f := d.u32(), d.lsn(), d.number() != 0, d.file()
-			if t.open[xid] == nil {
-				t.open[xid] = &tally{xid: xid, first: first}
+			x := t.open.get(xid)
+			if x == nil {
+				x = &tally{xid: xid, first: first}
+				t.open.put(x)
 			}
-			x := t.open[xid]
 			if i := x.find(&f.RelFileLocator); i >= 0 {
 				x.files[i].File = f
 			} else {
@@ -45,7 +46,7 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 			}
 			x.partial = partial
 		case logRemoval:
-			if x := t.open[d.u32()]; x != nil {
+			if x := t.open.get(d.u32()); x != nil {
 				t.remove(x)
 			}
 		case logPosition:
@@ -55,7 +56,7 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 		}
 	}
 	if d.err != nil || end != at {
-		clear(t.open)
+		t.open = openTallies{}
 		t.entries, t.lost = 0, max(nextXID, pg.FirstNormalXID)
 	}
 	return t
@@ -66,7 +67,7 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 func (t *Tracker) State(at pg.LSN) []byte {
 	if t.log == nil || len(t.log) > logBytes*(t.entries+8) {
 		t.log = appendNumbers(make([]byte, 0, logBytes*(t.entries+10)), formatVersion)
-		for _, x := range t.open {
+		for _, x := range t.open.all() {
 			for i := range x.files {
 				t.logEntry(x, i)
 			}

@@ -22,7 +22,7 @@ type Store func(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) erro
 type Tracker struct {
 	store   Store
 	at      pg.LSN // the end of the last record
-	open    map[pg.TransactionID]*tally
+	open    openTallies
 	entries int // files of all tallies
 	// Transactions that precede lost, unless it is 0, may have records that were not seen or were forgotten.
 	lost pg.TransactionID
@@ -32,7 +32,6 @@ type Tracker struct {
 	log     []byte // the state
 	changed []entryRef
 
-	last    *tally // of the previous heap record
 	free    []*tally
 	outcome redo.Completion
 	files   []File
@@ -88,13 +87,10 @@ func (t *Tracker) count(rec *wal.Record, n redo.RowCounts) {
 	if file.Rel < pg.FirstNormalOid && roleOf(file.Rel) == statistics {
 		return
 	}
-	x := t.last
-	if x == nil || x.xid != rec.XID {
-		if x = t.open[rec.XID]; x == nil {
-			x = t.begin(rec.XID, rec.Start)
-			t.open[rec.XID] = x
-		}
-		t.last = x
+	x := t.open.get(rec.XID)
+	if x == nil {
+		x = t.begin(rec.XID, rec.Start)
+		t.open.put(x)
 	}
 	if file.Rel == pgClass && n.Inserted > 0 {
 		t.temporary.created(rec)
@@ -105,7 +101,7 @@ func (t *Tracker) count(rec *wal.Record, n redo.RowCounts) {
 		e.changed, t.changed = true, append(t.changed, entryRef{x.xid, x, i})
 	}
 	if t.entries += len(x.files) - known; t.entries > maxEntries {
-		t.evict()
+		t.evict(rec.XID)
 	}
 }
 
@@ -116,7 +112,7 @@ func (t *Tracker) begin(xid pg.TransactionID, first pg.LSN) *tally {
 	} else {
 		x = &tally{}
 	}
-	*x = tally{xid: xid, first: first, partial: t.isLost(xid), files: x.files[:0]}
+	x.xid, x.first, x.partial, x.logged, x.index = xid, first, t.isLost(xid), false, nil
 	return x
 }
 
@@ -161,9 +157,8 @@ func (x *tally) find(file *pg.RelFileLocator) int {
 
 // detach takes a tally out of the open ones.
 func (t *Tracker) detach(x *tally) {
-	delete(t.open, x.xid)
+	t.open.delete(x)
 	t.entries -= len(x.files)
-	t.last = nil
 	t.logRemoval(x)
 }
 
@@ -182,11 +177,12 @@ func (t *Tracker) recycle(x *tally) {
 
 // evict forgets half of the entries: first the tallies with few rows, and of those the oldest. Typically they are
 // subtransactions of a loop with an exception handler.
-func (t *Tracker) evict() {
+func (t *Tracker) evict(current pg.TransactionID) {
 	// Sorting plain numbers is several times faster. Open transactions are within 2^31 of each other.
-	origin := t.last.xid + 1<<31
-	order := make([]uint64, 0, len(t.open))
-	for xid, x := range t.open {
+	origin := current + 1<<31
+	open := t.open.all()
+	order := make([]uint64, 0, len(open))
+	for xid, x := range open {
 		var rows int64
 		for i := range x.files {
 			rows += x.files[i].rows()
@@ -198,7 +194,7 @@ func (t *Tracker) evict() {
 		if t.entries <= maxEntries/2 {
 			return
 		}
-		x := t.open[uint32(key)+origin]
+		x := open[uint32(key)+origin]
 		if !t.isLost(x.xid) {
 			t.lost = max(x.xid+1, pg.FirstNormalXID)
 		}
@@ -208,7 +204,7 @@ func (t *Tracker) evict() {
 
 // expire forgets the transactions that ended in a crash, without an abort record.
 func (t *Tracker) expire(oldestActive pg.TransactionID) {
-	for xid, x := range t.open {
+	for xid, x := range t.open.all() {
 		if precedes(xid, oldestActive) {
 			t.remove(x)
 		}
@@ -221,7 +217,7 @@ func (t *Tracker) expire(oldestActive pg.TransactionID) {
 // end handles a commit or an abort. A subtransaction that is rolled back has an abort record of its own, and is not
 // listed in its parent's commit record.
 func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
-	sum := t.open[o.XID]
+	sum := t.open.get(o.XID)
 	if sum == nil {
 		sum = t.begin(o.XID, rec.Start)
 	} else {
@@ -229,7 +225,7 @@ func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
 	}
 	defer t.recycle(sum)
 	for _, xid := range o.Subtransactions {
-		x := t.open[xid]
+		x := t.open.get(xid)
 		if x == nil {
 			sum.partial = sum.partial || t.isLost(xid)
 			continue

@@ -99,8 +99,8 @@ func TestManySubtransactionsAreBounded(t *testing.T) {
 	for xid := pg.TransactionID(702); xid < 3*maxEntries; xid++ {
 		f.insert(xid, 1)
 		subtransactions = append(subtransactions, xid)
-		if len(f.tracker.open) > maxEntries {
-			t.Fatalf("%d tallies are open", len(f.tracker.open))
+		if len(f.tracker.open.all()) > maxEntries {
+			t.Fatalf("%d tallies are open", len(f.tracker.open.all()))
 		}
 	}
 	f.commit(701, subtransactions...)
@@ -108,8 +108,8 @@ func TestManySubtransactionsAreBounded(t *testing.T) {
 	if len(f.notes) != 2 || !f.notes[0].Partial || f.notes[0].Rows() < maxEntries/2 || f.notes[1].Partial || f.notes[1].Rows() != 200 {
 		t.Errorf("got %+v, want a partial note and an exact one", f.notes)
 	}
-	if len(f.tracker.open) != 0 || f.tracker.entries != 0 {
-		t.Errorf("%d tallies and %d entries are left", len(f.tracker.open), f.tracker.entries)
+	if len(f.tracker.open.all()) != 0 || f.tracker.entries != 0 {
+		t.Errorf("%d tallies and %d entries are left", len(f.tracker.open.all()), f.tracker.entries)
 	}
 }
 
@@ -119,8 +119,8 @@ func TestCheckpointForgetsCrashedTransactions(t *testing.T) {
 	f.insert(701, 1)
 	const online = 0x10
 	f.record(wal.Record{Rmgr: wal.RmXLOG, Info: online, Main: (&pg.CheckPoint{OldestActiveXID: 701}).Encode(17)})
-	if len(f.tracker.open) != 1 || f.tracker.open[701] == nil || f.tracker.lost != 0 {
-		t.Errorf("open are %v, and lost is %d", f.tracker.open, f.tracker.lost)
+	if len(f.tracker.open.all()) != 1 || f.tracker.open.all()[701] == nil || f.tracker.lost != 0 {
+		t.Errorf("open are %v, and lost is %d", f.tracker.open.all(), f.tracker.lost)
 	}
 }
 
