@@ -242,13 +242,14 @@ func TestSlotThatVanished(t *testing.T) {
 		s.MustSQL(t, "postgres", "select pg_switch_wal()", "checkpoint")
 	}
 	// Where a disk budget has no room for both, the new one waits until somebody decides.
-	n.SetArgs("--store", "file://"+t.TempDir(), "--disk-budget", "32MB")
+	objects := "file://" + t.TempDir()
+	n.SetArgs("--store", objects, "--disk-budget", "32MB")
 	if err := n.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	waitState(t, n, "stopped", "larger --disk-budget")
 	n.Kill9()
-	n.SetArgs()
+	n.SetArgs("--store", objects) // the budget may have evicted pages meanwhile
 	if err := n.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
