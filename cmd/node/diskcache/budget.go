@@ -233,6 +233,9 @@ type victim struct {
 // victims lists what may be evicted, what was read longest ago first. Chunks of the held shard stay.
 func (b *Cache) victims(ctx context.Context, before int64, held *heldShard) (list []victim, err error) {
 	for _, branch := range b.store.Branches() {
+		if b.objects.Registry.Current(branch, placement.Metadata).Ref == "" {
+			continue // no page can be read from the object store without it
+		}
 		durable, _ := b.store.Durable(branch)
 		err := b.store.Usage(ctx, branch, func(u chunk.ChunkUsage) error {
 			upTo := min(b.objects.Registry.Current(branch, u.Shard).LSN, durable.Resume)

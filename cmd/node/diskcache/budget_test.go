@@ -72,10 +72,15 @@ func newCache(t *testing.T) *Cache {
 	return New(Options{Bytes: 1 << 30, Store: store, Objects: objects, Log: log})
 }
 
-// upload records that the object store has the shard up to an LSN.
+// upload records that the object store has the shard and the metadata up to an LSN.
 func upload(t *testing.T, b *Cache, lsn pg.LSN) {
+	uploadShard(t, b, 0, lsn)
+	uploadShard(t, b, placement.Metadata, lsn)
+}
+
+func uploadShard(t *testing.T, b *Cache, shard placement.Shard, lsn pg.LSN) {
 	r := b.objects.Registry
-	must(t, r.Set(t.Context(), 1, 0, r.Current(1, 0), backup.Next{Ref: fmt.Sprint("manifest-", uint64(lsn)), LSN: lsn}))
+	must(t, r.Set(t.Context(), 1, shard, r.Current(1, shard), backup.Next{Ref: fmt.Sprint("manifest-", shard, "-", uint64(lsn)), LSN: lsn}))
 }
 
 func TestOnlyUploadedAndDurableVersionsAreEvicted(t *testing.T) {
@@ -83,6 +88,10 @@ func TestOnlyUploadedAndDurableVersionsAreEvicted(t *testing.T) {
 	must(t, b.shed(t.Context(), math.MaxUint64, math.MaxInt64, nil))
 	if n := b.evicted(); n != 0 {
 		t.Fatalf("%d chunks were evicted before any upload", n)
+	}
+	uploadShard(t, b, 0, durable-0x2000)
+	if list, err := b.victims(t.Context(), math.MaxInt64, nil); len(list) != 0 || err != nil {
+		t.Errorf("victims before the metadata is uploaded: %+v, %v", list, err)
 	}
 	for _, uploaded := range []pg.LSN{durable - 0x1000, durable + 0x1000} {
 		upload(t, b, uploaded)
