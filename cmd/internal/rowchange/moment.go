@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -28,8 +26,6 @@ type moment struct {
 const (
 	batchBlocks = pageapi.MaxBatch // are read at once
 	cachedPages = 2048             // bounds each cache of pages
-	// A node reads the pages of a request one after another, so a batch is split to overlap its disk reads.
-	requestBlocks = 32
 )
 
 func (s *Source) moment(ctx context.Context, branch uint32, lsn pg.LSN) (*moment, error) {
@@ -70,16 +66,7 @@ func readPages(ctx context.Context, c *pageapi.Client, at pageapi.Position, file
 		return nil, nil
 	}
 	buf := make([]byte, len(blocks)*pg.BlockSize)
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(batchBlocks / requestBlocks)
-	for first := 0; first < len(blocks); first += requestBlocks {
-		g.Go(func() error {
-			part := blocks[first:min(first+requestBlocks, len(blocks))]
-			_, err := c.Pages(gctx, at, pg.RelFork{RelFileLocator: file}, part, buf[first*pg.BlockSize:][:len(part)*pg.BlockSize])
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
+	if _, err := c.Pages(ctx, at, pg.RelFork{RelFileLocator: file}, blocks, buf); err != nil {
 		return nil, err
 	}
 	pages := make([]pg.Page, 0, len(blocks))
