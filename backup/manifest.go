@@ -14,14 +14,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Formats that this release writes and reads.
-const (
-	manifestFormat = 1
-	rootFormat     = CompressedRoot
-)
-
-// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards image layers. Other roots have format 1, which older releases read.
-const CompressedRoot = 2
+// manifestFormat is the newest format of manifests that this release writes and reads.
+const manifestFormat = 1
 
 // Ref names a manifest: a part of an object. Its text is what the registry keeps.
 type Ref struct {

@@ -17,6 +17,16 @@ import (
 	"everpage/wal/pg"
 )
 
+// The formats of roots. A release refuses a newer one than it knows. Roots of clusters before format 7 have format 1.
+const (
+	// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards image layers.
+	CompressedRoot = 2
+	// PointsRoot is the format of the roots of a cluster at format 8. They may list kept points.
+	PointsRoot = 3
+
+	rootFormat = PointsRoot
+)
+
 // Root is where recovery begins: all that a new cluster must know to go on from the store alone. Each is an object of its own; the newest counts.
 type Root struct {
 	Format  int

@@ -21,6 +21,9 @@ const Format = TimelineFormat
 // TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
 const TimelineFormat = 8
 
+// PointsFormat is the format of clusters that can have kept points and keep WAL.
+const PointsFormat = 8
+
 // CompressedFormat is the format of clusters whose page stores compress images.
 const CompressedFormat = 7
 

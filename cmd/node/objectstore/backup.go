@@ -169,7 +169,10 @@ func (o *Objects) root() (backup.Root, bool) {
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, NextTimeline: s.NextTimeline,
 		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{},
 	}
-	if s.Format >= fsm.CompressedFormat {
+	switch {
+	case s.Format >= fsm.PointsFormat:
+		r.Format = backup.PointsRoot
+	case s.Format >= fsm.CompressedFormat:
 		r.Format = backup.CompressedRoot
 	}
 	for _, x := range s.Nodes {
