@@ -1,12 +1,7 @@
 package chunk
 
 import (
-	"bufio"
-	"bytes"
 	"context"
-	"encoding/binary"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -58,7 +53,9 @@ type Layer struct {
 	Leased []pg.LSN    `json:",omitempty"` // those of Pins that are for leases
 	Copies []LayerCopy `json:",omitempty"` // and those that it serves for the pages of one directory: what copies of databases need
 
-	Empty bool `json:"-"` // it has no version; only ExportLayer tells
+	// Only ExportLayer and MergeLayers report these.
+	Empty bool       `json:"-"` // it has no version
+	Usage *BaseUsage `json:"-"` // of a base layer
 
 	Progress *Progress `json:",omitempty"` // small only: as of Hi
 }
@@ -135,20 +132,10 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if !spec.Delta {
-		// The shard may have come with pins that this store's horizon has not passed yet.
-		for at := range pinSetOf(append(slices.Collect(have.pins.all), horizon.Pins...)).all {
-			if at < l.Lo && have.answers(at) && horizon.Retains(at) {
-				l.Leased = append(l.Leased, at)
-			}
-		}
-		for _, at := range append(x.r.lines.children(spec.Branch), l.Leased...) {
-			if at < l.Lo {
-				l.Pins = append(l.Pins, at)
-			}
-		}
-		if l.Copies, err = x.allCopies(l.Lo); err != nil {
+		if err := x.r.planBase(&l, have, &horizon, x.r.lines.children(spec.Branch)); err != nil {
 			return l, fmt.Errorf("export of %s: %w", l.what(), err)
 		}
+		x.filter = newBaseFilter(&l, x.r.shrinks)
 	}
 	lo, hi := format.ShardRange(spec.Branch, spec.Shard)
 	if spec.Chunk != nil {
@@ -156,32 +143,8 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 	}
 	x.begin(w, &l)
 	x.walk(lo, hi)
-	l.Empty = x.count.Versions == 0
-	return l, x.end()
-}
-
-// allCopies lists where directories were copied at or below an LSN.
-func (x *exporter) allCopies(below pg.LSN) (list []LayerCopy, err error) {
-	var dirs [][2]uint32
-	lo, hi := branchRange(format.ClassCopy, x.branch)
-	if err := x.r.each(lo, hi, ^pg.LSN(0), func(p *format.Prefix, _ version) error {
-		dirs = append(dirs, [2]uint32{p.Num(0), p.Num(1)})
-		return nil
-	}); err != nil {
-		return nil, err
-	}
-	for _, d := range dirs {
-		copies, err := x.r.copies(x.branch, d[0], d[1])
-		if err != nil {
-			return nil, err
-		}
-		for _, c := range copies {
-			if c-1 < below {
-				list = append(list, LayerCopy{d[0], d[1], c - 1})
-			}
-		}
-	}
-	return list, nil
+	err = x.end()
+	return l, err
 }
 
 func (l *Layer) what() string {
@@ -243,9 +206,9 @@ func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.L
 	return l, x.end()
 }
 
-// exporter writes one layer.
+// exporter writes one layer from the page store.
 type exporter struct {
-	s        *Store
+	layerWriter
 	ctx      context.Context
 	r        *reader
 	it       iterator // finds the objects; r walks their versions
@@ -253,22 +216,7 @@ type exporter struct {
 	branch   uint32
 	progress Progress
 	hi       pg.LSN
-
-	l      *Layer
-	out    *bufio.Writer
-	at     int64 // bytes written
-	err    error
-	buf    bytes.Buffer  // the table that is being made
-	first  format.Prefix // of it
-	table  io.Closer
-	pairs  format.PairWriter
-	bytes  int
-	chunk  placement.Chunk // of the last version
-	needs  []pg.LSN        // the LSNs, newest first, at which the object is to be readable beside those from Lo on
-	fork   pg.RelFork      // that copies is of
-	copies []pg.LSN
-	last   format.Prefix
-	count  layerEnd
+	filter   *baseFilter // nil unless the layer is a base layer of pages
 }
 
 // export takes what a layer is made of: all versions up to hi are in tables by then. Objects without a version beyond LSN after need not be found.
@@ -301,7 +249,7 @@ func (s *Store) export(ctx context.Context, branch uint32, to, after pg.LSN) (*e
 			return nil, err
 		}
 		if b.cover.Load() == v.cover {
-			return &exporter{s: s, ctx: ctx, r: r, it: it, cover: v.cover, branch: branch, progress: p, hi: hi}, nil
+			return &exporter{layerWriter: layerWriter{s: s}, ctx: ctx, r: r, it: it, cover: v.cover, branch: branch, progress: p, hi: hi}, nil
 		}
 		it.Close()
 		r.release()
@@ -331,45 +279,6 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 	return have, nil
 }
 
-func (x *exporter) begin(w io.Writer, l *Layer) {
-	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
-	if x.s.upgraded.Load() {
-		x.write([]byte(layerMagic))
-	} else {
-		x.write([]byte(plainMagic))
-	}
-	x.json(l)
-}
-
-func (x *exporter) write(b []byte) {
-	if x.err == nil {
-		_, x.err = x.out.Write(b)
-		x.at += int64(len(b))
-	}
-}
-
-func (x *exporter) json(v any) {
-	b, err := json.Marshal(v)
-	if err != nil && x.err == nil {
-		x.err = err
-	}
-	x.write(binary.BigEndian.AppendUint32(nil, uint32(len(b))))
-	x.write(b)
-	x.write(binary.BigEndian.AppendUint32(nil, crc32.Checksum(b, castagnoli)))
-}
-
-// tableBytes gathers a table in memory.
-type tableBytes struct{ *bytes.Buffer }
-
-// Write implements objstorage.Writable, as do the others.
-func (w tableBytes) Write(b []byte) error {
-	w.Buffer.Write(b)
-	return nil
-}
-
-func (w tableBytes) Finish() error { return nil }
-func (w tableBytes) Abort()        {}
-
 // walk exports the objects with lo <= prefix < hi.
 func (x *exporter) walk(lo, hi format.Prefix) {
 	for ok := x.it.SeekGE(lo[:]); ok && x.err == nil; ok = x.it.NextPrefix() {
@@ -391,25 +300,10 @@ func (x *exporter) walk(lo, hi format.Prefix) {
 }
 
 func (x *exporter) object(p *format.Prefix) {
-	x.needs = x.needs[:0]
-	if !p.IsMetadata() && !x.l.Delta {
-		if f := p.PageKey().RelFork; f != x.fork {
-			x.fork = f
-			if x.copies, x.err = x.r.copies(x.l.Branch, f.Spc, f.DB); x.err != nil {
-				return
-			}
-		}
-		x.needs = append(append(x.needs, x.l.Lo), x.l.Pins...)
-		for _, c := range x.copies {
-			if c-1 < x.l.Lo {
-				x.needs = append(x.needs, c-1)
-			}
-		}
-		slices.Sort(x.needs)
-		slices.Reverse(x.needs)
+	if x.err = x.filter.start(p); x.err != nil {
+		return
 	}
-	needs, needed := x.needs, false
-	for x.r.seek(p, x.hi); x.err == nil; {
+	for x.r.seek(p, x.hi); x.err == nil && !x.filter.done(); {
 		v, ok, err := x.r.next()
 		if err != nil {
 			x.err = err
@@ -418,77 +312,8 @@ func (x *exporter) object(p *format.Prefix) {
 		if !ok || x.l.Delta && v.lsn <= x.l.Lo || v.lsn <= x.progress.Fork {
 			return
 		}
-		for len(needs) > 0 && v.lsn <= needs[0] {
-			needs, needed = needs[1:], true
-		}
-		if !p.IsMetadata() && !needed && v.lsn <= x.l.Lo {
-			continue
-		}
-		if x.err = x.add(p, v); x.err != nil {
-			return
-		}
-		if ends(v.value[0]) {
-			if needed = false; len(needs) == 0 && len(x.needs) > 0 {
-				return
-			}
+		if x.filter.keeps(v) {
+			x.err = x.add(p, v)
 		}
 	}
-}
-
-func (x *exporter) add(p *format.Prefix, v version) error {
-	if *p != x.last {
-		next := x.chunk
-		if !p.IsMetadata() {
-			next = placement.ChunkOf(p.PageKey(), x.s.opt.SegmentBlocks)
-		}
-		switch {
-		case x.table == nil:
-		case x.bytes >= layerTable && next != x.chunk:
-			x.endTable(tagWhole)
-		case x.bytes >= layerTableMax:
-			x.endTable(tagPart)
-		}
-		x.chunk, x.last = next, *p
-	}
-	if x.table == nil {
-		x.buf.Reset()
-		table := newTable(x.s, tableBytes{&x.buf})
-		x.table, x.pairs = table, format.PairWriter{Set: table.Set}
-		x.bytes, x.first = 0, *p
-	}
-	x.bytes += len(v.value)
-	x.count.Versions++
-	return x.pairs.Add(p, v.lsn, v.value)
-}
-
-func (x *exporter) endTable(tag byte) {
-	if x.table == nil {
-		return
-	}
-	err := errors.Join(x.pairs.Finish(), x.table.Close())
-	x.table = nil
-	if err != nil && x.err == nil {
-		x.err = err
-	}
-	x.write([]byte{tagTable})
-	x.write(binary.BigEndian.AppendUint32(nil, uint32(x.buf.Len())))
-	x.count.Tables = append(x.count.Tables, layerPart{Offset: x.at, Length: int64(x.buf.Len()), First: bytes.Clone(x.first[:]), Last: bytes.Clone(x.last[:])})
-	x.write(x.buf.Bytes())
-	x.write([]byte{tag})
-}
-
-func (x *exporter) end() error {
-	x.endTable(tagWhole)
-	x.write([]byte{tagEnd})
-	start := x.at
-	x.json(&x.count)
-	x.write(binary.BigEndian.AppendUint32(nil, uint32(x.at-start-4-crcBytes)))
-	x.write([]byte(layerFoot))
-	if x.err == nil {
-		x.err = x.out.Flush()
-	}
-	if x.err != nil {
-		return fmt.Errorf("export of %s: %w", x.l.what(), x.err)
-	}
-	return nil
 }
