@@ -21,6 +21,8 @@ import (
 // of a page one image for each of these, at the LSN of its own version. The horizon is durable before anything goes, and a read looks at it once more when it
 // has its reader, so that it finds all it needs or is refused.
 //
+// Pages whose coverage begins above the horizon (see Trim) are collected up to there instead, by the same rules.
+//
 // What is collected is a range of keys at a time: its objects are written anew into a table that takes the whole range's place in one step. Ranges with
 // little to collect are left alone. An entry of a fork's size that cut pages off goes where a newer one cut them off as well, as all reads see it that see the
 // older one; else it stays, since layers may bring such pages again. So of a fork that was dropped one entry is left.
@@ -83,17 +85,27 @@ func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 
 // Collect takes away what lies below the horizon and nothing needs. Writers and readers go on meanwhile.
 func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) (Collected, error) {
-	// The horizon must be durable, and nothing at or below it in memory.
-	if err := s.flush(true); err != nil {
+	c, err := s.collector(ctx, branch, opt)
+	if err != nil {
 		return Collected{}, err
+	}
+	return c.run()
+}
+
+// collector prepares a collection up to the durable horizon.
+func (s *Store) collector(ctx context.Context, branch uint32, opt CollectOptions) (*collector, error) {
+	// The horizon and the coverage must be durable, and nothing at or below them in memory.
+	b := s.branch(branch)
+	cover := b.cover.Load()
+	if err := s.flush(true); err != nil {
+		return nil, err
 	}
 	// Another one may have moved it since.
 	p, ok := s.Durable(branch)
 	if _, here := s.Progress(branch); !ok || !here {
-		return Collected{}, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
+		return nil, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
 	}
-	c := &collector{s: s, ctx: ctx, b: s.branch(branch), horizon: p.Horizon, pins: p.Pins, opt: opt, write: true}
-	return c.run()
+	return &collector{s: s, ctx: ctx, b: b, horizon: p.Horizon, pins: p.Pins, durable: cover, opt: opt, write: true}, nil
 }
 
 // CollectDry tells what Collect would take away at a horizon with pins.
@@ -114,6 +126,7 @@ type collector struct {
 	b       *branchState
 	horizon pg.LSN
 	pins    []pg.LSN
+	durable *cover // a coverage that is known to be durable
 	opt     CollectOptions
 	write   bool
 	total   Collected
@@ -128,40 +141,52 @@ type collector struct {
 	pairs format.PairWriter
 	any   bool
 	piece Collected
-	needs []pg.LSN // beside the horizon, newest first
+	forks []pg.LSN // where other branches forked off
+	upTo  pg.LSN   // the horizon of the object at hand
+	above bool     // that of some object lay above the branch's
 	fork  pg.RelFork
+	have  Coverage // of the chunk of fork that extra is for
 	known bool
-	extra []pg.LSN    // needs of fork, the horizon first
+	extra []pg.LSN    // needs of fork, upTo first
 	sizes []sizeEntry // of fork at these
 	low   uint64      // of a fork's size: the blocks from here on are cut off already, as reads see it
 	buf   pg.Page
 	image []byte
 }
 
-func (c *collector) run() (Collected, error) {
-	if c.horizon == 0 {
-		return c.total, nil
-	}
+// pagesOf collects the complete shards, and the complete chunks that are owned without their shards, that are wanted.
+func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
 	c.began, c.buf = time.Now(), make(pg.Page, pg.BlockSize)
 	for i := range placement.Shard(c.s.opt.Shards) {
-		if have := c.b.cover.Load().shard(i); !have.Owned || !have.Complete || have.From > c.horizon {
+		if have := c.b.cover.Load().shard(i); !have.Owned || !have.Complete || !wanted(i, have) {
 			continue
 		}
 		lo, hi := format.ShardRange(c.b.num, i)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("garbage collection of branch %d, shard %d: %w", c.b.num, i, err)
+			return fmt.Errorf("garbage collection of branch %d, shard %d: %w", c.b.num, i, err)
 		}
 	}
 	for _, k := range c.s.OwnedChunks(c.b.num) {
-		if have := c.s.ChunkCoverage(c.b.num, k); !have.Owned || !have.Complete || have.From > c.horizon {
+		if have := c.s.ChunkCoverage(c.b.num, k); !have.Owned || !have.Complete || !wanted(placement.ShardOf(k, c.s.opt.Shards), have) {
 			continue
 		}
 		lo, hi := c.s.chunkRange(c.b.num, k)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("garbage collection of branch %d, chunk %s: %w", c.b.num, k, err)
+			return fmt.Errorf("garbage collection of branch %d, chunk %s: %w", c.b.num, k, err)
 		}
+	}
+	return nil
+}
+
+func (c *collector) run() (Collected, error) {
+	if c.horizon == 0 {
+		return c.total, nil
+	}
+	// The horizon frees nothing of shards that begin above it.
+	if err := c.pagesOf(func(_ placement.Shard, have Coverage) bool { return have.From <= c.horizon }); err != nil {
+		return c.total, err
 	}
 	for class := uint8(format.ClassSize); class < format.ClassCopy; class++ {
 		lo, hi := branchRange(class, c.b.num)
@@ -254,9 +279,8 @@ func (c *collector) take() error {
 	c.it = its[0]
 	c.r = &reader{s: s, st: &readState{}, it: its[1]} // without memtables, and without the branch's parents
 	c.pages = &reader{s: s, st: st, it: its[2], lines: lines}
-	c.piece, c.known = Collected{}, false
-	c.needs = append([]pg.LSN{}, c.pins...)
-	c.needs = append(c.needs, lines.children(c.b.num)...)
+	c.piece, c.known, c.above = Collected{}, false, false
+	c.forks = lines.children(c.b.num)
 	return nil
 }
 
@@ -307,33 +331,38 @@ func (c *collector) each(lo, hi format.Prefix, fn func(p *format.Prefix) error) 
 	return nil
 }
 
-// needed are the LSNs at which an object must be readable below the horizon and at it, newest first; none if all of it stays.
+// needed are the LSNs at which an object must be readable below its horizon and at it, newest first; none if all of it
+// stays. It sets upTo to that horizon.
 func (c *collector) needed(p *format.Prefix) ([]pg.LSN, error) {
+	c.upTo = c.horizon
+	have := everything.rest
 	switch p.Class() {
-	case format.ClassPage, format.ClassSize, format.ClassDamage:
+	case format.ClassSize, format.ClassDamage:
+	case format.ClassPage:
+		if have, _ = c.s.coverageOf(c.view.cover, p.PageKey()); !have.Complete {
+			return nil, nil
+		}
+		if have.From > c.horizon {
+			c.upTo, c.above = have.From, true
+		}
 	case format.ClassXID, format.ClassRestore:
 		return []pg.LSN{0}, nil
 	default:
-		return c.sorted(nil), nil
+		return c.sorted(have, nil), nil
 	}
 	key := p.PageKey()
-	if p.Class() == format.ClassPage {
-		if have, _ := c.s.coverageOf(c.view.cover, key); !have.Complete || have.From > c.horizon {
-			return nil, nil
-		}
-	}
 	fork, _ := forkOf(key)
 	if p.Class() == format.ClassSize {
 		fork = key.RelFork
 	}
-	if c.known && fork == c.fork {
+	if c.known && fork == c.fork && have == c.have {
 		return c.extra, nil
 	}
 	copies, err := c.pages.copies(c.b.num, fork.Spc, fork.DB)
 	if err != nil {
 		return nil, err
 	}
-	c.extra, c.sizes = c.sorted(copies), c.sizes[:0]
+	c.extra, c.sizes = c.sorted(have, copies), c.sizes[:0]
 	if p.Class() == format.ClassPage {
 		for _, at := range c.extra {
 			e, err := c.pages.sizeAt(c.b.num, fork, at)
@@ -343,16 +372,20 @@ func (c *collector) needed(p *format.Prefix) ([]pg.LSN, error) {
 			c.sizes = append(c.sizes, e)
 		}
 	}
-	c.fork, c.known = fork, p.Class() == format.ClassPage
+	c.fork, c.have, c.known = fork, have, p.Class() == format.ClassPage
 	return c.extra, nil
 }
 
-func (c *collector) sorted(copies []pg.LSN) []pg.LSN {
-	out := append([]pg.LSN{c.horizon}, c.needs...)
+// sorted lists what is needed at or below upTo. A pin is needed if both the horizon and the coverage admit reads there.
+func (c *collector) sorted(have Coverage, copies []pg.LSN) []pg.LSN {
+	out := slices.DeleteFunc(slices.AppendSeq(slices.Clone(c.pins), have.pins.all), func(at pg.LSN) bool {
+		return !have.answers(at) || at < c.horizon && !slices.Contains(c.pins, at)
+	})
+	out = append(append(out, c.upTo), c.forks...)
 	for _, at := range copies {
 		out = append(out, at-1)
 	}
-	out = slices.DeleteFunc(out, func(at pg.LSN) bool { return at > c.horizon })
+	out = slices.DeleteFunc(out, func(at pg.LSN) bool { return at > c.upTo })
 	slices.Sort(out)
 	slices.Reverse(out)
 	return slices.Compact(out)
@@ -405,7 +438,7 @@ func (c *collector) look(p *format.Prefix) error {
 		}
 		c.piece.Versions++
 		c.piece.Bytes += uint64(len(v.value))
-		if all || v.lsn > c.horizon {
+		if all || v.lsn > c.upTo {
 			continue
 		}
 		if c.stays(p, v, needs) {
@@ -458,6 +491,15 @@ func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	path := s.fs.PathJoin(s.opt.Dir, ingestDir, "collect.sst")
+	// The coverage decides what goes, so it must be durable and stay as it is.
+	s.covering.Lock()
+	defer s.covering.Unlock()
+	if cover := c.b.cover.Load(); cover != c.durable {
+		if err := s.flush(true); err != nil {
+			return err
+		}
+		c.durable = cover
+	}
 	// No table may come in between: it would go with the range.
 	s.tables.Lock()
 	defer s.tables.Unlock()
@@ -486,6 +528,9 @@ func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 	if c.any {
 		paths = append(paths, path)
 	}
+	if c.above { // an import that is under way may have brought some of what goes
+		c.b.shrink(placement.Shard(lo.Shard()))
+	}
 	if err := s.replace(lo, hi, paths...); err != nil {
 		return fmt.Errorf("could not install a garbage-collected range: %w", err)
 	}
@@ -512,7 +557,7 @@ func (c *collector) keep(p *format.Prefix) error {
 		if err != nil || !ok {
 			return err
 		}
-		if all || v.lsn > c.horizon || c.stays(p, v, needs) {
+		if all || v.lsn > c.upTo || c.stays(p, v, needs) {
 			for len(needs) > 0 && v.lsn <= needs[0] {
 				needs = needs[1:]
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 
 	"everpage/chunk/format"
 
@@ -102,6 +103,16 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 	if !have.Owned {
 		return &NotHereError{Branch: branch, Key: h.key, Shard: shard, At: hi, Have: have}
 	}
+	whole := have.answers(hi) && have.From <= max(h.oldest, fork)
+	trusted := have.From + 1 // local versions from here on have no gaps
+	if whole {
+		trusted = 0
+	} else if have.answers(hi) {
+		var err error
+		if trusted, err = h.contiguous(branch, min(hi, have.From)); err != nil {
+			return err
+		}
+	}
 	p := r.s.pagePrefix(branch, h.key)
 	r.seek(&p, hi)
 	for based := false; !based; {
@@ -109,7 +120,7 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 		if err != nil {
 			return err
 		}
-		if !ok || v.lsn <= have.From && !have.answers(hi) {
+		if !ok || v.lsn < trusted {
 			break
 		}
 		based = v.lsn <= have.From && ends(v.value[0]) // what lies below is not of this history, should it be here
@@ -117,10 +128,21 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 			return err
 		}
 	}
-	if have.answers(hi) && have.From <= max(h.oldest, fork) {
+	if whole {
 		return nil
 	}
 	return h.fetch(branch, have, min(hi, max(have.From, h.oldest)))
+}
+
+// contiguous is the LSN from which on the versions that a store keeps for a read at an LSN have no gaps. Versions that
+// were cut off may be missing, while older ones were kept for a pin or a fork.
+func (h *historyWalk) contiguous(branch uint32, at pg.LSN) (pg.LSN, error) {
+	fork, _ := forkOf(h.key)
+	size, err := h.r.sizeAt(branch, fork, at)
+	if err != nil || size.lastShrink() <= h.oldest {
+		return 0, err
+	}
+	return size.lastShrink(), nil
 }
 
 // fetch continues a walk with the source's versions at or below an LSN.
@@ -133,6 +155,11 @@ func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
 		if err != nil {
 			return err
 		}
+		trusted, err := h.contiguous(branch, at)
+		if err != nil {
+			return err
+		}
+		fetched = slices.DeleteFunc(fetched, func(v PageVersion) bool { return v.LSN < trusted })
 		for _, v := range fetched {
 			if err := h.list(branch, version{lsn: v.LSN, value: v.Value}); err != nil {
 				return err
@@ -142,12 +169,10 @@ func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
 			continue
 		}
 		// The page begins here or in the parent, or it was cut off: an image layer leaves such pages out.
-		fork, _ := forkOf(h.key)
-		size, err := h.r.sizeAt(branch, fork, at)
-		if err != nil || size.lastShrink() <= h.oldest {
-			return err
+		if trusted == 0 {
+			return nil
 		}
-		at = size.lastShrink() - 1
+		at = trusted - 1
 	}
 	return nil
 }

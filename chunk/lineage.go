@@ -99,13 +99,13 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 			*c = Coverage{Owned: true, Complete: true}
 		}
 		b.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
-		if c := &cut.shards[i]; c.Complete && c.From > at {
+		if c := &cut.shards[i]; c.Complete && !c.answers(at) {
 			c.Complete = false
 			pb.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
 		}
 	}
 	for k, c := range cut.chunks {
-		if c.Complete && c.From > at {
+		if c.Complete && !c.answers(at) {
 			c.Complete = false
 			cut.chunks[k] = c
 			pb.coverDirty[format.CoverKey{One: true, Chunk: k}] = true
