@@ -113,8 +113,12 @@ docs: ## regenerate docs/commands.md from the help texts
 	$(GO) test -count=1 ./cmd/everpage -run '^TestCommandsPageIsCurrent$$' -update
 
 .PHONY: bench
-bench: build servers ## measure everything into docs/performance.md, about 50 minutes; PART=node (or ingest, clones, ...) only prints that part and compares it
-	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
+bench: build servers ## measure everything into docs/performance.md, about 45 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+	release=$$(deploy/package/before.sh $(RELEASE)) && $(GO) run ./deploy/bench -before "$$release" -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
+
+.PHONY: bench-growth
+bench-growth: build servers ## measure a load at two sizes into docs/performance.md; about 20 minutes and 40 GB of disk
+	$(GO) run ./deploy/bench -only growth $(PUBLISH_BENCH)
 
 .PHONY: bench-large
 bench-large: SCALE = 1000

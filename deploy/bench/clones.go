@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
@@ -40,7 +39,7 @@ func (b *bench) largeClones(ctx context.Context) error {
 type cloneSource struct{ scale, relations int }
 
 func (b *bench) clonesOfEach(ctx context.Context, largestScale int, all ...cloneSource) error {
-	// The copy that is compared with, a restored one, and the pages that the clone keeps.
+	// The copy that is compared with, the source, and the pages that the clone keeps.
 	const databases, bytesPerScale = 3, 16 << 20
 	free, err := disk.Free(os.TempDir())
 	if err != nil {
@@ -114,14 +113,6 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		}
 		return nil
 	}
-	tableMB, err := s.Value(ctx, "postgres", "select pg_table_size('pgbench_accounts') / 1e6")
-	if err != nil {
-		return err
-	}
-	table, err := strconv.ParseFloat(tableMB, 64)
-	if err != nil {
-		return err
-	}
 	what := fmt.Sprintf("a database of %.0f MB", mb/1e6)
 	if relations > 0 {
 		what += fmt.Sprintf(" with %d tables", relations)
@@ -134,7 +125,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	if _, err := clones.Create(ctx, "plain", "--copy"); err != nil {
 		return err
 	}
-	var ours, plain, scans, restores []float64
+	var ours, plain []float64
 	starts := 7 * b.runs // they are short, and differ much
 	for i := range starts {
 		if err := run("clone", "stop", "plain"); err != nil {
@@ -146,13 +137,6 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 			return err
 		}
 		ours = append(ours, t)
-		if relations == 0 && i < b.runs {
-			scan, restore, err := b.coldScan(ctx, n, filepath.Join(clones.Dir, name, "socket"), table, mb/1e6)
-			if err != nil {
-				return err
-			}
-			scans, restores = append(scans, scan), append(restores, restore)
-		}
 		if i < starts-1 { // the last one stays
 			if err := run("clone", "rm", name); err != nil {
 				return err
@@ -170,10 +154,8 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	b.report.add("first row of a clone: "+what, "≤ 0.25 s", we.Median <= 0.25, we.Median/peer.Median,
 		"from clone create to the result of one random primary key lookup in the largest table. Node and supervisor are already running, and no caches are dropped. The ratio is the slowdown", we, peer)
 	if relations > 0 {
-		return b.restoreMany(ctx, n, what)
+		return nil
 	}
-	we, peer = of("clone", "MB/s", scans...), of("everpage restore", "MB/s", restores...)
-	b.report.add("sequential scan of a clone, cold: "+what, "≥ 0.8×", we.Median >= 0.8*peer.Median, we.Median/peer.Median, "", we, peer)
 	if err := b.clonesUnderLoad(ctx, what, mb/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "mount"), filepath.Join(clones.Dir, "plain", "data")); err != nil {
 		return err
 	}
@@ -181,50 +163,6 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		return nil
 	}
 	return b.manyClones(ctx, clones, what)
-}
-
-// coldScan reads a clone's largest table, and restores the whole database. It returns MB/s of both.
-func (b *bench) coldScan(ctx context.Context, n *nodetest.Node, socket string, tableMB, databaseMB float64) (scan, restore float64, err error) {
-	server, err := pgtest.Of(ctx, pgtest.DefaultMajor, socket, 5432)
-	if err != nil {
-		return 0, 0, err
-	}
-	settle()
-	began := time.Now()
-	if _, err := server.Value(ctx, "postgres", "select count(*) from pgbench_accounts"); err != nil {
-		return 0, 0, err
-	}
-	scan = tableMB / time.Since(began).Seconds()
-	dir := filepath.Join(b.work, "restored")
-	settle()
-	began = time.Now()
-	if r := n.Run(ctx, "restore", dir, "--quiet"); r.Code != 0 {
-		return 0, 0, errors.New(r.Stderr)
-	}
-	return scan, databaseMB / time.Since(began).Seconds(), os.RemoveAll(dir)
-}
-
-// restoreMany measures the restore of many small files, beside a copy of them.
-func (b *bench) restoreMany(ctx context.Context, n *nodetest.Node, what string) error {
-	restored, copied := filepath.Join(b.work, "restored"), filepath.Join(b.work, "copied")
-	var ours, theirs []float64
-	for range b.restoreRuns() {
-		settle()
-		began := time.Now()
-		if r := n.Run(ctx, "restore", restored, "--quiet"); r.Code != 0 {
-			return errors.New(r.Stderr)
-		}
-		ours, began = append(ours, time.Since(began).Seconds()), time.Now()
-		err := copyDir(ctx, restored, copied)
-		settle()
-		theirs = append(theirs, time.Since(began).Seconds())
-		if err := errors.Join(err, os.RemoveAll(restored), os.RemoveAll(copied)); err != nil {
-			return err
-		}
-	}
-	we, peer := of("everpage restore", "s", ours...), of("cp and sync", "s", theirs...)
-	b.report.add("restore from a node: "+what, "", true, peer.Median/we.Median, "the ratio is the speedup", we, peer)
-	return nil
 }
 
 // askedBySQL measures how soon an ordinary client that names a moment has a row, as the first one there and as a later one.
@@ -327,17 +265,8 @@ func (b *bench) manyClones(ctx context.Context, clones *nodetest.Clones, what st
 
 // availableMB is the memory that programs could still take.
 func availableMB() (float64, error) {
-	text, err := os.ReadFile("/proc/meminfo")
-	if err != nil {
-		return 0, err
-	}
-	for line := range strings.Lines(string(text)) {
-		if f := strings.Fields(line); f[0] == "MemAvailable:" {
-			kb, err := strconv.ParseFloat(f[1], 64)
-			return kb / 1024, err
-		}
-	}
-	return 0, errors.New("/proc/meminfo has no MemAvailable")
+	kib, err := procValue("/proc/meminfo", "MemAvailable:")
+	return kib / 1024, err
 }
 
 // eachRelation calls fn for the files of a data directory's relations that are not empty.
@@ -357,12 +286,6 @@ func eachRelation(pgdata string, fn func(fd, size int) error) error {
 		}
 	}
 	return err
-}
-
-// uncache has the kernel drop a data directory's relations from memory.
-func uncache(pgdata string) error {
-	settle()
-	return eachRelation(pgdata, func(fd, _ int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
 }
 
 // whileCached runs fn while a data directory's relations are locked in memory. Reading them is not enough: some virtual machines keep only a few GB of page cache.
@@ -428,7 +351,7 @@ func (b *bench) clonesUnderLoad(ctx context.Context, what string, databaseMB flo
 			if _, err := s.SQL(ctx, "postgres", "checkpoint"); err != nil { // else it writes during the other one's turn
 				return err
 			}
-			if err := uncache(dir); err != nil {
+			if err := uncache(filepath.Join(dir, "base")); err != nil {
 				return err
 			}
 			if b.measureUncached { // a small database would be in memory again at once

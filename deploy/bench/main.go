@@ -1,12 +1,14 @@
-// Command bench measures Everpage and its baselines on this machine: PostgreSQL's crash recovery of the same WAL, a TCP
-// echo of the same bytes, and pgBackRest's restore of the same database. See docs/internals/benchmarking.md.
+// Command bench measures Everpage and its baselines on this machine: a standby and pgBackRest that follow the same
+// primary, PostgreSQL's crash recovery of the same WAL, and a TCP echo of the same bytes. See
+// docs/internals/benchmarking.md.
 //
-//	go run ./deploy/bench [-quick] [-only PARTS] [-out DIR [-page FILE]] [-against DIR]
+//	go run ./deploy/bench [-quick] [-only PARTS] [-out DIR [-page FILE]] [-against DIR] [-before BINARY]
 //
 // It leaves no process running. Apart from the results, it keeps only generated WAL in the cache of the test servers.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -23,17 +25,17 @@ import (
 
 // sizes are what the two modes differ in. Bytes of WAL are lower bounds.
 type sizes struct {
-	runs         int // of everything that is repeated; medians are reported
-	smallScale   int // pgbench's, of the database whose WAL is mostly small records
-	smallWAL     int64
-	imageScale   int // of the one whose WAL is mostly images
-	imageWAL     int64
-	nodeScale    int // of the database that a node follows
-	nodeWAL      int64
-	lostScale    int // of the database whose node is lost
-	storeScale   int // of the database that is backed up to S3
-	storeSeconds int // of load on it
-	readSeconds  int // each measurement of page reads
+	runs        int // of everything that is repeated; medians are reported
+	smallScale  int // pgbench's, of the database whose WAL is mostly small records
+	smallWAL    int64
+	imageScale  int // of the one whose WAL is mostly images
+	imageWAL    int64
+	nodeScale   int // of the database that a node follows
+	nodeWAL     int64
+	lostScale   int // of the database whose node is lost
+	readSeconds int // each measurement of page reads
+
+	share float64 // of the full size of the lasting loads
 
 	cloneScale     int // of the largest database that clones are made of
 	cloneRelations int
@@ -44,10 +46,10 @@ type sizes struct {
 }
 
 var (
-	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, storeScale: 80, storeSeconds: 150, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
-		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9}
-	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, storeScale: 10, storeSeconds: 20, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
-		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6}
+	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
+		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, share: 1}
+	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
+		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, share: 0.1}
 )
 
 // part is a group of measurements that can be run, and is stored, on its own.
@@ -55,25 +57,22 @@ type part struct {
 	name  string
 	title string
 	run   func(*bench, context.Context) error
+	// target is the make target of a part that needs so much time, disk or memory that it runs only on request.
+	target string
 }
-
-// largePart needs so much disk space and memory that it runs only on request.
-const largePart = "large"
 
 // parts lists all parts in the order in which they run and appear on the page.
 var parts = []part{
-	{"redo", "Redo", (*bench).redo},
-	{"small", "Ingest of small records", func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
-	{"images", "Ingest of page images", func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
-	{"node", "One node", (*bench).node},
-	{"scale", "Read scaling", (*bench).scale},
-	{"rereplicate", "Re-replication", (*bench).rereplicate},
-	{"backup", "Object store", (*bench).backup},
-	{"encryption", "Encryption", (*bench).encryption},
-	{"collect", "Garbage collection", (*bench).collect},
-	{"clones", "Clones", (*bench).clones},
-	{"rows", "Changes and undo", (*bench).rows},
-	{largePart, "Clones of a large database", (*bench).largeClones},
+	{name: "cost", title: "A lasting load", run: (*bench).cost},
+	{name: "wide", title: "Wide rows and bulk loads", run: (*bench).wide},
+	{name: "growth", title: "Ten times the size", run: (*bench).growth, target: "bench-growth"},
+	{name: "small", title: "A burst of small records", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, smallRecords) }},
+	{name: "images", title: "A burst of page images", run: func(b *bench, ctx context.Context) error { return b.recovery(ctx, imageHeavy) }},
+	{name: "node", title: "Cached pages", run: (*bench).node},
+	{name: "rereplicate", title: "Re-replication", run: (*bench).rereplicate},
+	{name: "clones", title: "Clones", run: (*bench).clones},
+	{name: "rows", title: "Changes and undo", run: (*bench).rows},
+	{name: "large", title: "Clones of a large database", run: (*bench).largeClones, target: "bench-large"},
 }
 
 type bench struct {
@@ -81,12 +80,15 @@ type bench struct {
 	work     string // directory for everything big
 	everpage string // the binary under test
 	self     string // this program, for the other end of the echo
-	oneCore  bool   // the binary under test gets only one
 	report   report
 	release  string // minor release of PostgreSQL
 	seed     int64
 
-	scripts         shopScripts
+	before     string // another binary to compare scans with, or empty
+	beforeName string // for the report
+	profiles   string // directory for CPU profiles of the node, or empty
+
+	shopLoad        workload
 	largeScale      int  // pgbench scale of the large part
 	measureUncached bool // also measure clones whose pages are not in memory
 }
@@ -109,13 +111,16 @@ func exit(err error) {
 }
 
 func run(ctx context.Context) (err error) {
-	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of half an hour")
+	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: redo, ingest (small and images), node, scale, rereplicate, backup, encryption, collect, clones, rows, large (default: all but large)")
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, clones, rows, large (default: all but growth and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
+	before := flag.String("before", "", "another everpage `binary`, with which the part cost compares the first scan")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide and growth (default 1, 0.1 with -quick)")
+	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
 	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
-	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the rows part")
+	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth and rows")
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
@@ -127,10 +132,12 @@ func run(ctx context.Context) (err error) {
 		return errors.New("-page requires -out")
 	case *pageOnly && *page == "":
 		return errors.New("-page-only requires -page")
+	case *share < 0:
+		return errors.New("-share must be positive")
 	case *pageOnly:
 		return writePage(*page, *out)
 	}
-	chosen := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return p.name == largePart })
+	chosen := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return p.target != "" })
 	if *only != "" {
 		if chosen, err = choose(strings.Split(*only, ",")); err != nil {
 			return err
@@ -142,8 +149,8 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large}
-	if b.scripts, err = readShop(*shopDir); err != nil {
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles}
+	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
 	if *isQuick {
@@ -152,6 +159,7 @@ func run(ctx context.Context) (err error) {
 	if *runs > 0 {
 		b.runs = *runs
 	}
+	b.share = cmp.Or(*share, b.share)
 	if b.self, err = os.Executable(); err != nil {
 		return err
 	}
@@ -167,8 +175,14 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	b.release = info.Postgres
-	if err := b.install(ctx, *binary); err != nil {
+	if b.everpage, err = b.install(ctx, *binary, "everpage"); err != nil {
 		return err
+	}
+	if *before != "" {
+		if b.before, err = b.install(ctx, *before, "everpage-before"); err != nil {
+			return err
+		}
+		b.beforeName = filepath.Base(*before)
 	}
 
 	err = b.measure(ctx, info, chosen)
@@ -227,18 +241,18 @@ func (b *bench) measure(ctx context.Context, info runInfo, parts []part) (failed
 	return failed
 }
 
-// install puts the binary under test into the work directory, where the servers' user can run it. Without a given
-// binary it builds this checkout.
-func (b *bench) install(ctx context.Context, binary string) error {
-	b.everpage = filepath.Join(b.work, "everpage")
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", b.everpage, "everpage/cmd/everpage")
+// install puts a binary into the work directory, where the servers' user can run it, and returns its path there. Without
+// a given binary it builds this checkout.
+func (b *bench) install(ctx context.Context, binary, name string) (string, error) {
+	path := filepath.Join(b.work, name)
+	cmd := exec.CommandContext(ctx, "go", "build", "-o", path, "everpage/cmd/everpage")
 	if binary != "" {
-		cmd = exec.CommandContext(ctx, "cp", "--", binary, b.everpage)
+		cmd = exec.CommandContext(ctx, "cp", "--", binary, path)
 	}
 	if text, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", cmd, err, text)
+		return "", fmt.Errorf("%s: %w: %s", cmd, err, text)
 	}
-	return nil
+	return path, nil
 }
 
 func progress(format string, args ...any) {

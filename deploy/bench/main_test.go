@@ -47,9 +47,9 @@ func TestPageIsCurrent(t *testing.T) {
 	if string(got) != r.page() {
 		t.Error("docs/performance.md does not match results.json: run make reports")
 	}
-	for _, p := range parts {
-		if s := r.section(p.name); s == nil || s.Failed != "" {
-			t.Errorf("results.json has no complete results for part %s", p.name)
+	for _, s := range r.Parts {
+		if s.Failed != "" || len(s.Rows) == 0 || !slices.ContainsFunc(parts, func(p part) bool { return p.name == s.Part }) {
+			t.Errorf("results.json has incomplete or obsolete results for part %s", s.Part)
 		}
 	}
 }
@@ -57,12 +57,12 @@ func TestPageIsCurrent(t *testing.T) {
 // A failed part fails the run, but all rows measured before and after the failure are reported.
 func TestAPartFails(t *testing.T) {
 	dir := t.TempDir()
-	err := measureInto(t.Context(), t, dir, "c1", measuring("redo", 1, nil), measuring("node", 2, errors.New("no disk")), measuring("clones", 3, nil))
+	err := measureInto(t.Context(), t, dir, "c1", measuring("cost", 1, nil), measuring("node", 2, errors.New("no disk")), measuring("clones", 3, nil))
 	if err == nil || err.Error() != "node: no disk" {
 		t.Errorf("got error %v", err)
 	}
 	page := mustRead(t, dir).page()
-	for _, want := range []string{"| redo at 1 |", "| node at 2 |", "| clones at 3 |", "FAILED, rows are missing: no disk"} {
+	for _, want := range []string{"| cost at 1 |", "| node at 2 |", "| clones at 3 |", "FAILED, rows are missing: no disk"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q:\n%s", want, page)
 		}
@@ -75,7 +75,7 @@ func TestOnlyAPart(t *testing.T) {
 	if err := measureInto(t.Context(), t, dir, "c1", measuring("node", 1, errors.New("no disk")), measuring("clones", 1, nil)); err == nil {
 		t.Fatal("the failure was not reported")
 	}
-	if err := measureInto(t.Context(), t, dir, "c2", measuring("redo", 2, nil), measuring("node", 2, nil)); err != nil {
+	if err := measureInto(t.Context(), t, dir, "c2", measuring("cost", 2, nil), measuring("node", 2, nil)); err != nil {
 		t.Fatal(err)
 	}
 	var got []string
@@ -84,7 +84,7 @@ func TestOnlyAPart(t *testing.T) {
 			got = append(got, l.What+" "+s.Run.Commit+s.Failed)
 		}
 	}
-	if want := []string{"redo at 2 c2", "node at 2 c2", "clones at 1 c1"}; !slices.Equal(got, want) {
+	if want := []string{"cost at 2 c2", "node at 2 c2", "clones at 1 c1"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -92,11 +92,11 @@ func TestOnlyAPart(t *testing.T) {
 // An interrupt runs no further parts and leaves the stored results of the interrupted part alone.
 func TestInterrupted(t *testing.T) {
 	dir := t.TempDir()
-	if err := measureInto(t.Context(), t, dir, "c1", measuring("redo", 1, nil)); err != nil {
+	if err := measureInto(t.Context(), t, dir, "c1", measuring("cost", 1, nil)); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	interrupt := part{name: "redo", run: func(*bench, context.Context) error { cancel(); return nil }}
+	interrupt := part{name: "cost", run: func(*bench, context.Context) error { cancel(); return nil }}
 	if err := measureInto(ctx, t, dir, "c2", interrupt, measuring("node", 2, nil)); !errors.Is(err, context.Canceled) {
 		t.Errorf("got error %v", err)
 	}
@@ -106,11 +106,11 @@ func TestInterrupted(t *testing.T) {
 }
 
 func TestChoose(t *testing.T) {
-	chosen, err := choose([]string{"collect", "redo"})
-	if err != nil || len(chosen) != 2 || chosen[0].name != "redo" || chosen[1].name != "collect" {
+	chosen, err := choose([]string{"clones", "cost"})
+	if err != nil || len(chosen) != 2 || chosen[0].name != "cost" || chosen[1].name != "clones" {
 		t.Errorf("chosen: %v, %v", chosen, err)
 	}
-	if _, err := choose([]string{"redo", "reedo"}); err == nil || !strings.Contains(err.Error(), "reedo") {
+	if _, err := choose([]string{"cost", "coost"}); err == nil || !strings.Contains(err.Error(), "coost") {
 		t.Errorf("a part that isn't: %v", err)
 	}
 }

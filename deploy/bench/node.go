@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"time"
 
 	"everpage/deploy/nodetest"
@@ -15,38 +14,48 @@ import (
 	"everpage/wal/pg"
 )
 
-// served is a node under test, with the default configuration.
+// served is a node under test.
 type served struct {
 	*nodetest.Node
-	b *bench
+	b      *bench
+	binary string
+	http   *pgtest.Port // serves profiles; nil unless they are wanted
+	peak   float64      // the largest resident set of the processes that stop has ended, in MiB
 }
 
-func (b *bench) serve(ctx context.Context, dir string) (*served, error) {
+// serve starts a node whose settings are the defaults, except for args.
+func (b *bench) serve(ctx context.Context, binary, dir string, env []string, args ...string) (n *served, err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	n, err := nodetest.Start(ctx, nodetest.Config{Binary: b.everpage, Data: filepath.Join(dir, "data")})
-	return &served{n, b}, err
-}
-
-// call runs a command of the binary against the node.
-func (n *served) call(ctx context.Context, into any, args ...string) error {
-	return n.b.command(ctx, into, append(args, "--server", n.Address())...)
-}
-
-// peak is the largest resident set that the node has had, MiB.
-func (n *served) peak() (float64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Pid()))
-	if err != nil {
-		return 0, err
-	}
-	for _, line := range strings.Split(string(b), "\n") {
-		if f := strings.Fields(line); len(f) == 3 && f[0] == "VmHWM:" {
-			kib, err := strconv.ParseFloat(f[1], 64)
-			return kib / 1024, err
+	n = &served{b: b, binary: binary}
+	if b.profiles != "" {
+		if n.http, err = pgtest.HoldPort("127.0.0.1"); err != nil {
+			return nil, err
 		}
 	}
-	return 0, errors.New("/proc tells no VmHWM")
+	n.Node, err = nodetest.Start(ctx, nodetest.Config{Binary: binary, Data: filepath.Join(dir, "data"), Env: env, Args: append(n.profileArgs(), args...)})
+	return n, err
+}
+
+// call runs a command of the node's binary against the node.
+func (n *served) call(ctx context.Context, into any, args ...string) error {
+	return command(ctx, n.binary, into, append(args, "--server", n.Address())...)
+}
+
+// stop records the node's peak memory and stops it. If the node has ended already, it reports how.
+func (n *served) stop() (err error) {
+	select {
+	case <-n.Done():
+	default:
+		var kib float64
+		kib, err = procValue(fmt.Sprintf("/proc/%d/status", n.Pid()), "VmHWM:")
+		n.peak = max(n.peak, kib/1024)
+	}
+	if err := errors.Join(err, n.Stop()); err != nil {
+		return fmt.Errorf("stop the node: %w\n%s", err, n.Log())
+	}
+	return nil
 }
 
 // statusResult is what everpage status prints, as far as it is used here.
@@ -87,44 +96,31 @@ func (n *served) waitReadable(ctx context.Context, lsn pg.LSN) (statusResult, er
 	}
 }
 
-// node measures what needs a running primary and a node that follows it: memory, page reads, restores.
+// nodeSettings are those of a primary with pgbench's or the shop's database.
+func nodeSettings() map[string]string {
+	return pgtest.Merge(walSettings, map[string]string{"checkpoint_timeout": "5min", "max_wal_size": "1GB", "wal_keep_size": "0", "wal_recycle": "on",
+		"max_replication_slots": "5"})
+}
+
+// node measures reads of cached pages from a node that has followed pgbench's load.
 func (b *bench) node(ctx context.Context) (err error) {
 	dir := filepath.Join(b.work, "node")
 	defer os.RemoveAll(dir)
-	backrest, err := b.fetchBackrest(ctx)
-	if err != nil {
-		progress("pgBackRest is not available, using pg_basebackup as the baseline: %v", err)
-	}
-	s, rest, err := b.primary(ctx, filepath.Join(dir, "primary"), backrest)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, s.Close()) }()
-	n, err := b.serve(ctx, filepath.Join(dir, "node"))
+	n, err := b.serve(ctx, b.everpage, filepath.Join(dir, "node"), nil)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, n.Stop()) }()
-
-	progress("node: import of a database of scale %d", b.nodeScale)
-	began := time.Now()
+	s, err := pgtest.Start(ctx, pgtest.Config{Dir: filepath.Join(dir, "primary"), Settings: nodeSettings()})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.Close()) }()
+	progress("node: a database of scale %d and %d MB of WAL", b.nodeScale, b.nodeWAL>>20)
+	if _, err := s.Pgbench(ctx, "-i", "-q", "-s", strconv.Itoa(b.nodeScale)); err != nil {
+		return err
+	}
 	if err := n.call(ctx, nil, "attach", s.URI("postgres"), "--wait"); err != nil {
-		return err
-	}
-	imported := time.Since(began).Seconds()
-	if err := rest.backup(ctx); err != nil {
-		return err
-	}
-	bytes, err := databaseSize(ctx, s)
-	if err != nil {
-		return err
-	}
-	b.report.add("initial import by attach", "", true, 0, fmt.Sprintf("a database of %.0f MB, with the primary on the same cores", bytes/1e6),
-		of("import", "MB/s", bytes/1e6/imported))
-
-	progress("node: load of %d MB of WAL", b.nodeWAL>>20)
-	before, err := walPosition(ctx, s)
-	if err != nil {
 		return err
 	}
 	if err := b.load(ctx, s, b.nodeWAL); err != nil {
@@ -134,33 +130,10 @@ func (b *bench) node(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	began = time.Now()
-	st, err := n.waitReadable(ctx, target)
-	if err != nil {
+	if _, err := n.waitReadable(ctx, target); err != nil {
 		return err
 	}
-	lag := time.Since(began).Seconds()
-	written := float64(target-before) / 1e6
-	b.report.add("lag at the end of the load", "", true, 0, "time until the last WAL record of the load was readable", of("lag", "s", lag))
-	store := float64(0)
-	for _, node := range st.Nodes {
-		store += float64(node.StoreBytes) / 1e6
-	}
-	b.report.add("page store size", "", true, store/(bytes/1e6+written), "", of("store", "MB", store), of("database + WAL", "MB", bytes/1e6+written))
-
-	if err := b.pages(ctx, n); err != nil {
-		return err
-	}
-	if err := b.restores(ctx, n, s, rest, target); err != nil {
-		return err
-	}
-	peak, err := n.peak()
-	if err != nil {
-		return err
-	}
-	note := fmt.Sprintf("default configuration; a database of %.0f MB and %.0f MB of WAL, then page reads and restores", bytes/1e6, written)
-	b.report.add("peak memory of a node (VmHWM)", "≤ 512 MiB", peak <= 512, 0, note, of("peak", "MiB", peak))
-	return nil
+	return b.pages(ctx, n)
 }
 
 // quiet makes the primary write no more, and is where its WAL ends.
@@ -178,9 +151,7 @@ func quiet(ctx context.Context, s *pgtest.Server) (pg.LSN, error) {
 
 // getPageResult is what everpage bench getpage prints, as far as it is used here.
 type getPageResult struct {
-	Pages   int `json:"pages"`
 	Latency struct {
-		N    int     `json:"n"`
 		P50  float64 `json:"p50"`
 		P99  float64 `json:"p99"`
 		P999 float64 `json:"p99_9"`

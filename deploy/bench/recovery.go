@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"everpage/deploy/pgtest"
@@ -136,7 +135,7 @@ func walPosition(ctx context.Context, s *pgtest.Server) (pg.LSN, error) {
 	return pg.ParseLSN(v)
 }
 
-// recovery measures ingest beside PostgreSQL's own recovery of the same WAL, and decoding of it.
+// recovery measures ingest beside PostgreSQL's own recovery of the same WAL.
 func (b *bench) recovery(ctx context.Context, k walKind) error {
 	scale, bytes := b.smallScale, b.smallWAL
 	if !k.crashed {
@@ -146,7 +145,7 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 	if err != nil {
 		return err
 	}
-	var recovered, recoveredCPU, ours, oursCPU, decoded, imported, peak, busy []float64
+	var recovered, recoveredCPU, ours, oursCPU []float64
 	var last ingestResult
 	for i := range b.runs {
 		p, err := b.recover(ctx, k, c)
@@ -157,19 +156,13 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		if err != nil {
 			return err
 		}
-		d, err := b.ingest(ctx, c, "--decode-only")
-		if err != nil {
-			return err
-		}
 		if p.end != r.End && (p.end > r.End || r.End-p.end > 16*pg.BlockSize) {
 			return fmt.Errorf("PostgreSQL recovered up to %s, everpage ingested up to %s: not the same WAL", p.end, r.End)
 		}
 		mb := float64(r.WALBytes) / 1e6
 		recovered, recoveredCPU = append(recovered, mb/p.elapsed), append(recoveredCPU, mb/p.cpu)
-		ours, oursCPU, decoded = append(ours, r.MBPerSecond), append(oursCPU, r.MBPerCPU), append(decoded, d.MBPerCPU)
-		imported, peak = append(imported, float64(r.ImportBytes)/1e6/r.ImportSeconds), append(peak, float64(r.PeakRSSBytes)/(1<<20))
-		last, busy = r, append(busy, r.CPUSeconds/r.Seconds)
-		progress("%s, run %d: PostgreSQL %.2f s, everpage %.2f s, decode %.2f s of CPU", k.name, i+1, p.elapsed, r.Seconds, d.CPUSeconds)
+		ours, oursCPU, last = append(ours, r.MBPerSecond), append(oursCPU, r.MBPerCPU), r
+		progress("%s, run %d: PostgreSQL %.2f s, everpage %.2f s", k.name, i+1, p.elapsed, r.Seconds)
 	}
 	peer, we := of("PostgreSQL crash recovery", "MB/s", recovered...), of("ingest", "MB/s", ours...)
 	ratio := we.Median / peer.Median
@@ -178,21 +171,8 @@ func (b *bench) recovery(ctx context.Context, k walKind) error {
 		last.WALBytes>>20, last.Records, float64(last.WALBytes)/float64(last.Records), float64(last.WALBytes)/peer.Median/float64(last.Records),
 		float64(last.WALBytes)/we.Median/float64(last.Records), last.StoreBytes>>20)
 	b.report.add("ingest, "+k.name, "≥ 2×", ratio >= 2, ratio, note, we, peer)
-	cores := of("ingest", "cores", busy...)
-	b.report.add("cores used by ingest, "+k.name, "≥ 1.67", cores.Median >= 1/0.6, 0, "", cores)
-	single := *b
-	single.oneCore = true
-	r, err := single.ingest(ctx, c)
-	if err != nil {
-		return err
-	}
-	b.report.add("ingest on all cores, "+k.name, "", true, we.Median/r.MBPerSecond, "", we, of("on one core", "MB/s", r.MBPerSecond))
 	cpu, peerCPU := of("ingest", "MB", oursCPU...), of("PostgreSQL crash recovery", "MB", recoveredCPU...)
 	b.report.add("ingest per CPU second, "+k.name, "", true, cpu.Median/peerCPU.Median, "", cpu, peerCPU)
-	dec := of("decode and filter", "MB/s per core", decoded...)
-	b.report.add("decoding and skipping WAL of other shards, "+k.name, "≥ 500 MB/s", dec.Median >= 500, 0, "", dec)
-	b.report.add("base backup import, "+k.name, "", true, 0, "", of("import", "MB/s", imported...))
-	b.report.add("peak memory of bench ingest, "+k.name, "", true, 0, "", of("peak", "MiB", peak...))
 	return nil
 }
 
@@ -278,32 +258,25 @@ func markRunning(data string) error {
 
 // ingestResult is what everpage bench ingest prints, as far as it is used here.
 type ingestResult struct {
-	End           pg.LSN  `json:"end"`
-	Records       uint64  `json:"records"`
-	WALBytes      uint64  `json:"wal_bytes"`
-	ImportSeconds float64 `json:"import_seconds"`
-	ImportBytes   int64   `json:"import_bytes"`
-	Seconds       float64 `json:"seconds"`
-	CPUSeconds    float64 `json:"cpu_seconds"`
-	MBPerSecond   float64 `json:"mb_per_second"`
-	MBPerCPU      float64 `json:"mb_per_cpu_second"`
-	StoreBytes    uint64  `json:"store_bytes"`
-	PeakRSSBytes  uint64  `json:"peak_rss_bytes"`
+	End         pg.LSN  `json:"end"`
+	Records     uint64  `json:"records"`
+	WALBytes    uint64  `json:"wal_bytes"`
+	Seconds     float64 `json:"seconds"`
+	MBPerSecond float64 `json:"mb_per_second"`
+	MBPerCPU    float64 `json:"mb_per_cpu_second"`
+	StoreBytes  uint64  `json:"store_bytes"`
 }
 
-func (b *bench) ingest(ctx context.Context, c corpus, more ...string) (r ingestResult, err error) {
+func (b *bench) ingest(ctx context.Context, c corpus) (r ingestResult, err error) {
 	settle()
 	store := filepath.Join(b.work, "store")
 	defer os.RemoveAll(store)
-	return r, b.command(ctx, &r, append([]string{"bench", "ingest", "--base", c.base, "--wal", c.wal, "--store", store}, more...)...)
+	return r, command(ctx, b.everpage, &r, "bench", "ingest", "--base", c.base, "--wal", c.wal, "--store", store)
 }
 
-// command runs the binary under test and reads the JSON that it prints.
-func (b *bench) command(ctx context.Context, into any, args ...string) error {
-	cmd := exec.CommandContext(ctx, b.everpage, append(args, "-o", "json", "--quiet")...)
-	if b.oneCore {
-		cmd = exec.CommandContext(ctx, "taskset", append([]string{"-c", "0"}, cmd.Args...)...)
-	}
+// command runs an everpage binary and reads the JSON that it prints.
+func command(ctx context.Context, binary string, into any, args ...string) error {
+	cmd := exec.CommandContext(ctx, binary, append(args, "-o", "json", "--quiet")...)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -325,6 +298,3 @@ func copyDir(ctx context.Context, from, to string) error {
 	}
 	return nil
 }
-
-// settle waits until what was written before is on disk, so that it disturbs no measurement.
-func settle() { syscall.Sync() }

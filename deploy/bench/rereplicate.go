@@ -107,7 +107,12 @@ func restored(ctx context.Context, n *nodetest.Node, nodes, replicas int) (took 
 
 // databaseSize is that of all databases, bytes.
 func databaseSize(ctx context.Context, s *pgtest.Server) (float64, error) {
-	v, err := s.Value(ctx, "postgres", "select sum(pg_database_size(oid)) from pg_database")
+	return sqlNumber(ctx, s, "select sum(pg_database_size(oid)) from pg_database")
+}
+
+// sqlNumber returns the result of a query for one number.
+func sqlNumber(ctx context.Context, s *pgtest.Server, query string) (float64, error) {
+	v, err := s.Value(ctx, "postgres", query)
 	if err != nil {
 		return 0, err
 	}

@@ -27,9 +27,7 @@ const (
 // rowsRun is the measurements on one shop.
 type rowsRun struct {
 	*shop
-	whole   *rowsRun            // for the shop of a tenth the size, the run on the whole one
-	figures map[string]measured // by the name of their row
-	failed  error               // of measurements that the later ones do not depend on
+	failed error // of measurements that the later ones do not depend on
 
 	start  pg.LSN // before the first change
 	small  question
@@ -38,19 +36,12 @@ type rowsRun struct {
 	listed []string // the transactions that stand out
 }
 
-// rows measures changes, row history and undo, and then the same work on a table of a tenth the size.
+// rows measures changes, row history and undo.
 func (b *bench) rows(ctx context.Context) error {
-	whole := &rowsRun{}
-	err := b.withShop(ctx, b.shopOrders, func(s *shop) error { return whole.run(ctx, s) })
-	if whole.shop == nil || ctx.Err() != nil {
-		return err
-	}
-	tenth := &rowsRun{whole: whole}
-	return errors.Join(err, b.withShop(ctx, b.shopOrders/10, func(s *shop) error { return tenth.run(ctx, s) }))
+	return b.withShop(ctx, b.shopOrders, func(s *shop) error { return (&rowsRun{shop: s}).run(ctx) })
 }
 
-func (r *rowsRun) run(ctx context.Context, s *shop) error {
-	r.shop, r.figures = s, map[string]measured{}
+func (r *rowsRun) run(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{r.smallTransaction, r.versions, r.underLoad, r.accidents} {
 		if err := step(ctx); err != nil {
 			return errors.Join(r.failed, err)
@@ -64,18 +55,6 @@ func (r *rowsRun) fail(err error) {
 	if err != nil {
 		progress("rows: %v", err)
 		r.failed = errors.Join(r.failed, err)
-	}
-}
-
-// add reports a row. On the small shop its baseline is the same row of the whole one.
-func (r *rowsRun) add(what, goal string, met bool, ratio float64, note string, ours measured, peers ...measured) {
-	r.figures[what] = ours
-	if r.whole == nil {
-		r.report.add(what, goal, met, ratio, note, ours, peers...)
-	} else if whole, ok := r.whole.figures[what]; ok {
-		whole.Name = "the whole table"
-		note := "the same transactions on a tenth of the orders, where they write less WAL. The ratio is the whole table's time to this one"
-		r.report.add("a tenth of the table: "+what, "", true, whole.Median/ours.Median, note, ours, whole, peers[len(peers)-1])
 	}
 }
 
@@ -93,7 +72,7 @@ func (r *rowsRun) measure(ctx context.Context, what string, seconds float64, not
 	if baseline.Median > 0 {
 		peers = []measured{baseline, repeated}
 	}
-	r.add(what+", first run", goal, max(first.Median, repeated.Median) <= seconds, baseline.Median/first.Median, note, first, peers...)
+	r.report.add(what+", first run", goal, max(first.Median, repeated.Median) <= seconds, baseline.Median/first.Median, note, first, peers...)
 }
 
 // addOne is a statement that adds 1 to the totals of some orders.
@@ -126,14 +105,12 @@ func (r *rowsRun) smallTransaction(ctx context.Context) (err error) {
 		return err
 	}
 	r.small, r.listed = showTransaction(xid, before, after), append(r.listed, xid)
-	if r.whole == nil {
-		r.byHand, err = r.compareByHand(ctx)
-		r.fail(err)
-	}
+	r.byHand, err = r.compareByHand(ctx)
+	r.fail(err)
 	r.measure(ctx, "a transaction of 1,000 rows", 3, fmt.Sprintf("`changes --xid` with all rows in JSON. They are spread over a database of %.0f MB (%s). "+
 		"Before every first run the node is restarted and its files are removed from the page cache. Every result is checked against "+
 		"the primary. The baseline runs `everpage restore` to the moment before, copies the table out of both servers, and sorts and "+
-		"compares the files. The ratio is the speedup", size/1e6, r.scripts.origin), r.small, r.byHand)
+		"compares the files. The ratio is the speedup", size/1e6, r.shopLoad.origin), r.small, r.byHand)
 	return nil
 }
 
@@ -194,8 +171,7 @@ func (r *rowsRun) versions(ctx context.Context) (err error) {
 	return nil
 }
 
-// underLoad buries the earlier changes and a DDL statement under the load, and looks for them. The small shop gets as
-// many transactions as the whole one did.
+// underLoad buries the earlier changes and a DDL statement under the load, and looks for them.
 func (r *rowsRun) underLoad(ctx context.Context) error {
 	ddl, err := r.primary.Value(ctx, "postgres", "create table returns (id uuid);"+selectXID)
 	if err != nil {
@@ -207,9 +183,6 @@ func (r *rowsRun) underLoad(ctx context.Context) error {
 	}
 	load := func(percent int) error {
 		return r.runLoad(ctx, func(at pg.LSN) bool {
-			if r.whole != nil {
-				return r.rounds*100 >= r.whole.rounds*percent
-			}
 			return int64(at-start)*100 >= r.shopWAL*int64(percent)
 		})
 	}
@@ -266,11 +239,9 @@ func (r *rowsRun) longTransaction(ctx context.Context, meanwhile func() error) (
 	return showTransaction(xid, before, after), err
 }
 
-// accidents undoes the large accident on the whole shop, and one that is small enough for both shops.
+// accidents undoes a large and a small accident.
 func (r *rowsRun) accidents(ctx context.Context) error {
-	if r.whole == nil {
-		r.fail(r.undo(ctx, r.shopAccident))
-	}
+	r.fail(r.undo(ctx, r.shopAccident))
 	return r.undo(ctx, r.shopAccident/20)
 }
 
@@ -321,12 +292,12 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 	}
 	what, undo := fmt.Sprintf("undo of %d rows", count), of("undo", "s", seconds)
 	if count < r.shopAccident {
-		r.add(what, "", true, seconds/accident.Median, "", undo, accident)
+		r.report.add(what, "", true, seconds/accident.Median, "", undo, accident)
 		return nil
 	}
-	r.add(what, "≤ 6×", seconds <= 6*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
+	r.report.add(what, "≤ 6×", seconds <= 6*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
 		"all over the table, after later work on other rows. Both follow a checkpoint, and caches are left as they are. Checksums of all rows "+
 		"show that the accident is gone and the later work is kept", undo, accident)
-	r.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, 0, "the command's largest resident set, without the clones and servers", of("peak", "MiB", peak))
+	r.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, 0, "the command's largest resident set, without the clones and servers", of("peak", "MiB", peak))
 	return nil
 }

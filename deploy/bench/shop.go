@@ -2,44 +2,17 @@ package main
 
 import (
 	"context"
-	"embed"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/wal/pg"
 )
-
-//go:embed shop.sql shop.pgbench
-var ownShop embed.FS
-
-// shopScripts are the psql script that makes the database of the rows part, and the pgbench script that is its load.
-type shopScripts struct {
-	schema, load string
-	origin       string // for the report
-}
-
-// readShop reads shop.sql and shop.pgbench from a directory, or returns those of this package if dir is empty.
-func readShop(dir string) (shopScripts, error) {
-	files, origin := fs.FS(ownShop), "deploy/bench/shop.sql and its load"
-	if dir != "" {
-		files, origin = os.DirFS(dir), "a schema and load like deploy/bench/shop.sql, given with `-shop`"
-	}
-	schema, err := fs.ReadFile(files, "shop.sql")
-	load, failure := fs.ReadFile(files, "shop.pgbench")
-	if err := errors.Join(err, failure); err != nil {
-		return shopScripts{}, fmt.Errorf("-shop %s: %w", dir, err)
-	}
-	return shopScripts{string(schema), string(load), origin}, nil
-}
 
 // shop is a primary with the shop's database, and a node that follows it.
 type shop struct {
@@ -56,7 +29,7 @@ type shop struct {
 func (b *bench) withShop(ctx context.Context, orders int, fn func(*shop) error) (err error) {
 	s := &shop{bench: b, orders: orders, dir: filepath.Join(b.work, "rows")}
 	defer func() { err = errors.Join(err, os.RemoveAll(s.dir)) }()
-	if s.node, err = b.serve(ctx, filepath.Join(s.dir, "node")); err != nil {
+	if s.node, err = b.serve(ctx, b.everpage, filepath.Join(s.dir, "node"), nil); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.node.Stop()) }()
@@ -69,7 +42,7 @@ func (b *bench) withShop(ctx context.Context, orders int, fn func(*shop) error) 
 	}
 	defer func() { err = errors.Join(err, s.primary.Close()) }()
 	progress("rows: making %d orders", orders)
-	if _, err := s.primary.Psql(ctx, "postgres", b.scripts.schema, map[string]string{"orders": strconv.Itoa(orders)}); err != nil {
+	if _, err := s.primary.Psql(ctx, "postgres", b.shopLoad.schema, map[string]string{"orders": strconv.Itoa(orders)}); err != nil {
 		return err
 	}
 	if err := s.node.call(ctx, nil, "attach", s.primary.URI("postgres"), "--wait"); err != nil {
@@ -97,18 +70,7 @@ func (s *shop) emptyCaches(ctx context.Context) error {
 	if err := s.node.Stop(); err != nil {
 		return err
 	}
-	settle()
-	err = filepath.WalkDir(s.node.Data(), func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() {
-			return err
-		}
-		f, err := os.Open(path)
-		if err != nil {
-			return err
-		}
-		return errors.Join(unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
-	})
-	if err := errors.Join(err, s.node.StartAgain(ctx)); err != nil {
+	if err := errors.Join(uncache(s.node.Data()), s.node.StartAgain(ctx)); err != nil {
 		return err
 	}
 	_, err = s.node.waitReadable(ctx, at)
@@ -123,7 +85,7 @@ const roundTransactions = 4000
 func (s *shop) runLoad(ctx context.Context, enough func(pg.LSN) bool) error {
 	const clients = 4
 	script := filepath.Join(s.dir, "shop.pgbench")
-	if err := os.WriteFile(script, []byte(s.scripts.load), 0o644); err != nil {
+	if err := os.WriteFile(script, []byte(s.shopLoad.load), 0o644); err != nil {
 		return err
 	}
 	if _, err := s.primary.SQL(ctx, "postgres", "alter system reset autovacuum", "select pg_reload_conf()"); err != nil {

@@ -1,4 +1,5 @@
--- The database of the part "rows": random keys and values that compress about 3:1, as applications' data does.
+-- The database of the parts "cost", "growth" and "rows": random keys and values that compress about 3:1, as applications'
+-- data does.
 -- The psql variable "orders" is the number of rows; each takes about 550 bytes with its index entries.
 create function key(bigint) returns uuid immutable language sql return md5($1::text)::uuid;
 

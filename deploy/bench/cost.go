@@ -1,0 +1,239 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+)
+
+// cost measures five minutes of the shop's load, which write about 5 GB of WAL.
+func (b *bench) cost(ctx context.Context) error {
+	return b.costOf(ctx, plan{workload: b.shopLoad, tableRows: 2_000_000, rounds: 5, transactions: 180_000, rate: 3000, keys: 20_000}, true)
+}
+
+// wide measures a load of another shape, so that nothing is tuned to the shop alone.
+func (b *bench) wide(ctx context.Context) error {
+	load, err := readWide()
+	if err != nil {
+		return err
+	}
+	return b.costOf(ctx, plan{workload: load, tableRows: 40_000, rounds: 5, transactions: 8000, rate: 500, keys: 2000}, false)
+}
+
+// costRun measures what a load costs a node and its peers, and how fast its history is read.
+type costRun struct {
+	*lasting
+	headline bool // the run has goals, and the slower comparisons
+}
+
+func (b *bench) costOf(ctx context.Context, p plan, headline bool) error {
+	p.peers, p.buffers, p.keys = true, 512, max(1+distantKeys, int(float64(p.keys)*b.share))
+	if headline {
+		p.earlierBinary = b.before
+	}
+	return b.withLasting(ctx, p.times(b.share), func(l *lasting) error {
+		c := costRun{l, headline}
+		o, err := l.run(ctx)
+		if err != nil {
+			return err
+		}
+		c.addCosts(o)
+		if !headline {
+			return steps(ctx, c.byKey, c.scans, c.memory)
+		}
+		return steps(ctx, c.byKey, c.scans, c.memory, c.distant)
+	})
+}
+
+// steps runs measurements that do not depend on each other. One that fails or hangs does not prevent the others.
+func steps(ctx context.Context, all ...func(context.Context) error) (failed error) {
+	const limit = 15 * time.Minute
+	for _, step := range all {
+		if ctx.Err() != nil {
+			break
+		}
+		bounded, cancel := context.WithTimeout(ctx, limit)
+		if err := step(bounded); err != nil {
+			progress("a step has failed: %v", err)
+			failed = errors.Join(failed, err)
+		}
+		cancel()
+	}
+	return failed
+}
+
+// add reports a row. Only the headline run has goals.
+func (c costRun) add(what, goal string, met bool, ratio float64, note string, ours measured, peers ...measured) {
+	if !c.headline {
+		goal = ""
+	}
+	c.report.add(what, goal, met, ratio, note, ours, peers...)
+}
+
+// describe returns the size of a load, for the report.
+func (l *lasting) describe(o outcome) string {
+	return fmt.Sprintf("a database of %.0f MB with data checksums; %d rounds of a checkpoint and %d transactions wrote %.0f MB of WAL in %s",
+		l.database/1e6, o.rounds, l.transactions, o.wal/1e6, o.took)
+}
+
+func (c costRun) addCosts(o outcome) {
+	perWAL := func(name string, bytes float64) measured { return of(name, "", bytes/o.wal) }
+	archive := perWAL("pgBackRest's WAL archive with zstd", o.archive)
+	settings := "default settings"
+	if c.share != 1 {
+		settings = "`--backup-every " + c.scaled(time.Minute) + "`"
+	}
+	c.add("layers kept per WAL byte", "≤ 0.33", o.kept <= 0.33*o.wal, o.kept/o.archive,
+		fmt.Sprintf("%s (%s). One node with %s and a directory as its object store follows the primary, and so do a stock standby and "+
+			"pgBackRest. Image layers count, the first backup does not", c.describe(o), c.origin, settings),
+		perWAL("layers", o.kept), archive)
+	c.add("uploaded per WAL byte, the WAL included", "≤ 0.85", o.uploaded <= 0.85*o.wal, o.uploaded/o.archive, "", perWAL("uploaded", o.uploaded), archive)
+	c.add("growth of the page store per WAL byte", "", true, 0, "", perWAL("page store", o.store))
+	c.add("first backup per database byte", "", true, o.base.kept/o.base.archive, "",
+		of("layers", "", o.base.kept/c.database), of("pgBackRest's full backup with zstd", "", o.base.archive/c.database))
+	c.add("CPU time of the node", "≤ 1.8×", o.node.cpu <= 1.8*o.standby.cpu, o.node.cpu/o.standby.cpu,
+		fmt.Sprintf("until the last upload and all compactions are done. The standby has %d MB of shared buffers, and ends with a restartpoint", c.buffers),
+		of("node", "s", o.node.cpu), of("standby", "s", o.standby.cpu))
+	c.add("bytes written per WAL byte", "≤ 1.4×", o.node.written <= 1.4*o.standby.written, o.node.written/o.standby.written,
+		"`wchar` of the processes over the same period, uploads included", perWAL("node", o.node.written), perWAL("standby", o.standby.written))
+}
+
+// byKey compares a clone of the past moment with restored directories.
+func (c costRun) byKey(ctx context.Context) error {
+	if err := c.chill(ctx, c.node); err != nil {
+		return err
+	}
+	var clone keyReads
+	var restored, replayed, plain series
+	restore := func(data string) error {
+		defer c.node.profile(ctx, "restore")()
+		return c.node.call(ctx, nil, "restore", data, "--lsn", c.past.lsn.String())
+	}
+	err := c.inRestored(ctx, c.past, restore, func(dir replica) error {
+		if err := restored.add(dir.firstRow(ctx)); err != nil {
+			return err
+		}
+		for range c.coldRuns() {
+			if err := c.inColdClone(ctx, c.node, c.past, "keys", func(r replica) error { return clone.measure(ctx, r) }); err != nil {
+				return err
+			}
+			if err := errors.Join(dir.server.Restart(ctx), uncache(dir.server.DataDir())); err != nil {
+				return err
+			}
+			if err := plain.add(dir.otherRows(ctx)); err != nil {
+				return err
+			}
+		}
+		return dir.verify(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	ours, peer := of("clone", "rows/s", clone.rate...), of("restored directory, not cached", "rows/s", plain...)
+	c.add("first reads by key in a clone", "≥ 0.4×", ours.Median >= 0.4*peer.Median, ours.Median/peer.Median,
+		fmt.Sprintf("%d clients read %d random rows as of three fifths of the load. Before each clone the node is restarted and its files are "+
+			"removed from the page cache. Every answer is compared with the primary's", keyClients, c.keys), ours, peer)
+
+	if err := uncache(c.backrest.dir); err != nil {
+		return err
+	}
+	err = c.inRestored(ctx, c.past, func(data string) error { return c.backrest.restore(ctx, data, c.past.lsn) },
+		func(r replica) error { return replayed.add(r.firstRow(ctx)) })
+	if err != nil {
+		return fmt.Errorf("pgBackRest: %w", err)
+	}
+	ours, peer = of("clone", "s", clone.firstRow...), of("pgBackRest restore and replay", "s", replayed...)
+	c.add("first row of a clone", "", true, peer.Median/ours.Median, "from the command to the result, for the same moment. The ratio is the speedup", ours, peer)
+	c.add("first row after a full restore", "", true, peer.Median/restored[0], "", of("restore", "s", restored...), peer)
+	return nil
+}
+
+// scans measures the first scan in a clone, in turns with the earlier binary if there is one.
+func (c costRun) scans(ctx context.Context) error {
+	var ours, theirs series
+	failed := c.catchUpEarlier(ctx)
+	for range c.coldRuns() {
+		if err := c.inColdClone(ctx, c.node, c.past, "scan", func(r replica) error { return ours.add(r.scan(ctx)) }); err != nil {
+			return errors.Join(failed, err)
+		}
+		if c.earlier != nil && failed == nil {
+			failed = c.inColdClone(ctx, c.earlier, c.past, "earlier", func(r replica) error { return theirs.add(r.scan(ctx)) })
+		}
+	}
+	const what = "first scan in a clone"
+	we, note := of("clone", "MB/s", ours...), fmt.Sprintf("a table of %.0f MB at the same moment", c.past.bytes/1e6)
+	if len(theirs) == 0 {
+		c.add(what, "", true, 0, note, we)
+	} else {
+		they := of(c.beforeName, "MB/s", theirs...)
+		c.add(what, "≥ 2×", we.Median >= 2*they.Median, we.Median/they.Median, note+". The other binary has ingested the same WAL, and the two take turns", we, they)
+	}
+	if c.earlier != nil {
+		if failed = errors.Join(failed, c.earlier.stop(), os.RemoveAll(c.earlier.Data())); failed != nil {
+			return fmt.Errorf("-before: %w", failed)
+		}
+	}
+	return nil
+}
+
+// catchUpEarlier lets the node of the earlier binary ingest the WAL of the load.
+func (c costRun) catchUpEarlier(ctx context.Context) error {
+	if c.earlier == nil {
+		return nil
+	}
+	progress("%s ingests the WAL", c.beforeName)
+	if err := c.earlier.StartAgain(ctx); err != nil {
+		return err
+	}
+	if _, err := c.earlier.waitReadable(ctx, c.end.lsn); err != nil {
+		return err
+	}
+	return waitIdle(ctx, c.earlier.Pid(), 2*time.Second)
+}
+
+func (c costRun) memory(context.Context) error {
+	err := c.node.stop()
+	c.add("peak memory of the node", "≤ 512 MiB", c.node.peak <= 512, 0, "the largest resident set during the import, the load and the reads above", of("peak", "MiB", c.node.peak))
+	return err
+}
+
+// distant measures reads and a restore after the node is lost.
+func (c costRun) distant(ctx context.Context) error {
+	store, err := c.loseNode(ctx)
+	if err != nil {
+		return err
+	}
+	d, err := c.readDistant(ctx, store)
+	if err != nil {
+		return err
+	}
+	first, requests := of("clone", "s", d.firstRow...), of("requests", "", d.requests...)
+	c.add("first row from the object store", "≤ 1.5 s", first.Median <= 1.5, 0, fmt.Sprintf("a clone of the same moment on a recovered node with `--disk-budget %s`, "+
+		"which is restarted before each clone. The object store is an S3 server that answers %s late", c.distantBudget(), storeDelay), first)
+	c.add("requests for a row by key from the object store", "≤ 6", requests.Median <= 6, 0, fmt.Sprintf("the mean of the next %d rows", distantKeys),
+		requests, of("time", "ms", d.milli...), of("transferred", "kB", d.kilobytes...))
+	c.add("first scan from the object store", "", true, 0, "", of("clone", "MB/s", d.scan...))
+
+	var recovered series
+	err = c.inRestored(ctx, c.end, func(data string) error {
+		n, err := c.serveHere(ctx, c.everpage, "recovered", store.env, "--store", store.url, "--recover")
+		if err != nil {
+			return err
+		}
+		defer n.Kill9()
+		return n.call(ctx, nil, "restore", data, "--lsn", c.end.lsn.String())
+	}, func(r replica) error {
+		if err := recovered.add(r.firstRow(ctx)); err != nil {
+			return err
+		}
+		_, err := r.scan(ctx)
+		return err
+	})
+	if err == nil {
+		c.add("first row after the loss of all nodes", "", true, 0, "`serve --recover` from that object store, a full restore of the end of the load, and the start of the server",
+			of("recover and restore", "s", recovered...))
+	}
+	return err
+}

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// usage is what processes have consumed.
+type usage struct {
+	cpu     float64 // seconds
+	written float64 // bytes passed to write calls, whether or not they reached the disk
+}
+
+func (u usage) minus(v usage) usage { return usage{u.cpu - v.cpu, u.written - v.written} }
+
+// usageOf returns the usage of a process and of all its descendants, including those that have ended.
+func usageOf(pid int) (usage, error) {
+	stats, err := filepath.Glob("/proc/[0-9]*/stat")
+	if err != nil {
+		return usage{}, err
+	}
+	// Indexes of the fields that follow the name, and the clock ticks in a second; see proc_pid_stat(5).
+	const ppid, utime, cstime, ticks = 1, 11, 14, 100
+	cpu, children := map[int]float64{}, map[int][]int{}
+	for _, path := range stats {
+		text, err := os.ReadFile(path)
+		if ended(err) {
+			continue
+		} else if err != nil {
+			return usage{}, err
+		}
+		f := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
+		if len(f) <= cstime {
+			return usage{}, fmt.Errorf("%s has only %d fields", path, len(f))
+		}
+		id, _ := strconv.Atoi(filepath.Base(filepath.Dir(path))) // the kernel writes numbers
+		parent, _ := strconv.Atoi(f[ppid])
+		children[parent] = append(children[parent], id)
+		for _, field := range f[utime : cstime+1] {
+			n, _ := strconv.ParseFloat(field, 64)
+			cpu[id] += n / ticks
+		}
+	}
+	var sum usage
+	for todo := []int{pid}; len(todo) > 0; todo = append(todo[1:], children[todo[0]]...) {
+		written, err := procValue(fmt.Sprintf("/proc/%d/io", todo[0]), "wchar:")
+		if err != nil && (todo[0] == pid || !ended(err)) {
+			return usage{}, err
+		}
+		sum.cpu += cpu[todo[0]]
+		sum.written += written
+	}
+	return sum, nil
+}
+
+// ended reports whether an error means that a process or a file has disappeared.
+func ended(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) }
+
+// procValue returns the number that follows a label in a file of /proc.
+func procValue(path, label string) (float64, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return 0, err
+	}
+	for line := range strings.Lines(string(text)) {
+		if f := strings.Fields(line); len(f) > 1 && f[0] == label {
+			return strconv.ParseFloat(f[1], 64)
+		}
+	}
+	return 0, fmt.Errorf("%s has no line %q", path, label)
+}
+
+// waitIdle waits until a process has used less than a twentieth of a core for a period.
+func waitIdle(ctx context.Context, pid int, period time.Duration) error {
+	const limit = 10 * time.Minute
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("process %d is still busy after %s", pid, limit))
+	defer cancel()
+	before, err := usageOf(pid)
+	for err == nil {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(period):
+		}
+		var now usage
+		if now, err = usageOf(pid); err == nil && now.cpu-before.cpu < period.Seconds()/20 {
+			break
+		}
+		before = now
+	}
+	return err
+}
+
+// settle waits until what was written before is on disk, so that it disturbs no measurement.
+func settle() { syscall.Sync() }
+
+// uncache removes all files below a directory from the operating system's page cache.
+func uncache(dir string) error {
+	settle()
+	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			var f *os.File
+			if f, err = os.Open(path); err == nil {
+				err = errors.Join(unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close())
+			}
+		}
+		if ended(err) && path != dir {
+			return nil
+		}
+		return err
+	})
+}
