@@ -11,6 +11,7 @@ import (
 
 	"everpage/chunk/format"
 
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
 
@@ -27,11 +28,15 @@ func (e *MergeInputError) Unwrap() error { return e.Err }
 type MergeSpec struct {
 	From  pg.LSN   // where the layer starts, if that is above the horizon
 	Forks []pg.LSN // where other branches forked off, including those that the store does not have yet
+
+	// For a layer that fills a store, and replaces nothing:
+	Chunk       *placement.Chunk // only this chunk
+	WithoutPins bool
 }
 
 // MergeLayers writes one layer that replaces consecutive layers of a shard, given oldest first. Delta layers become a delta
 // layer with all their versions. If the first is a base layer, the result is a base layer that starts at the branch's
-// horizon, or at the end of the layers if that is earlier.
+// horizon, or at the end of the layers if that is earlier. The delta after an image layer may start below that.
 //
 // The store contributes only the branch's metadata, so it need not have any of the shard's pages. Versions are copied
 // without redo. Memory is bounded by one table of the output and a few blocks of each input.
@@ -54,6 +59,13 @@ func (s *Store) MergeLayers(ctx context.Context, layers []*LayerFile, spec Merge
 	}
 	for i, f := range slices.Backward(layers) {
 		in := &mergeInput{index: i, file: f}
+		if i > 0 {
+			in.above = layers[i-1].Hi
+		}
+		if spec.Chunk != nil {
+			lo, hi := s.chunkRange(l.Branch, *spec.Chunk)
+			in.lo, in.hi = lo[:], hi[:]
+		}
 		var stop func()
 		in.resume, stop = iter.Pull(func(yield func(struct{}) bool) { in.read(ctx, yield) })
 		defer stop()
@@ -74,14 +86,15 @@ func (s *Store) planMerge(layers []*LayerFile, spec MergeSpec) (l Layer, err err
 		return l, errors.New("no layers were given")
 	}
 	first := layers[0]
-	l = Layer{Branch: first.Branch, Shard: first.Shard, Shards: s.opt.Shards, SegmentBlocks: s.opt.SegmentBlocks, Delta: first.Delta, Lo: first.Lo}
+	l = Layer{Branch: first.Branch, Shard: first.Shard, Shards: s.opt.Shards, SegmentBlocks: s.opt.SegmentBlocks, Delta: first.Delta, Lo: first.Lo, Chunk: spec.Chunk}
+	image := !first.Delta && first.Lo == first.Hi
 	for i, f := range layers {
 		switch {
 		case f.Metadata || f.Chunk != nil || f.Branch != l.Branch || f.Shard != l.Shard:
 			return l, fmt.Errorf("layer %d belongs to %s", i, f.what())
 		case f.Shards != l.Shards || f.SegmentBlocks != l.SegmentBlocks:
 			return l, fmt.Errorf("layer %d is for %d shards and chunks of %d blocks, but this page store has %d and %d", i, f.Shards, f.SegmentBlocks, l.Shards, l.SegmentBlocks)
-		case i > 0 && (!f.Delta || f.Lo != l.Hi):
+		case i > 0 && (!f.Delta || f.Lo != l.Hi && !(i == 1 && image && f.Lo < l.Hi && l.Hi < f.Hi)):
 			return l, fmt.Errorf("a layer that starts at %s cannot follow one that ends at %s", f.Lo, l.Hi)
 		}
 		l.Hi = f.Hi
@@ -108,6 +121,9 @@ func (s *Store) planMerge(layers []*LayerFile, spec MergeSpec) (l Layer, err err
 	})
 	slices.Sort(forks)
 	have := Coverage{Owned: true, Complete: true, From: first.Lo, pins: pinSetOf(first.Leased)}
+	if spec.WithoutPins {
+		have.From, have.pins = l.Lo, ""
+	}
 	err = r.planBase(&l, have, progress, slices.Compact(forks))
 	return l, err
 }
@@ -155,6 +171,8 @@ func (m *merger) run(ctx context.Context) error {
 type mergeInput struct {
 	index  int
 	file   *LayerFile
+	lo, hi []byte                  // only the pages between these; nil: all
+	above  pg.LSN                  // only the versions above it: the layer before has the others
 	resume func() (struct{}, bool) // lets read go on to the next version
 
 	valid   bool
@@ -177,14 +195,17 @@ var errMergeStopped = errors.New("the merge has stopped")
 func (in *mergeInput) read(ctx context.Context, yield func(struct{}) bool) {
 	f, versions := in.file, uint64(0)
 	for i, part := range f.parts {
-		in.err = f.scanTable(ctx, i, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
+		if in.lo != nil && (bytes.Compare(part.Last, in.lo) < 0 || bytes.Compare(part.First, in.hi) >= 0) {
+			continue
+		}
+		in.err = f.scanTable(ctx, i, in.lo, in.hi, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 			if order := p.Compare(&in.page); order < 0 || order == 0 && lsn >= in.version.lsn {
 				return fmt.Errorf("%w: %s at %s is out of order", format.ErrShape, *p, lsn)
 			} else if order > 0 && (bytes.Compare(p[:], part.First) < 0 || bytes.Compare(p[:], part.Last) > 0) || lsn > f.Hi || f.Delta && lsn <= f.Lo {
 				return fmt.Errorf("%w: %s at %s does not belong in the layer", format.ErrShape, *p, lsn)
 			}
 			versions++
-			if in.page, in.version = *p, (version{lsn: lsn, value: sealed, lent: true}); !yield(struct{}{}) {
+			if in.page, in.version = *p, (version{lsn: lsn, value: sealed, lent: true}); lsn > in.above && !yield(struct{}{}) {
 				return errMergeStopped
 			}
 			return nil
@@ -193,17 +214,17 @@ func (in *mergeInput) read(ctx context.Context, yield func(struct{}) bool) {
 			return
 		}
 	}
-	if versions != f.Versions {
+	if in.lo == nil && versions != f.Versions {
 		in.err = fmt.Errorf("%w: it has %d versions, but its footer records %d", format.ErrShape, versions, f.Versions)
 	}
 }
 
-// scanTable calls fn with all versions of a table, and closes the table.
-func (f *LayerFile) scanTable(ctx context.Context, i int, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error {
+// scanTable calls fn with the versions of a table between two prefixes, or with all, and closes the table.
+func (f *LayerFile) scanTable(ctx context.Context, i int, lo, hi []byte, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error {
 	t, err := f.table(ctx, i)
 	if err != nil {
 		return err
 	}
-	err = t.each(nil, nil, nil, fn)
+	err = t.each(lo, hi, nil, fn)
 	return errors.Join(err, f.Close())
 }

@@ -177,6 +177,70 @@ func TestTrim(t *testing.T) {
 	}
 }
 
+// A store that is filled from an image layer and a delta that reaches below it, as a whole or chunk by chunk, answers
+// from the start of the merged layer on. The image layer has images where the delta has deltas.
+func TestFillFromMergedLayers(t *testing.T) {
+	rng := rand.New(rand.NewPCG(randtest.Seed(t), 44))
+	x, ctx := newTrimmedPair(t, rng), t.Context()
+	var lsns [4]pg.LSN // the delta's start, the image, the merged layer's start, the end
+	for i := range lsns {
+		x.grow(70)
+		lsns[i] = x.high
+	}
+	if _, err := x.s.Trim(ctx, testBranch, Trimming{Shards: allShards(x.world), From: lsns[1]}, eagerly); err != nil {
+		t.Fatal(err)
+	}
+	open := func(s *Store, spec LayerSpec) *LayerFile {
+		var b bytes.Buffer
+		_, exportErr := s.ExportLayer(ctx, spec, &b)
+		f, err := OpenLayer(bytes.NewReader(b.Bytes()), int64(b.Len()))
+		if err := errors.Join(exportErr, err); err != nil {
+			t.Fatal(err)
+		}
+		return f
+	}
+	for _, shard := range allShards(x.world) {
+		layers := []*LayerFile{
+			open(x.s, LayerSpec{Branch: testBranch, Shard: shard, From: lsns[1], To: lsns[1]}),
+			open(x.full.s, LayerSpec{Branch: testBranch, Shard: shard, From: lsns[0], Delta: true}),
+		}
+		fill := func(k *placement.Chunk) {
+			var b bytes.Buffer
+			_, err := x.s.MergeLayers(ctx, layers, MergeSpec{From: lsns[2], Chunk: k, WithoutPins: true}, &b)
+			if err == nil {
+				_, err = x.s.ImportLayer(ctx, &b)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		var evictions []Eviction
+		err := x.s.EvictShards(ctx, testBranch, shard, lsns[3:])
+		fill(nil)
+		if err == nil {
+			err = x.s.Usage(ctx, testBranch, func(u ChunkUsage) error {
+				if u.Shard == shard && rng.IntN(3) == 0 {
+					evictions = append(evictions, Eviction{u.Chunk, lsns[3]})
+				}
+				return nil
+			})
+		}
+		if err := errors.Join(err, x.s.Evict(ctx, testBranch, evictions...)); err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range evictions {
+			fill(&e.Chunk)
+		}
+		if from, whole := x.s.Since(testBranch, shard); from != lsns[2] || !whole {
+			t.Fatalf("shard %d starts at %s, complete: %t; want %s", shard, from, whole, lsns[2])
+		}
+	}
+	x.s.SetSource(nil)
+	for _, at := range []pg.LSN{lsns[2], x.between(lsns[2], lsns[3]), lsns[3]} {
+		x.compareAt(at)
+	}
+}
+
 // A branch may fork off below what was trimmed. It needs the source then, unless it forks at a pin.
 func TestForkBelowTrimmed(t *testing.T) {
 	x := newTrimmedPair(t, rand.New(rand.NewPCG(randtest.Seed(t), 42)))
