@@ -194,7 +194,8 @@ type Collector struct {
 type WAL struct {
 	ID       archive.ID
 	Branches []uint32
-	From     pg.LSN // it is needed from here on: from the oldest layers' end that recovery may go on from
+	Keep     time.Duration // for which the retention policy keeps it, even if it is not needed
+	From     pg.LSN        // it is needed from here on: from the oldest layers' end that recovery may go on from
 }
 
 // ErrNotLeader means that another node collects.
@@ -278,7 +279,15 @@ func (c *Collector) garbage(ctx context.Context, before time.Time, dryRun bool) 
 	}
 	histories := c.WAL()
 	for _, w := range histories {
-		old, err := archive.Before(ctx, c.Store, w.ID, inv.neededFrom(w), before)
+		from := inv.neededFrom(w)
+		if w.Keep > 0 {
+			kept, err := archive.KeptFrom(ctx, c.Store, w.ID, w.Keep)
+			if err != nil {
+				return nil, err
+			}
+			from = min(from, kept)
+		}
+		old, err := archive.Before(ctx, c.Store, w.ID, from, before)
 		if err != nil {
 			return nil, err
 		}

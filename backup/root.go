@@ -54,6 +54,8 @@ type Root struct {
 	Retention      time.Duration     `json:",omitempty"`
 	RetentionBytes uint64            `json:",omitempty"`
 	Leases         []Lease           `json:",omitempty"`
+	Keep           Keep              `json:",omitzero"`
+	Points         []Point           `json:",omitempty"`
 
 	// What main is, and how the branches descend from each other, as far as they have a base backup of their own or through another. A root of an older release
 	// has neither: it knows one branch.
@@ -72,6 +74,21 @@ type Lease struct {
 	Seconds       uint32
 	Holder, Owner string
 	History       bool `json:",omitempty"` // it keeps all history since its LSN, not only that moment
+}
+
+// Keep is the part of the retention policy that is independent of the horizon: see command.Keep.
+type Keep struct {
+	Daily, Monthly int
+	Zone           string
+	WAL            time.Duration
+}
+
+// Point is a kept point: see command.Point.
+type Point struct {
+	Name   string
+	Branch uint32
+	LSN    pg.LSN
+	Time   pg.Timestamp
 }
 
 // BranchRecord is how a branch came to be.

@@ -16,6 +16,8 @@ import (
 // keep is for how long the cluster keeps the snapshot's LSN for a server that takes the primary's place; 0 for any other.
 func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Options, keep time.Duration) (*datadir.Tree, error) {
 	o.At, o.Parents, o.Now = s.LSN(), s.History(), time.Now()
+	var belowHorizon bool
+	var err error
 	switch {
 	case o.Standby != nil:
 		now, err := c.State(ctx, Position{Branch: s.pos.Branch})
@@ -27,7 +29,7 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 		// A clone has no archive and no standbys, and is never followed, so its number need not be unique.
 		o.Timeline, o.Reason = s.state.Cluster.Control.Copy.Timeline+1, "cloned by everpage at "+s.LSN().String()
 	default:
-		if err := c.branchOff(ctx, s, &o, keep); err != nil {
+		if belowHorizon, err = c.branchOff(ctx, s, &o, keep); err != nil {
 			return nil, err
 		}
 	}
@@ -43,14 +45,17 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 	if o.WAL == nil && o.Standby == nil && o.Configuration == nil {
 		tree.Notes = append(tree.Notes, fmt.Sprintf("the WAL before %s is no longer available: standbys of the restored server, and recoveries from its archive, need a base backup of it", s.LSN()))
 	}
+	if belowHorizon && o.InPlace {
+		tree.Notes = append(tree.Notes, `the target is below the horizon, so the cluster needs a base backup of this server: start it, then run "everpage attach CONNINFO --new-history"`)
+	}
 	return tree, nil
 }
 
-// branchOff reserves a timeline that begins at a snapshot.
-func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options, keep time.Duration) error {
+// branchOff reserves a timeline that begins at a snapshot, and reports whether that is below the horizon.
+func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options, keep time.Duration) (belowHorizon bool, err error) {
 	tail, err := c.Tail(ctx, s)
 	if err != nil && ctx.Err() != nil {
-		return err
+		return false, err
 	}
 	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing, LeaseSeconds: uint32(keep.Seconds())}
 	if tail != nil {
@@ -60,19 +65,19 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	}
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
 	short, cancel := context.WithTimeout(ctx, reserveWait)
 	defer cancel()
 	reserved, err := admin.ReserveTimeline(short, reserve)
 	if err != nil {
-		return CallError(address, err)
+		return false, CallError(address, err)
 	}
 	o.Timeline, o.Histories, o.WAL, o.Reason = reserved.Timeline, reserved.Histories, tail, "restored by everpage at "+s.LSN().String()
 	if o.InPlace {
 		o.Reason, o.Planned = datadir.InPlaceReason(pg.LSN(reserve.ForkLsn)), reserved.Planned
 	}
-	return nil
+	return reserved.BelowHorizon, nil
 }
 
 // reserveWait bounds how long the cluster may take to reserve a timeline.

@@ -1,6 +1,9 @@
 package archive
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -33,6 +36,27 @@ func TestBeforeKeepsTheLastByte(t *testing.T) {
 		}
 		if slices.Sort(got); !slices.Equal(got, names[:want]) {
 			t.Errorf("before %s: %v, want %v", at, got, names[:want])
+		}
+	}
+}
+
+// The period counts back from the newest object, and a late upload keeps everything after it.
+func TestKeptFrom(t *testing.T) {
+	const day = 24 * time.Hour
+	dir, id := t.TempDir(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
+	s, err := store.Open(t.Context(), "file://"+dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for number, age := range []time.Duration{110 * day, 105 * day, 109 * day, 103 * day, 100 * day} {
+		name, at := id.segmentName(1, uint64(number)), time.Now().Add(-age)
+		if err := errors.Join(s.Put(t.Context(), name, store.Bytes([]byte("x"))), os.Chtimes(filepath.Join(dir, name), at, at)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for period, want := range map[time.Duration]uint64{time.Hour: 4, 4 * day: 3, 7 * day: 1, 30 * day: 0} {
+		if got, err := KeptFrom(t.Context(), s, id, period); err != nil || got != id.SegmentSize.Start(want) {
+			t.Errorf("%s: from %s, %v; want segment %d", period, got, err, want)
 		}
 	}
 }

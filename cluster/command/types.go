@@ -1,7 +1,6 @@
 package command
 
 import (
-	"fmt"
 	"reflect"
 	"time"
 
@@ -56,6 +55,8 @@ const (
 	kindSealConninfo
 	kindKeepProof
 	kindRaiseFormat
+	kindAddPoint
+	kindRemovePoint
 )
 
 // known are all commands, once each.
@@ -65,6 +66,7 @@ var known = []Command{
 	&ForgetSlot{}, &Sync{}, &SetHole{}, &LoseReplica{}, &SetStore{}, &CancelRemoval{}, &SplitChunk{}, &UnsplitChunk{}, &ForkBranch{},
 	&ReportChunks{}, &CollectObjects{}, &BeginHistory{}, &DropHistory{}, &AgeDropped{}, &KeepFiles{},
 	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{}, &RaiseFormat{},
+	&AddPoint{}, &RemovePoint{},
 }
 
 // types are the known commands by kind.
@@ -413,24 +415,26 @@ type SetManifest struct {
 type CollectObjects struct{ BeforeUS int64 }
 
 // SetRetention sets how long history is kept, or how many bytes of WAL it spans: one of the two. Both 0: for ever. Horizons that are planned and not yet final
-// are withdrawn.
+// are withdrawn, and the daily and monthly points that Keep has no room for are removed.
 type SetRetention struct {
 	Retention time.Duration
 	Bytes     uint64
+
+	// Only a cluster of fsm.PointsFormat knows the rest.
+	Keep       Keep       `json:",omitzero"`
+	Changes    KeepFields `json:",omitempty"` // the fields of Keep that are set; the others keep their values
+	SameWindow bool       `json:",omitempty"` // Retention and Bytes keep their values
 }
 
 // String is the retention in the words that everpage retention set takes.
 func (c *SetRetention) String() string {
-	const day = 24 * time.Hour
 	switch {
-	case c.Retention != 0 && c.Retention%day == 0:
-		return fmt.Sprintf("%dd", c.Retention/day)
 	case c.Retention != 0:
-		return c.Retention.String()
+		return durationText(c.Retention) + c.Keep.flags()
 	case c.Bytes == 0:
-		return "forever"
+		return "forever" + c.Keep.flags()
 	}
-	return pg.FormatSize(c.Bytes) + " of WAL"
+	return pg.FormatSize(c.Bytes) + " of WAL" + c.Keep.flags()
 }
 
 // PlanHorizon announces that LSNs below are about to be no longer answered; leases below are refused from then on.

@@ -120,6 +120,11 @@ func (s *State) apply(c command.Command) (any, error) {
 			return slices.Contains(c.Leases, l.Number) && (c.Before == 0 || l.Renewed < c.Before)
 		})
 		return nil, nil
+	case *command.AddPoint:
+		return nil, s.addPoint(c.Point)
+	case *command.RemovePoint:
+		s.Points = s.Points.without(func(p command.Point) bool { return p.Name == c.Name && p.LSN == c.LSN })
+		return nil, nil
 	case *command.BeginHistory:
 		return nil, s.beginHistory(c)
 	case *command.DropHistory:

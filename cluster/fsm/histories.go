@@ -205,6 +205,7 @@ func (s *State) ageDropped() {
 	s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return gone(l.Branch) })
 	s.Restored = slices.DeleteFunc(slices.Clone(s.Restored), func(r Restored) bool { return gone(r.Branch) })
 	s.Files = slices.DeleteFunc(slices.Clone(s.Files), func(v command.FilesVersion) bool { return gone(v.Branch) })
+	s.Points = s.Points.without(func(p command.Point) bool { return gone(p.Branch) })
 	s.forgetUnfinished()
 	if gone(s.Main) {
 		s.Main = 0

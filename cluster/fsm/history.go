@@ -203,6 +203,9 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 		b.Begin = restored.Begin
 		s.followed(restored)
 	}
+	if b.Timeline == parent.Timeline {
+		s.Points = s.Points.reread(b)
+	}
 	s.Branches = append(slices.Clone(s.Branches), b)
 	s.NextBranch++
 	s.Main = b.Number
@@ -227,7 +230,7 @@ func (s *State) dropBranches() error {
 	if s.Follow.Conninfo != "" {
 		return refuse("a primary is still attached")
 	}
-	s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files = nil, 0, nil, nil, nil, nil, nil, nil
+	s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files, s.Points = nil, 0, nil, nil, nil, nil, nil, nil, nil
 	s.Follow = Follow{Epoch: s.Follow.Epoch + 1, Several: s.Follow.Several}
 	// Nobody has anything now: joining replicas have nothing left to get.
 	s.Map = slices.Clone(s.Map)

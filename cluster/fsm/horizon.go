@@ -17,7 +17,14 @@ func (s *State) setRetention(c *command.SetRetention) error {
 	if c.Retention < 0 || c.Retention > 0 && c.Bytes > 0 {
 		return refuse("invalid retention of %s and %d bytes: specify a positive duration, a WAL size, or neither to retain all history", c.Retention, c.Bytes)
 	}
-	s.Retention, s.RetentionBytes = c.Retention, c.Bytes
+	if k := c.Keep; min(k.Daily, k.Monthly) < 0 || max(k.Daily, k.Monthly) > command.MaxPoints || k.WAL < 0 {
+		return refuse("invalid retention %s", c)
+	}
+	if !c.SameWindow {
+		s.Retention, s.RetentionBytes = c.Retention, c.Bytes
+	}
+	s.Keep = s.Keep.With(c.Keep, c.Changes)
+	s.Points = s.Points.prune(s.Keep)
 	s.Horizons = slices.Clone(s.Horizons)
 	for i := range s.Horizons { // who asks for more history to be kept must not lose what was still there
 		s.Horizons[i].Planned = s.Horizons[i].Applied
@@ -27,7 +34,7 @@ func (s *State) setRetention(c *command.SetRetention) error {
 
 // Kept is the retention that is in force.
 func (s *State) Kept() *command.SetRetention {
-	return &command.SetRetention{Retention: s.Retention, Bytes: s.RetentionBytes}
+	return &command.SetRetention{Retention: s.Retention, Bytes: s.RetentionBytes, Keep: s.Keep}
 }
 
 // Keeper is the branch that has the versions of another one at an LSN: below the LSN where a branch forked off that is the one it comes from.
@@ -132,11 +139,17 @@ func (s *State) OldestLease(branch uint32) pg.LSN {
 	return oldest
 }
 
-// Pins are the leased LSNs whose versions a branch keeps, in order. No lease begins below the horizon, so the pins there only ever become fewer.
+// Pins are the LSNs of leases and kept points whose versions a branch keeps, in order. Below the horizon they can begin
+// only where a point is kept already, so the pins there only ever become fewer.
 func (s *State) Pins(branch uint32) (pins []pg.LSN) {
 	for _, l := range s.Leases {
 		if s.Keeper(l.Branch, l.LSN) == branch {
 			pins = append(pins, l.LSN)
+		}
+	}
+	for _, p := range s.Points {
+		if p.Branch == branch {
+			pins = append(pins, p.LSN)
 		}
 	}
 	slices.Sort(pins)
@@ -174,7 +187,7 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
 		return nil, refuse("branch %d does not exist", c.Branch)
 	}
-	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned {
+	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned && !(c.Moment && s.IsPoint(c.Branch, c.LSN)) {
 		return nil, refuse("%s is below the horizon of branch %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
 	if s.Lease(c.Number) != nil {

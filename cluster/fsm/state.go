@@ -15,7 +15,7 @@ import (
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
 // configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
-// 8 reclaims the timelines of clones.
+// 8 reclaims the timelines of clones, and has kept points.
 const Format = TimelineFormat
 
 // TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
@@ -62,6 +62,8 @@ type State struct {
 	Horizons       []Horizon // by branch
 	Leases         []Lease   // by number
 	NextLease      uint64
+	Keep           command.Keep `json:",omitzero"`
+	Points         Points       `json:",omitempty"`
 
 	// Chunks are those, in their order, that clients read from replicas of their own. Their shards' replicas keep them all the same: backups, moves of shards and
 	// copied databases need no more than the shard.

@@ -31,7 +31,12 @@ func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home
 			return source.write(home.dir(c.Name))
 		})
 	}
-	held, err := client.Lease(ctx, pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: c.oneMoment()}, d)
+	want := pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: c.oneMoment()}
+	held, err := client.Lease(ctx, want, d)
+	if pageapi.CodeOf(err) == pageapi.OutOfWindow && c.Once && !c.Standby { // a kept point has no history behind it
+		want.Moment = true
+		held, err = client.Lease(ctx, want, d)
+	}
 	c.Lease = Lease{ID: held.ID, For: d, Expires: held.Expires, Moment: held.Moment}
 	return cmp.Or(err, g.Wait())
 }

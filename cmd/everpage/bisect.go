@@ -119,7 +119,10 @@ object. That takes one clone per commit, and the WAL of the period must still be
 // ends finds the moments between which the change is. Both must be on one branch.
 func ends(ctx context.Context, g *globals, client *pageapi.Client, from, to string) (first, last pageapi.Position, err error) {
 	at := targetOf(from, nil)
-	if first, err = at.settled(ctx, g, client); err != nil {
+	if first, err = at.settled(ctx, g, client); err == nil {
+		err = checkHistorySince(ctx, client, first)
+	}
+	if err != nil {
 		return first, last, fmt.Errorf("--from %q: %w", from, err)
 	}
 	at = targetFlags{}

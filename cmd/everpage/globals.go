@@ -124,7 +124,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 
 // fill sets a flag that the command line does not have, and returns where its value comes from.
 func (g *globals) fill(flags *pflag.FlagSet, f *pflag.Flag, file map[string]fileValue) (source string, err error) {
-	if f.Changed || f.Name == "config" || f.Name == "help" {
+	if f.Changed || f.Name == "config" || f.Name == "help" || f.Annotations[values.CommandLineOnly] != nil {
 		return "--" + f.Name, nil
 	}
 	if env, v, ok := fromEnv(f.Name); ok {

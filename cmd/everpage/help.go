@@ -24,7 +24,7 @@ func addCommands(root *cobra.Command, g *globals) {
 	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),
 		newLSN(g), newBisect(g), newRescue(g), newRestore(g))
 	add("inspect", "Inspect history", newRel(g), newPage(g), newWAL(g), newDU(g))
-	add("storage", "Manage history and backups", newRetention(g), newGC(g), newHistory(g), newBackup(g), newStore(g))
+	add("storage", "Manage history and backups", newRetention(g), newKeep(g), newGC(g), newHistory(g), newBackup(g), newStore(g))
 	add("verify", "Verify and repair", newProve(g), newVerify(g), newCheck(g), newRepair(g))
 	add("cluster", "Manage the cluster", newNode(g), newCluster(g), newShard(g), newChunk(g), newCert(g))
 	add("other", "Other commands", newBench(g), newVersion(g), newMan())

@@ -162,6 +162,12 @@ and "everpage history undrop" cancels the deletion.`,
 				return noHistory(branch)
 			}
 			v := historyViews(going)
+			points, _ := listPoints(cmd.Context(), g) // an older release has none
+			for _, p := range points {
+				if slices.ContainsFunc(going, func(b *pb.BranchInfo) bool { return b.Number == p.Branch }) {
+					fmt.Fprintf(os.Stderr, "The kept point %s will be deleted with its branch.\n", p)
+				}
+			}
 			if !yes {
 				if err := printHistories(os.Stderr, v); err != nil {
 					return err

@@ -42,11 +42,8 @@ zone was used, with a warning if the primary's zone differs.`,
   everpage lsn 'before transaction 4711'`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 1 {
-				if at.lsn+at.time+at.xid+at.name != "" {
-					return usageError{fmt.Errorf("unexpected second target %q: specify only one, and put a time that contains spaces in quotes", args[0])}
-				}
-				at.moment = &args[0]
+			if err := at.setMoment(args); err != nil {
+				return err
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				_, r, err := at.find(ctx, c)

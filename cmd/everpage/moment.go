@@ -14,7 +14,7 @@ import (
 // A moment is a target written as one text, as everpage sql, bisect, lsn and the console take it.
 
 const momentHelp = `A target is a time such as '2026-03-01 12:00' or '10 minutes ago', an LSN, the name of a restore
-point, xid-4711 or before-xid-4711.`
+point or kept point, xid-4711 or before-xid-4711.`
 
 // targetHint is momentHelp on one line, for error messages.
 var targetHint = oneLine(momentHelp)
@@ -36,6 +36,18 @@ func targetOf(text string, zone *time.Location) targetFlags {
 		at.zones.caller = func() (*time.Location, error) { return zone, nil }
 	}
 	return at
+}
+
+// setMoment takes the target from a command's optional last argument.
+func (t *targetFlags) setMoment(args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	if t.lsn+t.time+t.xid+t.name != "" {
+		return usageError{fmt.Errorf("unexpected second target %q: specify only one, and put a time that contains spaces in quotes", args[0])}
+	}
+	t.moment = &args[0]
+	return nil
 }
 
 // findMoment resolves a moment. Apart from LSNs and xid-N, a restore point with the text as its name wins.

@@ -13,6 +13,9 @@ const restoreLease = time.Minute
 // hold keeps an LSN from going out of the window until release is called.
 func hold(ctx context.Context, c *pageapi.Client, pos pageapi.Position) (release func(), err error) {
 	l, err := c.Lease(ctx, pageapi.Lease{Pos: pos, Holder: "restore"}, restoreLease)
+	if pageapi.CodeOf(err) == pageapi.OutOfWindow { // a kept point has no history behind it
+		l, err = c.Lease(ctx, pageapi.Lease{Pos: pos, Holder: "restore", Moment: true}, restoreLease)
+	}
 	if err != nil {
 		return nil, err
 	}

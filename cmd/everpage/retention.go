@@ -5,14 +5,12 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"everpage/cluster/command"
+	"everpage/cmd/everpage/internal/retain"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal/pg"
 )
 
 func newRetention(g *globals) *cobra.Command {
@@ -39,7 +37,11 @@ the policy requires.`,
 				if err != nil {
 					return err
 				}
-				return printRetention(g, cmd.OutOrStdout(), resp)
+				v := retain.StatusOf(resp)
+				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
+					fmt.Fprintf(w, "retention %s\n%s", v.Window(), v.Details())
+					return columns(w, v.BranchRows()...)
+				})
 			})
 		},
 	}
@@ -83,42 +85,4 @@ func (g *globals) withBackup(ctx context.Context, fn func(ctx context.Context, s
 		}
 		return nil
 	})
-}
-
-type retentionView struct {
-	Seconds  uint64        `json:"seconds"`
-	Bytes    uint64        `json:"wal_bytes"`
-	Branches []horizonView `json:"branches"`
-}
-
-type horizonView struct {
-	Branch  uint32 `json:"branch"`
-	Oldest  pg.LSN `json:"oldest_lsn"`
-	Planned pg.LSN `json:"planned_lsn"`
-	Applied pg.LSN `json:"horizon_lsn"`
-	Target  pg.LSN `json:"target_lsn"`
-	HeldBy  string `json:"held_by,omitempty"`
-	Leases  uint32 `json:"leases"`
-}
-
-func printRetention(g *globals, out io.Writer, r *pb.RetentionResponse) error {
-	v := retentionView{Seconds: r.Seconds, Bytes: r.WalBytes, Branches: []horizonView{}}
-	for _, b := range r.Branches {
-		v.Branches = append(v.Branches, horizonView{b.Branch, pg.LSN(b.OldestLsn), pg.LSN(b.PlannedLsn), pg.LSN(b.AppliedLsn), pg.LSN(b.TargetLsn), b.HeldBy, b.Leases})
-	}
-	return g.print(out, v, func(w io.Writer) error {
-		fmt.Fprintln(w, "retention", retentionText(v.Seconds, v.Bytes))
-		if len(v.Branches) == 0 {
-			return nil
-		}
-		rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
-		for _, b := range v.Branches {
-			rows = append(rows, []string{strconv.Itoa(int(b.Branch)), b.Oldest.String(), b.Planned.String(), b.Target.String(), strconv.Itoa(int(b.Leases)), b.HeldBy})
-		}
-		return columns(w, rows...)
-	})
-}
-
-func retentionText(seconds, bytes uint64) string {
-	return (&command.SetRetention{Retention: time.Duration(seconds) * time.Second, Bytes: bytes}).String()
 }

@@ -49,6 +49,11 @@ func (s *spanFlags) resolve(ctx context.Context, g *globals, c *pageapi.Client, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*g.timeout)
 	defer cancel()
+	if s.to != "" {
+		if err := checkHistorySince(ctx, c, to); err != nil {
+			return span, fmt.Errorf("--to %q: %w", s.to, err)
+		}
+	}
 	span = rowout.Span{Branch: to.Branch, To: to.LSN, ToTime: last.reading.At}
 	if span.ToTime.IsZero() {
 		if span.ToTime, err = commitTimeAt(ctx, c, span.Branch, span.To); err != nil {
@@ -80,6 +85,9 @@ func (s *spanFlags) resolveFrom(ctx context.Context, g *globals, c *pageapi.Clie
 	first := targetOf(s.from, nil)
 	first.branch = strconv.FormatUint(uint64(span.Branch), 10)
 	from, err := first.position(ctx, g, c)
+	if err == nil {
+		err = checkHistorySince(ctx, c, from)
+	}
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
 		if oldest, _ := oldestLSN(ctx, c, span.Branch); oldest != 0 { // only a hint
 			err = fmt.Errorf("%w; use --from %s to begin where the history does", err, oldest)
@@ -96,6 +104,15 @@ func (s *spanFlags) resolveFrom(ctx context.Context, g *globals, c *pageapi.Clie
 		span.From = min(span.From, span.To)
 	}
 	return nil
+}
+
+// checkHistorySince fails for a kept point below the horizon, which can be read although what followed it cannot.
+func checkHistorySince(ctx context.Context, c *pageapi.Client, at pageapi.Position) error {
+	lineage, err := lineageOf(ctx, c, at.Branch)
+	if err == nil && at.LSN < pg.LSN(lineage[0].OldestLsn) {
+		err = pageapi.Errorf(pageapi.OutOfWindow, "the history from %s to %s is no longer kept", at.LSN, pg.LSN(lineage[0].OldestLsn))
+	}
+	return err
 }
 
 // defaultFrom begins a span some time before its end, or where the history begins.

@@ -39,7 +39,7 @@ func (t *targetFlags) allFlags(f *pflag.FlagSet) {
 	f.Lookup("branch").DefValue = ""
 	t.branch, t.anywhere = "", true
 	f.StringVar(&t.xid, "xid", "", "target transaction `ID`; stops just after its commit or rollback")
-	f.StringVar(&t.name, "name", "", "target restore point, created by pg_create_restore_point(); the first one with this `name` is used")
+	f.StringVar(&t.name, "name", "", "`name` of a kept point, or of a restore point from pg_create_restore_point(); of several restore points the first is used")
 	f.BoolVar(&t.before, "before", false, "exclude the target: stop just before the commit, the restore point, or the record that ends at the LSN")
 }
 

@@ -78,6 +78,9 @@ var Table = map[string]Rule{
 	"BackupService/Retention":      {Roles: status},
 	"BackupService/ProbeStore":     {Roles: forwarded},
 	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true},
+	"BackupService/AddPoint":       {Roles: admin, Changes: true},
+	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
+	"BackupService/ListPoints":     {Roles: status},
 
 	"NodeService/Join":          {Roles: node},
 	"NodeService/Propose":       {Roles: node},

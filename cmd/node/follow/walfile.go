@@ -195,7 +195,12 @@ func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.
 	if f.opt.Objects == nil {
 		return &wal.EndError{LSN: c.start, Reason: "no object store is configured"}
 	}
-	inv, err := archive.List(ctx, f.opt.Objects, archive.ID{SystemID: system.SystemIdentifier, SegmentSize: c.size, Place: system.Place})
+	// The archive may hold weeks of WAL, so it is listed only if the timeline's own segment does not suffice.
+	id := archive.ID{SystemID: system.SystemIdentifier, SegmentSize: c.size, Place: system.Place}
+	inv, err := archive.ListSegment(ctx, f.opt.Objects, id, history.TimelineAt(c.end-1), c.start)
+	if err == nil && inv.End(history, c.start) < c.known {
+		inv, err = archive.List(ctx, f.opt.Objects, id)
+	}
 	if err != nil {
 		return err
 	}

@@ -50,14 +50,18 @@ func (l *leader) moveHorizons(ctx context.Context, s *cluster.State) error {
 	if s.Retention != 0 {
 		every = min(every, max(s.Retention/20, leadEvery))
 	}
-	if s.Retention == 0 && s.RetentionBytes == 0 || time.Since(l.horizon) < every {
+	if *s.Kept() == (command.SetRetention{}) || time.Since(l.horizon) < every {
 		return nil
 	}
 	if l.opt.Recovered && time.Since(l.since) < recoveryGrace {
 		return nil
 	}
 	l.horizon = time.Now()
-	for _, t := range l.opt.Retention.Targets(ctx, s, l.downFor) {
+	targets, err := l.opt.Retention.Plan(ctx, s, l.downFor)
+	if err != nil {
+		return err
+	}
+	for _, t := range targets {
 		// One step after the other: a plan that changes all the time would never be final.
 		if h := s.Horizon(t.Branch); t.LSN > h.Planned && h.Planned == h.Applied {
 			if err := l.propose(ctx, &command.PlanHorizon{Branch: t.Branch, LSN: t.LSN, For: s.Kept()}); err != nil {

@@ -131,7 +131,7 @@ func (o *Objects) WAL() (list []backup.WAL) {
 		i := slices.IndexFunc(list, func(w backup.WAL) bool { return w.ID == id })
 		if i < 0 {
 			i = len(list)
-			list = append(list, backup.WAL{ID: id, From: from})
+			list = append(list, backup.WAL{ID: id, From: from, Keep: s.Keep.WAL})
 		}
 		if list[i].Branches = append(list[i].Branches, b.Number); b.Number == s.Main { // what it left needs no more than the root says
 			list[i].From = from
@@ -167,7 +167,7 @@ func (o *Objects) root() (backup.Root, bool) {
 	r := backup.Root{
 		Cluster: o.opt.ClusterName, SystemID: of.SystemID, Major: of.Major, WALSegmentSize: of.SegmentSize, History: history,
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, NextTimeline: s.NextTimeline,
-		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{},
+		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{}, Keep: backup.Keep(s.Keep),
 	}
 	switch {
 	case s.Format >= fsm.PointsFormat:
@@ -202,6 +202,9 @@ func (o *Objects) root() (backup.Root, bool) {
 	}
 	for _, l := range s.Leases {
 		r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment})
+	}
+	for _, p := range s.Points {
+		r.Points = append(r.Points, backup.Point(p))
 	}
 	if len(s.Files) > 0 {
 		if r.Files, err = o.files.encode(s.Files); err != nil {

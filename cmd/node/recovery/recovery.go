@@ -260,7 +260,7 @@ func systemOf(l backup.BranchRecord) *command.System {
 	return &command.System{SystemIdentifier: l.System.SystemID, Major: l.System.Major, WALSegmentSize: uint32(l.System.SegmentSize), Place: l.System.Place}
 }
 
-// recoverHorizon has the new cluster agree on where history begins, on how long it is kept, and on the leases of clones.
+// recoverHorizon has the new cluster agree on where history begins, on how long it is kept, on the leases of clones and on the kept points.
 func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
 	for _, l := range root.Leases { // first, since they may lie below the horizon
 		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
@@ -274,12 +274,29 @@ func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main u
 	if err := n.skipLeaseNumbers(ctx, main); err != nil {
 		return err
 	}
-	list := []command.Command{&command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes}}
-	if h := root.Horizons[main]; h != 0 {
-		list = append(list, &command.PlanHorizon{Branch: main, LSN: h}, &command.ApplyHorizon{Branch: main, LSN: h})
+	if _, err := n.Cluster.Propose(ctx, &command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes, Keep: command.Keep(root.Keep), Changes: command.KeepAll}); err != nil {
+		return err
 	}
-	for _, c := range list {
-		if _, err := n.Cluster.Propose(ctx, c); err != nil {
+	for _, p := range root.Points {
+		if n.Cluster.State().Branch(p.Branch) == nil {
+			n.Log.Warn("could not recover a kept point: the object store has no complete backup of its branch", "name", p.Name, "branch", p.Branch)
+		} else if _, err := n.Cluster.Propose(ctx, &command.AddPoint{Point: command.Point(p)}); err != nil {
+			return fmt.Errorf("kept point %s: %w", p.Name, err)
+		}
+	}
+	// A parent's horizon can pass a fork only after the child's has.
+	for _, b := range slices.Backward(n.Cluster.State().Branches) {
+		h := root.Horizons[b.Number]
+		if h == 0 {
+			continue
+		}
+		_, err := n.Cluster.Propose(ctx, &command.PlanHorizon{Branch: b.Number, LSN: h})
+		if err == nil {
+			_, err = n.Cluster.Propose(ctx, &command.ApplyHorizon{Branch: b.Number, LSN: h})
+		}
+		if _, refused := errors.AsType[*cluster.RejectedError](err); refused && b.Number != main {
+			n.Log.Warn("could not recover the horizon of a branch", "branch", b.Number, "reason", err)
+		} else if err != nil {
 			return err
 		}
 	}

@@ -155,7 +155,11 @@ func (r *Retention) Advance(ctx context.Context) error {
 		return err
 	}
 	st, moved := c.State(), false
-	for _, t := range r.Targets(ctx, st, r.Silence) {
+	targets, err := r.Plan(ctx, st, r.Silence)
+	if err != nil {
+		return err
+	}
+	for _, t := range targets {
 		if t.LSN <= st.Horizon(t.Branch).Planned {
 			continue
 		}

@@ -57,7 +57,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 			return lease, noData(lease.Pos.Branch)
 		case lease.Pos.LSN == 0:
 			lease.Pos.LSN = p.Readable
-		case p.Consistent == 0 || lease.Pos.LSN < l.n.store.Oldest(lease.Pos.Branch):
+		case p.Consistent == 0 || lease.Pos.LSN < l.n.store.Oldest(lease.Pos.Branch) && !(lease.Moment && c.State().IsPoint(lease.Pos.Branch, lease.Pos.LSN)):
 			return lease, tooOld(lease.Pos, l.n.store.Oldest(lease.Pos.Branch))
 		}
 	}
@@ -73,8 +73,8 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 	if err != nil {
 		return lease, leaseError(err)
 	}
-	if lease.ID == 0 && l.n.objects != nil && c.IsLeader() {
-		l.n.saver.await(ctx, c.State().Index)
+	if lease.ID == 0 {
+		l.n.awaitRoot(ctx)
 	}
 	lease.ID, lease.Expires, lease.Moment = id, began.Add(d), want.Moment
 	return lease, nil
@@ -100,7 +100,7 @@ func allowed(who pki.Identity, l *fsm.Lease, d time.Duration, moment bool) (time
 	return max(d, time.Duration(l.Seconds)*time.Second), l.Moment, nil
 }
 
-// leased tells whether a lease keeps a position readable. After a restart the page store may know that before the cluster's state does.
+// leased tells whether a lease or a kept point keeps a position readable. After a restart the page store may know that before the cluster's state does.
 func (p *pages) leased(at pageapi.Position) bool {
 	if p.store.Pinned(at.Branch, at.LSN) {
 		return true

@@ -13,8 +13,8 @@ import (
 	"everpage/wal/retry"
 )
 
-// leaseSaver has the leader write a root whenever the leases change, so that a recovery knows them. Backups alone would
-// not do: they come minutes apart, and never while the primary is idle.
+// leaseSaver has the leader write a root whenever the leases, the kept points or their policy change, so that a recovery
+// knows them. Backups alone would not do: they come minutes apart, and never while the primary is idle.
 type leaseSaver struct {
 	mu      sync.Mutex
 	saved   uint64 // index of the newest state whose leases are in the object store
@@ -32,23 +32,35 @@ func sameLease(a, b fsm.Lease) bool {
 	return a.Number == b.Number && a.Seconds == b.Seconds && a.Moment == b.Moment
 }
 
+// sameKept reports whether two states keep the same things beyond the horizon.
+func sameKept(a, b *fsm.State) bool {
+	return slices.EqualFunc(a.Leases, b.Leases, sameLease) && slices.Equal(a.Points, b.Points) && a.Keep == b.Keep
+}
+
+// awaitRoot gives the leader a moment to record in the object store what was just agreed.
+func (n *Services) awaitRoot(ctx context.Context) {
+	if n.objects != nil && n.cluster.IsLeader() {
+		n.saver.await(ctx, n.cluster.State().Index)
+	}
+}
+
 // run saves leases until ctx ends.
 func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objectstore.Objects, log *slog.Logger) {
-	var saved []fsm.Lease
+	saved := &fsm.State{}
 	for failures := 0; ctx.Err() == nil; {
 		s, changed := c.Watch()
 		var err error
 		if !c.IsLeader() {
-			saved = nil // the last leader may not have saved them
-		} else if !slices.EqualFunc(s.Leases, saved, sameLease) {
+			saved = &fsm.State{} // the last leader may not have saved them
+		} else if s.Main != 0 && !sameKept(s, saved) {
 			if err = writeRoot(ctx, objects); err == nil {
-				saved = s.Leases
+				saved = s
 			}
 		}
 		l.report(s.Index, err)
 		if err != nil && ctx.Err() == nil {
 			if failures++; failures == 1 {
-				log.Warn("could not record the leases in the object store; retrying", "error", err)
+				log.Warn("could not record the leases and kept points in the object store; retrying", "error", err)
 			}
 			_ = retry.Sleep(ctx, savePause.After(failures))
 			continue

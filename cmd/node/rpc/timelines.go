@@ -13,15 +13,20 @@ import (
 )
 
 func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequest) (*pb.ReserveTimelineResponse, error) {
-	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, &command.ReserveTimeline{
-		Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed,
-		Reclaim: a.n.cluster.State().WantsReclaim(req.LeaseSeconds != 0),
-	})
+	s := a.n.cluster.State()
+	c := &command.ReserveTimeline{Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed}
+	// The copy of a kept point may lie below the horizon. No branch can fork there, so no lease has to wait for one.
+	belowHorizon := c.Branch != 0 && c.Fork < s.Horizon(s.Keeper(c.Branch, c.Fork)).Planned && len(s.Points) > 0
+	if belowHorizon {
+		c.Seconds = 0
+	}
+	c.Reclaim = s.WantsReclaim(c.Seconds != 0)
+	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, c)
 	if err != nil {
 		return nil, adminError(err)
 	}
-	resp := &pb.ReserveTimelineResponse{Timeline: tli, Histories: map[uint32][]byte{}, Planned: map[uint32][]byte{}}
-	s := a.n.cluster.State()
+	resp := &pb.ReserveTimelineResponse{Timeline: tli, Histories: map[uint32][]byte{}, Planned: map[uint32][]byte{}, BelowHorizon: belowHorizon}
+	s = a.n.cluster.State()
 	for _, b := range s.Branches {
 		if s.SameHistory(b.Number, req.Branch) {
 			resp.Histories[b.Timeline] = b.History

@@ -1,7 +1,8 @@
-// Package target resolves a recovery target (an LSN, a time, a transaction or a restore point) to a branch and an LSN.
+// Package target resolves a recovery target (an LSN, a time, a transaction, a restore point or a kept point) to a branch and an LSN.
 package target
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -30,6 +31,19 @@ type Resolver struct {
 
 // Resolve turns a target into an LSN.
 func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
+	s := rs.State()
+	if p, ok := s.Points.Named(t.Name); ok && !t.Before {
+		switch {
+		case s.Keeper(cmp.Or(t.Branch, s.Main), p.LSN) == p.Branch:
+			return rs.Resolve(ctx, pageapi.Target{Branch: t.Branch, LSN: p.LSN})
+		case t.Anywhere:
+			r, err := rs.Resolve(ctx, pageapi.Target{Branch: p.Branch, LSN: p.LSN})
+			if err == nil {
+				r.Note = strings.TrimSuffix(fmt.Sprintf("the target is on branch %d, not on main; %s", p.Branch, r.Note), "; ")
+			}
+			return r, err
+		}
+	}
 	if t.Anywhere {
 		return rs.resolveAnywhere(ctx, t)
 	}
@@ -50,12 +64,21 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 			return nil, err
 		}
 	}
-	if oldest := rs.Store.Oldest(branch); r.LSN < oldest {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the target is %s, before the oldest readable LSN %s", r.LSN, oldest)
+	// Below the horizon the commit index has gaps, so a time or a transaction that leads to a kept point does so by chance.
+	oldest := rs.Store.Oldest(branch)
+	if r.LSN < oldest && (t.LSN == 0 || !s.IsPoint(branch, r.LSN)) {
+		hint := ""
+		if len(s.Points) > 0 {
+			hint = `; "everpage keep list" shows the older points that are kept`
+		}
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the target is %s, before the oldest readable LSN %s%s", r.LSN, oldest, hint)
 	}
 	before, after, err := rs.Store.Neighbours(branch, r.LSN)
 	if err != nil {
 		return nil, rs.Coded(err)
+	}
+	if r.LSN < oldest {
+		after = nil // the next commit that is left need not be the one that followed
 	}
 	for _, c := range []*chunk.Commit{before, after} {
 		if c != nil {
@@ -106,6 +129,11 @@ func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Tar
 			hint := ""
 			if strings.ContainsFunc(t.Name, func(c rune) bool { return c >= utf8.RuneSelf }) {
 				hint = `; names are compared byte by byte: to a shell é of a LATIN1 database is $'\xe9'`
+			}
+			if p, kept := rs.State().Points.Named(t.Name); kept && t.Before {
+				hint = "; --before does not apply to the kept point of that name"
+			} else if kept {
+				hint = fmt.Sprintf("; the kept point of that name is on branch %d", p.Branch)
 			}
 			return nil, pageapi.Errorf(pageapi.NotFound, "no restore point is named %q%s", t.Name, hint)
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/chunk"
+	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	"everpage/redo"
 	"everpage/wal/pg"
@@ -32,7 +33,10 @@ func TestResolve(t *testing.T) {
 	must(w.RestorePoint("twice", 40, 0x6000, 0x6068))
 	must(w.Commit(progress))
 	rs := Resolver{
-		Store:  store,
+		Store: store,
+		State: func() *fsm.State {
+			return &fsm.State{Main: 1, Points: fsm.Points{{Name: "elsewhere", Branch: 2, LSN: 0x3500}, {Name: "kept", Branch: 1, LSN: 0x3500}}}
+		},
 		Locate: func(context.Context, pageapi.Target) (uint32, chunk.Progress, error) { return 1, progress, nil },
 		Coded:  func(err error) error { return err },
 	}
@@ -42,17 +46,20 @@ func TestResolve(t *testing.T) {
 		note   bool
 		code   pageapi.Code
 	}{
-		"latest":              {want: 0x9000},
-		"LSN":                 {target: pageapi.Target{LSN: 0x3500}, want: 0x3500},
-		"before an LSN":       {target: pageapi.Target{LSN: 0x3500, Before: true}, want: 0x34FF},
-		"inconsistent LSN":    {target: pageapi.Target{LSN: 0x1FFF}, code: pageapi.OutOfWindow},
-		"commit":              {target: pageapi.Target{XID: new(pg.TransactionID(700))}, want: 0x3028},
-		"before a commit":     {target: pageapi.Target{XID: new(pg.TransactionID(700)), Before: true}, want: 0x3000},
-		"abort":               {target: pageapi.Target{XID: new(pg.TransactionID(701))}, want: 0x5028, note: true},
-		"unknown transaction": {target: pageapi.Target{XID: new(pg.TransactionID(702))}, code: pageapi.NotFound},
-		"first of two names":  {target: pageapi.Target{Name: "twice"}, want: 0x4068, note: true},
-		"before a name":       {target: pageapi.Target{Name: "twice", Before: true}, want: 0x4000, note: true},
-		"unknown name":        {target: pageapi.Target{Name: "never"}, code: pageapi.NotFound},
+		"latest":                 {want: 0x9000},
+		"LSN":                    {target: pageapi.Target{LSN: 0x3500}, want: 0x3500},
+		"before an LSN":          {target: pageapi.Target{LSN: 0x3500, Before: true}, want: 0x34FF},
+		"inconsistent LSN":       {target: pageapi.Target{LSN: 0x1FFF}, code: pageapi.OutOfWindow},
+		"commit":                 {target: pageapi.Target{XID: new(pg.TransactionID(700))}, want: 0x3028},
+		"before a commit":        {target: pageapi.Target{XID: new(pg.TransactionID(700)), Before: true}, want: 0x3000},
+		"abort":                  {target: pageapi.Target{XID: new(pg.TransactionID(701))}, want: 0x5028, note: true},
+		"unknown transaction":    {target: pageapi.Target{XID: new(pg.TransactionID(702))}, code: pageapi.NotFound},
+		"first of two names":     {target: pageapi.Target{Name: "twice"}, want: 0x4068, note: true},
+		"before a name":          {target: pageapi.Target{Name: "twice", Before: true}, want: 0x4000, note: true},
+		"kept point":             {target: pageapi.Target{Name: "kept"}, want: 0x3500},
+		"before a kept point":    {target: pageapi.Target{Name: "kept", Before: true}, code: pageapi.NotFound},
+		"kept on another branch": {target: pageapi.Target{Name: "elsewhere"}, code: pageapi.NotFound},
+		"unknown name":           {target: pageapi.Target{Name: "never"}, code: pageapi.NotFound},
 	} {
 		r, err := rs.Resolve(t.Context(), c.target)
 		if pageapi.CodeOf(err) != c.code || err == nil && (r.Branch != 1 || r.LSN != c.want || (r.Note != "") != c.note) {

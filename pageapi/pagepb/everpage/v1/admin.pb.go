@@ -2458,6 +2458,7 @@ type ReserveTimelineResponse struct {
 	Timeline      uint32                 `protobuf:"varint,1,opt,name=timeline,proto3" json:"timeline,omitempty"`
 	Histories     map[uint32][]byte      `protobuf:"bytes,2,rep,name=histories,proto3" json:"histories,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the .history files of the timelines that were followed
 	Planned       map[uint32][]byte      `protobuf:"bytes,3,rep,name=planned,proto3" json:"planned,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`     // those of earlier restores in place that were not
+	BelowHorizon  bool                   `protobuf:"varint,4,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`                                                 // no branch can fork at fork_lsn: following the copy takes a new base backup
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2511,6 +2512,13 @@ func (x *ReserveTimelineResponse) GetPlanned() map[uint32][]byte {
 		return x.Planned
 	}
 	return nil
+}
+
+func (x *ReserveTimelineResponse) GetBelowHorizon() bool {
+	if x != nil {
+		return x.BelowHorizon
+	}
+	return false
 }
 
 type ReadTailRequest struct {
@@ -4837,11 +4845,12 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bfork_lsn\x18\x02 \x01(\x04R\aforkLsn\x12\x1b\n" +
 	"\tbegin_lsn\x18\x03 \x01(\x04R\bbeginLsn\x12#\n" +
 	"\rlease_seconds\x18\x04 \x01(\rR\fleaseSeconds\x12\x18\n" +
-	"\achanged\x18\x05 \x01(\bR\achanged\"\xcf\x02\n" +
+	"\achanged\x18\x05 \x01(\bR\achanged\"\xf4\x02\n" +
 	"\x17ReserveTimelineResponse\x12\x1a\n" +
 	"\btimeline\x18\x01 \x01(\rR\btimeline\x12Q\n" +
 	"\thistories\x18\x02 \x03(\v23.everpage.v1.ReserveTimelineResponse.HistoriesEntryR\thistories\x12K\n" +
-	"\aplanned\x18\x03 \x03(\v21.everpage.v1.ReserveTimelineResponse.PlannedEntryR\aplanned\x1a<\n" +
+	"\aplanned\x18\x03 \x03(\v21.everpage.v1.ReserveTimelineResponse.PlannedEntryR\aplanned\x12#\n" +
+	"\rbelow_horizon\x18\x04 \x01(\bR\fbelowHorizon\x1a<\n" +
 	"\x0eHistoriesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a:\n" +

@@ -510,11 +510,17 @@ func (x *BackupNowRequest) GetRebuild() bool {
 }
 
 type SetRetentionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // one of the two; both 0: everything is kept
-	WalBytes      uint64                 `protobuf:"varint,2,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Seconds  uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // one of the two; both 0: everything is kept
+	WalBytes uint64                 `protobuf:"varint,2,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
+	// Older releases ignore the rest: RetentionResponse.keep tells whether it may be used. What is absent keeps its value.
+	KeepWindow     bool    `protobuf:"varint,3,opt,name=keep_window,json=keepWindow,proto3" json:"keep_window,omitempty"` // ignore seconds and wal_bytes
+	Daily          *uint32 `protobuf:"varint,4,opt,name=daily,proto3,oneof" json:"daily,omitempty"`
+	Monthly        *uint32 `protobuf:"varint,5,opt,name=monthly,proto3,oneof" json:"monthly,omitempty"`
+	TimeZone       *string `protobuf:"bytes,6,opt,name=time_zone,json=timeZone,proto3,oneof" json:"time_zone,omitempty"`
+	KeepWalSeconds *uint64 `protobuf:"varint,7,opt,name=keep_wal_seconds,json=keepWalSeconds,proto3,oneof" json:"keep_wal_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SetRetentionRequest) Reset() {
@@ -561,17 +567,124 @@ func (x *SetRetentionRequest) GetWalBytes() uint64 {
 	return 0
 }
 
+func (x *SetRetentionRequest) GetKeepWindow() bool {
+	if x != nil {
+		return x.KeepWindow
+	}
+	return false
+}
+
+func (x *SetRetentionRequest) GetDaily() uint32 {
+	if x != nil && x.Daily != nil {
+		return *x.Daily
+	}
+	return 0
+}
+
+func (x *SetRetentionRequest) GetMonthly() uint32 {
+	if x != nil && x.Monthly != nil {
+		return *x.Monthly
+	}
+	return 0
+}
+
+func (x *SetRetentionRequest) GetTimeZone() string {
+	if x != nil && x.TimeZone != nil {
+		return *x.TimeZone
+	}
+	return ""
+}
+
+func (x *SetRetentionRequest) GetKeepWalSeconds() uint64 {
+	if x != nil && x.KeepWalSeconds != nil {
+		return *x.KeepWalSeconds
+	}
+	return 0
+}
+
+// KeepPolicy is what is kept independently of the horizon.
+type KeepPolicy struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Daily         uint32                 `protobuf:"varint,1,opt,name=daily,proto3" json:"daily,omitempty"` // how many points at the ends of days
+	Monthly       uint32                 `protobuf:"varint,2,opt,name=monthly,proto3" json:"monthly,omitempty"`
+	TimeZone      string                 `protobuf:"bytes,3,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`        // IANA name of the zone in which they end; empty: none was chosen, which means UTC
+	WalSeconds    uint64                 `protobuf:"varint,4,opt,name=wal_seconds,json=walSeconds,proto3" json:"wal_seconds,omitempty"` // for which WAL stays in the object store
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepPolicy) Reset() {
+	*x = KeepPolicy{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepPolicy) ProtoMessage() {}
+
+func (x *KeepPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepPolicy.ProtoReflect.Descriptor instead.
+func (*KeepPolicy) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *KeepPolicy) GetDaily() uint32 {
+	if x != nil {
+		return x.Daily
+	}
+	return 0
+}
+
+func (x *KeepPolicy) GetMonthly() uint32 {
+	if x != nil {
+		return x.Monthly
+	}
+	return 0
+}
+
+func (x *KeepPolicy) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
+func (x *KeepPolicy) GetWalSeconds() uint64 {
+	if x != nil {
+		return x.WalSeconds
+	}
+	return 0
+}
+
 type SetRetentionResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Retention     string                 `protobuf:"bytes,1,opt,name=retention,proto3" json:"retention,omitempty"`
 	HorizonLsn    uint64                 `protobuf:"varint,2,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // where the window begins by it now
+	Seconds       uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                         // the whole new policy; older releases leave it out
+	WalBytes      uint64                 `protobuf:"varint,4,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
+	Keep          *KeepPolicy            `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetRetentionResponse) Reset() {
 	*x = SetRetentionResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[7]
+	mi := &file_everpage_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -583,7 +696,7 @@ func (x *SetRetentionResponse) String() string {
 func (*SetRetentionResponse) ProtoMessage() {}
 
 func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[7]
+	mi := &file_everpage_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -596,7 +709,7 @@ func (x *SetRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionResponse.ProtoReflect.Descriptor instead.
 func (*SetRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SetRetentionResponse) GetRetention() string {
@@ -613,6 +726,27 @@ func (x *SetRetentionResponse) GetHorizonLsn() uint64 {
 	return 0
 }
 
+func (x *SetRetentionResponse) GetSeconds() uint64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *SetRetentionResponse) GetWalBytes() uint64 {
+	if x != nil {
+		return x.WalBytes
+	}
+	return 0
+}
+
+func (x *SetRetentionResponse) GetKeep() *KeepPolicy {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
+}
+
 type CollectGarbageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DryRun        bool                   `protobuf:"varint,1,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -623,7 +757,7 @@ type CollectGarbageRequest struct {
 
 func (x *CollectGarbageRequest) Reset() {
 	*x = CollectGarbageRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[8]
+	mi := &file_everpage_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -635,7 +769,7 @@ func (x *CollectGarbageRequest) String() string {
 func (*CollectGarbageRequest) ProtoMessage() {}
 
 func (x *CollectGarbageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[8]
+	mi := &file_everpage_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -648,7 +782,7 @@ func (x *CollectGarbageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectGarbageRequest.ProtoReflect.Descriptor instead.
 func (*CollectGarbageRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *CollectGarbageRequest) GetDryRun() bool {
@@ -679,7 +813,7 @@ type CollectGarbageResponse struct {
 
 func (x *CollectGarbageResponse) Reset() {
 	*x = CollectGarbageResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[9]
+	mi := &file_everpage_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +825,7 @@ func (x *CollectGarbageResponse) String() string {
 func (*CollectGarbageResponse) ProtoMessage() {}
 
 func (x *CollectGarbageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[9]
+	mi := &file_everpage_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +838,7 @@ func (x *CollectGarbageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectGarbageResponse.ProtoReflect.Descriptor instead.
 func (*CollectGarbageResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CollectGarbageResponse) GetHorizonLsn() uint64 {
@@ -765,7 +899,7 @@ type LocalGarbage struct {
 
 func (x *LocalGarbage) Reset() {
 	*x = LocalGarbage{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[10]
+	mi := &file_everpage_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -777,7 +911,7 @@ func (x *LocalGarbage) String() string {
 func (*LocalGarbage) ProtoMessage() {}
 
 func (x *LocalGarbage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[10]
+	mi := &file_everpage_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -790,7 +924,7 @@ func (x *LocalGarbage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalGarbage.ProtoReflect.Descriptor instead.
 func (*LocalGarbage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LocalGarbage) GetNode() string {
@@ -850,7 +984,7 @@ type VerifyBackupRequest struct {
 
 func (x *VerifyBackupRequest) Reset() {
 	*x = VerifyBackupRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[11]
+	mi := &file_everpage_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -862,7 +996,7 @@ func (x *VerifyBackupRequest) String() string {
 func (*VerifyBackupRequest) ProtoMessage() {}
 
 func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[11]
+	mi := &file_everpage_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -875,7 +1009,7 @@ func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 type VerifyBackupResponse struct {
@@ -893,7 +1027,7 @@ type VerifyBackupResponse struct {
 
 func (x *VerifyBackupResponse) Reset() {
 	*x = VerifyBackupResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[12]
+	mi := &file_everpage_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +1039,7 @@ func (x *VerifyBackupResponse) String() string {
 func (*VerifyBackupResponse) ProtoMessage() {}
 
 func (x *VerifyBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[12]
+	mi := &file_everpage_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +1052,7 @@ func (x *VerifyBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *VerifyBackupResponse) GetProblem() string {
@@ -980,7 +1114,7 @@ type DiskUsageRequest struct {
 
 func (x *DiskUsageRequest) Reset() {
 	*x = DiskUsageRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[13]
+	mi := &file_everpage_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1126,7 @@ func (x *DiskUsageRequest) String() string {
 func (*DiskUsageRequest) ProtoMessage() {}
 
 func (x *DiskUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[13]
+	mi := &file_everpage_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1139,7 @@ func (x *DiskUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskUsageRequest.ProtoReflect.Descriptor instead.
 func (*DiskUsageRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DiskUsageRequest) GetBranch() uint32 {
@@ -1037,7 +1171,7 @@ type DiskUsageResponse struct {
 
 func (x *DiskUsageResponse) Reset() {
 	*x = DiskUsageResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[14]
+	mi := &file_everpage_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1183,7 @@ func (x *DiskUsageResponse) String() string {
 func (*DiskUsageResponse) ProtoMessage() {}
 
 func (x *DiskUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[14]
+	mi := &file_everpage_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1196,7 @@ func (x *DiskUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskUsageResponse.ProtoReflect.Descriptor instead.
 func (*DiskUsageResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DiskUsageResponse) GetRelations() []*RelationUsage {
@@ -1125,7 +1259,7 @@ type RelationUsage struct {
 
 func (x *RelationUsage) Reset() {
 	*x = RelationUsage{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[15]
+	mi := &file_everpage_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1137,7 +1271,7 @@ func (x *RelationUsage) String() string {
 func (*RelationUsage) ProtoMessage() {}
 
 func (x *RelationUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[15]
+	mi := &file_everpage_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1150,7 +1284,7 @@ func (x *RelationUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelationUsage.ProtoReflect.Descriptor instead.
 func (*RelationUsage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RelationUsage) GetRelation() string {
@@ -1182,7 +1316,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[16]
+	mi := &file_everpage_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1328,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[16]
+	mi := &file_everpage_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1341,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 type RetentionResponse struct {
@@ -1215,13 +1349,15 @@ type RetentionResponse struct {
 	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // both 0: everything is kept
 	WalBytes      uint64                 `protobuf:"varint,2,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
 	Branches      []*BranchHorizon       `protobuf:"bytes,3,rep,name=branches,proto3" json:"branches,omitempty"`
+	Keep          *KeepPolicy            `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"` // absent until the cluster has a format that supports it
+	Points        []*KeptPoint           `protobuf:"bytes,5,rep,name=points,proto3" json:"points,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[17]
+	mi := &file_everpage_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1233,7 +1369,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[17]
+	mi := &file_everpage_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1246,7 +1382,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RetentionResponse) GetSeconds() uint64 {
@@ -1270,6 +1406,377 @@ func (x *RetentionResponse) GetBranches() []*BranchHorizon {
 	return nil
 }
 
+func (x *RetentionResponse) GetKeep() *KeepPolicy {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
+}
+
+func (x *RetentionResponse) GetPoints() []*KeptPoint {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
+// KeptPoint is a single moment that stays readable when the horizon passes it.
+type KeptPoint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // named, daily or monthly
+	Branch        uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	TimeUs        int64                  `protobuf:"fixed64,5,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"` // of the last commit or abort at lsn, in microseconds since 2000; 0: there is none
+	BelowHorizon  bool                   `protobuf:"varint,6,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptPoint) Reset() {
+	*x = KeptPoint{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptPoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptPoint) ProtoMessage() {}
+
+func (x *KeptPoint) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptPoint.ProtoReflect.Descriptor instead.
+func (*KeptPoint) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *KeptPoint) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *KeptPoint) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *KeptPoint) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *KeptPoint) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *KeptPoint) GetTimeUs() int64 {
+	if x != nil {
+		return x.TimeUs
+	}
+	return 0
+}
+
+func (x *KeptPoint) GetBelowHorizon() bool {
+	if x != nil {
+		return x.BelowHorizon
+	}
+	return false
+}
+
+type AddPointRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddPointRequest) Reset() {
+	*x = AddPointRequest{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddPointRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddPointRequest) ProtoMessage() {}
+
+func (x *AddPointRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddPointRequest.ProtoReflect.Descriptor instead.
+func (*AddPointRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *AddPointRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AddPointRequest) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *AddPointRequest) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+type AddPointResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Point         *KeptPoint             `protobuf:"bytes,1,opt,name=point,proto3" json:"point,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddPointResponse) Reset() {
+	*x = AddPointResponse{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddPointResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddPointResponse) ProtoMessage() {}
+
+func (x *AddPointResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddPointResponse.ProtoReflect.Descriptor instead.
+func (*AddPointResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *AddPointResponse) GetPoint() *KeptPoint {
+	if x != nil {
+		return x.Point
+	}
+	return nil
+}
+
+type RemovePointRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"` // of the point, as the caller saw it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovePointRequest) Reset() {
+	*x = RemovePointRequest{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovePointRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovePointRequest) ProtoMessage() {}
+
+func (x *RemovePointRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovePointRequest.ProtoReflect.Descriptor instead.
+func (*RemovePointRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *RemovePointRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemovePointRequest) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+type RemovePointResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemovePointResponse) Reset() {
+	*x = RemovePointResponse{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemovePointResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemovePointResponse) ProtoMessage() {}
+
+func (x *RemovePointResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemovePointResponse.ProtoReflect.Descriptor instead.
+func (*RemovePointResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{23}
+}
+
+type ListPointsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPointsRequest) Reset() {
+	*x = ListPointsRequest{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPointsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPointsRequest) ProtoMessage() {}
+
+func (x *ListPointsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPointsRequest.ProtoReflect.Descriptor instead.
+func (*ListPointsRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{24}
+}
+
+type ListPointsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Points        []*KeptPoint           `protobuf:"bytes,1,rep,name=points,proto3" json:"points,omitempty"` // oldest first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPointsResponse) Reset() {
+	*x = ListPointsResponse{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPointsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPointsResponse) ProtoMessage() {}
+
+func (x *ListPointsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPointsResponse.ProtoReflect.Descriptor instead.
+func (*ListPointsResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ListPointsResponse) GetPoints() []*KeptPoint {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
 // BranchHorizon is where a branch's history begins, and what keeps it from beginning later.
 type BranchHorizon struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -1287,7 +1794,7 @@ type BranchHorizon struct {
 
 func (x *BranchHorizon) Reset() {
 	*x = BranchHorizon{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[18]
+	mi := &file_everpage_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1806,7 @@ func (x *BranchHorizon) String() string {
 func (*BranchHorizon) ProtoMessage() {}
 
 func (x *BranchHorizon) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[18]
+	mi := &file_everpage_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1819,7 @@ func (x *BranchHorizon) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchHorizon.ProtoReflect.Descriptor instead.
 func (*BranchHorizon) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BranchHorizon) GetBranch() uint32 {
@@ -1380,7 +1887,7 @@ type ProbeStoreRequest struct {
 
 func (x *ProbeStoreRequest) Reset() {
 	*x = ProbeStoreRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	mi := &file_everpage_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1899,7 @@ func (x *ProbeStoreRequest) String() string {
 func (*ProbeStoreRequest) ProtoMessage() {}
 
 func (x *ProbeStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	mi := &file_everpage_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1912,7 @@ func (x *ProbeStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeStoreRequest.ProtoReflect.Descriptor instead.
 func (*ProbeStoreRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ProbeStoreRequest) GetExamine() bool {
@@ -1426,7 +1933,7 @@ type ProbeStoreResponse struct {
 
 func (x *ProbeStoreResponse) Reset() {
 	*x = ProbeStoreResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	mi := &file_everpage_v1_backup_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1945,7 @@ func (x *ProbeStoreResponse) String() string {
 func (*ProbeStoreResponse) ProtoMessage() {}
 
 func (x *ProbeStoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	mi := &file_everpage_v1_backup_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1958,7 @@ func (x *ProbeStoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeStoreResponse.ProtoReflect.Descriptor instead.
 func (*ProbeStoreResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProbeStoreResponse) GetReadableLsn() uint64 {
@@ -1484,7 +1991,7 @@ type ConfirmKeyCopyRequest struct {
 
 func (x *ConfirmKeyCopyRequest) Reset() {
 	*x = ConfirmKeyCopyRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	mi := &file_everpage_v1_backup_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +2003,7 @@ func (x *ConfirmKeyCopyRequest) String() string {
 func (*ConfirmKeyCopyRequest) ProtoMessage() {}
 
 func (x *ConfirmKeyCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	mi := &file_everpage_v1_backup_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +2016,7 @@ func (x *ConfirmKeyCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmKeyCopyRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmKeyCopyRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ConfirmKeyCopyRequest) GetFingerprint() string {
@@ -1527,7 +2034,7 @@ type ConfirmKeyCopyResponse struct {
 
 func (x *ConfirmKeyCopyResponse) Reset() {
 	*x = ConfirmKeyCopyResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	mi := &file_everpage_v1_backup_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1539,7 +2046,7 @@ func (x *ConfirmKeyCopyResponse) String() string {
 func (*ConfirmKeyCopyResponse) ProtoMessage() {}
 
 func (x *ConfirmKeyCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	mi := &file_everpage_v1_backup_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1552,7 +2059,7 @@ func (x *ConfirmKeyCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmKeyCopyResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmKeyCopyResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{30}
 }
 
 var File_everpage_v1_backup_proto protoreflect.FileDescriptor
@@ -1607,14 +2114,36 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x0euploaded_bytes\x18\a \x01(\x04R\ruploadedBytes\x12)\n" +
 	"\x10downloaded_bytes\x18\b \x01(\x04R\x0fdownloadedBytes\",\n" +
 	"\x10BackupNowRequest\x12\x18\n" +
-	"\arebuild\x18\x01 \x01(\bR\arebuild\"L\n" +
+	"\arebuild\x18\x01 \x01(\bR\arebuild\"\xb1\x02\n" +
 	"\x13SetRetentionRequest\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
-	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\"U\n" +
+	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\x12\x1f\n" +
+	"\vkeep_window\x18\x03 \x01(\bR\n" +
+	"keepWindow\x12\x19\n" +
+	"\x05daily\x18\x04 \x01(\rH\x00R\x05daily\x88\x01\x01\x12\x1d\n" +
+	"\amonthly\x18\x05 \x01(\rH\x01R\amonthly\x88\x01\x01\x12 \n" +
+	"\ttime_zone\x18\x06 \x01(\tH\x02R\btimeZone\x88\x01\x01\x12-\n" +
+	"\x10keep_wal_seconds\x18\a \x01(\x04H\x03R\x0ekeepWalSeconds\x88\x01\x01B\b\n" +
+	"\x06_dailyB\n" +
+	"\n" +
+	"\b_monthlyB\f\n" +
+	"\n" +
+	"_time_zoneB\x13\n" +
+	"\x11_keep_wal_seconds\"z\n" +
+	"\n" +
+	"KeepPolicy\x12\x14\n" +
+	"\x05daily\x18\x01 \x01(\rR\x05daily\x12\x18\n" +
+	"\amonthly\x18\x02 \x01(\rR\amonthly\x12\x1b\n" +
+	"\ttime_zone\x18\x03 \x01(\tR\btimeZone\x12\x1f\n" +
+	"\vwal_seconds\x18\x04 \x01(\x04R\n" +
+	"walSeconds\"\xb9\x01\n" +
 	"\x14SetRetentionResponse\x12\x1c\n" +
 	"\tretention\x18\x01 \x01(\tR\tretention\x12\x1f\n" +
 	"\vhorizon_lsn\x18\x02 \x01(\x04R\n" +
-	"horizonLsn\"D\n" +
+	"horizonLsn\x12\x18\n" +
+	"\aseconds\x18\x03 \x01(\x04R\aseconds\x12\x1b\n" +
+	"\twal_bytes\x18\x04 \x01(\x04R\bwalBytes\x12+\n" +
+	"\x04keep\x18\x05 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\"D\n" +
 	"\x15CollectGarbageRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\tR\x04part\"\xc4\x01\n" +
@@ -1664,11 +2193,33 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\brelation\x18\x01 \x01(\tR\brelation\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12#\n" +
 	"\rcurrent_bytes\x18\x04 \x01(\x04R\fcurrentBytesJ\x04\b\x03\x10\x04R\bversions\"\x12\n" +
-	"\x10RetentionRequest\"\x82\x01\n" +
+	"\x10RetentionRequest\"\xdf\x01\n" +
 	"\x11RetentionResponse\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\x126\n" +
-	"\bbranches\x18\x03 \x03(\v2\x1a.everpage.v1.BranchHorizonR\bbranches\"\x82\x02\n" +
+	"\bbranches\x18\x03 \x03(\v2\x1a.everpage.v1.BranchHorizonR\bbranches\x12+\n" +
+	"\x04keep\x18\x04 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\x12.\n" +
+	"\x06points\x18\x05 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\"\x9b\x01\n" +
+	"\tKeptPoint\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
+	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
+	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12\x17\n" +
+	"\atime_us\x18\x05 \x01(\x10R\x06timeUs\x12#\n" +
+	"\rbelow_horizon\x18\x06 \x01(\bR\fbelowHorizon\"O\n" +
+	"\x0fAddPointRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
+	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"@\n" +
+	"\x10AddPointResponse\x12,\n" +
+	"\x05point\x18\x01 \x01(\v2\x16.everpage.v1.KeptPointR\x05point\":\n" +
+	"\x12RemovePointRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\"\x15\n" +
+	"\x13RemovePointResponse\"\x13\n" +
+	"\x11ListPointsRequest\"D\n" +
+	"\x12ListPointsResponse\x12.\n" +
+	"\x06points\x18\x01 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\"\x82\x02\n" +
 	"\rBranchHorizon\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1d\n" +
 	"\n" +
@@ -1690,7 +2241,7 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\bproblems\x18\x03 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\"9\n" +
 	"\x15ConfirmKeyCopyRequest\x12 \n" +
 	"\vfingerprint\x18\x01 \x01(\tR\vfingerprint\"\x18\n" +
-	"\x16ConfirmKeyCopyResponse2\xe8\x05\n" +
+	"\x16ConfirmKeyCopyResponse2\xd2\a\n" +
 	"\rBackupService\x12D\n" +
 	"\aBackups\x12\x1b.everpage.v1.BackupsRequest\x1a\x1c.everpage.v1.BackupsResponse\x12H\n" +
 	"\tBackupNow\x12\x1d.everpage.v1.BackupNowRequest\x1a\x1c.everpage.v1.BackupsResponse\x12S\n" +
@@ -1701,7 +2252,11 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\tRetention\x12\x1d.everpage.v1.RetentionRequest\x1a\x1e.everpage.v1.RetentionResponse\x12M\n" +
 	"\n" +
 	"ProbeStore\x12\x1e.everpage.v1.ProbeStoreRequest\x1a\x1f.everpage.v1.ProbeStoreResponse\x12Y\n" +
-	"\x0eConfirmKeyCopy\x12\".everpage.v1.ConfirmKeyCopyRequest\x1a#.everpage.v1.ConfirmKeyCopyResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\x0eConfirmKeyCopy\x12\".everpage.v1.ConfirmKeyCopyRequest\x1a#.everpage.v1.ConfirmKeyCopyResponse\x12G\n" +
+	"\bAddPoint\x12\x1c.everpage.v1.AddPointRequest\x1a\x1d.everpage.v1.AddPointResponse\x12P\n" +
+	"\vRemovePoint\x12\x1f.everpage.v1.RemovePointRequest\x1a .everpage.v1.RemovePointResponse\x12M\n" +
+	"\n" +
+	"ListPoints\x12\x1e.everpage.v1.ListPointsRequest\x1a\x1f.everpage.v1.ListPointsResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_backup_proto_rawDescOnce sync.Once
@@ -1715,7 +2270,7 @@ func file_everpage_v1_backup_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_backup_proto_rawDescData
 }
 
-var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_everpage_v1_backup_proto_goTypes = []any{
 	(*BackupsRequest)(nil),         // 0: everpage.v1.BackupsRequest
 	(*BackupsResponse)(nil),        // 1: everpage.v1.BackupsResponse
@@ -1724,55 +2279,74 @@ var file_everpage_v1_backup_proto_goTypes = []any{
 	(*StoreUsage)(nil),             // 4: everpage.v1.StoreUsage
 	(*BackupNowRequest)(nil),       // 5: everpage.v1.BackupNowRequest
 	(*SetRetentionRequest)(nil),    // 6: everpage.v1.SetRetentionRequest
-	(*SetRetentionResponse)(nil),   // 7: everpage.v1.SetRetentionResponse
-	(*CollectGarbageRequest)(nil),  // 8: everpage.v1.CollectGarbageRequest
-	(*CollectGarbageResponse)(nil), // 9: everpage.v1.CollectGarbageResponse
-	(*LocalGarbage)(nil),           // 10: everpage.v1.LocalGarbage
-	(*VerifyBackupRequest)(nil),    // 11: everpage.v1.VerifyBackupRequest
-	(*VerifyBackupResponse)(nil),   // 12: everpage.v1.VerifyBackupResponse
-	(*DiskUsageRequest)(nil),       // 13: everpage.v1.DiskUsageRequest
-	(*DiskUsageResponse)(nil),      // 14: everpage.v1.DiskUsageResponse
-	(*RelationUsage)(nil),          // 15: everpage.v1.RelationUsage
-	(*RetentionRequest)(nil),       // 16: everpage.v1.RetentionRequest
-	(*RetentionResponse)(nil),      // 17: everpage.v1.RetentionResponse
-	(*BranchHorizon)(nil),          // 18: everpage.v1.BranchHorizon
-	(*ProbeStoreRequest)(nil),      // 19: everpage.v1.ProbeStoreRequest
-	(*ProbeStoreResponse)(nil),     // 20: everpage.v1.ProbeStoreResponse
-	(*ConfirmKeyCopyRequest)(nil),  // 21: everpage.v1.ConfirmKeyCopyRequest
-	(*ConfirmKeyCopyResponse)(nil), // 22: everpage.v1.ConfirmKeyCopyResponse
-	(*StoreProblem)(nil),           // 23: everpage.v1.StoreProblem
+	(*KeepPolicy)(nil),             // 7: everpage.v1.KeepPolicy
+	(*SetRetentionResponse)(nil),   // 8: everpage.v1.SetRetentionResponse
+	(*CollectGarbageRequest)(nil),  // 9: everpage.v1.CollectGarbageRequest
+	(*CollectGarbageResponse)(nil), // 10: everpage.v1.CollectGarbageResponse
+	(*LocalGarbage)(nil),           // 11: everpage.v1.LocalGarbage
+	(*VerifyBackupRequest)(nil),    // 12: everpage.v1.VerifyBackupRequest
+	(*VerifyBackupResponse)(nil),   // 13: everpage.v1.VerifyBackupResponse
+	(*DiskUsageRequest)(nil),       // 14: everpage.v1.DiskUsageRequest
+	(*DiskUsageResponse)(nil),      // 15: everpage.v1.DiskUsageResponse
+	(*RelationUsage)(nil),          // 16: everpage.v1.RelationUsage
+	(*RetentionRequest)(nil),       // 17: everpage.v1.RetentionRequest
+	(*RetentionResponse)(nil),      // 18: everpage.v1.RetentionResponse
+	(*KeptPoint)(nil),              // 19: everpage.v1.KeptPoint
+	(*AddPointRequest)(nil),        // 20: everpage.v1.AddPointRequest
+	(*AddPointResponse)(nil),       // 21: everpage.v1.AddPointResponse
+	(*RemovePointRequest)(nil),     // 22: everpage.v1.RemovePointRequest
+	(*RemovePointResponse)(nil),    // 23: everpage.v1.RemovePointResponse
+	(*ListPointsRequest)(nil),      // 24: everpage.v1.ListPointsRequest
+	(*ListPointsResponse)(nil),     // 25: everpage.v1.ListPointsResponse
+	(*BranchHorizon)(nil),          // 26: everpage.v1.BranchHorizon
+	(*ProbeStoreRequest)(nil),      // 27: everpage.v1.ProbeStoreRequest
+	(*ProbeStoreResponse)(nil),     // 28: everpage.v1.ProbeStoreResponse
+	(*ConfirmKeyCopyRequest)(nil),  // 29: everpage.v1.ConfirmKeyCopyRequest
+	(*ConfirmKeyCopyResponse)(nil), // 30: everpage.v1.ConfirmKeyCopyResponse
+	(*StoreProblem)(nil),           // 31: everpage.v1.StoreProblem
 }
 var file_everpage_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.BackupsResponse.archive:type_name -> everpage.v1.WalArchive
 	3,  // 1: everpage.v1.BackupsResponse.branches:type_name -> everpage.v1.BranchBackup
 	4,  // 2: everpage.v1.BackupsResponse.usage:type_name -> everpage.v1.StoreUsage
-	10, // 3: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
-	15, // 4: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
-	18, // 5: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
-	23, // 6: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
-	0,  // 7: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
-	5,  // 8: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
-	6,  // 9: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
-	8,  // 10: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
-	11, // 11: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
-	13, // 12: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
-	16, // 13: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
-	19, // 14: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
-	21, // 15: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
-	1,  // 16: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
-	1,  // 17: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
-	7,  // 18: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
-	9,  // 19: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
-	12, // 20: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
-	14, // 21: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
-	17, // 22: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
-	20, // 23: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
-	22, // 24: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
-	16, // [16:25] is the sub-list for method output_type
-	7,  // [7:16] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	7,  // 3: everpage.v1.SetRetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
+	11, // 4: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
+	16, // 5: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
+	26, // 6: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
+	7,  // 7: everpage.v1.RetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
+	19, // 8: everpage.v1.RetentionResponse.points:type_name -> everpage.v1.KeptPoint
+	19, // 9: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
+	19, // 10: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
+	31, // 11: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
+	0,  // 12: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
+	5,  // 13: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
+	6,  // 14: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
+	9,  // 15: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
+	12, // 16: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
+	14, // 17: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
+	17, // 18: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
+	27, // 19: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
+	29, // 20: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
+	20, // 21: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
+	22, // 22: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
+	24, // 23: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
+	1,  // 24: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
+	1,  // 25: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
+	8,  // 26: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
+	10, // 27: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
+	13, // 28: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
+	15, // 29: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
+	18, // 30: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
+	28, // 31: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
+	30, // 32: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
+	21, // 33: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
+	23, // 34: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
+	25, // 35: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
+	24, // [24:36] is the sub-list for method output_type
+	12, // [12:24] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_backup_proto_init() }
@@ -1781,13 +2355,14 @@ func file_everpage_v1_backup_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_init()
+	file_everpage_v1_backup_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_backup_proto_rawDesc), len(file_everpage_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

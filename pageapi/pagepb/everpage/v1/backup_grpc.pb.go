@@ -27,6 +27,9 @@ const (
 	BackupService_Retention_FullMethodName      = "/everpage.v1.BackupService/Retention"
 	BackupService_ProbeStore_FullMethodName     = "/everpage.v1.BackupService/ProbeStore"
 	BackupService_ConfirmKeyCopy_FullMethodName = "/everpage.v1.BackupService/ConfirmKeyCopy"
+	BackupService_AddPoint_FullMethodName       = "/everpage.v1.BackupService/AddPoint"
+	BackupService_RemovePoint_FullMethodName    = "/everpage.v1.BackupService/RemovePoint"
+	BackupService_ListPoints_FullMethodName     = "/everpage.v1.BackupService/ListPoints"
 )
 
 // BackupServiceClient is the client API for BackupService service.
@@ -50,6 +53,10 @@ type BackupServiceClient interface {
 	ProbeStore(ctx context.Context, in *ProbeStoreRequest, opts ...grpc.CallOption) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
 	ConfirmKeyCopy(ctx context.Context, in *ConfirmKeyCopyRequest, opts ...grpc.CallOption) (*ConfirmKeyCopyResponse, error)
+	// AddPoint keeps one moment readable under a name, whatever the retention is.
+	AddPoint(ctx context.Context, in *AddPointRequest, opts ...grpc.CallOption) (*AddPointResponse, error)
+	RemovePoint(ctx context.Context, in *RemovePointRequest, opts ...grpc.CallOption) (*RemovePointResponse, error)
+	ListPoints(ctx context.Context, in *ListPointsRequest, opts ...grpc.CallOption) (*ListPointsResponse, error)
 }
 
 type backupServiceClient struct {
@@ -159,6 +166,36 @@ func (c *backupServiceClient) ConfirmKeyCopy(ctx context.Context, in *ConfirmKey
 	return out, nil
 }
 
+func (c *backupServiceClient) AddPoint(ctx context.Context, in *AddPointRequest, opts ...grpc.CallOption) (*AddPointResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AddPointResponse)
+	err := c.cc.Invoke(ctx, BackupService_AddPoint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupServiceClient) RemovePoint(ctx context.Context, in *RemovePointRequest, opts ...grpc.CallOption) (*RemovePointResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemovePointResponse)
+	err := c.cc.Invoke(ctx, BackupService_RemovePoint_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupServiceClient) ListPoints(ctx context.Context, in *ListPointsRequest, opts ...grpc.CallOption) (*ListPointsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListPointsResponse)
+	err := c.cc.Invoke(ctx, BackupService_ListPoints_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupServiceServer is the server API for BackupService service.
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
@@ -180,6 +217,10 @@ type BackupServiceServer interface {
 	ProbeStore(context.Context, *ProbeStoreRequest) (*ProbeStoreResponse, error)
 	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
 	ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error)
+	// AddPoint keeps one moment readable under a name, whatever the retention is.
+	AddPoint(context.Context, *AddPointRequest) (*AddPointResponse, error)
+	RemovePoint(context.Context, *RemovePointRequest) (*RemovePointResponse, error)
+	ListPoints(context.Context, *ListPointsRequest) (*ListPointsResponse, error)
 	mustEmbedUnimplementedBackupServiceServer()
 }
 
@@ -216,6 +257,15 @@ func (UnimplementedBackupServiceServer) ProbeStore(context.Context, *ProbeStoreR
 }
 func (UnimplementedBackupServiceServer) ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmKeyCopy not implemented")
+}
+func (UnimplementedBackupServiceServer) AddPoint(context.Context, *AddPointRequest) (*AddPointResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddPoint not implemented")
+}
+func (UnimplementedBackupServiceServer) RemovePoint(context.Context, *RemovePointRequest) (*RemovePointResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemovePoint not implemented")
+}
+func (UnimplementedBackupServiceServer) ListPoints(context.Context, *ListPointsRequest) (*ListPointsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListPoints not implemented")
 }
 func (UnimplementedBackupServiceServer) mustEmbedUnimplementedBackupServiceServer() {}
 func (UnimplementedBackupServiceServer) testEmbeddedByValue()                       {}
@@ -393,6 +443,60 @@ func _BackupService_ConfirmKeyCopy_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupService_AddPoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddPointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).AddPoint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_AddPoint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).AddPoint(ctx, req.(*AddPointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupService_RemovePoint_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemovePointRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).RemovePoint(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_RemovePoint_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).RemovePoint(ctx, req.(*RemovePointRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupService_ListPoints_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListPointsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupServiceServer).ListPoints(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupService_ListPoints_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupServiceServer).ListPoints(ctx, req.(*ListPointsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // BackupService_ServiceDesc is the grpc.ServiceDesc for BackupService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -431,6 +535,18 @@ var BackupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmKeyCopy",
 			Handler:    _BackupService_ConfirmKeyCopy_Handler,
+		},
+		{
+			MethodName: "AddPoint",
+			Handler:    _BackupService_AddPoint_Handler,
+		},
+		{
+			MethodName: "RemovePoint",
+			Handler:    _BackupService_RemovePoint_Handler,
+		},
+		{
+			MethodName: "ListPoints",
+			Handler:    _BackupService_ListPoints_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,8 +1,8 @@
-package main
+package retain
 
 import "testing"
 
-func TestParseRetention(t *testing.T) {
+func TestParseWindow(t *testing.T) {
 	for _, c := range []struct {
 		text           string
 		seconds, bytes uint64
@@ -16,7 +16,7 @@ func TestParseRetention(t *testing.T) {
 		{"50G", 0, 50 << 30, true}, {"50Gi", 0, 50 << 30, true}, {"1Mi", 0, 1 << 20, true}, {"1GB of WAL", 0, 1 << 30, true},
 		{"1M", 0, 0, false}, {"1 M", 0, 0, false}, {"08", 0, 0, false}, {"99999999m", 0, 0, false}, {"1,5d", 0, 0, false},
 	} {
-		r, err := parseRetention(c.text)
+		r, err := ParseWindow(c.text)
 		if (err == nil) != c.ok || err == nil && (r.Seconds != c.seconds || r.WalBytes != c.bytes) {
 			t.Errorf("%q: %v, %v", c.text, r, err)
 		}

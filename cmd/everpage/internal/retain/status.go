@@ -1,0 +1,46 @@
+package retain
+
+import (
+	"fmt"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// Status is what everpage retention show prints.
+type Status struct {
+	Policy
+	Branches []Horizon `json:"branches"`
+}
+
+// Horizon tells where the history of a branch begins.
+type Horizon struct {
+	Branch  uint32 `json:"branch"`
+	Oldest  pg.LSN `json:"oldest_lsn"`
+	Planned pg.LSN `json:"planned_lsn"`
+	Applied pg.LSN `json:"horizon_lsn"`
+	Target  pg.LSN `json:"target_lsn"`
+	HeldBy  string `json:"held_by,omitempty"`
+	Leases  uint32 `json:"leases"`
+}
+
+// StatusOf converts a response.
+func StatusOf(r *pb.RetentionResponse) Status {
+	s := Status{Policy: PolicyOf(r.Seconds, r.WalBytes, r.Keep), Branches: []Horizon{}}
+	for _, b := range r.Branches {
+		s.Branches = append(s.Branches, Horizon{b.Branch, pg.LSN(b.OldestLsn), pg.LSN(b.PlannedLsn), pg.LSN(b.AppliedLsn), pg.LSN(b.TargetLsn), b.HeldBy, b.Leases})
+	}
+	return s
+}
+
+// BranchRows is a table of the horizons, with its heading. It is empty if there are no branches.
+func (s Status) BranchRows() [][]string {
+	if len(s.Branches) == 0 {
+		return nil
+	}
+	rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
+	for _, b := range s.Branches {
+		rows = append(rows, []string{fmt.Sprint(b.Branch), b.Oldest.String(), b.Planned.String(), b.Target.String(), fmt.Sprint(b.Leases), b.HeldBy})
+	}
+	return rows
+}

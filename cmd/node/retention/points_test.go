@@ -1,0 +1,90 @@
+package retention
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/chunk"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/redo"
+	"everpage/wal/pg"
+)
+
+func TestDuePoints(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+	must(err)
+	defer store.Close()
+	w, err := store.Writer(1)
+	must(err)
+	defer w.Close()
+	// Commit i lies from 1000*i to 1000*i+40. Berlin is an hour ahead of UTC.
+	for i, text := range []string{
+		1: "2026-01-30T10:00:00Z", 2: "2026-01-30T23:30:00Z", 3: "2026-01-31T22:59:59.999999Z",
+		4: "2026-01-31T23:00:00Z", 5: "2026-01-31T22:59:59.9Z", // out of order
+		6: "2026-02-01T12:00:00Z", 7: "2026-02-09T12:00:00Z", 8: "2099-01-01T00:00:00Z",
+	} {
+		if i > 0 {
+			at, err := time.Parse(time.RFC3339Nano, text)
+			must(err)
+			must(w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: pg.TimestampOf(at)}, pg.LSN(1000*i), pg.LSN(1000*i+40)))
+		}
+	}
+	must(w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
+
+	for name, c := range map[string]struct {
+		kind    command.PointKind
+		keep    command.Keep
+		planned pg.LSN
+		have    fsm.Points
+		want    []string
+	}{
+		"off":     {kind: command.Daily, keep: command.Keep{Monthly: 1}},
+		"UTC":     {kind: command.Daily, keep: command.Keep{Daily: 9}, want: []string{"daily-2026-01-30 2040", "daily-2026-01-31 5040", "daily-2026-02-01 6040", "daily-2026-02-09 7040"}},
+		"Berlin":  {kind: command.Daily, keep: command.Keep{Daily: 9, Zone: "Europe/Berlin"}, want: []string{"daily-2026-01-30 1040", "daily-2026-01-31 3040", "daily-2026-02-01 6040", "daily-2026-02-09 7040"}},
+		"months":  {kind: command.Monthly, keep: command.Keep{Monthly: 9, Zone: "Europe/Berlin"}, want: []string{"monthly-2026-01 3040", "monthly-2026-02 7040"}},
+		"newest":  {kind: command.Daily, keep: command.Keep{Daily: 2}, want: []string{"daily-2026-02-01 6040", "daily-2026-02-09 7040"}},
+		"horizon": {kind: command.Daily, keep: command.Keep{Daily: 9}, planned: 6500, want: []string{"daily-2026-02-01 6500", "daily-2026-02-09 7040"}},
+		"kept":    {kind: command.Daily, keep: command.Keep{Daily: 1}, have: fsm.Points{{Name: "daily-2026-02-01"}}, want: []string{"daily-2026-02-09 7040"}},
+		"full":    {kind: command.Daily, keep: command.Keep{Daily: 1}, have: fsm.Points{{Name: "daily-2026-02-09"}}},
+	} {
+		s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: c.keep, Points: c.have, Horizons: []fsm.Horizon{{Branch: 1, Planned: c.planned}}}
+		due, err := duePoints(store, s, c.kind)
+		var got []string
+		for _, p := range due {
+			got = append(got, fmt.Sprint(p.Name, " ", uint64(p.LSN)))
+		}
+		if err != nil || !slices.Equal(got, c.want) {
+			t.Errorf("%s: got %v, %v; want %v", name, got, err, c.want)
+		}
+	}
+}
+
+// Each day ends exactly where the date changes, also in zones whose clocks change at midnight or that skipped a day.
+func TestDaysEndWhereTheDateChanges(t *testing.T) {
+	for _, name := range []string{"UTC", "Europe/Berlin", "America/Santiago", "America/Havana", "Asia/Beirut", "Pacific/Apia", "Asia/Kathmandu"} {
+		zone, err := time.LoadLocation(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for at := time.Date(2011, 1, 1, 0, 0, 0, 0, zone); at.Year() < 2027; {
+			day, end := period(command.Daily, at)
+			next := end.Time().In(zone)
+			last, _ := period(command.Daily, next.Add(-time.Microsecond))
+			if following, _ := period(command.Daily, next); last != day || following <= day {
+				t.Fatalf("%s in %s ends at %s", day, name, next)
+			}
+			at = next
+		}
+	}
+}
