@@ -1020,6 +1020,7 @@ type NodeStatus struct {
 	Collecting    *Collecting            `protobuf:"bytes,22,opt,name=collecting,proto3" json:"collecting,omitempty"`
 	Budget        *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // none: it may take what it needs
 	Health        *NodeHealth            `protobuf:"bytes,24,opt,name=health,proto3" json:"health,omitempty"`
+	LocalHistory  *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"` // none: it has all history, and keeps it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1218,6 +1219,13 @@ func (x *NodeStatus) GetBudget() *DiskBudget {
 func (x *NodeStatus) GetHealth() *NodeHealth {
 	if x != nil {
 		return x.Health
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetLocalHistory() *LocalHistory {
+	if x != nil {
+		return x.LocalHistory
 	}
 	return nil
 }
@@ -4695,7 +4703,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x16\n" +
 	"\x06moment\x18\x06 \x01(\bR\x06moment\x12\x1d\n" +
 	"\n" +
-	"expires_us\x18\a \x01(\x10R\texpiresUs\"\x8d\x06\n" +
+	"expires_us\x18\a \x01(\x10R\texpiresUs\"\xcd\x06\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -4728,7 +4736,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"collecting\x18\x16 \x01(\v2\x17.everpage.v1.CollectingR\n" +
 	"collecting\x12/\n" +
 	"\x06budget\x18\x17 \x01(\v2\x17.everpage.v1.DiskBudgetR\x06budget\x12/\n" +
-	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\"\xda\x04\n" +
+	"\x06health\x18\x18 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
+	"\rlocal_history\x18\x19 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistory\"\xda\x04\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
@@ -5112,7 +5121,8 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*Collecting)(nil),                // 70: everpage.v1.Collecting
 	(*DiskBudget)(nil),                // 71: everpage.v1.DiskBudget
 	(*NodeHealth)(nil),                // 72: everpage.v1.NodeHealth
-	(*RelFork)(nil),                   // 73: everpage.v1.RelFork
+	(*LocalHistory)(nil),              // 73: everpage.v1.LocalHistory
+	(*RelFork)(nil),                   // 74: everpage.v1.RelFork
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5127,81 +5137,82 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	70, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
 	71, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
 	72, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	19, // 12: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	25, // 13: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	22, // 14: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	22, // 15: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	27, // 16: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	19, // 17: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	26, // 18: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	68, // 19: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	69, // 20: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	40, // 21: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	41, // 22: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	73, // 23: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	47, // 24: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	73, // 25: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	49, // 26: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	47, // 27: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	41, // 28: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	47, // 29: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	58, // 30: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	66, // 31: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	65, // 32: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	67, // 33: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	5,  // 34: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 35: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 36: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	12, // 37: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	20, // 38: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	30, // 39: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	32, // 40: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	34, // 41: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	28, // 42: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	17, // 43: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	36, // 44: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	38, // 45: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	42, // 46: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	44, // 47: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	46, // 48: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	50, // 49: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	52, // 50: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	54, // 51: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	56, // 52: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	59, // 53: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	61, // 54: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	23, // 55: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 56: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	63, // 57: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	6,  // 58: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 59: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 60: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 61: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 62: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 63: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 64: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 65: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 66: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 67: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 68: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 69: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 70: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 71: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 72: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 73: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 74: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 75: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 76: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 77: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 78: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 79: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 80: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	64, // 81: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	58, // [58:82] is the sub-list for method output_type
-	34, // [34:58] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	73, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	19, // 13: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	25, // 14: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	22, // 15: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	22, // 16: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	27, // 17: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	19, // 18: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	26, // 19: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	68, // 20: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	69, // 21: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	40, // 22: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	41, // 23: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	74, // 24: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	47, // 25: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	74, // 26: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	49, // 27: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	47, // 28: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	41, // 29: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	47, // 30: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	58, // 31: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	66, // 32: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	65, // 33: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	67, // 34: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	5,  // 35: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 36: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 37: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	12, // 38: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	20, // 39: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	30, // 40: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	32, // 41: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	34, // 42: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	28, // 43: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	17, // 44: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	36, // 45: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	38, // 46: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	42, // 47: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	44, // 48: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	46, // 49: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	50, // 50: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	52, // 51: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	54, // 52: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	56, // 53: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	59, // 54: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	61, // 55: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	23, // 56: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 57: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	63, // 58: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	6,  // 59: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 60: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 61: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 62: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 63: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 64: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 65: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 66: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 67: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 68: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 69: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 70: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 71: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 72: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 73: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 74: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 75: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 76: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 77: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 78: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 79: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 80: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 81: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	64, // 82: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	59, // [59:83] is the sub-list for method output_type
+	35, // [35:59] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }

@@ -462,6 +462,7 @@ type NodeProgress struct {
 	Budget        *DiskBudget            `protobuf:"bytes,15,opt,name=budget,proto3" json:"budget,omitempty"`
 	RedoVersion   uint32                 `protobuf:"varint,16,opt,name=redo_version,json=redoVersion,proto3" json:"redo_version,omitempty"` // grows with what the node's release can redo
 	Health        *NodeHealth            `protobuf:"bytes,17,opt,name=health,proto3" json:"health,omitempty"`
+	LocalHistory  *LocalHistory          `protobuf:"bytes,18,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -597,6 +598,13 @@ func (x *NodeProgress) GetRedoVersion() uint32 {
 func (x *NodeProgress) GetHealth() *NodeHealth {
 	if x != nil {
 		return x.Health
+	}
+	return nil
+}
+
+func (x *NodeProgress) GetLocalHistory() *LocalHistory {
+	if x != nil {
+		return x.LocalHistory
 	}
 	return nil
 }
@@ -820,6 +828,7 @@ type FetchLayerRequest struct {
 	Hi            uint64                 `protobuf:"varint,3,opt,name=hi,proto3" json:"hi,omitempty"`  // the layer must reach this LSN; the call waits until it does
 	Rel           *RelFork               `protobuf:"bytes,4,opt,name=rel,proto3" json:"rel,omitempty"` // of one chunk; absent: the whole shard
 	Segment       uint32                 `protobuf:"varint,5,opt,name=segment,proto3" json:"segment,omitempty"`
+	Lo            uint64                 `protobuf:"varint,6,opt,name=lo,proto3" json:"lo,omitempty"` // the layer need not answer reads below this LSN; older releases send all history
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -885,6 +894,13 @@ func (x *FetchLayerRequest) GetRel() *RelFork {
 func (x *FetchLayerRequest) GetSegment() uint32 {
 	if x != nil {
 		return x.Segment
+	}
+	return 0
+}
+
+func (x *FetchLayerRequest) GetLo() uint64 {
+	if x != nil {
+		return x.Lo
 	}
 	return 0
 }
@@ -1486,7 +1502,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\arefused\x18\x03 \x01(\tR\arefused\"\x0e\n" +
 	"\fStateRequest\"F\n" +
 	"\rStateResponse\x125\n" +
-	"\bprogress\x18\x01 \x01(\v2\x19.everpage.v1.NodeProgressR\bprogress\"\xe4\x04\n" +
+	"\bprogress\x18\x01 \x01(\v2\x19.everpage.v1.NodeProgressR\bprogress\"\xa4\x05\n" +
 	"\fNodeProgress\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12%\n" +
@@ -1507,7 +1523,8 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"collecting\x12/\n" +
 	"\x06budget\x18\x0f \x01(\v2\x17.everpage.v1.DiskBudgetR\x06budget\x12!\n" +
 	"\fredo_version\x18\x10 \x01(\rR\vredoVersion\x12/\n" +
-	"\x06health\x18\x11 \x01(\v2\x17.everpage.v1.NodeHealthR\x06healthJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
+	"\x06health\x18\x11 \x01(\v2\x17.everpage.v1.NodeHealthR\x06health\x12>\n" +
+	"\rlocal_history\x18\x12 \x01(\v2\x19.everpage.v1.LocalHistoryR\flocalHistoryJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
 	"R\x04nameR\rapplied_index\"\x84\x02\n" +
 	"\x0eBranchProgress\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12#\n" +
@@ -1524,13 +1541,14 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x10FetchWALResponse\x12\x0e\n" +
 	"\x02at\x18\x01 \x01(\x04R\x02at\x12\x10\n" +
 	"\x03wal\x18\x02 \x01(\fR\x03wal\x12\x18\n" +
-	"\adurable\x18\x03 \x01(\x04R\adurable\"\x93\x01\n" +
+	"\adurable\x18\x03 \x01(\x04R\adurable\"\xa3\x01\n" +
 	"\x11FetchLayerRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x0e\n" +
 	"\x02hi\x18\x03 \x01(\x04R\x02hi\x12&\n" +
 	"\x03rel\x18\x04 \x01(\v2\x14.everpage.v1.RelForkR\x03rel\x12\x18\n" +
-	"\asegment\x18\x05 \x01(\rR\asegment\"X\n" +
+	"\asegment\x18\x05 \x01(\rR\asegment\x12\x0e\n" +
+	"\x02lo\x18\x06 \x01(\x04R\x02lo\"X\n" +
 	"\x12FetchLayerResponse\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04dataJ\x04\b\x01\x10\x02J\x04\b\x02\x10\x03J\x04\b\x04\x10\x05J\x04\b\x05\x10\x06R\x02loR\x02hiR\bchecksumR\x04done\"+\n" +
 	"\x11FetchSmallRequest\x12\x16\n" +
@@ -1615,7 +1633,8 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*Collecting)(nil),            // 22: everpage.v1.Collecting
 	(*DiskBudget)(nil),            // 23: everpage.v1.DiskBudget
 	(*NodeHealth)(nil),            // 24: everpage.v1.NodeHealth
-	(*RelFork)(nil),               // 25: everpage.v1.RelFork
+	(*LocalHistory)(nil),          // 25: everpage.v1.LocalHistory
+	(*RelFork)(nil),               // 26: everpage.v1.RelFork
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
@@ -1623,34 +1642,35 @@ var file_everpage_v1_node_proto_depIdxs = []int32{
 	22, // 2: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
 	23, // 3: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
 	24, // 4: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	25, // 5: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	25, // 6: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
-	16, // 7: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	19, // 8: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	25, // 9: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	0,  // 10: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
-	2,  // 11: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
-	4,  // 12: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
-	8,  // 13: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	10, // 14: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	12, // 15: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	14, // 16: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	17, // 17: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	20, // 18: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 19: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 20: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 21: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 22: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	11, // 23: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	13, // 24: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	15, // 25: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	18, // 26: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	21, // 27: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	19, // [19:28] is the sub-list for method output_type
-	10, // [10:19] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	25, // 5: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	26, // 6: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	26, // 7: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	16, // 8: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
+	19, // 9: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	26, // 10: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	0,  // 11: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
+	2,  // 12: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
+	4,  // 13: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
+	8,  // 14: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
+	10, // 15: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	12, // 16: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	14, // 17: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	17, // 18: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	20, // 19: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 20: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 21: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 22: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 23: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	11, // 24: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	13, // 25: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	15, // 26: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	18, // 27: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	21, // 28: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	20, // [20:29] is the sub-list for method output_type
+	11, // [11:20] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_node_proto_init() }

@@ -889,6 +889,75 @@ func (x *SlotHealth) GetSafeBytes() uint64 {
 	return 0
 }
 
+// LocalHistory tells which history is on a node's disk. Older history is read from the object store.
+type LocalHistory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"`                               // of --local-history; 0: not set
+	StartLsn      uint64                 `protobuf:"varint,2,opt,name=start_lsn,json=startLsn,proto3" json:"start_lsn,omitempty"`             // on main
+	StartTimeUs   int64                  `protobuf:"fixed64,3,opt,name=start_time_us,json=startTimeUs,proto3" json:"start_time_us,omitempty"` // of the last commit before start_lsn, in µs since 1970; 0: there is none
+	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`                                    // why old versions are not removed
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LocalHistory) Reset() {
+	*x = LocalHistory{}
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LocalHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LocalHistory) ProtoMessage() {}
+
+func (x *LocalHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
+func (*LocalHistory) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *LocalHistory) GetSeconds() uint64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *LocalHistory) GetStartLsn() uint64 {
+	if x != nil {
+		return x.StartLsn
+	}
+	return 0
+}
+
+func (x *LocalHistory) GetStartTimeUs() int64 {
+	if x != nil {
+		return x.StartTimeUs
+	}
+	return 0
+}
+
+func (x *LocalHistory) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // DiskBudget is how a node keeps to what it may take on disk.
 type DiskBudget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -904,7 +973,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +985,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +998,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1058,7 +1127,12 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x0eretained_bytes\x18\x04 \x01(\x04R\rretainedBytes\x12\"\n" +
 	"\n" +
 	"safe_bytes\x18\x05 \x01(\x04H\x00R\tsafeBytes\x88\x01\x01B\r\n" +
-	"\v_safe_bytes\"\xb2\x01\n" +
+	"\v_safe_bytes\"\x7f\n" +
+	"\fLocalHistory\x12\x18\n" +
+	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
+	"\tstart_lsn\x18\x02 \x01(\x04R\bstartLsn\x12\"\n" +
+	"\rstart_time_us\x18\x03 \x01(\x10R\vstartTimeUs\x12\x14\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\xb2\x01\n" +
 	"\n" +
 	"DiskBudget\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x1d\n" +
@@ -1095,7 +1169,7 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),            // 0: everpage.v1.Code
 	(*RelFork)(nil),      // 1: everpage.v1.RelFork
@@ -1108,7 +1182,8 @@ var file_everpage_v1_types_proto_goTypes = []any{
 	(*BackupStall)(nil),  // 8: everpage.v1.BackupStall
 	(*StoreProblem)(nil), // 9: everpage.v1.StoreProblem
 	(*SlotHealth)(nil),   // 10: everpage.v1.SlotHealth
-	(*DiskBudget)(nil),   // 11: everpage.v1.DiskBudget
+	(*LocalHistory)(nil), // 11: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),   // 12: everpage.v1.DiskBudget
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
@@ -1137,7 +1212,7 @@ func file_everpage_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
