@@ -44,7 +44,7 @@ func (b *bench) growth(ctx context.Context) error {
 	compare("layers kept per WAL byte", "", "", func(r growthRun) series { return series{r.kept / r.wal} })
 	compare("uploaded per WAL byte", "", "", func(r growthRun) series { return series{r.uploaded / r.wal} })
 	compare("bytes written per WAL byte", "", "", func(r growthRun) series { return series{r.node.written / r.wal} })
-	compare("first row of a clone", "s", "the end of the load, with empty caches", func(r growthRun) series { return r.recent.firstRow })
+	compare("first row of a clone", "s", "the latest LSN, with empty caches", func(r growthRun) series { return r.recent.firstRow })
 	compare("first read by key in a clone", "ms", fmt.Sprintf("the mean of the next %d rows", p.keys-1), func(r growthRun) (times series) {
 		for _, rate := range r.recent.rate {
 			times = append(times, keyClients*1e3/rate)
@@ -72,8 +72,12 @@ func (b *bench) growthOf(ctx context.Context, p plan, r *growthRun) error {
 		}
 		r.size = l.describe(r.outcome)
 		progress("%s; per WAL byte: %.2f kept, %.2f uploaded, %.2f written, %.1f ns of CPU", r.size, r.kept/r.wal, r.uploaded/r.wal, r.node.written/r.wal, r.node.cpu/r.wal*1e9)
-		recent := func(ctx context.Context) error {
-			return l.inColdClone(ctx, l.node, l.end, "keys", func(c replica) error { return r.recent.measure(ctx, c) })
+		recent := func(ctx context.Context) (err error) {
+			now := l.end // the rows are the same, but that LSN may have left the node by now
+			if now.lsn, err = quiet(ctx, l.primary); err != nil {
+				return err
+			}
+			return l.inColdClone(ctx, l.node, now, "keys", func(c replica) error { return r.recent.measure(ctx, c) })
 		}
 		past := func(ctx context.Context) error {
 			return l.inColdClone(ctx, l.node, l.past, "past", func(c replica) error { return c.verify(ctx) })
