@@ -16,7 +16,11 @@ var checksumSeeds = [32]uint32{
 // Checksum computes what pd_checksum of the page must be at this block of its fork, counted over all segments (pg_checksum_page).
 // It reads the page only. A new page (IsNew) bears no checksum: it must be written as it is.
 func Checksum(page Page, block BlockNumber) uint16 {
-	p := (*[BlockSize]byte)(page)
+	return uint16((checksumBlock((*[BlockSize]byte)(page))^block)%65535 + 1)
+}
+
+// checksumPortable is pg_checksum_block, with pd_checksum taken as zero.
+func checksumPortable(p *[BlockSize]byte) uint32 {
 	// The page is 64 rows of 32 words; word j of each row goes into sum j. Eight sums fit the registers, so it is read in four passes,
 	// the first row of the first apart: it holds pd_checksum, which counts as zero.
 	var first [32]byte
@@ -48,7 +52,7 @@ func Checksum(page Page, block BlockNumber) uint16 {
 		// Two rounds of zeroes mix the last row.
 		sum ^= mix(mix(s0)) ^ mix(mix(s1)) ^ mix(mix(s2)) ^ mix(mix(s3)) ^ mix(mix(s4)) ^ mix(mix(s5)) ^ mix(mix(s6)) ^ mix(mix(s7))
 	}
-	return uint16((sum^block)%65535 + 1)
+	return sum
 }
 
 // mix is one FNV-1a step with the high bits shifted back in, after the value was XORed in.

@@ -40,6 +40,9 @@ func TestChecksumIsItsDefinition(t *testing.T) {
 		if got != want {
 			t.Fatalf("Checksum = %04X, want %04X", got, want)
 		}
+		if b := (*[BlockSize]byte)(p); checksumPortable(b) != checksumBlock(b) {
+			t.Fatal("the portable checksum differs from this processor's")
+		}
 		if string(p) != before {
 			t.Fatal("Checksum changed the page")
 		}
