@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -47,6 +48,8 @@ type session struct {
 	handle Handler
 
 	slots    chan struct{}
+	work     chan func()  // to an idle worker; closed when no more requests are read
+	idle     atomic.Int32 // workers that wait for work
 	handlers sync.WaitGroup
 
 	mu     sync.Mutex
@@ -60,7 +63,7 @@ const grace = 2 * time.Second
 // Serve answers requests until the client hangs up, a handler fails or ctx ends. What quick (nil: nothing) does not answer gets a goroutine of its own, so that it keeps
 // nobody waiting. In the end Serve takes no new requests, and gives those under way a moment. It closes the connection.
 func Serve(ctx context.Context, c net.Conn, quick Quick, handle Handler) error {
-	s := &session{c: c, w: newWriter(c), quick: quick, handle: handle, under: map[uint64]context.CancelFunc{}, slots: make(chan struct{}, mostUnderWay)}
+	s := &session{c: c, w: newWriter(c), quick: quick, handle: handle, under: map[uint64]context.CancelFunc{}, slots: make(chan struct{}, mostUnderWay), work: make(chan func())}
 	var cancel context.CancelFunc
 	s.ctx, cancel = context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -69,6 +72,7 @@ func Serve(ctx context.Context, c net.Conn, quick Quick, handle Handler) error {
 	})
 	defer stop()
 	err := s.read()
+	close(s.work)
 	if ctx.Err() != nil {
 		err = nil
 		hard := time.AfterFunc(grace, func() {
@@ -154,7 +158,7 @@ func (s *session) begin(id uint64, request []byte) {
 	s.mu.Lock()
 	s.under[id] = cancel
 	s.mu.Unlock()
-	s.handlers.Go(func() {
+	s.run(func() {
 		err := s.handle(ctx, request, func(parts ...[]byte) error { return s.w.write(id, len(s.slots) > 1, parts...) })
 		s.mu.Lock()
 		delete(s.under, id)
@@ -166,6 +170,29 @@ func (s *session) begin(id uint64, request []byte) {
 		<-s.slots
 		if err != nil {
 			_ = s.c.Close() // the reader ends, and tells why
+		}
+	})
+}
+
+// maxIdleWorkers bounds the goroutines of a connection that wait for a request.
+const maxIdleWorkers = 4
+
+// run calls fn in an idle worker, or in a new one. A new goroutine copies its stack several times before it has read a
+// page from disk, which makes the read take a fifth longer.
+func (s *session) run(fn func()) {
+	select {
+	case s.work <- fn:
+		return
+	default:
+	}
+	s.handlers.Go(func() {
+		for fn != nil {
+			fn()
+			fn = nil
+			if s.idle.Add(1) <= maxIdleWorkers {
+				fn = <-s.work
+			}
+			s.idle.Add(-1)
 		}
 	})
 }
