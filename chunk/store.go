@@ -18,7 +18,6 @@ import (
 	"everpage/chunk/pagecache"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -282,6 +281,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 	o := &pebble.Options{
 		Cache:                       pebble.NewCache(s.opt.CacheBytes),
 		Comparer:                    format.Comparer,
+		Filters:                     format.Filters(),
 		DisableWAL:                  true,
 		FS:                          tables,
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
@@ -334,7 +334,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 		l := &o.Levels[i]
 		l.BlockSize = cmp.Or(s.opt.testBlockSize, 32<<10)
 		l.IndexBlockSize = 64 << 10
-		l.FilterPolicy = bloom.FilterPolicy(10)
+		l.FilterPolicy = format.Filter
 		l.FilterType = pebble.TableFilter
 		l.Compression = func() *block.CompressionProfile { return compression }
 	}
