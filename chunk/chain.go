@@ -82,7 +82,7 @@ func (w *versionWalk) start(copied bool) (err error) {
 	w.fork, w.block = forkOf(w.key)
 	var ok bool
 	if w.size, ok = w.b.currentSize(w.fork, w.at); !ok {
-		if w.size, err = r.sizeOnce(w.b.num, w.fork, w.at); err != nil {
+		if w.size, err = r.cachedSize(w.b, w.fork, w.at); err != nil {
 			return err
 		}
 	}

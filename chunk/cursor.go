@@ -77,6 +77,7 @@ type reader struct {
 	version pg.LSN // of the page made last: its newest version; 0 if it has none of its own
 	fetched bool   // the source has given some of its versions
 
+	asOf    asOf
 	scan    scan
 	settled []byte // the value that eachSettled lends
 }
@@ -133,7 +134,7 @@ func (s *Store) reader() (*reader, error) {
 		if r.gen >= st.gen {
 			break
 		}
-		r.it.Close()
+		r.close()
 		r = nil
 	}
 	s.iters.mu.Unlock()
@@ -170,7 +171,7 @@ func (r *reader) release() {
 	if cap(r.stack) > 1<<14 {
 		r.stack = nil
 	}
-	keep := r.it.Error() == nil
+	keep := r.it.Error() == nil && r.asOf.reset()
 	s.iters.mu.Lock()
 	st.refs--
 	s.free(st)
@@ -180,9 +181,14 @@ func (r *reader) release() {
 	}
 	s.iters.mu.Unlock()
 	if !keep {
-		r.it.Close()
+		r.close()
 	}
 	s.readers.Done()
+}
+
+func (r *reader) close() {
+	r.asOf.close()
+	r.it.Close()
 }
 
 // dropIdle closes the idle iterators, so that the tables that they pin can go.
@@ -194,7 +200,7 @@ func (s *Store) dropIdle(closed bool) {
 	s.iters.closed = s.iters.closed || closed
 	s.iters.mu.Unlock()
 	for _, r := range idle {
-		r.it.Close()
+		r.close()
 	}
 }
 
@@ -202,6 +208,7 @@ func (s *Store) dropIdle(closed bool) {
 // the walk before.
 type cursor struct {
 	prefix format.Prefix
+	it     iterator // chosen when the walk reaches the tables
 	pos    [maxMemtables]uint32
 	merge  bool   // tables may hold versions newer than those in the memtables
 	table  int8   // the iterator: 0 not yet positioned, 1 on a pair, 2 at the end
@@ -296,7 +303,7 @@ func (r *reader) next() (v version, ok bool, err error) {
 		v.lent = true
 		if c.next != nil {
 			v.value = c.next.Value(c.next.i)
-		} else if v.value, err = r.it.ValueAndErr(); err != nil {
+		} else if v.value, err = c.it.ValueAndErr(); err != nil {
 			return v, false, r.corrupt(&c.prefix, v.lsn, err)
 		}
 	default:
@@ -322,7 +329,7 @@ func (r *reader) table() []byte {
 	if o := r.cur.next; o != nil {
 		return o.Value(o.i)
 	}
-	v, err := r.it.ValueAndErr()
+	v, err := r.cur.it.ValueAndErr()
 	if err != nil {
 		return nil
 	}
@@ -355,7 +362,8 @@ func (r *reader) tableVersion() (lsn pg.LSN, ok bool, err error) {
 		if c.any {
 			at = c.last - 1
 		}
-		if err := r.pair(r.find(&c.prefix, c.prefix.AppendKey(r.key[:0], format.BucketEnd(at)))); err != nil {
+		c.it = r.iteratorFor(&c.prefix, at)
+		if err := r.pair(r.find(c.it, &c.prefix, c.prefix.AppendKey(r.key[:0], format.BucketEnd(at)))); err != nil {
 			return 0, false, err
 		}
 	}
@@ -378,7 +386,7 @@ func (r *reader) tableVersion() (lsn pg.LSN, ok bool, err error) {
 				c.next, lsn = o, o.LSN(o.i)
 			}
 		}
-		if err := r.pair(r.it.Next()); err != nil {
+		if err := r.pair(c.it.Next()); err != nil {
 			return 0, false, err
 		}
 	}
@@ -390,7 +398,7 @@ func (r *reader) whole() (bool, error) {
 	if !r.cur.single {
 		return false, nil
 	}
-	v, err := r.it.ValueAndErr()
+	v, err := r.cur.it.ValueAndErr()
 	if err != nil {
 		return false, r.corrupt(&r.cur.prefix, r.cur.tlsn, err)
 	}
@@ -402,12 +410,12 @@ func (r *reader) pair(valid bool) error {
 	c := &r.cur
 	if !valid {
 		c.table = 2
-		if err := r.it.Error(); err != nil {
+		if err := c.it.Error(); err != nil {
 			return r.corrupt(&c.prefix, c.from, err)
 		}
 		return nil
 	}
-	key := r.it.Key()
+	key := c.it.Key()
 	p, lsn, ok := format.SplitKey(key)
 	if ok && p != c.prefix && r.scan.on {
 		c.table = 2
@@ -423,11 +431,11 @@ func (r *reader) pair(valid bool) error {
 // unpack opens the pack that the iterator is on, at its first version that is wanted; nil if none is.
 func (r *reader) unpack() (*openPack, error) {
 	c := &r.cur
-	v, err := r.it.ValueAndErr()
+	v, err := c.it.ValueAndErr()
 	if err != nil {
 		return nil, r.corrupt(&c.prefix, c.tlsn, err)
 	}
-	k, err := format.OpenPair(r.it.Key(), c.tlsn, v)
+	k, err := format.OpenPair(c.it.Key(), c.tlsn, v)
 	if err != nil {
 		return nil, r.corrupt(&c.prefix, c.tlsn, err)
 	}
@@ -446,7 +454,7 @@ func (r *reader) unpack() (*openPack, error) {
 		r.open = append(r.open, &openPack{})
 	}
 	o := r.open[n]
-	if err := o.take(r.it.Key(), c.tlsn, v); err != nil {
+	if err := o.take(c.it.Key(), c.tlsn, v); err != nil {
 		return nil, r.corrupt(&c.prefix, c.tlsn, err)
 	}
 	o.i = i
@@ -517,7 +525,7 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 					take(k, l.heads[i][0].Prefix)
 				}
 			}
-			if r.find(&from, from[:]) {
+			if r.find(r.it, &from, from[:]) {
 				p, _, ok := format.SplitKey(r.it.Key())
 				if !ok {
 					return r.corrupt(&from, 0, format.ErrShape)

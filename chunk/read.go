@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -166,7 +167,7 @@ func (s *Store) makePage(ctx context.Context, mode readMode, branch uint32, key 
 		if err != nil {
 			return from, err
 		}
-		if err := s.checkRetained(b, at); err != nil {
+		if err := cmp.Or(s.checkRetained(b, at), r.readAsOf(at)); err != nil {
 			r.release()
 			return from, err
 		}

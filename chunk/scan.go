@@ -73,7 +73,10 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 		if err := p.s.checkRetained(p.b, p.at); err != nil {
 			return from, err
 		}
-		p.r.scan.on = true
+		if err := p.r.readAsOf(p.at); err != nil {
+			return from, err
+		}
+		p.r.scan.on, p.r.scan.end = true, p.ahead.end
 		if src, ok := p.v.src.(PagesSource); ok {
 			p.ahead.PagesSource = src
 			p.v.src = &p.ahead
@@ -127,49 +130,32 @@ func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 // scan is what a reader remembers that reads objects in their order.
 type scan struct {
 	on   bool
-	last format.Prefix // of the object that the iterator was moved for last: it is on that, or on the first pair behind it
-
-	known  bool // the size of a fork
-	branch uint32
-	fork   pg.RelFork
-	at     pg.LSN
-	size   sizeEntry
+	end  pg.BlockNumber // behind the last page of a scan of pages
+	it   iterator       // that was moved last
+	last format.Prefix  // of the object that it was moved for: it is on that, or on the first pair behind it
 }
 
 // nearPairs is how many pairs a scan steps over before it seeks. A step takes about a tenth of the time.
 const nearPairs = 8
 
-// find moves the iterator to the first pair of an object at or behind a key. In a scan that may be a pair of another object, where there is none.
-func (r *reader) find(p *format.Prefix, key []byte) bool {
+// find moves an iterator to the first pair of an object at or behind a key. In a scan that may be a pair of another object, where there is none.
+func (r *reader) find(it iterator, p *format.Prefix, key []byte) bool {
 	if !r.scan.on {
 		r.scan.last = format.Prefix{}
-		return r.it.SeekPrefixGE(key)
+		return it.SeekPrefixGE(key)
 	}
-	ahead := r.scan.last != format.Prefix{} && r.scan.last.Compare(p) < 0 // all that the iterator has passed lies before the object
-	r.scan.last = *p
+	ahead := r.scan.it == it && r.scan.last != format.Prefix{} && r.scan.last.Compare(p) < 0 // all that the iterator has passed lies before the object
+	r.scan.it, r.scan.last = it, *p
 	if ahead {
 		for range nearPairs {
-			if !r.it.Valid() {
+			if !it.Valid() {
 				break
 			}
-			if bytes.Compare(r.it.Key(), key) >= 0 {
+			if bytes.Compare(it.Key(), key) >= 0 {
 				return true
 			}
-			r.it.Next()
+			it.Next()
 		}
 	}
-	return r.it.SeekGE(key)
-}
-
-// sizeOnce is sizeAt, which a scan asks once: all that a reader sees stays as it is.
-func (r *reader) sizeOnce(branch uint32, fork pg.RelFork, at pg.LSN) (sizeEntry, error) {
-	c := &r.scan
-	if c.known && c.branch == branch && c.fork == fork && c.at == at {
-		return c.size, nil
-	}
-	e, err := r.sizeAt(branch, fork, at)
-	if err == nil && c.on {
-		c.known, c.branch, c.fork, c.at, c.size = true, branch, fork, at, e
-	}
-	return e, err
+	return it.SeekGE(key)
 }

@@ -1,0 +1,101 @@
+package chunk
+
+import (
+	"github.com/cockroachdb/pebble/v2"
+
+	"everpage/chunk/format"
+	"everpage/wal/pg"
+)
+
+// asOf is what a reader keeps for reads of pages at a readable LSN. Clones and restores read many pages at the same one,
+// so it stays with the reader between reads. It is as old as the reader's own iterator, and goes with that.
+//
+// A seek reads a block of every table that has the page. Tables are written in the order of the WAL, so for an LSN in the
+// past many of them hold only newer versions. The iterator here skips those.
+type asOf struct {
+	on bool // readAsOf was called for the read under way
+
+	it      iterator      // a copy of the reader's, with all page versions up to ceiling
+	ceiling pg.LSN        // at or above the LSN that is read
+	lo, hi  format.Prefix // bounds of it in a scan; zero: none
+
+	sizes [8]forkSize
+}
+
+// forkSize is the size of a fork at a readable LSN, which never changes.
+type forkSize struct {
+	branch uint64 // branchState.id
+	fork   pg.RelFork
+	at     pg.LSN // 0: the slot is empty
+	size   sizeEntry
+}
+
+// readAsOf prepares the reader for reading pages at a readable LSN, until its release.
+func (r *reader) readAsOf(at pg.LSN) error {
+	a := &r.asOf
+	if ceiling := format.UnitEnd(at); a.it == nil || a.ceiling != ceiling {
+		a.close()
+		it, err := r.it.(*pebble.Iterator).Clone(pebble.CloneOptions{IterOptions: format.PagesUpTo(at)})
+		if err != nil {
+			return err
+		}
+		a.it, a.ceiling = it, ceiling
+	}
+	a.on = true
+	return nil
+}
+
+// iteratorFor chooses the iterator for an object's versions at or below an LSN.
+func (r *reader) iteratorFor(p *format.Prefix, at pg.LSN) iterator {
+	a := &r.asOf
+	if !a.on || p.IsMetadata() || at > a.ceiling {
+		return r.it
+	}
+	// Without an upper bound, each seek of a scan would open all following tables of a level that the filter skips.
+	if r.scan.on && (p.Compare(&a.lo) < 0 || p.Compare(&a.hi) >= 0) {
+		last := *p
+		last.SetBlock(max(r.scan.end, p.PageKey().Block+1) - 1)
+		a.lo, a.hi, r.scan.last = *p, last.Next(), format.Prefix{}
+		a.it.SetBounds(a.lo[:], a.hi[:])
+	}
+	return a.it
+}
+
+// reset ends a read, and reports whether the reader can be used again.
+func (a *asOf) reset() bool {
+	a.on = false
+	if a.it == nil {
+		return true
+	}
+	if a.it.Error() != nil {
+		return false
+	}
+	if a.hi != (format.Prefix{}) {
+		a.lo, a.hi = format.Prefix{}, format.Prefix{}
+		a.it.SetBounds(nil, nil)
+	}
+	return true
+}
+
+func (a *asOf) close() {
+	if a.it != nil {
+		a.it.Close()
+	}
+	a.it, a.lo, a.hi = nil, format.Prefix{}, format.Prefix{}
+}
+
+// cachedSize is sizeAt for the pages of a read. Looking it up costs as much as the seek for a page.
+func (r *reader) cachedSize(b *branchState, fork pg.RelFork, at pg.LSN) (sizeEntry, error) {
+	if !r.asOf.on {
+		return r.sizeAt(b.num, fork, at)
+	}
+	c := &r.asOf.sizes[(fork.Rel+uint32(fork.Fork))%uint32(len(r.asOf.sizes))]
+	if c.at != at || c.fork != fork || c.branch != b.id {
+		size, err := r.sizeAt(b.num, fork, at)
+		if err != nil {
+			return size, err
+		}
+		*c = forkSize{b.id, fork, at, size}
+	}
+	return c.size, nil
+}
