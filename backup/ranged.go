@@ -154,6 +154,9 @@ const (
 	// While a scan goes on, other reads take so many bytes: a restore also needs what lies beside them, and a request costs more than these bytes.
 	nearBytes = 256 << 10
 
+	// A layer of at most so many bytes is read with one request. Its ends and a block would take three, in two round trips.
+	wholeLayer = 512 << 10
+
 	minWindow = 128 << 10
 	maxWindow = 2 << 20
 )
@@ -193,7 +196,7 @@ func (r *ranged) ReadAt(p []byte, at int64) (n int, err error) {
 		restoring := time.Since(time.Unix(0, r.extents.askedAt.Load())) < scanPause
 		scan = scan || restoring && r.extents.has(r.key(start-window, window)) // a restore's workers overtake each other
 		switch {
-		case r.size <= minWindow: // one request, where its ends, index and block would take four
+		case r.size <= wholeLayer:
 			b, err = get(r.key(0, r.size))
 		case r.extents.has(exact):
 			b, err = get(exact)

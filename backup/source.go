@@ -29,6 +29,7 @@ type Source struct {
 	last        map[shardKey]time.Time
 	imageFailed map[shardKey]time.Time
 	layers      map[layerKey]*openLayer
+	layerMemory int64 // sum of their memory fields
 	extents     *extents
 	clock       uint64
 	scanned     int          // pages that scans have asked for
@@ -45,11 +46,14 @@ type openLayer struct {
 	once sync.Once
 	file *chunk.LayerFile
 	err  error
-	used uint64
+
+	// Under Source.mu.
+	used   uint64 // Source.clock at its last use; 0 until file is open
+	memory int64  // of file at that time
 }
 
-// maxOpenLayers bounds the layers held open.
-const maxOpenLayers = 512
+// maxLayerMemory bounds the indexes and filters of the layers that are held open.
+const maxLayerMemory = 24 << 20
 
 // NewSource makes a source for what a registry names.
 func NewSource(s store.Store, r Registry) *Source {
@@ -205,14 +209,10 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 		bottom = layers[len(layers)-1].Hi
 	}
 	out, whole, left := make([][]chunk.PageVersion, n), make([]bool, n), n
-	atOnce := waveLayers
-	if n >= scanPages && first.Block > 0 {
-		atOnce = 1 // its layers are read ahead, and older ones can skip the pages that newer ones have answered
-	}
-	for len(layers) > 0 {
-		wave := layers[:min(atOnce, len(layers))]
-		layers = layers[len(wave):]
-		for i, got := range s.wave(ctx, m, wave, first, whole, at) {
+	search := lookup{s: s, m: m, first: first, at: at, skip: whole, layers: layers}
+	for len(search.layers) > 0 {
+		wave, answers := search.next(ctx)
+		for i, got := range answers {
 			if got.err != nil && m.Image != nil && wave[i] == *m.Image && shortCut && ctx.Err() == nil {
 				s.mu.Lock()
 				s.imageFailed[k] = time.Now()
@@ -246,37 +246,8 @@ func (s *Source) versions(ctx context.Context, branch uint32, first pg.PageKey, 
 	return nil, fmt.Errorf("the layers of shard %d contain no base image of page %s at %s", k.shard, first, at)
 }
 
-// waveLayers is how many layers are asked at once. Most pages need the newest and the oldest, and no request waits for the one before.
-const waveLayers = 6
-
 // scanPages are so many pages that only a scan asks for them at once.
 const scanPages = 128
-
-type found struct {
-	pages []chunk.LayerVersions
-	err   error
-}
-
-// wave asks several layers side by side for the versions of consecutive pages, but for those to skip.
-func (s *Source) wave(ctx context.Context, m *Manifest, layers []Layer, first pg.PageKey, skip []bool, at pg.LSN) []found {
-	out := make([]found, len(layers))
-	ask := func(i int) {
-		f, err := s.open(m, layers[i])
-		if err == nil {
-			out[i].pages, err = f.PageVersions(ctx, first, skip, at)
-		}
-		if err != nil {
-			out[i].err = s.failed(ctx, layers[i], err)
-		}
-	}
-	var wg sync.WaitGroup
-	for i := 1; i < len(layers); i++ {
-		wg.Go(func() { ask(i) })
-	}
-	ask(0)
-	wg.Wait()
-	return out
-}
 
 // damagedLayer is what came from the store and is not what was written.
 type damagedLayer struct {
@@ -298,7 +269,7 @@ func (s *Source) failed(ctx context.Context, l Layer, err error) error {
 		return fmt.Errorf("layer in %s at %d: %w", l.Object, l.Offset, err)
 	}
 	s.mu.Lock()
-	delete(s.layers, layerKey{l.Object, l.Offset})
+	s.forget(layerKey{l.Object, l.Offset})
 	s.mu.Unlock()
 	s.extents.forget(l.Object, l.Offset, l.Length)
 	return &damagedLayer{l, err}
@@ -308,14 +279,11 @@ func (s *Source) failed(ctx context.Context, l Layer, err error) error {
 func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 	key := layerKey{l.Object, l.Offset}
 	s.mu.Lock()
-	s.clock++
 	o := s.layers[key]
 	if o == nil {
 		o = &openLayer{}
 		s.layers[key] = o
-		s.evict()
 	}
-	o.used = s.clock
 	s.mu.Unlock()
 	o.once.Do(func() {
 		o.file, o.err = chunk.OpenLayer(&ranged{store: s.store, extents: s.extents, name: l.Object, offset: l.Offset, size: l.Length, lead: leadOf(m, l)}, l.Length)
@@ -323,28 +291,50 @@ func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
 			o.err = &store.Error{Op: "get", Name: l.Object, Kind: store.ErrCorrupt, Err: fmt.Errorf("the layer at %d covers %s to %s, but its manifest records %s to %s", l.Offset, o.file.Lo, o.file.Hi, l.Lo, l.Hi)}
 		}
 	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if o.err != nil {
-		s.mu.Lock()
 		if s.layers[key] == o {
-			delete(s.layers, key)
+			s.forget(key)
 		}
-		s.mu.Unlock()
 		return nil, o.err
+	}
+	if s.layers[key] == o {
+		memory := o.file.Memory()
+		s.clock++
+		s.layerMemory += memory - o.memory
+		o.memory, o.used = memory, s.clock
+		s.evict()
 	}
 	return o.file, nil
 }
 
-// evict lets go of the layer that was used longest ago. Whoever still reads it does so to the end: it holds nothing but memory.
+// prepared reports whether a layer is open, and has its filter for a page in memory.
+func (s *Source) prepared(l Layer, key pg.PageKey) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	o := s.layers[layerKey{l.Object, l.Offset}]
+	return o != nil && o.used != 0 && o.file.Prepared(key)
+}
+
+// evict forgets the least recently used layers until the others fit into maxLayerMemory. The caller holds mu.
 func (s *Source) evict() {
-	if len(s.layers) <= maxOpenLayers {
-		return
-	}
-	var oldest layerKey
-	var used uint64
-	for k, o := range s.layers {
-		if o.used != 0 && (used == 0 || o.used < used) {
-			oldest, used = k, o.used
+	for s.layerMemory > maxLayerMemory {
+		var oldest layerKey
+		var used uint64
+		for k, o := range s.layers {
+			if o.used != 0 && (used == 0 || o.used < used) {
+				oldest, used = k, o.used
+			}
 		}
+		s.forget(oldest)
 	}
-	delete(s.layers, oldest)
+}
+
+// forget drops an open layer. Reads that use it continue, since it holds nothing but memory. The caller holds mu.
+func (s *Source) forget(key layerKey) {
+	if o := s.layers[key]; o != nil {
+		s.layerMemory -= o.memory
+		delete(s.layers, key)
+	}
 }

@@ -43,6 +43,7 @@ type iterator interface {
 // table is a table that is read for itself.
 type table interface {
 	each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
+	seek(ctx context.Context, p *format.Prefix, q *pageQuery) error
 	appendChanged(ctx context.Context, blocks []pg.BlockNumber, lo, hi []byte, after, at pg.LSN) ([]pg.BlockNumber, error)
 	Close() error
 }

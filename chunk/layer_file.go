@@ -2,6 +2,7 @@ package chunk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -9,14 +10,11 @@ import (
 	"io"
 	"slices"
 	"sort"
-	"sync"
 	"sync/atomic"
 
 	"everpage/chunk/format"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/objstorage"
-	"github.com/cockroachdb/pebble/v2/sstable"
+	"golang.org/x/sync/errgroup"
 
 	"everpage/wal/pg"
 )
@@ -29,49 +27,30 @@ type LayerFile struct {
 	src   io.ReaderAt
 	parts []layerPart
 
-	mu   sync.Mutex
-	open map[int]table
+	tables []layerTableFile // one for each of parts
+	memory atomic.Int64     // see Memory
 }
 
-// tableOptions are those of a table that belongs to no open database.
-var tableOptions = sync.OnceValue(func() sstable.ReaderOptions {
-	o := &pebble.Options{Comparer: format.Comparer}
-	o.EnsureDefaults()
-	return o.MakeReaderOptions()
-})
+// Each read of a layer's source may be a request to a distant service, where a round trip costs more than these bytes.
+const (
+	layerHeadBytes = 4 << 10  // first read of the start of a layer
+	layerTailBytes = 32 << 10 // first read of its end: the footer and, usually, the index and filter of its last table
+	maxLayerHead   = 64 << 10
+)
 
-// cachedTableOptions are tableOptions for one more table, with a block cache that all layers share. Each part of a scan begins in the block where the one before has
-// ended, and would decompress it again.
-func cachedTableOptions() sstable.ReaderOptions {
-	o := withLayerCache()
-	setNumber(&o.CacheOpts.FileNum, layerTables.Add(1))
-	return o
-}
-
-var withLayerCache = sync.OnceValue(func() sstable.ReaderOptions {
-	o := tableOptions()
-	o.CacheOpts.CacheHandle = pebble.NewCache(8 << 20).NewHandle()
-	return o
-})
-
-// layerTables counts the tables that were opened. The cache knows them by their numbers.
-var layerTables atomic.Uint64
-
-// setNumber sets a number whose type Pebble does not export.
-func setNumber[T ~uint64](p *T, n uint64) { *p = T(n) }
-
-// OpenLayer opens a layer of size bytes. It reads its beginning and its end.
+// OpenLayer opens a layer of size bytes. It reads its beginning and its end concurrently.
 func OpenLayer(src io.ReaderAt, size int64) (*LayerFile, error) {
-	f := &LayerFile{src: src, open: map[int]table{}}
-	if err := f.header(size); err != nil {
+	f := &LayerFile{src: src}
+	var footer errgroup.Group
+	footer.Go(func() error { return f.footer(size) })
+	if err := cmp.Or(f.header(size), footer.Wait()); err != nil {
 		return nil, fmt.Errorf("layer: %w", err)
 	}
 	return f, nil
 }
 
 func (f *LayerFile) header(size int64) error {
-	n := min(size, layerEdge)
-	head := make([]byte, n)
+	head := make([]byte, min(size, layerHeadBytes))
 	if _, err := f.src.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -93,19 +72,20 @@ func (f *LayerFile) header(size int64) error {
 			return err
 		}
 	}
-	if err := openJSON(b[:k], &f.Layer); err != nil {
-		return err
-	}
-	n = min(size, layerEdge)
+	return openJSON(b[:k], &f.Layer)
+}
+
+func (f *LayerFile) footer(size int64) error {
+	n := min(size, layerTailBytes)
 	tail := make([]byte, n)
 	if _, err := f.src.ReadAt(tail, size-n); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	b, ok = bytes.CutSuffix(tail, []byte(layerFoot))
+	b, ok := bytes.CutSuffix(tail, []byte(layerFoot))
 	if !ok || len(b) < 4 {
 		return fmt.Errorf("%w: the footer is missing", format.ErrShape)
 	}
-	k = int64(binary.BigEndian.Uint32(b[len(b)-4:])) + crcBytes
+	k := int64(binary.BigEndian.Uint32(b[len(b)-4:])) + crcBytes
 	if b = b[:len(b)-4]; k > int64(len(b)) {
 		if k > maxLayerJSON || k > size {
 			return format.ErrShape
@@ -126,78 +106,64 @@ func (f *LayerFile) header(size int64) error {
 		}
 	}
 	f.parts, f.Versions = end.Tables, end.Versions
+	f.tables = make([]layerTableFile, len(f.parts))
+	for i, p := range f.parts {
+		t := &f.tables[i]
+		t.layer, t.offset, t.size = f, p.Offset, p.Length
+		if start := size - n; p.Offset+p.Length > start {
+			known := tail[max(p.Offset-start, 0) : p.Offset+p.Length-start]
+			t.tail.Store(&known)
+		}
+	}
+	f.memory.Store(n + k + int64(len(f.parts))*tableOverhead)
 	return nil
 }
 
-// Close lets go of what was opened; the layer's source stays open.
-func (f *LayerFile) Close() error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	var err error
-	for i, t := range f.open {
-		err = errors.Join(err, t.Close())
-		delete(f.open, i)
+// Memory estimates the bytes that the layer holds in memory. It grows with each table that is read.
+func (f *LayerFile) Memory() int64 { return f.memory.Load() }
+
+// partOf is the index of the first table that may hold an object or later ones.
+func (f *LayerFile) partOf(p *format.Prefix) int {
+	return sort.Search(len(f.parts), func(i int) bool { return bytes.Compare(f.parts[i].Last, p[:]) >= 0 })
+}
+
+// tableOf is the table that may hold a page's versions; nil if there is none.
+func (f *LayerFile) tableOf(p *format.Prefix) *layerTableFile {
+	if i := f.partOf(p); i < len(f.parts) && bytes.Compare(f.parts[i].First, p[:]) <= 0 {
+		return &f.tables[i]
+	}
+	return nil
+}
+
+func (f *LayerFile) prefix(key pg.PageKey) format.Prefix {
+	return chunks{f.SegmentBlocks, f.Shards}.pagePrefix(f.Branch, key)
+}
+
+// Prepare loads the index and filter that a read of a page needs. Afterwards PageVersions reads from the source only if
+// the layer is likely to have the page.
+func (f *LayerFile) Prepare(ctx context.Context, key pg.PageKey) (err error) {
+	p := f.prefix(key)
+	if t := f.tableOf(&p); t != nil {
+		_, err = t.open(ctx)
 	}
 	return err
 }
 
-// Each read of a layer's source may be a request to a service far away. So little is read as will do, mostly: of a layer's beginning and end, and of a table's
-// end, where footer, index and filter lie.
-const (
-	layerEdge    = 4 << 10
-	maxLayerHead = 64 << 10
-	tableEnd     = 16 << 10
-)
-
-// part is a range of the source as a table's file.
-type part struct {
-	src  io.ReaderAt
-	off  int64
-	size int64
+// Prepared reports whether Prepare has nothing left to do for a page.
+func (f *LayerFile) Prepared(key pg.PageKey) bool {
+	p := f.prefix(key)
+	t := f.tableOf(&p)
+	return t == nil || t.opened.Load()
 }
 
-// ReadAt implements objstorage.Readable, as do the others.
-func (p *part) ReadAt(_ context.Context, b []byte, off int64) error {
-	if off < 0 || off+int64(len(b)) > p.size {
-		return io.ErrUnexpectedEOF
-	}
-	if end := max(p.size-tableEnd, 0); off >= end && len(b) > 0 {
-		// What is asked for piece by piece is read at once; the source remembers it.
-		all := make([]byte, p.size-end)
-		n, err := p.src.ReadAt(all, p.off+end)
-		if n < len(all) {
-			return truncated(err)
-		}
-		copy(b, all[off-end:])
-		return nil
-	}
-	n, err := p.src.ReadAt(b, p.off+off)
-	if n == len(b) {
-		return nil
-	}
-	return truncated(err)
-}
+func (f *LayerFile) table(ctx context.Context, i int) (table, error) { return f.tables[i].open(ctx) }
 
-func (p *part) Close() error { return nil }
-func (p *part) Size() int64  { return p.size }
-func (p *part) NewReadHandle(objstorage.ReadBeforeSize) objstorage.ReadHandle {
-	h := objstorage.MakeNoopReadHandle(p)
-	return &h
-}
-
-// table opens one of the tables, once.
-func (f *LayerFile) table(ctx context.Context, i int) (table, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if t := f.open[i]; t != nil {
-		return t, nil
+// Close lets go of what was opened; the layer's source stays open.
+func (f *LayerFile) Close() (err error) {
+	for i := range f.tables {
+		err = errors.Join(err, f.tables[i].close())
 	}
-	r, err := sstable.NewReader(ctx, &part{f.src, f.parts[i].Offset, f.parts[i].Length}, cachedTableOptions())
-	if err != nil {
-		return nil, fmt.Errorf("table %d of the layer: %w", i, err)
-	}
-	f.open[i] = tableReader{r}
-	return f.open[i], nil
+	return err
 }
 
 // LayerVersions are what a layer tells of a page.
@@ -208,8 +174,11 @@ type LayerVersions struct {
 	Based bool
 }
 
-// PageVersions reads the versions of consecutive pages of a chunk at or below an LSN, in one pass. skip has an element for each page. Nothing is told of
-// a page whose element is set.
+// maxPointReads is up to how many pages are looked up one by one, which uses the tables' filters.
+const maxPointReads = 8
+
+// PageVersions reads the versions of consecutive pages of a chunk at or below an LSN. skip has an element for each page.
+// Nothing is told of a page whose element is set.
 func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []bool, at pg.LSN) ([]LayerVersions, error) {
 	n := len(skip)
 	out := make([]LayerVersions, n)
@@ -217,8 +186,6 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 	for i := range out {
 		out[i].Based = based && !skip[i]
 	}
-	c := chunks{f.SegmentBlocks, f.Shards}
-	lo, hi := c.pagePrefix(f.Branch, first), c.pagePrefix(f.Branch, pg.PageKey{RelFork: first.RelFork, Block: first.Block + pg.BlockNumber(n-1)}).Next()
 	var all []PageVersion
 	var values []byte
 	wanted := func(p *format.Prefix) bool {
@@ -226,34 +193,77 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 		list := out[i].List
 		return !skip[i] && (len(list) == 0 || !ends(list[len(list)-1].Value[0]))
 	}
-	i := sort.Search(len(f.parts), func(i int) bool { return bytes.Compare(f.parts[i].Last, lo[:]) >= 0 })
-	for ; i < len(f.parts) && bytes.Compare(f.parts[i].First, hi[:]) < 0; i++ {
-		t, err := f.table(ctx, i)
-		if err != nil {
-			return nil, err
-		}
-		if err := t.each(lo[:], hi[:], wanted, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
-			v := &out[p.PageKey().Block-first.Block]
-			if k := len(v.List); lsn > at || k > 0 && ends(v.List[k-1].Value[0]) {
-				return nil
-			}
-			if len(values)+len(sealed) > cap(values) {
-				values = make([]byte, 0, max(len(sealed), 64*n))
-			}
-			values = append(values, sealed...)
-			all = append(all, PageVersion{lsn, slices.Clip(values[len(values)-len(sealed):])})
-			v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions come together
-			v.Based = v.Based || ends(sealed[0])
+	add := func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
+		if lsn > at || !wanted(p) {
 			return nil
-		}); err != nil {
-			return nil, fmt.Errorf("%s in a layer of %s: %w", first, f.what(), err)
 		}
+		if len(values)+len(sealed) > cap(values) {
+			values = make([]byte, 0, max(len(sealed), 64*n))
+		}
+		values = append(values, sealed...)
+		all = append(all, PageVersion{lsn, slices.Clip(values[len(values)-len(sealed):])})
+		v := &out[p.PageKey().Block-first.Block]
+		v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions come together
+		v.Based = v.Based || ends(sealed[0])
+		return nil
+	}
+	read := f.scanPages
+	if n <= maxPointReads {
+		read = f.seekPages
+	}
+	if err := read(ctx, pageQuery{first, n, at, wanted, add}); err != nil {
+		return nil, fmt.Errorf("%s in a layer of %s: %w", first, f.what(), err)
 	}
 	for i := range out { // else the lists would keep each array that all has outgrown
 		k := len(out[i].List)
 		out[i].List, all = all[:k:k], all[k:]
 	}
 	return out, nil
+}
+
+// pageQuery asks for the versions of n consecutive pages at or below an LSN.
+type pageQuery struct {
+	first  pg.PageKey
+	n      int
+	at     pg.LSN
+	wanted func(*format.Prefix) bool                               // whether more versions of a page are needed
+	add    func(p *format.Prefix, lsn pg.LSN, sealed []byte) error // may also get versions that were not asked for
+}
+
+// seekPages reads only the blocks that hold the versions that are needed.
+func (f *LayerFile) seekPages(ctx context.Context, q pageQuery) error {
+	p := f.prefix(q.first)
+	for i := range q.n {
+		p.SetBlock(q.first.Block + pg.BlockNumber(i))
+		file := f.tableOf(&p)
+		if file == nil || !q.wanted(&p) {
+			continue
+		}
+		t, err := file.open(ctx)
+		if err == nil {
+			err = t.seek(ctx, &p, &q)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// scanPages reads all blocks of the pages in one pass, which the source can read ahead.
+func (f *LayerFile) scanPages(ctx context.Context, q pageQuery) error {
+	lo := f.prefix(q.first)
+	hi := f.prefix(pg.PageKey{RelFork: q.first.RelFork, Block: q.first.Block + pg.BlockNumber(q.n-1)}).Next()
+	for i := f.partOf(&lo); i < len(f.parts) && bytes.Compare(f.parts[i].First, hi[:]) < 0; i++ {
+		t, err := f.table(ctx, i)
+		if err == nil {
+			err = t.each(lo[:], hi[:], q.wanted, q.add)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Walk verifies the whole layer: order and checksums of all versions. fn, where set, is called for every version.
@@ -290,28 +300,4 @@ func (f *LayerFile) Walk(ctx context.Context, fn func(key pg.PageKey, lsn pg.LSN
 		return fmt.Errorf("a layer of %s has %d versions, but its footer records %d", f.what(), versions, f.Versions)
 	}
 	return nil
-}
-
-// each calls fn with the versions in a table, verified, in the order of its pairs. wanted, where set, is asked before each pair.
-func (t tableReader) each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) (err error) {
-	it, err := t.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, it.Close()) }()
-	var p format.Prefix
-	for kv := it.First(); kv != nil; kv = it.Next() { // First heeds lo
-		var ok bool
-		if p, _, ok = format.SplitKey(kv.K.UserKey); ok && wanted != nil && !wanted(&p) {
-			continue
-		}
-		value, _, err := kv.Value(nil)
-		if err != nil {
-			return err
-		}
-		if err := format.VersionsOf(kv.K.UserKey, value, fn); err != nil {
-			return err
-		}
-	}
-	return it.Error()
 }

@@ -1,0 +1,94 @@
+package backup
+
+import (
+	"slices"
+	"testing"
+
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/deploy/randtest"
+	"everpage/wal/pg"
+)
+
+// A page costs one request for each layer that has versions which it needs, however many layers there are. Opening a
+// layer of one table costs two.
+func TestRequestsForAPage(t *testing.T) {
+	const blocks, uploads, samples = 2000, 8, 40
+	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	fork := w.keys[0].RelFork
+	w.s, w.keys = openStoreOf(t, blocks), nil
+	for block := range pg.BlockNumber(blocks) {
+		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
+	}
+	u, registry := w.uploader(objects, t.TempDir())
+	w.grow(blocks)
+	for range uploads {
+		if err := u.upload(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.check(w.rewrite(blocks / 10))
+	}
+	w.check(u.upload(t.Context()))
+
+	at, requests := w.lsn-1, 0 // below any image layer
+	for range samples {
+		c := &counted{Store: objects}
+		src, key := NewSource(c, registry), w.keys[w.rng.IntN(blocks)]
+		m, err := src.manifest(t.Context(), shardKey{testBranch, w.s.Shard(key)})
+		w.check(err)
+		layers := m.path(at, true)
+		if len(layers) <= uploads/2 || slices.ContainsFunc(layers, func(l Layer) bool { return l.Length <= wholeLayer }) {
+			t.Fatalf("the layers are too few or too small for this test: %v", layers)
+		}
+		for _, l := range layers {
+			before := c.requests
+			f, err := src.open(m, l)
+			w.check(err)
+			w.check(f.Prepare(t.Context(), key))
+			if n := c.requests - before; l.Delta && n != 2 {
+				t.Errorf("opening a layer of %d bytes took %d requests, want 2", l.Length, n)
+			}
+		}
+		before := c.requests + 1 // the manifest of the metadata is still to be read
+		got, err := src.Versions(t.Context(), testBranch, key, at)
+		w.check(err)
+		requests += c.requests - before
+		want, err := w.s.Versions(t.Context(), testBranch, key, at)
+		w.check(err)
+		if len(got) != 1 || got[0].LSN != want[0].LSN {
+			t.Fatalf("%s has %d versions, want only the image at %s", key, len(got), want[0].LSN)
+		}
+	}
+	// One filter in a hundred errs, and a seek may start in the block before the page.
+	if requests < samples/2 || requests > samples*3/2 {
+		t.Errorf("%d pages took %d requests, want about one each", samples, requests)
+	}
+}
+
+func (w *world) check(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// rewrite logs images of random pages, as PostgreSQL does after a checkpoint. They do not compress.
+func (w *world) rewrite(pages int) error {
+	wr, err := w.s.Writer(testBranch)
+	if err != nil {
+		return err
+	}
+	defer wr.Close()
+	for range pages {
+		w.lsn += pg.BlockSize
+		page := make(pg.Page, pg.BlockSize)
+		for i := range page {
+			page[i] = byte(w.rng.Uint32())
+		}
+		page.SetLSN(w.lsn)
+		if err := wr.Image(w.keys[w.rng.IntN(len(w.keys))], w.lsn, chunk.Origin{}, page); err != nil {
+			return err
+		}
+	}
+	return wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: w.lsn, Resume: w.lsn, Timeline: 1})
+}

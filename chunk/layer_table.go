@@ -1,0 +1,218 @@
+package chunk
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/objstorage"
+	"github.com/cockroachdb/pebble/v2/sstable"
+
+	"everpage/chunk/format"
+	"everpage/wal/pg"
+)
+
+// tableOptions are those of a table that belongs to no open database.
+var tableOptions = sync.OnceValue(func() sstable.ReaderOptions {
+	o := &pebble.Options{Comparer: format.Comparer, Filters: format.Filters()}
+	o.EnsureDefaults()
+	return o.MakeReaderOptions()
+})
+
+// cachedTableOptions are tableOptions for one more table, with a block cache that all layers share. Each part of a scan begins in the block where the one before has
+// ended, and would decompress it again.
+func cachedTableOptions() sstable.ReaderOptions {
+	o := withLayerCache()
+	setNumber(&o.CacheOpts.FileNum, layerTables.Add(1))
+	return o
+}
+
+var withLayerCache = sync.OnceValue(func() sstable.ReaderOptions {
+	o := tableOptions()
+	o.CacheOpts.CacheHandle = pebble.NewCache(8 << 20).NewHandle()
+	return o
+})
+
+// layerTables counts the tables that were opened. The cache knows them by their numbers.
+var layerTables atomic.Uint64
+
+// setNumber sets a number whose type Pebble does not export.
+func setNumber[T ~uint64](p *T, n uint64) { *p = T(n) }
+
+// layerTableFile is one table of a LayerFile. It is opened on first use, and keeps its tail in memory: the index, the
+// filter and the footer, which follow the data blocks. Data blocks would push them out of any shared cache.
+type layerTableFile struct {
+	layer        *LayerFile
+	offset, size int64
+
+	opening sync.Mutex
+	reader  table
+	opened  atomic.Bool
+
+	growing sync.Mutex
+	tail    atomic.Pointer[[]byte] // the last bytes of the table; replaced, never modified
+}
+
+const (
+	minTableTail  = 16 << 10
+	tailShare     = 256 // the first read of a tail is one part in so many of the table, and at least minTableTail
+	tableOverhead = 256 // bytes of memory for a table that is not open
+	readerMemory  = 2 << 10
+)
+
+func (t *layerTableFile) open(ctx context.Context) (table, error) {
+	t.opening.Lock()
+	defer t.opening.Unlock()
+	if t.reader == nil {
+		r, err := sstable.NewReader(ctx, tableReadable{t}, cachedTableOptions())
+		if err != nil {
+			return nil, fmt.Errorf("table at offset %d of the layer: %w", t.offset, err)
+		}
+		t.reader = tableReader{r}
+		t.opened.Store(true)
+		t.layer.memory.Add(readerMemory)
+	}
+	return t.reader, nil
+}
+
+func (t *layerTableFile) close() (err error) {
+	t.opening.Lock()
+	defer t.opening.Unlock()
+	if t.reader != nil {
+		err, t.reader = t.reader.Close(), nil
+		t.opened.Store(false)
+	}
+	return err
+}
+
+func (t *layerTableFile) knownTail() []byte {
+	if b := t.tail.Load(); b != nil {
+		return *b
+	}
+	return nil
+}
+
+// growTail makes the tail reach down to an offset, and at least doubles it if it does not.
+func (t *layerTableFile) growTail(off int64) error {
+	if off >= t.size-int64(len(t.knownTail())) {
+		return nil
+	}
+	t.growing.Lock()
+	defer t.growing.Unlock()
+	old := t.knownTail()
+	have := int64(len(old))
+	if off >= t.size-have {
+		return nil
+	}
+	tail := make([]byte, min(max(t.size-off, 2*have, t.size/tailShare, minTableTail), t.size))
+	added := len(tail) - len(old)
+	if err := t.readAt(tail[:added], t.size-int64(len(tail))); err != nil {
+		return err
+	}
+	copy(tail[added:], old)
+	t.tail.Store(&tail)
+	t.layer.memory.Add(int64(added))
+	return nil
+}
+
+func (t *layerTableFile) readAt(b []byte, off int64) error {
+	if off < 0 || off+int64(len(b)) > t.size {
+		return io.ErrUnexpectedEOF
+	}
+	tail := t.knownTail()
+	if start := t.size - int64(len(tail)); off >= start {
+		copy(b, tail[off-start:])
+		return nil
+	}
+	if n, err := t.layer.src.ReadAt(b, t.offset+off); n < len(b) {
+		return truncated(err)
+	}
+	return nil
+}
+
+// tableReadable implements objstorage.Readable.
+type tableReadable struct{ t *layerTableFile }
+
+func (r tableReadable) ReadAt(_ context.Context, b []byte, off int64) error {
+	return r.t.readAt(b, off)
+}
+func (r tableReadable) Close() error { return nil }
+func (r tableReadable) Size() int64  { return r.t.size }
+
+// NewReadHandle tells reads of the tail from those of data blocks: Pebble asks to read before the former only.
+func (r tableReadable) NewReadHandle(before objstorage.ReadBeforeSize) objstorage.ReadHandle {
+	h := objstorage.MakeNoopReadHandle(r)
+	if before == objstorage.NoReadBefore {
+		return &h
+	}
+	return tailHandle{&h, r.t}
+}
+
+// tailHandle keeps what it reads in the table's tail.
+type tailHandle struct {
+	objstorage.ReadHandle
+	t *layerTableFile
+}
+
+func (h tailHandle) ReadAt(_ context.Context, b []byte, off int64) error {
+	if err := h.t.growTail(max(off, 0)); err != nil {
+		return err
+	}
+	return h.t.readAt(b, off)
+}
+
+// seek passes the versions of one page to q.add for as long as q wants them, starting near q.at. It reads no data block
+// if the table's filter excludes the page.
+func (t tableReader) seek(ctx context.Context, p *format.Prefix, q *pageQuery) (err error) {
+	end := p.Next()
+	it, err := t.NewPointIter(ctx, sstable.IterOptions{
+		Upper: end[:], FilterBlockSizeLimit: sstable.AlwaysUseFilterBlock,
+		ReaderProvider: sstable.MakeTrivialReaderProvider(t.Reader), BlobContext: sstable.AssertNoBlobHandles,
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	for kv := it.SeekPrefixGE(p[:], p.AppendKey(nil, format.BucketEnd(q.at)), 0); kv != nil; kv = it.Next() {
+		if !bytes.HasPrefix(kv.K.UserKey, p[:]) {
+			return format.ErrShape
+		}
+		value, _, err := kv.Value(nil)
+		if err == nil {
+			err = format.VersionsOf(kv.K.UserKey, value, q.add)
+		}
+		if err != nil || !q.wanted(p) {
+			return err
+		}
+	}
+	return it.Error()
+}
+
+// each calls fn with the versions in a table, verified, in the order of its pairs. wanted, where set, is asked before each pair.
+func (t tableReader) each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) (err error) {
+	it, err := t.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, it.Close()) }()
+	var p format.Prefix
+	for kv := it.First(); kv != nil; kv = it.Next() { // First heeds lo
+		var ok bool
+		if p, _, ok = format.SplitKey(kv.K.UserKey); ok && wanted != nil && !wanted(&p) {
+			continue
+		}
+		value, _, err := kv.Value(nil)
+		if err != nil {
+			return err
+		}
+		if err := format.VersionsOf(kv.K.UserKey, value, fn); err != nil {
+			return err
+		}
+	}
+	return it.Error()
+}
