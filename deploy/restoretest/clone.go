@@ -95,14 +95,17 @@ func written(ctx context.Context, clones *nodetest.Clones, s *pgtest.Server, bef
 	return nil
 }
 
-// killed kills a clone's server after a commit, and waits until another one has it.
+// killed kills a clone's server after a commit, and checks that the next server has that commit.
+//
+// The signal goes to process 1 of the sandbox, and the server answers until that process has exited. Hence the wait for another start time.
 func killed(ctx context.Context, s *pgtest.Server) error {
-	pid, err := s.SQL(ctx, "postgres", "create table committed as select 1 as a", "select pg_read_file('postmaster.pid', 0, 10)")
+	const startTime = "select pg_postmaster_start_time()"
+	old, err := s.SQL(ctx, "postgres", "create table committed as select 1 as a", "select pg_read_file('postmaster.pid', 0, 10)", startTime)
 	if err != nil {
 		return err
 	}
 	var server int
-	if _, err := fmt.Sscan(pid[0][0], &server); err != nil {
+	if _, err := fmt.Sscan(old[0][0], &server); err != nil {
 		return err
 	}
 	if err := syscall.Kill(server, syscall.SIGKILL); err != nil {
@@ -111,14 +114,18 @@ func killed(ctx context.Context, s *pgtest.Server) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for {
-		rows, err := s.SQL(ctx, "postgres", "select a from committed", "drop table committed")
-		if err == nil && len(rows) == 1 {
-			return nil
+		started, err := s.Value(ctx, "postgres", startTime)
+		if err == nil && started != old[1][0] {
+			break
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("a minute after its server was killed a clone has not come back with what was committed: %w", err)
+			return errors.Join(errors.New("the clone has no new server a minute after its server was killed"), err)
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+	if rows, err := s.SQL(ctx, "postgres", "select a from committed", "drop table committed"); err != nil || len(rows) != 1 {
+		return errors.Join(fmt.Errorf("after its server was killed, the clone has %d rows of 1 that were committed", len(rows)), err)
+	}
+	return nil
 }
