@@ -30,8 +30,8 @@ const (
 	tagPart    = 'P'
 	tagEnd     = 'E'
 
-	layerTable    = 4 << 20  // bytes of values from which on a table ends where a chunk does
-	layerTableMax = 16 << 20 // and where a page does
+	layerTable    = 4 << 20  // size from which a table ends with a chunk
+	layerTableMax = 16 << 20 // size from which it ends with a page
 	maxLayerJSON  = 64 << 20
 	maxTableBytes = 1 << 30
 )

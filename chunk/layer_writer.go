@@ -3,6 +3,7 @@ package chunk
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -10,9 +11,11 @@ import (
 	"hash/crc32"
 	"io"
 
-	"everpage/chunk/format"
+	"github.com/cockroachdb/pebble/v2/sstable"
 
+	"everpage/chunk/format"
 	"everpage/cluster/placement"
+	"everpage/wal/pg"
 )
 
 // layerWriter encodes one layer: begin, then add for each version in key order, then end.
@@ -24,13 +27,22 @@ type layerWriter struct {
 	err   error
 	buf   bytes.Buffer  // the table that is being made
 	first format.Prefix // of it
-	table io.Closer
+	table *sstable.Writer
 	pairs format.PairWriter
-	bytes int
 	chunk placement.Chunk // of the last version
 	last  format.Prefix
 	count layerEnd
+	page  pg.Page // scratch
+	image []byte  // scratch
 }
+
+// historyBlockSize is the block size of layers with several images of a page. Their images are stored plain, so that
+// the block's compression reduces each to its difference from its neighbor. A read decompresses one block, and depends
+// neither on redo nor on anything outside that block.
+const historyBlockSize = 128 << 10
+
+// hasHistory tells whether the layer is expected to have several images of a page.
+func (l *Layer) hasHistory() bool { return !l.Metadata && (l.Delta || len(l.Pins) > 0) }
 
 func (x *layerWriter) begin(w io.Writer, l *Layer) {
 	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
@@ -79,20 +91,33 @@ func (x *layerWriter) add(p *format.Prefix, v version) error {
 		}
 		switch {
 		case x.table == nil:
-		case x.bytes >= layerTable && next != x.chunk:
+		case x.table.Raw().EstimatedSize() >= layerTable && next != x.chunk:
 			x.endTable(tagWhole)
-		case x.bytes >= layerTableMax:
+		case x.table.Raw().EstimatedSize() >= layerTableMax:
 			x.endTable(tagPart)
 		}
 		x.chunk, x.last = next, *p
 	}
 	if x.table == nil {
 		x.buf.Reset()
-		table := newTable(x.s, tableBytes{&x.buf})
-		x.table, x.pairs = table, format.PairWriter{Set: table.Set}
-		x.bytes, x.first = 0, *p
+		opt := writerOptions(x.s)
+		if x.l.hasHistory() {
+			opt.BlockSize = cmp.Or(x.s.opt.testBlockSize, historyBlockSize)
+		}
+		x.table = sstable.NewWriter(tableBytes{&x.buf}, opt)
+		x.pairs, x.first = format.PairWriter{Set: x.table.Set}, *p
 	}
-	x.bytes += len(v.value)
+	if x.l.hasHistory() && VersionKind(v.value[0]) == KindImage && format.IsCompressed(format.Body(v.value)) {
+		if x.page == nil {
+			x.page = make(pg.Page, pg.BlockSize)
+		}
+		if err := format.GetImage(x.page, format.Body(v.value)); err != nil {
+			at := *p
+			return &CorruptError{Branch: p.Branch(), Key: p.String(), LSN: v.lsn, Err: err, at: &at}
+		}
+		x.image = appendSealedImage(x.image[:0], p, v.lsn, originOf(v.value), x.page, false)
+		v.value = x.image
+	}
 	x.count.Versions++
 	return x.pairs.Add(p, v.lsn, v.value)
 }

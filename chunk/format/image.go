@@ -51,15 +51,20 @@ func hole(page pg.Page) (off, n int) {
 	return lo, up - lo
 }
 
+// IsCompressed tells which form an image's content has.
+func IsCompressed(b []byte) bool {
+	return len(b) >= plainHead && binary.LittleEndian.Uint16(b) == compressedMark
+}
+
 // GetImage makes the page from an image's content. It fails with ErrShape or ErrChecksum.
 func GetImage(dst pg.Page, b []byte) error {
 	if len(b) < plainHead {
 		return ErrShape
 	}
-	off, n := int(binary.LittleEndian.Uint16(b)), int(binary.LittleEndian.Uint16(b[2:]))
-	if off == compressedMark {
+	if IsCompressed(b) {
 		return decompress(dst[:pg.BlockSize:pg.BlockSize], b)
 	}
+	off, n := int(binary.LittleEndian.Uint16(b)), int(binary.LittleEndian.Uint16(b[2:]))
 	if off+n > pg.BlockSize || len(b) != plainHead+pg.BlockSize-n {
 		return ErrShape
 	}
