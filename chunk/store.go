@@ -39,7 +39,7 @@ const earlyMemtables = 2
 const savedPerByte = 4
 
 // maxSublevels is how many overlapping tables may lie on top of the database before new ones wait for compactions. Half as many are compacted.
-const maxSublevels = 40
+const maxSublevels = 60
 
 // Store is an open page store. Its methods may be called from any goroutine.
 type Store struct {
@@ -286,11 +286,11 @@ func pebbleOptions(s *Store) *pebble.Options {
 		FS:                          tables,
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		Logger:                      pebbleLog{s},
-		MaxOpenFiles:                500,
+		MaxOpenFiles:                1000,
 		MemTableSize:                1 << 20,
 		L0CompactionThreshold:       maxSublevels, // twice the tables over each other at which they are compacted. Each time the level below is written again: rarer ones write less, and bloom filters keep reads from many tables cheap
 		L0StopWritesThreshold:       1000,         // memtables wait in flushLoop instead
-		LBaseMaxBytes:               128 << 20,
+		LBaseMaxBytes:               2 << 30,      // about twice what a compaction of level 0 adds; a smaller level would pass all of it on at once
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
 		MaxManifestFileSize:         16 << 20,
 		MemTableStopWritesThreshold: 4,

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 
 	"everpage/chunk/format"
 	"everpage/chunk/memtable"
@@ -18,10 +19,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// A memtable of at least splitBytes becomes a table for each free core, up to maxTables. They are written side by side.
+// A memtable of at least splitBytes becomes several tables, which up to maxWriters goroutines write concurrently.
+//
+// No such table crosses the boundary of one of the shardGroups. Pebble compacts at most 500 MB of level 0 at a time, and
+// rewrites all that these tables overlap in the level below. Narrow tables let a compaction take the full depth of level 0,
+// and leave groups alone that have not changed.
 const (
-	splitBytes = 4 << 20
-	maxTables  = 4
+	splitBytes  = 4 << 20
+	maxWriters  = 4
+	shardGroups = 8
 )
 
 // unsynced are the tables of a memtable between being written and being ingested. Their keys don't overlap, and the last one has the memtable's progress.
@@ -58,18 +64,19 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	o := &s.order
 	o.Sort(&r.Table)
 	defer func() { clear(o.Nodes) }() // they are the memtable's
-	n := 1
+	n, ends := 1, []int{len(o.Nodes)}
 	unprobed := s.unprobed.Load()
 	if r.Size >= splitBytes && !unprobed {
 		n = runtime.GOMAXPROCS(0)
 		if s.waiting.Load() == 0 {
 			n-- // decoding is one goroutine, which all else waits for
 		}
-		n = min(max(n, 1), maxTables)
+		n = min(max(n, 1), maxWriters)
+		ends = tableEnds(o, n, s.opt.Shards)
 	}
 	var g errgroup.Group
+	g.SetLimit(n)
 	from := 0
-	ends := o.Split(n)
 	for i, to := range ends {
 		path := s.fs.PathJoin(s.opt.Dir, ingestDir, fmt.Sprintf("run-%d.sst", s.imports.Add(1)))
 		f, err := s.fs.Create(path, vfs.WriteCategoryUnspecified)
@@ -84,6 +91,19 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	}
 	u.err = errors.Join(u.err, g.Wait())
 	return u
+}
+
+// tableEnds tells where the tables of a memtable end: with each nth of its bytes, each group of shards, and its pages.
+func tableEnds(o *memtable.Sorted, n int, shards uint32) []int {
+	group := func(i int) uint32 { return uint32(o.Nodes[i].Prefix.Shard()) * shardGroups / shards }
+	ends := o.Split(n)
+	for i := 1; i <= o.Pages; i++ {
+		if i == o.Pages || group(i) != group(i-1) {
+			ends = append(ends, i)
+		}
+	}
+	slices.Sort(ends)
+	return slices.Compact(ends)
 }
 
 func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last, unprobed bool) (err error) {
