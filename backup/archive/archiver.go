@@ -363,23 +363,18 @@ func (a *Archiver) moved(ctx context.Context, end pg.LSN) error {
 
 // put uploads the WAL of one segment between two LSNs: all of it, or a piece.
 func (a *Archiver) put(ctx context.Context, src wal.Source, from, to pg.LSN) error {
-	id, tli := a.opt.ID, a.opt.History.Timeline
+	return assemble(a.opt.Dir, a.opt.ID, a.opt.History.Timeline, src, from, to, func(h head, body store.Body) error { return a.putObject(ctx, h, body) })
+}
+
+func (a *Archiver) putObject(ctx context.Context, h head, body store.Body) error {
+	id, tli, from, to := a.opt.ID, h.timeline, h.start, h.start+pg.LSN(h.length)
 	number := id.SegmentSize.Number(from)
-	f, err := newScratch(a.opt.Dir)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	size, h, err := compress(f, id, tli, src, from, to)
-	if err != nil {
-		return err
-	}
 	whole := to-from == pg.LSN(id.SegmentSize)
 	name := id.segmentName(tli, number)
 	if !whole {
 		name = id.pieceName(tli, number, id.SegmentSize.Offset(from), id.SegmentSize.Offset(from)+uint32(to-from), h.crc)
 	}
-	err = a.opt.Store.Put(ctx, name, fileBody{f, size})
+	err := a.opt.Store.Put(ctx, name, body)
 	if errors.Is(err, store.ErrExists) {
 		err = a.same(ctx, name, h)
 	}
@@ -396,7 +391,7 @@ func (a *Archiver) put(ctx context.Context, src wal.Source, from, to pg.LSN) err
 			s.Pieces++
 		}
 		s.Bytes += uint64(to - from)
-		s.Uploaded += uint64(size)
+		s.Uploaded += uint64(body.Size())
 	})
 	return nil
 }

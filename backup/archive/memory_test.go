@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"testing"
 
+	"everpage/backup/store"
 	"everpage/wal/pg"
 )
 
@@ -43,21 +44,15 @@ func TestSegmentsOfAnySizeTakeLittleMemory(t *testing.T) {
 	start := id.SegmentSize.Start(3)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	f, err := newScratch(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	size, h, err := compress(f, id, 1, pattern{}, start, start+pg.LSN(id.SegmentSize))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if size > int64(id.SegmentSize)/4 || h.length != uint64(id.SegmentSize) {
-		t.Errorf("%d bytes, head %+v", size, h)
-	}
-	o := object{name: id.segmentName(1, 3), timeline: 1, number: 3, size: size}
 	e := &expect{t, start}
-	if err := decompress(e, id, o, bufio.NewReader(io.NewSectionReader(f, 0, size))); err != nil || e.at != id.SegmentSize.Start(4) {
+	err := assemble(t.TempDir(), id, 1, pattern{}, start, start+pg.LSN(id.SegmentSize), func(h head, body store.Body) error {
+		if body.Size() > int64(id.SegmentSize)/4 || h.length != uint64(id.SegmentSize) {
+			t.Errorf("%d bytes, head %+v", body.Size(), h)
+		}
+		o := object{name: id.segmentName(1, 3), timeline: 1, number: 3, size: body.Size()}
+		return decompress(e, id, o, bufio.NewReader(io.NewSectionReader(body, 0, body.Size())))
+	})
+	if err != nil || e.at != id.SegmentSize.Start(4) {
 		t.Fatalf("up to %s: %v", e.at, err)
 	}
 	runtime.ReadMemStats(&after)

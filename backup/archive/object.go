@@ -4,6 +4,7 @@
 package archive
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -161,44 +163,70 @@ func (id ID) parse(name string) (o object, ok bool) {
 // piece is how much WAL is in memory at a time: segments may have a gigabyte.
 const piece = 256 << 10
 
-// compress writes an object for the WAL between two LSNs into a file.
-func compress(f *os.File, id ID, tli pg.TimelineID, src wal.Source, from, to pg.LSN) (size int64, h head, err error) {
-	h = head{id: id.anywhere(), timeline: tli, start: from, length: uint64(to - from)}
-	if _, err := f.Seek(headSize, io.SeekStart); err != nil {
-		return 0, h, err
+// inMemory is the most WAL whose object is assembled in memory: a segment of the default size.
+const inMemory = 16 << 20
+
+// encoders have a window that fits in the processor's cache. A larger one is slower, and finds hardly more in WAL.
+var encoders = sync.Pool{New: func() any {
+	z, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(zstd.SpeedFastest), // valid options
+		zstd.WithAllLitEntropyCompression(true), zstd.WithWindowSize(piece))
+	return z
+}}
+
+// assemble makes the object for the WAL between two LSNs, and calls use with it. A large one lies in a scratch file in dir.
+func assemble(dir string, id ID, tli pg.TimelineID, src wal.Source, from, to pg.LSN, use func(head, store.Body) error) error {
+	h := head{id: id.anywhere(), timeline: tli, start: from, length: uint64(to - from)}
+	if h.length <= inMemory {
+		b := bytes.NewBuffer(make([]byte, 0, headSize+h.length/2))
+		if err := compress(b, &h, src); err != nil {
+			return err
+		}
+		copy(b.Bytes(), h.encode())
+		return use(h, store.Bytes(b.Bytes()))
 	}
-	z, err := zstd.NewWriter(f, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithAllLitEntropyCompression(true),
-		zstd.WithLowerEncoderMem(true))
+	f, err := newScratch(dir)
 	if err != nil {
-		return 0, h, err
+		return err
 	}
-	buf := make([]byte, min(piece, uint64(to-from)))
-	for at := from; at < to && err == nil; {
-		var n int
-		if n, err = src.ReadWAL(buf[:min(piece, uint64(to-at))], at); err != nil {
-			break
+	defer f.Close()
+	if err := compress(f, &h, src); err != nil {
+		return err
+	}
+	if _, err := f.WriteAt(h.encode(), 0); err != nil {
+		return err
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	return use(h, io.NewSectionReader(f, 0, size))
+}
+
+// compress writes room for a head, and then the WAL that the head describes. It sets the head's checksum.
+func compress(w io.Writer, h *head, src wal.Source) error {
+	if _, err := w.Write(make([]byte, headSize)); err != nil {
+		return err
+	}
+	z := encoders.Get().(*zstd.Encoder)
+	z.Reset(w)
+	defer func() {
+		z.Reset(nil)
+		encoders.Put(z)
+	}()
+	buf := make([]byte, min(piece, h.length))
+	for at, to := h.start, h.start+pg.LSN(h.length); at < to; {
+		n, err := src.ReadWAL(buf[:min(piece, uint64(to-at))], at)
+		if err != nil {
+			return err
 		}
 		h.crc = crc32.Update(h.crc, castagnoli, buf[:n])
 		at += pg.LSN(n)
-		_, err = z.Write(buf[:n])
+		if _, err := z.Write(buf[:n]); err != nil {
+			return err
+		}
 	}
-	if err = errors.Join(err, z.Close()); err != nil {
-		return 0, h, err
-	}
-	if _, err := f.WriteAt(h.encode(), 0); err != nil {
-		return 0, h, err
-	}
-	size, err = f.Seek(0, io.SeekEnd)
-	return size, h, err
+	return z.Close()
 }
-
-// fileBody is an object in a file.
-type fileBody struct {
-	io.ReaderAt
-	size int64
-}
-
-func (b fileBody) Size() int64 { return b.size }
 
 // newScratch makes a file without a name: nothing is left over where the process ends.
 func newScratch(dir string) (*os.File, error) {
