@@ -275,7 +275,7 @@ func TestBackupAndRecovery(t *testing.T) {
 	w.grow(120)
 	for i := range 30 { // far enough for layers to be made one, and for bases to be made anew
 		u, r := w.uploader(counted, dir)
-		u.most, u.saves = 12, 0
+		u.policy.maxLayers, u.policy.imageSaves, u.policy.imageShare = 12, 0, 1
 		if err := u.upload(t.Context()); err != nil {
 			t.Fatal(err)
 		}

@@ -19,11 +19,11 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 	all, some := newWorld(t, seed), newWorld(t, seed)
 	objects, dir := store.NewMemory(), t.TempDir()
 	u, r := some.uploader(objects, dir)
-	u.most = minMerged + 2
+	u.policy.maxLayers = minMerged + 2
 	src := NewSource(objects, r)
 	some.s.SetSource(src)
 	f := &ShardRestorer{Source: src, Store: objects, Target: some.s, Log: slog.New(slog.DiscardHandler)}
-	evicted, filled, waited := 0, 0, 0
+	evicted, filled := 0, 0
 	grow := func(n int) {
 		all.rng, some.rng = rand.New(rand.NewPCG(seed, uint64(evicted))), rand.New(rand.NewPCG(seed, uint64(evicted)))
 		all.grow(n)
@@ -41,9 +41,7 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 		}
 		for c := range chunks {
 			shard := placement.ShardOf(c, testShards)
-			if u.Wanted(testBranch, shard) {
-				waited++
-			} else if rng.IntN(3) == 0 {
+			if rng.IntN(3) == 0 {
 				if err := some.s.Evict(ctx, testBranch, chunk.Eviction{Chunk: c, UpTo: r.Current(testBranch, shard).LSN}); err != nil {
 					t.Fatal(err)
 				}
@@ -71,7 +69,7 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 			all.compare(some.s, all.lsn)
 		}
 		for _, c := range some.s.Evicted(testBranch) {
-			if !u.Wanted(testBranch, placement.ShardOf(c, testShards)) && rng.IntN(4) != 0 {
+			if rng.IntN(4) != 0 {
 				continue
 			}
 			if n, err := f.ChunkBytes(ctx, testBranch, c); err != nil || n <= 0 {
@@ -106,7 +104,7 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 		}
 		for shard := range placement.Shard(testShards) {
 			m, err := src.manifest(ctx, shardKey{testBranch, shard})
-			if err != nil || len(m.Layers) > u.most+2 {
+			if err != nil || len(m.Layers) > u.policy.maxLayers {
 				t.Fatalf("shard %d has %d layers: %v", shard, len(m.Layers), err)
 			}
 		}
@@ -114,8 +112,8 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 	if hi := all.recover(objects); hi != all.lsn {
 		t.Fatalf("recovered up to %s, not to %s", hi, all.lsn)
 	}
-	t.Logf("%d times evicted, %d filled, %d times not evicted since the layers wait", evicted, filled, waited)
-	if evicted == 0 || filled == 0 || waited == 0 {
+	t.Logf("%d times evicted, %d filled", evicted, filled)
+	if evicted == 0 || filled == 0 {
 		t.Error("not enough happened")
 	}
 }

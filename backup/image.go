@@ -16,8 +16,12 @@ import (
 // A read needs the deltas down to the base, so it would get slower with each upload. So a busy shard also has one image layer: a base for one recent LSN only.
 // It is a short cut. The other layers are complete without it.
 
-// minImageSaves is how many bytes of deltas an image layer must spare a restore.
-const minImageSaves = 4 << 20
+// An image layer is paid for in every upload and as long as it is kept, so it must be small beside the deltas.
+const (
+	minImageSaves = 4 << 20 // bytes that it must spare a restore
+	imageRenewal  = 4       // times its own size that it must spare a restore
+	imageShare    = 10      // times its own size that the shard's other layers must take
+)
 
 // all are the layers that the manifest needs in the store.
 func (m *Manifest) all() []Layer {
@@ -32,7 +36,7 @@ func (m *Manifest) all() []Layer {
 func (m *Manifest) path(at pg.LSN, shortCut bool) (layers []Layer) {
 	shortCut = shortCut && m.Image != nil && m.Image.Hi <= at
 	for _, l := range slices.Backward(m.Layers) {
-		if shortCut && l.Hi <= m.Image.Hi {
+		if shortCut && min(l.Hi, at) <= m.Image.Hi {
 			return append(layers, *m.Image)
 		}
 		if !l.Delta || l.Lo < at && !l.Empty {
@@ -42,69 +46,79 @@ func (m *Manifest) path(at pg.LSN, shortCut bool) (layers []Layer) {
 	return layers
 }
 
-// renewImages uploads the image layers that are due, and tells whether there were any. Failures are only logged.
-func (u *Uploader) renewImages(ctx context.Context) (renewed bool) {
+// renewImages uploads the image layers that are due. Failures are only logged.
+func (u *Uploader) renewImages(ctx context.Context) {
 	if root, _ := u.opt.Root(); root.Format < CompressedRoot { // older releases would take them for garbage
-		return false
+		return
 	}
 	for _, branch := range u.opt.History.Branches() {
 		at := u.opt.Registry.Current(branch, placement.Metadata).LSN // a recovered node reads the layers there
 		if p, ok := u.opt.History.Progress(branch); !ok || at < p.Horizon {
 			continue
 		}
+		// An image just below the end of a delta would not spare reading that. The metadata gets there before the next cut.
+		if at < u.shardsEnd(branch) && u.opt.Every > roundEvery {
+			continue
+		}
 		for _, shard := range u.opt.Registry.Mine(branch) {
-			done, err := u.renewImage(ctx, shardKey{branch, shard}, at)
-			if renewed = renewed || done; err != nil && ctx.Err() == nil {
+			if err := u.renewImage(ctx, shardKey{branch, shard}, at); err != nil && ctx.Err() == nil {
 				u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", branch, "shard", shard, "error", err)
 			}
 		}
 	}
-	return renewed
 }
 
-// renewImage gives a shard a new image layer if that is expected to halve what a restore reads. It gives up one that would not save a quarter.
-// After that, or after a failure, the shard's layers must grow by half until the next attempt.
-func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) (done bool, err error) {
+// imageBudget is how many bytes a new image layer at an LSN may take; 0 if it would save too little.
+func (p policy) imageBudget(m *Manifest, at pg.LSN, size int64) int64 {
+	saved := bytesOf(slices.DeleteFunc(m.path(at, true), func(l Layer) bool { return l.Hi > at })) - size
+	if saved < p.imageSaves {
+		return 0
+	}
+	return min(saved/min(imageRenewal, p.imageShare), (m.Bytes()-size)/p.imageShare)
+}
+
+// renewImage gives a shard a new image layer if that is expected to fit its budget. It gives up one that exceeds the budget
+// by a quarter. After that, or after a failure, the budget must more than double until the next attempt.
+func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) error {
 	old, m := u.opt.Registry.Current(key.branch, key.shard), u.known[key]
 	if key.shard == placement.Metadata || m == nil || u.refs[key] != old.Ref || at < m.Layers[0].Hi || at > m.Hi || m.Image != nil && at <= m.Image.Hi {
-		return false, nil
+		return nil
 	}
-	path := slices.DeleteFunc(m.path(at, true), func(l Layer) bool { return l.Hi > at })
-	replaced, size := bytesOf(path), cmp.Or(u.images[key], path[len(path)-1].Length)
-	if replaced < size+max(size, u.saves) {
-		return false, nil
+	size := m.Layers[0].Length - m.Base.History
+	if m.Image != nil {
+		size = m.Image.Length
 	}
-	if from, whole := u.opt.History.Since(key.branch, key.shard); !whole || from > at {
-		return false, nil
+	size = max(cmp.Or(u.images[key], size), 1)
+	budget := u.policy.imageBudget(m, at, size)
+	if from, whole := u.opt.History.Since(key.branch, key.shard); size > budget || !whole || from > at {
+		return nil
 	}
-	most := replaced * 3 / 4
-	u.images[key] = most
-	p, err := newPack(u.opt.Dir, &u.packs)
-	if err != nil {
-		return false, err
-	}
-	defer p.close()
-	p.begin()
-	l, err := u.opt.History.ExportLayer(ctx, chunk.LayerSpec{Branch: key.branch, Shard: key.shard, From: at, To: at}, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
-	switch {
-	case errors.Is(err, errTooLarge):
-		return false, nil
-	case err != nil:
-		return false, err
-	case l.Lo != at || l.Hi != at:
-		return false, fmt.Errorf("it covers %s to %s, expected %s", l.Lo, l.Hi, at)
+	most := budget + budget/4
+	u.images[key] = 2 * most
+	p, l, err := u.stage(func(p *pack) (chunk.Layer, error) {
+		spec := chunk.LayerSpec{Branch: key.branch, Shard: key.shard, From: at, To: at}
+		l, err := u.opt.History.ExportLayer(ctx, spec, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
+		if err == nil && (l.Lo != at || l.Hi != at) {
+			err = fmt.Errorf("it covers %s to %s, expected %s", l.Lo, l.Hi, at)
+		}
+		return l, err
+	})
+	if errors.Is(err, errTooLarge) {
+		return nil
+	} else if err != nil {
+		return err
 	}
 	next := *m
-	next.Epoch, next.Image = old.Epoch, &Layer{Length: p.length(), CRC: p.part.Sum32(), Lo: at, Hi: at}
-	g := &gathering{u: u, branch: key.branch, epoch: old.Epoch, changes: []*change{{key, old, &next}}}
-	if err := g.put(ctx, &gathered{p, []*Layer{next.Image}}); err != nil {
-		return false, err
+	next.Epoch, next.Image = old.Epoch, new(p.describe(l))
+	g := &gathering{u: u, branch: key.branch}
+	if err := g.add(ctx, &change{key, old, &next, next.Image, p}); err != nil {
+		return err
 	}
-	if err := g.publish(ctx); err != nil || len(g.refused) > 0 {
-		return false, errors.Join(append(g.refused, err)...)
+	if err := g.finish(ctx); err != nil {
+		return err
 	}
 	u.images[key] = next.Image.Length
-	return true, nil
+	return nil
 }
 
 // bounded is a pack that takes at most so many bytes.

@@ -14,7 +14,8 @@ import (
 func TestImageLayers(t *testing.T) {
 	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
 	u, registry := w.uploader(objects, dir)
-	u.most = minMerged + 1
+	const most = minMerged + 1
+	u.policy.maxLayers, u.policy.imageShare = most, 1
 	w.grow(len(w.keys))
 	manifests := func() []*Manifest {
 		inv, err := TakeInventory(t.Context(), objects, registry, []uint32{testBranch}, testShards)
@@ -36,17 +37,17 @@ func TestImageLayers(t *testing.T) {
 			}
 		}
 	}
-	for round := range u.most + 1 {
-		if u.saves = 1 << 10; round >= u.most-2 { // the last image layers stay while the deltas are merged
-			u.saves = minImageSaves
+	for round := range most + 1 {
+		if u.policy.imageSaves = 1 << 10; round >= most-2 { // the last image layers stay while the deltas are merged
+			u.policy.imageSaves = minImageSaves
 		}
 		compare()
 		for _, m := range manifests() {
-			if round == u.most-3 && m.Bytes() > 1<<16 && bytesOf(m.path(m.Hi, true)) > m.Bytes()*3/4 {
+			if round == most-3 && m.Bytes() > 1<<16 && bytesOf(m.path(m.Hi, true)) > m.Bytes()*3/4 {
 				t.Errorf("round %d: shard %d lacks a recent image layer", round, m.Shard)
 			}
 		}
-		if round < u.most {
+		if round < most {
 			w.grow(200)
 			w.grow(200)
 		}

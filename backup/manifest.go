@@ -2,12 +2,14 @@ package backup
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"strconv"
 	"strings"
+	"time"
 
 	"everpage/backup/store"
 	"everpage/cluster/placement"
@@ -65,7 +67,24 @@ type Manifest struct {
 	Epoch         uint64 // of the shard, when it was written
 	Hi            pg.LSN // the layers have all versions up to here
 	Layers        []Layer
-	Image         *Layer `json:",omitempty"` // see image.go
+	Image         *Layer    `json:",omitempty"` // see image.go
+	Base          BaseStats `json:",omitzero"`  // older releases do not record it
+}
+
+// BaseStats estimates what the bytes of a manifest's base layer are kept for. Reads never depend on it.
+type BaseStats struct {
+	Written time.Time
+	From    pg.LSN    // where the layer's history starts
+	History int64     `json:",omitempty"` // bytes for the versions above From
+	Pages   int64     `json:",omitempty"` // bytes for the pages as of From
+	Blocks  int64     `json:",omitempty"` // that the shard's relations had then
+	Pins    []PinSize `json:",omitempty"`
+}
+
+// PinSize is how many bytes a base layer keeps for a pin and for no later moment.
+type PinSize struct {
+	LSN   pg.LSN
+	Bytes int64
 }
 
 // Layer is one layer in the store: the stream that chunk exports, which can also be read at random.
@@ -115,6 +134,26 @@ func (m *Manifest) check() error {
 		}
 	}
 	return nil
+}
+
+// ReadManifest reads a manifest and checks it.
+func ReadManifest(ctx context.Context, s store.Store, text string) (*Manifest, error) {
+	ref, err := ParseRef(text)
+	if err != nil {
+		return nil, err
+	}
+	b, err := store.ReadAll(ctx, s, ref.Object, ref.Offset, ref.Length)
+	if err != nil {
+		return nil, err
+	}
+	var m Manifest
+	if err = openJSON(b, &m); err == nil {
+		err = m.check()
+	}
+	if err != nil {
+		return nil, &store.Error{Op: "get", Name: text, Kind: store.ErrCorrupt, Err: err}
+	}
+	return &m, nil
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 
 	"everpage/backup/store"
+	"everpage/chunk"
 )
 
 // packSize is from which size on an object is uploaded and another one begun.
@@ -69,6 +70,11 @@ func (p *pack) Write(b []byte) (int, error) {
 
 // length is how much the part has so far.
 func (p *pack) length() int64 { return p.size - p.from }
+
+// describe is the manifest's entry for the layer that was added last. Its object has no name yet.
+func (p *pack) describe(l chunk.Layer) Layer {
+	return Layer{Offset: p.from, Length: p.length(), CRC: p.part.Sum32(), Delta: l.Delta, Empty: l.Empty, Lo: l.Lo, Hi: l.Hi}
+}
 
 // upload writes the object and says what it is in the store. Its name has the epoch, what it holds, and a number of this attempt's own. A name is never used twice,
 // not even for the same content: whoever removes what an earlier attempt left, however late, can't hit this one.

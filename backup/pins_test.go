@@ -23,7 +23,6 @@ func TestPinsInTheStore(t *testing.T) {
 		}
 	}
 	u, r := w.uploader(objects, t.TempDir())
-	u.most = 1 // each upload makes new bases
 	src := NewSource(objects, r)
 	w.grow(120)
 	early := w.uploaded(u, objects) // it has no versions of its own

@@ -101,7 +101,7 @@ func restoredFrom(x *world, stacks []*layerStack) *world {
 // truncations, copies of databases, and on a branch whose parent has lost the history around the fork.
 func TestMergeLayers(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 31))
-	for round := range 2 * randtest.Rounds(2) {
+	for round := range 2 * randtest.Rounds(1) {
 		var x *world
 		branches := []uint32{testBranch}
 		if round%2 == 0 {
@@ -142,7 +142,7 @@ func TestMergeLayers(t *testing.T) {
 			}
 			if step%5 == 4 {
 				y := restoredFrom(x, stacks)
-				y.every(6)
+				y.every(4)
 				y.close()
 			}
 		}

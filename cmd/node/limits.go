@@ -9,8 +9,8 @@ import (
 
 const (
 	leastBudget = 16 << 20
-	// backupBytes is how much WAL makes an upload worth it before its time.
-	backupBytes = 256 << 20
+	// backupBytes is how much WAL makes an upload worth it before its time. Layers of less WAL compress much worse.
+	backupBytes = 8 << 30
 )
 
 // completeBudget checks a budget and fits to it what else takes disk space by its size.

@@ -90,9 +90,6 @@ func (a *Registry) ReadBarrier(ctx context.Context) error { return a.cluster.Rea
 // probeTimeout bounds how long a node is asked whether it reaches the object store.
 const probeTimeout = 5 * time.Second
 
-// deputyAfter is how many times the interval of uploads a shard's layers may stand still until the next of its replicas uploads them.
-const deputyAfter = 5
-
 // Mine implements backup.Registry. A shard's first full replica uploads it; where its layers stand still and that node doesn't reach the store, the next one
 // does, at a slower pace. Should both, one of them is told that the other was faster.
 func (a *Registry) Mine(branch uint32) []placement.Shard {
@@ -106,7 +103,7 @@ func (a *Registry) Mine(branch uint32) []placement.Shard {
 		if place < 0 || !have.Complete && (!have.Owned || m.Ref == "" || have.From > m.LSN) {
 			continue
 		}
-		if place == 0 || a.stands(shardOf{branch, shard}, now) > a.patience() && !slices.ContainsFunc(full[:place], func(id string) bool { return !a.isAway(id, now) }) {
+		if place == 0 || a.stands(shardOf{branch, shard}, now) > a.every+a.patience() && !slices.ContainsFunc(full[:place], func(id string) bool { return !a.isAway(id, now) }) {
 			out = append(out, shard)
 		}
 	}
@@ -116,8 +113,8 @@ func (a *Registry) Mine(branch uint32) []placement.Shard {
 	return out
 }
 
-// patience is how long a shard's layers may stand still until it is asked why.
-func (a *Registry) patience() time.Duration { return deputyAfter * a.every }
+// patience is how long an upload may be overdue until its node is asked why, and how long the answer counts.
+func (a *Registry) patience() time.Duration { return 4 * min(a.every, time.Minute) }
 
 // isAway tells whether a node does not reach the store. One that does is busy, with a first backup perhaps, which may take hours.
 func (a *Registry) isAway(id string, now time.Time) bool {

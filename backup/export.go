@@ -1,0 +1,183 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/wal/pg"
+)
+
+// branch uploads this node's shards of a branch if they are below its cut. Then, if the node leads, it uploads the metadata.
+// That never goes beyond the last shard, so that metadata and shards are complete as of the metadata's end, and never beyond
+// the archived WAL, with which a recovery goes on from there.
+func (u *Uploader) branch(ctx context.Context, branch uint32) error {
+	p, ok := u.opt.History.Progress(branch)
+	cut, isCut := u.schedule.cuts[branch]
+	if !ok || !isCut {
+		return nil
+	}
+	seen := u.seen[branch]
+	newest := seen[len(seen)-1]
+	mine := slices.DeleteFunc(slices.Clone(u.opt.Registry.Mine(branch)), func(s placement.Shard) bool { return s == placement.Metadata })
+	if err := u.shards(ctx, branch, mine, cut, newest); err != nil || !u.opt.Registry.Leads() {
+		return err
+	}
+	seen = slices.Clone(seen)
+	for shard := range u.opt.History.Shards() { // their nodes could be resumed there, so these are between records, too
+		seen = append(seen, u.opt.Registry.Current(branch, placement.Shard(shard)).LSN)
+	}
+	to, limit := pg.LSN(0), min(newest, u.opt.Archived(branch), u.shardsEnd(branch))
+	for _, at := range seen {
+		if at <= limit {
+			to = max(to, at)
+		}
+	}
+	if to < p.Consistent {
+		return nil
+	}
+	if err := u.shards(ctx, branch, []placement.Shard{placement.Metadata}, to, to); err != nil {
+		return err
+	}
+	u.mu.Lock()
+	u.st.LSN = to
+	u.mu.Unlock()
+	return nil
+}
+
+// shardsEnd is the LSN that the layers of all shards of a branch reach.
+func (u *Uploader) shardsEnd(branch uint32) pg.LSN {
+	end := ^pg.LSN(0)
+	for shard := range u.opt.History.Shards() {
+		end = min(end, u.opt.Registry.Current(branch, placement.Shard(shard)).LSN)
+	}
+	return end
+}
+
+// shards extends the layers of those shards that end below cut up to another LSN.
+func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement.Shard, cut, to pg.LSN) error {
+	g := &gathering{u: u, branch: branch}
+	defer g.close()
+	for _, shard := range shards {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		c, err := u.extend(ctx, shardKey{branch, shard}, cut, to)
+		if c != nil {
+			u.schedule.mergePending = true
+			err = g.add(ctx, c)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return g.finish(ctx)
+}
+
+// extend exports the next layer of a shard; nil if the shard has reached cut.
+func (u *Uploader) extend(ctx context.Context, key shardKey, cut, to pg.LSN) (*change, error) {
+	old, history := u.opt.Registry.Current(key.branch, key.shard), u.opt.History
+	m := &Manifest{Format: manifestFormat, Branch: key.branch, Shard: key.shard, Shards: history.Shards(), SegmentBlocks: history.SegmentBlocks()}
+	if old.Ref != "" {
+		current, err := u.manifest(ctx, key, old.Ref)
+		switch {
+		case errors.Is(err, store.ErrNotExist):
+			err = u.checkRebuild(ctx, key, old, err)
+		case err == nil && current.Hi >= cut:
+			return nil, nil
+		case err == nil:
+			m = current
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if d, _ := history.Durable(key.branch); d.Readable < to {
+		if err := history.Flush(); err != nil {
+			return nil, err
+		}
+	}
+	s := span{len(m.Layers), len(m.Layers)}
+	if p, _ := history.Progress(key.branch); m.Hi < p.Horizon { // what a delta would need was collected
+		s.from = 0
+	}
+	return u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) { return u.export(ctx, m, s.from, to, w) })
+}
+
+// checkRebuild decides whether a shard whose manifest is missing can start again with a base layer. If not, it returns an error that wraps missing.
+func (u *Uploader) checkRebuild(ctx context.Context, key shardKey, old Current, missing error) error {
+	if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
+		return err
+	}
+	if u.opt.Registry.Current(key.branch, key.shard).Ref != old.Ref { // it was replaced and collected
+		return missing
+	}
+	if !u.hasHistory(key) {
+		return fmt.Errorf("cannot upload shard %d again, because some of its pages were only in the object store; "+
+			`run "everpage attach CONNINFO --new-history" to take a new base backup: %w`, key.shard, missing)
+	}
+	u.opt.Log.Warn("a manifest is missing in the object store; uploading the shard again", "branch", key.branch, "shard", key.shard)
+	return nil
+}
+
+// hasHistory reports whether the page store has all of a shard from the horizon on.
+func (u *Uploader) hasHistory(key shardKey) bool {
+	from, whole := u.opt.History.Since(key.branch, key.shard)
+	p, _ := u.opt.History.Progress(key.branch)
+	return key.shard == placement.Metadata || whole && from <= oldestOwn(p)
+}
+
+// oldestOwn is the oldest LSN, pins aside, at which a branch is read from its own versions.
+func oldestOwn(p chunk.Progress) pg.LSN { return max(p.Consistent, p.Fork, p.Horizon) }
+
+var errIncomplete = errors.New("this node does not have all of the shard's history")
+
+// export writes from the page store the layer that follows the first keep layers of a manifest, up to an LSN.
+func (u *Uploader) export(ctx context.Context, m *Manifest, keep int, to pg.LSN, w io.Writer) (l chunk.Layer, err error) {
+	spec := chunk.LayerSpec{Branch: m.Branch, Shard: m.Shard, To: to, Delta: keep > 0}
+	if spec.Delta {
+		spec.From = m.Layers[keep-1].Hi
+	}
+	replacesBase := keep == 0 && u.opt.Registry.Current(m.Branch, m.Shard).Ref != ""
+	switch {
+	case m.Shard == placement.Metadata:
+		l, err = u.opt.History.ExportMetadata(ctx, m.Branch, spec.From, to, w)
+	case replacesBase && !u.hasHistory(shardKey{m.Branch, m.Shard}):
+		err = errIncomplete
+	default:
+		if l, err = u.opt.History.ExportLayer(ctx, spec, w); err == nil && replacesBase {
+			err = u.checkComplete(l)
+		}
+	}
+	if err == nil && l.Hi != to {
+		err = fmt.Errorf("the layer of shard %d ends at %s, expected %s", m.Shard, l.Hi, to)
+	}
+	return l, err
+}
+
+// checkComplete makes sure that a base layer from the page store answers every read that the layers it replaces must answer.
+func (u *Uploader) checkComplete(l chunk.Layer) error {
+	p, _ := u.opt.History.Progress(l.Branch)
+	for _, at := range slices.Concat([]pg.LSN{oldestOwn(p)}, p.Pins, u.forks(l.Branch)) {
+		if at < l.Lo && !slices.Contains(l.Pins, at) {
+			return fmt.Errorf("%w: it lacks shard %d at %s", errIncomplete, l.Shard, at)
+		}
+	}
+	return nil
+}
+
+// forks lists where other branches forked off a branch, whether this node has them or not.
+func (u *Uploader) forks(branch uint32) (list []pg.LSN) {
+	root, _ := u.opt.Root()
+	for _, l := range root.Lines {
+		if l.Parent == branch {
+			list = append(list, l.Fork)
+		}
+	}
+	return list
+}

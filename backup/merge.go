@@ -1,0 +1,233 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/wal/pg"
+)
+
+// damagedPause is how long merges avoid a layer that is damaged and could not be replaced.
+const damagedPause = time.Hour
+
+// mergeAll merges the layers of this node's shards as the policy says. It stops early once interrupted returns true.
+func (u *Uploader) mergeAll(ctx context.Context, interrupted func() bool) (err error) {
+	maps.DeleteFunc(u.damaged, func(_ layerKey, at time.Time) bool { return time.Since(at) >= damagedPause })
+	for _, branch := range u.opt.History.Branches() {
+		shards := slices.Clone(u.opt.Registry.Mine(branch))
+		if u.opt.Registry.Leads() && !slices.Contains(shards, placement.Metadata) {
+			shards = append(shards, placement.Metadata)
+		}
+		// A shard may need several merges, and each needs the manifest of the one before.
+		for len(shards) > 0 && ctx.Err() == nil && !isUnavailable(err) {
+			var failed error
+			shards, failed = u.mergeOnce(ctx, branch, shards, interrupted)
+			err = errors.Join(failed, err)
+		}
+	}
+	return err
+}
+
+// mergeOnce does at most one merge for each shard, and returns the shards that may need another.
+func (u *Uploader) mergeOnce(ctx context.Context, branch uint32, shards []placement.Shard, interrupted func() bool) (again []placement.Shard, failed error) {
+	g := &gathering{u: u, branch: branch}
+	defer g.close()
+	for _, shard := range shards {
+		if interrupted() {
+			break
+		}
+		c, fewer, err := u.mergeShard(ctx, g, shardKey{branch, shard})
+		if err != nil {
+			failed = fmt.Errorf("shard %d of branch %d: %w", shard, branch, err)
+			if ctx.Err() != nil || isUnavailable(err) {
+				return nil, failed
+			}
+		}
+		if c != nil {
+			if err := g.add(ctx, c); err != nil {
+				return nil, err
+			}
+		}
+		if fewer {
+			again = append(again, shard)
+		}
+	}
+	if err := g.finish(ctx); err != nil {
+		return nil, err
+	}
+	return again, failed
+}
+
+// mergeShard writes the layer of a shard's next merge; nil if none is due. fewer says that it replaces several.
+func (u *Uploader) mergeShard(ctx context.Context, g *gathering, key shardKey) (c *change, fewer bool, err error) {
+	old := u.opt.Registry.Current(key.branch, key.shard)
+	if old.Ref == "" {
+		return nil, false, nil
+	}
+	m, err := u.manifest(ctx, key, old.Ref)
+	if err != nil {
+		return nil, false, err
+	}
+	s, ok := u.plan(ctx, m)
+	if !ok {
+		return nil, false, nil
+	}
+	if bytesOf(m.Layers[s.from:s.to]) >= slowUpload { // objects that wait for their manifests must not grow old meanwhile
+		if err := g.publish(ctx); err != nil {
+			return nil, false, err
+		}
+	}
+	if history, ok := u.opt.History.(merger); ok && key.shard != placement.Metadata {
+		c, err = u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {
+			return mergeLayers(ctx, u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: u.forks(m.Branch)}, w)
+		})
+		if isDamage(err) {
+			c, err = u.repair(ctx, old, m, s, err)
+		}
+	} else {
+		c, err = u.reexport(ctx, old, m, s)
+	}
+	return c, c != nil && len(c.manifest.Layers) < len(m.Layers), err
+}
+
+// plan chooses the layers of a manifest that are merged next.
+func (u *Uploader) plan(ctx context.Context, m *Manifest) (span, bool) {
+	damaged := func(l Layer) bool { return !u.damaged[layerKey{l.Object, l.Offset}].IsZero() }
+	p, ok := u.opt.History.Progress(m.Branch)
+	if !ok || p.Readable < m.Hi { // another node uploaded it, and this one has yet to catch up
+		return span{}, false
+	}
+	if p.Horizon != 0 {
+		r := retained{p.Horizon, p.Pins, u.shardBlocks(ctx, m.Branch, m.Shard)}
+		if s, ok := u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], damaged) {
+			return s, true
+		}
+	}
+	return u.policy.compact(m, damaged)
+}
+
+// mergeLayers reads consecutive layers from the object store, and writes one that replaces them.
+func mergeLayers(ctx context.Context, objects store.Store, history merger, layers []Layer, spec chunk.MergeSpec, w io.Writer) (l chunk.Layer, err error) {
+	src := NewSource(objects, nil) // with a cache of its own, so that the merge evicts nothing that reads need
+	var prefetching sync.WaitGroup
+	defer prefetching.Wait()
+	prefetch, stop := context.WithCancel(ctx)
+	defer stop()
+	prefetching.Go(func() { src.extents.readAhead(prefetch) })
+
+	inputs := &Manifest{Layers: layers, Hi: layers[len(layers)-1].Hi}
+	files := make([]*chunk.LayerFile, len(layers))
+	for i, in := range layers {
+		if files[i], err = src.open(inputs, in); err != nil {
+			return l, inputError(ctx, in, err)
+		}
+		defer files[i].Close()
+	}
+	l, err = history.MergeLayers(ctx, files, spec, w)
+	if input, ok := errors.AsType[*chunk.MergeInputError](err); ok {
+		err = inputError(ctx, layers[input.Index], err)
+	}
+	return l, err
+}
+
+// inputError is err as a damagedLayer, unless the fault is not with the layer's object.
+func inputError(ctx context.Context, l Layer, err error) error {
+	if ctx.Err() != nil || isUnavailable(err) {
+		return err
+	}
+	return &damagedLayer{l, err}
+}
+
+// isUnavailable reports whether the object store failed in a way that concerns all objects.
+func isUnavailable(err error) bool {
+	e, ok := errors.AsType[*store.Error](err)
+	return ok && store.Temporary(e) && !errors.Is(e, store.ErrTruncated)
+}
+
+func isDamage(err error) bool {
+	_, ok := errors.AsType[*damagedLayer](err)
+	return ok
+}
+
+// repair replaces a span in which a layer is damaged or missing from the page store. If that does not have the versions, the
+// layer stays as it is: its intact parts may be the only copy.
+func (u *Uploader) repair(ctx context.Context, old Current, m *Manifest, s span, cause error) (*change, error) {
+	c, err := u.reexport(ctx, old, m, s)
+	if err != nil {
+		damaged, _ := errors.AsType[*damagedLayer](cause)
+		u.damaged[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
+		return nil, errors.Join(cause, err)
+	}
+	u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)
+	return c, nil
+}
+
+// reexport replaces a span from the page store. That has no deltas below its horizon, so such a span grows to all layers.
+func (u *Uploader) reexport(ctx context.Context, old Current, m *Manifest, s span) (*change, error) {
+	if p, _ := u.opt.History.Progress(m.Branch); s.from == 0 || m.Layers[s.from].Lo < p.Horizon {
+		s = span{0, len(m.Layers)}
+	}
+	return u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) { return u.export(ctx, m, s.from, m.Layers[s.to-1].Hi, w) })
+}
+
+// shardBlocks is how many blocks a shard's relations have at the horizon; -1 if that is unknown. It counts once for each
+// branch and round.
+func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placement.Shard) int64 {
+	history, ok := u.opt.History.(merger)
+	if !ok || shard == placement.Metadata {
+		return -1
+	}
+	blocks, counted := u.blocks[branch]
+	if !counted {
+		p, _ := u.opt.History.Progress(branch)
+		shards, segment := u.opt.History.Shards(), int64(u.opt.History.SegmentBlocks())
+		blocks = make([]int64, shards)
+		if err := history.Relations(ctx, branch, oldestOwn(p), pg.RelFork{}, func(fork pg.RelFork, n uint32) error {
+			for first := int64(0); first < int64(n); first += segment {
+				blocks[placement.ShardOf(placement.Chunk{RelFork: fork, Segment: uint32(first / segment)}, shards)] += min(int64(n)-first, segment)
+			}
+			return nil
+		}); err != nil {
+			blocks = nil // the horizon has just moved, for example
+		}
+		u.blocks[branch] = blocks
+	}
+	if blocks == nil {
+		return -1
+	}
+	return blocks[shard]
+}
+
+// baseStats describes a new base layer of so many bytes for a manifest.
+func (u *Uploader) baseStats(ctx context.Context, m *Manifest, l chunk.Layer, bytes int64) BaseStats {
+	p, _ := u.opt.History.Progress(m.Branch)
+	stats := BaseStats{Written: time.Now().UTC().Truncate(time.Second), From: min(max(l.Lo, p.Fork), l.Hi)}
+	if l.Metadata {
+		if stats.From = min(oldestOwn(p), l.Hi); stats.From < l.Hi {
+			stats.History = bytes / 2 // a guess: sizes and control files stay, the indexes of commits expire
+		}
+		return stats
+	}
+	if l.Usage == nil || l.Usage.Total == 0 {
+		return stats
+	}
+	scale := func(n int64) int64 { return int64(float64(bytes) * float64(n) / float64(l.Usage.Total)) }
+	stats.History, stats.Pages = scale(l.Usage.History), scale(l.Usage.Moments[l.Lo])
+	stats.Blocks = max(u.shardBlocks(ctx, m.Branch, m.Shard), 0)
+	if l.Hi < p.Horizon { // it still has what was dropped between its end and the horizon
+		stats.Blocks = max(stats.Blocks, m.Base.Blocks)
+	}
+	for _, at := range l.Leased {
+		stats.Pins = append(stats.Pins, PinSize{at, scale(l.Usage.Moments[at])})
+	}
+	return stats
+}

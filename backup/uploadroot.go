@@ -1,0 +1,123 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"everpage/cluster/placement"
+)
+
+// writeRoot writes a root if what it would say has changed.
+func (u *Uploader) writeRoot(ctx context.Context) error {
+	release, err := u.holdRoots(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if err := u.writeHeld(ctx); !errors.Is(err, ErrNotLeader) && !errors.Is(err, errNothingFollowed) {
+		return err
+	}
+	return nil
+}
+
+var errNothingFollowed = errors.New("no base backup is complete yet")
+
+func (u *Uploader) holdRoots(ctx context.Context) (release func(), err error) {
+	select {
+	case u.rooting <- struct{}{}:
+		return func() { <-u.rooting }, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// HoldRoots makes sure that the newest root is one that this node wrote as the leader it is now, and that no other is written until release. What is needed by the
+// newest root and by the manifests that are current then is all that later roots can refer to, too, but for what is uploaded later. ErrNotLeader if it isn't.
+func (u *Uploader) HoldRoots(ctx context.Context) (release func(), err error) {
+	if release, err = u.holdRoots(ctx); err != nil {
+		return nil, err
+	}
+	err = u.writeHeld(ctx)
+	if errors.Is(err, errNothingFollowed) && len(u.branches()) == 0 {
+		return release, nil // nor does a root say of anything
+	}
+	if err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// branches are those that the registry may know.
+func (u *Uploader) branches() []uint32 {
+	if u.opt.Known != nil {
+		return u.opt.Known()
+	}
+	return u.opt.History.Branches()
+}
+
+// writeHeld is writeRoot while rooting is held.
+func (u *Uploader) writeHeld(ctx context.Context) (err error) {
+	term := u.opt.Registry.Term()
+	if !u.opt.Registry.Leads() {
+		u.roots = nil // whoever leads next numbers anew
+		return ErrNotLeader
+	}
+	if u.roots == nil || u.roots.term != term {
+		if u.roots, err = openRoots(ctx, u.opt.Store, term); err != nil {
+			return err
+		}
+		u.root = ""
+		// Whoever led after this one would find its epoch taken, or takes a later one: it must still have led when it looked.
+		if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
+			u.roots = nil
+			return err
+		}
+		if !u.opt.Registry.Leads() || u.opt.Registry.Term() != term {
+			u.roots = nil
+			return ErrNotLeader
+		}
+	}
+	r, ok := u.nextRoot()
+	if !ok {
+		return errNothingFollowed
+	}
+	text := fmt.Sprintf("%+v", r)
+	if text == u.root {
+		return nil
+	}
+	if err := u.roots.write(ctx, r); err != nil {
+		u.roots = nil // it may be there or not, and another one may have taken the epoch
+		return err
+	}
+	u.root = text
+	return nil
+}
+
+// nextRoot is what a root would say now; false while there is nothing to say.
+func (u *Uploader) nextRoot() (Root, bool) {
+	r, ok := u.opt.Root()
+	if !ok {
+		return r, false
+	}
+	r.Shards, r.SegmentBlocks = u.opt.History.Shards(), u.opt.History.SegmentBlocks()
+	for _, b := range u.branches() {
+		br := BranchRoot{Branch: b}
+		for shard := range r.Shards {
+			if c := u.opt.Registry.Current(b, placement.Shard(shard)); c.Ref != "" {
+				br.Manifests = append(br.Manifests, ManifestRoot{placement.Shard(shard), c.Ref, c.LSN})
+			}
+		}
+		if c := u.opt.Registry.Current(b, placement.Metadata); c.Ref != "" {
+			br.Manifests = append(br.Manifests, ManifestRoot{placement.Metadata, c.Ref, c.LSN})
+		}
+		if len(br.Manifests) > 0 {
+			r.Branches = append(r.Branches, br)
+		}
+	}
+	if now, ok := u.opt.Root(); ok { // no manifest that was listed begins beyond this
+		r.Horizons, r.Leases = now.Horizons, now.Leases
+	}
+	return r, true
+}
