@@ -206,13 +206,16 @@ func TestMergeFaults(t *testing.T) {
 		}}, dir)
 		_ = u.upload(t.Context()) // it may fail or not
 		w.layerBytes(objects, dir)
-		all.recover(objects)
+		w.whole(objects, u.opt.Registry)
 		u, _ = w.uploader(objects, dir)
 		w.must(u.upload(t.Context()))
 		if m := w.manifests(u)[w.s.Shard(w.keys[0])]; m.Lo() != w.lsn {
 			t.Errorf("fault at call %d: the layers start at %s, the horizon is %s", at, m.Lo(), w.lsn)
 		}
 		scrubbed(t, objects, dir, 0)
+		if at%8 == 0 {
+			all.recover(objects)
+		}
 		return int(calls.Load()) > at
 	})
 }

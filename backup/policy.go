@@ -58,13 +58,14 @@ func (p policy) rebase(m *Manifest, r retained, now time.Time) (best span, ok bo
 	if !m.Base.Written.IsZero() {
 		patience = max(1, float64(now.Sub(m.Base.Written))/float64(rebasePatience))
 	}
+	least := min(m.Bytes()/rebaseShare, bytesOf(m.Layers[:min(len(m.Layers), maxInputs/2)])) // one merge must be able to free that
 	var bestGain float64
 	for _, n := range counts {
 		if n == 0 || n > len(m.Layers) {
 			continue
 		}
 		freed := m.garbage(n, r)
-		cost := max(bytesOf(m.Layers[:n])-freed, m.Bytes()/rebaseShare)
+		cost := max(bytesOf(m.Layers[:n])-freed, least)
 		if gain := float64(freed) - float64(cost)/patience; freed > 0 && gain >= bestGain {
 			best, bestGain, ok = span{0, n}, gain, true
 		}

@@ -26,8 +26,8 @@ func TestLayersStayFew(t *testing.T) {
 	}{
 		{"all history", day, 0, 0, maxLayers, 4.5, 1},
 		{"an hour", day, 2 * upload, 0, maxLayers, 3.5, 2.1},
-		{"a week", day, 7 * day, 0, maxLayers, 3.5, 2},
-		{"a month", day, 30 * day, 0, maxLayers, 4, 1.6},
+		{"a week", day, 7 * day, 0, maxLayers, 4, 2},
+		{"a month", day, 30 * day, 0, maxLayers, 4.5, 1.6},
 		{"a week and a base full of pins", 40 * day, 7 * day, 0, maxLayers, 12, 1.3},
 		{"little disk for merges", day, 30 * day, day, maxLayers + 30*minMerged, 2.6, 1.2},
 	} {

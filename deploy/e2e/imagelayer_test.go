@@ -26,7 +26,7 @@ func TestImageLayer(t *testing.T) {
 		caughtUp(t, n, s)
 		n.Must(t, "backup", "now")
 	}
-	for range 5 {
+	for range 13 { // an image layer must be small beside the deltas
 		change("checkpoint", "update t set i = i where i % 50 = 0")
 	}
 	change("delete from t where i > 38000", "vacuum t", "insert into t select i from generate_series(1, 2000) i")
