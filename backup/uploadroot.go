@@ -117,7 +117,7 @@ func (u *Uploader) nextRoot() (Root, bool) {
 		}
 	}
 	if now, ok := u.opt.Root(); ok { // no manifest that was listed begins beyond this
-		r.Horizons, r.Leases = now.Horizons, now.Leases
+		r.Horizons, r.Leases, r.Points = now.Horizons, now.Leases, now.Points
 	}
 	return r, true
 }

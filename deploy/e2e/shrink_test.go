@@ -28,7 +28,7 @@ func TestBucketShrinks(t *testing.T) {
 		caughtUp(t, n, s)
 		n.Must(t, "backup", "now")
 	}
-	change("create database copy template template1")
+	change("create database copied strategy file_copy")
 	for range 4 {
 		change("checkpoint", "update t set i = i where i % 50 = 0")
 	}
