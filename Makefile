@@ -181,6 +181,10 @@ soak: build servers ## twenty minutes of load with two minutes of history: bytes
 loss: build servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
 	$(GO) run ./deploy/longrun loss -binary $(abspath $(BIN))
 
+.PHONY: kept-points
+kept-points: servers ## every command at a kept point, on three nodes, after a failover and collection: a few minutes
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestKeptPoints -v ./deploy/e2e
+
 .PHONY: storefaults
 storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
 	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget' -v ./deploy/e2e

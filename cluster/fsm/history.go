@@ -193,7 +193,8 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 		return nil, refuse("timeline %d has no history", c.Timeline)
 	}
 	if h := s.Horizon(c.Parent); c.Fork < h.Planned {
-		return nil, refuse("timeline %d ended at %s, below the horizon of branch %d, which is planned at %s", parent.Timeline, c.Fork, c.Parent, h.Planned)
+		return nil, refuse("timeline %d ended at %s, below the horizon of branch %d, which is planned at %s; "+
+			`run "everpage attach CONNINFO --new-history" to start a new history and keep the current one`, parent.Timeline, c.Fork, c.Parent, h.Planned)
 	}
 	if err := parses(c.Timeline, c.History); err != nil {
 		return nil, err

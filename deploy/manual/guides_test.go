@@ -27,7 +27,7 @@ var (
 var guides = []string{
 	"getting-started", "primary", "configuration", "accidents", "changes", "diff", "undo", "undo-rules", "row-history",
 	"rescue", "inspecting", "clones", "clone-sandbox", "sql", "sql-access", "cluster", "object-store",
-	"object-store-providers", "retention", "disk", "security", "monitoring", "metrics", "restores", "standbys", "failover",
+	"object-store-providers", "retention", "kept-points", "disk", "security", "monitoring", "metrics", "restores", "standbys", "failover",
 	"upgrading", "upgrading-from-331275f", "failures", "limits",
 }
 
