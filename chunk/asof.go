@@ -13,7 +13,8 @@ import (
 // A seek reads a block of every table that has the page. Tables are written in the order of the WAL, so for an LSN in the
 // past many of them hold only newer versions. The iterator here skips those.
 type asOf struct {
-	on bool // readAsOf was called for the read under way
+	on    bool   // readAsOf was called for the read under way
+	asked pg.LSN // the ceiling that would have suited the last read
 
 	it      iterator      // a copy of the reader's, with all page versions up to ceiling
 	ceiling pg.LSN        // at or above the LSN that is read
@@ -32,8 +33,11 @@ type forkSize struct {
 
 // readAsOf prepares the reader for reading pages at a readable LSN, until its release.
 func (r *reader) readAsOf(at pg.LSN) error {
-	a := &r.asOf
-	if ceiling := format.UnitEnd(at); a.it == nil || a.ceiling != ceiling {
+	a, ceiling := &r.asOf, format.UnitEnd(at)
+	// A new iterator opens its tables again, which a single read at some LSN would not repay.
+	repeated := r.scan.on || ceiling == a.asked
+	a.asked = ceiling
+	if repeated && (a.it == nil || a.ceiling != ceiling) {
 		a.close()
 		it, err := r.it.(*pebble.Iterator).Clone(pebble.CloneOptions{IterOptions: format.PagesUpTo(at)})
 		if err != nil {
@@ -48,7 +52,7 @@ func (r *reader) readAsOf(at pg.LSN) error {
 // iteratorFor chooses the iterator for an object's versions at or below an LSN.
 func (r *reader) iteratorFor(p *format.Prefix, at pg.LSN) iterator {
 	a := &r.asOf
-	if !a.on || p.IsMetadata() || at > a.ceiling {
+	if !a.on || a.it == nil || p.IsMetadata() || at > a.ceiling {
 		return r.it
 	}
 	// Without an upper bound, each seek of a scan would open all following tables of a level that the filter skips.

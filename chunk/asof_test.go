@@ -11,7 +11,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// A read in the past loads no block of the tables that were written later, by key or in a scan.
+// A repeated read in the past loads no block of the tables that were written later, by key or in a scan.
 func TestReadsSkipNewerTables(t *testing.T) {
 	const tables, pages = 12, 4
 	lsnOf := func(table int) pg.LSN { return pg.LSN((table+1)*format.PackBucket + 8*table) }
@@ -35,7 +35,11 @@ func TestReadsSkipNewerTables(t *testing.T) {
 	} {
 		blocks := func(table int) int64 {
 			s.dropIdle(false)
-			before, got := s.Stats(), make([]byte, pg.BlockSize)
+			got := make([]byte, pg.BlockSize)
+			if err := s.Page(t.Context(), testBranch, testPage(5, 1), lsnOf(table), got); err != nil {
+				t.Fatal(err)
+			}
+			before := s.Stats()
 			if err := read(lsnOf(table), got); err != nil || !bytes.Equal(got, image(lsnOf(table))) {
 				t.Fatalf("%s at %s: wrong page, error %v", name, lsnOf(table), err)
 			}

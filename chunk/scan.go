@@ -73,10 +73,10 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 		if err := p.s.checkRetained(p.b, p.at); err != nil {
 			return from, err
 		}
+		p.r.scan.on, p.r.scan.end = true, p.ahead.end
 		if err := p.r.readAsOf(p.at); err != nil {
 			return from, err
 		}
-		p.r.scan.on, p.r.scan.end = true, p.ahead.end
 		if src, ok := p.v.src.(PagesSource); ok {
 			p.ahead.PagesSource = src
 			p.v.src = &p.ahead
