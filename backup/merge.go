@@ -189,22 +189,28 @@ func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placeme
 	blocks, counted := u.blocks[branch]
 	if !counted {
 		p, _ := u.opt.History.Progress(branch)
-		shards, segment := u.opt.History.Shards(), int64(u.opt.History.SegmentBlocks())
-		blocks = make([]int64, shards)
-		if err := history.Relations(ctx, branch, oldestOwn(p), pg.RelFork{}, func(fork pg.RelFork, n uint32) error {
-			for first := int64(0); first < int64(n); first += segment {
-				blocks[placement.ShardOf(placement.Chunk{RelFork: fork, Segment: uint32(first / segment)}, shards)] += min(int64(n)-first, segment)
-			}
-			return nil
-		}); err != nil {
-			blocks = nil // the horizon has just moved, for example
-		}
+		blocks = countBlocks(ctx, history, branch, oldestOwn(p), u.opt.History.Shards(), u.opt.History.SegmentBlocks())
 		u.blocks[branch] = blocks
 	}
 	if blocks == nil {
 		return -1
 	}
 	return blocks[shard]
+}
+
+// countBlocks is how many blocks the relations of each shard have at an LSN; nil if that is unknown, as when the horizon has
+// just moved.
+func countBlocks(ctx context.Context, history merger, branch uint32, at pg.LSN, shards, segmentBlocks uint32) []int64 {
+	blocks, segment := make([]int64, shards), int64(segmentBlocks)
+	if err := history.Relations(ctx, branch, at, pg.RelFork{}, func(fork pg.RelFork, n uint32) error {
+		for first := int64(0); first < int64(n); first += segment {
+			blocks[placement.ShardOf(placement.Chunk{RelFork: fork, Segment: uint32(first / segment)}, shards)] += min(int64(n)-first, segment)
+		}
+		return nil
+	}); err != nil {
+		return nil
+	}
+	return blocks
 }
 
 // baseStats describes a new base layer of so many bytes for a manifest.

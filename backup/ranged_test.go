@@ -120,7 +120,7 @@ func TestFillingYields(t *testing.T) {
 			}
 			s.noteScan(pg.PageKey{}, int(c.scanned/pg.BlockSize))
 			began := time.Now()
-			if _, err := (yielding{newLayerReader(t.Context(), s.store, Layer{}), s}).Read(b); err != io.EOF {
+			if _, err := (yielding{t.Context(), newLayerReader(t.Context(), s.store, Layer{}), s}).Read(b); err != io.EOF {
 				t.Fatal(err)
 			}
 			if waited := time.Since(began); (waited > 0) != c.yields {

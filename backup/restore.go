@@ -164,10 +164,14 @@ type ShardRestorer struct {
 	Target Target
 	Log    *slog.Logger
 	Room   func(bytes int64) bool // whether a shard that takes so much in the store may come; nil: all may
+	// Start is the LSN from which on a branch's history is wanted in Target; 0 or nil: all of it is. crowded says that there
+	// is no room for all.
+	Start func(branch uint32, crowded bool) pg.LSN
 
 	choosing sync.Mutex // what is missing is found out by one at a time
 	mu       sync.Mutex
 	left     int
+	crowded  bool // the whole history of the missing shards did not fit, as of the last look
 	filling  map[shardKey]bool
 	failed   map[shardKey]error // why they could not be filled
 }
@@ -282,16 +286,22 @@ func (f *ShardRestorer) fitting(ctx context.Context, list []shardKey) []shardKey
 	if f.Room == nil {
 		return list
 	}
-	coming := int64(0)
-	for key := range f.filling {
+	var all int64
+	for _, key := range list {
 		if m, err := f.Source.manifest(ctx, key); err == nil {
-			coming += m.Bytes()
+			all += m.Bytes()
 		}
 	}
-	return slices.DeleteFunc(list, func(key shardKey) bool {
-		m, err := f.Source.manifest(ctx, key)
-		return err == nil && !f.filling[key] && !f.Room(coming+m.Bytes())
-	})
+	crowded := len(list) > 0 && !f.Room(all)
+	f.mu.Lock()
+	f.crowded = crowded
+	filling := maps.Clone(f.filling)
+	f.mu.Unlock()
+	size, coming := f.sizer(ctx, crowded), int64(0)
+	for key := range filling {
+		coming += size(key)
+	}
+	return slices.DeleteFunc(list, func(key shardKey) bool { return crowded && !filling[key] && !f.Room(coming+size(key)) })
 }
 
 // layersOf are the layers of a shard that a chunk may be in, and the bytes of them that are to be read for it.
@@ -310,9 +320,12 @@ func (f *ShardRestorer) layersOf(ctx context.Context, branch uint32, k placement
 	return m, files, bytes, nil
 }
 
-// ChunkBytes is how much is to be read to fill a chunk.
+// ChunkBytes is about how much comes when a chunk is filled.
 func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placement.Chunk) (int64, error) {
-	_, _, n, err := f.layersOf(ctx, branch, k)
+	m, _, n, err := f.layersOf(ctx, branch, k)
+	if t, start := f.recent(branch, true); err == nil && start != 0 {
+		n = min(n, recentChunkBytes(t, m, k, start))
+	}
 	return n, err
 }
 
@@ -323,10 +336,14 @@ func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Ch
 		return err
 	}
 	// What lies below the layers was collected in the store since.
-	if have := f.Target.ChunkCoverage(branch, k); have.From < m.Lo() && !have.Complete {
+	t, start := f.recent(branch, true)
+	if have := f.Target.ChunkCoverage(branch, k); have.From < oldestFilled(t, m) && !have.Complete {
 		if err := f.Target.Evict(ctx, branch, chunk.Eviction{Chunk: k, UpTo: m.Hi}); err != nil {
 			return err
 		}
+	}
+	if start != 0 {
+		return f.fillRecent(ctx, t, m, &k, start, f.Target.ChunkCoverage(branch, k).From)
 	}
 	im, err := f.Target.Import(branch, placement.ShardOf(k, f.Target.Shards()), &k)
 	if err != nil {
@@ -350,10 +367,19 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 	if err != nil {
 		return err
 	}
-	if have := f.Target.Coverage(key.branch, key.shard); have.From < m.Lo() { // as in Chunk
+	f.mu.Lock()
+	crowded := f.crowded
+	f.mu.Unlock()
+	t, start := f.recent(key.branch, crowded)
+	if have := f.Target.Coverage(key.branch, key.shard); have.From < oldestFilled(t, m) && !have.Complete { // as in Chunk
 		if err := f.Target.EvictShards(ctx, key.branch, key.shard, []pg.LSN{m.Hi}); err != nil {
 			return err
 		}
+	}
+	if have := f.Target.Coverage(key.branch, key.shard); have.Complete { // another replica has sent it meanwhile
+		return nil
+	} else if start != 0 {
+		return f.fillRecent(ctx, t, m, nil, start, have.From)
 	}
 	im, err := f.Target.Import(key.branch, key.shard, nil)
 	if err != nil {
@@ -364,7 +390,7 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 			err = im.AddEmpty(l.Lo, l.Hi)
 		} else {
 			r := newLayerReader(ctx, f.Store, l)
-			_, err = im.Add(ctx, yielding{r, f.Source})
+			_, err = im.Add(ctx, yielding{ctx, r, f.Source})
 			r.close()
 		}
 		if err != nil {
@@ -376,8 +402,9 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 
 // yielding reads a layer slowly while a restore scans the layers. Somebody waits for the restore, and both need the same network, cores and disk.
 type yielding struct {
-	*layerReader
-	to *Source
+	ctx  context.Context
+	from io.Reader
+	to   *Source
 }
 
 func (y yielding) Read(p []byte) (int, error) {
@@ -386,5 +413,5 @@ func (y yielding) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
-	return y.layerReader.Read(p)
+	return y.from.Read(p)
 }

@@ -85,15 +85,15 @@ func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 
 // Collect takes away what lies below the horizon and nothing needs. Writers and readers go on meanwhile.
 func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) (Collected, error) {
-	c, err := s.collector(ctx, branch, opt)
+	c, err := newCollector(ctx, s, branch, opt)
 	if err != nil {
 		return Collected{}, err
 	}
 	return c.run()
 }
 
-// collector prepares a collection up to the durable horizon.
-func (s *Store) collector(ctx context.Context, branch uint32, opt CollectOptions) (*collector, error) {
+// newCollector prepares a collection up to the durable horizon.
+func newCollector(ctx context.Context, s *Store, branch uint32, opt CollectOptions) (*collector, error) {
 	// The horizon and the coverage must be durable, and nothing at or below them in memory.
 	b := s.branch(branch)
 	cover := b.cover.Load()

@@ -23,10 +23,10 @@ type Trimming struct {
 // Trim gives up the versions that only reads below an LSN need. It is for the caller to know that the source answers
 // those. Shards and chunks that are incomplete stay as they are. Writers and readers go on meanwhile.
 func (s *Store) Trim(ctx context.Context, branch uint32, t Trimming, opt CollectOptions) (Collected, error) {
-	if err := s.raiseCoverage(branch, t); err != nil {
+	if err := raiseCoverage(s, branch, t); err != nil {
 		return Collected{}, fmt.Errorf("could not trim branch %d to %s: %w", branch, t.From, err)
 	}
-	c, err := s.collector(ctx, branch, opt)
+	c, err := newCollector(ctx, s, branch, opt)
 	if err != nil {
 		return Collected{}, err
 	}
@@ -34,7 +34,7 @@ func (s *Store) Trim(ctx context.Context, branch uint32, t Trimming, opt Collect
 	return c.total, err
 }
 
-func (s *Store) raiseCoverage(branch uint32, t Trimming) error {
+func raiseCoverage(s *Store, branch uint32, t Trimming) error {
 	if err := s.checkShards(t.Shards); err != nil {
 		return err
 	}

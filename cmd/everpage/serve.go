@@ -43,11 +43,14 @@ The node tests the object store (--store) at startup. It refuses to start if the
 a required feature, such as conditional writes. It only logs a warning if the cluster has already
 written to that object store, if the object store is unavailable, or with --recover.
 
-With an object store and --disk-budget, the history can be larger than the node's disk. Before
---data exceeds the budget, the node evicts the least recently read chunks and reads their pages from
-the object store. Evicted chunks that are read again are downloaded if there is room. Data that has
-not been uploaded is never evicted, so the node can exceed the budget during the initial import or
-an outage of the object store. It reports that in its log and in "everpage status".
+With an object store, the history can be larger than the node's disk. With --local-history, the node
+keeps the current pages and the recent versions, and reads older versions from the object store.
+
+Before --data exceeds --disk-budget, the node removes the oldest versions. If that is not enough, it
+evicts the least recently read chunks and reads their pages from the object store. Evicted chunks
+that are read again are downloaded if there is room. Data that has not been uploaded is never
+removed, so the node can exceed the budget during the initial import or an outage of the object
+store. It reports that in its log and in "everpage status".
 
 Part of the budget is reserved for compactions and uploads: one third of a small budget; of a large
 one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the budget, and
@@ -129,7 +132,8 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	values.SizeVar(f, &c.SpoolKeep, "wal-keep-size", "`size` of recent WAL to keep in addition to what a restart needs")
 	f.StringVar(&c.Store, "store", "", "`URL` of the object store for backups and WAL: s3://BUCKET/PREFIX[?endpoint=…] or file:///DIRECTORY")
 	f.StringVar(&storeKeyFile, "store-key-file", "", "`file` with the encryption keys for the object store, created by \"everpage store new-key\"")
-	values.SizeVar(f, &c.DiskBudget, "disk-budget", "maximum `size` of --data, at least ten WAL segments; beyond it, chunks are evicted and read from the object store (default: no limit)")
+	values.SpanVar(f, &c.LocalHistory, "local-history", "`duration` of history to keep on this node; older versions are read from the object store (default: all history)")
+	values.SizeVar(f, &c.DiskBudget, "disk-budget", "maximum `size` of --data, at least ten WAL segments; beyond it, old versions and then current pages are read from the object store (default: no limit)")
 	f.BoolVar(&c.Recover, "recover", false, "recover the cluster from the object store into an empty --data; the object store holds no passwords, so set PGPASSWORD or attach again; the old cluster's replication slots are dropped once unused for --slot-grace")
 	values.SpanVar(f, &c.BackupEvery, "backup-every", "maximum `duration` between two uploads of pages")
 	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads")

@@ -172,6 +172,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 		if text := collectingText(n.Collecting); text != "" {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}
+		if text := localHistoryText(n.LocalHistory); text != "" {
+			fmt.Fprintf(w, "%s %s\n", n.Name, text)
+		}
 		if text := budgetText(n.Budget); text != "" {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}
@@ -215,6 +218,22 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 		rows = append(rows, []string{"warning", warning})
 	}
 	return columns(w, rows...)
+}
+
+// localHistoryText tells which history is on a node's disk; "" if all of it is, and stays.
+func localHistoryText(h *pb.LocalHistory) string {
+	if h.GetStartLsn() == 0 {
+		return ""
+	}
+	text := "has the history from " + pg.LSN(h.StartLsn).String()
+	if h.StartTimeUs != 0 {
+		text += " (" + values.Time(pg.TimestampOf(time.UnixMicro(h.StartTimeUs))) + ")"
+	}
+	text += " on its disk; older versions are read from the object store"
+	if h.Error != "" {
+		text += "; cannot remove old versions: " + h.Error
+	}
+	return text
 }
 
 // budgetText tells how a node keeps to its disk budget; "" without one.

@@ -53,6 +53,7 @@ type Config struct {
 	Store         string        // URL of the store that keeps the backup; "" for none
 	StoreKeys     store.Keys    // encrypt what goes there
 	DiskBudget    uint64        // bytes that Data may take; what the store has is evicted beyond that. 0: no limit
+	LocalHistory  time.Duration // how long versions stay in Data once the store has them. 0: as long as they are retained
 	Recover       bool          // an empty Data is made out of the store
 	ArchiveEvery  time.Duration // how long the newest WAL may be missing in the store
 	BackupEvery   time.Duration // at most between two uploads of pages
@@ -122,6 +123,9 @@ func (c *Config) fillIn() error {
 		return fmt.Errorf("invalid --replicas %d: use 1 or more, or 0 for one replica per node up to 3", c.Replicas)
 	}
 	if err := c.addresses(); err != nil {
+		return err
+	}
+	if err := c.completeLocalHistory(); err != nil {
 		return err
 	}
 	return c.completeBudget()

@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"everpage/wal/pg"
 )
@@ -12,6 +13,20 @@ const (
 	// backupBytes is how much WAL makes an upload worth it before its time. Layers of less WAL compress much worse.
 	backupBytes = 8 << 30
 )
+
+// completeLocalHistory checks the length of the local history, and has pages uploaded in time to leave the disk.
+func (c *Config) completeLocalHistory() error {
+	switch {
+	case c.LocalHistory == 0:
+		return nil
+	case c.Store == "":
+		return errors.New("--local-history requires --store: older versions are read from the object store")
+	case c.LocalHistory < time.Second:
+		return fmt.Errorf("invalid --local-history %s: use at least 1s, or 0 to keep all history on this node", c.LocalHistory)
+	}
+	c.BackupEvery = min(c.BackupEvery, c.LocalHistory)
+	return nil
+}
 
 // completeBudget checks a budget and fits to it what else takes disk space by its size.
 func (c *Config) completeBudget() error {

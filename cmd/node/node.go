@@ -56,6 +56,7 @@ type node struct {
 	store    *chunk.Store
 	redoers  redoers
 	registry *objectstore.Registry // nil without an object store
+	trimmer  *diskcache.Trimmer    // nil without an object store
 	cache    *diskcache.Cache      // nil without a disk budget
 	reads    *metrics.Reads
 }
@@ -224,6 +225,9 @@ func (n *node) run(ctx context.Context, listeners []net.Listener, started time.T
 	if objects != nil {
 		keeping.Objects, parts = objects.Source, append(parts, objects.Run)
 	}
+	if cfg.LocalHistory > 0 {
+		keeping.Start, parts = n.trimmer.Start, append(parts, n.trimmer.Run)
+	}
 	if n.cache != nil {
 		keeping.Full, parts = n.cache.Full, append(parts, n.cache.Run)
 	}
@@ -234,7 +238,7 @@ func (n *node) run(ctx context.Context, listeners []net.Listener, started time.T
 	services := rpc.New(rpc.Options{
 		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: cfg.Data, Spool: n.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
 		Cluster: n.cluster, Store: n.store, Peers: n.peers, Follower: follower, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: n.cache,
-		Keys: n.keys, Door: n.door, Log: log,
+		Trimmer: n.trimmer, Keys: n.keys, Door: n.door, Log: log,
 	})
 	leading := lead.Options{
 		ClusterName: cfg.Cluster, Cluster: n.cluster, Peers: n.peers, Follower: follower, Retention: horizons, Usage: usage, Log: log,
@@ -254,7 +258,8 @@ func (n *node) run(ctx context.Context, listeners []net.Listener, started time.T
 			return fmt.Errorf("metrics service: %w", err)
 		}
 		watched := metrics.Options{
-			Data: cfg.Data, Follower: follower, Store: n.store, Damage: inspector, Cluster: n.cluster, Services: services, Cache: n.cache, Reads: n.reads, Profiles: cfg.Profiles,
+			Data: cfg.Data, Follower: follower, Store: n.store, Damage: inspector, Cluster: n.cluster, Services: services, Cache: n.cache, Trimmer: n.trimmer,
+			Reads: n.reads, Profiles: cfg.Profiles,
 		}
 		parts = append(parts, func(ctx context.Context) error { return metrics.Serve(ctx, l, watched) })
 	}
@@ -290,7 +295,7 @@ func (n *node) follower() (*follow.Follower, error) {
 	return follow.New(opt)
 }
 
-// objectStore makes the node's part in the object store, and what keeps its disk within a budget; nil where there is no such.
+// objectStore makes the node's part in the object store, and what keeps its disk small; nil where there is no such.
 func (n *node) objectStore(follower *follow.Follower) *objectstore.Objects {
 	cfg := &n.cfg
 	if n.objects == nil {
@@ -301,14 +306,20 @@ func (n *node) objectStore(follower *follow.Follower) *objectstore.Objects {
 		Owner: objectstore.Claim(n.objects, n.cluster, cfg.Cluster, cfg.Node), Archive: follower, HoldError: follower.Slots.HoldError, Pack: n.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
 	}
-	if cfg.DiskBudget == 0 {
-		return objectstore.New(opt)
+	if cfg.DiskBudget > 0 {
+		opt.Room = func(bytes int64) bool { return n.cache.Room(bytes) } // asked once both run
 	}
-	opt.Room = func(bytes int64) bool { return n.cache.Room(bytes) } // asked once both run
 	objects := objectstore.New(opt)
-	n.cache = diskcache.New(diskcache.Options{
-		Data: cfg.Data, Spool: n.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: n.store, Objects: objects, Log: cfg.Logger,
+	n.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
+		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: n.cluster.State, Store: n.store, Registry: n.registry,
+		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: cfg.Logger,
 	})
+	objects.Restorer.Start = n.trimmer.FillStart
+	if cfg.DiskBudget > 0 {
+		n.cache = diskcache.New(diskcache.Options{
+			Data: cfg.Data, Spool: n.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: n.store, Objects: objects, Trimmer: n.trimmer, Log: cfg.Logger,
+		})
+	}
 	return objects
 }
 

@@ -1,10 +1,28 @@
 package node
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 )
+
+func TestLocalHistorySetting(t *testing.T) {
+	for want, c := range map[string]Config{
+		"--local-history requires --store": {Data: "data", LocalHistory: time.Hour},
+		"invalid --local-history -1h":      {Data: "data", LocalHistory: -time.Hour, Store: "file:///objects"},
+	} {
+		if err, ok := errors.AsType[*ConfigError](c.complete()); !ok || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+	c := Config{Data: "data", LocalHistory: 2 * time.Minute, Store: "file:///objects"}
+	if err := c.complete(); err != nil || c.BackupEvery != c.LocalHistory {
+		t.Errorf("pages are uploaded every %s with a local history of %s: %v", c.BackupEvery, c.LocalHistory, err)
+	}
+}
 
 func TestDataDirectoryIsMadeWithThoseAboveIt(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b", "c")

@@ -27,6 +27,8 @@ func TestRowsOnThreeNodes(t *testing.T)      { rowsIn(t, onThreeNodes) }
 func TestRowsAfterCollection(t *testing.T)   { rowsIn(t, afterCollection) }
 func TestRowsFromTheStoreAlone(t *testing.T) { rowsIn(t, fromTheStoreAlone) }
 
+func TestRowsBeyondLocalHistory(t *testing.T) { rowsIn(t, beyondLocalHistory) }
+
 // rowsIn checks the whole workload in a situation. Collection passes the first write of a transaction that commits later.
 func rowsIn(t *testing.T, setUp func(*testing.T, map[string]string) *situation) {
 	t.Parallel()

@@ -28,6 +28,7 @@ type situation struct {
 func inEachSituation(t *testing.T, settings map[string]string, test func(*testing.T, *situation)) {
 	for name, setUp := range map[string]func(*testing.T, map[string]string) *situation{
 		"three nodes": onThreeNodes, "collection": afterCollection, "store alone": fromTheStoreAlone, "failover": afterFailover,
+		"local history": beyondLocalHistory,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -89,6 +90,19 @@ func fromTheStoreAlone(t *testing.T, settings map[string]string) *situation {
 		}
 		s.node = b.recovered(t)
 		waitReadable(t, s.node, end)
+	}
+	return s
+}
+
+// beyondLocalHistory has the node give up all versions so far but the current pages.
+func beyondLocalHistory(t *testing.T, settings map[string]string) *situation {
+	s := &situation{primary: newPrimary(t, settings), node: newNode(t, localHistoryArgs(t)...)}
+	attach(t, s.node, s.primary)
+	s.happen = func(pg.LSN) {
+		end := caughtUp(t, s.node, s.primary)
+		s.primary.MustSQL(t, "postgres", "create table filler (v text)")
+		caughtUp(t, s.node, s.primary)
+		trimmedBeyond(t, s.node, end)
 	}
 	return s
 }

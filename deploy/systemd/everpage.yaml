@@ -13,5 +13,6 @@ data: /var/lib/everpage
 # The object store, which keeps a backup of all history and WAL.
 #store: s3://bucket/prefix
 
-# A limit on local disk space, which requires an object store. By default all history stays on the local disk.
+# Limits on the history and the space on the local disk, which require an object store. By default all history stays there.
+#local-history: 24h
 #disk-budget: 50GB

@@ -1,4 +1,5 @@
-// Package diskcache keeps what a node takes on disk within a budget: the disk is then a cache of the object store.
+// Package diskcache keeps what a node takes on disk within a length of history and a budget: the disk is then a cache of
+// the object store.
 package diskcache
 
 import (
@@ -20,8 +21,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// Cache keeps what a node takes on disk below a budget: beyond a mark the chunks that were read longest ago are evicted up to what the store has of
-// them, until another mark is reached. Reads of those ask the store. What is read again comes back where there is room, or where others were not read for longer.
+// Cache keeps what a node takes on disk below a budget. Beyond a mark it trims old versions, until another mark is reached.
+// If that is not enough, the chunks that were read longest ago are evicted up to what the store has of them. Reads of
+// those ask the store. What is read again comes back where there is room, or where others were not read for longer.
 //
 // Compactions write tables beside those that they replace. What they take for a while is not what eviction goes by, since nothing that is evicted would make it less: the
 // marks leave room for it, and the store keeps its compactions as small as that (chunk.Options.DiskBytes).
@@ -32,17 +34,11 @@ type Cache struct {
 	high, low uint64 // marks of what stays
 	clock     atomic.Int64
 	full      atomic.Bool // less is free than a mark, as of the last look
-	held      *heldShard  // whose chunks come back, and stay until the backup has made of them what it wants; nil: none. One at a time: together they may be all
 	reads     sync.Map    // placement.Chunk → *atomic.Int64: when it was read last, in seconds
 
 	mu   sync.Mutex
 	last Status
 	said time.Time // when it was last said that it can't be met
-}
-
-type heldShard struct {
-	branch uint32
-	shard  placement.Shard
 }
 
 const (
@@ -69,6 +65,7 @@ type Options struct {
 	Run     uint64 // bytes of versions that are gathered in memory and then come at once
 	Store   *chunk.Store
 	Objects *objectstore.Objects
+	Trimmer *Trimmer
 	Log     *slog.Logger
 }
 
@@ -130,7 +127,7 @@ func (b *Cache) Room(bytes int64) bool { return b.stays()+uint64(max(bytes, 0)) 
 
 // Free is how much may come if all goes that can be evicted now.
 func (b *Cache) Free(ctx context.Context) (uint64, error) {
-	list, err := b.victims(ctx, math.MaxInt64, nil)
+	list, err := b.victims(ctx, math.MaxInt64)
 	if err != nil {
 		return 0, err
 	}
@@ -161,7 +158,7 @@ func (b *Cache) Run(ctx context.Context) error {
 		b.note(func(l *Status) { l.Used, l.Evicted = all, b.evicted() })
 		var err error
 		if used > b.high {
-			err = b.shed(ctx, used-b.low, math.MaxInt64, nil)
+			err = b.shrink(ctx)
 			if used = b.stays(); err == nil && used > b.high {
 				err = b.why(used)
 			}
@@ -173,6 +170,23 @@ func (b *Cache) Run(ctx context.Context) error {
 		}
 		b.say(err)
 	}
+}
+
+// shrink gives up old versions, and current pages only if the node still takes too much then.
+func (b *Cache) shrink(ctx context.Context) error {
+	err := b.trim(ctx, b.low)
+	if used := b.stays(); used > b.high {
+		err = errors.Join(err, b.evictColdest(ctx, used-b.low, math.MaxInt64))
+	}
+	return err
+}
+
+// trim gives up old versions until the node takes at most so many bytes, or has none left.
+func (b *Cache) trim(ctx context.Context, most uint64) (err error) {
+	for used, more := b.stays(), true; more && used > most; used = b.stays() {
+		more, err = b.opt.Trimmer.Shed(ctx, used-most)
+	}
+	return err
 }
 
 // note changes what status shows.
@@ -230,8 +244,8 @@ type victim struct {
 	read   int64
 }
 
-// victims lists what may be evicted, what was read longest ago first. Chunks of the held shard stay.
-func (b *Cache) victims(ctx context.Context, before int64, held *heldShard) (list []victim, err error) {
+// victims lists what may be evicted, what was read longest ago first.
+func (b *Cache) victims(ctx context.Context, before int64) (list []victim, err error) {
 	for _, branch := range b.store.Branches() {
 		if b.objects.Registry.Current(branch, placement.Metadata).Ref == "" {
 			continue // no page can be read from the object store without it
@@ -242,7 +256,7 @@ func (b *Cache) victims(ctx context.Context, before int64, held *heldShard) (lis
 			have := b.store.ChunkCoverage(branch, u.Chunk)
 			v := victim{branch, u.Shard, chunk.Eviction{Chunk: u.Chunk, UpTo: upTo}, u.Bytes, b.readAt(u.Chunk)}
 			switch {
-			case upTo == 0, !have.Owned, have.From > upTo, !have.Complete && have.From == upTo, u.Bytes < leastChunk, v.read > before, held != nil && *held == heldShard{branch, u.Shard}:
+			case upTo == 0, !have.Owned, have.From > upTo, !have.Complete && have.From == upTo, u.Bytes < leastChunk, v.read > before:
 				return nil
 			case !have.Complete: // only what came since it was evicted before
 				if p, _ := b.store.Progress(branch); p.Readable > have.From {
@@ -260,21 +274,25 @@ func (b *Cache) victims(ctx context.Context, before int64, held *heldShard) (lis
 	return list, nil
 }
 
-// shed evicts about so many bytes of chunks that were not read after a time.
-func (b *Cache) shed(ctx context.Context, bytes uint64, before int64, spare func(v *victim) bool) error {
-	list, err := b.victims(ctx, before, b.held)
+// evictColdest evicts about so many bytes of chunks that were not read after a time.
+func (b *Cache) evictColdest(ctx context.Context, bytes uint64, before int64) error {
+	list, err := b.victims(ctx, before)
 	if err != nil {
 		return err
 	}
 	var gone uint64
 	var errs []error
+	var unverified error
 	for len(list) > 0 && gone < bytes {
 		var together []victim
 		for len(list) > 0 && gone < bytes && len(together) < evictTogether && (len(together) == 0 || list[0].branch == together[0].branch) {
-			if spare == nil || !spare(&list[0]) {
-				gone += list[0].bytes
-				together = append(together, list[0])
+			if err := b.verify(ctx, &list[0]); err != nil {
+				unverified = err
+				list = slices.DeleteFunc(list, sameShard(list[0]))
+				continue
 			}
+			gone += list[0].bytes
+			together = append(together, list[0])
 			list = list[1:]
 		}
 		if err := b.evict(ctx, together); err != nil {
@@ -284,7 +302,17 @@ func (b *Cache) shed(ctx context.Context, bytes uint64, before int64, spare func
 			errs = append(errs, err)
 		}
 	}
-	return errors.Join(append(errs, b.store.Reclaim(ctx))...)
+	return errors.Join(append(errs, unverified, b.store.Reclaim(ctx))...)
+}
+
+func sameShard(v victim) func(victim) bool {
+	return func(other victim) bool { return other.branch == v.branch && other.shard == v.shard }
+}
+
+// verify fails unless the object store is known to have what would be evicted.
+func (b *Cache) verify(ctx context.Context, v *victim) error {
+	_, err := b.opt.Trimmer.Verify(ctx, v.branch, v.shard, b.store.ChunkCoverage(v.branch, v.what.Chunk).From, v.what.UpTo)
+	return err
 }
 
 // evict evicts chunks of a branch in one step, or, where that can't be, each for itself.
@@ -317,20 +345,14 @@ type back struct {
 	branch uint32
 	chunk  placement.Chunk
 	read   int64
-	wanted bool // its shard's layers in the store wait for it
 }
 
-// fill brings a chunk back that was read lately, or that the backup waits for.
+// fill brings a chunk back that was read lately.
 func (b *Cache) fill(ctx context.Context, used uint64) error {
-	if b.held != nil && !b.objects.Uploader.Wanted(b.held.branch, b.held.shard) {
-		b.held = nil
-	}
 	var best *back
 	for _, branch := range b.store.Branches() {
 		for _, c := range b.store.Evicted(branch) {
-			of := heldShard{branch, placement.ShardOf(c, b.store.Shards())}
-			x := back{branch, c, b.readAt(c), b.objects.Uploader.Wanted(branch, of.shard) && (b.held == nil || *b.held == of)}
-			if (x.wanted || x.read >= b.clock.Load()-colder) && (best == nil || x.wanted && !best.wanted || x.wanted == best.wanted && x.read > best.read) {
+			if x := (back{branch, c, b.readAt(c)}); x.read >= b.clock.Load()-colder && (best == nil || x.read > best.read) {
 				best = &x
 			}
 		}
@@ -338,24 +360,19 @@ func (b *Cache) fill(ctx context.Context, used uint64) error {
 	if best == nil {
 		return nil
 	}
-	if best.wanted {
-		b.held = &heldShard{best.branch, placement.ShardOf(best.chunk, b.store.Shards())}
-	}
 	size, err := b.objects.Restorer.ChunkBytes(ctx, best.branch, best.chunk)
 	if err != nil {
 		return nil // the store is away: backups say so
 	}
-	if used+uint64(size) > b.low {
-		before := best.read - colder
-		if best.wanted {
-			before = math.MaxInt64
+	if most := b.low - min(b.low, uint64(size)); used > most {
+		if uint64(size) > b.high {
+			return nil // it would never fit
 		}
-		shard := placement.ShardOf(best.chunk, b.store.Shards())
-		err := b.shed(ctx, used+uint64(size)-b.low, before, func(v *victim) bool { return v.branch == best.branch && v.shard == shard })
-		if used = b.stays(); err != nil || used+uint64(size) > b.high {
-			if best.wanted && err == nil {
-				err = fmt.Errorf("cannot merge backup layers of shard %d of branch %d: the disk budget is too small", shard, best.branch)
-			}
+		err := b.trim(ctx, most)
+		if used = b.stays(); err == nil && used > most {
+			err = b.evictColdest(ctx, used-most, best.read-colder)
+		}
+		if err != nil || b.stays()+uint64(size) > b.high {
 			return err
 		}
 	}

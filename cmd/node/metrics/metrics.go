@@ -23,7 +23,8 @@ type Options struct {
 	Damage   *damage.Inspector
 	Cluster  *cluster.Cluster
 	Services *rpc.Services
-	Cache    *diskcache.Cache // nil: there is no disk budget
+	Cache    *diskcache.Cache   // nil: there is no disk budget
+	Trimmer  *diskcache.Trimmer // nil: there is no object store
 	Reads    *Reads
 	Profiles bool // /debug/pprof answers, too
 }
@@ -87,6 +88,8 @@ var help = map[string]string{
 	"everpage_proof_duration_seconds":  "Duration of the latest everpage prove.",
 
 	"everpage_certificate_expires_timestamp_seconds": "Unix time at which the next client certificate expires. Absent if none is valid.",
+
+	"everpage_local_history_start_lsn_bytes": "LSN from which on the node has the history on its disk. Absent without an object store.",
 
 	"everpage_disk_free_bytes":   "Free space on the disk of the data directory.",
 	"everpage_disk_budget_bytes": "The node's disk budget. Absent without a budget.",
@@ -202,6 +205,9 @@ func (s scrape) store() {
 	}
 	if free, err := disk.Free(s.Data); err == nil {
 		s.gauge("everpage_disk_free_bytes", float64(free))
+	}
+	if s.Trimmer != nil {
+		s.gauge("everpage_local_history_start_lsn_bytes", float64(s.Trimmer.Status().Start))
 	}
 	if s.Cache != nil {
 		b := s.Cache.Status()

@@ -100,7 +100,8 @@ func (o *Objects) comparePage(ctx context.Context, key pg.PageKey, at pg.LSN, re
 // and what was cut off is missing.
 func (o *Objects) sameCollected(ctx context.Context, key pg.PageKey, at pg.LSN, here, there []chunk.PageVersion) (bool, error) {
 	main := o.cluster.State().MainBranch()
-	if p, _ := o.store.Progress(main); p.Horizon == 0 {
+	from, _ := o.store.Since(main, o.store.Shard(key))
+	if p, _ := o.store.Progress(main); p.Horizon == 0 && from <= p.Start {
 		return false, nil
 	}
 	var cut pg.LSN

@@ -35,13 +35,13 @@ func (r *received) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Layer is the layer of a shard or chunk at a peer.
-func (p *Peers) Layer(ctx context.Context, address string, branch uint32, of placement.Place, hi pg.LSN) (io.Reader, error) {
+// Layer is the layer of a shard or chunk at a peer. It reaches hi, and need not answer reads below lo.
+func (p *Peers) Layer(ctx context.Context, address string, branch uint32, of placement.Place, lo, hi pg.LSN) (io.Reader, error) {
 	c, err := p.at(address)
 	if err != nil {
 		return nil, err
 	}
-	req := &pb.FetchLayerRequest{Branch: branch, Shard: uint32(of.Shard), Hi: uint64(hi)}
+	req := &pb.FetchLayerRequest{Branch: branch, Shard: uint32(of.Shard), Lo: uint64(lo), Hi: uint64(hi)}
 	if of.Chunk != (placement.Chunk{}) {
 		req.Rel, req.Segment = pageapi.RelToWire(of.Chunk.RelFork), of.Chunk.Segment
 	}

@@ -46,6 +46,8 @@ type Options struct {
 	Took func(objectStore bool, d time.Duration)
 	// Full tells whether no more shards fit on the disk than are here; nil: the node may take what it needs.
 	Full func() bool
+	// Start is the LSN from which on a branch's history is wanted here; 0 or nil: all of it is.
+	Start func(branch uint32) pg.LSN
 }
 
 // Replicas are the shards and chunks that a node keeps.
@@ -268,8 +270,12 @@ var errFromStore = errors.New("the shard comes from the backup")
 // pull takes a layer of a shard or chunk that reaches from from on from another replica.
 func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, from pg.LSN) error {
 	errs := []error{}
+	start := pg.LSN(0)
+	if n.opt.Start != nil {
+		start = min(n.opt.Start(branch), from)
+	}
 	for _, address := range peer.Replicas(n.cluster, p) {
-		r, err := n.peers.Layer(ctx, address, branch, p, from)
+		r, err := n.peers.Layer(ctx, address, branch, p, start, from)
 		if err == nil {
 			began := time.Now()
 			layer, err := n.store.ImportLayer(ctx, r)

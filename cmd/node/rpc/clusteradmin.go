@@ -55,7 +55,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 		if p := progress[x.ID]; p != nil {
 			ns.Version, ns.UptimeSeconds, ns.StoreBytes, ns.SpoolBytes, ns.DiskFreeBytes, ns.RssBytes = p.Version, p.UptimeSeconds, p.StoreBytes, p.SpoolBytes, p.DiskFreeBytes, p.RssBytes
 			ns.FollowState, ns.FollowMessage, ns.Warnings = p.FollowState, p.FollowMessage, p.Warnings
-			ns.Collecting, ns.Budget, ns.Health = p.Collecting, p.Budget, p.Health
+			ns.Collecting, ns.Budget, ns.LocalHistory, ns.Health = p.Collecting, p.Budget, p.LocalHistory, p.Health
 			for _, b := range p.Branches {
 				if b.Branch == s.Main {
 					ns.DurableLsn, ns.ReadableLsn = b.SpoolDurable, b.Readable

@@ -24,6 +24,21 @@ func collectingToWire(s retention.Status) *pb.Collecting {
 	}
 }
 
+// localHistoryToWire is nil for a node that has all history and is to keep it.
+func localHistoryToWire(h diskcache.LocalHistory) *pb.LocalHistory {
+	if h.Length == 0 && h.Whole {
+		return nil
+	}
+	w := &pb.LocalHistory{Seconds: uint64(h.Length.Seconds()), StartLsn: uint64(h.Start)}
+	if h.Time != 0 {
+		w.StartTimeUs = h.Time.Time().UnixMicro()
+	}
+	if h.Err != nil {
+		w.Error = h.Err.Error()
+	}
+	return w
+}
+
 func budgetToWire(s diskcache.Status) *pb.DiskBudget {
 	return &pb.DiskBudget{Bytes: s.Budget, UsedBytes: s.Used, EvictedChunks: s.Evicted, Evictions: s.Evictions, Fills: s.Fills, Error: s.Err}
 }

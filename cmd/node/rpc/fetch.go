@@ -38,7 +38,7 @@ func fetchError(err error) error {
 	return status.Error(code, err.Error())
 }
 
-// FetchLayer sends all that this node has of a shard or chunk, once it has ingested as far as is asked.
+// FetchLayer sends what this node has of a shard or chunk, once it has ingested as far as is asked.
 func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_FetchLayerServer) error {
 	ctx := out.Context()
 	if p, _ := s.n.store.Progress(r.Branch); r.Branch != s.n.cluster.State().MainBranch() && p.Readable < pg.LSN(r.Hi) {
@@ -59,6 +59,9 @@ func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_Fet
 	defer release()
 	w := &pieces{send: func(b []byte) error { return out.Send(&pb.FetchLayerResponse{Data: b}) }}
 	spec := chunk.LayerSpec{Branch: r.Branch, Shard: placement.Shard(r.Shard)}
+	if t := s.n.opt.Trimmer; t != nil && t.MayOmit(ctx, r.Branch, spec.Shard, pg.LSN(r.Lo)) {
+		spec.From = pg.LSN(r.Lo)
+	}
 	if c := pageapi.ChunkFromWire(r.Rel, r.Segment); c != (placement.Chunk{}) {
 		spec.Chunk = &c
 	}

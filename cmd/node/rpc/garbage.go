@@ -153,7 +153,7 @@ func (s *backupService) collectHere(ctx context.Context, dryRun bool) (*pb.Colle
 	}
 	resp := &pb.CollectGarbageResponse{Done: true}
 	for _, b := range n.store.Branches() {
-		if horizons[b] == 0 {
+		if horizons[b] == 0 && (dryRun || n.opt.Trimmer == nil || n.opt.Trimmer.Start(b) == 0) {
 			continue
 		}
 		l, err := n.garbage(ctx, b, horizons[b], dryRun)
@@ -170,6 +170,10 @@ func (n *Services) garbage(ctx context.Context, branch uint32, horizon pg.LSN, d
 	if !dryRun {
 		got, err := n.retention.Collect(ctx, branch)
 		l.SeenBytes, l.GoneBytes, l.GoneVersions = got.Bytes, got.GoneBytes, got.GoneVersions
+		if err == nil && n.opt.Trimmer != nil {
+			got, err = n.opt.Trimmer.Sweep(ctx, branch)
+			l.SeenBytes, l.GoneBytes, l.GoneVersions = l.SeenBytes+got.Bytes, l.GoneBytes+got.GoneBytes, l.GoneVersions+got.GoneVersions
+		}
 		p, _ := n.store.Progress(branch)
 		l.HorizonLsn = uint64(p.Horizon)
 		return l, err

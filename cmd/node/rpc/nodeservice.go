@@ -64,6 +64,9 @@ func (n *Services) progress() *pb.NodeProgress {
 	if n.opt.Cache != nil {
 		p.Budget = budgetToWire(n.opt.Cache.Status())
 	}
+	if n.opt.Trimmer != nil {
+		p.LocalHistory = localHistoryToWire(n.opt.Trimmer.Status())
+	}
 	for _, b := range n.store.Branches() {
 		progress, _ := n.store.Progress(b)
 		durable, _ := n.store.Durable(b)

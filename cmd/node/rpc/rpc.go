@@ -44,6 +44,7 @@ type Options struct {
 	Damage    *damage.Inspector
 	Objects   *objectstore.Objects // nil: there is no object store
 	Cache     *diskcache.Cache     // nil: the node may take what it needs on disk
+	Trimmer   *diskcache.Trimmer   // nil: there is no object store
 	Keys      *keys.Keys
 	Door      *link.Door
 	Log       *slog.Logger

@@ -1,0 +1,112 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"slices"
+
+	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/wal/pg"
+)
+
+// A node that keeps only recent history is filled with one base layer that starts there. That layer is merged from the
+// shard's layers as they are downloaded, so the older versions never reach the disk.
+
+// recentTarget is a Target that can be filled so: *chunk.Store.
+type recentTarget interface {
+	merger
+	Progress(branch uint32) (chunk.Progress, bool)
+	Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, ok bool, err error)
+}
+
+// recent tells where the history of a branch is to start in the target; nil and 0 if all of it is wanted.
+func (f *ShardRestorer) recent(branch uint32, crowded bool) (recentTarget, pg.LSN) {
+	if t, ok := f.Target.(recentTarget); ok && f.Start != nil {
+		if start := f.Start(branch, crowded); start != 0 {
+			return t, start
+		}
+	}
+	return nil, 0
+}
+
+// oldestFilled is the oldest LSN at which a fill from a manifest can start. t is nil for a fill with all history.
+func oldestFilled(t recentTarget, m *Manifest) pg.LSN {
+	if t == nil {
+		return m.Lo()
+	}
+	p, _ := t.Progress(m.Branch)
+	return max(m.Lo(), p.Horizon)
+}
+
+// fillRecent fills a shard, or one chunk of it, with its history from start on. The target has the versions above have.
+func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
+	spec := chunk.MergeSpec{From: min(start, have), Chunk: k, WithoutPins: true}
+	layers := m.Layers
+	if last := slices.IndexFunc(layers, func(l Layer) bool { return l.Hi >= have }); last >= 0 {
+		layers = layers[:last+1]
+	}
+	// The image layer spares reading nearly all history. It may start later than is wanted, be damaged, or lack a newer fork.
+	if image := m.Image; image != nil && image.Hi <= have && image.Hi >= m.Layers[0].Hi {
+		deltas := slices.DeleteFunc(slices.Clone(layers), func(l Layer) bool { return l.Hi <= image.Hi })
+		err := f.importMerged(ctx, t, m, append([]Layer{*image}, deltas...), spec)
+		if err == nil || ctx.Err() != nil || isUnavailable(err) {
+			return err
+		}
+		f.Log.Info("could not fill a shard from its image layer; reading all its layers", "branch", m.Branch, "shard", m.Shard, "error", err)
+	}
+	return f.importMerged(ctx, t, m, layers, spec)
+}
+
+func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, m *Manifest, layers []Layer, spec chunk.MergeSpec) error {
+	im, err := f.Target.Import(m.Branch, m.Shard, spec.Chunk)
+	if err != nil {
+		return err
+	}
+	r, w := io.Pipe()
+	merged := make(chan error, 1)
+	go func() {
+		_, err := mergeLayers(ctx, f.Store, t, layers, spec, w)
+		w.CloseWithError(err)
+		merged <- err
+	}()
+	_, err = im.Add(ctx, yielding{ctx, r, f.Source})
+	r.CloseWithError(err)
+	if err := cmp.Or(err, <-merged); err != nil {
+		return err
+	}
+	return im.Finish()
+}
+
+// sizer returns a function that estimates how many bytes the fill of a shard brings; 0 if its manifest cannot be read.
+func (f *ShardRestorer) sizer(ctx context.Context, crowded bool) func(shardKey) int64 {
+	blocks := map[uint32][]int64{}
+	return func(key shardKey) int64 {
+		m, err := f.Source.manifest(ctx, key)
+		if err != nil {
+			return 0
+		}
+		t, start := f.recent(key.branch, crowded)
+		if start == 0 {
+			return m.Bytes()
+		}
+		if _, counted := blocks[key.branch]; !counted {
+			blocks[key.branch] = countBlocks(ctx, t, key.branch, start, m.Shards, m.SegmentBlocks)
+		}
+		bytes := bytesOf(m.path(m.Hi, true))
+		if n := blocks[key.branch]; n != nil {
+			bytes = min(bytes, n[key.shard]*pg.BlockSize+m.BytesBetween(start, m.Hi))
+		}
+		return bytes
+	}
+}
+
+// recentChunkBytes bounds how many bytes a chunk's pages take at an LSN.
+func recentChunkBytes(t recentTarget, m *Manifest, k placement.Chunk, at pg.LSN) int64 {
+	blocks := int64(m.SegmentBlocks)
+	if n, ok, err := t.Size(m.Branch, k.RelFork, at); err == nil && ok && k.Spc != 0 {
+		blocks = min(blocks, max(int64(n)-int64(k.Segment)*blocks, 1))
+	}
+	return blocks * pg.BlockSize
+}

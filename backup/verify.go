@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/backup/store"
+	"everpage/cluster/placement"
+	"everpage/wal/pg"
+)
+
+// Verifier proves that the object store has versions before a node gives up its own copy of them. It reads each layer
+// back once.
+type Verifier struct {
+	Source *Source
+	Store  store.Store // where layers are read: that of Source, or what limits it
+
+	mu     sync.Mutex
+	shards map[shardKey]verified
+}
+
+// verified is what is known of the layers of a shard's manifest.
+type verified struct {
+	intact  []Layer
+	corrupt Layer // is not read again for corruptPause
+	err     error
+	at      time.Time
+}
+
+const corruptPause = time.Minute
+
+// Needs say what of a shard a node is about to give up.
+type Needs struct {
+	After, To pg.LSN   // the versions in (After, To]
+	Horizon   pg.LSN   // nobody reads below it
+	Pins      []pg.LSN // but here
+}
+
+// Verify checks that the current manifest of a shard answers the reads that a node would no longer answer, and that the
+// layers with those versions are intact. It returns the pins that the layers do not serve.
+func (v *Verifier) Verify(ctx context.Context, branch uint32, shard placement.Shard, needs Needs) (unserved []pg.LSN, err error) {
+	key := shardKey{branch, shard}
+	ref := v.Source.registry.Current(branch, shard).Ref
+	if ref == "" {
+		return nil, fmt.Errorf("shard %d of branch %d was never backed up", shard, branch)
+	}
+	m, err := ReadManifest(ctx, v.Store, ref) // not from memory: the object store may have lost everything since
+	if err != nil {
+		return nil, err
+	}
+	oldest := max(needs.After, needs.Horizon)
+	if m.Branch != branch || m.Shard != shard || len(m.Layers) == 0 || m.Lo() > oldest || m.Hi < needs.To {
+		return nil, fmt.Errorf("the backup of shard %d of branch %d covers %s to %s, which does not include %s to %s",
+			shard, branch, m.Lo(), m.Hi, oldest, needs.To)
+	}
+	if err := v.readBack(ctx, key, m, needs); err != nil {
+		return nil, err
+	}
+	unserved = slices.DeleteFunc(slices.Clone(needs.Pins), func(at pg.LSN) bool { return at >= m.Lo() })
+	if len(unserved) == 0 {
+		return nil, nil
+	}
+	base, err := v.Source.open(m, m.Layers[0])
+	if err != nil {
+		return nil, v.Source.failed(ctx, m.Layers[0], err)
+	}
+	return slices.DeleteFunc(unserved, func(at pg.LSN) bool { return slices.Contains(base.Leased, at) }), nil
+}
+
+func (v *Verifier) readBack(ctx context.Context, key shardKey, m *Manifest, needs Needs) error {
+	v.mu.Lock()
+	known := v.shards[key]
+	v.mu.Unlock()
+	known.intact = slices.DeleteFunc(slices.Clone(known.intact), func(l Layer) bool { return !slices.Contains(m.Layers, l) })
+	defer func() {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if v.shards == nil {
+			v.shards = map[shardKey]verified{}
+		}
+		v.shards[key] = known
+	}()
+	for _, l := range m.Layers {
+		if l.Hi < needs.After || l.Delta && (l.Empty || l.Lo >= needs.To) || slices.Contains(known.intact, l) {
+			continue
+		}
+		if l == known.corrupt && time.Since(known.at) < corruptPause {
+			return known.err
+		}
+		r := newLayerReader(ctx, v.Store, l)
+		_, err := io.Copy(io.Discard, r)
+		if r.close(); err != nil {
+			err = fmt.Errorf("layer of shard %d of branch %d from %s to %s: %w", m.Shard, m.Branch, l.Lo, l.Hi, err)
+			if errors.Is(err, store.ErrCorrupt) {
+				known.corrupt, known.err, known.at = l, err, time.Now()
+			}
+			return err
+		}
+		known.intact = append(known.intact, l)
+	}
+	return nil
+}
+
+// BytesBetween estimates how much the versions in (after, to] take in the layers.
+func (m *Manifest) BytesBetween(after, to pg.LSN) (n int64) {
+	for _, l := range m.Layers {
+		if lo, hi := max(l.Lo, after), min(l.Hi, to); lo < hi && !l.Empty {
+			n += int64(float64(l.Length) * float64(hi-lo) / float64(l.Hi-l.Lo))
+		}
+	}
+	return n
+}
