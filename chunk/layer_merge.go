@@ -226,5 +226,6 @@ func (f *LayerFile) scanTable(ctx context.Context, i int, lo, hi []byte, fn func
 		return err
 	}
 	err = t.each(lo, hi, nil, fn)
-	return errors.Join(err, f.Close())
+	f.tables[i].tail.Store(nil) // the indexes of all tables would grow with the layer
+	return errors.Join(err, f.tables[i].close())
 }
