@@ -22,7 +22,7 @@ func (u *Uploader) branch(ctx context.Context, branch uint32) error {
 	if !ok || !isCut {
 		return nil
 	}
-	seen := u.seen[branch]
+	seen := u.schedule.seen[branch]
 	newest := seen[len(seen)-1]
 	mine := slices.DeleteFunc(slices.Clone(u.opt.Registry.Mine(branch)), func(s placement.Shard) bool { return s == placement.Metadata })
 	if err := u.shards(ctx, branch, mine, cut, newest); err != nil || !u.opt.Registry.Leads() {

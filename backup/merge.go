@@ -19,18 +19,24 @@ import (
 // damagedPause is how long merges avoid a layer that is damaged and could not be replaced.
 const damagedPause = time.Hour
 
-// mergeAll merges the layers of this node's shards as the policy says. It stops early once interrupted returns true.
-func (u *Uploader) mergeAll(ctx context.Context, interrupted func() bool) (err error) {
-	maps.DeleteFunc(u.damaged, func(_ layerKey, at time.Time) bool { return time.Since(at) >= damagedPause })
-	for _, branch := range u.opt.History.Branches() {
-		shards := slices.Clone(u.opt.Registry.Mine(branch))
-		if u.opt.Registry.Leads() && !slices.Contains(shards, placement.Metadata) {
+// merges rewrites the layers that an Uploader has uploaded.
+type merges struct {
+	u       *Uploader
+	damaged map[layerKey]time.Time // layers that a merge could not read, and when
+}
+
+// run merges the layers of this node's shards as the policy says. It stops early once interrupted returns true.
+func (x *merges) run(ctx context.Context, interrupted func() bool) (err error) {
+	maps.DeleteFunc(x.damaged, func(_ layerKey, at time.Time) bool { return time.Since(at) >= damagedPause })
+	for _, branch := range x.u.opt.History.Branches() {
+		shards := slices.Clone(x.u.opt.Registry.Mine(branch))
+		if x.u.opt.Registry.Leads() && !slices.Contains(shards, placement.Metadata) {
 			shards = append(shards, placement.Metadata)
 		}
 		// A shard may need several merges, and each needs the manifest of the one before.
 		for len(shards) > 0 && ctx.Err() == nil && !isUnavailable(err) {
 			var failed error
-			shards, failed = u.mergeOnce(ctx, branch, shards, interrupted)
+			shards, failed = x.mergeOnce(ctx, branch, shards, interrupted)
 			err = errors.Join(failed, err)
 		}
 	}
@@ -38,14 +44,14 @@ func (u *Uploader) mergeAll(ctx context.Context, interrupted func() bool) (err e
 }
 
 // mergeOnce does at most one merge for each shard, and returns the shards that may need another.
-func (u *Uploader) mergeOnce(ctx context.Context, branch uint32, shards []placement.Shard, interrupted func() bool) (again []placement.Shard, failed error) {
-	g := &gathering{u: u, branch: branch}
+func (x *merges) mergeOnce(ctx context.Context, branch uint32, shards []placement.Shard, interrupted func() bool) (again []placement.Shard, failed error) {
+	g := &gathering{u: x.u, branch: branch}
 	defer g.close()
 	for _, shard := range shards {
 		if interrupted() {
 			break
 		}
-		c, fewer, err := u.mergeShard(ctx, g, shardKey{branch, shard})
+		c, fewer, err := x.mergeShard(ctx, g, shardKey{branch, shard})
 		if err != nil {
 			failed = fmt.Errorf("shard %d of branch %d: %w", shard, branch, err)
 			if ctx.Err() != nil || isUnavailable(err) {
@@ -68,16 +74,16 @@ func (u *Uploader) mergeOnce(ctx context.Context, branch uint32, shards []placem
 }
 
 // mergeShard writes the layer of a shard's next merge; nil if none is due. fewer says that it replaces several.
-func (u *Uploader) mergeShard(ctx context.Context, g *gathering, key shardKey) (c *change, fewer bool, err error) {
-	old := u.opt.Registry.Current(key.branch, key.shard)
+func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c *change, fewer bool, err error) {
+	old := x.u.opt.Registry.Current(key.branch, key.shard)
 	if old.Ref == "" {
 		return nil, false, nil
 	}
-	m, err := u.manifest(ctx, key, old.Ref)
+	m, err := x.u.manifest(ctx, key, old.Ref)
 	if err != nil {
 		return nil, false, err
 	}
-	s, ok := u.plan(ctx, m)
+	s, ok := x.plan(ctx, m)
 	if !ok {
 		return nil, false, nil
 	}
@@ -86,33 +92,33 @@ func (u *Uploader) mergeShard(ctx context.Context, g *gathering, key shardKey) (
 			return nil, false, err
 		}
 	}
-	if history, ok := u.opt.History.(merger); ok && key.shard != placement.Metadata {
-		c, err = u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {
-			return mergeLayers(ctx, u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: u.forks(m.Branch)}, w)
+	if history, ok := x.u.opt.History.(merger); ok && key.shard != placement.Metadata {
+		c, err = x.u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {
+			return mergeLayers(ctx, x.u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, w)
 		})
 		if isDamage(err) {
-			c, err = u.repair(ctx, old, m, s, err)
+			c, err = x.repair(ctx, old, m, s, err)
 		}
 	} else {
-		c, err = u.reexport(ctx, old, m, s)
+		c, err = x.reexport(ctx, old, m, s)
 	}
 	return c, c != nil && len(c.manifest.Layers) < len(m.Layers), err
 }
 
 // plan chooses the layers of a manifest that are merged next.
-func (u *Uploader) plan(ctx context.Context, m *Manifest) (span, bool) {
-	damaged := func(l Layer) bool { return !u.damaged[layerKey{l.Object, l.Offset}].IsZero() }
-	p, ok := u.opt.History.Progress(m.Branch)
+func (x *merges) plan(ctx context.Context, m *Manifest) (span, bool) {
+	damaged := func(l Layer) bool { return !x.damaged[layerKey{l.Object, l.Offset}].IsZero() }
+	p, ok := x.u.opt.History.Progress(m.Branch)
 	if !ok || p.Readable < m.Hi { // another node uploaded it, and this one has yet to catch up
 		return span{}, false
 	}
 	if p.Horizon != 0 {
-		r := retained{p.Horizon, p.Pins, u.shardBlocks(ctx, m.Branch, m.Shard)}
-		if s, ok := u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], damaged) {
+		r := retained{p.Horizon, p.Pins, x.u.shardBlocks(ctx, m.Branch, m.Shard)}
+		if s, ok := x.u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], damaged) {
 			return s, true
 		}
 	}
-	return u.policy.compact(m, damaged)
+	return x.u.policy.compact(m, damaged)
 }
 
 // mergeLayers reads consecutive layers from the object store, and writes one that replaces them.
@@ -160,23 +166,23 @@ func isDamage(err error) bool {
 
 // repair replaces a span in which a layer is damaged or missing from the page store. If that does not have the versions, the
 // layer stays as it is: its intact parts may be the only copy.
-func (u *Uploader) repair(ctx context.Context, old Current, m *Manifest, s span, cause error) (*change, error) {
-	c, err := u.reexport(ctx, old, m, s)
+func (x *merges) repair(ctx context.Context, old Current, m *Manifest, s span, cause error) (*change, error) {
+	c, err := x.reexport(ctx, old, m, s)
 	if err != nil {
 		damaged, _ := errors.AsType[*damagedLayer](cause)
-		u.damaged[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
+		x.damaged[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
 		return nil, errors.Join(cause, err)
 	}
-	u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)
+	x.u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)
 	return c, nil
 }
 
 // reexport replaces a span from the page store. That has no deltas below its horizon, so such a span grows to all layers.
-func (u *Uploader) reexport(ctx context.Context, old Current, m *Manifest, s span) (*change, error) {
-	if p, _ := u.opt.History.Progress(m.Branch); s.from == 0 || m.Layers[s.from].Lo < p.Horizon {
+func (x *merges) reexport(ctx context.Context, old Current, m *Manifest, s span) (*change, error) {
+	if p, _ := x.u.opt.History.Progress(m.Branch); s.from == 0 || m.Layers[s.from].Lo < p.Horizon {
 		s = span{0, len(m.Layers)}
 	}
-	return u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) { return u.export(ctx, m, s.from, m.Layers[s.to-1].Hi, w) })
+	return x.u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) { return x.u.export(ctx, m, s.from, m.Layers[s.to-1].Hi, w) })
 }
 
 // shardBlocks is how many blocks a shard's relations have at the horizon; -1 if that is unknown. It counts once for each

@@ -22,7 +22,9 @@ const (
 
 // schedule is what decides when the next round and the next cut are due.
 type schedule struct {
-	cuts    map[uint32]pg.LSN // by branch
+	opt     *Options
+	seen    map[uint32][]pg.LSN // where each branch was resumable, oldest first
+	cuts    map[uint32]pg.LSN   // by branch
 	cutAt   time.Time
 	roundAt time.Time // when the last round began
 
@@ -45,7 +47,7 @@ func (u *Uploader) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case asked = <-u.now:
-			if err := u.awaitArchive(ctx); err != nil {
+			if err := u.schedule.awaitArchive(ctx); err != nil {
 				asked <- err
 				continue
 			}
@@ -56,9 +58,9 @@ func (u *Uploader) Run(ctx context.Context) error {
 				}
 			}
 		case <-tick.C:
-			u.look()
+			u.schedule.look()
 			// After a failure the root may be missing although all layers are there.
-			if due := u.roundDue(); time.Now().Before(notBefore) || failures == 0 && !due {
+			if due := u.schedule.roundDue(); time.Now().Before(notBefore) || failures == 0 && !due {
 				continue
 			}
 			err = u.dueRound(ctx)
@@ -86,14 +88,14 @@ const maxOvertaken = 2
 
 // upload uploads all that is new, and does all merges that are due.
 func (u *Uploader) upload(ctx context.Context) error {
-	u.cut()
+	u.schedule.cut()
 	return u.round(ctx, true)
 }
 
 // dueRound is a round that nobody waits for. It uploads pages only if that is due.
 func (u *Uploader) dueRound(ctx context.Context) error {
-	if u.cutDue() {
-		u.cut()
+	if u.schedule.cutDue() {
+		u.schedule.cut()
 	}
 	return u.round(ctx, false)
 }
@@ -120,11 +122,11 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 		return errors.Join(failed, err)
 	}
 	began := time.Now()
-	if s := &u.schedule; awaited || u.mergeDue() {
-		s.mergedFor, s.mergePending = u.retention(), false
-		err := u.mergeAll(ctx, func() bool {
-			u.look()
-			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && u.cutDue()
+	if s := &u.schedule; awaited || s.mergeDue() {
+		s.mergedFor, s.mergePending = s.retention(), false
+		err := u.merges.run(ctx, func() bool {
+			s.look()
+			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && s.cutDue()
 			return s.mergePending
 		})
 		if s.mergedAt, s.mergeFailed = time.Now(), err != nil; err != nil && ctx.Err() == nil { // the backup is complete all the same
@@ -136,15 +138,15 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 }
 
 // cut makes all that was ingested by now due for upload.
-func (u *Uploader) cut() {
-	u.look()
-	u.schedule.cuts, u.schedule.cutAt = maps.Collect(u.newest), time.Now()
+func (s *schedule) cut() {
+	s.look()
+	s.cuts, s.cutAt = maps.Collect(s.newest), time.Now()
 }
 
 // newest yields the last LSN at which each branch was resumable. It leaves out those whose import has not ended.
-func (u *Uploader) newest(yield func(branch uint32, at pg.LSN) bool) {
-	for b, seen := range u.seen {
-		p, ok := u.opt.History.Progress(b)
+func (s *schedule) newest(yield func(branch uint32, at pg.LSN) bool) {
+	for b, seen := range s.seen {
+		p, ok := s.opt.History.Progress(b)
 		if at := seen[len(seen)-1]; ok && p.Consistent != 0 && at >= p.Consistent && !yield(b, at) {
 			return
 		}
@@ -152,10 +154,10 @@ func (u *Uploader) newest(yield func(branch uint32, at pg.LSN) bool) {
 }
 
 // cutDue reports whether new pages have waited long enough. Those of a new branch do not wait.
-func (u *Uploader) cutDue() bool {
-	for b, at := range u.newest {
-		cut, ok := u.schedule.cuts[b]
-		if !ok || at > cut && (uint64(at-cut) >= u.opt.Bytes || time.Since(u.schedule.cutAt) >= u.opt.Every) {
+func (s *schedule) cutDue() bool {
+	for b, at := range s.newest {
+		cut, ok := s.cuts[b]
+		if !ok || at > cut && (uint64(at-cut) >= s.opt.Bytes || time.Since(s.cutAt) >= s.opt.Every) {
 			return true
 		}
 	}
@@ -163,15 +165,14 @@ func (u *Uploader) cutDue() bool {
 }
 
 // mergeDue reports whether the layers or the retention have changed since the last merges.
-func (u *Uploader) mergeDue() bool {
-	s := &u.schedule
-	return s.mergePending || time.Since(s.mergedAt) >= u.opt.Every && (s.mergeFailed || u.retention() != s.mergedFor)
+func (s *schedule) mergeDue() bool {
+	return s.mergePending || time.Since(s.mergedAt) >= s.opt.Every && (s.mergeFailed || s.retention() != s.mergedFor)
 }
 
 // retention is the horizons and pins of all branches as a comparable value; "" if nothing has expired yet.
-func (u *Uploader) retention() (text string) {
-	for _, b := range u.opt.History.Branches() {
-		if p, _ := u.opt.History.Progress(b); p.Horizon != 0 {
+func (s *schedule) retention() (text string) {
+	for _, b := range s.opt.History.Branches() {
+		if p, _ := s.opt.History.Progress(b); p.Horizon != 0 {
 			text += fmt.Sprintln(b, p.Horizon, p.Pins)
 		}
 	}
@@ -179,20 +180,20 @@ func (u *Uploader) retention() (text string) {
 }
 
 // roundDue reports whether a round has work that should not wait.
-func (u *Uploader) roundDue() bool {
-	behind, waited := u.behind(), time.Since(u.schedule.roundAt) >= min(u.opt.Every, roundEvery)
-	return behind && (waited || u.cutDue()) || waited && u.mergeDue()
+func (s *schedule) roundDue() bool {
+	behind, waited := s.behind(), time.Since(s.roundAt) >= min(s.opt.Every, roundEvery)
+	return behind && (waited || s.cutDue()) || waited && s.mergeDue()
 }
 
 // behind reports whether this node has versions that it has yet to upload.
-func (u *Uploader) behind() (behind bool) {
-	for _, b := range u.opt.History.Branches() {
-		p, ok := u.opt.History.Progress(b)
+func (s *schedule) behind() (behind bool) {
+	for _, b := range s.opt.History.Branches() {
+		p, ok := s.opt.History.Progress(b)
 		if !ok || p.Consistent == 0 {
 			continue
 		}
-		for _, shard := range u.opt.Registry.Mine(b) {
-			behind = behind || u.opt.Registry.Current(b, shard).LSN < p.Readable
+		for _, shard := range s.opt.Registry.Mine(b) {
+			behind = behind || s.opt.Registry.Current(b, shard).LSN < p.Readable
 		}
 	}
 	return behind
@@ -202,17 +203,17 @@ func (u *Uploader) behind() (behind bool) {
 const maxSeen = 600
 
 // look remembers where the branches can be resumed: between records.
-func (u *Uploader) look() {
-	for _, b := range u.opt.History.Branches() {
-		p, ok := u.opt.History.Progress(b)
+func (s *schedule) look() {
+	for _, b := range s.opt.History.Branches() {
+		p, ok := s.opt.History.Progress(b)
 		if !ok || p.Consistent == 0 {
 			continue
 		}
-		if l := u.seen[b]; len(l) == 0 || l[len(l)-1] < p.Resume {
+		if l := s.seen[b]; len(l) == 0 || l[len(l)-1] < p.Resume {
 			if l = append(l, p.Resume); len(l) > maxSeen {
 				l = l[len(l)-maxSeen:]
 			}
-			u.seen[b] = l
+			s.seen[b] = l
 		}
 	}
 }
@@ -220,13 +221,13 @@ func (u *Uploader) look() {
 const archiveWait = 20 * time.Second
 
 // awaitArchive waits until the WAL of what was ingested by now is archived, where this node is the one that archives.
-func (u *Uploader) awaitArchive(ctx context.Context) error {
-	if !u.opt.Registry.Leads() {
+func (s *schedule) awaitArchive(ctx context.Context) error {
+	if !s.opt.Registry.Leads() {
 		return nil
 	}
-	u.look()
+	s.look()
 	want := map[uint32]pg.LSN{}
-	for b, l := range u.seen {
+	for b, l := range s.seen {
 		want[b] = l[len(l)-1]
 	}
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -234,17 +235,17 @@ func (u *Uploader) awaitArchive(ctx context.Context) error {
 	end := time.Now().Add(archiveWait)
 	for {
 		for b, at := range want {
-			if u.opt.Archived(b) >= at {
+			if s.opt.Archived(b) >= at {
 				delete(want, b)
 			}
 		}
 		if len(want) == 0 {
 			return nil
 		}
-		u.opt.Hurry()
+		s.opt.Hurry()
 		for b, at := range want {
 			if time.Now().After(end) {
-				return fmt.Errorf("the archived WAL of branch %d ends at %s; a backup up to %s is waiting for more WAL", b, u.opt.Archived(b), at)
+				return fmt.Errorf("the archived WAL of branch %d ends at %s; a backup up to %s is waiting for more WAL", b, s.opt.Archived(b), at)
 			}
 		}
 		select {

@@ -26,7 +26,7 @@ func TestSchedule(t *testing.T) {
 		t.Helper()
 		s := &u.schedule
 		s.cutAt, s.roundAt, s.mergedAt = s.cutAt.Add(-d), s.roundAt.Add(-d), s.mergedAt.Add(-d)
-		if u.look(); u.roundDue() {
+		if s.look(); s.roundDue() {
 			w.must(u.dueRound(t.Context()))
 		}
 		if p, m := u.shardsEnd(testBranch), r.Current(testBranch, placement.Metadata).LSN; p != pages || m != metadata {
@@ -53,7 +53,7 @@ func TestSchedule(t *testing.T) {
 		t.Errorf("the layers start at %s, the horizon is %s", m.Lo(), w.lsn)
 	}
 	u.schedule.roundAt, u.schedule.mergedAt = time.Time{}, time.Time{}
-	if u.roundDue() {
+	if u.schedule.roundDue() {
 		t.Error("a round is due although nothing has changed")
 	}
 }

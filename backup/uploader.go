@@ -63,11 +63,10 @@ type Uploader struct {
 	policy   policy
 	known    map[shardKey]*Manifest // what Current refers to
 	refs     map[shardKey]string
-	seen     map[uint32][]pg.LSN // where each branch was resumable, oldest first
 	schedule schedule
-	images   map[shardKey]int64     // bytes that a shard's next image layer is expected to take, where the manifest does not tell
-	damaged  map[layerKey]time.Time // layers that a merge could not read, and when
-	blocks   map[uint32][]int64     // see shardBlocks
+	merges   merges
+	images   map[shardKey]int64 // bytes that a shard's next image layer is expected to take, where the manifest does not tell
+	blocks   map[uint32][]int64 // see shardBlocks
 
 	rooting chan struct{} // holds one while a root is being written, or must not be; it guards what follows
 	roots   *rootWriter   // nil: not open
@@ -98,12 +97,15 @@ func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Uploader{
+	u := &Uploader{
 		opt: opt, now: make(chan chan error), rooting: make(chan struct{}, 1),
 		policy: policy{maxLayers: maxLayers, maxBytes: mergePacks * opt.PackBytes, imageSaves: minImageSaves, imageShare: imageShare},
-		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{}, seen: map[uint32][]pg.LSN{},
-		images: map[shardKey]int64{}, damaged: map[layerKey]time.Time{}, blocks: map[uint32][]int64{},
+		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{},
+		images: map[shardKey]int64{}, blocks: map[uint32][]int64{},
 	}
+	u.schedule = schedule{opt: &u.opt, seen: map[uint32][]pg.LSN{}}
+	u.merges = merges{u: u, damaged: map[layerKey]time.Time{}}
+	return u
 }
 
 // Status is how uploading goes now.
