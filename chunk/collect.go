@@ -281,6 +281,11 @@ func (c *collector) take() error {
 	c.pages = &reader{s: s, st: st, it: its[2], lines: lines}
 	c.piece, c.known, c.above = Collected{}, false, false
 	c.forks = lines.children(c.b.num)
+	// Another collection may have removed the sizes below a newer horizon. Asked after the iterators were made, the
+	// horizon is one whose sizes they have.
+	if p, ok := s.Durable(c.b.num); ok && c.write {
+		c.horizon, c.pins = p.Horizon, p.Pins
+	}
 	return nil
 }
 

@@ -752,6 +752,15 @@ func (im *Import) finishMetadata() error {
 	list := []pair{{format.ProgressPrefix(im.l.Branch), v}, n.pair(im.l.Branch, format.CoverKey{Rest: true})}
 	s.covering.Lock()
 	defer s.covering.Unlock()
+	if p.Fork != 0 { // durably before the branch exists
+		parent := s.branch(p.Parent)
+		s.mu.Lock()
+		parent.cutCoverage(p.Fork, s.opt.Shards)
+		s.mu.Unlock()
+		if err := s.flush(true); err != nil {
+			return err
+		}
+	}
 	s.tables.Lock()
 	defer s.tables.Unlock()
 	path := s.fs.PathJoin(s.opt.Dir, ingestDir, "cover.sst")

@@ -89,27 +89,14 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 		n.Unproven, n.UnprovenReason = 0, ""
 	}
 	n.Unredone = n.Unredone.At(at)
-	// What the parent has from a later LSN on only can't be what the child stands on.
 	pc := pb.cover.Load()
 	cc := pc.clone(s.opt.Shards)
 	clear(cc.chunks)
-	cut := pc.clone(s.opt.Shards)
 	for i := range cc.shards {
 		if c := &cc.shards[i]; c.Owned {
 			*c = Coverage{Owned: true, Complete: true}
 		}
 		b.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
-		if c := &cut.shards[i]; c.Complete && !c.answers(at) {
-			c.Complete = false
-			pb.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
-		}
-	}
-	for k, c := range cut.chunks {
-		if c.Complete && !c.answers(at) {
-			c.Complete = false
-			cut.chunks[k] = c
-			pb.coverDirty[format.CoverKey{One: true, Chunk: k}] = true
-		}
 	}
 	for k, c := range pc.chunks { // those that are owned without their shards
 		if c.Owned && !pc.shard(placement.ShardOf(k, s.opt.Shards)).Owned {
@@ -119,7 +106,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	}
 	cc.rest = Coverage{}
 	b.coverDirty[format.CoverKey{Rest: true}] = true
-	pb.cover.Store(cut)
+	pb.cutCoverage(at, s.opt.Shards)
 	b.cover.Store(cc)
 	b.high = at
 	s.relate(child, &n)
@@ -128,6 +115,25 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	b.wake(false)
 	s.mu.Unlock()
 	return s.flush(true)
+}
+
+// cutCoverage makes the shards and chunks incomplete that cannot be what a child stands on, because they do not answer
+// where it forks off. Under Store.covering and Store.mu.
+func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
+	n := b.cover.Load().clone(shards)
+	cut := func(key format.CoverKey, c Coverage) Coverage {
+		if c.Complete && !c.answers(fork) {
+			c.Complete, b.coverDirty[key], b.dirty = false, true, true
+		}
+		return c
+	}
+	for i, c := range n.shards {
+		n.shards[i] = cut(format.CoverKey{Shard: shardNumber(i)}, c)
+	}
+	for k, c := range n.chunks {
+		n.chunks[k] = cut(format.CoverKey{One: true, Chunk: k}, c)
+	}
+	b.cover.Store(n)
 }
 
 // ancestor is a branch that a read may go on in.

@@ -283,6 +283,59 @@ func TestForkBelowTrimmed(t *testing.T) {
 	}
 }
 
+// A collection that moves the horizon during a trim removes the sizes below it, which the trim must not go by then.
+func TestCollectDuringTrim(t *testing.T) {
+	x := newTrimmedPair(t, rand.New(rand.NewPCG(1, 45))) // relations grow between the two LSNs
+	x.grow(100)
+	from := x.high
+	x.grow(100)
+	opt := eagerly
+	opt.Note = func(Collected) {
+		if p, _ := x.s.Progress(testBranch); p.Horizon == 0 {
+			x.pin(x.high)
+		}
+	}
+	if _, err := x.s.Trim(t.Context(), testBranch, Trimming{Shards: allShards(x.world), From: from}, opt); err != nil {
+		t.Fatal(err)
+	}
+	x.s.SetSource(nil)
+	x.compareAt(x.high)
+}
+
+// A branch whose metadata is copied after its parent was trimmed beyond the fork needs the source, also after a crash.
+func TestCopiedBranchBelowTrimmed(t *testing.T) {
+	rng, ctx := rand.New(rand.NewPCG(1, 46)), t.Context() // the parent goes on beyond the fork
+	x := newTrimmedPair(t, rng)
+	x.grow(20)
+	x.w.Close()
+	parent, _ := x.s.Progress(parentBranch)
+	var metadata bytes.Buffer
+	_, err := x.s.ExportMetadata(ctx, testBranch, 0, 0, &metadata)
+	if err := errors.Join(err, x.s.DropBranch(testBranch)); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := x.s.Trim(ctx, parentBranch, Trimming{Shards: allShards(x.world), From: parent.Resume}, eagerly); err != nil || got.GoneVersions == 0 {
+		t.Fatalf("trim: %+v, %v", got, err)
+	}
+	x.fs = x.fs.CrashClone(vfs.CrashCloneCfg{}) // a dropped branch can be made again only after a restart
+	if err := x.s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	x.opt.FS, x.w = x.fs, nil
+	if x.s, err = Open(x.opt); err == nil {
+		_, err = x.s.ImportMetadata(ctx, testBranch, &metadata)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	x.crash()
+	if _, err := x.s.Own(testBranch, allShards(x.world)...); err != nil {
+		t.Fatal(err)
+	}
+	x.s.SetSource(x.full.s)
+	x.compareAt(x.high)
+}
+
 // An import must not claim versions that a collection has removed since it brought them.
 func TestTrimDuringImport(t *testing.T) {
 	x := newTrimmedPair(t, rand.New(rand.NewPCG(randtest.Seed(t), 43)))
