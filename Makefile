@@ -150,7 +150,7 @@ majors: servers ## the tests of copies, rights in everpage sql, rescued definiti
 
 .PHONY: rows
 rows: servers ## changes, diff, undo, row history and rescue against their oracles: every major, three nodes, collected, from the object store, across a failover
-	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s
@@ -187,7 +187,7 @@ kept-points: servers ## every command at a kept point, on three nodes, after a f
 
 .PHONY: storefaults
 storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
-	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget' -v ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget|TestLocalHistory' -v ./deploy/e2e
 
 .PHONY: longrun
 longrun: build servers ## the long randomized runs, for hours; resumes from its logs in the cache directory
