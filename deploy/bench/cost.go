@@ -81,13 +81,9 @@ func (l *lasting) describe(o outcome) string {
 func (c costRun) addCosts(o outcome) {
 	perWAL := func(name string, bytes float64) measured { return of(name, "", bytes/o.wal) }
 	archive := perWAL("pgBackRest's WAL archive with zstd", o.archive)
-	settings := "default settings"
-	if c.share != 1 {
-		settings = "`--backup-every " + c.scaled(time.Minute) + "`"
-	}
 	c.add("layers kept per WAL byte", "≤ 0.33", o.kept <= 0.33*o.wal, o.kept/o.archive,
-		fmt.Sprintf("%s (%s). One node with %s and a directory as its object store follows the primary, and so do a stock standby and "+
-			"pgBackRest. Image layers count, the first backup does not", c.describe(o), c.origin, settings),
+		fmt.Sprintf("%s (%s). One node with default settings and a directory as its object store follows the primary, and so do a stock standby and "+
+			"pgBackRest. Image layers count, the first backup does not", c.describe(o), c.origin),
 		perWAL("layers", o.kept), archive)
 	c.add("uploaded per WAL byte, the WAL included", "≤ 0.85", o.uploaded <= 0.85*o.wal, o.uploaded/o.archive, "", perWAL("uploaded", o.uploaded), archive)
 	c.add("growth of the page store per WAL byte", "", true, 0, "", perWAL("page store", o.store))

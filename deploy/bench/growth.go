@@ -21,8 +21,9 @@ type growthRun struct {
 // growth runs the same load on a shop of 400 MB and on one of 4 GB, whose old history leaves the node. Nothing limits the
 // rate, and the rounds are short, because page images are the quickest way to write 20 GB of WAL.
 func (b *bench) growth(ctx context.Context) error {
+	localHistory := b.scaled(2 * time.Minute)
 	p := plan{workload: b.shopLoad, tableRows: 8_400_000, rounds: 14, minWAL: 20e9, transactions: 100_000, keys: 300, buffers: 512,
-		nodeArgs: []string{"--gc-grace", b.scaled(time.Minute)}}
+		nodeArgs: []string{"--local-history", localHistory.String(), "--gc-grace", b.scaled(time.Minute).String()}}
 	var small, large growthRun
 	failed := b.growthOf(ctx, p.times(b.share/10), &small)
 	if small.wal == 0 {
@@ -56,12 +57,20 @@ func (b *bench) growth(ctx context.Context) error {
 	compare("first read by key from the object store", "ms", "", func(r growthRun) series { return r.distant.milli })
 
 	b.report.add("peak memory of the node", "≤ 512 MiB", large.peak <= 512, 0, "", of("large", "MiB", large.peak), of("a tenth of the size", "MiB", small.peak))
-	half := len(large.nodeDisk) / 2
-	first, second := slices.Max(large.nodeDisk[:half+1]), slices.Max(large.nodeDisk[half:])
-	b.report.add("peak disk of the node, second half of the load", goal, second < most*first, second/first, "all of `--data`, with 1 GB of WAL",
-		of("second half", "GB", second/1e9), of("first half", "GB", first/1e9), of("layers in the object store", "GB", (large.base.kept+large.kept)/1e9))
+	const spool = 1 << 30 // the default of --wal-keep-size
+	peak, firstHalf := slices.Max(large.nodeDisk), slices.Max(large.nodeDisk[:len(large.nodeDisk)/2+1])
+	bound := 2*(large.base.store+large.kept*min(1, localHistory.Seconds()/large.took.Seconds())) + spool
+	b.report.add("peak disk of the node", "≤ 1×", peak <= bound, peak/bound,
+		"all of `--data` during the large load. The bound is twice the compressed database and local history, plus 1 GB of WAL",
+		of("node", "GB", peak/1e9), of("bound", "GB", bound/1e9), of("in the first half of the load", "GB", firstHalf/1e9),
+		of("once the node is idle", "GB", large.idleDisk/1e9), of("layers in the object store", "GB", (large.base.kept+large.kept)/1e9))
 	b.report.add("peak disk of the primary, the node and the object store", "≤ 40 GB", large.allDisk <= 40e9, 0, "", of("all", "GB", large.allDisk/1e9))
 	return failed
+}
+
+// scaled returns an interval of the full-size run, shortened like the load.
+func (b *bench) scaled(d time.Duration) time.Duration {
+	return max(time.Second, time.Duration(float64(d)*b.share).Round(time.Second))
 }
 
 // growthOf measures one size. After an error, r has the figures that were measured nevertheless.

@@ -129,9 +129,6 @@ func (l *lasting) prepare(ctx context.Context) (err error) {
 		}
 	}
 	args := append([]string{"--store", "file://" + l.bucket()}, l.nodeArgs...)
-	if l.share != 1 { // a shorter load has as many uploads as the full one
-		args = append(args, "--backup-every", l.scaled(time.Minute))
-	}
 	if l.node, err = l.serveHere(ctx, l.everpage, "node", nil, args...); err != nil {
 		return err
 	}
@@ -172,11 +169,6 @@ func (l *lasting) serveHere(ctx context.Context, binary, name string, env []stri
 		l.closers = append(l.closers, func() error { n.Kill9(); return nil })
 	}
 	return n, err
-}
-
-// scaled returns an interval of the full-size run, shortened like the load.
-func (b *bench) scaled(d time.Duration) string {
-	return max(time.Second, time.Duration(float64(d)*b.share).Round(time.Second)).String()
 }
 
 // costs are counters of the node and its peers, or their increase.
@@ -243,6 +235,7 @@ type outcome struct {
 	took     time.Duration
 	rounds   int
 	nodeDisk []float64 // bytes of the node's directory, every second of the load
+	idleDisk float64   // the same once the node is idle
 	allDisk  float64   // peak of all files of the run
 }
 
@@ -271,6 +264,7 @@ func (l *lasting) run(ctx context.Context) (o outcome, err error) {
 		return o, err
 	}
 	o.costs, o.allDisk = after.minus(o.base), max(o.allDisk, float64(disk.Used(l.dir)))
+	o.idleDisk = float64(disk.Used(l.node.Data()))
 	if l.peers {
 		err = l.standby.Stop(ctx, pgtest.Fast)
 	}
