@@ -69,7 +69,7 @@ func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement
 		}
 		c, err := u.extend(ctx, shardKey{branch, shard}, cut, to)
 		if c != nil {
-			u.schedule.mergePending = true
+			u.schedule.mergePending, u.extended[branch] = true, append(u.extended[branch], shard)
 			err = g.add(ctx, c)
 		}
 		if err != nil {

@@ -60,7 +60,7 @@ func (u *Uploader) renewImages(ctx context.Context) {
 		if at < u.shardsEnd(branch) && u.opt.Every > roundEvery {
 			continue
 		}
-		for _, shard := range u.opt.Registry.Mine(branch) {
+		for _, shard := range u.tended(branch) {
 			if err := u.renewImage(ctx, shardKey{branch, shard}, at); err != nil && ctx.Err() == nil {
 				u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", branch, "shard", shard, "error", err)
 			}

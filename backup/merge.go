@@ -1,11 +1,13 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -16,20 +18,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// damagedPause is how long merges avoid a layer that is damaged and could not be replaced.
-const damagedPause = time.Hour
+// avoidPause is how long merges avoid a layer that is damaged and could not be replaced, or a base that is too large.
+const avoidPause = time.Hour
 
 // merges rewrites the layers that an Uploader has uploaded.
 type merges struct {
 	u       *Uploader
-	damaged map[layerKey]time.Time // layers that a merge could not read, and when
+	avoided map[layerKey]time.Time // layers that could not be merged, and when
 }
 
 // run merges the layers of this node's shards as the policy says. It stops early once interrupted returns true.
 func (x *merges) run(ctx context.Context, interrupted func() bool) (err error) {
-	maps.DeleteFunc(x.damaged, func(_ layerKey, at time.Time) bool { return time.Since(at) >= damagedPause })
+	maps.DeleteFunc(x.avoided, func(_ layerKey, at time.Time) bool { return time.Since(at) >= avoidPause })
 	for _, branch := range x.u.opt.History.Branches() {
-		shards := slices.Clone(x.u.opt.Registry.Mine(branch))
+		shards := x.u.tended(branch)
 		if x.u.opt.Registry.Leads() && !slices.Contains(shards, placement.Metadata) {
 			shards = append(shards, placement.Metadata)
 		}
@@ -41,6 +43,13 @@ func (x *merges) run(ctx context.Context, interrupted func() bool) (err error) {
 		}
 	}
 	return err
+}
+
+// tended lists the shards whose layers this node merges: its own, and those that it has just uploaded for another node.
+func (u *Uploader) tended(branch uint32) []placement.Shard {
+	shards := slices.Concat(u.opt.Registry.Mine(branch), u.extended[branch])
+	slices.Sort(shards)
+	return slices.Compact(shards)
 }
 
 // mergeOnce does at most one merge for each shard, and returns the shards that may need another.
@@ -83,9 +92,17 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 	if err != nil {
 		return nil, false, err
 	}
-	s, ok := x.plan(ctx, m)
+	s, size, ok := x.plan(ctx, m)
 	if !ok {
 		return nil, false, nil
+	}
+	room := cmp.Or(basePacks*x.u.opt.PackBytes, math.MaxInt64)
+	tooLarge := func() error {
+		x.avoided[layerKey{m.Layers[0].Object, m.Layers[0].Offset}] = time.Now()
+		return fmt.Errorf("its expired history stays, because a new base layer needs more than %s of disk, half of --disk-budget", pg.FormatSize(uint64(room)))
+	}
+	if s.from == 0 && size > room {
+		return nil, false, tooLarge()
 	}
 	if bytesOf(m.Layers[s.from:s.to]) >= slowUpload { // objects that wait for their manifests must not grow old meanwhile
 		if err := g.publish(ctx); err != nil {
@@ -94,10 +111,13 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 	}
 	if history, ok := x.u.opt.History.(merger); ok && key.shard != placement.Metadata {
 		c, err = x.u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {
-			return mergeLayers(ctx, x.u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, w)
+			return mergeLayers(ctx, x.u.opt.Store, history, m.Layers[s.from:s.to], chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, bounded{w, room})
 		})
-		if isDamage(err) {
+		switch {
+		case isDamage(err):
 			c, err = x.repair(ctx, old, m, s, err)
+		case errors.Is(err, errTooLarge):
+			err = tooLarge()
 		}
 	} else {
 		c, err = x.reexport(ctx, old, m, s)
@@ -105,20 +125,21 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 	return c, c != nil && len(c.manifest.Layers) < len(m.Layers), err
 }
 
-// plan chooses the layers of a manifest that are merged next.
-func (x *merges) plan(ctx context.Context, m *Manifest) (span, bool) {
-	damaged := func(l Layer) bool { return !x.damaged[layerKey{l.Object, l.Offset}].IsZero() }
+// plan chooses the layers of a manifest that are merged next, and estimates the size of the result.
+func (x *merges) plan(ctx context.Context, m *Manifest) (s span, size int64, ok bool) {
+	avoided := func(l Layer) bool { return !x.avoided[layerKey{l.Object, l.Offset}].IsZero() }
 	p, ok := x.u.opt.History.Progress(m.Branch)
 	if !ok || p.Readable < m.Hi { // another node uploaded it, and this one has yet to catch up
-		return span{}, false
+		return s, 0, false
 	}
 	if p.Horizon != 0 {
 		r := retained{p.Horizon, p.Pins, x.u.shardBlocks(ctx, m.Branch, m.Shard)}
-		if s, ok := x.u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], damaged) {
-			return s, true
+		if s, ok := x.u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], avoided) {
+			return s, bytesOf(m.Layers[:s.to]) - m.garbage(s.to, r), true
 		}
 	}
-	return x.u.policy.compact(m, damaged)
+	s, ok = x.u.policy.compact(m, avoided)
+	return s, bytesOf(m.Layers[s.from:s.to]), ok
 }
 
 // mergeLayers reads consecutive layers from the object store, and writes one that replaces them.
@@ -170,7 +191,7 @@ func (x *merges) repair(ctx context.Context, old Current, m *Manifest, s span, c
 	c, err := x.reexport(ctx, old, m, s)
 	if err != nil {
 		damaged, _ := errors.AsType[*damagedLayer](cause)
-		x.damaged[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
+		x.avoided[layerKey{damaged.layer.Object, damaged.layer.Offset}] = time.Now()
 		return nil, errors.Join(cause, err)
 	}
 	x.u.opt.Log.Warn("could not read a layer in the object store; uploading its versions again", "branch", m.Branch, "shard", m.Shard, "error", cause)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -128,11 +129,13 @@ func TestMergeMeetsDamage(t *testing.T) {
 	for _, c := range []struct {
 		name                      string
 		missing, expired, evicted bool
+		recovered                 bool // the shard was never filled, and then only one of its chunks is evicted
 	}{
 		{name: "flipped"},
 		{name: "missing", missing: true},
 		{name: "expired", expired: true},
 		{name: "evicted", evicted: true},
+		{name: "chunk_evicted", evicted: true, recovered: true},
 		{name: "evicted_and_expired", evicted: true, expired: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -141,7 +144,12 @@ func TestMergeMeetsDamage(t *testing.T) {
 			var log bytes.Buffer
 			u.opt.Log, u.opt.PackBytes = slog.New(slog.NewTextHandler(&log, nil)), 1 // each layer has an object of its own
 			u.policy.maxLayers = minMerged
-			w.uploads(u, minMerged, 150)
+			if c.recovered {
+				w.uploads(u, 1, 150)
+				w.evictAll()
+			}
+			w.uploads(u, minMerged-len(w.lsns), 150)
+			u.opt.PackBytes = 0
 			shard := w.s.Shard(w.keys[0])
 			bad := w.manifests(u)[shard].Layers[2]
 			if c.missing {
@@ -149,7 +157,9 @@ func TestMergeMeetsDamage(t *testing.T) {
 			} else {
 				objects.Flip(bad.Object, bad.Offset+bad.Length/4)
 			}
-			if c.evicted {
+			if c.recovered {
+				w.must(w.s.Evict(t.Context(), testBranch, chunk.Eviction{Chunk: placement.ChunkOf(w.keys[0], 8), UpTo: w.lsn}))
+			} else if c.evicted {
 				w.evictAll()
 			}
 			if c.expired {
@@ -165,7 +175,7 @@ func TestMergeMeetsDamage(t *testing.T) {
 				return
 			}
 			scrubbed(t, objects, dir, 1)
-			if m := w.manifests(u)[shard]; m.Layers[2] != bad || len(m.Layers) > minMerged+2 {
+			if m := w.manifests(u)[shard]; !slices.Contains(m.Layers, bad) || len(m.Layers) > minMerged+2 {
 				t.Errorf("the layers are %+v, the damaged one is %+v", m.Layers, bad)
 			}
 		})
@@ -218,6 +228,42 @@ func TestMergeFaults(t *testing.T) {
 		}
 		return int(calls.Load()) > at
 	})
+}
+
+// deputy is the registry of a node that has a shard only until it has uploaded it.
+type deputy struct {
+	*Local
+	w *world
+}
+
+func (d deputy) Mine(branch uint32) []placement.Shard {
+	return slices.DeleteFunc(d.Local.Mine(branch), func(s placement.Shard) bool { return d.Current(branch, s).LSN == d.w.lsn })
+}
+
+func TestDeputyMerges(t *testing.T) {
+	w := newWorld(t, randtest.Seed(t))
+	u, r := w.uploader(store.NewMemory(), t.TempDir())
+	u.opt.Registry, u.policy.maxLayers = deputy{r, w}, minMerged
+	w.uploads(u, minMerged+1, len(w.keys))
+	for _, m := range w.manifests(u) {
+		if len(m.Layers) > minMerged {
+			t.Errorf("shard %d has %d layers", m.Shard, len(m.Layers))
+		}
+	}
+}
+
+// A base layer that does not fit into the disk budget is not written.
+func TestBaseTooLargeForTheDisk(t *testing.T) {
+	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	u, _ := w.uploader(objects, t.TempDir())
+	w.uploads(u, 4, 600)
+	var log bytes.Buffer
+	u.opt.Log, u.opt.PackBytes = slog.New(slog.NewTextHandler(&log, nil)), 256
+	w.expire(w.lsn)
+	w.must(u.upload(t.Context()))
+	if m := w.manifests(u)[w.s.Shard(w.keys[0])]; len(m.Layers) != 4 || !strings.Contains(log.String(), "--disk-budget") {
+		t.Errorf("the shard has %d layers, and the log says: %s", len(m.Layers), &log)
+	}
 }
 
 // A base layer keeps the pages at a fork that only the cluster knows of yet.

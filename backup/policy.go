@@ -20,6 +20,8 @@ const (
 	mergeBytes = 2 << 30
 	mergeShare = 16
 
+	basePacks = 8 // times Options.PackBytes that a new base may take there
+
 	rebaseShare    = 8              // a new base must free one part in so many of a shard's bytes
 	rebasePatience = 24 * time.Hour // a base that is n times as old is replaced for one nth of the gain
 )

@@ -106,6 +106,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	defer u.setBegan(time.Time{})
 	u.schedule.roundAt = time.Now()
 	clear(u.blocks)
+	clear(u.extended)
 	if u.opt.Owns != nil {
 		if err := u.opt.Owns(ctx); err != nil {
 			return err
@@ -125,8 +126,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	if s := &u.schedule; awaited || s.mergeDue() {
 		s.mergedFor, s.mergePending = s.retention(), false
 		err := u.merges.run(ctx, func() bool {
-			s.look()
-			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && s.cutDue()
+			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && s.behind()
 			return s.mergePending
 		})
 		if s.mergedAt, s.mergeFailed = time.Now(), err != nil; err != nil && ctx.Err() == nil { // the backup is complete all the same

@@ -65,8 +65,9 @@ type Uploader struct {
 	refs     map[shardKey]string
 	schedule schedule
 	merges   merges
-	images   map[shardKey]int64 // bytes that a shard's next image layer is expected to take, where the manifest does not tell
-	blocks   map[uint32][]int64 // see shardBlocks
+	images   map[shardKey]int64           // bytes that a shard's next image layer is expected to take, where the manifest does not tell
+	extended map[uint32][]placement.Shard // that got a layer in this round, by branch
+	blocks   map[uint32][]int64           // see shardBlocks
 
 	rooting chan struct{} // holds one while a root is being written, or must not be; it guards what follows
 	roots   *rootWriter   // nil: not open
@@ -101,10 +102,10 @@ func New(opt Options) *Uploader {
 		opt: opt, now: make(chan chan error), rooting: make(chan struct{}, 1),
 		policy: policy{maxLayers: maxLayers, maxBytes: mergePacks * opt.PackBytes, imageSaves: minImageSaves, imageShare: imageShare},
 		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{},
-		images: map[shardKey]int64{}, blocks: map[uint32][]int64{},
+		images: map[shardKey]int64{}, blocks: map[uint32][]int64{}, extended: map[uint32][]placement.Shard{},
 	}
 	u.schedule = schedule{opt: &u.opt, seen: map[uint32][]pg.LSN{}}
-	u.merges = merges{u: u, damaged: map[layerKey]time.Time{}}
+	u.merges = merges{u: u, avoided: map[layerKey]time.Time{}}
 	return u
 }
 

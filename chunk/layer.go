@@ -268,10 +268,10 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 	}
 	have := x.cover.shard(spec.Shard)
 	for k, c := range x.cover.chunks {
-		if placement.ShardOf(k, x.s.opt.Shards) != spec.Shard || !have.Complete {
+		if placement.ShardOf(k, x.s.opt.Shards) != spec.Shard {
 			continue
 		}
-		if !c.Complete && !spec.Delta {
+		if have.Complete && !c.Complete && !spec.Delta {
 			return have, fmt.Errorf("%w: local versions of chunk %s start after %s", ErrNotHere, k, c.From)
 		}
 		have = have.within(c)

@@ -103,7 +103,7 @@ func (a *Registry) Mine(branch uint32) []placement.Shard {
 		if place < 0 || !have.Complete && (!have.Owned || m.Ref == "" || have.From > m.LSN) {
 			continue
 		}
-		if place == 0 || a.stands(shardOf{branch, shard}, now) > a.every+a.patience() && !slices.ContainsFunc(full[:place], func(id string) bool { return !a.isAway(id, now) }) {
+		if place == 0 || a.stands(shardOf{branch, shard}, now) > a.patience() && !slices.ContainsFunc(full[:place], func(id string) bool { return !a.isAway(id, now) }) {
 			out = append(out, shard)
 		}
 	}
@@ -113,7 +113,8 @@ func (a *Registry) Mine(branch uint32) []placement.Shard {
 	return out
 }
 
-// patience is how long an upload may be overdue until its node is asked why, and how long the answer counts.
+// patience is how long a shard's layers may stand still until their node is asked whether it reaches the store, and how long
+// the answer counts.
 func (a *Registry) patience() time.Duration { return 4 * min(a.every, time.Minute) }
 
 // isAway tells whether a node does not reach the store. One that does is busy, with a first backup perhaps, which may take hours.
