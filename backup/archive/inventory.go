@@ -86,6 +86,19 @@ func (inv *Inventory) Timelines() []pg.TimelineID {
 	return slices.Compact(out)
 }
 
+// Ratio is how many bytes the objects take for each byte of WAL in them, or 0 if there are none. It ignores the pieces
+// of finished segments, which are about to be deleted.
+func (inv *Inventory) Ratio() float64 {
+	var stored, covered float64
+	for k := range inv.segments {
+		for _, o := range inv.cover(k) {
+			stored += float64(o.size)
+		}
+		covered += float64(inv.reach(k))
+	}
+	return stored / max(covered, 1)
+}
+
 // reach is where the gap-free WAL of one segment ends that begins at its start, as an offset; 0: there is none.
 func (inv *Inventory) reach(k key) uint32 {
 	var at uint32

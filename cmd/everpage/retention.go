@@ -24,23 +24,30 @@ deletes older history. A new cluster keeps all history.`,
 	}
 	show := &cobra.Command{
 		Use:   "show",
-		Short: "Show the retention policy and the horizon of each branch",
+		Short: "Show the retention policy, the horizon of each branch, and the costs",
 		Long: `Show the retention policy and, for each branch, the oldest readable LSN, the planned horizon, the
 LSN to which the horizon could advance now, the number of leases, and what keeps more history than
-the policy requires.`,
+the policy requires.
+
+With an object store, also show how much of it the pages, the history, the WAL and the kept points
+take, and estimate the same for 30 days later, at the WAL rate of the last week.`,
 		Example: `  everpage retention show
   everpage retention show -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				resp, err := service.Retention(ctx, &pb.RetentionRequest{})
+				resp, err := service.Retention(ctx, &pb.RetentionRequest{Costs: true})
 				if err != nil {
 					return err
 				}
 				v := retain.StatusOf(resp)
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 					fmt.Fprintf(w, "retention %s\n%s", v.Window(), v.Details())
-					return columns(w, v.BranchRows()...)
+					if err := columns(w, v.BranchRows()...); err != nil || v.Costs == nil || len(v.Branches) == 0 {
+						return err
+					}
+					fmt.Fprintln(w)
+					return columns(w, append(v.Costs.Rows(), []string{v.Costs.Note()})...)
 				})
 			})
 		},

@@ -15,7 +15,8 @@ import (
 // Every command that reads one moment works at a kept point, on three nodes of which the first leader is lost.
 func TestKeptPointsOnThreeNodes(t *testing.T) {
 	for name, args := range map[string][]string{
-		"on the nodes": nil,
+		"on the nodes":        nil,
+		"in the object store": {"--local-history", "1s"},
 	} {
 		t.Run(name, func(t *testing.T) { keptPointsOnThreeNodes(t, args) })
 	}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -38,7 +39,7 @@ type keeping struct {
 func newKeeping(t *testing.T, args ...string) *keeping {
 	k := &keeping{pair: &pair{t: t, primary: smallSegmentPrimary(t, 0, map[string]string{"timezone": "Asia/Tokyo"})}, zones: t.TempDir(), want: map[string]string{}}
 	k.standby = k.addStandby(k.primary)
-	k.args = append([]string{"--store", "file://" + t.TempDir(), "--archive-every", "300ms", "--gc-grace", "1s"}, args...)
+	k.args = append([]string{"--segment-blocks", "16", "--store", "file://" + t.TempDir(), "--archive-every", "300ms", "--gc-grace", "1s"}, args...)
 	k.env = []string{"ZONEINFO=" + k.zones}
 	return k
 }
@@ -120,6 +121,36 @@ func (k *keeping) restore(n *nodetest.Node, name string) {
 	}
 }
 
+// checkCosts compares the parts that retention show lists with the totals of du and backup list.
+func (k *keeping) checkCosts(n *nodetest.Node) {
+	k.t.Helper()
+	eventually(k.t, "the costs add up, and include the points", func() (bool, string) {
+		k.run(n, "backup", "now")
+		var shown struct {
+			Costs struct {
+				Parts []struct {
+					Name  string
+					Bytes uint64
+				}
+			}
+		}
+		var du struct {
+			WAL uint64 `json:"store_wal_bytes"`
+		}
+		err := errors.Join(n.JSON(k.t.Context(), &shown, "retention", "show"), n.JSON(k.t.Context(), &du, "du"))
+		parts, layers := map[string]uint64{}, uint64(0)
+		for _, p := range shown.Costs.Parts {
+			parts[p.Name] = p.Bytes
+		}
+		for _, b := range backupList(k.t, n).Branches {
+			layers += b.Bytes
+		}
+		ok := parts["WAL"] == du.WAL && parts["total"] == layers+du.WAL && parts["pages"] > 0 && parts["named points"] > 0 && parts["monthly points"] > 0
+		return err == nil && ok, fmt.Sprintf("%v, %v; the layers take %d bytes and the WAL %d", parts, err, layers, du.WAL)
+	})
+	k.t.Log(n.Must(k.t, "retention", "show"))
+}
+
 // fill makes the history of the tests: a named point, the end of a year, and a point that a failover leaves behind.
 func (k *keeping) fill(n *nodetest.Node) {
 	t := k.t
@@ -138,7 +169,9 @@ func (k *keeping) fill(n *nodetest.Node) {
 	k.primary.MustSQL(t, "postgres", "create table lost as table log")
 	k.remember("lost")
 	n.Must(t, "keep", "add", "lost", "--lsn", caughtUp(t, n, k.primary).String())
-	k.primary.MustSQL(t, "postgres", "delete from lost", "vacuum lost", "insert into lost table log", "update lost set i = 0", "update lost set i = 1", "update lost set i = 2")
+	// So much expires on this branch that it pays to merge the layers of all shards.
+	k.primary.MustSQL(t, "postgres", "insert into lost select i, (select string_agg(md5(i || ' ' || j), '') from generate_series(1, 55) j) from generate_series(1, 12000) i",
+		"drop table lost", "update log set i = -i")
 	caughtUp(t, n, k.primary)
 	if err := k.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
 		t.Fatal(err)
@@ -161,6 +194,8 @@ func TestKeptPoints(t *testing.T) {
 	segment := finishSegment(t, k.primary)
 	k.fill(n)
 	k.collect(n)
+
+	k.checkCosts(n)
 
 	clones := newCloneHome(t, n)
 	old := clones.create(t, "old", "--name", "audit")

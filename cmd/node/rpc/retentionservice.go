@@ -77,7 +77,7 @@ func keepToWire(s *fsm.State) *pb.KeepPolicy {
 }
 
 // Retention tells how long history is kept, and where it begins.
-func (s *backupService) Retention(ctx context.Context, _ *pb.RetentionRequest) (*pb.RetentionResponse, error) {
+func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (*pb.RetentionResponse, error) {
 	st := s.n.cluster.State()
 	resp := &pb.RetentionResponse{Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st), Points: s.points(st)}
 	targets := map[uint32]retention.Target{}
@@ -97,6 +97,9 @@ func (s *backupService) Retention(ctx context.Context, _ *pb.RetentionRequest) (
 			}
 		}
 		resp.Branches = append(resp.Branches, bh)
+	}
+	if r.Costs {
+		s.n.addCosts(ctx, st, resp)
 	}
 	return resp, nil
 }

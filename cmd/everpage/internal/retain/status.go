@@ -2,6 +2,7 @@ package retain
 
 import (
 	"fmt"
+	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -11,6 +12,7 @@ import (
 type Status struct {
 	Policy
 	Branches []Horizon `json:"branches"`
+	Costs    *Costs    `json:"costs,omitempty"` // older releases do not measure them
 }
 
 // Horizon tells where the history of a branch begins.
@@ -26,7 +28,7 @@ type Horizon struct {
 
 // StatusOf converts a response.
 func StatusOf(r *pb.RetentionResponse) Status {
-	s := Status{Policy: PolicyOf(r.Seconds, r.WalBytes, r.Keep), Branches: []Horizon{}}
+	s := Status{Policy: PolicyOf(r.Seconds, r.WalBytes, r.Keep), Branches: []Horizon{}, Costs: costsOf(r, time.Now())}
 	for _, b := range r.Branches {
 		s.Branches = append(s.Branches, Horizon{b.Branch, pg.LSN(b.OldestLsn), pg.LSN(b.PlannedLsn), pg.LSN(b.AppliedLsn), pg.LSN(b.TargetLsn), b.HeldBy, b.Leases})
 	}

@@ -1310,6 +1310,7 @@ func (x *RelationUsage) GetCurrentBytes() uint64 {
 
 type RetentionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Costs         bool                   `protobuf:"varint,1,opt,name=costs,proto3" json:"costs,omitempty"` // also measure what is kept, which lists the WAL in the object store
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1344,6 +1345,13 @@ func (*RetentionRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
+func (x *RetentionRequest) GetCosts() bool {
+	if x != nil {
+		return x.Costs
+	}
+	return false
+}
+
 type RetentionResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // both 0: everything is kept
@@ -1351,6 +1359,7 @@ type RetentionResponse struct {
 	Branches      []*BranchHorizon       `protobuf:"bytes,3,rep,name=branches,proto3" json:"branches,omitempty"`
 	Keep          *KeepPolicy            `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"` // absent until the cluster has a format that supports it
 	Points        []*KeptPoint           `protobuf:"bytes,5,rep,name=points,proto3" json:"points,omitempty"`
+	Costs         *Costs                 `protobuf:"bytes,6,opt,name=costs,proto3" json:"costs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1420,22 +1429,173 @@ func (x *RetentionResponse) GetPoints() []*KeptPoint {
 	return nil
 }
 
+func (x *RetentionResponse) GetCosts() *Costs {
+	if x != nil {
+		return x.Costs
+	}
+	return nil
+}
+
+// Costs divides what the object store has by what it is kept for. Kept points have their own bytes.
+type Costs struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	NodeBytes      uint64                 `protobuf:"varint,1,opt,name=node_bytes,json=nodeBytes,proto3" json:"node_bytes,omitempty"`          // of the page store of the node that was asked
+	ObjectStore    bool                   `protobuf:"varint,2,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`    // there is one; otherwise the rest is empty
+	Error          string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`                                    // why the rest is empty
+	PagesBytes     uint64                 `protobuf:"varint,4,opt,name=pages_bytes,json=pagesBytes,proto3" json:"pages_bytes,omitempty"`       // one version of each page, where the history starts
+	HistoryBytes   uint64                 `protobuf:"varint,5,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"` // the versions since
+	ImageBytes     uint64                 `protobuf:"varint,6,opt,name=image_bytes,json=imageBytes,proto3" json:"image_bytes,omitempty"`
+	PinBytes       uint64                 `protobuf:"varint,7,opt,name=pin_bytes,json=pinBytes,proto3" json:"pin_bytes,omitempty"` // versions for leases
+	WalBytes       uint64                 `protobuf:"varint,8,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
+	OtherBytes     uint64                 `protobuf:"varint,9,opt,name=other_bytes,json=otherBytes,proto3" json:"other_bytes,omitempty"`                // layers and WAL of histories that are no longer attached
+	HistoryRatio   float64                `protobuf:"fixed64,10,opt,name=history_ratio,json=historyRatio,proto3" json:"history_ratio,omitempty"`        // bytes of history for each byte of WAL
+	WalRatio       float64                `protobuf:"fixed64,11,opt,name=wal_ratio,json=walRatio,proto3" json:"wal_ratio,omitempty"`                    // bytes of archived WAL for each byte of WAL
+	RecentWalBytes uint64                 `protobuf:"varint,12,opt,name=recent_wal_bytes,json=recentWalBytes,proto3" json:"recent_wal_bytes,omitempty"` // that the primary wrote in the last recent_seconds
+	RecentSeconds  float64                `protobuf:"fixed64,13,opt,name=recent_seconds,json=recentSeconds,proto3" json:"recent_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Costs) Reset() {
+	*x = Costs{}
+	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Costs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Costs) ProtoMessage() {}
+
+func (x *Costs) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Costs.ProtoReflect.Descriptor instead.
+func (*Costs) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Costs) GetNodeBytes() uint64 {
+	if x != nil {
+		return x.NodeBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetObjectStore() bool {
+	if x != nil {
+		return x.ObjectStore
+	}
+	return false
+}
+
+func (x *Costs) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *Costs) GetPagesBytes() uint64 {
+	if x != nil {
+		return x.PagesBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetHistoryBytes() uint64 {
+	if x != nil {
+		return x.HistoryBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetImageBytes() uint64 {
+	if x != nil {
+		return x.ImageBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetPinBytes() uint64 {
+	if x != nil {
+		return x.PinBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetWalBytes() uint64 {
+	if x != nil {
+		return x.WalBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetOtherBytes() uint64 {
+	if x != nil {
+		return x.OtherBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetHistoryRatio() float64 {
+	if x != nil {
+		return x.HistoryRatio
+	}
+	return 0
+}
+
+func (x *Costs) GetWalRatio() float64 {
+	if x != nil {
+		return x.WalRatio
+	}
+	return 0
+}
+
+func (x *Costs) GetRecentWalBytes() uint64 {
+	if x != nil {
+		return x.RecentWalBytes
+	}
+	return 0
+}
+
+func (x *Costs) GetRecentSeconds() float64 {
+	if x != nil {
+		return x.RecentSeconds
+	}
+	return 0
+}
+
 // KeptPoint is a single moment that stays readable when the horizon passes it.
 type KeptPoint struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // named, daily or monthly
-	Branch        uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"`
-	Lsn           uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	TimeUs        int64                  `protobuf:"fixed64,5,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"` // of the last commit or abort at lsn, in microseconds since 2000; 0: there is none
-	BelowHorizon  bool                   `protobuf:"varint,6,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Kind         string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // named, daily or monthly
+	Branch       uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"`
+	Lsn          uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	TimeUs       int64                  `protobuf:"fixed64,5,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"` // of the last commit or abort at lsn, in microseconds since 2000; 0: there is none
+	BelowHorizon bool                   `protobuf:"varint,6,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`
+	// Only with Costs. The versions of a shard count as history until its layers are merged.
+	Bytes         uint64  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`                                       // of the versions that stay for it and for no later moment
+	MeasuredShare float64 `protobuf:"fixed64,8,opt,name=measured_share,json=measuredShare,proto3" json:"measured_share,omitempty"` // of the branch's bytes, that of the shards which were merged
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeptPoint) Reset() {
 	*x = KeptPoint{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	mi := &file_everpage_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1607,7 @@ func (x *KeptPoint) String() string {
 func (*KeptPoint) ProtoMessage() {}
 
 func (x *KeptPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[19]
+	mi := &file_everpage_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1620,7 @@ func (x *KeptPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptPoint.ProtoReflect.Descriptor instead.
 func (*KeptPoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KeptPoint) GetName() string {
@@ -1505,6 +1665,20 @@ func (x *KeptPoint) GetBelowHorizon() bool {
 	return false
 }
 
+func (x *KeptPoint) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *KeptPoint) GetMeasuredShare() float64 {
+	if x != nil {
+		return x.MeasuredShare
+	}
+	return 0
+}
+
 type AddPointRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1516,7 +1690,7 @@ type AddPointRequest struct {
 
 func (x *AddPointRequest) Reset() {
 	*x = AddPointRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	mi := &file_everpage_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1702,7 @@ func (x *AddPointRequest) String() string {
 func (*AddPointRequest) ProtoMessage() {}
 
 func (x *AddPointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[20]
+	mi := &file_everpage_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1715,7 @@ func (x *AddPointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPointRequest.ProtoReflect.Descriptor instead.
 func (*AddPointRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddPointRequest) GetName() string {
@@ -1574,7 +1748,7 @@ type AddPointResponse struct {
 
 func (x *AddPointResponse) Reset() {
 	*x = AddPointResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	mi := &file_everpage_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1760,7 @@ func (x *AddPointResponse) String() string {
 func (*AddPointResponse) ProtoMessage() {}
 
 func (x *AddPointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[21]
+	mi := &file_everpage_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1773,7 @@ func (x *AddPointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPointResponse.ProtoReflect.Descriptor instead.
 func (*AddPointResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AddPointResponse) GetPoint() *KeptPoint {
@@ -1619,7 +1793,7 @@ type RemovePointRequest struct {
 
 func (x *RemovePointRequest) Reset() {
 	*x = RemovePointRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	mi := &file_everpage_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1805,7 @@ func (x *RemovePointRequest) String() string {
 func (*RemovePointRequest) ProtoMessage() {}
 
 func (x *RemovePointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[22]
+	mi := &file_everpage_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1818,7 @@ func (x *RemovePointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePointRequest.ProtoReflect.Descriptor instead.
 func (*RemovePointRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemovePointRequest) GetName() string {
@@ -1669,7 +1843,7 @@ type RemovePointResponse struct {
 
 func (x *RemovePointResponse) Reset() {
 	*x = RemovePointResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[23]
+	mi := &file_everpage_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1681,7 +1855,7 @@ func (x *RemovePointResponse) String() string {
 func (*RemovePointResponse) ProtoMessage() {}
 
 func (x *RemovePointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[23]
+	mi := &file_everpage_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1694,7 +1868,7 @@ func (x *RemovePointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePointResponse.ProtoReflect.Descriptor instead.
 func (*RemovePointResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 type ListPointsRequest struct {
@@ -1705,7 +1879,7 @@ type ListPointsRequest struct {
 
 func (x *ListPointsRequest) Reset() {
 	*x = ListPointsRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[24]
+	mi := &file_everpage_v1_backup_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1891,7 @@ func (x *ListPointsRequest) String() string {
 func (*ListPointsRequest) ProtoMessage() {}
 
 func (x *ListPointsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[24]
+	mi := &file_everpage_v1_backup_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1904,7 @@ func (x *ListPointsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPointsRequest.ProtoReflect.Descriptor instead.
 func (*ListPointsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{25}
 }
 
 type ListPointsResponse struct {
@@ -1742,7 +1916,7 @@ type ListPointsResponse struct {
 
 func (x *ListPointsResponse) Reset() {
 	*x = ListPointsResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[25]
+	mi := &file_everpage_v1_backup_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1928,7 @@ func (x *ListPointsResponse) String() string {
 func (*ListPointsResponse) ProtoMessage() {}
 
 func (x *ListPointsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[25]
+	mi := &file_everpage_v1_backup_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1941,7 @@ func (x *ListPointsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPointsResponse.ProtoReflect.Descriptor instead.
 func (*ListPointsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListPointsResponse) GetPoints() []*KeptPoint {
@@ -1794,7 +1968,7 @@ type BranchHorizon struct {
 
 func (x *BranchHorizon) Reset() {
 	*x = BranchHorizon{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[26]
+	mi := &file_everpage_v1_backup_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +1980,7 @@ func (x *BranchHorizon) String() string {
 func (*BranchHorizon) ProtoMessage() {}
 
 func (x *BranchHorizon) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[26]
+	mi := &file_everpage_v1_backup_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +1993,7 @@ func (x *BranchHorizon) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchHorizon.ProtoReflect.Descriptor instead.
 func (*BranchHorizon) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BranchHorizon) GetBranch() uint32 {
@@ -1887,7 +2061,7 @@ type ProbeStoreRequest struct {
 
 func (x *ProbeStoreRequest) Reset() {
 	*x = ProbeStoreRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[27]
+	mi := &file_everpage_v1_backup_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1899,7 +2073,7 @@ func (x *ProbeStoreRequest) String() string {
 func (*ProbeStoreRequest) ProtoMessage() {}
 
 func (x *ProbeStoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[27]
+	mi := &file_everpage_v1_backup_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1912,7 +2086,7 @@ func (x *ProbeStoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeStoreRequest.ProtoReflect.Descriptor instead.
 func (*ProbeStoreRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ProbeStoreRequest) GetExamine() bool {
@@ -1933,7 +2107,7 @@ type ProbeStoreResponse struct {
 
 func (x *ProbeStoreResponse) Reset() {
 	*x = ProbeStoreResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[28]
+	mi := &file_everpage_v1_backup_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2119,7 @@ func (x *ProbeStoreResponse) String() string {
 func (*ProbeStoreResponse) ProtoMessage() {}
 
 func (x *ProbeStoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[28]
+	mi := &file_everpage_v1_backup_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2132,7 @@ func (x *ProbeStoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeStoreResponse.ProtoReflect.Descriptor instead.
 func (*ProbeStoreResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProbeStoreResponse) GetReadableLsn() uint64 {
@@ -1991,7 +2165,7 @@ type ConfirmKeyCopyRequest struct {
 
 func (x *ConfirmKeyCopyRequest) Reset() {
 	*x = ConfirmKeyCopyRequest{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[29]
+	mi := &file_everpage_v1_backup_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2177,7 @@ func (x *ConfirmKeyCopyRequest) String() string {
 func (*ConfirmKeyCopyRequest) ProtoMessage() {}
 
 func (x *ConfirmKeyCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[29]
+	mi := &file_everpage_v1_backup_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2190,7 @@ func (x *ConfirmKeyCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmKeyCopyRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmKeyCopyRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ConfirmKeyCopyRequest) GetFingerprint() string {
@@ -2034,7 +2208,7 @@ type ConfirmKeyCopyResponse struct {
 
 func (x *ConfirmKeyCopyResponse) Reset() {
 	*x = ConfirmKeyCopyResponse{}
-	mi := &file_everpage_v1_backup_proto_msgTypes[30]
+	mi := &file_everpage_v1_backup_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2046,7 +2220,7 @@ func (x *ConfirmKeyCopyResponse) String() string {
 func (*ConfirmKeyCopyResponse) ProtoMessage() {}
 
 func (x *ConfirmKeyCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_backup_proto_msgTypes[30]
+	mi := &file_everpage_v1_backup_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2059,7 +2233,7 @@ func (x *ConfirmKeyCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmKeyCopyResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmKeyCopyResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_backup_proto_rawDescGZIP(), []int{31}
 }
 
 var File_everpage_v1_backup_proto protoreflect.FileDescriptor
@@ -2192,21 +2366,44 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\rRelationUsage\x12\x1a\n" +
 	"\brelation\x18\x01 \x01(\tR\brelation\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12#\n" +
-	"\rcurrent_bytes\x18\x04 \x01(\x04R\fcurrentBytesJ\x04\b\x03\x10\x04R\bversions\"\x12\n" +
-	"\x10RetentionRequest\"\xdf\x01\n" +
+	"\rcurrent_bytes\x18\x04 \x01(\x04R\fcurrentBytesJ\x04\b\x03\x10\x04R\bversions\"(\n" +
+	"\x10RetentionRequest\x12\x14\n" +
+	"\x05costs\x18\x01 \x01(\bR\x05costs\"\x89\x02\n" +
 	"\x11RetentionResponse\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\x126\n" +
 	"\bbranches\x18\x03 \x03(\v2\x1a.everpage.v1.BranchHorizonR\bbranches\x12+\n" +
 	"\x04keep\x18\x04 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\x12.\n" +
-	"\x06points\x18\x05 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\"\x9b\x01\n" +
+	"\x06points\x18\x05 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\x12(\n" +
+	"\x05costs\x18\x06 \x01(\v2\x12.everpage.v1.CostsR\x05costs\"\xb4\x03\n" +
+	"\x05Costs\x12\x1d\n" +
+	"\n" +
+	"node_bytes\x18\x01 \x01(\x04R\tnodeBytes\x12!\n" +
+	"\fobject_store\x18\x02 \x01(\bR\vobjectStore\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1f\n" +
+	"\vpages_bytes\x18\x04 \x01(\x04R\n" +
+	"pagesBytes\x12#\n" +
+	"\rhistory_bytes\x18\x05 \x01(\x04R\fhistoryBytes\x12\x1f\n" +
+	"\vimage_bytes\x18\x06 \x01(\x04R\n" +
+	"imageBytes\x12\x1b\n" +
+	"\tpin_bytes\x18\a \x01(\x04R\bpinBytes\x12\x1b\n" +
+	"\twal_bytes\x18\b \x01(\x04R\bwalBytes\x12\x1f\n" +
+	"\vother_bytes\x18\t \x01(\x04R\n" +
+	"otherBytes\x12#\n" +
+	"\rhistory_ratio\x18\n" +
+	" \x01(\x01R\fhistoryRatio\x12\x1b\n" +
+	"\twal_ratio\x18\v \x01(\x01R\bwalRatio\x12(\n" +
+	"\x10recent_wal_bytes\x18\f \x01(\x04R\x0erecentWalBytes\x12%\n" +
+	"\x0erecent_seconds\x18\r \x01(\x01R\rrecentSeconds\"\xd8\x01\n" +
 	"\tKeptPoint\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12\x17\n" +
 	"\atime_us\x18\x05 \x01(\x10R\x06timeUs\x12#\n" +
-	"\rbelow_horizon\x18\x06 \x01(\bR\fbelowHorizon\"O\n" +
+	"\rbelow_horizon\x18\x06 \x01(\bR\fbelowHorizon\x12\x14\n" +
+	"\x05bytes\x18\a \x01(\x04R\x05bytes\x12%\n" +
+	"\x0emeasured_share\x18\b \x01(\x01R\rmeasuredShare\"O\n" +
 	"\x0fAddPointRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
@@ -2270,7 +2467,7 @@ func file_everpage_v1_backup_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_backup_proto_rawDescData
 }
 
-var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_everpage_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_everpage_v1_backup_proto_goTypes = []any{
 	(*BackupsRequest)(nil),         // 0: everpage.v1.BackupsRequest
 	(*BackupsResponse)(nil),        // 1: everpage.v1.BackupsResponse
@@ -2291,19 +2488,20 @@ var file_everpage_v1_backup_proto_goTypes = []any{
 	(*RelationUsage)(nil),          // 16: everpage.v1.RelationUsage
 	(*RetentionRequest)(nil),       // 17: everpage.v1.RetentionRequest
 	(*RetentionResponse)(nil),      // 18: everpage.v1.RetentionResponse
-	(*KeptPoint)(nil),              // 19: everpage.v1.KeptPoint
-	(*AddPointRequest)(nil),        // 20: everpage.v1.AddPointRequest
-	(*AddPointResponse)(nil),       // 21: everpage.v1.AddPointResponse
-	(*RemovePointRequest)(nil),     // 22: everpage.v1.RemovePointRequest
-	(*RemovePointResponse)(nil),    // 23: everpage.v1.RemovePointResponse
-	(*ListPointsRequest)(nil),      // 24: everpage.v1.ListPointsRequest
-	(*ListPointsResponse)(nil),     // 25: everpage.v1.ListPointsResponse
-	(*BranchHorizon)(nil),          // 26: everpage.v1.BranchHorizon
-	(*ProbeStoreRequest)(nil),      // 27: everpage.v1.ProbeStoreRequest
-	(*ProbeStoreResponse)(nil),     // 28: everpage.v1.ProbeStoreResponse
-	(*ConfirmKeyCopyRequest)(nil),  // 29: everpage.v1.ConfirmKeyCopyRequest
-	(*ConfirmKeyCopyResponse)(nil), // 30: everpage.v1.ConfirmKeyCopyResponse
-	(*StoreProblem)(nil),           // 31: everpage.v1.StoreProblem
+	(*Costs)(nil),                  // 19: everpage.v1.Costs
+	(*KeptPoint)(nil),              // 20: everpage.v1.KeptPoint
+	(*AddPointRequest)(nil),        // 21: everpage.v1.AddPointRequest
+	(*AddPointResponse)(nil),       // 22: everpage.v1.AddPointResponse
+	(*RemovePointRequest)(nil),     // 23: everpage.v1.RemovePointRequest
+	(*RemovePointResponse)(nil),    // 24: everpage.v1.RemovePointResponse
+	(*ListPointsRequest)(nil),      // 25: everpage.v1.ListPointsRequest
+	(*ListPointsResponse)(nil),     // 26: everpage.v1.ListPointsResponse
+	(*BranchHorizon)(nil),          // 27: everpage.v1.BranchHorizon
+	(*ProbeStoreRequest)(nil),      // 28: everpage.v1.ProbeStoreRequest
+	(*ProbeStoreResponse)(nil),     // 29: everpage.v1.ProbeStoreResponse
+	(*ConfirmKeyCopyRequest)(nil),  // 30: everpage.v1.ConfirmKeyCopyRequest
+	(*ConfirmKeyCopyResponse)(nil), // 31: everpage.v1.ConfirmKeyCopyResponse
+	(*StoreProblem)(nil),           // 32: everpage.v1.StoreProblem
 }
 var file_everpage_v1_backup_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.BackupsResponse.archive:type_name -> everpage.v1.WalArchive
@@ -2312,41 +2510,42 @@ var file_everpage_v1_backup_proto_depIdxs = []int32{
 	7,  // 3: everpage.v1.SetRetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
 	11, // 4: everpage.v1.CollectGarbageResponse.local:type_name -> everpage.v1.LocalGarbage
 	16, // 5: everpage.v1.DiskUsageResponse.relations:type_name -> everpage.v1.RelationUsage
-	26, // 6: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
+	27, // 6: everpage.v1.RetentionResponse.branches:type_name -> everpage.v1.BranchHorizon
 	7,  // 7: everpage.v1.RetentionResponse.keep:type_name -> everpage.v1.KeepPolicy
-	19, // 8: everpage.v1.RetentionResponse.points:type_name -> everpage.v1.KeptPoint
-	19, // 9: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
-	19, // 10: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
-	31, // 11: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
-	0,  // 12: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
-	5,  // 13: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
-	6,  // 14: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
-	9,  // 15: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
-	12, // 16: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
-	14, // 17: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
-	17, // 18: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
-	27, // 19: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
-	29, // 20: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
-	20, // 21: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
-	22, // 22: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
-	24, // 23: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
-	1,  // 24: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
-	1,  // 25: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
-	8,  // 26: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
-	10, // 27: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
-	13, // 28: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
-	15, // 29: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
-	18, // 30: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
-	28, // 31: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
-	30, // 32: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
-	21, // 33: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
-	23, // 34: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
-	25, // 35: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
-	24, // [24:36] is the sub-list for method output_type
-	12, // [12:24] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	20, // 8: everpage.v1.RetentionResponse.points:type_name -> everpage.v1.KeptPoint
+	19, // 9: everpage.v1.RetentionResponse.costs:type_name -> everpage.v1.Costs
+	20, // 10: everpage.v1.AddPointResponse.point:type_name -> everpage.v1.KeptPoint
+	20, // 11: everpage.v1.ListPointsResponse.points:type_name -> everpage.v1.KeptPoint
+	32, // 12: everpage.v1.ProbeStoreResponse.problems:type_name -> everpage.v1.StoreProblem
+	0,  // 13: everpage.v1.BackupService.Backups:input_type -> everpage.v1.BackupsRequest
+	5,  // 14: everpage.v1.BackupService.BackupNow:input_type -> everpage.v1.BackupNowRequest
+	6,  // 15: everpage.v1.BackupService.SetRetention:input_type -> everpage.v1.SetRetentionRequest
+	9,  // 16: everpage.v1.BackupService.CollectGarbage:input_type -> everpage.v1.CollectGarbageRequest
+	12, // 17: everpage.v1.BackupService.VerifyBackup:input_type -> everpage.v1.VerifyBackupRequest
+	14, // 18: everpage.v1.BackupService.DiskUsage:input_type -> everpage.v1.DiskUsageRequest
+	17, // 19: everpage.v1.BackupService.Retention:input_type -> everpage.v1.RetentionRequest
+	28, // 20: everpage.v1.BackupService.ProbeStore:input_type -> everpage.v1.ProbeStoreRequest
+	30, // 21: everpage.v1.BackupService.ConfirmKeyCopy:input_type -> everpage.v1.ConfirmKeyCopyRequest
+	21, // 22: everpage.v1.BackupService.AddPoint:input_type -> everpage.v1.AddPointRequest
+	23, // 23: everpage.v1.BackupService.RemovePoint:input_type -> everpage.v1.RemovePointRequest
+	25, // 24: everpage.v1.BackupService.ListPoints:input_type -> everpage.v1.ListPointsRequest
+	1,  // 25: everpage.v1.BackupService.Backups:output_type -> everpage.v1.BackupsResponse
+	1,  // 26: everpage.v1.BackupService.BackupNow:output_type -> everpage.v1.BackupsResponse
+	8,  // 27: everpage.v1.BackupService.SetRetention:output_type -> everpage.v1.SetRetentionResponse
+	10, // 28: everpage.v1.BackupService.CollectGarbage:output_type -> everpage.v1.CollectGarbageResponse
+	13, // 29: everpage.v1.BackupService.VerifyBackup:output_type -> everpage.v1.VerifyBackupResponse
+	15, // 30: everpage.v1.BackupService.DiskUsage:output_type -> everpage.v1.DiskUsageResponse
+	18, // 31: everpage.v1.BackupService.Retention:output_type -> everpage.v1.RetentionResponse
+	29, // 32: everpage.v1.BackupService.ProbeStore:output_type -> everpage.v1.ProbeStoreResponse
+	31, // 33: everpage.v1.BackupService.ConfirmKeyCopy:output_type -> everpage.v1.ConfirmKeyCopyResponse
+	22, // 34: everpage.v1.BackupService.AddPoint:output_type -> everpage.v1.AddPointResponse
+	24, // 35: everpage.v1.BackupService.RemovePoint:output_type -> everpage.v1.RemovePointResponse
+	26, // 36: everpage.v1.BackupService.ListPoints:output_type -> everpage.v1.ListPointsResponse
+	25, // [25:37] is the sub-list for method output_type
+	13, // [13:25] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_backup_proto_init() }
@@ -2362,7 +2561,7 @@ func file_everpage_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_backup_proto_rawDesc), len(file_everpage_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
