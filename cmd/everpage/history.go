@@ -162,7 +162,10 @@ and "everpage history undrop" cancels the deletion.`,
 				return noHistory(branch)
 			}
 			v := historyViews(going)
-			points, _ := listPoints(cmd.Context(), g) // an older release has none
+			points, err := listPoints(cmd.Context(), g)
+			if err != nil && pageapi.CodeOf(err) != pageapi.Invalid { // an older release does not know the call
+				return err
+			}
 			for _, p := range points {
 				if slices.ContainsFunc(going, func(b *pb.BranchInfo) bool { return b.Number == p.Branch }) {
 					fmt.Fprintf(os.Stderr, "The kept point %s will be deleted with its branch.\n", p)

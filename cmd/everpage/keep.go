@@ -98,6 +98,7 @@ NAME starts with a letter, and has up to 63 letters, digits, underscores, hyphen
 				if err != nil {
 					return err
 				}
+				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
 				return printPoint(g, cmd, "keeping", retain.PointOf(resp.Point))
 			})
 		},

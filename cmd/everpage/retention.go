@@ -40,6 +40,7 @@ take, and estimate the same for 30 days later, at the WAL rate of the last week.
 				if err != nil {
 					return err
 				}
+				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
 				v := retain.StatusOf(resp)
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 					fmt.Fprintf(w, "retention %s\n%s", v.Window(), v.Details())

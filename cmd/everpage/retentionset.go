@@ -70,6 +70,7 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 				if err != nil {
 					return err
 				}
+				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
 				if !req.KeepWindow { // older releases do not repeat it
 					resp.Seconds, resp.WalBytes = req.Seconds, req.WalBytes
 				}

@@ -148,7 +148,6 @@ func (k *keeping) checkCosts(n *nodetest.Node) {
 		ok := parts["WAL"] == du.WAL && parts["total"] == layers+du.WAL && parts["pages"] > 0 && parts["named points"] > 0 && parts["monthly points"] > 0
 		return err == nil && ok, fmt.Sprintf("%v, %v; the layers take %d bytes and the WAL %d", parts, err, layers, du.WAL)
 	})
-	k.t.Log(n.Must(k.t, "retention", "show"))
 }
 
 // fill makes the history of the tests: a named point, the end of a year, and a point that a failover leaves behind.
@@ -157,7 +156,9 @@ func (k *keeping) fill(n *nodetest.Node) {
 	n.Must(t, "attach", k.conninfo(), "--wait", "--quiet")
 	k.primary.MustSQL(t, "postgres", "insert into log select i, md5(i::text) from generate_series(1, 5000) i", "create index on log (i)", "create table gone as table log")
 	k.remember("audit")
-	n.Must(t, "keep", "add", "audit", caughtUp(t, n, k.primary).String())
+	if r := n.Run(t.Context(), "keep", "add", "audit", caughtUp(t, n, k.primary).String(), "--timeout", "3m"); r.Code != 0 || r.Stderr != "" {
+		t.Fatalf("keep add: exit code %d\n%s", r.Code, r.Stderr)
+	}
 
 	k.primary.MustSQL(t, "postgres", "drop table gone", "update log set pad = 'eve' where i % 3 = 0")
 	k.remember("daily-2030-12-31", "monthly-2030-12")

@@ -71,14 +71,14 @@ var Table = map[string]Rule{
 
 	"BackupService/Backups":        {Roles: status},
 	"BackupService/BackupNow":      {Roles: admin, Changes: true},
-	"BackupService/SetRetention":   {Roles: admin, Changes: true},
+	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},
 	"BackupService/CollectGarbage": {Roles: forwarded, Changes: true},
 	"BackupService/VerifyBackup":   {Roles: admin},
 	"BackupService/DiskUsage":      {Roles: reader},
 	"BackupService/Retention":      {Roles: status},
 	"BackupService/ProbeStore":     {Roles: forwarded},
 	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true},
-	"BackupService/AddPoint":       {Roles: admin, Changes: true},
+	"BackupService/AddPoint":       {Roles: forwarded, Changes: true},
 	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
 	"BackupService/ListPoints":     {Roles: status},
 

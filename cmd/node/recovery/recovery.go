@@ -127,6 +127,11 @@ func (n *Recovery) From(ctx context.Context, root *backup.Root) error {
 		} else if err != nil {
 			n.Log.Warn("could not recover the WAL of an old timeline", "branch", l.Branch, "timeline", l.Timeline, "error", err)
 		}
+		for _, p := range root.Points {
+			if p.Branch == l.Branch && p.LSN > max(at, resume[l.Branch].Resume) {
+				n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
+			}
+		}
 		end = max(end, at)
 	}
 	if err := n.recoverState(ctx, root, lines, main); err != nil {

@@ -40,6 +40,8 @@ type Retention struct {
 	one    sync.Mutex // a pass at a time
 	taking sync.Mutex // a change of horizon and pins at a time
 
+	warnOfClock sync.Once
+
 	mu   sync.Mutex
 	last Status                    // of collecting
 	done map[uint32]chunk.Progress // the horizon and the pins of the last pass, by branch

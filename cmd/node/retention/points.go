@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 	_ "time/tzdata" // every node must know the policy's zone
 
@@ -19,6 +20,9 @@ import (
 // were.
 func (r *Retention) Plan(ctx context.Context, s *cluster.State, gone func(id string) time.Duration) ([]Target, error) {
 	targets := r.Targets(ctx, s, gone)
+	if warning := r.PointsWarning(s); warning != "" {
+		r.warnOfClock.Do(func() { r.opt.Log.Warn(warning) })
+	}
 	for _, kind := range []command.PointKind{command.Daily, command.Monthly} {
 		due, err := duePoints(r.store, s, kind)
 		if err != nil {
@@ -34,6 +38,31 @@ func (r *Retention) Plan(ctx context.Context, s *cluster.State, gone func(id str
 		}
 	}
 	return targets, nil
+}
+
+// PointsWarning explains why no daily and monthly points are added, if a commit lies in the future. The commit index is
+// searched by the latest time so far, so no period ends before that commit's.
+func (r *Retention) PointsWarning(s *cluster.State) string {
+	if s.Keep.Daily+s.Keep.Monthly == 0 {
+		return ""
+	}
+	c, found, err := r.store.FirstCommitAfter(s.Main, pg.TimestampOf(time.Now().Add(24*time.Hour)), false)
+	if err != nil || !found {
+		return ""
+	}
+	return fmt.Sprintf("a commit at or before %s is dated %s, so no daily or monthly point is added until then; "+
+		`correct the primary's clock, and run "everpage attach CONNINFO --new-history"`, c.End, c.Time.Time().UTC().Format(time.DateOnly))
+}
+
+// WouldAddAgain reports whether the policy would add a point again if it were removed.
+func (r *Retention) WouldAddAgain(s *cluster.State, p command.Point) bool {
+	if p.Kind() == command.Named {
+		return false
+	}
+	without := *s
+	without.Points = slices.DeleteFunc(slices.Clone(s.Points), func(x command.Point) bool { return x == p })
+	due, _ := duePoints(r.store, &without, p.Kind()) // after an error it adds none
+	return slices.ContainsFunc(due, func(x command.Point) bool { return x.Name == p.Name })
 }
 
 // duePoints lists the points of a kind that the policy wants, that main's history can still provide, and that are not

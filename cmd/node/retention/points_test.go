@@ -3,6 +3,7 @@ package retention
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -41,6 +42,18 @@ func TestDuePoints(t *testing.T) {
 		}
 	}
 	must(w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
+
+	// Over an idle week the horizon stands just above the point, and the same state can be kept again.
+	r, kept := New(Options{Store: store}), command.Point{Name: "daily-2026-02-01", Branch: 1, LSN: 6040}
+	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: command.Keep{Daily: 9}, Points: fsm.Points{kept}}
+	for planned, want := range map[pg.LSN]bool{7000: true, 7040: false} {
+		if s.Horizons = []fsm.Horizon{{Branch: 1, Planned: planned}}; r.WouldAddAgain(s, kept) != want {
+			t.Errorf("with the horizon at %d, the point would be added again: %t", planned, !want)
+		}
+	}
+	if warning := r.PointsWarning(s); !strings.Contains(warning, "2099-01-01") {
+		t.Errorf("the warning of a commit in the future: %q", warning)
+	}
 
 	for name, c := range map[string]struct {
 		kind    command.PointKind

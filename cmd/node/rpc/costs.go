@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"time"
 
 	"everpage/backup/archive"
 	"everpage/cluster/fsm"
@@ -17,11 +16,8 @@ func (n *Services) addCosts(ctx context.Context, s *fsm.State, resp *pb.Retentio
 	if n.objects == nil {
 		return
 	}
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
+	ctx, cancel := halfOf(ctx)
+	defer cancel()
 	if err := n.measureCosts(ctx, s, resp.Costs, resp.Points); err != nil {
 		resp.Costs = &pb.Costs{NodeBytes: resp.Costs.NodeBytes, ObjectStore: true, Error: err.Error()}
 	}

@@ -40,6 +40,8 @@ func sameKept(a, b *fsm.State) bool {
 // awaitRoot gives the leader a moment to record in the object store what was just agreed.
 func (n *Services) awaitRoot(ctx context.Context) {
 	if n.objects != nil && n.cluster.IsLeader() {
+		ctx, cancel := context.WithTimeout(ctx, saveWait)
+		defer cancel()
 		n.saver.await(ctx, n.cluster.State().Index)
 	}
 }
@@ -96,23 +98,22 @@ func (l *leaseSaver) report(index uint64, err error) {
 	}
 }
 
-// await returns when the leases of a state are in the object store, when writing there fails, or after saveWait.
-func (l *leaseSaver) await(ctx context.Context, index uint64) {
-	ctx, cancel := context.WithTimeout(ctx, saveWait)
-	defer cancel()
+// await returns true when the leases of a state are in the object store, or false when writing there fails or ctx ends.
+func (l *leaseSaver) await(ctx context.Context, index uint64) bool {
 	for ctx.Err() == nil {
 		l.mu.Lock()
 		if l.changed == nil {
 			l.changed = make(chan struct{})
 		}
-		done, changed := l.saved >= index || l.failing, l.changed
+		saved, failing, changed := l.saved >= index, l.failing, l.changed
 		l.mu.Unlock()
-		if done {
-			return
+		if saved || failing {
+			return saved
 		}
 		select {
 		case <-ctx.Done():
 		case <-changed:
 		}
 	}
+	return false
 }

@@ -3,7 +3,9 @@ package rpc
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -13,6 +15,7 @@ import (
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // errNoPoints keeps commands out of the log that a node could not read after a downgrade.
@@ -30,10 +33,65 @@ func (s *backupService) agreed(ctx context.Context) (*fsm.State, error) {
 	return s.n.cluster.State(), adminError(err)
 }
 
+// recorder returns the service of the leader if that is another node and there is an object store, or else nil. Only
+// the leader writes roots and archives WAL, so only it can wait for them.
+func (s *backupService) recorder() pb.BackupServiceClient {
+	address := s.n.cluster.PageAddress(s.n.cluster.Leader())
+	if s.n.objects == nil || s.n.cluster.IsLeader() || s.n.cluster.Leader() == s.n.cluster.ID() || address == "" {
+		return nil
+	}
+	leader, err := s.n.peers.Backup(address)
+	if err != nil {
+		return nil
+	}
+	return leader
+}
+
+// recordWait bounds the wait for the object store of a request without a deadline.
+const recordWait = time.Minute
+
+// halfOf returns a context that ends when half of a request's time has passed, so that the response still arrives.
+func halfOf(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithTimeout(ctx, time.Until(deadline)/2)
+	}
+	return context.WithTimeout(ctx, recordWait)
+}
+
+// awaitRecorded waits until a recovery from the object store would have the present policy and points, and the WAL up
+// to p unless that is nil. If it gives up, it returns a warning. Unlike a lease, a point has no holder to ask again.
+func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (warning string) {
+	const notYet = "the cluster has agreed, but the object store does not have %s yet, so the loss of all nodes would undo this; " +
+		`the upload is retried, and "everpage backup now" waits for it`
+	n := s.n
+	if n.objects == nil {
+		return ""
+	}
+	ctx, cancel := halfOf(ctx)
+	defer cancel()
+	if !n.cluster.IsLeader() || !n.saver.await(ctx, n.cluster.State().Index) {
+		return fmt.Sprintf(notYet, "the change")
+	}
+	for p != nil {
+		st := n.cluster.State()
+		if layers, _ := st.BackedUp(p.Branch); layers >= p.LSN || st.SameOnMain(p.Branch, p.LSN) && n.follow.Archived(st.Main) >= p.LSN {
+			break
+		}
+		n.follow.HurryArchive()
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
+			return fmt.Sprintf(notYet, "the history up to the point")
+		}
+	}
+	return ""
+}
+
 // AddPoint keeps a moment under a name.
 func (s *backupService) AddPoint(ctx context.Context, r *pb.AddPointRequest) (*pb.AddPointResponse, error) {
 	if err := command.CheckPointName(r.Name); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	if leader := s.recorder(); leader != nil {
+		return leader.AddPoint(ctx, r)
 	}
 	st, err := s.agreed(ctx)
 	if err != nil {
@@ -65,9 +123,8 @@ func (s *backupService) AddPoint(ctx context.Context, r *pb.AddPointRequest) (*p
 	if _, err := s.n.cluster.Propose(ctx, &command.AddPoint{Point: p}); err != nil {
 		return nil, adminError(err)
 	}
-	s.n.awaitRoot(ctx)
 	p.Branch = st.Keeper(p.Branch, p.LSN)
-	return &pb.AddPointResponse{Point: s.pointToWire(st, p)}, nil
+	return &pb.AddPointResponse{Point: s.pointToWire(st, p), Warning: s.awaitRecorded(ctx, &p)}, nil
 }
 
 // RemovePoint stops keeping a point.
@@ -80,8 +137,8 @@ func (s *backupService) RemovePoint(ctx context.Context, r *pb.RemovePointReques
 	switch {
 	case !ok || p.LSN != pg.LSN(r.Lsn):
 		return nil, status.Errorf(codes.NotFound, "no point named %q is kept at %s", r.Name, pg.LSN(r.Lsn))
-	case p.Kind() != command.Named && st.SameOnMain(p.Branch, p.LSN) && p.LSN >= s.n.store.Oldest(st.Main):
-		return nil, status.Errorf(codes.FailedPrecondition, "cannot remove %s: it is not below the horizon, so the retention policy would add it again", p.Name)
+	case s.n.retention.WouldAddAgain(st, p):
+		return nil, status.Errorf(codes.FailedPrecondition, "cannot remove %s: the retained history still covers it, so the retention policy would add it again", p.Name)
 	}
 	if _, err := s.n.cluster.Propose(ctx, &command.RemovePoint{Name: p.Name, LSN: p.LSN}); err != nil {
 		return nil, adminError(err)

@@ -27,14 +27,17 @@ func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequ
 	if (c.SameWindow || c.Changes != 0) && s.n.cluster.State().Format < fsm.PointsFormat {
 		return nil, errNoPoints
 	}
+	if leader := s.recorder(); leader != nil && c.Changes != 0 {
+		return leader.SetRetention(ctx, r)
+	}
 	if _, err := s.n.cluster.Propose(ctx, c); err != nil {
 		return nil, adminError(err)
 	}
-	if c.Changes != 0 {
-		s.n.awaitRoot(ctx)
-	}
 	st := s.n.cluster.State()
 	resp := &pb.SetRetentionResponse{Retention: st.Kept().String(), Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st)}
+	if c.Changes != 0 {
+		resp.Warning = s.awaitRecorded(ctx, nil)
+	}
 	for _, t := range s.n.retention.Targets(ctx, st, s.n.retention.Silence) {
 		if t.Branch == st.Main {
 			resp.HorizonLsn = uint64(max(t.LSN, s.n.store.Oldest(t.Branch)))
@@ -79,7 +82,7 @@ func keepToWire(s *fsm.State) *pb.KeepPolicy {
 // Retention tells how long history is kept, and where it begins.
 func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (*pb.RetentionResponse, error) {
 	st := s.n.cluster.State()
-	resp := &pb.RetentionResponse{Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st), Points: s.points(st)}
+	resp := &pb.RetentionResponse{Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st), Points: s.points(st), Warning: s.n.retention.PointsWarning(st)}
 	targets := map[uint32]retention.Target{}
 	for _, t := range s.n.retention.Targets(ctx, st, s.n.retention.Silence) {
 		targets[t.Branch] = t

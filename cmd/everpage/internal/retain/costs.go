@@ -146,7 +146,7 @@ func projectPoints(r *pb.RetentionResponse, now time.Time, window, historyPerDay
 		return room[p.kind] < 0
 	})
 	eachGap(points, window-monthDays, func(p agedPoint, gap float64) {
-		add(p.kind, 0, uint64(min(perDay(p.kind)*gap, float64(r.Costs.PagesBytes))))
+		add(p.kind, 0, max(p.bytes, uint64(min(perDay(p.kind)*gap, float64(r.Costs.PagesBytes)))))
 	})
 	return parts
 }

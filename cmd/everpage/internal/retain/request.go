@@ -24,7 +24,9 @@ func (k *Flags) Add(f *pflag.FlagSet) {
 	f.Uint32Var(&k.monthly, "monthly", 0, "`number` of months whose final state is kept")
 	f.StringVar(&k.zone, "timezone", "", "time `zone` in which days end, such as Europe/Berlin (at first: the primary's, or else UTC)")
 	f.StringVar(&k.wal, "wal", "", "`duration` for which WAL is kept in the object store, or forever")
-	_ = f.SetAnnotation("wal", values.CommandLineOnly, []string{"true"}) // as a setting, wal is the directory of wal verify
+	for _, name := range []string{"daily", "monthly", "timezone", "wal"} { // a flag that is left out must keep its value
+		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"})
+	}
 }
 
 // Request contains only what the command line specifies.

@@ -2,6 +2,7 @@ package retain
 
 import (
 	"fmt"
+	"io"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -45,4 +46,11 @@ func (s Status) BranchRows() [][]string {
 		rows = append(rows, []string{fmt.Sprint(b.Branch), b.Oldest.String(), b.Planned.String(), b.Target.String(), fmt.Sprint(b.Leases), b.HeldBy})
 	}
 	return rows
+}
+
+// Warn prints the warning of a response, if it has one.
+func Warn(w io.Writer, text string) {
+	if text != "" {
+		fmt.Fprintln(w, "warning:", text)
+	}
 }

@@ -678,6 +678,7 @@ type SetRetentionResponse struct {
 	Seconds       uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                         // the whole new policy; older releases leave it out
 	WalBytes      uint64                 `protobuf:"varint,4,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
 	Keep          *KeepPolicy            `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
+	Warning       string                 `protobuf:"bytes,6,opt,name=warning,proto3" json:"warning,omitempty"` // the change is agreed, but a recovery from the object store would not know it yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -745,6 +746,13 @@ func (x *SetRetentionResponse) GetKeep() *KeepPolicy {
 		return x.Keep
 	}
 	return nil
+}
+
+func (x *SetRetentionResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type CollectGarbageRequest struct {
@@ -1360,6 +1368,7 @@ type RetentionResponse struct {
 	Keep          *KeepPolicy            `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"` // absent until the cluster has a format that supports it
 	Points        []*KeptPoint           `protobuf:"bytes,5,rep,name=points,proto3" json:"points,omitempty"`
 	Costs         *Costs                 `protobuf:"bytes,6,opt,name=costs,proto3" json:"costs,omitempty"`
+	Warning       string                 `protobuf:"bytes,7,opt,name=warning,proto3" json:"warning,omitempty"` // why no daily and monthly points are added
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1434,6 +1443,13 @@ func (x *RetentionResponse) GetCosts() *Costs {
 		return x.Costs
 	}
 	return nil
+}
+
+func (x *RetentionResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 // Costs divides what the object store has by what it is kept for. Kept points have their own bytes.
@@ -1742,6 +1758,7 @@ func (x *AddPointRequest) GetLsn() uint64 {
 type AddPointResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Point         *KeptPoint             `protobuf:"bytes,1,opt,name=point,proto3" json:"point,omitempty"`
+	Warning       string                 `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"` // as in SetRetentionResponse
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1781,6 +1798,13 @@ func (x *AddPointResponse) GetPoint() *KeptPoint {
 		return x.Point
 	}
 	return nil
+}
+
+func (x *AddPointResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type RemovePointRequest struct {
@@ -2310,14 +2334,15 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\amonthly\x18\x02 \x01(\rR\amonthly\x12\x1b\n" +
 	"\ttime_zone\x18\x03 \x01(\tR\btimeZone\x12\x1f\n" +
 	"\vwal_seconds\x18\x04 \x01(\x04R\n" +
-	"walSeconds\"\xb9\x01\n" +
+	"walSeconds\"\xd3\x01\n" +
 	"\x14SetRetentionResponse\x12\x1c\n" +
 	"\tretention\x18\x01 \x01(\tR\tretention\x12\x1f\n" +
 	"\vhorizon_lsn\x18\x02 \x01(\x04R\n" +
 	"horizonLsn\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x04 \x01(\x04R\bwalBytes\x12+\n" +
-	"\x04keep\x18\x05 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\"D\n" +
+	"\x04keep\x18\x05 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\x12\x18\n" +
+	"\awarning\x18\x06 \x01(\tR\awarning\"D\n" +
 	"\x15CollectGarbageRequest\x12\x17\n" +
 	"\adry_run\x18\x01 \x01(\bR\x06dryRun\x12\x12\n" +
 	"\x04part\x18\x02 \x01(\tR\x04part\"\xc4\x01\n" +
@@ -2368,14 +2393,15 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12#\n" +
 	"\rcurrent_bytes\x18\x04 \x01(\x04R\fcurrentBytesJ\x04\b\x03\x10\x04R\bversions\"(\n" +
 	"\x10RetentionRequest\x12\x14\n" +
-	"\x05costs\x18\x01 \x01(\bR\x05costs\"\x89\x02\n" +
+	"\x05costs\x18\x01 \x01(\bR\x05costs\"\xa3\x02\n" +
 	"\x11RetentionResponse\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\x126\n" +
 	"\bbranches\x18\x03 \x03(\v2\x1a.everpage.v1.BranchHorizonR\bbranches\x12+\n" +
 	"\x04keep\x18\x04 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\x12.\n" +
 	"\x06points\x18\x05 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\x12(\n" +
-	"\x05costs\x18\x06 \x01(\v2\x12.everpage.v1.CostsR\x05costs\"\xb4\x03\n" +
+	"\x05costs\x18\x06 \x01(\v2\x12.everpage.v1.CostsR\x05costs\x12\x18\n" +
+	"\awarning\x18\a \x01(\tR\awarning\"\xb4\x03\n" +
 	"\x05Costs\x12\x1d\n" +
 	"\n" +
 	"node_bytes\x18\x01 \x01(\x04R\tnodeBytes\x12!\n" +
@@ -2407,9 +2433,10 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x0fAddPointRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
-	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"@\n" +
+	"\x03lsn\x18\x03 \x01(\x04R\x03lsn\"Z\n" +
 	"\x10AddPointResponse\x12,\n" +
-	"\x05point\x18\x01 \x01(\v2\x16.everpage.v1.KeptPointR\x05point\":\n" +
+	"\x05point\x18\x01 \x01(\v2\x16.everpage.v1.KeptPointR\x05point\x12\x18\n" +
+	"\awarning\x18\x02 \x01(\tR\awarning\":\n" +
 	"\x12RemovePointRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\"\x15\n" +
