@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/compactions"
 	"everpage/wal/pg"
 )
 
@@ -142,8 +143,8 @@ func TestRepairWhileCompactionsFail(t *testing.T) {
 	for !r.s.suspect.Load() {
 		<-r.s.compacted
 	}
-	for range maxCompactionPause / compactionPause { // the longest pause, however slowly this test runs
-		r.s.compactions.ended(errToy)
+	for range compactions.MaxPause / compactions.Pause { // the longest pause, however slowly this test runs
+		r.s.compactions.Ended(errToy)
 	}
 	if ok, _ := r.s.compactions.TrySchedule(); ok {
 		t.Fatal("a compaction may start right after failures")

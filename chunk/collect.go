@@ -492,7 +492,7 @@ func (c *collector) visible(p *format.Prefix, at, lsn pg.LSN) bool {
 // rewrite writes the objects of a range anew, without what can go.
 func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 	s := c.s
-	if err := s.ballast.room(2 * pieceBytes); err != nil {
+	if err := s.ballast.Room(2 * pieceBytes); err != nil {
 		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	path := s.fs.PathJoin(s.opt.Dir, ingestDir, "collect.sst")

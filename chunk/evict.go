@@ -100,7 +100,7 @@ func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.
 	for i := range upTo {
 		if _, corrupt := s.decayed.LoadAndDelete(shardOf{branch, first + placement.Shard(i)}); corrupt {
 			s.unprobed.Store(false)
-			s.compactions.resume()
+			s.compactions.Resume()
 		}
 	}
 	return nil
@@ -297,7 +297,7 @@ func (e *evictor) object(r *reader, p *format.Prefix) error {
 			return err
 		}
 		if e.out == nil {
-			if err := e.s.ballast.room(2 * pieceBytes); err != nil {
+			if err := e.s.ballast.Room(2 * pieceBytes); err != nil {
 				return fmt.Errorf("%w: %w", ErrFull, err)
 			}
 			f, err := e.s.fs.Create(e.path, vfs.WriteCategoryUnspecified)

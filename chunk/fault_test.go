@@ -347,7 +347,7 @@ func TestReserve(t *testing.T) {
 	if err := s.Flush(); !errors.Is(err, ErrFull) || !strings.Contains(err.Error(), "disk full: 50 bytes are free") {
 		t.Fatalf("got %v, want ErrFull", err)
 	}
-	s.ballast.release()
+	s.ballast.Release()
 	if _, err := disk.Stat("store/RESERVE"); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("the reserve is still there: %v", err)
 	}

@@ -390,7 +390,7 @@ func (im *Import) take(ctx context.Context, t *trimmer, size int64, in io.Reader
 	if err := read(); err != nil {
 		return 0, err
 	}
-	if err := s.ballast.room(2 * size); err != nil {
+	if err := s.ballast.Room(2 * size); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	if err := t.run(ctx, name+".in", name+".sst"); err != nil {

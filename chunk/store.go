@@ -14,6 +14,8 @@ import (
 
 	"everpage/chunk/format"
 	"everpage/chunk/internal/badblocks"
+	"everpage/chunk/internal/ballast"
+	"everpage/chunk/internal/compactions"
 	"everpage/chunk/memtable"
 	"everpage/chunk/pagecache"
 
@@ -49,7 +51,7 @@ type Store struct {
 	log          *slog.Logger
 	db           any // a *pebbleDB: see database
 	lock         io.Closer
-	ballast      ballast
+	ballast      *ballast.File
 	most         int // tables that may lie over each other on top: maxSublevels, or as many as Options.DiskBytes allows
 	cache        *pagecache.Cache
 	depths       *depthTable
@@ -57,7 +59,7 @@ type Store struct {
 	order        memtable.Sorted // the flusher's
 	memory       *memtable.Pool
 
-	compactions compactions
+	compactions compactions.Scheduler
 	// unprobed is set while memtables have to be ingested without reading older tables: see writeTables.
 	unprobed atomic.Bool
 
@@ -179,8 +181,8 @@ func Open(opt Options) (*Store, error) {
 	s.active = newFlushable(opt.MemtableBytes, s.memory)
 	s.cond = sync.NewCond(&s.mu)
 	s.lineage.Store(&lineage{})
-	s.ballast = ballast{fs: opt.FS, dir: opt.Dir, bytes: opt.ReserveBytes, log: opt.Logger}
-	s.fs = vfs.OnDiskFull(opt.FS, s.ballast.release)
+	s.ballast = ballast.New(opt.FS, opt.Dir, opt.ReserveBytes, opt.Logger)
+	s.fs = vfs.OnDiskFull(opt.FS, s.ballast.Release)
 	if err := s.fs.MkdirAll(opt.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
@@ -207,7 +209,7 @@ func Open(opt Options) (*Store, error) {
 	if err := s.fs.MkdirAll(tmp, 0o700); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
-	s.ballast.take()
+	s.ballast.Take()
 	db := &pebbleDB{opt: pebbleOptions(s)}
 	s.db = db
 	if db.DB, err = pebble.Open(s.fs.PathJoin(opt.Dir, "pebble"), db.opt); err != nil {
@@ -303,7 +305,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 			},
 			CompactionEnd: func(i pebble.CompactionInfo) {
 				if !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
-					s.compactions.ended(i.Err)
+					s.compactions.Ended(i.Err)
 				}
 				for _, c := range []chan struct{}{s.compacted, s.replaced} {
 					select {

@@ -57,7 +57,7 @@ func (u *unsynced) close() error {
 // corrupt, no attempt succeeds, and the repair, which needs a flush, never begins. So after such a failure a memtable
 // becomes a single table that begins with a tombstone for the lowest key: no table encloses that.
 func (s *Store) writeTables(r *flushable) *unsynced {
-	u := &unsynced{err: s.ballast.room(2 * r.Size)}
+	u := &unsynced{err: s.ballast.Room(2 * r.Size)}
 	if u.err != nil {
 		return u
 	}

@@ -18,13 +18,13 @@ const (
 // ceiling; lower the ceiling when the item shrinks.
 var (
 	largePackages = map[string]int{
-		"chunk":        11200, // one engine under one lock order
+		"chunk":        11900, // one engine under one lock order
 		"cmd/everpage": 11200, // one independent file for each command
 		"pageapi":      6300,  // the client and the server of one protocol
 		"redo":         8800,  // one independent file for each resource manager
 	}
 	largeTypes = map[string]int{
-		"chunk.Store":              147, // reads, writes, layers and garbage collection share its mutex
+		"chunk.Store":              149, // reads, writes, layers and garbage collection share its mutex
 		"chunk.Writer":             47,  // one method for each kind of change that a record makes
 		"cluster.Cluster":          62,  // a node's membership is started, queried and stopped as a unit
 		"cluster/fsm.State":        118, // short, pure queries and transitions

@@ -1,4 +1,5 @@
-package chunk
+// Package compactions decides when Pebble may compact.
+package compactions
 
 import (
 	"sync"
@@ -7,10 +8,10 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// compactions schedules Pebble's compactions as its default scheduler does, but pauses after a failure. Pebble repeats a
+// Scheduler schedules Pebble's compactions as its default scheduler does, but pauses after a failure. Pebble repeats a
 // failed compaction of level 0 immediately and forever. With a corrupt block among its inputs that occupies a core, and
 // writers would wait for a compaction that never succeeds.
-type compactions struct {
+type Scheduler struct {
 	db      pebble.DBForCompaction
 	stop    chan struct{}
 	polling sync.WaitGroup
@@ -24,14 +25,16 @@ type compactions struct {
 	notBefore time.Time
 }
 
+const poll = 100 * time.Millisecond
+
+// Compactions wait for Pause after each consecutive failure, up to MaxPause.
 const (
-	compactionPoll     = 100 * time.Millisecond
-	compactionPause    = time.Second // for each consecutive failure
-	maxCompactionPause = 30 * time.Second
+	Pause    = time.Second
+	MaxPause = 30 * time.Second
 )
 
-// ended records the outcome of a compaction.
-func (c *compactions) ended(err error) {
+// Ended records the outcome of a compaction.
+func (c *Scheduler) Ended(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil {
@@ -39,21 +42,21 @@ func (c *compactions) ended(err error) {
 		return
 	}
 	c.failures++
-	c.notBefore = time.Now().Add(min(time.Duration(c.failures)*compactionPause, maxCompactionPause))
+	c.notBefore = time.Now().Add(min(time.Duration(c.failures)*Pause, MaxPause))
 }
 
-// resume ends the pause, because the cause of the failures may have been removed.
-func (c *compactions) resume() {
+// Resume ends the pause, because the cause of the failures may have been removed.
+func (c *Scheduler) Resume() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.failures, c.notBefore = 0, time.Time{}
 }
 
 // Register implements pebble.CompactionScheduler.
-func (c *compactions) Register(_ int, db pebble.DBForCompaction) {
+func (c *Scheduler) Register(_ int, db pebble.DBForCompaction) {
 	c.db, c.stop, c.stopped = db, make(chan struct{}), false
 	c.polling.Go(func() {
-		tick := time.NewTicker(compactionPoll)
+		tick := time.NewTicker(poll)
 		defer tick.Stop()
 		for {
 			select {
@@ -67,7 +70,7 @@ func (c *compactions) Register(_ int, db pebble.DBForCompaction) {
 }
 
 // Unregister implements pebble.CompactionScheduler.
-func (c *compactions) Unregister() {
+func (c *Scheduler) Unregister() {
 	c.granting.Lock()
 	if !c.stopped && c.stop != nil {
 		close(c.stop)
@@ -78,7 +81,7 @@ func (c *compactions) Unregister() {
 }
 
 // TrySchedule implements pebble.CompactionScheduler.
-func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
+func (c *Scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.running >= c.db.GetAllowedWithoutPermission() || time.Now().Before(c.notBefore) {
@@ -89,7 +92,7 @@ func (c *compactions) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 }
 
 // grant starts the compactions that TrySchedule has refused, as far as they may run now.
-func (c *compactions) grant() {
+func (c *Scheduler) grant() {
 	c.granting.Lock()
 	defer c.granting.Unlock()
 	for !c.stopped {
@@ -103,26 +106,26 @@ func (c *compactions) grant() {
 	}
 }
 
-func (c *compactions) release() {
+func (c *Scheduler) release() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running--
 }
 
 // Done implements pebble.CompactionGrantHandle.
-func (c *compactions) Done() {
+func (c *Scheduler) Done() {
 	c.release()
 	c.grant()
 }
 
 // UpdateGetAllowedWithoutPermission implements pebble.CompactionScheduler. The next poll sees the new limit.
-func (*compactions) UpdateGetAllowedWithoutPermission() {}
+func (*Scheduler) UpdateGetAllowedWithoutPermission() {}
 
 // Started implements pebble.CompactionGrantHandle.
-func (*compactions) Started() {}
+func (*Scheduler) Started() {}
 
 // MeasureCPU implements pebble.CompactionGrantHandle.
-func (*compactions) MeasureCPU(pebble.CompactionGoroutineKind) {}
+func (*Scheduler) MeasureCPU(pebble.CompactionGoroutineKind) {}
 
 // CumulativeStats implements pebble.CompactionGrantHandle.
-func (*compactions) CumulativeStats(pebble.CompactionGrantHandleStats) {}
+func (*Scheduler) CumulativeStats(pebble.CompactionGrantHandleStats) {}

@@ -1,0 +1,90 @@
+// Package ballast reserves disk space for the moment when the disk is full.
+package ballast
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// File takes disk space and releases it when the disk is full, so that Pebble can still write its manifest. A full disk
+// is then an error for new tables, and does not end the process.
+type File struct {
+	fs    vfs.FS
+	dir   string
+	bytes int64
+	log   *slog.Logger
+
+	mu    sync.Mutex
+	taken bool
+}
+
+// New returns a ballast file of so many bytes in a directory. It takes no space before Take.
+func New(fs vfs.FS, dir string, bytes int64, log *slog.Logger) *File {
+	return &File{fs: fs, dir: dir, bytes: bytes, log: log}
+}
+
+func (b *File) path() string { return b.fs.PathJoin(b.dir, "RESERVE") }
+
+// available is the free disk space; ok is false where the file system doesn't tell.
+func (b *File) available() (n uint64, ok bool) {
+	u, err := b.fs.GetDiskUsage(b.dir)
+	return u.AvailBytes, err == nil
+}
+
+// Take reserves the space, if there is plenty.
+func (b *File) Take() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if n, ok := b.available(); b.bytes == 0 || b.taken || !ok || n < 4*uint64(b.bytes) {
+		return
+	}
+	f, err := b.fs.Create(b.path(), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		b.log.Warn("could not reserve disk space", "err", err)
+		return
+	}
+	buf := make([]byte, 1<<20)
+	for left := b.bytes; left > 0 && err == nil; left -= int64(len(buf)) {
+		_, err = f.Write(buf[:min(int64(len(buf)), left)])
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		b.log.Warn("could not reserve disk space", "err", err)
+		b.fs.Remove(b.path())
+		return
+	}
+	b.taken = true
+}
+
+// Release gives the space back.
+func (b *File) Release() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.taken {
+		b.log.Error("the disk is full: released the reserved space", "dir", b.dir, "bytes", b.bytes)
+		b.fs.Remove(b.path())
+		b.taken = false
+	}
+}
+
+// Room is an error if there isn't space for n more bytes of table.
+func (b *File) Room(n int64) error {
+	have, ok := b.available()
+	if !ok || b.bytes == 0 {
+		return nil
+	}
+	b.mu.Lock()
+	want := uint64(n)
+	if !b.taken {
+		want += uint64(b.bytes)
+	}
+	b.mu.Unlock()
+	if have < want {
+		return fmt.Errorf("disk full: %d bytes are free in %s, but %d are required", have, b.dir, want)
+	}
+	b.Take()
+	return nil
+}
