@@ -212,17 +212,27 @@ type depth struct {
 	bytes  uint32
 }
 
-// depthTable remembers depths of pages. It has a fixed size: a page pushes another one out, and one not found is looked up. Those who write tables
-// share it.
+// depthTable caches the depths of pages for all table writers. It has a fixed size, and is set-associative because a
+// miss costs a read.
 type depthTable struct{ slots []atomic.Uint64 } // tag (0: empty) << 32 | deltas << 16 | bytes in units of 16, rounded up
 
 func newDepthTable(bytes int64) *depthTable {
-	return &depthTable{make([]atomic.Uint64, max(1, bytes/8))}
+	return &depthTable{make([]atomic.Uint64, max(depthWays, bytes/8))}
 }
 
+const depthWays = 4
+
+// slot returns the page's tag and the slot that has it, or else an empty one, or else one to evict.
 func (t *depthTable) slot(p *format.Prefix) (*atomic.Uint64, uint64) {
 	h := p.Hash()
-	return &t.slots[h%uint64(len(t.slots))], h>>32 | 1
+	i, tag := h%uint64(len(t.slots)/depthWays*depthWays), h>>32|1
+	set := t.slots[i-i%depthWays:][:depthWays]
+	for k := range set {
+		if v := set[k].Load() >> 32; v == tag || v == 0 { // a set fills from its start, and no slot becomes empty again
+			return &set[k], tag
+		}
+	}
+	return &t.slots[i], tag
 }
 
 func (t *depthTable) get(p *format.Prefix) (d depth, ok bool) {

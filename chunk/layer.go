@@ -249,6 +249,7 @@ func (s *Store) export(ctx context.Context, branch uint32, to, after pg.LSN) (*e
 			return nil, err
 		}
 		if b.cover.Load() == v.cover {
+			r.scan.on = true
 			return &exporter{layerWriter: layerWriter{s: s}, ctx: ctx, r: r, it: it, cover: v.cover, branch: branch, progress: p, hi: hi}, nil
 		}
 		it.Close()
