@@ -34,7 +34,7 @@ type Cache struct {
 	high, low uint64 // marks of what stays
 	clock     atomic.Int64
 	full      atomic.Bool // less is free than a mark, as of the last look
-	reads     sync.Map    // placement.Chunk → *atomic.Int64: when it was read last, in seconds
+	reads     sync.Map    // placement.Chunk → *chunkReads
 
 	mu   sync.Mutex
 	last Status
@@ -91,22 +91,33 @@ func New(opt Options) *Cache {
 	return b
 }
 
-// Read notes that a page was asked for.
-func (b *Cache) Read(key pg.PageKey) {
-	c := placement.ChunkOf(key, b.store.SegmentBlocks())
-	at, ok := b.reads.Load(c)
-	if !ok {
-		at, _ = b.reads.LoadOrStore(c, &atomic.Int64{})
-	}
-	at.(*atomic.Int64).Store(b.clock.Load())
+// chunkReads is what is known of the reads of a chunk since the start.
+type chunkReads struct {
+	last   atomic.Int64  // time, in seconds
+	newest atomic.Uint64 // LSN
 }
 
-// readAt is when a chunk was read last, 0 if it was not since the start.
-func (b *Cache) readAt(c placement.Chunk) int64 {
-	if at, ok := b.reads.Load(c); ok {
-		return at.(*atomic.Int64).Load()
+// Read notes that a page was asked for at an LSN.
+func (b *Cache) Read(key pg.PageKey, at pg.LSN) {
+	c := placement.ChunkOf(key, b.store.SegmentBlocks())
+	v, ok := b.reads.Load(c)
+	if !ok {
+		v, _ = b.reads.LoadOrStore(c, &chunkReads{})
 	}
-	return 0
+	r := v.(*chunkReads)
+	r.last.Store(b.clock.Load())
+	if uint64(at) > r.newest.Load() { // a lost race only delays a fill until the next read
+		r.newest.Store(uint64(at))
+	}
+}
+
+// lastRead is when a chunk was read last, and the newest LSN at which it was; zeros if it was not since the start.
+func (b *Cache) lastRead(c placement.Chunk) (when int64, newest pg.LSN) {
+	if v, ok := b.reads.Load(c); ok {
+		r := v.(*chunkReads)
+		return r.last.Load(), pg.LSN(r.newest.Load())
+	}
+	return 0, 0
 }
 
 // used is what the node takes on disk, and what of it stays once compactions are done.
@@ -254,7 +265,8 @@ func (b *Cache) victims(ctx context.Context, before int64) (list []victim, err e
 		err := b.store.Usage(ctx, branch, func(u chunk.ChunkUsage) error {
 			upTo := min(b.objects.Registry.Current(branch, u.Shard).LSN, durable.Resume)
 			have := b.store.ChunkCoverage(branch, u.Chunk)
-			v := victim{branch, u.Shard, chunk.Eviction{Chunk: u.Chunk, UpTo: upTo}, u.Bytes, b.readAt(u.Chunk)}
+			read, _ := b.lastRead(u.Chunk)
+			v := victim{branch, u.Shard, chunk.Eviction{Chunk: u.Chunk, UpTo: upTo}, u.Bytes, read}
 			switch {
 			case upTo == 0, !have.Owned, have.From > upTo, !have.Complete && have.From == upTo, u.Bytes < leastChunk, v.read > before:
 				return nil
@@ -347,16 +359,24 @@ type back struct {
 	read   int64
 }
 
-// fill brings a chunk back that was read lately.
-func (b *Cache) fill(ctx context.Context, used uint64) error {
-	var best *back
+// wanted is the evicted chunk that was read last, if that was lately. Reads of old moments do not count: a fill downloads
+// the chunk's history but keeps only its recent part, so they would still go to the object store.
+func (b *Cache) wanted() (best *back) {
 	for _, branch := range b.store.Branches() {
+		start := b.opt.Trimmer.FillStart(branch, true)
 		for _, c := range b.store.Evicted(branch) {
-			if x := (back{branch, c, b.readAt(c)}); x.read >= b.clock.Load()-colder && (best == nil || x.read > best.read) {
-				best = &x
+			read, newest := b.lastRead(c)
+			if read >= b.clock.Load()-colder && newest >= min(start, b.store.ChunkCoverage(branch, c).From) && (best == nil || read > best.read) {
+				best = &back{branch, c, read}
 			}
 		}
 	}
+	return best
+}
+
+// fill brings the chunk back that is wanted most.
+func (b *Cache) fill(ctx context.Context, used uint64) error {
+	best := b.wanted()
 	if best == nil {
 		return nil
 	}

@@ -133,7 +133,7 @@ func TestLeastRecentlyReadIsEvictedFirst(t *testing.T) {
 	backUp(t, b)
 	for second, rel := range []pg.Oid{2, 3, 1} {
 		b.clock.Store(int64(100 + second))
-		b.Read(firstPage(rel))
+		b.Read(firstPage(rel), 0x1000)
 	}
 	for _, step := range []struct {
 		bytes      uint64
@@ -153,5 +153,20 @@ func TestLeastRecentlyReadIsEvictedFirst(t *testing.T) {
 		if !slices.Equal(evicted, step.want) || b.Status().Evictions != uint64(len(step.want)) {
 			t.Fatalf("evicted relations %v in %d evictions, want %v", evicted, b.Status().Evictions, step.want)
 		}
+	}
+}
+
+func TestOnlyRecentReadsBringAChunkBack(t *testing.T) {
+	b := newCache(t)
+	backUp(t, b)
+	must(t, b.evictColdest(t.Context(), math.MaxUint64, math.MaxInt64))
+	b.Read(firstPage(1), 0x1000)
+	if got := b.wanted(); got != nil {
+		t.Errorf("a read of the oldest moment brings back %s", got.chunk)
+	}
+	p, _ := b.store.Progress(1)
+	b.Read(firstPage(2), p.Readable)
+	if got := b.wanted(); got == nil || got.chunk != placement.ChunkOf(firstPage(2), pg.SegmentBlocks) {
+		t.Errorf("a read of the newest moment of relation 2 brings back %+v", got)
 	}
 }

@@ -30,7 +30,7 @@ type pages struct {
 	main  func() uint32 // the number of the branch that the alias main (0 on the wire) names; 0: there is none yet
 	maps  atomic.Pointer[placement.Map]
 	// read is told of every page that is read.
-	read func(key pg.PageKey)
+	read func(key pg.PageKey, at pg.LSN)
 	// name is what a damaged relation is called, if that is known already.
 	name func(fork pg.RelFork) string
 	// behind explains why an LSN is not readable yet: which link is behind.
@@ -188,19 +188,19 @@ func (p *pages) CachedPage(at pageapi.Position, key pg.PageKey, dst []byte) bool
 	if !p.store.CachedPage(at.Branch, key, at.LSN, dst) {
 		return false
 	}
-	p.read(key)
+	p.read(key, at.LSN)
 	return true
 }
 
 func (p *pages) Page(ctx context.Context, at pageapi.Position, key pg.PageKey, dst []byte) error {
-	p.read(key)
+	p.read(key, at.LSN)
 	return p.named(p.store.Page(ctx, at.Branch, key, at.LSN, dst))
 }
 
 // Scan implements pageapi.Pages.
 func (p *pages) Scan(ctx context.Context, at pageapi.Position, fork pg.RelFork, first pg.BlockNumber, dst []byte) error {
 	for i := range len(dst) / pg.BlockSize {
-		p.read(pg.PageKey{RelFork: fork, Block: first + pg.BlockNumber(i)})
+		p.read(pg.PageKey{RelFork: fork, Block: first + pg.BlockNumber(i)}, at.LSN)
 	}
 	return p.named(p.store.Pages(ctx, at.Branch, fork, first, at.LSN, dst))
 }

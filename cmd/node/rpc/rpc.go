@@ -71,15 +71,15 @@ func New(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects, clients: quota.New(pageapi.DefaultLimits()),
 		strangers: quota.Log(opt.Log), began: time.Now()}
 	b := branches{n.cluster}
-	n.pages = &pages{store: n.store, read: opt.Usage.Read, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
+	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
 		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
 	}
-	if opt.Cache != nil {
-		n.pages.read = func(key pg.PageKey) {
-			opt.Usage.Read(key)
-			opt.Cache.Read(key)
+	n.pages.read = func(key pg.PageKey, at pg.LSN) {
+		opt.Usage.Read(key)
+		if opt.Cache != nil {
+			opt.Cache.Read(key, at)
 		}
 	}
 	n.Refresh(n.cluster.State())
