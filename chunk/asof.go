@@ -18,7 +18,7 @@ type asOf struct {
 
 	it      iterator      // a copy of the reader's, with all page versions up to ceiling
 	ceiling pg.LSN        // at or above the LSN that is read
-	lo, hi  format.Prefix // bounds of it in a scan; zero: none
+	lo, hi  format.Prefix // bounds of it; zero: none
 
 	sizes [8]forkSize
 }
@@ -55,8 +55,9 @@ func (r *reader) iteratorFor(p *format.Prefix, at pg.LSN) iterator {
 	if !a.on || a.it == nil || p.IsMetadata() || at > a.ceiling {
 		return r.it
 	}
-	// Without an upper bound, each seek of a scan would open all following tables of a level that the filter skips.
-	if r.scan.on && (p.Compare(&a.lo) < 0 || p.Compare(&a.hi) >= 0) {
+	// Without an upper bound, a seek goes on past all that the filter skips, and reads a block of unrelated pages. If that
+	// block were corrupt, this page would be blamed.
+	if p.Compare(&a.lo) < 0 || p.Compare(&a.hi) >= 0 {
 		last := *p
 		last.SetBlock(max(r.scan.end, p.PageKey().Block+1) - 1)
 		a.lo, a.hi, r.scan.last = *p, last.Next(), format.Prefix{}

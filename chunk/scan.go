@@ -142,7 +142,8 @@ const nearPairs = 8
 func (r *reader) find(it iterator, p *format.Prefix, key []byte) bool {
 	if !r.scan.on {
 		r.scan.last = format.Prefix{}
-		return it.SeekPrefixGE(key)
+		// Pebble may step forward from the previous position, through a corrupt block of other pages. After an error it seeks.
+		return it.SeekPrefixGE(key) || it.Error() != nil && it.SeekPrefixGE(key)
 	}
 	ahead := r.scan.it == it && r.scan.last != format.Prefix{} && r.scan.last.Compare(p) < 0 // all that the iterator has passed lies before the object
 	r.scan.it, r.scan.last = it, *p
