@@ -79,12 +79,14 @@ func restoredFrom(x *world, stacks []*layerStack) *world {
 	var err error
 	y.s, err = Open(y.opt)
 	must(nil, err)
-	for _, k := range stacks {
+	for _, k := range stacks { // as in a recovery: a parent that is filled before its child exists is filled again
 		if k.shard == 0 {
 			var b bytes.Buffer
 			must(x.s.ExportMetadata(ctx, k.branch, 0, 0, &b))
 			must(y.s.ImportMetadata(ctx, k.branch, &b))
 		}
+	}
+	for _, k := range stacks {
 		must(y.s.Own(k.branch, k.shard))
 		im, err := y.s.Import(k.branch, k.shard, nil)
 		must(nil, err)
