@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 
 	"everpage/deploy/nodetest"
@@ -39,4 +40,23 @@ func TestBackupNowCoversTheCluster(t *testing.T) {
 
 	other.Kill9()
 	refused(t, follower, 5, []string{"the backup may be incomplete", other.Address()}, "backup", "now")
+}
+
+// A recovery has the retention that was set last, though nothing was uploaded since. With an older, shorter one it would
+// delete history.
+func TestRetentionSurvivesRecovery(t *testing.T) {
+	t.Parallel()
+	store := "file://" + t.TempDir()
+	n := newNode(t, "--store", store)
+	s := newPrimary(t)
+	attach(t, n, s)
+	n.Must(t, "retention", "set", "1d")
+	n.Must(t, "backup", "now")
+	n.Must(t, "retention", "set", "30d")
+	n.Kill9()
+	recovered := newNode(t, "--store", store, "--recover")
+	eventually(t, "the recovered node has the retention", func() (bool, string) {
+		r := recovered.Run(t.Context(), "retention", "show")
+		return strings.HasPrefix(r.Stdout, "retention 30d"), r.Stdout + r.Stderr
+	})
 }

@@ -13,7 +13,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// leaseSaver has the leader write a root whenever the leases, the kept points or their policy change, so that a recovery
+// leaseSaver has the leader write a root whenever the leases, the kept points or the retention change, so that a recovery
 // knows them. Backups alone would not do: they come minutes apart, and never while the primary is idle.
 type leaseSaver struct {
 	mu      sync.Mutex
@@ -32,9 +32,10 @@ func sameLease(a, b fsm.Lease) bool {
 	return a.Number == b.Number && a.Seconds == b.Seconds && a.Moment == b.Moment
 }
 
-// sameKept reports whether two states keep the same things beyond the horizon.
+// sameKept reports whether two states keep the same history.
 func sameKept(a, b *fsm.State) bool {
-	return slices.EqualFunc(a.Leases, b.Leases, sameLease) && slices.Equal(a.Points, b.Points) && a.Keep == b.Keep
+	return slices.EqualFunc(a.Leases, b.Leases, sameLease) && slices.Equal(a.Points, b.Points) && a.Keep == b.Keep &&
+		a.Retention == b.Retention && a.RetentionBytes == b.RetentionBytes
 }
 
 // awaitRoot gives the leader a moment to record in the object store what was just agreed.

@@ -90,7 +90,7 @@ func (s *backupService) AddPoint(ctx context.Context, r *pb.AddPointRequest) (*p
 	if err := command.CheckPointName(r.Name); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	if leader := s.recorder(); leader != nil {
+	if leader := s.recorder(); leader != nil && s.n.cluster.State().Format >= fsm.PointsFormat {
 		return leader.AddPoint(ctx, r)
 	}
 	st, err := s.agreed(ctx)

@@ -27,15 +27,17 @@ func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequ
 	if (c.SameWindow || c.Changes != 0) && s.n.cluster.State().Format < fsm.PointsFormat {
 		return nil, errNoPoints
 	}
-	if leader := s.recorder(); leader != nil && c.Changes != 0 {
-		return leader.SetRetention(ctx, r)
+	if leader := s.recorder(); leader != nil && s.n.cluster.State().Format >= fsm.PointsFormat { // an older leader would not wait
+		if resp, err := leader.SetRetention(ctx, r); status.Code(err) != codes.Unavailable { // else Propose awaits the next leader
+			return resp, err
+		}
 	}
 	if _, err := s.n.cluster.Propose(ctx, c); err != nil {
 		return nil, adminError(err)
 	}
 	st := s.n.cluster.State()
 	resp := &pb.SetRetentionResponse{Retention: st.Kept().String(), Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st)}
-	if c.Changes != 0 {
+	if st.Format >= fsm.PointsFormat {
 		resp.Warning = s.awaitRecorded(ctx, nil)
 	}
 	for _, t := range s.n.retention.Targets(ctx, st, s.n.retention.Silence) {
