@@ -95,12 +95,17 @@ func (r *killsRun) make(ctx context.Context) error {
 	return r.note("# %d kills, nothing was lost and nothing was wrong, %.0f s", done, time.Since(r.began).Seconds())
 }
 
-// draw chooses the i-th run: large and small tables, chunks and spools.
+// draw chooses the i-th run: large and small tables, chunks and spools. Every second run uploads, merges and trims all the time.
 func (r *killsRun) draw(i int) killtest.Options {
 	pick := func(values ...string) string { return values[r.random.IntN(len(values))] }
-	return killtest.Options{
+	o := killtest.Options{
 		Binary: r.binary, Major: r.major, Dir: filepath.Join(r.dir, fmt.Sprintf("run-%d", i)), Seed: r.random.Uint64(),
 		NodeKills: 8 + r.random.IntN(8), PrimaryKills: 2 + r.random.IntN(3), BothKills: 1 + r.random.IntN(3),
 		Args: []string{"--segment-blocks", pick("16", "16", "131072"), "--run", pick("300000", "1000000", "5000000", "25000000"), "--spool-keep", pick("1", "20000000", "1000000000")},
 	}
+	if i%2 == 1 {
+		o.Args = append(o.Args, "--store", "file://"+filepath.Join(o.Dir, "objects"), "--shards", "8", "--archive-every", "300ms", "--backup-every", "1s",
+			"--gc-grace", "1s", "--local-history", "2s")
+	}
+	return o
 }
