@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -301,14 +302,14 @@ func (r *run) sound(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = r.wait(ctx, at+" is readable and the node streams", func(f nodetest.Follow) bool {
-		readable, err := pg.ParseLSN(f.Readable)
-		return err == nil && readable >= want && f.State == "streaming"
+	var f nodetest.Follow
+	err = r.wait(ctx, at+" is readable and the node streams", func(now nodetest.Follow) bool {
+		readable, err := pg.ParseLSN(now.Readable)
+		f = now
+		// The archive's slot cannot advance while the primary is down. That warning lasts until the next attempt.
+		stalled := slices.ContainsFunc(f.Warnings, func(w string) bool { return strings.HasPrefix(w, "the backup is not advancing") })
+		return err == nil && readable >= want && f.State == "streaming" && !stalled
 	})
-	if err != nil {
-		return err
-	}
-	f, err := r.node.Status(ctx)
 	if err != nil {
 		return err
 	}
