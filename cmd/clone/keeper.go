@@ -343,6 +343,13 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal, why error) error 
 
 // destroy shuts the clone down, releases its lease and deletes its files.
 func (k *keeper) destroy(ctx context.Context) error {
+	if err := k.stopServer(ctx, syscall.SIGQUIT); err != nil {
+		return err
+	}
+	// Nothing has to become durable. A mount that is asked to exit would wait for its copies in other mount namespaces.
+	if k.Mount.alive() {
+		k.Mount.signal(syscall.SIGKILL)
+	}
 	if err := k.shutDown(ctx, syscall.SIGQUIT); err != nil {
 		return err
 	}
