@@ -209,6 +209,9 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		c.total.Versions += found.Versions
 		worth := found.GoneBytes > 0 && float64(found.GoneBytes) >= c.opt.Worth*float64(found.Bytes)
 		if worth && c.write {
+			if err := c.s.compacting.Await(c.ctx, lo[:], next[:]); err != nil {
+				return err
+			}
 			if err := c.rewrite(lo, next); err != nil {
 				return err
 			}

@@ -60,6 +60,7 @@ type Store struct {
 	memory       *memtable.Pool
 
 	compactions compactions.Scheduler
+	compacting  compactions.Running
 	// unprobed is set while memtables have to be ingested without reading older tables: see writeTables.
 	unprobed atomic.Bool
 
@@ -303,7 +304,9 @@ func pebbleOptions(s *Store) *pebble.Options {
 				s.suspect.Store(true)
 				s.log.Error("a table of the page store is corrupt", "err", i.Details, "path", i.Path)
 			},
+			CompactionBegin: s.compacting.Begin,
 			CompactionEnd: func(i pebble.CompactionInfo) {
+				s.compacting.End(i)
 				if !errors.Is(i.Err, pebble.ErrCancelledCompaction) {
 					s.compactions.Ended(i.Err)
 				}
