@@ -40,7 +40,7 @@ func (r *report) page() string {
 		command := "make " + cmp.Or(p.target, "bench PART="+p.name)
 		s := r.section(p.name)
 		if s == nil {
-			fmt.Fprintf(&b, "\n## %s\n\n`%s` has not been run at full size.\n", p.title, command)
+			fmt.Fprintf(&b, "\n## %s\n\n`%s` has no result at full size yet.\n", p.title, command)
 			continue
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n`%s`, commit %s", p.title, command, s.Run.revision())
