@@ -134,3 +134,14 @@ func TestLocalHistoryAndLosses(t *testing.T) {
 		t.Errorf("a rebuild without the kept point: %+v", r)
 	}
 }
+
+// trimmedBeyond collects garbage until a node's local history starts after an LSN.
+func trimmedBeyond(t *testing.T, n *nodetest.Node, at pg.LSN) {
+	t.Helper()
+	eventually(t, "the local history starts after "+at.String(), func() (bool, string) {
+		n.Must(t, "backup", "now")
+		n.Must(t, "gc")
+		d := diskOf(t, n)
+		return d.LocalHistory.Start > uint64(at), fmt.Sprintf("%+v", d)
+	})
+}

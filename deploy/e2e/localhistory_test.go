@@ -73,17 +73,6 @@ func diskOf(t *testing.T, n *nodetest.Node) nodeDisk {
 	return st.Nodes[i]
 }
 
-// trimmedBeyond collects garbage until a node's local history starts after an LSN.
-func trimmedBeyond(t *testing.T, n *nodetest.Node, at pg.LSN) {
-	t.Helper()
-	eventually(t, "the local history starts after "+at.String(), func() (bool, string) {
-		n.Must(t, "backup", "now")
-		n.Must(t, "gc")
-		d := diskOf(t, n)
-		return d.LocalHistory.Start > uint64(at), fmt.Sprintf("%+v", d)
-	})
-}
-
 // Old moments are what PostgreSQL had after the node's disk has shrunk, and on a recovered node that never had them.
 func TestLocalHistory(t *testing.T) {
 	t.Parallel()
