@@ -30,6 +30,7 @@ type costRun struct {
 
 func (b *bench) costOf(ctx context.Context, p plan, headline bool) error {
 	p.peers, p.buffers, p.keys = true, 512, max(1+distantKeys, int(float64(p.keys)*b.share))
+	p.nodeArgs = []string{"--backup-every", "30m"} // as the manual advises for the lowest cost
 	if headline {
 		p.earlierBinary = b.before
 	}
@@ -82,7 +83,7 @@ func (c costRun) addCosts(o outcome) {
 	perWAL := func(name string, bytes float64) measured { return of(name, "", bytes/o.wal) }
 	archive := perWAL("pgBackRest's WAL archive with zstd", o.archive)
 	c.add("layers kept per WAL byte", "≤ 0.33", o.kept <= 0.33*o.wal, o.kept/o.archive,
-		fmt.Sprintf("%s (%s). One node with default settings and a directory as its object store follows the primary, and so do a stock standby and "+
+		fmt.Sprintf("%s (%s). One node with `--backup-every 30m` and a directory as its object store follows the primary, and so do a stock standby and "+
 			"pgBackRest. Image layers count, the first backup does not", c.describe(o), c.origin),
 		perWAL("layers", o.kept), archive)
 	c.add("uploaded per WAL byte, the WAL included", "≤ 0.85", o.uploaded <= 0.85*o.wal, o.uploaded/o.archive, "", perWAL("uploaded", o.uploaded), archive)

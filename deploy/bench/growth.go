@@ -23,7 +23,7 @@ type growthRun struct {
 func (b *bench) growth(ctx context.Context) error {
 	localHistory := b.scaled(2 * time.Minute)
 	p := plan{workload: b.shopLoad, tableRows: 8_400_000, rounds: 14, minWAL: 20e9, transactions: 100_000, keys: 300, buffers: 512,
-		nodeArgs: []string{"--local-history", localHistory.String(), "--gc-grace", b.scaled(time.Minute).String()}}
+		nodeArgs: []string{"--backup-every", "30m", "--local-history", localHistory.String(), "--gc-grace", b.scaled(time.Minute).String()}}
 	var small, large growthRun
 	failed := b.growthOf(ctx, p.times(b.share/10), &small)
 	if small.wal == 0 {
