@@ -18,7 +18,7 @@ func TestLocalHistorySetting(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
-	c := Config{Data: "data", LocalHistory: 2 * time.Minute, Store: "file:///objects"}
+	c := Config{Data: "data", LocalHistory: 20 * time.Second, Store: "file:///objects"}
 	if err := c.complete(); err != nil || c.BackupEvery != c.LocalHistory {
 		t.Errorf("pages are uploaded every %s with a local history of %s: %v", c.BackupEvery, c.LocalHistory, err)
 	}
