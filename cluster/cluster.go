@@ -125,8 +125,16 @@ type JoinAnswer struct {
 	Refused                       string
 }
 
-// Cluster is this node's part in its cluster.
+// Cluster is this node's part in its cluster, as one source sees it: see Source.
 type Cluster struct {
+	*member
+	source string // ID
+	view   atomic.Pointer[derived]
+	opened atomic.Pointer[opened]
+}
+
+// member is what the Clusters of all sources share.
+type member struct {
 	cfg     Config
 	id      identity
 	machine *fsm.FSM
@@ -134,7 +142,6 @@ type Cluster struct {
 	members *members.Members
 	gossip  atomic.Pointer[members.Members] // members, for Raft's own goroutines
 	cached  atomic.Pointer[State]           // until the log has come as far
-	opened  atomic.Pointer[opened]
 
 	gathering gathering
 
@@ -150,7 +157,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if cfg.Secrets == nil {
 		cfg.Secrets = none{}
 	}
-	c := &Cluster{cfg: cfg, machine: fsm.New(nil)}
+	c := &Cluster{member: &member{cfg: cfg, machine: fsm.New(nil)}}
 	if c.id, err = loadIdentity(&cfg); err != nil {
 		return nil, err
 	}
@@ -375,7 +382,7 @@ func (c *Cluster) ID() string { return c.id.ID }
 
 // State is the newest state that this node knows. It never changes itself.
 func (c *Cluster) State() *State {
-	return c.open(c.newer(c.machine.State()))
+	return c.open(c.viewOf(c.newer(c.machine.State())))
 }
 
 // newer is a state of the log, or the one that was kept beside it as long as that is newer.
@@ -391,14 +398,15 @@ func (c *Cluster) newer(s *State) *State {
 
 // Watch is the newest state and a channel that is closed when there may be a newer one.
 func (c *Cluster) Watch() (*State, <-chan struct{}) {
-	s, changed := c.machine.Watch()
-	return c.open(c.newer(s)), changed
+	s, changed := c.machine.WatchSource(c.source)
+	return c.open(c.viewOf(c.newer(s))), changed
 }
 
 // Until waits for a state that ok accepts.
 func (c *Cluster) Until(ctx context.Context, ok func(*State) bool) (*State, error) {
 	for {
-		s, changed := c.Watch()
+		_, changed := c.machine.Watch() // of any source: ok may look at Index
+		s := c.State()
 		if ok(s) {
 			return s, nil
 		}
@@ -412,14 +420,29 @@ func (c *Cluster) Until(ctx context.Context, ok func(*State) bool) (*State, erro
 	}
 }
 
-// IsLeader tells whether this node leads now, and knows what was agreed on.
-func (c *Cluster) IsLeader() bool { return c.raft.Leads() && c.Err() == nil }
+// IsLeader tells whether this node leads the source now, and knows what was agreed on.
+func (c *Cluster) IsLeader() bool {
+	if c.source == "" {
+		return c.raft.Leads() && c.Err() == nil
+	}
+	return c.Leader() == c.id.ID && c.Err() == nil
+}
 
-// Term is Raft's current term: no two leaders have one in common.
-func (c *Cluster) Term() uint64 { return c.raft.Term() }
+// Term is the current term of the source's leadership: no two leaders have one in common.
+func (c *Cluster) Term() uint64 {
+	if c.source == "" {
+		return c.raft.Term()
+	}
+	return c.State().Source.Term
+}
 
-// Leader is the id of the node that leads, "" if none is known.
-func (c *Cluster) Leader() string { return c.raft.Leader() }
+// Leader is the id of the node that leads the source, "" if none is known.
+func (c *Cluster) Leader() string {
+	if leader := c.raft.Leader(); c.source == "" || leader == "" {
+		return leader
+	}
+	return c.State().Source.Lead
+}
 
 // TransferLeadership makes another voter the leader. Only the leader can.
 func (c *Cluster) TransferLeadership(ctx context.Context, id string) error {
@@ -457,7 +480,7 @@ func (c *Cluster) PageAddress(id string) string {
 			return m.Page
 		}
 	}
-	if n := c.State().Node(id); n != nil {
+	if n := c.State().Whole().Node(id); n != nil {
 		return n.PageAddress
 	}
 	return ""
@@ -470,7 +493,7 @@ func (c *Cluster) raftAddress(id string) string {
 			return m.Raft
 		}
 	}
-	if n := c.State().Node(id); n != nil {
+	if n := c.State().Whole().Node(id); n != nil {
 		return n.RaftAddress
 	}
 	return ""

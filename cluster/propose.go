@@ -29,7 +29,7 @@ func (c *Cluster) Propose(ctx context.Context, cmd command.Command) (Outcome, er
 	if err != nil {
 		return Outcome{}, err
 	}
-	entry, err := command.Encode(cmd)
+	entry, err := c.encode(cmd)
 	if err != nil {
 		return Outcome{}, err
 	}
@@ -54,6 +54,15 @@ func (c *Cluster) Propose(ctx context.Context, cmd command.Command) (Outcome, er
 		return o, &RejectedError{Reason: o.Refused}
 	}
 	return o, nil
+}
+
+// encode makes the log entry of a command for this Cluster's source.
+func (c *Cluster) encode(cmd command.Command) ([]byte, error) {
+	cmd, err := command.In(c.source, cmd)
+	if err != nil {
+		return nil, err
+	}
+	return command.Encode(cmd)
 }
 
 // ProposeFor is Propose for a command with a result.
@@ -152,7 +161,7 @@ func (c *Cluster) HandlePropose(ctx context.Context, entry []byte, forwarded boo
 
 // applyHere proposes as the leader.
 func (c *Cluster) applyHere(ctx context.Context, cmd command.Command) (Outcome, error) {
-	entry, err := command.Encode(cmd)
+	entry, err := c.encode(cmd)
 	if err != nil {
 		return Outcome{}, err
 	}

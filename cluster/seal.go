@@ -60,17 +60,38 @@ func (c *Cluster) seal(cmd command.Command) (command.Command, error) {
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err
+	case *command.AddSource:
+		if x.Attach != nil {
+			s, attach := *x, *x.Attach
+			attach.Conninfo, err = c.cfg.Secrets.Seal(attach.Conninfo)
+			s.Attach = &attach
+			return &s, err
+		}
 	}
 	return cmd, nil
 }
 
-// sealOld encrypts the primary's password by the newest key: it was attached before the cluster had certificates, or before the key was changed. Only the leader does.
+// sealOld encrypts the primaries' passwords by the newest key: they were attached before the cluster had certificates,
+// or before the key was changed. Only the leader does.
 func (c *Cluster) sealOld(ctx context.Context) error {
-	s, version := c.newer(c.machine.State()), c.cfg.Secrets.Version()
-	if !s.Security.Required || s.Follow.Conninfo == "" || version == 0 || !c.raft.Leads() {
+	s := c.newer(c.machine.State())
+	if !s.Security.Required || c.cfg.Secrets.Version() == 0 || !c.raft.Leads() {
 		return nil
 	}
-	if pki.IsSealed(s.Follow.Conninfo) && slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool { return n.Secrets != version }) {
+	var errs []error
+	for _, view := range s.Views() {
+		errs = append(errs, c.Source(view.Source.ID).reseal(ctx, view))
+	}
+	return errors.Join(errs...)
+}
+
+// reseal is sealOld for one source.
+func (c *Cluster) reseal(ctx context.Context, s *State) error {
+	if s.Follow.Conninfo == "" {
+		return nil
+	}
+	version := c.cfg.Secrets.Version()
+	if pki.IsSealed(s.Follow.Conninfo) && slices.ContainsFunc(s.Whole().Nodes, func(n fsm.Node) bool { return n.Secrets != version }) {
 		return nil // the others could not read it yet
 	}
 	plain, err := c.cfg.Secrets.Unseal(s.Follow.Conninfo)

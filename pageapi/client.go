@@ -33,6 +33,7 @@ type Client struct {
 	closed bool
 	nodes  map[string]*node
 
+	source   atomic.Pointer[chosenSource]
 	main     mainBranch
 	shardMap atomic.Pointer[placement.Map]
 	adopting sync.Mutex // held while shardMap and cluster change
@@ -64,6 +65,7 @@ func NewClient(addresses []string) (*Client, error) { return NewClientWith(addre
 func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
 	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain}}
 	c.dialer.Obtain = c.obtain
+	c.UseSource("")
 	if err := c.SetServers(addresses); err != nil {
 		return nil, err
 	}
@@ -127,7 +129,7 @@ func (c *Client) node(address string) (*node, error) {
 	if c.closed {
 		return nil, errClosed
 	}
-	n, err := newNode(c.ctx, address, c.dialer.Dial, c.goAsync)
+	n, err := newNode(c.ctx, address, &c.source, c.dialer.Dial, c.goAsync)
 	if err != nil {
 		return nil, err
 	}

@@ -63,6 +63,10 @@ type Identity struct {
 	Cluster   string
 	Main      uint32
 	MainEpoch uint64 // increases whenever Main changes
+
+	// See GetShardMapResponse.
+	Source       string
+	SourceUnused bool
 }
 
 // Cluster tells a server about the cluster whose pages it serves.

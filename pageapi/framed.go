@@ -20,20 +20,26 @@ import (
 
 // Reads of pages go through connections of their own (package frames). Nodes of older releases answer them by PageService.GetPages only.
 
-// A request is a query's branch, whether it is main (uint32 each), LSN (uint64), relation and fork, wait in milliseconds and blocks (uint32 each), little endian.
-const requestHead = 36
+// A request is a query's branch, flags (uint32 each), LSN (uint64), relation and fork, wait in milliseconds (uint32 each),
+// the name of its source padded to a multiple of 4 bytes, and blocks (uint32 each), little endian. The lowest byte of the
+// flags says whether the branch is main, the next one how long the name is. Nodes of older releases are sent no name.
+const (
+	requestHead     = 36
+	maxQuickRequest = requestHead + 64 + 4*fewPages
+)
 
-func (q *query) append(b []byte) []byte {
+func (q *query) append(b []byte, source string) []byte {
 	le := binary.LittleEndian
-	main := uint32(0)
+	main := uint32(len(source)) << 8
 	if q.at.Main {
-		main = 1
+		main |= 1
 	}
 	b = le.AppendUint32(le.AppendUint32(b, q.at.Branch), main)
 	b = le.AppendUint64(b, uint64(q.at.LSN))
 	for _, n := range [...]uint32{q.rel.Spc, q.rel.DB, q.rel.Rel, uint32(q.rel.Fork), uint32(q.wait.Milliseconds())} {
 		b = le.AppendUint32(b, n)
 	}
+	b = append(append(b, source...), "\x00\x00\x00"[:-len(source)&3]...)
 	for _, block := range q.blocks {
 		b = le.AppendUint32(b, block)
 	}
@@ -41,17 +47,19 @@ func (q *query) append(b []byte) []byte {
 }
 
 func parseQuery(b []byte) (q query, err error) {
-	if len(b) < requestHead || len(b)%4 != 0 {
+	if len(b) < requestHead || len(b)%4 != 0 || len(b) < requestHead+int(b[5]) {
 		return q, fmt.Errorf("invalid page request of %d bytes", len(b))
 	}
 	le := binary.LittleEndian
 	q.at = Position{Branch: le.Uint32(b), LSN: pg.LSN(le.Uint64(b[8:]))}
-	q.at.Main = q.at.Branch != 0 && le.Uint32(b[4:]) != 0
+	q.at.Main = q.at.Branch != 0 && b[4] != 0
 	q.rel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: le.Uint32(b[16:]), DB: le.Uint32(b[20:]), Rel: le.Uint32(b[24:])}, Fork: pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))}
 	q.wait = waitOf(le.Uint32(b[32:]))
-	q.blocks = make([]pg.BlockNumber, (len(b)-requestHead)/4)
+	name := int(b[5])
+	q.source, b = string(b[requestHead:requestHead+name]), b[requestHead+(name+3)&^3:]
+	q.blocks = make([]pg.BlockNumber, len(b)/4)
 	for i := range q.blocks {
-		q.blocks[i] = le.Uint32(b[requestHead+4*i:])
+		q.blocks[i] = le.Uint32(b[4*i:])
 	}
 	return q, nil
 }
@@ -118,15 +126,19 @@ type framed struct {
 // quick is a frames.Quick: it responds from the cache, on the connection's own goroutine. Everything else, including
 // every error, is left to handle.
 func (f *framed) quick(request []byte, answer func(...[]byte) error) (bool, error) {
-	if len(request) > requestHead+4*fewPages || f.client.check() != nil || access.Check(f.client.who, readPages) != nil {
+	if len(request) > maxQuickRequest || f.client.check() != nil || access.Check(f.client.who, readPages) != nil {
 		return false, nil
 	}
 	q, err := parseQuery(request)
 	if err != nil {
 		return false, err
 	}
+	s, err := f.s.serverOf(f.client.who, q.source)
+	if err != nil || len(q.blocks) > fewPages {
+		return false, nil
+	}
 	var a pagesAnswer
-	if !f.s.readCached(&q, &a, &f.out) {
+	if !s.readCached(&q, &a, &f.out) {
 		a.drop()
 		return false, nil
 	}
@@ -147,8 +159,10 @@ func (f *framed) handle(ctx context.Context, request []byte, answer func(...[]by
 	if err := access.Check(f.client.who, readPages); err != nil {
 		f.l.audit(f.client.who, f.from, readPages, err)
 		a.status = statusOf(Errorf(Denied, "%w", err))
+	} else if s, err := f.s.serverOf(f.client.who, q.source); err != nil {
+		a.status = statusOf(err)
 	} else {
-		f.s.answer(ctx, &q, &a, out)
+		s.answer(ctx, &q, &a, out)
 	}
 	return f.send(&a, out, answer)
 }
@@ -283,7 +297,11 @@ func (s *pageStream) framed(q *query, dst []byte) error {
 	conn, old, err := s.n.lanes[kindOf(len(q.blocks))].conn(s.ctx, s.n)
 	s.reused = s.reused || old
 	if err == nil {
-		request := q.append(make([]byte, 0, requestHead+4*len(q.blocks)))
+		name := ""
+		if source := s.n.source.Load(); source.confirmed {
+			name = source.name
+		}
+		request := q.append(make([]byte, 0, requestHead+len(name)+3+4*len(q.blocks)), name)
 		err = conn.Do(s.ctx, request, func(b []byte) error { return s.answer.parseFrame(b, s.lastID, q, dst) })
 	}
 	switch {

@@ -24,6 +24,7 @@ import (
 type node struct {
 	ctx     context.Context // of the client
 	address string
+	source  *atomic.Pointer[chosenSource] // the client's
 	conn    *grpc.ClientConn
 	pages   pb.PageServiceClient
 	idle    chan *pageStream
@@ -50,8 +51,8 @@ const (
 )
 
 // newNode makes a node, whose streams end with ctx at the latest.
-func newNode(ctx context.Context, address string, dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
-	n := &node{ctx: ctx, address: address, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
+func newNode(ctx context.Context, address string, source *atomic.Pointer[chosenSource], dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
+	n := &node{ctx: ctx, address: address, source: source, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
 	n.dial = func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
 		if err == nil {
@@ -59,7 +60,8 @@ func newNode(ctx context.Context, address string, dial func(context.Context, str
 		}
 		return conn, err
 	}
-	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial), // which encrypts
+	conn, err := grpc.NewClient("passthrough:///"+address, append(sourceOptions(func() string { return source.Load().name }),
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial), // which encrypts
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)),
 		grpc.WithInitialWindowSize(4<<20), grpc.WithInitialConnWindowSize(8<<20),
 		// A node that comes back is to be noticed soon, one that never was there is not worth much effort.
@@ -69,7 +71,7 @@ func newNode(ctx context.Context, address string, dial func(context.Context, str
 		}),
 		// A connection that died without a word is made anew.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
-	)
+	)...)
 	if err != nil {
 		return nil, Errorf(Invalid, "server address %q: %w", address, err)
 	}

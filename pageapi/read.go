@@ -121,6 +121,7 @@ type query struct {
 	dst    []byte
 	epoch  uint64 // of the map by which it was routed
 	wait   time.Duration
+	source string // of a framed request that has arrived
 }
 
 func (q *query) String() string {

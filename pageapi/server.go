@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"everpage/cluster/pki"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -20,9 +21,10 @@ const DefaultWait = 10 * time.Second
 type Server struct {
 	pb.UnimplementedPageServiceServer
 	pages   Pages
-	cache   PageCache // nil: pages does not implement it
-	leases  Leases    // nil: there is nobody to ask
-	cluster Cluster   // nil: the server tells no identity and no fingerprints
+	cache   PageCache                                   // nil: pages does not implement it
+	leases  Leases                                      // nil: there is nobody to ask
+	cluster Cluster                                     // nil: the server tells no identity and no fingerprints
+	route   func(pki.Identity, string) (*Server, error) // nil: there is one source
 	pool    pagePool
 }
 

@@ -230,5 +230,6 @@ func (s *Server) mapToWire() *pb.GetShardMapResponse {
 	}
 	id := s.cluster.Identity()
 	w.Cluster, w.Main, w.MainEpoch = id.Cluster, id.Main, id.MainEpoch
+	w.Source, w.SourceUnused = id.Source, id.SourceUnused
 	return w
 }

@@ -49,6 +49,9 @@ func (c *Client) learnMap(ctx context.Context, from *node, w *pb.GetShardMapResp
 	if err != nil {
 		return nil, Errorf(Internal, "node %s: %w", from.address, err)
 	}
+	if err := c.adoptSource(from, w); err != nil {
+		return nil, err
+	}
 	for {
 		c.adopting.Lock()
 		old, cluster := c.shardMap.Load(), c.cluster

@@ -78,8 +78,7 @@ func Decode(b []byte) (Command, error) {
 		return nil, fmt.Errorf("%w: cut short", ErrMalformed)
 	}
 	b = b[n:]
-	t, ok := types[Kind(kind)]
-	if !ok {
+	if _, ok := types[Kind(kind)]; !ok {
 		return nil, &UnknownError{What: "kind", Got: kind}
 	}
 	if version == 0 {
@@ -88,10 +87,25 @@ func Decode(b []byte) (Command, error) {
 	if version != bodyVersion {
 		return nil, &UnknownError{fmt.Sprintf("body version (kind %d)", kind), version, bodyVersion}
 	}
+	c, err := decodeBody(Kind(kind), b)
+	if in, ok := c.(*InSource); ok {
+		_, err = in.Command()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func decodeBody(kind Kind, b []byte) (Command, error) {
+	t, ok := types[kind]
+	if !ok {
+		return nil, &UnknownError{What: "kind", Got: uint64(kind)}
+	}
 	c := reflect.New(t).Interface().(Command)
 	newer, err := DecodeJSON(b, c)
 	if newer {
-		return nil, &UnknownError{What: fmt.Sprintf("field (%v), kind", err), Got: kind}
+		return nil, &UnknownError{What: fmt.Sprintf("field (%v), kind", err), Got: uint64(kind)}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: kind %d: %w", ErrMalformed, kind, err)

@@ -57,6 +57,10 @@ const (
 	kindRaiseFormat
 	kindAddPoint
 	kindRemovePoint
+	kindAddSource
+	kindRemoveSource
+	kindForgetSource
+	kindInSource
 )
 
 // known are all commands, once each.
@@ -66,7 +70,7 @@ var known = []Command{
 	&ForgetSlot{}, &Sync{}, &SetHole{}, &LoseReplica{}, &SetStore{}, &CancelRemoval{}, &SplitChunk{}, &UnsplitChunk{}, &ForkBranch{},
 	&ReportChunks{}, &CollectObjects{}, &BeginHistory{}, &DropHistory{}, &AgeDropped{}, &KeepFiles{},
 	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{}, &RaiseFormat{},
-	&AddPoint{}, &RemovePoint{},
+	&AddPoint{}, &RemovePoint{}, &AddSource{}, &RemoveSource{}, &ForgetSource{}, &InSource{},
 }
 
 // types are the known commands by kind.

@@ -155,6 +155,14 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, nil
 	case *command.ReportChunks:
 		return nil, s.reportChunks(c)
+	case *command.AddSource:
+		return nil, s.addSource(c)
+	case *command.RemoveSource:
+		return nil, s.removeSource(c)
+	case *command.ForgetSource:
+		return nil, s.forgetSource(c)
+	case *command.InSource:
+		return s.inSource(c)
 	case *command.Sync, *command.SetStore:
 		return nil, nil
 	}
@@ -224,6 +232,11 @@ func (s *State) putNode(c *command.PutNode) error {
 	s.MapEpoch++
 	if first {
 		s.giveAll(c.ID)
+	}
+	for i, src := range s.Sources {
+		if src.Host(c.ID) != nil { // its clients must learn the address
+			_ = s.changeSource(i, func(view *State) error { view.MapEpoch++; return nil })
+		}
 	}
 	return nil
 }

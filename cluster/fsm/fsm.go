@@ -20,11 +20,12 @@ import (
 type FSM struct {
 	state atomic.Pointer[State]
 
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced when the state changes
-	failed  chan struct{} // closed when the log can't be followed any more
-	err     error
-	skipped Skipped
+	mu       sync.Mutex
+	changed  chan struct{}            // closed and replaced when the state changes
+	bySource map[string]chan struct{} // by ID: closed and removed when that source's view changes
+	failed   chan struct{}            // closed when the log can't be followed any more
+	err      error
+	skipped  Skipped
 }
 
 // Skipped are the commands in the log that no release can carry out. All nodes pass them over.
@@ -35,7 +36,7 @@ type Skipped struct {
 
 // New starts from a state; nil is the empty one.
 func New(s *State) *FSM {
-	f := &FSM{changed: make(chan struct{}), failed: make(chan struct{})}
+	f := &FSM{changed: make(chan struct{}), bySource: map[string]chan struct{}{}, failed: make(chan struct{})}
 	if s == nil {
 		s = &State{}
 	}
@@ -51,6 +52,19 @@ func (f *FSM) Watch() (*State, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state.Load(), f.changed
+}
+
+// WatchSource is Watch for the source with an ID: the channel is closed only when its view changes in more than Index.
+func (f *FSM) WatchSource(id string) (*State, <-chan struct{}) {
+	if id == "" {
+		return f.Watch()
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.bySource[id] == nil {
+		f.bySource[id] = make(chan struct{})
+	}
+	return f.state.Load(), f.bySource[id]
 }
 
 // Skipped tells of commands that were passed over.
@@ -145,7 +159,13 @@ func (f *FSM) Apply(l *raft.Log) any {
 func (f *FSM) publish(s *State) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state.Store(s)
+	old := f.state.Swap(s)
+	for id, changed := range f.bySource {
+		if !sameFor(id, old, s) {
+			close(changed)
+			delete(f.bySource, id)
+		}
+	}
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
@@ -193,7 +213,7 @@ func (snapshot) Release() {}
 // snapshotVersion is raised when an older release can't read a snapshot any more. 1 had no inventory, 2 no age of collected objects.
 const snapshotVersion = 3
 
-// Write writes a state: a line that names its version, a line of JSON, and the inventory.
+// Write writes a state: a line that names its version, a line of JSON, and the inventory of each source.
 func (s *State) Write(w io.Writer) error {
 	b, err := json.Marshal(s)
 	if err != nil {
@@ -202,8 +222,15 @@ func (s *State) Write(w io.Writer) error {
 	if _, err := fmt.Fprintf(w, "everpage cluster state %d\n%s\n", snapshotVersion, b); err != nil {
 		return err
 	}
-	_, err = s.inventory().WriteTo(w)
-	return err
+	if _, err := s.inventory().WriteTo(w); err != nil {
+		return err
+	}
+	for _, src := range s.Sources {
+		if _, err := orEmpty(src.Inventory).WriteTo(w); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Read reads what Write wrote, or an older release.
@@ -237,6 +264,14 @@ func Read(in io.Reader) (*State, error) {
 	}
 	if s.Inventory, err = catalog.Read(r); err != nil {
 		return nil, fmt.Errorf("cluster state snapshot: %w", err)
+	}
+	for _, src := range s.Sources {
+		if src == nil {
+			return nil, errors.New("invalid cluster state snapshot")
+		}
+		if src.Inventory, err = catalog.Read(r); err != nil {
+			return nil, fmt.Errorf("cluster state snapshot: source %s: %w", src.Name, err)
+		}
 	}
 	return s, nil
 }

@@ -18,7 +18,7 @@ const ReturnFormat = 4
 
 // AllKnow tells whether all nodes know a format. What is older can't read what it brings.
 func (s *State) AllKnow(format uint32) bool {
-	return !slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.Format < format })
+	return !slices.ContainsFunc(s.Whole().Nodes, func(n Node) bool { return n.Format < format })
 }
 
 // SystemOf is whose history a branch belongs to; 0 is main. Where there is none yet, it is what is followed.
@@ -36,10 +36,7 @@ func (s *State) SameHistory(a, b uint32) bool {
 }
 
 // Beginning tells whether a base backup is taken of what is followed while main is another history still.
-func (s *State) Beginning() bool {
-	main := s.Branch(0)
-	return s.Follow.Conninfo != "" && s.Follow.Several && s.Follow.Hole != "" && main != nil && main.Imported
-}
+func (s *State) Beginning() bool { return s.Follow.Several && s.Phase() == Reimporting }
 
 // Offspring lists a branch and all that forked off it, by number.
 func (s *State) Offspring(branch uint32) (list []uint32) {
@@ -87,6 +84,9 @@ func (s *State) takeShards(node string) {
 }
 
 func (s *State) beginHistory(c *command.BeginHistory) error {
+	if err := s.refuseRemoved(); err != nil {
+		return err
+	}
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:
 		return refuse("a primary requires a connection string, a system identifier, a major version and a segment size")
@@ -186,14 +186,22 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 
 // ageDropped counts an hour, and forgets what was deleted long enough ago.
 func (s *State) ageDropped() {
+	if s.Source.Removed > 0 {
+		s.Source.Removed++
+	}
 	s.Branches = slices.Clone(s.Branches)
 	var over []uint32
 	for i := range s.Branches {
-		if b := &s.Branches[i]; b.Dropped > 0 {
-			if b.Dropped++; b.Dropped > command.DroppedHours+1 { // the first hour was not a whole one
-				over = append(over, b.Number)
-			}
+		b := &s.Branches[i]
+		if b.Dropped > 0 {
+			b.Dropped++
 		}
+		if expired(b.Dropped) || s.Source.Purging() {
+			over = append(over, b.Number)
+		}
+	}
+	if s.Source.Purging() && s.Source.ID == "" { // the default source stays, as it was before its first attach
+		s.Source.Removed, s.Retention, s.RetentionBytes, s.Keep, s.Proofs, s.Follow.Primary = 0, 0, 0, command.Keep{}, nil, ""
 	}
 	if len(over) == 0 {
 		return

@@ -12,6 +12,9 @@ import (
 )
 
 func (s *State) attach(c *command.Attach) error {
+	if err := s.refuseRemoved(); err != nil {
+		return err
+	}
 	f := s.Follow
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:

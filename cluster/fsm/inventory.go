@@ -16,11 +16,13 @@ import (
 // what happened to a chunk since is reported of the branch itself.
 
 // inventory is the catalog, the empty one where there is none.
-func (s *State) inventory() *catalog.Catalog {
-	if s.Inventory == nil {
+func (s *State) inventory() *catalog.Catalog { return orEmpty(s.Inventory) }
+
+func orEmpty(c *catalog.Catalog) *catalog.Catalog {
+	if c == nil {
 		return &catalog.Catalog{}
 	}
-	return s.Inventory
+	return c
 }
 
 // reportChunks takes over what owners say. What they say of branches that are not there, or of chunks that went below the horizon meanwhile, is left out.

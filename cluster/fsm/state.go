@@ -15,7 +15,7 @@ import (
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
 // configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
-// 8 reclaims the timelines of clones, and has kept points.
+// 8 reclaims the timelines of clones, and has kept points and several sources.
 const Format = TimelineFormat
 
 // TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
@@ -30,7 +30,7 @@ const CompressedFormat = 7
 // MaxReplicas bounds replicas where nobody says how many there are to be.
 const MaxReplicas = 3
 
-// State is all that the nodes agree on. It must not be changed.
+// State is all that the nodes agree on, or the view of one source: see Source. It must not be changed.
 type State struct {
 	Index uint64 // of the last command applied
 
@@ -81,6 +81,11 @@ type State struct {
 	Proofs []command.Proof `json:",omitempty"` // the newest ones, and the last that found nothing wrong; oldest first
 
 	Former []string `json:",omitempty"` // ids that the cluster had before one node went on alone, oldest first
+
+	Source  SourceInfo `json:",omitzero"`
+	Sources []*Source  `json:",omitempty"` // all but the default source, by name; nil in their views
+
+	whole *State // that this is a view of; nil: this is the whole
 }
 
 // Node is a member.

@@ -49,16 +49,12 @@ history can be resumed, and fails if attaching would fail.`,
 				return err
 			}
 			defer client.Close()
-			admin, address, err := client.Admin(cmd.Context())
-			if err != nil {
-				return err
-			}
-			resp, err := admin.Attach(cmd.Context(), &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
+			resp, err := attach(cmd.Context(), g, client, &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
 			if err != nil {
 				if os.Getenv("PGPASSWORD") != "" && strings.Contains(err.Error(), stream.ErrPassword.Error()) {
 					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects to the primary and reads its own environment")
 				}
-				return pageapi.CallError(address, err)
+				return err
 			}
 			if dryRun || g.output == "json" {
 				if err := g.print(cmd.OutOrStdout(), resp.Checks, func(w io.Writer) error { return printChecks(w, resp.Checks) }); err != nil {
@@ -76,6 +72,10 @@ history can be resumed, and fails if attaching would fail.`,
 				}
 				return nil
 			}
+			admin, address, err := client.Admin(cmd.Context())
+			if err != nil {
+				return err
+			}
 			return waitConsistent(cmd.Context(), g, admin, address)
 		},
 	}
@@ -83,6 +83,29 @@ history can be resumed, and fails if attaching would fail.`,
 	c.Flags().BoolVar(&anew, "new-history", false, "start a new history from a base backup even if the current one could be resumed; the current one is kept")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only check the requirements and print the results")
 	return c
+}
+
+// attach attaches a primary to the client's source, which it creates if that does not exist.
+func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.AttachRequest) (*pb.AttachResponse, error) {
+	admin, address, err := client.Admin(ctx)
+	if err == nil {
+		resp, err := admin.Attach(ctx, req)
+		return resp, pageapi.CallError(address, err)
+	}
+	if g.source == "" || pageapi.CodeOf(err) != pageapi.NotFound {
+		return nil, err
+	}
+	whole := *g
+	whole.source = pageapi.DefaultSource
+	if client, err = whole.client(); err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	if admin, address, err = client.Admin(ctx); err != nil {
+		return nil, err
+	}
+	resp, err := admin.AddSource(ctx, &pb.AddSourceRequest{Name: g.source, Conninfo: req.Conninfo, DryRun: req.DryRun})
+	return resp, pageapi.CallError(address, err)
 }
 
 func printChecks(w io.Writer, checks []*pb.Preflight) error {

@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cluster/command"
 	"everpage/cluster/link"
 	"everpage/cmd/node"
 	"everpage/cmd/values"
@@ -29,6 +30,7 @@ import (
 // globals are the flags that every command has.
 type globals struct {
 	server  string
+	source  string
 	output  string
 	quiet   bool
 	timeout time.Duration
@@ -62,6 +64,7 @@ func fromEnv(flag string) (env, value string, ok bool) {
 
 func (g *globals) flags(f *pflag.FlagSet) {
 	f.StringVar(&g.server, "server", node.Defaults().Listen, "`HOST:PORT` of the node to connect to; separate several with commas")
+	f.StringVar(&g.source, "source", "", "`name` of the source to use (default: the source named default, or the only one)")
 	f.StringVarP(&g.output, "output", "o", "table", "output `format`: table or json; changes, diff and row history also have csv")
 	f.BoolVar(&g.quiet, "quiet", false, "do not report progress")
 	g.timeout = 10 * time.Second
@@ -112,6 +115,9 @@ func (g *globals) complete(cmd *cobra.Command) error {
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table, json or csv", g.output))
 	default:
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
+	}
+	if g.source != "" {
+		errs = append(errs, command.CheckSourceName(g.source))
 	}
 	if g.timeout <= 0 {
 		errs = append(errs, errors.New("--timeout must be greater than 0"))
@@ -170,7 +176,11 @@ func (g *globals) client() (*pageapi.Client, error) {
 			return nil, usageError{fmt.Errorf("invalid --server address %q: use HOST:PORT, such as 127.0.0.1:5430, and separate several with commas", s)}
 		}
 	}
-	return clientOf(servers, g.access)
+	c, err := clientOf(servers, g.access)
+	if err == nil {
+		c.UseSource(g.source)
+	}
+	return c, err
 }
 
 // accessFlags are the flags by which another command reaches the cluster as this one does.

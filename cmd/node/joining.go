@@ -8,10 +8,7 @@ import (
 	"strconv"
 
 	"everpage/cluster"
-	"everpage/cluster/fsm"
 	"everpage/cluster/raft"
-	"everpage/cmd/node/follow"
-	"everpage/cmd/node/rpc"
 )
 
 // The ports of the services between nodes.
@@ -87,20 +84,11 @@ func (n *node) join(ctx context.Context, security raft.Security) (*cluster.Clust
 	return c, nil
 }
 
-// watchCluster makes what the cluster agrees on known to the parts of this node that go by it. What is wrong with it ends nothing: reads go on.
-func (n *node) watchCluster(ctx context.Context, follower *follow.Follower, services *rpc.Services) error {
+// watchLog reports what this node cannot apply of the Raft log. That ends nothing: reads go on.
+func (n *node) watchLog(ctx context.Context) error {
 	failed, skipped := n.cluster.Failed(), uint64(0)
 	for {
-		s, changed := n.cluster.Watch()
-		if err := follower.Refresh(s); err != nil {
-			follower.Warn("could not apply the cluster state: " + err.Error())
-		}
-		services.Refresh(s)
-		if s.Format >= fsm.CompressedFormat {
-			if err := n.store.Upgrade(); err != nil {
-				n.cfg.Logger.Warn("the page store format upgrade is deferred", "error", err)
-			}
-		}
+		_, changed := n.cluster.Watch()
 		if now := n.cluster.Skipped(); now.Commands != skipped {
 			skipped = now.Commands
 			n.cfg.Logger.Error("a command in the cluster's Raft log cannot be applied; all nodes skip it", "reason", now.Last)

@@ -15,7 +15,19 @@ type Rule struct {
 	Changes bool
 	// Secret tells that the answer lets somebody in later. It is for nobody who came without TLS.
 	Secret bool
+	Scope  Scope
 }
+
+// Scope says what a method is about.
+type Scope int
+
+// The scopes of methods.
+const (
+	OneSource       Scope = iota // the source that the call names or implies
+	SourceOrCluster              // the same, but where no source is implied it shows the nodes
+	WholeCluster                 // no source
+	BetweenNodes                 // the source that the call names, else the default one, even if it was removed
+)
 
 // Who may call, in words. Owners may call everything.
 var (
@@ -39,7 +51,7 @@ var Table = map[string]Rule{
 	"PageService/ResolveTarget":    {Roles: reader},
 	"PageService/GetFingerprint":   {Roles: reader},
 	"PageService/LeaseLsn":         {Roles: reader},
-	"PageService/GetShardMap":      {Roles: status},
+	"PageService/GetShardMap":      {Roles: status, Scope: SourceOrCluster},
 
 	"PageService/ListChangedBlocks": {Roles: reader},
 	"PageService/ListCommits":       {Roles: reader},
@@ -47,27 +59,29 @@ var Table = map[string]Rule{
 	"AdminService/Attach":            {Roles: admin, Changes: true},
 	"AdminService/Detach":            {Roles: admin, Changes: true},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},
-	"AdminService/Status":            {Roles: status},
+	"AdminService/Status":            {Roles: status, Scope: SourceOrCluster},
 	"AdminService/Info":              {Roles: reader},
 	"AdminService/ReserveTimeline":   {Roles: reader},
 	"AdminService/ReadTail":          {Roles: reader},
 	"AdminService/ReadWALFile":       {Roles: reader},
 	"AdminService/Check":             {Roles: admin},
 	"AdminService/Repair":            {Roles: admin, Changes: true},
-	"AdminService/SetNode":           {Roles: admin, Changes: true},
+	"AdminService/SetNode":           {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListShards":        {Roles: status},
 	"AdminService/MoveShard":         {Roles: admin, Changes: true},
-	"AdminService/SetCluster":        {Roles: admin, Changes: true},
+	"AdminService/SetCluster":        {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListChunks":        {Roles: reader},
 	"AdminService/MoveChunk":         {Roles: admin, Changes: true},
-	"AdminService/MakeToken":         {Roles: admin, Changes: true, Secret: true},
-	"AdminService/IssueCertificate":  {Roles: []pki.Role{pki.Status, pki.Reader, pki.Admin}, Changes: true, Secret: true}, // for the caller itself, or by an administrator
-	"AdminService/ListCertificates":  {Roles: admin},
-	"AdminService/RevokeCertificate": {Roles: admin, Changes: true},
+	"AdminService/MakeToken":         {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
+	"AdminService/IssueCertificate":  {Roles: []pki.Role{pki.Status, pki.Reader, pki.Admin}, Changes: true, Secret: true, Scope: WholeCluster}, // for the caller itself, or by an administrator
+	"AdminService/ListCertificates":  {Roles: admin, Scope: WholeCluster},
+	"AdminService/RevokeCertificate": {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ReportProof":       {Roles: admin, Changes: true},
-	"AdminService/RotateSecrets":     {Roles: admin, Changes: true, Secret: true},
+	"AdminService/RotateSecrets":     {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
 	"AdminService/Activity":          {Roles: reader},
 	"AdminService/ListNotable":       {Roles: reader},
+	"AdminService/AddSource":         {Roles: admin, Changes: true, Scope: WholeCluster},
+	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
 	"BackupService/Backups":        {Roles: status},
 	"BackupService/BackupNow":      {Roles: admin, Changes: true},
@@ -77,20 +91,20 @@ var Table = map[string]Rule{
 	"BackupService/DiskUsage":      {Roles: reader},
 	"BackupService/Retention":      {Roles: status},
 	"BackupService/ProbeStore":     {Roles: forwarded},
-	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true},
+	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true, Scope: WholeCluster},
 	"BackupService/AddPoint":       {Roles: forwarded, Changes: true},
 	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
 	"BackupService/ListPoints":     {Roles: status},
 
-	"NodeService/Join":          {Roles: node},
-	"NodeService/Propose":       {Roles: node},
-	"NodeService/State":         {Roles: node},
-	"NodeService/FetchWAL":      {Roles: node},
-	"NodeService/FetchLayer":    {Roles: node},
-	"NodeService/FetchSmall":    {Roles: node},
-	"NodeService/FetchVersions": {Roles: node},
-	"NodeService/Usage":         {Roles: node},
-	"NodeService/FetchSecrets":  {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true}, // a new node has nothing but its token
+	"NodeService/Join":          {Roles: node, Scope: WholeCluster},
+	"NodeService/Propose":       {Roles: node, Scope: WholeCluster},
+	"NodeService/State":         {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchWAL":      {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchLayer":    {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchSmall":    {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchVersions": {Roles: node, Scope: BetweenNodes},
+	"NodeService/Usage":         {Roles: node, Scope: BetweenNodes},
+	"NodeService/FetchSecrets":  {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true, Scope: WholeCluster}, // a new node has nothing but its token
 }
 
 // DeniedError says that somebody may not call a method.

@@ -177,6 +177,9 @@ func (i *Inspector) name(ctx context.Context, at pageapi.Position, list []Relati
 	ctx, cancel := context.WithTimeout(ctx, nameWait)
 	defer cancel()
 	client, err := pageapi.NewClientWith([]string{i.opt.Address}, i.opt.Dialer)
+	if err == nil {
+		client.UseSource(i.opt.Cluster.State().SourceName())
+	}
 	if err != nil {
 		return
 	}

@@ -112,7 +112,7 @@ func (f *feed) archive(ctx context.Context) error {
 	if f.opt.Objects == nil {
 		return nil
 	}
-	slot, err := stream.HoldSlot(f.opt.ClusterName)
+	slot, err := stream.HoldSlot(f.opt.SlotOwner)
 	if err != nil {
 		return err
 	}

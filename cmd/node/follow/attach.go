@@ -3,6 +3,7 @@ package follow
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"everpage/cluster"
@@ -22,6 +23,11 @@ func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error
 	}
 	if err := server.CheckSource(); err != nil {
 		return err
+	}
+	if s := f.cluster.State(); conninfo != s.Follow.Conninfo {
+		if err := refuseShared(ctx, s, s.SourceName(), conninfo, where); err != nil {
+			return err
+		}
 	}
 	f.deciding.Lock()
 	defer f.deciding.Unlock()
@@ -117,7 +123,11 @@ func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []C
 		return nil
 	}
 	c := Check{Name: "history", Level: levelOK}
-	step, err := planAttach(f.cluster.State(), st, server, conninfo, where, anew)
+	s := f.cluster.State()
+	step, err := planAttach(s, st, server, conninfo, where, anew)
+	if err == nil && conninfo != s.Follow.Conninfo {
+		err = refuseShared(ctx, s, s.SourceName(), conninfo, where)
+	}
 	switch {
 	case err != nil:
 		c.Level, c.Message = LevelError, err.Error()
@@ -247,10 +257,6 @@ func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, err
 			return nil, err
 		}
 	}
-	hold, err := f.slots.hold()
-	if err != nil {
-		return nil, err
-	}
 	slots, err := f.slots.all()
 	if err != nil {
 		return nil, err
@@ -258,8 +264,17 @@ func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, err
 	if !f.view().Imported && len(slots) > f.opt.Direct { // only some nodes stream from the primary
 		slots = nil
 	}
-	options := stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node, Archives: len(hold) > 0}
-	plan, err := stream.PreflightWithSlots(ctx, options, append(slots, hold...))
+	return preflight(ctx, &f.opt, f.opt.SlotOwner, conninfo, slots)
+}
+
+// preflight is Preflight for a source with these node slots.
+func preflight(ctx context.Context, opt *Options, owner, conninfo string, nodeSlots []string) ([]Check, error) {
+	hold, err := slots{owner: owner, archived: opt.Objects != nil}.hold()
+	if err != nil {
+		return nil, err
+	}
+	options := stream.PlanOptions{Conninfo: conninfo, Cluster: owner, Node: opt.Node, Archives: len(hold) > 0}
+	plan, err := stream.PreflightWithSlots(ctx, options, slices.Concat(nodeSlots, hold))
 	if err != nil {
 		return nil, err
 	}
@@ -271,7 +286,7 @@ func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, err
 		}
 		checks = append(checks, Check{Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n")})
 	}
-	return append(checks, f.diskCheck(plan.DatabaseBytes)), nil
+	return append(checks, diskCheck(opt, plan.DatabaseBytes)), nil
 }
 
 func describeNeed(n stream.Need) string {
@@ -296,16 +311,16 @@ const (
 )
 
 // diskCheck holds the space that is left here against the base backup and the WAL kept in the spool.
-func (f *Follower) diskCheck(database int64) Check {
+func diskCheck(opt *Options, database int64) Check {
 	c := Check{Name: "disk", Level: levelWarning}
-	space, err := disk.Free(f.opt.Data)
+	space, err := disk.Free(opt.Data)
 	if err != nil || database < 0 {
 		c.Message = "the disk space required for the import is unknown"
 		return c
 	}
-	free, need := int64(space), database+int64(f.opt.SpoolKeep)
+	free, need := int64(space), database+int64(opt.SpoolKeep)
 	c.Message = fmt.Sprintf("the base backup is %s and the WAL spool holds up to %s; %s free in %s; history grows with the WAL",
-		pg.PrettySize(database), pg.PrettySize(f.opt.SpoolKeep), pg.PrettySize(free), f.opt.Data)
+		pg.PrettySize(database), pg.PrettySize(opt.SpoolKeep), pg.PrettySize(free), opt.Data)
 	c.Level = levelOK
 	if free < need { // an estimate: pages are compressed, and WAL comes slowly or fast
 		c.Level, c.Remedy = levelWarning, fmt.Sprintf("free at least %s, or start the node with another --data directory", pg.PrettySize(need-free))

@@ -49,7 +49,7 @@ func (stateError) Unwrap() error   { return ErrState }
 // Options say what a follower works with.
 type Options struct {
 	Node         string // name of this one: the application_name that the primary sees
-	ClusterName  string // part of the slots' names
+	SlotOwner    string // part of the slots' names: see fsm.SlotOwner
 	Data         string // directory in which it notes from where on it has WAL
 	Spool        string // directory of received WAL
 	SpoolFS      vfs.FS // that it lies in; nil: the disk
@@ -115,13 +115,13 @@ func New(opt Options) (*Follower, error) {
 	close(idle)
 	f := &Follower{
 		opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, log: opt.Log,
-		slots:   slots{opt.ClusterName, opt.Cluster, opt.Objects != nil},
+		slots:   slots{opt.SlotOwner, opt.Cluster, opt.Objects != nil},
 		current: StateDetached, changed: make(chan struct{}), idle: idle, spools: map[uint32]*wal.Spool{},
 	}
 	f.Slots = Slots{f}
 	f.Config = &Config{f: f, asking: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
 	f.unredone.warn = func(text string) { f.log.Warn(text) }
-	if _, err := stream.NodeSlot(opt.ClusterName, opt.Node); err != nil {
+	if _, err := stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
 		return nil, err
 	}
 	if err := f.Refresh(f.cluster.State()); err != nil { // a release before this one let it in

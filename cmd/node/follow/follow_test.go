@@ -72,7 +72,7 @@ func follow(t *testing.T) *world {
 	}))
 	data := t.TempDir()
 	if w.f, err = New(Options{
-		Node: "n1", ClusterName: "c", Data: data, Spool: filepath.Join(data, "spool"), SpoolFS: disk, SpoolKeep: 1 << 30, Direct: 3, SlotGrace: time.Hour,
+		Node: "n1", SlotOwner: "c", Data: data, Spool: filepath.Join(data, "spool"), SpoolFS: disk, SpoolKeep: 1 << 30, Direct: 3, SlotGrace: time.Hour,
 		Cluster: w.cluster, Store: w.store, Peers: peers, Log: log,
 	}); err != nil {
 		t.Fatal(err)

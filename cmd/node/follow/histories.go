@@ -138,7 +138,7 @@ func (f *feed) beginAnew(ctx context.Context, hole string, reason error) error {
 
 // room refuses a base backup that does not fit beside what there is.
 func (f *feed) room(ctx context.Context, conninfo string) error {
-	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.ClusterName, Node: f.opt.Node})
+	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.SlotOwner, Node: f.opt.Node})
 	if err != nil {
 		return err
 	}

@@ -75,7 +75,7 @@ func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingI
 		}
 	}()
 	result, err := stream.Backup(ctx, conn, stream.BackupOptions{
-		Label:         "everpage " + f.opt.ClusterName + " " + st.Node,
+		Label:         "everpage " + f.opt.SlotOwner + " " + st.Node,
 		SkipChecksums: true, // the importer checks, and goes on with the pages that are right
 		Warn:          f.Warn,
 		Progress: func(done, total int64) {

@@ -14,16 +14,16 @@ import (
 
 // slots are the replication slots with which a primary keeps WAL for a cluster.
 type slots struct {
-	clusterName string
-	cluster     *cluster.Cluster
-	archived    bool // there is an object store, for which one more slot holds WAL
+	owner    string
+	cluster  *cluster.Cluster
+	archived bool // there is an object store, for which one more slot holds WAL
 }
 
 // all are the names of all nodes' slots.
 func (s slots) all() ([]string, error) {
 	var out []string
 	for _, n := range s.cluster.State().Nodes {
-		slot, err := stream.NodeSlot(s.clusterName, n.Name)
+		slot, err := stream.NodeSlot(s.owner, n.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -62,7 +62,7 @@ func (s slots) hold() ([]string, error) {
 	if !s.archived {
 		return nil, nil
 	}
-	slot, err := stream.HoldSlot(s.clusterName)
+	slot, err := stream.HoldSlot(s.owner)
 	return []string{slot}, err
 }
 

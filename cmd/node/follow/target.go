@@ -2,6 +2,7 @@ package follow
 
 import (
 	"fmt"
+	"slices"
 
 	"everpage/backup/archive"
 	"everpage/cluster"
@@ -36,7 +37,7 @@ type target struct {
 	Mine     bool          // that is this node
 	Start    pg.LSN        // of the base backup
 	Deleted  bool          // it is marked as deleted
-	Gone     uint32        // branches that the cluster had and forgot
+	Known    []uint32      // all branches of the source
 	Parent   uint32        // the branch that it forked off, 0: it began with the base backup
 	Fork     pg.LSN        // where
 	Begin    pg.LSN        // where its timeline's WAL begins, if that is behind Fork
@@ -49,10 +50,10 @@ func viewOf(opt *Options, id string, s *cluster.State) (target, error) {
 	f := s.Follow
 	st := target{
 		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize, Hole: f.Hole,
-		Importer: f.Importer, Mine: f.Importer == id, Several: f.Several, Gone: s.NextBranch - min(s.NextBranch, uint32(len(s.Branches))),
+		Importer: f.Importer, Mine: f.Importer == id, Several: f.Several, Known: s.BranchesAnd(nil),
 	}
 	var err error
-	if st.Slot, err = stream.NodeSlot(opt.ClusterName, opt.Node); err != nil {
+	if st.Slot, err = stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
 		return st, err
 	}
 	b := s.Branch(0)
@@ -99,8 +100,9 @@ func HistoryOf(b *fsm.Branch) (wal.History, error) {
 // differs tells whether what is followed must be followed anew. using is the branch that it is followed into. While a hole has this node import anew, main is the
 // old branch still.
 func (s target) differs(next target, using uint32) bool {
+	gone := func(branch uint32) bool { return !slices.Contains(next.Known, branch) }
 	switch {
-	case next.Gone > s.Gone && !next.Mine: // what was deleted is removed
+	case slices.ContainsFunc(s.Known, gone) && !next.Mine: // what was deleted is removed
 		return true
 	case s.Conninfo != next.Conninfo || s.Slot != next.Slot || s.SystemIdentifier != next.SystemIdentifier || s.Major != next.Major:
 		return true

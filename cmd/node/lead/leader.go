@@ -33,14 +33,14 @@ const (
 
 // Options say what a leader works with.
 type Options struct {
-	ClusterName string // part of the slots' names
-	Cluster     *cluster.Cluster
-	Peers       *peer.Peers
-	Follower    *follow.Follower
-	Retention   *retention.Retention
-	Usage       *inventory.Usage
-	Log         *slog.Logger
-	Recovered   bool // the node was started to recover its cluster from the object store
+	SlotOwner string // part of the slots' names: see fsm.SlotOwner
+	Cluster   *cluster.Cluster
+	Peers     *peer.Peers
+	Follower  *follow.Follower
+	Retention *retention.Retention
+	Usage     *inventory.Usage
+	Log       *slog.Logger
+	Recovered bool // the node was started to recover its cluster from the object store
 
 	DeadAfter     time.Duration // after which the shards of a node that is gone are given to others
 	SlotGrace     time.Duration // after which the slot of a node that is gone is dropped
@@ -139,8 +139,7 @@ func (l *leader) propose(ctx context.Context, c command.Command) error {
 // importer gives the import to this node where the one that had it is gone.
 func (l *leader) importer(ctx context.Context, s *cluster.State) error {
 	f := s.Follow
-	b := s.Branch(0)
-	if f.Conninfo == "" || b != nil && b.Imported && (f.Hole == "" || f.Importer != "" && l.downFor(f.Importer) < importerGone) {
+	if phase := s.Phase(); phase != fsm.Importing && phase != fsm.Reimporting {
 		return nil
 	}
 	if f.Importer != "" && l.downFor(f.Importer) < importerGone {
@@ -156,7 +155,7 @@ func (l *leader) ageDropped(ctx context.Context, s *cluster.State) error {
 		return nil
 	}
 	l.aged = time.Now()
-	if !slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.Dropped > 0 }) {
+	if s.Phase() != fsm.Removed && !slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.Dropped > 0 }) {
 		return nil
 	}
 	return l.propose(ctx, &command.AgeDropped{})
@@ -168,6 +167,7 @@ const trialHours = 24
 // raiseFormat gives an upgraded cluster this release's format.
 func (l *leader) raiseFormat(ctx context.Context, s *cluster.State) error {
 	switch {
+	case s.Source.ID != "": // the leader of the default source sees all nodes
 	case s.Format >= fsm.Format || !s.AllKnow(fsm.Format) || slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool { return l.downFor(n.ID) > 0 }):
 		l.alike = time.Time{}
 	case l.alike.IsZero():
@@ -244,7 +244,7 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 	}
 	for _, x := range s.Nodes {
 		gone := l.downFor(x.ID)
-		slot, err := stream.NodeSlot(l.opt.ClusterName, x.Name)
+		slot, err := stream.NodeSlot(l.opt.SlotOwner, x.Name)
 		if err != nil {
 			return err
 		}
@@ -296,7 +296,7 @@ func (l *leader) unused(slot string) bool {
 // inUse tells whether a slot is a member's.
 func (l *leader) inUse(s *cluster.State, slot string) bool {
 	return slices.ContainsFunc(s.Nodes, func(x fsm.Node) bool {
-		name, err := stream.NodeSlot(l.opt.ClusterName, x.Name)
+		name, err := stream.NodeSlot(l.opt.SlotOwner, x.Name)
 		return err == nil && name == slot
 	})
 }

@@ -148,7 +148,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	s.store()
 	s.cluster()
 	s.objectStore()
-	clients := c.Services.Clients()
+	clients := c.Services.Parts().Server.Clients()
 	s.gauge("everpage_client_connections", float64(clients.Conns))
 	s.gauge("everpage_client_streams", float64(clients.Streams))
 	s.gauge("everpage_client_bytes", float64(clients.Bytes))

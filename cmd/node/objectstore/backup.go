@@ -176,7 +176,7 @@ func (o *Objects) root() (backup.Root, bool) {
 		r.Format = backup.CompressedRoot
 	}
 	for _, x := range s.Nodes {
-		if slot, err := stream.NodeSlot(o.opt.ClusterName, x.Name); err == nil {
+		if slot, err := stream.NodeSlot(fsm.SlotOwner(o.opt.ClusterName, s.SourceName()), x.Name); err == nil {
 			r.Slots = append(r.Slots, slot)
 		}
 	}

@@ -18,17 +18,40 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// Peers calls other nodes, over one connection each.
+// Peers calls other nodes about one source.
 type Peers struct {
+	*connections
+	source string
+}
+
+// connections has one connection to each node, for all sources.
+type connections struct {
 	dialer *link.Dialer
 	mu     sync.Mutex
 	conns  map[string]*grpc.ClientConn
 	closed bool
 }
 
-// New has no connections yet.
+// New has no connections yet. Its calls are about the default source.
 func New(dialer *link.Dialer) *Peers {
-	return &Peers{dialer: dialer, conns: map[string]*grpc.ClientConn{}}
+	return &Peers{&connections{dialer: dialer, conns: map[string]*grpc.ClientConn{}}, pageapi.DefaultSource}
+}
+
+// For returns Peers whose calls are about another source. They share the connections.
+func (p *Peers) For(source string) *Peers { return &Peers{p.connections, source} }
+
+// sourceConn names a source in each call.
+type sourceConn struct {
+	conn   *grpc.ClientConn
+	source string
+}
+
+func (c sourceConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
+	return c.conn.Invoke(pageapi.WithSource(ctx, c.source), method, req, reply, opts...)
+}
+
+func (c sourceConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return c.conn.NewStream(pageapi.WithSource(ctx, c.source), desc, method, opts...)
 }
 
 const (
@@ -59,7 +82,7 @@ func (p *Peers) Backup(address string) (pb.BackupServiceClient, error) {
 	return pb.NewBackupServiceClient(c), nil
 }
 
-func (p *Peers) conn(address string) (*grpc.ClientConn, error) {
+func (p *Peers) conn(address string) (grpc.ClientConnInterface, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -79,7 +102,7 @@ func (p *Peers) conn(address string) (*grpc.ClientConn, error) {
 		}
 		p.conns[address] = c
 	}
-	return c, nil
+	return sourceConn{c, p.source}, nil
 }
 
 // Close ends all connections, and what goes over them.

@@ -8,6 +8,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"everpage/chunk/ingest"
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/follow"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -19,7 +20,14 @@ type fingerprints struct{ n *Services }
 // Identity implements pageapi.Cluster.
 func (f fingerprints) Identity() pageapi.Identity {
 	s := f.n.cluster.State()
-	return pageapi.Identity{Cluster: s.ID, Main: s.MainBranch(), MainEpoch: s.Follow.Epoch}
+	id := pageapi.Identity{Cluster: s.ID, Main: s.MainBranch(), MainEpoch: s.Follow.Epoch}
+	if s.Source.ID != "" { // each source counts its own epochs
+		id.Cluster += "/" + s.Source.ID
+	}
+	if s.Format >= fsm.SourcesFormat {
+		id.Source, id.SourceUnused = s.SourceName(), !s.InUse()
+	}
+	return id
 }
 
 // Fingerprint implements pageapi.Cluster. The time of a commit, in microseconds, identifies all WAL before it. Both it

@@ -4,15 +4,11 @@ package rpc
 import (
 	"context"
 	"log/slog"
-	"net"
-	"sync"
 	"time"
-
-	"google.golang.org/grpc"
 
 	"everpage/chunk"
 	"everpage/cluster"
-	"everpage/cluster/link"
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
@@ -22,12 +18,10 @@ import (
 	"everpage/cmd/node/peer"
 	"everpage/cmd/node/retention"
 	"everpage/pageapi"
-	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/pageapi/quota"
 	"everpage/wal/pg"
 )
 
-// Options are the parts of a node that it is asked about.
+// Options are the parts of one source on a node.
 type Options struct {
 	Node, ClusterName, Version string
 	Started                    time.Time
@@ -35,6 +29,7 @@ type Options struct {
 	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
 	Grace                      time.Duration // how old an object of the object store must be that is garbage
 
+	Server    *Server
 	Cluster   *cluster.Cluster
 	Store     *chunk.Store
 	Peers     *peer.Peers
@@ -46,30 +41,29 @@ type Options struct {
 	Cache     *diskcache.Cache     // nil: the node may take what it needs on disk
 	Trimmer   *diskcache.Trimmer   // nil: there is no object store
 	Keys      *keys.Keys
-	Door      *link.Door
 	Log       *slog.Logger
 }
 
-// Services are a node's.
+// Services answer the calls about one source. Those of the default source also answer the calls about the whole cluster.
 type Services struct {
-	opt       Options
-	cluster   *cluster.Cluster
-	store     *chunk.Store
-	peers     *peer.Peers
-	follow    *follow.Follower
-	retention *retention.Retention
-	objects   *objectstore.Objects
-	pages     *pages
-	began     time.Time // when the node was ready to answer, which may be long after its start
-	saver     leaseSaver
-	clients   *quota.Quota
-	strangers *slog.Logger // for what anybody can cause
+	opt        Options
+	source     fsm.SourceInfo // only its name and ID are current
+	cluster    *cluster.Cluster
+	store      *chunk.Store
+	peers      *peer.Peers
+	follow     *follow.Follower
+	retention  *retention.Retention
+	objects    *objectstore.Objects
+	pages      *pages
+	pageServer *pageapi.Server
+	began      time.Time // when the node was ready to answer, which may be long after its start
+	saver      leaseSaver
 }
 
-// New answers nothing until it is served.
+// New answers nothing until it is added to the Server.
 func New(opt Options) *Services {
-	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects, clients: quota.New(pageapi.DefaultLimits()),
-		strangers: quota.Log(opt.Log), began: time.Now()}
+	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
+		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
 	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
 		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
@@ -82,6 +76,7 @@ func New(opt Options) *Services {
 			opt.Cache.Read(key, at)
 		}
 	}
+	n.pageServer = pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
 	n.Refresh(n.cluster.State())
 	return n
 }
@@ -89,41 +84,13 @@ func New(opt Options) *Services {
 // Refresh tells clients what the cluster agreed on.
 func (n *Services) Refresh(s *cluster.State) { n.pages.maps.Store(s.ClientMap()) }
 
-// Clients tells what clients have in use.
-func (n *Services) Clients() quota.Usage { return n.clients.Usage() }
+// Parts are the parts that the Services answer from.
+func (n *Services) Parts() Options { return n.opt }
 
-// stopWait is how long requests under way may take when the node stops.
-const stopWait = 2 * time.Second
-
-// Serve answers on all listeners until ctx ends.
-func (n *Services) Serve(ctx context.Context, listeners []net.Listener) error {
-	pages := pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
-	s := grpc.NewServer(pageapi.ServerOptionsWith(ctx, pages, n.clients, n.opt.Door, n.audit)...)
-	pb.RegisterPageServiceServer(s, pages)
-	pb.RegisterAdminServiceServer(s, &admin{n: n})
-	pb.RegisterBackupServiceServer(s, &backupService{n: n})
-	pb.RegisterNodeServiceServer(s, &nodeService{n: n})
+// Run records new leases in the object store until ctx ends.
+func (n *Services) Run(ctx context.Context) error {
 	if n.objects != nil {
-		var saving sync.WaitGroup
-		defer saving.Wait()
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		saving.Go(func() { n.saver.run(ctx, n.cluster, n.objects, n.opt.Log) })
+		n.saver.run(ctx, n.cluster, n.objects, n.opt.Log)
 	}
-	served := make(chan error, len(listeners))
-	for _, l := range listeners {
-		go func() { served <- s.Serve(l) }()
-	}
-	select {
-	case err := <-served:
-		return err
-	case <-ctx.Done():
-	}
-	hard := time.AfterFunc(stopWait, s.Stop)
-	defer hard.Stop()
-	s.GracefulStop()
-	for range listeners {
-		<-served
-	}
-	return ctx.Err()
+	return nil
 }

@@ -19,16 +19,16 @@ import (
 )
 
 // audit logs what was changed and what was refused, with who it was. What was asked for is not logged: it may have passwords.
-func (n *Services) audit(who pki.Identity, from net.Addr, method string, err error) {
+func (s *Server) audit(who pki.Identity, from net.Addr, method string, err error) {
 	where := from.String()
 	if from.Network() == "unix" {
 		where = "this machine"
 	}
-	log := n.opt.Log
+	log := s.log
 	var denied *access.DeniedError
 	refused := errors.As(err, &denied)
 	if refused || err != nil && who.Role == pki.Nobody {
-		log = n.strangers
+		log = s.strangers
 	}
 	log = log.With("part", "audit", "who", who.String(), "from", where, "call", method)
 	switch {

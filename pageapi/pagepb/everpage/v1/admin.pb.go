@@ -4630,7 +4630,7 @@ var File_everpage_v1_admin_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x17everpage/v1/admin.proto\x12\veverpage.v1\x1a\x17everpage/v1/types.proto\"\x8b\x01\n" +
+	"\x17everpage/v1/admin.proto\x12\veverpage.v1\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\x8b\x01\n" +
 	"\x0fActivityRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\afrom_us\x18\x02 \x01(\x10R\x06fromUs\x12\x13\n" +
@@ -5004,7 +5004,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x1a\n" +
 	"\binserted\x18\x04 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x05 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xea\x0e\n" +
+	"\adeleted\x18\x06 \x01(\x04R\adeleted2\x85\x10\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -5032,7 +5032,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\rRotateSecrets\x12!.everpage.v1.RotateSecretsRequest\x1a\".everpage.v1.RotateSecretsResponse\x12P\n" +
 	"\vReportProof\x12\x1f.everpage.v1.ReportProofRequest\x1a .everpage.v1.ReportProofResponse\x12G\n" +
 	"\bActivity\x12\x1c.everpage.v1.ActivityRequest\x1a\x1d.everpage.v1.ActivityResponse\x12P\n" +
-	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponse\x12G\n" +
+	"\tAddSource\x12\x1d.everpage.v1.AddSourceRequest\x1a\x1b.everpage.v1.AttachResponse\x12P\n" +
+	"\vListSources\x12\x1f.everpage.v1.ListSourcesRequest\x1a .everpage.v1.ListSourcesResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_admin_proto_rawDescOnce sync.Once
@@ -5123,6 +5125,9 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*NodeHealth)(nil),                // 72: everpage.v1.NodeHealth
 	(*LocalHistory)(nil),              // 73: everpage.v1.LocalHistory
 	(*RelFork)(nil),                   // 74: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),          // 75: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),        // 76: everpage.v1.ListSourcesRequest
+	(*ListSourcesResponse)(nil),       // 77: everpage.v1.ListSourcesResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5184,32 +5189,36 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	23, // 56: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
 	0,  // 57: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
 	63, // 58: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	6,  // 59: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 60: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 61: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 62: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 63: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 64: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 65: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 66: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 67: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 68: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 69: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 70: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 71: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 72: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 73: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 74: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 75: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 76: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 77: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 78: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 79: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 80: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 81: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	64, // 82: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	59, // [59:83] is the sub-list for method output_type
-	35, // [35:59] is the sub-list for method input_type
+	75, // 59: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	76, // 60: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	6,  // 61: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 62: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 63: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 64: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 65: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 66: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 67: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 68: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 69: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 70: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 71: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 72: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 73: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 74: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 75: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 76: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 77: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 78: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 79: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 80: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 81: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 82: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 83: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	64, // 84: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	6,  // 85: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	77, // 86: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	61, // [61:87] is the sub-list for method output_type
+	35, // [35:61] is the sub-list for method input_type
 	35, // [35:35] is the sub-list for extension type_name
 	35, // [35:35] is the sub-list for extension extendee
 	0,  // [0:35] is the sub-list for field type_name
@@ -5220,6 +5229,7 @@ func file_everpage_v1_admin_proto_init() {
 	if File_everpage_v1_admin_proto != nil {
 		return
 	}
+	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}

@@ -42,6 +42,8 @@ const (
 	AdminService_ReportProof_FullMethodName       = "/everpage.v1.AdminService/ReportProof"
 	AdminService_Activity_FullMethodName          = "/everpage.v1.AdminService/Activity"
 	AdminService_ListNotable_FullMethodName       = "/everpage.v1.AdminService/ListNotable"
+	AdminService_AddSource_FullMethodName         = "/everpage.v1.AdminService/AddSource"
+	AdminService_ListSources_FullMethodName       = "/everpage.v1.AdminService/ListSources"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -92,6 +94,9 @@ type AdminServiceClient interface {
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(ctx context.Context, in *ListNotableRequest, opts ...grpc.CallOption) (*ListNotableResponse, error)
+	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
+	AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error)
+	ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error)
 }
 
 type adminServiceClient struct {
@@ -369,6 +374,26 @@ func (c *adminServiceClient) ListNotable(ctx context.Context, in *ListNotableReq
 	return out, nil
 }
 
+func (c *adminServiceClient) AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttachResponse)
+	err := c.cc.Invoke(ctx, AdminService_AddSource_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListSourcesResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListSources_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -417,6 +442,9 @@ type AdminServiceServer interface {
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error)
+	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
+	AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error)
+	ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -498,6 +526,12 @@ func (UnimplementedAdminServiceServer) Activity(context.Context, *ActivityReques
 }
 func (UnimplementedAdminServiceServer) ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListNotable not implemented")
+}
+func (UnimplementedAdminServiceServer) AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AddSource not implemented")
+}
+func (UnimplementedAdminServiceServer) ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListSources not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -931,6 +965,42 @@ func _AdminService_ListNotable_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_AddSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AddSourceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).AddSource(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_AddSource_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).AddSource(ctx, req.(*AddSourceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ListSources_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListSourcesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListSources(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListSources_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListSources(ctx, req.(*ListSourcesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1021,6 +1091,14 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListNotable",
 			Handler:    _AdminService_ListNotable_Handler,
+		},
+		{
+			MethodName: "AddSource",
+			Handler:    _AdminService_AddSource_Handler,
+		},
+		{
+			MethodName: "ListSources",
+			Handler:    _AdminService_ListSources_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

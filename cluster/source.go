@@ -1,0 +1,24 @@
+package cluster
+
+import "everpage/cluster/fsm"
+
+// Source returns this node's part in one source, given by its ID. Its State is the view of that source, its commands
+// apply to that source, and its leader is the source's. Start returns the Cluster of the default source, which alone is
+// closed.
+func (c *Cluster) Source(id string) *Cluster { return &Cluster{member: c.member, source: id} }
+
+// derived is a state that was computed from another one.
+type derived struct{ of, state *State }
+
+// viewOf is the view of this Cluster's source, with its secrets still sealed.
+func (c *Cluster) viewOf(whole *fsm.State) *State {
+	if c.source == "" {
+		return whole
+	}
+	if v := c.view.Load(); v != nil && v.of == whole {
+		return v.state
+	}
+	v := &derived{whole, whole.View(c.source)}
+	c.view.Store(v)
+	return v.state
+}

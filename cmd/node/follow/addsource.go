@@ -1,0 +1,114 @@
+package follow
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/wal/stream"
+)
+
+// AddSource creates a source that follows a primary, or with dryRun only checks that it could. It changes nothing if it
+// fails. home is the follower of the default source.
+func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRun bool) ([]Check, error) {
+	if err := stream.CheckConninfo(conninfo); err != nil {
+		return nil, err
+	}
+	s := home.cluster.State()
+	if _, taken := s.FindSource(name); taken {
+		return nil, StateErrorf("source %q already exists", name)
+	}
+	if !s.AllKnow(fsm.SourcesFormat) {
+		return nil, StateErrorf("cannot add a source until all nodes run a release that supports multiple sources")
+	}
+	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(home.cluster)}
+	owner := fsm.SlotOwner(s.Name, name)
+	var slots []string
+	for _, id := range add.Hosts {
+		slot, err := stream.NodeSlot(owner, s.Node(id).Name)
+		if err != nil {
+			return nil, err
+		}
+		slots = append(slots, slot)
+	}
+	checks, err := preflight(ctx, &home.opt, owner, conninfo, slots[:min(len(slots), home.opt.Direct)])
+	if err != nil {
+		return checks, err
+	}
+	server, where, err := identify(ctx, conninfo, home.opt.Node)
+	if err == nil {
+		err = server.CheckSource()
+	}
+	if err != nil && dryRun { // the checks say why
+		return checks, nil
+	}
+	if err == nil {
+		err = refuseShared(ctx, s, name, conninfo, where)
+	}
+	if err != nil || dryRun {
+		return checks, err
+	}
+	add.Attach = &command.Attach{
+		Conninfo: conninfo, Primary: where, SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize), Importer: add.Hosts[0], Slots: slots,
+	}
+	_, err = home.cluster.Propose(ctx, add)
+	return checks, err
+}
+
+func newSourceID() string {
+	var b [6]byte
+	rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
+
+// firstHosts chooses the hosts of a new source.
+func firstHosts(c *cluster.Cluster) []string {
+	s, hosts := c.State(), []string{c.ID()}
+	for _, n := range s.Nodes {
+		if alive, _ := c.Alive(n.ID); alive && n.ID != c.ID() && n.State == command.Active && len(hosts) < s.WantReplicas() {
+			hosts = append(hosts, n.ID)
+		}
+	}
+	return hosts
+}
+
+// refuseShared refuses a server that another source follows.
+func refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where string) error {
+	sourceOf := map[string]string{} // by slot
+	var slots []string
+	for _, other := range s.Views() {
+		if other.SourceName() == name || other.Follow.Conninfo == "" {
+			continue
+		}
+		if other.Follow.Primary == where { // during its base backup no slot is active
+			return errShared(where, other.SourceName())
+		}
+		for _, n := range other.Nodes {
+			slot, err := stream.NodeSlot(fsm.SlotOwner(s.Name, other.SourceName()), n.Name)
+			if err != nil {
+				return err
+			}
+			sourceOf[slot], slots = other.SourceName(), append(slots, slot)
+		}
+	}
+	if len(slots) == 0 {
+		return nil
+	}
+	found, err := askForSlots(ctx, target{Conninfo: conninfo}, slots)
+	if err != nil {
+		return nil // following needs no SQL connection, and the preflight has reported that there is none
+	}
+	for _, slot := range found {
+		if slot.Active {
+			return errShared(where, sourceOf[slot.Name])
+		}
+	}
+	return nil
+}
+
+func errShared(where, source string) error {
+	return StateErrorf(`%s is already attached as source %q; use --source %[2]s, or run "everpage detach --source %[2]s" first`, where, source)
+}

@@ -1,0 +1,207 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/backup"
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/fsm"
+	"everpage/cluster/link"
+	"everpage/cmd/node/damage"
+	"everpage/cmd/node/diskcache"
+	"everpage/cmd/node/follow"
+	"everpage/cmd/node/inventory"
+	"everpage/cmd/node/lead"
+	"everpage/cmd/node/objectstore"
+	"everpage/cmd/node/peer"
+	"everpage/cmd/node/replicate"
+	"everpage/cmd/node/retention"
+	"everpage/cmd/node/rpc"
+	"everpage/wal/pg"
+)
+
+// Names below a source's directory, which for the default source is Config.Data.
+const (
+	storeDir = "store"
+	spoolDir = "spool"
+	packDir  = "pack" // where objects are gathered that go to the object store
+)
+
+// source is this node's part in one source. It has a page store, a spool and a place in the object store of its own.
+type source struct {
+	node    *node
+	name    string
+	dir     string
+	log     *slog.Logger
+	cluster *cluster.Cluster     // shows this source only
+	peers   *peer.Peers          // call about this source
+	backend *objectstore.Backend // nil: there is no object store
+
+	store    *chunk.Store
+	redoers  redoers
+	registry *objectstore.Registry // nil without an object store
+
+	follower *follow.Follower
+	trimmer  *diskcache.Trimmer // nil without an object store
+	cache    *diskcache.Cache   // nil without a disk budget
+	services *rpc.Services
+	parts    []func(context.Context) error
+}
+
+// openSource opens the page store of a source. The caller closes it.
+func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, err error) {
+	c := n.cluster.Source(id)
+	state := c.State()
+	s := &source{node: n, name: state.SourceName(), dir: n.sourceDir(state.Source), log: n.sourceLog(state.Source), cluster: c, backend: backend}
+	s.peers, s.redoers.state = n.peers.For(s.name), c.State
+	cfg := &n.cfg
+	s.store, err = chunk.Open(chunk.Options{
+		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
+		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(), PlainImages: state.Format < fsm.CompressedFormat,
+		SegmentBlocks: cfg.SegmentBlocks, Shards: cfg.Shards, Checksum: pg.Checksum, Took: n.reads.Took,
+		Fatal: func(msg string) {
+			s.log.Error("shutting down after a page store failure; "+
+				"no acknowledged WAL is lost, it is replayed from the WAL spool at the next start", "reason", msg)
+			os.Exit(1)
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	if backend != nil {
+		s.registry = objectstore.NewRegistry(c, s.store, s.peers, cfg.BackupEvery, s.log)
+	}
+	return s, nil
+}
+
+func (s *source) path(name string) string { return filepath.Join(s.dir, name) }
+
+// assemble makes the parts of the source, each after those that it builds on.
+func (s *source) assemble(started time.Time) (err error) {
+	n, cfg := s.node, &s.node.cfg
+	if s.follower, err = s.newFollower(); err != nil {
+		return err
+	}
+	usage := inventory.NewUsage(s.store)
+	horizons := retention.New(retention.Options{
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend != nil, DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log,
+	})
+	objects := s.objectStore()
+	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log}
+	s.parts = append(s.parts, s.follower.Run, horizons.Run)
+	if objects != nil {
+		keeping.Objects, s.parts = objects.Source, append(s.parts, objects.Run)
+	}
+	if cfg.LocalHistory > 0 {
+		keeping.Start, s.parts = s.trimmer.Start, append(s.parts, s.trimmer.Run)
+	}
+	if s.cache != nil {
+		keeping.Full, s.parts = s.cache.Full, append(s.parts, s.cache.Run)
+	}
+	replicas := replicate.New(keeping)
+	s.store.SetSource(replicas)
+	inspector := damage.New(damage.Options{
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Address: cfg.Listen, Dialer: &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}, Log: s.log,
+	})
+	s.services = rpc.New(rpc.Options{
+		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: s.dir, Spool: s.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
+		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
+		Trimmer: s.trimmer, Keys: n.keys, Log: s.log,
+	})
+	leading := lead.Options{
+		SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Cluster: s.cluster, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Log: s.log,
+		DeadAfter: cfg.DeadAfter, SlotGrace: cfg.SlotGrace, HorizonGrace: cfg.HorizonGrace, TakeoverAfter: cfg.TakeoverAfter, DroppedHour: cfg.DroppedHour,
+		Recovered: cfg.Recover,
+	}
+	s.parts = append(s.parts, inspector.Run, replicas.Run, s.services.Run, s.watch,
+		func(ctx context.Context) error { return usage.Measure(ctx, s.log) },
+		func(ctx context.Context) error { return inventory.Report(ctx, s.cluster, s.store, s.log) },
+		func(ctx context.Context) error { return lead.Run(ctx, leading) })
+	return nil
+}
+
+// runAll runs parts until ctx ends or one fails.
+func runAll(ctx context.Context, parts []func(context.Context) error) error {
+	g, ctx := errgroup.WithContext(ctx)
+	for _, run := range parts {
+		g.Go(func() error { return run(ctx) })
+	}
+	if err := g.Wait(); !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return nil
+}
+
+// watch passes the source's state on to the parts that do not watch it themselves.
+func (s *source) watch(ctx context.Context) error {
+	for {
+		state, changed := s.cluster.Watch()
+		if err := s.follower.Refresh(state); err != nil {
+			s.follower.Warn("could not apply the cluster state: " + err.Error())
+		}
+		s.services.Refresh(state)
+		if state.Format >= fsm.CompressedFormat {
+			if err := s.store.Upgrade(); err != nil {
+				s.log.Warn("the page store format upgrade is deferred", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-changed:
+		}
+	}
+}
+
+func (s *source) newFollower() (*follow.Follower, error) {
+	cfg := &s.node.cfg
+	opt := follow.Options{
+		Node: cfg.Node, SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Data: s.dir, Spool: s.path(spoolDir), SpoolKeep: cfg.SpoolKeep, SpoolReserve: cfg.spoolReserve(), Direct: cfg.Direct,
+		SlotGrace: cfg.SlotGrace, Recovered: cfg.Recover, Cluster: s.cluster, Store: s.store, Peers: s.peers, ArchiveEvery: cfg.ArchiveEvery,
+		Pack: s.path(packDir), Log: s.log,
+	}
+	if s.backend != nil { // else an interface that holds nil
+		opt.Objects = s.backend.Objects
+	}
+	if cfg.DiskBudget > 0 {
+		opt.Room = func(ctx context.Context) (uint64, error) { return s.cache.Free(ctx) } // asked once both run
+	}
+	return follow.New(opt)
+}
+
+// objectStore makes the source's part in the object store, and what keeps its disk small; nil where there is no such.
+func (s *source) objectStore() *objectstore.Objects {
+	cfg := &s.node.cfg
+	if s.backend == nil {
+		return nil
+	}
+	opt := objectstore.Options{
+		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Backend: s.backend, Registry: s.registry,
+		Owner: objectstore.Claim(s.backend.Objects, s.cluster, cfg.Cluster, cfg.Node), Archive: s.follower, HoldError: s.follower.Slots.HoldError,
+		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
+		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
+	}
+	if cfg.DiskBudget > 0 {
+		opt.Room = func(bytes int64) bool { return s.cache.Room(bytes) } // asked once both run
+	}
+	objects := objectstore.New(opt)
+	s.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
+		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: s.cluster.State, Store: s.store, Registry: s.registry,
+		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: s.log,
+	})
+	objects.Restorer.Start = s.trimmer.FillStart
+	if cfg.DiskBudget > 0 {
+		s.cache = diskcache.New(diskcache.Options{
+			Data: cfg.Data, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log,
+		})
+	}
+	return objects
+}
