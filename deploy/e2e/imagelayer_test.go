@@ -21,6 +21,7 @@ func TestImageLayer(t *testing.T) {
 	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), start()
 	s.MustSQL(t, "postgres", "create table t with (fillfactor = 80) as select i, sha512(i::text::bytea) from generate_series(1, 40000) i")
 	attach(t, n, s)
+	n.Must(t, "backup", "now") // a base layer without history tells exactly how large an image layer will be
 	change := func(statements ...string) {
 		s.MustSQL(t, "postgres", statements...)
 		caughtUp(t, n, s)
