@@ -168,6 +168,10 @@ console-test: servers ## open the console in a headless Chromium, beside a node 
 rolling: servers ## replace three nodes of each earlier release by this one under load, and open the data that those releases wrote
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
 
+.PHONY: sources
+sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
+	$(GO) test -tags long,pebblegozstd -timeout 60m -run '^TestSources' -v ./deploy/e2e
+
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh

@@ -392,7 +392,7 @@ func (r *run) compare(ctx context.Context, out *outcome) error {
 	if err := r.primary.Stop(ctx, pgtest.Fast); err != nil {
 		return err
 	}
-	final, err := nodetest.CompareStopped(bounded, r.cluster.Nodes[r.random.IntN(nodeCount)].Address(), r.primary.DataDir())
+	final, err := r.cluster.Nodes[r.random.IntN(nodeCount)].CompareStopped(bounded, r.primary.DataDir())
 	if err != nil {
 		return err
 	}

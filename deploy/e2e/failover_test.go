@@ -156,7 +156,7 @@ func compareBranch(t *testing.T, n *nodetest.Node, branch uint32, s *pgtest.Serv
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	r, err := nodetest.CompareBranch(ctx, n.Address(), branch, s.DataDir())
+	r, err := n.CompareBranch(ctx, branch, s.DataDir())
 	if err != nil {
 		t.Fatal(err)
 	}

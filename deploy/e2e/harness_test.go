@@ -178,6 +178,7 @@ func newClient(t *testing.T, n *nodetest.Node) *pageapi.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	c.UseSource(n.SourceName())
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -192,7 +193,7 @@ func compareStopped(t *testing.T, n *nodetest.Node, s *pgtest.Server) *verify.Re
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	r, err := nodetest.CompareStopped(ctx, n.Address(), s.DataDir())
+	r, err := n.CompareStopped(ctx, s.DataDir())
 	if err != nil {
 		t.Fatal(err)
 	}

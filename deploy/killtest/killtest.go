@@ -346,7 +346,7 @@ func (r *run) compare(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	final, err := nodetest.CompareStopped(ctx, r.node.Address(), r.primary.DataDir())
+	final, err := r.node.CompareStopped(ctx, r.primary.DataDir())
 	r.report.Final = final
 	if err != nil {
 		return err

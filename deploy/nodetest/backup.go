@@ -62,6 +62,15 @@ func Client(addresses ...string) (*pageapi.Client, error) {
 	return pageapi.NewClientWith(addresses, d)
 }
 
+// Client reads the node's source, beginning at this node. The caller must close it.
+func (n *Node) Client() (*pageapi.Client, error) {
+	c, err := Client(n.address)
+	if err == nil {
+		c.UseSource(n.source)
+	}
+	return c, err
+}
+
 // Dialer connects with the certificate that EVERPAGE_TLS_CERT names, as commands do. Without one it reaches nodes of this machine, also those of releases that had no
 // certificates.
 func Dialer() (*link.Dialer, error) {
@@ -79,7 +88,7 @@ func Dialer() (*link.Dialer, error) {
 
 // Digest is one number for all pages and sizes that a node answers at an LSN.
 func (n *Node) Digest(ctx context.Context, at pg.LSN) (sum uint64, pages int, err error) {
-	c, err := Client(n.Address())
+	c, err := n.Client()
 	if err != nil {
 		return 0, 0, err
 	}

@@ -65,7 +65,7 @@ func (c *Clones) Supervise() error {
 		return err
 	}
 	defer log.Close()
-	c.supervisor = exec.Command(c.node.cfg.Binary, "clone", "supervise", "--clones", c.Dir)
+	c.supervisor = exec.Command(c.node.commandBinary(), "clone", "supervise", "--clones", c.Dir)
 	c.supervisor.Stderr = log
 	if err := c.supervisor.Start(); err != nil {
 		return err
@@ -97,7 +97,7 @@ func (c *Clones) Restart(ctx context.Context, name string) error {
 
 // ServeSQL has ordinary clients ask the node's past at an address, until stop is called.
 func (c *Clones) ServeSQL(address string) (stop func() error, err error) {
-	proxy := exec.Command(c.node.cfg.Binary, "sql", "--listen", address, "--clones", c.Dir, "--server", c.node.Address())
+	proxy := exec.Command(c.node.commandBinary(), "sql", "--listen", address, "--clones", c.Dir, "--server", c.node.Address())
 	proxy.Stderr = os.Stderr
 	if err := proxy.Start(); err != nil {
 		return nil, err

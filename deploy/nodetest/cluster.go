@@ -38,6 +38,15 @@ func StartCluster(ctx context.Context, nodes int, base Config, config func(i int
 	return c, nil
 }
 
+// Source returns the same nodes with all commands and calls about one source.
+func (c *Cluster) Source(name string) *Cluster {
+	of := &Cluster{}
+	for _, n := range c.Nodes {
+		of.Nodes = append(of.Nodes, n.Source(name))
+	}
+	return of
+}
+
 // Close ends all nodes at once.
 func (c *Cluster) Close() error {
 	for _, n := range c.Nodes {

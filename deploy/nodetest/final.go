@@ -15,17 +15,17 @@ import (
 
 // CompareStopped compares all that a node serves at the end of the WAL with the data directory of a primary that was stopped cleanly. It waits, as long as ctx
 // allows, until the node has that end.
-func CompareStopped(ctx context.Context, address, pgdata string) (*verify.Report, error) {
-	return CompareBranch(ctx, address, 0, pgdata)
+func (n *Node) CompareStopped(ctx context.Context, pgdata string) (*verify.Report, error) {
+	return n.CompareBranch(ctx, 0, pgdata)
 }
 
 // CompareBranch is CompareStopped for a branch: the history of a primary that was left.
-func CompareBranch(ctx context.Context, address string, branch uint32, pgdata string) (*verify.Report, error) {
+func (n *Node) CompareBranch(ctx context.Context, branch uint32, pgdata string) (*verify.Report, error) {
 	control, err := offline.ReadControl(pgdata)
 	if err != nil {
 		return nil, err
 	}
-	c, err := Client(address)
+	c, err := n.Client()
 	if err != nil {
 		return nil, err
 	}

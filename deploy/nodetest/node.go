@@ -49,8 +49,15 @@ type Config struct {
 	Host    string // address to listen on; empty: 127.0.0.1
 }
 
-// Node is a node that was started.
+// Node is a node that was started, and a way to ask it. Source and WithBinary return other ways to ask the same node.
 type Node struct {
+	*process
+	source string // that commands and calls name; empty: none
+	binary string // that runs commands; empty: the node's own
+}
+
+// process is what all Nodes of one data directory share.
+type process struct {
 	cfg     Config
 	cmd     *exec.Cmd
 	address string
@@ -66,7 +73,7 @@ const readyTimeout = time.Minute
 
 // Start starts a node on a free port and waits until it answers. It ends with this process.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
-	n := &Node{cfg: cfg, log: &logBuffer{}}
+	n := &Node{process: &process{cfg: cfg, log: &logBuffer{}}}
 	return n, n.StartAgain(ctx)
 }
 
@@ -151,6 +158,18 @@ func (n *Node) readLog(r io.Reader, up chan<- string) {
 	}
 }
 
+// Source returns the same node with all commands and calls about one source.
+func (n *Node) Source(name string) *Node { return &Node{n.process, name, n.binary} }
+
+// SourceName is the name that was given to Source, or empty.
+func (n *Node) SourceName() string { return n.source }
+
+// WithBinary returns the same node with commands run by another build, such as an earlier release.
+func (n *Node) WithBinary(binary string) *Node { return &Node{n.process, n.source, binary} }
+
+// commandBinary is the program that runs commands.
+func (n *Node) commandBinary() string { return cmp.Or(n.binary, n.cfg.Binary) }
+
 // Address is where the node answers.
 func (n *Node) Address() string { return n.address }
 
@@ -206,7 +225,11 @@ type Result struct {
 
 // Run runs an everpage command against the node.
 func (n *Node) Run(ctx context.Context, args ...string) Result {
-	cmd := exec.CommandContext(ctx, n.cfg.Binary, append([]string{"--server", n.address}, args...)...)
+	global := []string{"--server", n.address}
+	if n.source != "" {
+		global = append(global, "--source", n.source)
+	}
+	cmd := exec.CommandContext(ctx, n.commandBinary(), append(global, args...)...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
@@ -258,7 +281,7 @@ func (n *Node) Status(ctx context.Context) (Follow, error) {
 }
 
 func (n *Node) status(ctx context.Context, within time.Duration) (*pb.StatusResponse, error) {
-	c, err := Client(n.address)
+	c, err := n.Client()
 	if err != nil {
 		return nil, err
 	}
