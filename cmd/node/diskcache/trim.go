@@ -44,7 +44,7 @@ type shardOf struct {
 // TrimOptions say what a Trimmer works with.
 type TrimOptions struct {
 	History  time.Duration // how long versions stay; 0: until Shed
-	Rate     int64         // bytes a second that are read in the background
+	Rate     int64         // bytes a second that are read in the background, unless a pass needs more: see pace
 	State    func() *cluster.State
 	Store    *chunk.Store
 	Registry backup.Registry
@@ -120,10 +120,20 @@ func (t *Trimmer) pass(ctx context.Context, branch uint32, rate int64, sweep boo
 	list = slices.DeleteFunc(list, func(c candidate) bool {
 		return !c.due(to, backgroundShare) && !t.swept[shardOf{branch, c.layers.Shard}].IsZero()
 	})
+	var bytes uint64
 	for _, c := range list {
 		t.swept[shardOf{branch, c.layers.Shard}] = time.Now()
+		bytes += c.bytes
 	}
+	rate = max(rate, pace(bytes, t.opt.History))
 	return t.trim(ctx, branch, list, to, chunk.CollectOptions{BytesPerSecond: rate, Worth: backgroundShare / 2})
+}
+
+// pace is the rate at which a pass over shards of so many bytes on disk takes about a quarter of the local history. A
+// slower pass would let the history on disk grow to a multiple of its length.
+func pace(bytes uint64, history time.Duration) int64 {
+	const expansion = 4 // rates count versions before compression
+	return int64(min(float64(bytes)*expansion/(history/4).Seconds(), unlimited))
 }
 
 // Shed trims the oldest versions, whatever their age, until about so many bytes are gone. more is false if nothing is left
