@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -97,6 +98,10 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	if err != nil {
 		return nil, err
 	}
+	if _, err := client.Map(ctx); err != nil { // it names an implied source
+		return nil, err
+	}
+	c.Source = cmp.Or(client.Source(), pageapi.DefaultSource)
 	at := src.Position()
 	c.Branch, c.LSN, c.Prepared, c.NextXID = at.Branch, at.LSN, len(cluster.TwoPhase), uint64(cluster.Control.Copy.NextXID)
 	err = c.make(ctx, client, src, home, r)
@@ -161,7 +166,7 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		g.Go(func() error { return c.findSuperuser(reading, src) })
 		g.Go(func() error { return c.findDatabases(reading, src) })
 		if c.Mounted {
-			from := overlay.Origin{Servers: r.Servers, Access: r.Access, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
+			from := overlay.Origin{Servers: r.Servers, Access: r.Access, Source: c.Source, Branch: c.Branch, Wait: r.Wait, HintBits: !r.NoHints && !c.Standby}
 			if err := overlay.Create(reading, tree, from, home.data(c.Name), c.owner()); err != nil {
 				return err
 			}

@@ -21,6 +21,7 @@ import (
 	"unicode/utf8"
 
 	"everpage/cluster/link"
+	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
@@ -34,8 +35,9 @@ type Home string
 type Clone struct {
 	Name      string        `json:"name"`
 	Created   time.Time     `json:"created"`
-	Servers   []string      `json:"servers"`         // nodes of the page server
-	Access    link.Access   `json:"access,omitzero"` // how they are reached
+	Servers   []string      `json:"servers"`          // nodes of the page server
+	Access    link.Access   `json:"access,omitzero"`  // how they are reached
+	Source    string        `json:"source,omitempty"` // that its pages are of; see SourceName
 	Branch    uint32        `json:"branch"`
 	LSN       pg.LSN        `json:"lsn"`
 	Time      time.Time     `json:"time"` // of the last commit in it; zero if there is none
@@ -79,6 +81,9 @@ type Clone struct {
 
 	first pg.Oid // of the databases, as database names it; known while the clone is made
 }
+
+// SourceName is the name of the clone's source. Earlier releases knew only the default one, and wrote none.
+func (c *Clone) SourceName() string { return cmp.Or(c.Source, pageapi.DefaultSource) }
 
 // Account is whom a clone's server runs as.
 type Account struct {

@@ -23,8 +23,10 @@ const DefaultMaxServers = 50
 const (
 	// keptPerServer bounds the clones of a role, running or stopped, as a multiple of the limit of servers.
 	keptPerServer = 2
-	// addWait bounds how long others wait for a session that makes room and creates a clone.
+	// addWait bounds how long a session may take to make room and create a clone.
 	addWait = 5 * time.Minute
+	// turnWait is how long others wait for that creation, which takes longer if the nodes of its source do not respond.
+	turnWait = 5 * time.Second
 	// startWait is how long a server that does not answer is taken to be starting.
 	startWait = time.Minute
 	probeWait = 10 * time.Second
@@ -78,25 +80,33 @@ func (p *Pool) use(name, role string) (release func(), err error) {
 }
 
 // add creates a clone within the limits. Counting and creating happen under one lock, for all processes of the home.
+// A slow creation goes on without the lock, and only this process counts it then.
 func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release func(), err error) {
 	p.adding.Lock()
-	defer p.adding.Unlock()
 	lock, err := lockShared(p.Home)
 	if err != nil {
+		p.adding.Unlock()
 		return nil, nil, err
 	}
-	defer lock.Close()
+	unlock := sync.OnceFunc(func() {
+		lock.Close()
+		p.adding.Unlock()
+	})
+	defer unlock()
 	ctx, cancel := context.WithTimeout(ctx, addWait)
 	defer cancel()
-	if err := p.makeRoom(ctx, d.Role); err != nil {
+	if err := p.makeRoom(ctx, d.user()); err != nil {
 		return nil, nil, err
 	}
+	p.creating.Add(1)
+	defer p.creating.Add(-1)
+	defer time.AfterFunc(turnWait, unlock).Stop()
 	r := p.Like
 	r.At, r.Time, r.Shared, r.Supervisor = d.At, d.Last, true, p.Supervisor
 	err = errTaken
 	for n := 1; errors.Is(err, errTaken); n++ {
 		r.Name = v.prefix() + strconv.Itoa(n)
-		c, err = Create(ctx, p.Pages, p.Home, r)
+		c, err = Create(ctx, d.Pages, p.Home, r)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -104,8 +114,8 @@ func (p *Pool) add(ctx context.Context, v variant, d Demand) (c *Clone, release 
 	p.mu.Lock()
 	delete(p.retired, c.Name) // an earlier one had the name
 	p.mu.Unlock()
-	if err = putSharing(p.Home, c.Name, sharing{Role: d.Role}); err == nil {
-		release, err = p.use(c.Name, d.Role)
+	if err = putSharing(p.Home, c.Name, sharing{Role: d.user()}); err == nil {
+		release, err = p.use(c.Name, d.user())
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, p.Supervisor.Remove(ctx, c.Name))
@@ -133,6 +143,7 @@ func lockShared(h Home) (*os.File, error) {
 
 // makeRoom sees to it that one more server may run. It ends idle ones, first the oldest of the role that has the most.
 func (p *Pool) makeRoom(ctx context.Context, role string) error {
+	creating := int(p.creating.Load()) // first, so that one that is finished meanwhile is not missed
 	all, err := p.shared()
 	if err != nil {
 		return err
@@ -156,7 +167,7 @@ func (p *Pool) makeRoom(ctx context.Context, role string) error {
 	slices.SortFunc(running, func(a, b *Clone) int {
 		return cmp.Or(cmp.Compare(made[maker[b.Name]], made[maker[a.Name]]), a.Created.Compare(b.Created))
 	})
-	excess := len(running) + 1 - p.maxServers()
+	excess := len(running) + creating + 1 - p.maxServers()
 	for i := 0; i < len(running) && excess > 0; i++ {
 		if p.evict(ctx, running[i]) {
 			excess--

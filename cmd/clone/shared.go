@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -35,11 +36,12 @@ const (
 type Pool struct {
 	Home       Home
 	Supervisor *Client
-	Pages      *pageapi.Client
-	Like       Request // what all clones of the pool have in common
-	MaxServers int     // shared clones of the home that may run at once; zero: DefaultMaxServers
+	Pages      *pageapi.Client // for Once; a Demand brings its own
+	Like       Request         // what all clones of the pool have in common
+	MaxServers int             // shared clones of the home that may run at once; zero: DefaultMaxServers
 
-	adding sync.Mutex // held while a place is found and taken
+	adding   sync.Mutex   // held while a place is found and taken
+	creating atomic.Int32 // clones that have a place, but no description yet
 
 	mu      sync.Mutex
 	opening map[variant]chan struct{} // closed when the session that looks for such a clone has one
@@ -50,6 +52,8 @@ type Pool struct {
 
 // Demand describes the clone that a session needs.
 type Demand struct {
+	Source         string
+	Pages          *pageapi.Client // of that source
 	At             pageapi.Position
 	Last           time.Time // of the last commit before it
 	Role, Database string
@@ -58,15 +62,29 @@ type Demand struct {
 
 // variant is what the sessions that share a clone have in common.
 type variant struct {
+	source      string
 	at          pageapi.Position
 	restriction string // a digest; empty for a clone that is as its source was
 }
 
 func (d Demand) variant() variant {
 	if d.Restrict == "" {
-		return variant{at: d.At}
+		return variant{source: d.Source, at: d.At}
 	}
-	return variant{d.At, fmt.Sprintf("%x", sha256.Sum256([]byte(d.Database+"\x00"+d.Restrict)))}
+	return variant{d.Source, d.At, fmt.Sprintf("%x", sha256.Sum256([]byte(d.Database+"\x00"+d.Restrict)))}
+}
+
+// user is the role as the limits count it: roles of different sources have nothing in common.
+func (d Demand) user() string {
+	if d.Source == pageapi.DefaultSource {
+		return d.Role
+	}
+	return d.Source + "/" + d.Role
+}
+
+// isAt reports whether a clone is of a position in a source.
+func (c *Clone) isAt(source string, at pageapi.Position) bool {
+	return c.SourceName() == source && c.Branch == at.Branch && c.LSN == at.LSN
 }
 
 // prefix is the name of such a clone without its number.
@@ -128,12 +146,12 @@ func (p *Pool) Open(ctx context.Context, d Demand) (c *Clone, release func(), er
 	}
 	defer unlock()
 	if c = p.again(v); c != nil {
-		if release, err = p.use(c.Name, d.Role); !errors.Is(err, errRetired) {
+		if release, err = p.use(c.Name, d.user()); !errors.Is(err, errRetired) {
 			return c, release, err
 		}
 	}
 	ctx = context.WithoutCancel(ctx) // others wait for it, too
-	if c, release, err = p.find(ctx, v, d.Role); errors.Is(err, fs.ErrNotExist) {
+	if c, release, err = p.find(ctx, v, d.user()); errors.Is(err, fs.ErrNotExist) {
 		c, release, err = p.make(ctx, v, d)
 	}
 	if err != nil {
@@ -186,7 +204,7 @@ func (p *Pool) again(v variant) *Clone {
 		return nil
 	}
 	now, err := p.Home.Get(h.clone.Name)
-	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || readSharing(p.Home, now.Name).Restriction != v.restriction {
+	if err != nil || !now.Shared || now.Stopped || !now.Created.Equal(h.clone.Created) || !now.isAt(v.source, v.at) || readSharing(p.Home, now.Name).Restriction != v.restriction {
 		return nil
 	}
 	return h.clone
@@ -211,7 +229,7 @@ func (p *Pool) find(ctx context.Context, v variant, role string) (*Clone, func()
 	}
 	for _, c := range all {
 		_, err := strconv.Atoi(strings.TrimPrefix(c.Name, v.prefix()))
-		if err != nil || c.Alone || c.Stopped || c.LSN != v.at.LSN || c.Branch != v.at.Branch || readSharing(p.Home, c.Name).Restriction != v.restriction {
+		if err != nil || c.Alone || c.Stopped || !c.isAt(v.source, v.at) || readSharing(p.Home, c.Name).Restriction != v.restriction {
 			continue
 		}
 		release, err := p.use(c.Name, role)
@@ -269,7 +287,7 @@ func (p *Pool) restrict(ctx context.Context, c *Clone, v variant, d Demand) erro
 	if err != nil {
 		return err
 	}
-	return putSharing(p.Home, c.Name, sharing{d.Role, v.restriction, next})
+	return putSharing(p.Home, c.Name, sharing{d.user(), v.restriction, next})
 }
 
 // Lost has the supervisor look after a clone whose server does not answer, when it is wanted next.
@@ -287,9 +305,9 @@ func (p *Pool) Retire(c *Clone) {
 }
 
 // Has tells whether there is a clone as of a position that sessions share.
-func (p *Pool) Has(at pageapi.Position) bool {
+func (p *Pool) Has(source string, at pageapi.Position) bool {
 	all, _ := p.shared()
-	return slices.ContainsFunc(all, func(c *Clone) bool { return c.LSN == at.LSN && c.Branch == at.Branch })
+	return slices.ContainsFunc(all, func(c *Clone) bool { return c.isAt(source, at) })
 }
 
 // Socket is the path of a clone's Unix socket.

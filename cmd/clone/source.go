@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,6 +24,7 @@ import (
 // Source says where a mounted clone's pages are now, and which history they must have. It is the file source.json in the
 // clone's directory. The keeper updates it as nodes come and go, and the mount rereads it.
 type Source struct {
+	Name   string      `json:"source,omitempty"` // of the cluster's source; empty: the default one
 	Branch uint32      `json:"branch"`
 	LSN    pg.LSN      `json:"lsn"`
 	Named  []string    `json:"named"`           // addresses that the user gave
@@ -59,6 +61,7 @@ func (s Source) reload(dir string) (Source, error) {
 	if stored.position() != s.position() {
 		return s, fmt.Errorf("%s describes %s of branch %d, but the clone is at %s of branch %d", path, stored.LSN, stored.Branch, s.LSN, s.Branch)
 	}
+	stored.Name = cmp.Or(stored.Name, s.Name)
 	return stored, nil
 }
 
@@ -75,7 +78,16 @@ func (s Source) connect() (*pageapi.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return pageapi.NewClientWith(s.Servers(), dialer)
+	client, err := pageapi.NewClientWith(s.Servers(), dialer)
+	if err == nil {
+		s.choose(client)
+	}
+	return client, err
+}
+
+// choose names the source in a new client. It is never left to the cluster, whose choice changes as sources come and go.
+func (s Source) choose(client *pageapi.Client) {
+	client.UseSource(cmp.Or(s.Name, pageapi.DefaultSource))
 }
 
 func (s Source) bind(client *pageapi.Client) {
@@ -123,17 +135,18 @@ func (s Source) confirm(ctx context.Context, client *pageapi.Client) (Source, er
 
 // firstSource is the source of a clone as it was made.
 func (c *Clone) firstSource() Source {
-	return Source{Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access}
+	return Source{Name: c.Source, Branch: c.Branch, LSN: c.LSN, Named: c.Servers, Access: c.Access}
 }
 
 // SourceOf reads the source of the clone that an overlay belongs to.
 func SourceOf(dir string, from overlay.Origin) (Source, error) {
-	return Source{Branch: from.Branch, LSN: from.LSN, Named: from.Servers, Access: from.Access}.reload(filepath.Join(dir, ".."))
+	return Source{Name: from.Source, Branch: from.Branch, LSN: from.LSN, Named: from.Servers, Access: from.Access}.reload(filepath.Join(dir, ".."))
 }
 
-// Follow binds a mount's client to the clone's history, and keeps it informed of the cluster's nodes until stop is
-// called. dir is the overlay.
+// Follow binds a mount's new client to the clone's source and history, and keeps it informed of the cluster's nodes until
+// stop is called. dir is the overlay.
 func (s Source) Follow(ctx context.Context, client *pageapi.Client, dir string) (stop func()) {
+	s.choose(client)
 	s.bind(client)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a mount that was told to end still serves open files
 	var following sync.WaitGroup

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"everpage/cmd/internal/hint"
+	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 )
@@ -32,6 +34,14 @@ const (
 	Unfinished = "unfinished"
 	Lost       = "lost" // the cluster does not have its history: reads of pages that are not local fail
 )
+
+// named is the clone's source unless that is the default one.
+func (c *Clone) named() string {
+	if c.Source == pageapi.DefaultSource {
+		return ""
+	}
+	return c.Source
+}
 
 // leaseWarning is how long before the end of a lease its clone's state tells of it.
 const leaseWarning = 24 * time.Hour
@@ -68,7 +78,7 @@ func (k *keeper) tell(measure bool) State {
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("could not renew its lease, which expires at %s: %v", s.Lease.Expires.Local().Format(time.DateTime), lease))
 	}
 	if l := s.Lease; l.ID != 0 && time.Now().After(l.Expires) {
-		s.Problem = cmp.Or(s.Problem, fmt.Sprintf(`its lease expired at %s, so its pages may have been deleted; if "everpage info" no longer shows %s, delete the clone`, l.Expires.Local().Format(time.DateTime), s.LSN))
+		s.Problem = cmp.Or(s.Problem, fmt.Sprintf(hint.For(s.named(), `its lease expired at %s, so its pages may have been deleted; if "everpage info" no longer shows %s, delete the clone`), l.Expires.Local().Format(time.DateTime), s.LSN))
 	} else if l.ID != 0 && time.Until(l.Expires) < min(leaseWarning, l.For/2) {
 		s.Problem = cmp.Or(s.Problem, fmt.Sprintf("its lease expires at %s; check that the cluster is reachable", l.Expires.Local().Format(time.DateTime)))
 	}

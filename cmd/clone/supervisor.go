@@ -140,8 +140,8 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 	return k, nil
 }
 
-// protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox.
-const protocol = 1
+// protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
+const protocol = 2
 
 // answer is what the supervisor says to its clients.
 type answer struct {

@@ -6,10 +6,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -30,6 +33,11 @@ this command. PGHOST, PGPORT, PGUSER, PGPASSWORD, PGSSLMODE, PGPASSFILE and PGSE
 read from the node's environment, and files such as sslcert and sslkey from the node's disk. They
 must be present on every node.
 
+A cluster follows one primary for each source. If --source names a source that does not exist, the
+command creates it, with its own history, retention and slots. A name has up to 40 of the characters
+a-z, 0-9, _ and -, and starts with a letter. All nodes must run a release that supports sources. The
+first such source ends the 24 hours after an upgrade in which nodes can be downgraded.
+
 Attaching a different server, or one that was upgraded with pg_upgrade, starts a new history. The
 old history is kept. If you attach the old server again, its history resumes, provided that the
 server still has the WAL written in the meantime.
@@ -41,6 +49,7 @@ pages can be read.
 history can be resumed, and fails if attaching would fail.`,
 		Example: `  everpage attach 'postgresql://replicator@db.example/postgres' --dry-run
   everpage attach 'host=db.example user=replicator' --wait
+  everpage attach 'host=billing.example user=replicator' --source billing
   everpage attach 'host=db.example user=replicator' --new-history`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -49,7 +58,7 @@ history can be resumed, and fails if attaching would fail.`,
 				return err
 			}
 			defer client.Close()
-			resp, err := attach(cmd.Context(), g, client, &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
+			resp, created, err := attach(cmd.Context(), g, client, &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
 			if err != nil {
 				if os.Getenv("PGPASSWORD") != "" && strings.Contains(err.Error(), stream.ErrPassword.Error()) {
 					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects to the primary and reads its own environment")
@@ -66,9 +75,12 @@ history can be resumed, and fails if attaching would fail.`,
 			if dryRun {
 				return failedChecks(resp.Checks)
 			}
+			if created && !g.quiet && g.output == "table" {
+				fmt.Fprintf(cmd.OutOrStdout(), "created source %q\n", g.source)
+			}
 			if !wait {
 				if !g.quiet && g.output == "table" {
-					fmt.Fprintln(cmd.OutOrStdout(), `primary attached; the import runs in the background, and "everpage status --watch" shows its progress`)
+					fmt.Fprintln(cmd.OutOrStdout(), g.hint(`primary attached; the import runs in the background, and "everpage status --watch" shows its progress`))
 				}
 				return nil
 			}
@@ -85,26 +97,40 @@ history can be resumed, and fails if attaching would fail.`,
 	return c
 }
 
-// attach attaches a primary to the client's source, which it creates if that does not exist.
-func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.AttachRequest) (*pb.AttachResponse, error) {
+// attach attaches a primary to the client's source, which it creates if --source names one that does not exist.
+func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.AttachRequest) (_ *pb.AttachResponse, created bool, _ error) {
+	if g.source != "" && g.source != pageapi.DefaultSource {
+		list, err := g.sources(ctx)
+		if err != nil {
+			return nil, false, err
+		}
+		if !slices.ContainsFunc(list, func(s *pb.SourceStatus) bool { return s.Name == g.source }) {
+			resp, err := addSource(ctx, g, req)
+			return resp, true, err
+		}
+	}
 	admin, address, err := client.Admin(ctx)
-	if err == nil {
-		resp, err := admin.Attach(ctx, req)
-		return resp, pageapi.CallError(address, err)
+	if err != nil {
+		return nil, false, err
 	}
-	if g.source == "" || pageapi.CodeOf(err) != pageapi.NotFound {
-		return nil, err
-	}
-	whole := *g
-	whole.source = pageapi.DefaultSource
-	if client, err = whole.client(); err != nil {
+	resp, err := admin.Attach(ctx, req)
+	return resp, false, pageapi.CallError(address, err)
+}
+
+func addSource(ctx context.Context, g *globals, req *pb.AttachRequest) (*pb.AttachResponse, error) {
+	client, err := g.clientFor(pageapi.DefaultSource)
+	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
-	if admin, address, err = client.Admin(ctx); err != nil {
+	admin, address, err := reachCluster(ctx, client)
+	if err != nil {
 		return nil, err
 	}
 	resp, err := admin.AddSource(ctx, &pb.AddSourceRequest{Name: g.source, Conninfo: req.Conninfo, DryRun: req.DryRun})
+	if status.Code(err) == codes.Unimplemented {
+		return nil, fmt.Errorf("cannot add source %q until all nodes run a release that supports multiple sources: node %s does not", g.source, address)
+	}
 	return resp, pageapi.CallError(address, err)
 }
 

@@ -212,7 +212,11 @@ func allowFlags(f *pflag.FlagSet, a *clone.Allowed) {
 }
 
 func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
-	fmt.Fprintf(w, "clone %s is running PostgreSQL %d as of %s (started in %.1f s)\n", v.Name, v.Major, v.LSN, v.Seconds)
+	name := v.Name
+	if v.SourceName() != pageapi.DefaultSource {
+		name += " of source " + v.Source
+	}
+	fmt.Fprintf(w, "clone %s is running PostgreSQL %d as of %s (started in %.1f s)\n", name, v.Major, v.LSN, v.Seconds)
 	if len(r.Around) > 0 || r.Note != "" {
 		fmt.Fprint(w, "\nthe target is ")
 		if err := printResolution(w, r); err != nil {
@@ -390,7 +394,10 @@ The command also deletes a clone whose creation was interrupted.`,
 			return supervised(home, func(s *clone.Client) error {
 				var errs []error
 				for _, name := range args {
-					err := s.Remove(cmd.Context(), name)
+					err := checkCloneSource(g, home, name)
+					if err == nil {
+						err = s.Remove(cmd.Context(), name)
+					}
 					errs = append(errs, err)
 					if err == nil && g.output != "json" {
 						fmt.Fprintf(cmd.OutOrStdout(), "clone %s was deleted\n", name)

@@ -15,6 +15,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/values"
+	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -24,7 +25,7 @@ func newCloneList(g *globals, home homeFunc) *cobra.Command {
 		Short: "List clones and their status",
 		Long: `List this account's clones with their state, target, disk usage, number of connections and lease.
 The cluster retains a clone's pages at least until its lease expires. The supervisor renews the
-lease while it is running.
+lease while it is running. --source lists only the clones of one source.
 
 The state is one of:
 
@@ -56,11 +57,27 @@ a primary sends the same WAL again.`,
 				if err != nil {
 					return err
 				}
-				list = append(list, all...)
+				for _, c := range all {
+					if g.source == "" || c.State != clone.Unfinished && c.SourceName() == g.source {
+						list = append(list, c)
+					}
+				}
 				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return printClones(w, list) })
 			})
 		},
 	}
+}
+
+// checkCloneSource refuses a clone of another source than the one that --source names.
+func checkCloneSource(g *globals, home homeFunc, name string) error {
+	h, err := home()
+	if err != nil || g.source == "" {
+		return err
+	}
+	if c, err := h.Get(name); err == nil && c.SourceName() != g.source {
+		return pageapi.Errorf(pageapi.NotFound, "clone %q belongs to source %q, not to %q", name, c.SourceName(), g.source)
+	}
+	return nil
 }
 
 // redirectClone points a clone at the nodes of --server, if that flag names any. The environment and the configuration
@@ -95,6 +112,16 @@ func printClones(w io.Writer, list []clone.State) error {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
 		}
 		rows = append(rows, []string{c.Name, c.State, as, values.Age(time.Since(c.Created)), values.Size(c.Bytes), fmt.Sprint(c.Connections), kept, c.URI})
+	}
+	if slices.ContainsFunc(list, func(c clone.State) bool { return c.SourceName() != pageapi.DefaultSource }) {
+		rows[0] = slices.Insert(rows[0], 1, "SOURCE")
+		for i, c := range list {
+			source := c.SourceName()
+			if c.State == clone.Unfinished {
+				source = ""
+			}
+			rows[i+1] = slices.Insert(rows[i+1], 1, source)
+		}
 	}
 	if err := columns(w, rows...); err != nil {
 		return err

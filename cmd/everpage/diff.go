@@ -138,5 +138,8 @@ func inheritedFlags(cmd *cobra.Command) (flags string) {
 			}
 		}
 	}
+	if source := cmd.Flag("source").Value.String(); source != "" { // another shell may have another environment
+		flags += " --source " + source
+	}
 	return flags
 }

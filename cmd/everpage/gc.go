@@ -68,7 +68,7 @@ and changes nothing.`,
 					failed = errors.Join(failed, fmt.Errorf("garbage collection failed on %s: %s", l.Node, l.Error))
 				}
 			}
-			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printGC(w, v) }); err != nil {
+			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printGC(w, g, v) }); err != nil {
 				return err
 			}
 			return failed
@@ -78,7 +78,7 @@ and changes nothing.`,
 	return cmd
 }
 
-func printGC(w io.Writer, v gcView) error {
+func printGC(w io.Writer, g *globals, v gcView) error {
 	what := "removed"
 	if v.DryRun {
 		what = "to be removed"
@@ -92,7 +92,7 @@ func printGC(w io.Writer, v gcView) error {
 			return err
 		}
 	} else {
-		fmt.Fprintln(w, `no node has history to remove; use "everpage retention set" to change how much is kept`)
+		fmt.Fprintln(w, g.hint(`no node has history to remove; use "everpage retention set" to change how much is kept`))
 	}
 	if !v.Store {
 		return nil

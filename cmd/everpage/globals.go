@@ -19,8 +19,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cluster/command"
 	"everpage/cluster/link"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/node"
 	"everpage/cmd/values"
 	"everpage/pageapi"
@@ -36,6 +36,8 @@ type globals struct {
 	timeout time.Duration
 	config  string
 	access  link.Access
+
+	wholeCluster bool // the command is not about one source, so only the command line can set source
 }
 
 // firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.
@@ -85,6 +87,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	if err != nil {
 		return usageError{err}
 	}
+	g.wholeCluster = !hint.TakesSource(cmd.CommandPath())
 	var errs []error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		source, err := g.fill(cmd.Flags(), f, file)
@@ -116,9 +119,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	default:
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
 	}
-	if g.source != "" {
-		errs = append(errs, command.CheckSourceName(g.source))
-	}
+	errs = append(errs, g.checkSource(cmd))
 	if g.timeout <= 0 {
 		errs = append(errs, errors.New("--timeout must be greater than 0"))
 	}
@@ -130,7 +131,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 
 // fill sets a flag that the command line does not have, and returns where its value comes from.
 func (g *globals) fill(flags *pflag.FlagSet, f *pflag.Flag, file map[string]fileValue) (source string, err error) {
-	if f.Changed || f.Name == "config" || f.Name == "help" || f.Annotations[values.CommandLineOnly] != nil {
+	if f.Changed || f.Name == "config" || f.Name == "help" || f.Name == "source" && g.wholeCluster || f.Annotations[values.CommandLineOnly] != nil {
 		return "--" + f.Name, nil
 	}
 	if env, v, ok := fromEnv(f.Name); ok {
@@ -177,10 +178,13 @@ func (g *globals) client() (*pageapi.Client, error) {
 		}
 	}
 	c, err := clientOf(servers, g.access)
-	if err == nil {
-		c.UseSource(g.source)
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+	if c.UseSource(g.source); g.source == "" && g.wholeCluster {
+		c.UseSource(pageapi.DefaultSource) // see reachCluster
+	}
+	return c, nil
 }
 
 // accessFlags are the flags by which another command reaches the cluster as this one does.
@@ -213,6 +217,11 @@ func (g *globals) withClient(ctx context.Context, fn func(context.Context, *page
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
+	if g.source == "" && g.wholeCluster {
+		if _, _, err := reachCluster(ctx, c); err != nil {
+			return err
+		}
+	}
 	return fn(ctx, c)
 }
 

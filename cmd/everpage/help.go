@@ -55,6 +55,7 @@ A flag's variable is its name in upper case, with underscores for dashes and the
 dashes. One file can serve several commands; a key that no command knows is an error.
 
   EVERPAGE_SERVER     nodes to connect to (--server)
+  EVERPAGE_SOURCE     source to use (--source); ignored by commands about the whole cluster
   EVERPAGE_TLS_CERT   client certificate (--tls-cert)
   EVERPAGE_CLONES     directory that holds the clones (--clones)
   EVERPAGE_CONFIG     configuration file (--config)

@@ -144,6 +144,9 @@ and "everpage history undrop" cancels the deletion.`,
 			if err != nil {
 				return err
 			}
+			if err := g.pinSource(cmd.Context()); err != nil {
+				return err
+			}
 			client, err := g.client()
 			if err != nil {
 				return err
@@ -175,7 +178,7 @@ and "everpage history undrop" cancels the deletion.`,
 				if err := printHistories(os.Stderr, v); err != nil {
 					return err
 				}
-				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete these branches?"); err != nil {
+				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete these branches"+g.ofSource()+"?"); err != nil {
 					return err
 				}
 			}
@@ -184,9 +187,9 @@ and "everpage history undrop" cancels the deletion.`,
 			}
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 				for _, b := range v {
-					fmt.Fprintf(w, "branch %d is deleted: %s, %s to %s, %s on this node\n", b.Branch, b.Server, b.Oldest, b.Newest, values.Size(b.LocalBytes))
+					fmt.Fprintf(w, "branch %d%s is deleted: %s, %s to %s, %s on this node\n", b.Branch, g.ofSource(), b.Server, b.Oldest, b.Newest, values.Size(b.LocalBytes))
 				}
-				_, err := fmt.Fprintf(w, "the data will be removed in 24 hours; until then, \"everpage history undrop %d\" cancels the deletion\n", branch)
+				_, err := fmt.Fprintf(w, g.hint("the data will be removed in 24 hours; until then, \"everpage history undrop %d\" cancels the deletion\n"), branch)
 				return err
 			})
 		},

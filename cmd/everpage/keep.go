@@ -118,6 +118,9 @@ unless --yes is specified.`,
 		Example: "  everpage keep rm before-migration",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := g.pinSource(cmd.Context()); err != nil {
+				return err
+			}
 			points, err := listPoints(cmd.Context(), g)
 			if err != nil {
 				return err
@@ -127,7 +130,7 @@ unless --yes is specified.`,
 				return pageapi.Errorf(pageapi.NotFound, `no kept point is named %q; run "everpage keep list" to see them`, args[0])
 			}
 			p := points[i]
-			if err := announceDeletion(cmd, fmt.Sprintf("The kept point %s will be deleted.", p), yes); err != nil {
+			if err := announceDeletion(cmd, g, fmt.Sprintf("The kept point %s will be deleted.", p), yes); err != nil {
 				return err
 			}
 			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/node"
 	"everpage/cmd/rescue"
 	"everpage/pageapi"
@@ -56,7 +57,7 @@ func run(args []string) int {
 		return exitOK
 	}
 	err = ended(ctx, err)
-	fmt.Fprintln(os.Stderr, "everpage:", err)
+	fmt.Fprintln(os.Stderr, "everpage:", hint.For(root.Flag("source").Value.String(), err.Error()))
 	code := exitCode(err)
 	if command.CommandPath() == "everpage wal fetch" {
 		code = fetchExitCode(err)
@@ -137,6 +138,7 @@ Nodes, clones and restores require Linux; the other commands also run on macOS.`
 	root.SetFlagErrorFunc(flagError)
 	g.flags(root.PersistentFlags())
 	root.SetGlobalNormalizationFunc(newestName)
+	_ = root.RegisterFlagCompletionFunc("source", g.completeSource) // it fails only for an unknown flag
 	addCommands(root, g)
 	explainUsage(root)
 	guardFlags(root)

@@ -81,7 +81,7 @@ now.`,
 				case v.From != 0 && dryRun:
 					fmt.Fprintf(w, "WAL would be ingested again from %s\n", v.From)
 				case v.From != 0:
-					fmt.Fprintf(w, "ingesting WAL again from %s; run \"everpage status\" to see the progress\n", v.From)
+					fmt.Fprintf(w, g.hint("ingesting WAL again from %s; run \"everpage status\" to see the progress\n"), v.From)
 				case len(v.Relations)+len(v.Unredone) == 0:
 					fmt.Fprintln(w, "nothing is damaged")
 				}

@@ -110,6 +110,9 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 		}
 	}
 	fetch := fmt.Sprintf("%s wal fetch --quiet --server %s%s", shellQuote(program), shellQuote(strings.Join(servers, ",")), g.accessFlags())
+	if source := client.Source(); source != "" { // empty in a cluster that may still be downgraded to a release without the flag
+		fetch += " --source " + source
+	}
 	fetch = strings.ReplaceAll(fetch, "%", "%%") + ` %f "%p"`
 	standby.Settings = [][2]string{{"primary_conninfo", primary}, {"primary_slot_name", ""}, {"restore_command", fetch}, {"hot_standby", "on"}}
 	return pos, standby, nil

@@ -51,6 +51,9 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 			if err != nil {
 				return usageError{err}
 			}
+			if err := g.pinSource(cmd.Context()); err != nil {
+				return err
+			}
 			var deletion retain.Deletion
 			err = g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) (err error) {
 				deletion, err = retain.Prepare(ctx, c, req, func() *time.Location {
@@ -62,7 +65,7 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 			if err != nil {
 				return err
 			}
-			if err := announceDeletion(cmd, deletion.Notice(), yes); err != nil {
+			if err := announceDeletion(cmd, g, deletion.Notice(), yes); err != nil {
 				return fmt.Errorf("retention is unchanged: %w", err)
 			}
 			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
@@ -96,11 +99,14 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 }
 
 // announceDeletion prints what is about to be deleted, if anything. On a terminal it fails unless the user agrees.
-func announceDeletion(cmd *cobra.Command, notice string, yes bool) error {
-	switch {
-	case notice == "":
+func announceDeletion(cmd *cobra.Command, g *globals, notice string, yes bool) error {
+	if notice == "" {
 		return nil
-	case yes || !interactive(cmd):
+	}
+	if g.source != "" {
+		notice = fmt.Sprintf("Source %q: %s", g.source, notice)
+	}
+	if yes || !interactive(cmd) {
 		fmt.Fprintln(cmd.ErrOrStderr(), notice)
 		return nil
 	}

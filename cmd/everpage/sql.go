@@ -24,12 +24,9 @@ import (
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hba"
-	"everpage/cmd/internal/rights"
 	"everpage/cmd/node"
 	"everpage/cmd/sqlproxy"
-	"everpage/pageapi"
 	"everpage/wal/disk"
-	"everpage/wal/pg"
 )
 
 // sqlFlags say how clients ask the past.
@@ -96,6 +93,11 @@ func newSQL(g *globals) *cobra.Command {
 A target is a time, an LSN, the name of a restore point, or before-xid-4711. Spaces can be written
 as underscores. A time without a zone is read in the client's TimeZone, or else in the primary's.
 
+The endpoint serves all sources, or only that of --source. A client names one as in
+billing/shop@10min_ago, or sets everpage.source, and logs in with the roles of that source.
+Otherwise it gets the source named default, or the only one. If that has a database whose name
+contains the slash, the name means that database. Replication connections must use the setting.
+
 A role with the REPLICATION attribute can take a base backup as of a target:
 
   pg_basebackup -D /srv/copy \
@@ -138,16 +140,12 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 			return usageError{fmt.Errorf("--hba: %w", err)}
 		}
 	}
-	client, err := g.client()
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	sources, err := newSQLSources(g, s, log)
 	if err != nil {
 		return err
 	}
-	defer client.Close()
-	pool, err := s.pool(g, client)
-	if err != nil {
-		return err
-	}
-	pool.MaxServers = s.maxServers
+	defer sources.close()
 	certificate, err := s.certificate()
 	if err != nil {
 		return usageError{err}
@@ -156,57 +154,13 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if err != nil {
 		return err
 	}
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	access := &hbaSource{file: s.hba, client: client, timeout: g.timeout, log: log}
-	access.announce(ctx)
+	if err := sources.announce(ctx); err != nil && s.node == nil { // a node must start before its source can be attached
+		return errors.Join(err, listener.Close())
+	}
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
-		Log: log,
+		Sources: sources.names, Source: sources.open, Log: log,
 		TLS: &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
-		HBA: access.rules,
-		Now: func(ctx context.Context) (sqlproxy.Moment, error) {
-			ctx, cancel := context.WithTimeout(ctx, g.timeout)
-			defer cancel()
-			_, at, err := client.Catalogs(ctx, pageapi.Position{})
-			return sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN}, err
-		},
-		Rights: func(ctx context.Context, m sqlproxy.Moment, database pg.Oid) (*rights.State, error) {
-			ctx, cancel := context.WithTimeout(ctx, g.timeout)
-			defer cancel()
-			src, at, err := client.Catalogs(ctx, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
-			if err != nil {
-				return nil, err
-			}
-			return rights.Read(ctx, src, at.LSN, database)
-		},
-		Resolve: func(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
-			ctx, cancel := context.WithTimeout(ctx, g.timeout)
-			defer cancel()
-			return momentOf(ctx, client, text, zone)
-		},
-		Open: func(ctx context.Context, d sqlproxy.Demand) (*sqlproxy.Server, error) {
-			c, release, err := pool.Open(ctx, clone.Demand{
-				At: pageapi.Position{Branch: d.Branch, LSN: d.LSN}, Last: d.Last, Role: d.Role, Database: d.Database, Restrict: d.Restrict,
-			})
-			if err != nil {
-				return nil, err
-			}
-			keep := "everpage clone keep " + c.Name
-			if home := string(pool.Home); home != defaultClones() {
-				keep += " --clones " + shellQuote(home)
-			}
-			return &sqlproxy.Server{
-				Socket: pool.Socket(c), WasWritten: c.WasWritten(), Keep: keep, Notes: c.Notes,
-				Retire: func() { pool.Retire(c) }, Lost: func() { pool.Lost(c) }, Release: release,
-			}, nil
-		},
-		Backup: func(ctx context.Context, m sqlproxy.Moment) (*sqlproxy.Backup, error) {
-			return backupOf(ctx, client, pageapi.Position{Branch: m.Branch, LSN: m.LSN})
-		},
-		WAL: walOf{client},
-		Kept: func(m sqlproxy.Moment) bool {
-			return pool.Has(pageapi.Position{Branch: m.Branch, LSN: m.LSN})
-		},
 	})
 }
 

@@ -26,7 +26,7 @@ type hbaSource struct {
 	warned string // the last warning, which is not repeated
 }
 
-// rules implements sqlproxy.Config.HBA.
+// rules implements sqlproxy.Source.HBA.
 func (h *hbaSource) rules(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, error) {
 	today := m.LSN == 0
 	if h.file != "" {
@@ -87,10 +87,8 @@ func (h *hbaSource) warn(text string) {
 	h.warned = text
 }
 
-// announce warns at the start if the primary's rules are not known. It does not wait long for a node.
+// announce warns at the start if the primary's rules are not known.
 func (h *hbaSource) announce(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
-	defer cancel()
 	_, err := h.rules(ctx, sqlproxy.Moment{})
 	if _, logged := errors.AsType[*hba.Refusal](err); err != nil && !logged {
 		h.warn(fmt.Sprintf("the primary's pg_hba.conf is not known yet (%v); it is read at each login, unless --hba FILE specifies other rules", err))

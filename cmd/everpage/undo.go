@@ -312,7 +312,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 }
 
 // repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password, and
-// what the environment sets.
+// what the environment sets, except for the source.
 func repeatUndo(cmd *cobra.Command) string {
 	line := cmd.CommandPath()
 	for _, first := range []bool{true, false} {
@@ -323,7 +323,7 @@ func repeatUndo(cmd *cobra.Command) string {
 			}
 			_, inherited, ok := fromEnv(f.Name)
 			switch {
-			case ok && inherited == f.Value.String():
+			case ok && inherited == f.Value.String() && f.Name != "source":
 			case first != (f.Name == "xid"), f.Name == "into", f.Name == "apply", f.Name == "file":
 			case f.Value.Type() == "bool":
 				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,8 @@ import (
 	"everpage/cmd/everpage/internal/walrestore"
 	"everpage/cmd/values"
 	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal"
 )
 
 // The exit codes of wal fetch. PostgreSQL takes every code up to 125 for a missing file, and stops at a higher one.
@@ -30,6 +33,20 @@ func fetchExitCode(err error) int {
 	return exitFetchFailed
 }
 
+// checkSourceExists tells a missing source from a missing file, after which a recovery would open for writing. Its error
+// never has the code NotFound.
+func checkSourceExists(ctx context.Context, client *pageapi.Client) error {
+	admin, address, err := client.Admin(ctx)
+	if err == nil {
+		_, err = admin.ListShards(ctx, &pb.ListShardsRequest{}) // any call about one source will do
+		err = pageapi.CallError(address, err)
+	}
+	if pageapi.CodeOf(err) == pageapi.NotFound {
+		return pageapi.Errorf(pageapi.Invalid, "%w", err)
+	}
+	return err
+}
+
 func newWALFetch(g *globals) *cobra.Command {
 	var branch string
 	wait := time.Minute
@@ -40,6 +57,9 @@ func newWALFetch(g *globals) *cobra.Command {
 standby or archive recovery:
 
   restore_command = 'everpage wal fetch %f "%p"'
+
+In a cluster with several sources, add --source. An unknown or removed source is a failure, not a
+missing file.
 
 The latest segment contains as much WAL as any node has received. WAL that the server already has in
 pg_wal is never replaced by a shorter copy. PostgreSQL runs the command in its data directory, where
@@ -67,10 +87,17 @@ of ending recovery too early.`,
 				return err
 			}
 			defer client.Close()
+			caller := walrestore.CallerOf(args[1])
 			r := walrestore.Request{
-				Caller: walrestore.CallerOf(args[1]), Name: args[0], Path: args[1], Wait: wait,
-				Fetch: func(ctx context.Context) (pageapi.WALContent, error) { return client.FetchWAL(ctx, number, args[0]) },
-				Warn:  func(err error) { fmt.Fprintln(os.Stderr, "everpage: warning:", err) },
+				Caller: caller, Name: args[0], Path: args[1], Wait: wait,
+				Fetch: func(ctx context.Context) (pageapi.WALContent, error) {
+					content, err := client.FetchWAL(ctx, number, args[0])
+					if pageapi.CodeOf(err) == pageapi.NotFound && caller.Role != walrestore.Standby && args[0] != wal.HistoryName(1) {
+						err = cmp.Or(checkSourceExists(ctx, client), err)
+					}
+					return content, err
+				},
+				Warn: func(err error) { fmt.Fprintln(os.Stderr, "everpage: warning:", err) },
 			}
 			return r.Run(cmd.Context())
 		},

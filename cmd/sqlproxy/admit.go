@@ -25,10 +25,11 @@ const (
 // visit is a session whose role has logged in.
 type visit struct {
 	*session
-	want  wanted
-	rules *hba.Rules // of today
-	role  rights.Role
-	today *present
+	source *source
+	want   wanted
+	rules  *hba.Rules // of today
+	role   rights.Role
+	today  *present
 
 	// These are set by admitAt.
 	moment   Moment
@@ -38,15 +39,15 @@ type visit struct {
 }
 
 // logIn applies today's password and attributes, and rules of pg_hba.conf that were read after the client connected.
-func (p *Proxy) logIn(ctx context.Context, s *session, want wanted, connected time.Time) (v *visit, err error) {
-	v = &visit{session: s, want: want}
+func (src *source) logIn(ctx context.Context, s *session, want wanted, connected time.Time) (v *visit, err error) {
+	v = &visit{session: s, source: src, want: want}
 	now := time.Now()
-	if v.today, err = p.today(ctx, 0, now); err != nil {
+	if v.today, err = src.today(ctx, 0, now); err != nil {
 		return nil, err
 	}
 	v.role, _ = v.today.Role(want.user)
 	ruleSince := func(since time.Time) (scramOnly bool, err error) {
-		if v.rules, err = p.rules(ctx, since); err != nil {
+		if v.rules, err = src.rules(ctx, since); err != nil {
 			return false, err
 		}
 		return v.passwordRule(ctx, want.database)
@@ -62,10 +63,10 @@ func (p *Proxy) logIn(ctx context.Context, s *session, want wanted, connected ti
 	if err != nil {
 		return nil, err
 	}
-	if err := p.authenticate(s, want.user, v.role, scramOnly); err != nil {
+	if err := src.proxy.authenticate(s, src.name, want.user, v.role, scramOnly); err != nil {
 		return nil, err
 	}
-	p.caches.mayPrefetch.Store(true)
+	src.proxy.prefetch.Store(src)
 	if scramOnly, err = ruleSince(connected); err != nil {
 		return nil, err
 	}
@@ -115,9 +116,9 @@ func (v *visit) passwordRule(ctx context.Context, database string) (scramOnly bo
 }
 
 // admitAt checks that the role could make this connection at a moment, and reads the privileges that the session needs.
-func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
+func (src *source) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	v.moment = m
-	if v.then, err = p.rightsAt(ctx, m, 0); err != nil {
+	if v.then, err = src.rightsAt(ctx, m, 0); err != nil {
 		return err
 	}
 	past, existed := v.then.Role(v.role.Name)
@@ -131,7 +132,7 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	case v.want.replication && !past.Replication && !past.Superuser:
 		return &refusal{code: codePrivilege, message: fmt.Sprintf("role %q was neither a superuser nor a replication role at the target", v.role.Name)}
 	}
-	if err := p.admittedThen(ctx, v); err != nil {
+	if err := src.admittedThen(ctx, v); err != nil {
 		return err
 	}
 	if v.want.replication {
@@ -143,11 +144,11 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 	v.watched = v.database.Oid
 	var both errgroup.Group // each reading scans the database's catalogs
 	both.Go(func() (err error) {
-		v.then, err = p.rightsAt(ctx, m, v.watched)
+		v.then, err = src.rightsAt(ctx, m, v.watched)
 		return err
 	})
 	both.Go(func() (err error) {
-		v.today, err = p.today(ctx, v.watched, time.Now())
+		v.today, err = src.today(ctx, v.watched, time.Now())
 		return err
 	})
 	return both.Wait()
@@ -156,11 +157,11 @@ func (p *Proxy) admitAt(ctx context.Context, v *visit, m Moment) (err error) {
 // admittedThen applies the pg_hba.conf of the moment. It decides about admission only: the method is today's, like the
 // password. A reload writes no WAL, so rules that take effect exactly at the moment's LSN may be younger than the moment.
 // Those before them count as well.
-func (p *Proxy) admittedThen(ctx context.Context, v *visit) error {
+func (src *source) admittedThen(ctx context.Context, v *visit) error {
 	var refused error
 	for _, lsn := range []pg.LSN{v.moment.LSN, v.moment.LSN - 1} {
 		m := Moment{Branch: v.moment.Branch, LSN: lsn}
-		rules, err := p.caches.pastRules.get(place{m.Branch, m.LSN}, func() (*hba.Rules, error) { return p.HBA(ctx, m) })
+		rules, err := src.caches.pastRules.get(place{m.Branch, m.LSN}, func() (*hba.Rules, error) { return src.HBA(ctx, m) })
 		if err != nil {
 			return cmp.Or(refused, err)
 		}

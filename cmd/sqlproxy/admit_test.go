@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -31,12 +30,11 @@ func TestReadingsOfRules(t *testing.T) {
 	done := make(chan error, 1)
 	defer func() { cancel(); <-done }()
 	go func() {
-		done <- Serve(ctx, l, Config{
+		done <- Serve(ctx, l, only(Source{
 			Now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
 			Rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
 			HBA:    func(context.Context, Moment) (*hba.Rules, error) { readings.Add(1); return hba.FromFile(file) },
-			Log:    slog.New(slog.DiscardHandler),
-		})
+		}))
 	}()
 	expect := func(method, password, code string) {
 		t.Helper()
@@ -69,7 +67,7 @@ func TestReadingsOfRules(t *testing.T) {
 // The privileges at the latest LSN are read once, even if that is also a session's target.
 func TestLatestLSNAsTarget(t *testing.T) {
 	now, readings := Moment{Branch: 1, LSN: at}, 0
-	p := &Proxy{Config: Config{
+	p := &source{Source: Source{
 		Now: func(context.Context) (Moment, error) { return now, nil },
 		Rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) {
 			readings++

@@ -25,7 +25,7 @@ var errPassword = errors.New("password authentication failed")
 
 // authenticate lets a client in by the password that its role has now. A role that does not exist, or may not log in, is told from a wrong password by nothing.
 // With scramOnly, an MD5 hash counts as no match.
-func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnly bool) error {
+func (p *Proxy) authenticate(s *session, source, user string, role rights.Role, scramOnly bool) error {
 	usable := role.CanLogin && (role.ValidUntil.IsZero() || time.Now().Before(role.ValidUntil))
 	var err error
 	switch {
@@ -37,7 +37,7 @@ func (p *Proxy) authenticate(s *session, user string, role rights.Role, scramOnl
 	default:
 		stored, known := parseSecret(role.Secret)
 		if !known {
-			stored, usable = p.mock(user), false
+			stored, usable = p.mock(source, user), false
 		}
 		err = s.scram(stored)
 	}
@@ -68,9 +68,9 @@ func parseSecret(secret string) (c scram.StoredCredentials, ok bool) {
 }
 
 // mock is a secret that nobody knows the password of. It is the same each time a name is tried, as that of a real role (mock_scram_secret).
-func (p *Proxy) mock(user string) scram.StoredCredentials {
+func (p *Proxy) mock(source, user string) scram.StoredCredentials {
 	mac := hmac.New(sha256.New, p.salt[:])
-	mac.Write([]byte(user))
+	mac.Write([]byte(source + "\x00" + user))
 	sum := mac.Sum(nil)
 	const iterations = 4096
 	return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(sum[:16]), Iters: iterations}, StoredKey: sum, ServerKey: sum}

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"log/slog"
 	"net"
 	"path"
 	"slices"
@@ -81,7 +80,7 @@ func serve(t *testing.T, major pg.Major) string {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		done <- Serve(ctx, l, Config{
+		done <- Serve(ctx, l, only(Source{
 			Now:     func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
 			Rights:  func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
 			HBA:     noRules,
@@ -95,8 +94,7 @@ func serve(t *testing.T, major pg.Major) string {
 				}
 				return &Backup{Tree: tree, Start: tree.CheckPoint, System: System{ID: 42, Major: major, SegmentSize: 1 << 20, Timeline: 9, End: tree.WALEnd}, Release: func() {}}, nil
 			},
-			Log: slog.New(slog.DiscardHandler),
-		})
+		}))
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -18,8 +18,9 @@ type caches struct {
 	pastRules   memo[place, *hba.Rules]
 	todayRights memo[pg.Oid, *latest[*present]] // by database
 	todayRules  latest[*hba.Rules]
-	// mayPrefetch is set by a login with the right password, and allows one reading of the rules before authentication.
-	mayPrefetch atomic.Bool
+	// lastRoles has the roles and databases that were read last, however old they are.
+	lastRoles   atomic.Pointer[rights.State]
+	hadDatabase memo[databaseAt, bool]
 }
 
 type pastKey struct {
@@ -137,10 +138,10 @@ func (t *present) restriction(then *rights.State) rights.Restriction {
 }
 
 // today returns the privileges as they were at some time after since.
-func (p *Proxy) today(ctx context.Context, database pg.Oid, since time.Time) (*present, error) {
-	l, _ := p.caches.todayRights.get(database, func() (*latest[*present], error) { return new(latest[*present]), nil })
+func (src *source) today(ctx context.Context, database pg.Oid, since time.Time) (*present, error) {
+	l, _ := src.caches.todayRights.get(database, func() (*latest[*present], error) { return new(latest[*present]), nil })
 	return l.get(since, func(previous *present) (*present, error) {
-		now, err := p.Now(ctx)
+		now, err := src.Now(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -148,23 +149,26 @@ func (p *Proxy) today(ctx context.Context, database pg.Oid, since time.Time) (*p
 		if previous != nil && previous.at == at {
 			return previous, nil
 		}
-		read := p.Rights
-		if p.caches.pastRights.has(pastKey{at, database}) { // a session's target is the latest LSN
-			read = p.rightsAt
+		read := src.Rights
+		if src.caches.pastRights.has(pastKey{at, database}) { // a session's target is the latest LSN
+			read = src.rightsAt
 		}
 		state, err := read(ctx, now, database)
 		if err != nil {
 			return nil, err
+		}
+		if database == 0 {
+			src.caches.lastRoles.Store(state)
 		}
 		return &present{State: state, at: at, took: time.Since(began)}, nil
 	})
 }
 
 // rules returns the rules of pg_hba.conf as they were at some time after since.
-func (p *Proxy) rules(ctx context.Context, since time.Time) (*hba.Rules, error) {
-	return p.caches.todayRules.get(since, func(*hba.Rules) (*hba.Rules, error) { return p.HBA(ctx, Moment{}) })
+func (src *source) rules(ctx context.Context, since time.Time) (*hba.Rules, error) {
+	return src.caches.todayRules.get(since, func(*hba.Rules) (*hba.Rules, error) { return src.HBA(ctx, Moment{}) })
 }
 
-func (p *Proxy) rightsAt(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error) {
-	return p.caches.pastRights.get(pastKey{place{m.Branch, m.LSN}, database}, func() (*rights.State, error) { return p.Rights(ctx, m, database) })
+func (src *source) rightsAt(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error) {
+	return src.caches.pastRights.get(pastKey{place{m.Branch, m.LSN}, database}, func() (*rights.State, error) { return src.Rights(ctx, m, database) })
 }

@@ -55,15 +55,16 @@ func (s *strangers) remove(conn net.Conn) {
 	s.list = slices.DeleteFunc(s.list, func(c stranger) bool { return c.conn == conn })
 }
 
-// sessionCounts counts the sessions of this proxy, at all moments together.
+// sessionCounts counts the sessions of this proxy, at all moments together. Roles and databases count for their source.
 type sessionCounts struct {
 	mu     sync.Mutex
 	counts map[counter]int
 }
 
 type counter struct {
-	kind counterKind
-	oid  pg.Oid
+	kind   counterKind
+	source string
+	oid    pg.Oid
 }
 
 type counterKind int
@@ -96,10 +97,10 @@ func (s *sessionCounts) raise(counters ...counter) (lower func()) {
 
 // enter admits a session if its role has fewer than there are free places. So one role gets half of them at most, the
 // next one half of the rest, and so on.
-func (s *sessionCounts) enter(role rights.Role) (leave func(), err error) {
+func (s *sessionCounts) enter(source string, role rights.Role) (leave func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all, own := counter{kind: allSessions}, counter{roleSessions, role.Oid}
+	all, own := counter{kind: allSessions}, counter{roleSessions, source, role.Oid}
 	if s.counts[own] >= maxSessions-s.counts[all] {
 		return nil, &refusal{code: codeTooMany, message: fmt.Sprintf("role %q has %d sessions, and the remaining ones are reserved for other roles", role.Name, s.counts[own])}
 	}
@@ -110,7 +111,7 @@ func (s *sessionCounts) enter(role rights.Role) (leave func(), err error) {
 func (s *sessionCounts) connect(v *visit) (disconnect func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	role, database := counter{roleConnections, v.role.Oid}, counter{databaseConnections, v.database.Oid}
+	role, database := counter{roleConnections, v.source.name, v.role.Oid}, counter{databaseConnections, v.source.name, v.database.Oid}
 	reached := func(c counter, limit int) bool { return limit >= 0 && s.counts[c] >= limit }
 	for _, state := range []*rights.State{v.today.State, v.then} {
 		d, exists := state.DatabaseByOid(v.database.Oid)

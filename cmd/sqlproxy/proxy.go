@@ -1,19 +1,22 @@
 // Package sqlproxy lets ordinary PostgreSQL clients query any point in history. It handles a session's startup messages,
-// which name a database and a target, and then relays the connection to a server as of that target.
+// which name a source, a database and a target, and then relays the connection to a server as of that target.
 package sqlproxy
 
 import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/rights"
 	"everpage/wal/pg"
 )
@@ -37,7 +40,19 @@ func (e *TargetError) Unwrap() error { return e.Err }
 
 // Config is what the proxy is made of.
 type Config struct {
-	// Now is the newest moment. Its roles and privileges bound those of every other moment.
+	// Sources lists the names of the sources that clients may use. It is called for each login.
+	Sources func(ctx context.Context) ([]string, error)
+	// Source connects to one of them. It is called until it has succeeded once, and must not wait.
+	Source func(name string) (Source, error)
+	// TLS must choose the certificate by GetCertificate, or channel binding is not offered.
+	TLS *tls.Config
+	Log *slog.Logger
+}
+
+// Source is the history of one primary.
+type Source struct {
+	// Now is the newest moment. Its roles and privileges bound those of every other moment. The error wraps ErrNoData
+	// if there is none yet.
 	Now func(ctx context.Context) (Moment, error)
 	// Rights reads the roles as of a moment and, unless database is zero, the privileges in that database.
 	Rights func(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error)
@@ -53,9 +68,6 @@ type Config struct {
 	Backup func(ctx context.Context, m Moment) (*Backup, error)
 	// WAL is that of the primary, as it goes on.
 	WAL WAL
-	// TLS must choose the certificate by GetCertificate, or channel binding is not offered.
-	TLS *tls.Config
-	Log *slog.Logger
 }
 
 // Demand describes the server that a session needs.
@@ -80,15 +92,15 @@ type Server struct {
 // Proxy serves clients until its context ends.
 type Proxy struct {
 	Config
-	fixed     moments
-	caches    caches
+	names     latest[[]string]
+	sources   sources
 	cancels   cancels
-	backups   backups
 	strangers strangers
 	sessions  sessionCounts
-	exporters exporters
 	running   sync.WaitGroup
 	salt      [32]byte // for roles that don't exist
+	// prefetch is set by a login with the right password, and allows one reading of its source's rules before authentication.
+	prefetch atomic.Pointer[source]
 }
 
 // startupWait is how long a client may take to log in, as authentication_timeout.
@@ -127,8 +139,8 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 	if err := conn.SetDeadline(connected.Add(startupWait)); err != nil {
 		return err
 	}
-	if p.caches.mayPrefetch.Swap(false) { // read the rules during the TLS handshake and authentication
-		p.running.Go(func() { _, _ = p.rules(ctx, connected) })
+	if src := p.prefetch.Swap(nil); src != nil { // read the rules during the TLS handshake and authentication
+		p.running.Go(func() { _, _ = src.rules(ctx, connected) })
 	}
 	s, err := p.begin(ctx, conn)
 	if s == nil || err != nil {
@@ -138,13 +150,27 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 	if err != nil {
 		return s.refuse(err)
 	}
+	names, err := p.names.get(connected, func([]string) ([]string, error) { return p.Sources(ctx) })
+	if err != nil {
+		return s.refuse(err)
+	}
+	src, err := p.choose(ctx, names, &want)
+	if unknown, ok := errors.AsType[*unknownSource](err); ok { // it looks like a wrong password; only the log tells the cause
+		return fmt.Errorf("%w (%w)", s.refuse(p.authenticate(s, unknown.name, want.user, rights.Role{}, true)), err)
+	}
+	if err != nil {
+		return s.refuse(err)
+	}
+	if len(names) > 1 || src.name != defaultSource {
+		s.named = src.name
+	}
 	// Who it is comes first: a stranger learns nothing, and starts nothing.
-	v, err := p.logIn(ctx, s, want, connected)
+	v, err := src.logIn(ctx, s, want, connected)
 	if err != nil {
 		return s.refuse(err)
 	}
 	p.strangers.remove(conn)
-	leave, err := p.sessions.enter(v.role)
+	leave, err := p.sessions.enter(src.name, v.role)
 	if err != nil {
 		return s.refuse(err)
 	}
@@ -153,28 +179,33 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 		return err
 	}
 	switch {
+	case want.prefixed && want.replication: // a standby would not send the name, and stream the WAL of another source
+		return s.refuse(&TargetError{errors.New("a replication connection cannot name its source in the database name"), sourceHint(src.name)})
 	case want.target == "" && want.replication:
-		return p.replicate(ctx, s, Moment{})
+		return src.replicate(ctx, s, Moment{})
 	case want.target == "":
 		return s.refuse(noTarget(want))
 	}
-	m, release, err := p.fixed.find(want.user, want.target, want.zone, p.Kept, func() (Moment, error) { return p.Resolve(ctx, want.target, want.zone) })
+	m, release, err := src.fixed.find(want.user, want.target, want.zone, src.Kept, func() (Moment, error) { return src.Resolve(ctx, want.target, want.zone) })
 	defer release()
+	if err == nil && want.prefixed {
+		err = src.checkUnambiguous(ctx, names, want, m)
+	}
 	if err == nil {
-		err = p.admitAt(ctx, v, m)
+		err = src.admitAt(ctx, v, m)
 	}
 	if err != nil {
 		return s.refuse(err)
 	}
 	if want.replication {
-		return p.replicate(ctx, s, m)
+		return src.replicate(ctx, s, m)
 	}
 	disconnect, err := p.sessions.connect(v)
 	if err != nil {
 		return s.refuse(err)
 	}
 	defer disconnect()
-	return p.relay(ctx, v)
+	return src.relay(ctx, v)
 }
 
 // refuse ends a session with an error as PostgreSQL sends them.
@@ -189,6 +220,7 @@ func (s *session) refuse(err error) error {
 	if r, ok := errors.AsType[*hba.Refusal](err); ok && r.Undecided {
 		e.Hint = hbaHint
 	}
+	e.Message, e.Hint = hint.For(s.named, e.Message), hint.For(s.named, e.Hint)
 	s.to.Send(e)
 	return errors.Join(err, s.to.Flush())
 }

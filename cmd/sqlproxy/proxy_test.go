@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -67,6 +68,17 @@ func oneRole(password string) *rights.State {
 	return &rights.State{Roles: map[pg.Oid]rights.Role{10: role}, Databases: []rights.Database{{Oid: 5, Name: "d", AllowConnections: true}}}
 }
 
+// only serves one source.
+func only(s Source) Config { return several(map[string]Source{defaultSource: s}) }
+
+func several(sources map[string]Source) Config {
+	return Config{
+		Sources: func(context.Context) ([]string, error) { return slices.Sorted(maps.Keys(sources)), nil },
+		Source:  func(name string) (Source, error) { return sources[name], nil },
+		Log:     slog.New(slog.DiscardHandler),
+	}
+}
+
 func noRules(context.Context, Moment) (*hba.Rules, error) { return nil, nil }
 
 // A session gets a server that runs and that nobody has written to. Its password is that of today, though the roles of the moment are read once.
@@ -90,7 +102,7 @@ func TestServerOfASession(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		done <- Serve(ctx, l, Config{
+		done <- Serve(ctx, l, only(Source{
 			Now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
 			Rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
 				if m.LSN == at {
@@ -109,8 +121,7 @@ func TestServerOfASession(t *testing.T) {
 				}
 				return &Server{Socket: filepath.Join(dir, name), WasWritten: "was it?", Retire: turn("retired"), Lost: turn("lost"), Release: func() {}}, nil
 			},
-			Log: slog.New(slog.DiscardHandler),
-		})
+		}))
 	}()
 	connect := func(password string) error {
 		c, err := pgconn.Connect(ctx, fmt.Sprintf("host=127.0.0.1 port=%d user=r password=%s sslmode=disable dbname=d@then", l.Addr().(*net.TCPAddr).Port, password))

@@ -20,7 +20,6 @@ import (
 // relay connects a client with the server of its moment.
 type relay struct {
 	*visit
-	proxy   *Proxy
 	server  *Server
 	link    atomic.Pointer[link]
 	checked atomic.Pointer[rights.State] // the privileges of today that were last found to cover the session
@@ -34,19 +33,22 @@ const (
 var errRevoked = &refusal{codePrivilege, "terminating connection because privileges were revoked on the primary", "Reconnect to continue with the remaining privileges."}
 
 // relay returns when the client or its server has left.
-func (p *Proxy) relay(life context.Context, v *visit) error {
+func (src *source) relay(life context.Context, v *visit) error {
 	ctx, end := context.WithCancelCause(life)
 	defer end(nil)
-	r := &relay{visit: v, proxy: p}
+	r := &relay{visit: v}
 	r.checked.Store(v.today.State)
 	demand, notes := v.demand()
+	if v.named != "" {
+		notes = append(notes, fmt.Sprintf("the source is %q", v.named))
+	}
 	greeting, err := r.open(ctx, demand)
 	if err != nil {
 		return v.refuse(err)
 	}
 	defer r.server.Release()
 	if greeting.ready != nil {
-		key, forget := p.cancels.add(r)
+		key, forget := src.proxy.cancels.add(r)
 		defer forget()
 		for _, last := range []pgproto3.BackendMessage{key, v.moment.notice(r.server, notes)} {
 			if greeting.messages, err = last.Encode(greeting.messages); err != nil {
@@ -58,7 +60,7 @@ func (p *Proxy) relay(life context.Context, v *visit) error {
 		return nil // the client has left, or the server has refused it
 	}
 
-	defer p.exporters.remove(r)
+	defer src.exporters.remove(r)
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	defer end(nil)
@@ -98,7 +100,7 @@ func (r *relay) pass(answer reply) bool {
 func (r *relay) open(ctx context.Context, d Demand) (reply, error) {
 	lost, full := false, false
 	for range maxWritten {
-		server, err := r.proxy.Open(ctx, d)
+		server, err := r.source.Open(ctx, d)
 		if err != nil {
 			return reply{}, err
 		}
@@ -162,7 +164,7 @@ func (r *relay) watch(life context.Context, done <-chan struct{}, end context.Ca
 		result := make(chan *present, 1)
 		// Other sessions share the reading, so it is not cancelled with this one, and this one does not wait for it.
 		timer := time.AfterFunc(pause, func() {
-			now, _ := r.proxy.today(life, r.watched, time.Now().Add(-pause))
+			now, _ := r.source.today(life, r.watched, time.Now().Add(-pause))
 			result <- now
 		})
 		select {

@@ -103,17 +103,17 @@ func (b *backups) take(m Moment, plan func() (*Backup, error)) (backup *Backup, 
 }
 
 // replicate serves a client that takes a base backup or streams WAL: as of a moment, or, if it names none, of the primary as it goes on.
-func (p *Proxy) replicate(ctx context.Context, s *session, m Moment) (err error) {
-	r := &replication{session: s, to: s.to, slots: map[string]bool{}, wal: p.WAL}
+func (src *source) replicate(ctx context.Context, s *session, m Moment) (err error) {
+	r := &replication{session: s, to: s.to, slots: map[string]bool{}, wal: src.WAL}
 	r.take = func(ctx context.Context) (*Backup, func(), error) {
-		b, err := p.Backup(ctx, m)
+		b, err := src.Backup(ctx, m)
 		if err != nil {
 			return nil, nil, err
 		}
 		return b, b.Release, nil
 	}
 	if m.LSN != 0 { // both of the client's connections have the same
-		backup, release, err := p.backups.take(m, func() (*Backup, error) { return p.Backup(ctx, m) })
+		backup, release, err := src.backups.take(m, func() (*Backup, error) { return src.Backup(ctx, m) })
 		if err != nil {
 			return s.refuse(err)
 		}

@@ -71,7 +71,7 @@ type snapshotSniffer struct {
 
 func (s snapshotSniffer) Write(b []byte) (int, error) {
 	if len(b) <= maxRepeatableSize && mentionsSnapshot(b) && sharesSnapshot.Match(b) {
-		s.relay.proxy.exporters.add(s.relay)
+		s.relay.source.exporters.add(s.relay)
 	}
 	return s.to.Write(b)
 }
@@ -88,7 +88,7 @@ func mentionsSnapshot(b []byte) bool {
 
 // followSnapshot relays a session's first statements. It returns when the rest can be passed on unread.
 func (r *relay) followSnapshot(ctx context.Context, in *bufio.Reader) error {
-	if len(r.proxy.exporters.elsewhere(r)) == 0 {
+	if len(r.source.exporters.elsewhere(r)) == 0 {
 		return nil
 	}
 	var statements []string
@@ -153,7 +153,7 @@ func (r *relay) move(ctx context.Context, statements []string, importing string)
 		return l != nil
 	}
 	var found []*relay
-	for socket, exporter := range r.proxy.exporters.elsewhere(r) {
+	for socket, exporter := range r.source.exporters.elsewhere(r) {
 		if r.covered(r.today, exporter.checked.Load()) && has(socket) {
 			found = append(found, exporter)
 		}

@@ -34,6 +34,7 @@ type session struct {
 	binding    scram.ChannelBinding // zero unless the connection can be bound to the certificate
 	protocol   uint32               // as negotiated
 	parameters map[string]string
+	named      string // its source, for messages; empty if the endpoint serves only the default one
 }
 
 // peekable is a connection whose first bytes can be looked at.

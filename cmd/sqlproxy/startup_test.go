@@ -103,7 +103,7 @@ func TestSessionsOfOneRoleLeaveRoom(t *testing.T) {
 	for role, want := range []int{500, 250, 125} {
 		got := 0
 		for ; ; got++ {
-			if _, err := counts.enter(rights.Role{Oid: pg.Oid(role)}); err != nil {
+			if _, err := counts.enter(defaultSource, rights.Role{Oid: pg.Oid(role)}); err != nil {
 				break
 			}
 		}

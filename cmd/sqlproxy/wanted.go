@@ -1,6 +1,7 @@
 package sqlproxy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,15 +13,21 @@ import (
 // wanted is what a client's startup message asks for.
 type wanted struct {
 	user, database string
+	path           string // the database as the client wrote it, which may begin with a source
+	source         string // of the setting; empty: it was not set
+	prefixed       bool   // path does begin with a source; set by Proxy.choose
 	target         string // a moment, as text
 	zone           string
-	options        string // without the target
+	options        string // without the target and the source
 	replication    bool   // a data directory, not queries
 	logical        bool   // replication=database, which also names a database
 }
 
 // atSetting names the moment in a client's options, for databases with an @ in their name.
 const atSetting = "everpage.at"
+
+// sourceSetting names the source in a client's options. The name of the database is then taken as it is.
+const sourceSetting = "everpage.source"
 
 // truncated cuts a name as PostgreSQL does before it looks it up.
 func truncated(name string) string {
@@ -30,15 +37,18 @@ func truncated(name string) string {
 
 // parseWanted splits the name of a database from its moment, which stands behind the last @ or in the options.
 func parseWanted(parameters map[string]string) (w wanted, err error) {
-	defer func() { w.database = truncated(w.database) }()
+	defer func() { w.path, w.database = w.database, truncated(w.database) }()
 	w.user, w.zone = truncated(parameters["user"]), parameters["TimeZone"]
 	named := false // a moment, by the setting
+	var sources []string
 	for name, value := range parameters {
 		switch strings.ToLower(name) {
 		case "timezone":
 			w.zone = value
 		case atSetting: // as drivers send settings that they don't know
 			w.target, named = value, true
+		case sourceSetting:
+			sources = append(sources, strings.TrimSpace(value))
 		}
 	}
 	if w.user == "" {
@@ -62,9 +72,12 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 			name, value = setting("--" + words[i+1])
 			taken = 2
 		}
-		if strings.EqualFold(name, atSetting) {
+		switch strings.ToLower(name) {
+		case atSetting:
 			w.target, named = value, true
-		} else {
+		case sourceSetting:
+			sources = append(sources, strings.TrimSpace(value))
+		default:
 			rest = append(rest, words[i:i+taken]...)
 		}
 		if strings.EqualFold(name, "timezone") {
@@ -73,6 +86,11 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 		i += taken - 1
 	}
 	w.options = joinOptions(rest)
+	for _, w.source = range sources {
+		if w.source == "" || w.source != sources[0] {
+			return w, &TargetError{errors.New("the source is empty, or is set to different values"), "Set everpage.source once, to the name of a source."}
+		}
+	}
 	if named && strings.TrimSpace(w.target) == "" || !named && w.replication && strings.HasSuffix(strings.TrimSpace(w.database), "@") {
 		return w, &TargetError{errors.New("the target is empty"), "Set everpage.at to a time, an LSN or the name of a restore point."}
 	}
@@ -92,7 +110,7 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 }
 
 func noTarget(w wanted) error {
-	d := w.database
+	d := cmp.Or(w.path, w.database)
 	return &TargetError{
 		fmt.Errorf("no target specified for database %q", d),
 		fmt.Sprintf("Connect to '%s@10 minutes ago', '%s@2026-03-01 12:00', '%s@0/16B3740' or '%s@RESTORE_POINT', or set options='-c everpage.at=…'.", d, d, d, d),

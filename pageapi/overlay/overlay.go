@@ -44,7 +44,8 @@ type Origin struct {
 
 	Format    int         `json:"format"` // set by Begin
 	Servers   []string    `json:"servers"`
-	Access    link.Access `json:"access,omitzero"` // how they are reached
+	Access    link.Access `json:"access,omitzero"`  // how they are reached
+	Source    string      `json:"source,omitempty"` // empty: the default source
 	Branch    uint32      `json:"branch"`
 	LSN       pg.LSN      `json:"lsn"`
 	Major     pg.Major    `json:"major"`

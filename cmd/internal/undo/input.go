@@ -52,6 +52,7 @@ type Input struct {
 
 // batch is the rows that one transaction changed in one table or partition tree.
 type batch struct {
+	source           string // for the commands that a script suggests; empty for the default source
 	transaction      *rowchange.Transaction
 	table            *rowchange.Table
 	leaves           map[pg.Oid]bool // the tables that held the rows
@@ -244,6 +245,9 @@ func (in *Input) newBatch(t *rowchange.Transaction, table *rowchange.Table, star
 	b := &batch{
 		transaction: t, table: table, start: start,
 		leaves: map[pg.Oid]bool{}, actions: map[byte]bool{}, updated: make([]bool, len(table.Columns)),
+	}
+	if source := in.source.Pages.Source(); source != pageapi.DefaultSource {
+		b.source = source
 	}
 	in.batches = append(in.batches, b)
 	return b, nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
@@ -252,7 +253,7 @@ func (s *step) checkNames() (sql string) {
     END IF;
 END LOOP;
 `, strings.Join(stale, "\n    UNION "), s.staged, words(fmt.Sprintf("concat(old%[1]d, ' ', new%[1]d)", c.number)), words("everpage_name"),
-			session.Literal(message), session.Literal("Restore its name for the undo, or recover the table as it was: "+s.rescueCommand()))
+			session.Literal(message), session.Literal(hint.For(s.source, "Restore its name for the undo, or recover the table as it was: "+s.rescueCommand())))
 	}
 	return sql
 }

@@ -94,7 +94,8 @@ func planAttach(s *cluster.State, st target, server stream.Server, conninfo, whe
 	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
 	switch {
 	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
-		return step, StateErrorf(`already attached to %s, and %s is another server; run "everpage detach" first, which keeps the existing history`, st.Primary, where)
+		return step, StateErrorf(`already attached to %s, and %s is another server; run "everpage detach" first, which keeps the existing history; `+
+			`to follow both servers, add --source with a new name`, st.Primary, where)
 	case anew && st.SystemIdentifier != 0:
 		step = attachAnew
 	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:

@@ -1,0 +1,89 @@
+// Package hint makes the commands that a message suggests act on the source that the message is about. Code that works
+// on one source writes `run "everpage detach"`, and the message gets its --source on the way out.
+package hint
+
+import (
+	"context"
+	"log/slog"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// sourceCommands are the commands that are about one source. An entry includes its subcommands.
+var sourceCommands = []string{
+	"attach", "detach", "status", "info", "doctor", "console", "clone create", "sql", "changes", "undo", "diff", "row history", "lsn",
+	"bisect", "rescue", "restore", "rel", "page", "wal fetch", "wal stats", "du", "retention", "keep", "gc", "history", "backup",
+	"prove", "verify", "check", "repair", "shard", "chunk", "bench getpage",
+}
+
+// TakesSource reports whether a command, such as "everpage keep list", is about one source.
+func TakesSource(path string) bool {
+	return slices.ContainsFunc(sourceCommands, func(c string) bool { return strings.HasPrefix(path+" ", "everpage "+c+" ") })
+}
+
+// suggestion matches a command with its subcommand. "everpage sql" is only mentioned, never suggested, and serves all sources.
+var suggestion = func() *regexp.Regexp {
+	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" })
+	const subcommands = "add|drop|end-lease|find|get|history|list|move|now|rm|set|show|size|undrop"
+	return regexp.MustCompile(`\beverpage (?:` + strings.Join(commands, "|") + `)\b(?: (?:` + subcommands + `)\b)?`)
+}()
+
+// For adds --source to the commands in a text that lack it. An empty source changes nothing.
+func For(source, text string) string {
+	if source == "" || !strings.Contains(text, "everpage") {
+		return text
+	}
+	var out strings.Builder
+	copied := 0
+	for _, match := range suggestion.FindAllStringIndex(text, -1) {
+		if end := match[1]; !namesSource(text[end:]) {
+			out.WriteString(text[copied:end] + " --source " + source)
+			copied = end
+		}
+	}
+	text = out.String() + text[copied:]
+	if source == "default" {
+		return text
+	}
+	return strings.ReplaceAll(text, "everpage-prove.timer", "everpage-prove@"+source+".timer")
+}
+
+// namesSource reports whether the arguments at the start of a text include --source.
+func namesSource(text string) bool {
+	text, _, _ = strings.Cut(text, "everpage ")
+	if end := strings.IndexAny(text, "\"`;\n"); end >= 0 {
+		text = text[:end]
+	}
+	return strings.Contains(text, " --source")
+}
+
+// Logger applies For to the messages of a logger, and to the texts and errors that come with them.
+func Logger(log *slog.Logger, source string) *slog.Logger {
+	return slog.New(handler{log.Handler(), source})
+}
+
+type handler struct {
+	slog.Handler
+	source string
+}
+
+func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return handler{h.Handler.WithAttrs(attrs), h.source}
+}
+
+func (h handler) WithGroup(name string) slog.Handler {
+	return handler{h.Handler.WithGroup(name), h.source}
+}
+
+func (h handler) Handle(ctx context.Context, r slog.Record) error {
+	out := slog.NewRecord(r.Time, r.Level, For(h.source, r.Message), r.PC)
+	r.Attrs(func(a slog.Attr) bool {
+		if _, isError := a.Value.Any().(error); isError || a.Value.Kind() == slog.KindString {
+			a.Value = slog.StringValue(For(h.source, a.Value.String()))
+		}
+		out.AddAttrs(a)
+		return true
+	})
+	return h.Handler.Handle(ctx, out)
+}
