@@ -44,7 +44,7 @@ func TestThePlainCodecUnderstandsAnswers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if resp.Id != 7 || resp.Lsn != 500 || resp.Readable != 1000 || resp.Rel.Rel != testRel.Rel || len(resp.Blocks) != 3 || resp.Status.GetCode() != OK ||
-			len(resp.Pages) != 3*pg.BlockSize || resp.Checksum != pagesChecksum(Position{LSN: 500}, testRel, resp.Blocks, resp.Pages) {
+			len(resp.Pages) != 3*pg.BlockSize || resp.Checksum != pagesChecksum("", Position{LSN: 500}, testRel, resp.Blocks, resp.Pages) {
 			t.Errorf("got %d bytes of pages, blocks %v", len(resp.Pages), resp.Blocks)
 		}
 	}

@@ -32,11 +32,15 @@ func anyCall[R summed](c *Client, ctx context.Context, at Position, method strin
 	if _, err := c.Map(ctx); err != nil {
 		return none, "", err
 	}
-	nodes, err := c.anyNodes(at)
-	if err != nil {
-		return none, "", err
-	}
-	return verified(c, ctx, nodes, method, req, call)
+	var address string
+	r, err := followMove(ctx, c, func() (r R, err error) {
+		nodes, err := c.anyNodes(at)
+		if err == nil {
+			r, address, err = verified(c, ctx, nodes, method, req, call)
+		}
+		return r, err
+	})
+	return r, address, err
 }
 
 func verified[R summed](c *Client, ctx context.Context, nodes []*node, method string, req proto.Message, call func(context.Context, *node) (R, error)) (R, string, error) {

@@ -10,8 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// pagesChecksum binds pages to what was asked for: it differs if a page of another block, relation, branch or LSN is answered.
-func pagesChecksum(at Position, rel pg.RelFork, blocks []pg.BlockNumber, pages []byte) uint64 {
+// pagesChecksum binds pages to what was asked for: it differs if a page of another source, block, relation, branch or LSN
+// is answered. source is empty if the request names none.
+func pagesChecksum(source string, at Position, rel pg.RelFork, blocks []pg.BlockNumber, pages []byte) uint64 {
 	var head [32]byte
 	binary.LittleEndian.PutUint32(head[0:], at.Branch)
 	binary.LittleEndian.PutUint64(head[4:], uint64(at.LSN))
@@ -29,6 +30,9 @@ func pagesChecksum(at Position, rel pg.RelFork, blocks []pg.BlockNumber, pages [
 		d.Write(b[:])
 	}
 	d.Write(pages)
+	if source != DefaultSource { // older releases have only that one
+		d.WriteString(source)
+	}
 	return d.Sum64()
 }
 

@@ -129,7 +129,7 @@ func (c *Client) node(address string) (*node, error) {
 	if c.closed {
 		return nil, errClosed
 	}
-	n, err := newNode(c.ctx, address, &c.source, c.dialer.Dial, c.goAsync)
+	n, err := newNode(c.ctx, address, c.Source, c.dialer.Dial, c.goAsync)
 	if err != nil {
 		return nil, err
 	}
@@ -206,6 +206,13 @@ func (c *Client) seedNodes() ([]*node, error) {
 
 // fetchMapFrom learns the map from the first of the nodes that answers, and tells which that was.
 func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error) {
+	if m := c.shardMap.Load(); m != nil { // the source may have left all of these nodes
+		for _, address := range m.Others {
+			if n, err := c.node(address); err == nil && !slices.Contains(nodes, n) {
+				nodes = append(nodes, n)
+			}
+		}
+	}
 	n, err := firstOf(c, ctx, nodes, mapPatience, func(ctx context.Context, n *node) (*node, error) {
 		_, err := c.fetchMap(ctx, n)
 		return n, err
@@ -219,14 +226,14 @@ func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error)
 // mapPatience is how long one node may take to tell the map before another is asked as well.
 const mapPatience = 250 * time.Millisecond
 
-// Map is the newest shard map that the client knows.
+// Map is the newest shard map that the client knows. It asks again until the cluster has chosen a source for the client.
 func (c *Client) Map(ctx context.Context) (*placement.Map, error) {
-	if m := c.shardMap.Load(); m != nil {
+	if m := c.shardMap.Load(); m != nil && c.Source() != "" {
 		return m, nil
 	}
 	c.learn.Lock()
 	defer c.learn.Unlock()
-	if m := c.shardMap.Load(); m != nil {
+	if m := c.shardMap.Load(); m != nil && c.Source() != "" {
 		return m, nil
 	}
 	return c.newerMap(ctx)

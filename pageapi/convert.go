@@ -97,7 +97,7 @@ func targetFromWire(w *pb.Target) (Target, error) {
 }
 
 func mapToWire(m *placement.Map) *pb.GetShardMapResponse {
-	w := &pb.GetShardMapResponse{Epoch: m.Epoch, Shards: uint32(len(m.Replicas)), SegmentBlocks: m.SegmentBlocks}
+	w := &pb.GetShardMapResponse{Epoch: m.Epoch, Shards: uint32(len(m.Replicas)), SegmentBlocks: m.SegmentBlocks, OtherAddresses: m.Others}
 	for _, n := range m.Nodes {
 		w.Nodes = append(w.Nodes, &pb.Node{Name: n.Name, Address: n.Address, Zone: n.Zone})
 	}
@@ -119,7 +119,7 @@ func indexes[To, From int | uint32](from []From) []To {
 }
 
 func mapFromWire(w *pb.GetShardMapResponse) (*placement.Map, error) {
-	m := &placement.Map{Epoch: w.GetEpoch(), SegmentBlocks: w.GetSegmentBlocks()}
+	m := &placement.Map{Epoch: w.GetEpoch(), SegmentBlocks: w.GetSegmentBlocks(), Others: w.GetOtherAddresses()}
 	for _, n := range w.GetNodes() {
 		m.Nodes = append(m.Nodes, placement.Node{Name: n.Name, Address: n.Address, Zone: n.Zone})
 	}

@@ -78,7 +78,9 @@ type Cluster interface {
 
 // WithCluster makes the server tell its cluster's identity, and fingerprints.
 func (s *Server) WithCluster(c Cluster) *Server {
-	s.cluster = c
+	if s.cluster = c; c != nil {
+		s.source = c.Identity().Source
+	}
 	return s
 }
 

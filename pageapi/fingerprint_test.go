@@ -83,7 +83,7 @@ func TestJudgeFingerprints(t *testing.T) {
 func TestBoundReaderThroughRecoveries(t *testing.T) {
 	nodes, m := newCluster(t, 3)
 	for _, n := range nodes {
-		n.become(t, Identity{"old", 1, 1}, 1, m)
+		n.become(t, Identity{Cluster: "old", Main: 1, MainEpoch: 1}, 1, m)
 	}
 	c, at := newTestClient(t, nodes[0].address), Position{Branch: 1, LSN: 500}
 	fp, err := c.Fingerprint(t.Context(), at)
@@ -101,7 +101,7 @@ func TestBoundReaderThroughRecoveries(t *testing.T) {
 	}
 	alone := placement.Single(m.Nodes[0], 64, 16)
 
-	nodes[0].become(t, Identity{"stranger", 1, 1}, 2, alone)
+	nodes[0].become(t, Identity{Cluster: "stranger", Main: 1, MainEpoch: 1}, 2, alone)
 	before := nodes[0].reads.Load()
 	if err := read(); err != nil || nodes[0].reads.Load() != before || c.clusterID() != "old" {
 		t.Fatalf("another cluster has taken one address: error %v, %d reads there, now in cluster %s", err, nodes[0].reads.Load()-before, c.clusterID())
@@ -109,7 +109,7 @@ func TestBoundReaderThroughRecoveries(t *testing.T) {
 
 	nodes[1].kill()
 	nodes[2].kill()
-	nodes[0].become(t, Identity{"same", 1, 1}, 1, alone)
+	nodes[0].become(t, Identity{Cluster: "same", Main: 1, MainEpoch: 1}, 1, alone)
 	if err := read(); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +121,7 @@ func TestBoundReaderThroughRecoveries(t *testing.T) {
 		t.Errorf("the map has epoch %d, want %d", got.Epoch, alone.Epoch)
 	}
 
-	nodes[0].become(t, Identity{"other", 1, 1}, 2, alone)
+	nodes[0].become(t, Identity{Cluster: "other", Main: 1, MainEpoch: 1}, 2, alone)
 	if err := read(); CodeOf(err) != OutOfWindow || !strings.Contains(err.Error(), "other WAL") {
 		t.Errorf("a read of another history: %v", err)
 	}
@@ -135,7 +135,7 @@ func TestMainGoesBack(t *testing.T) {
 	nodes, m := newCluster(t, 3)
 	var clusters []*fakeCluster
 	for _, n := range nodes {
-		clusters = append(clusters, n.become(t, Identity{"c", 2, 5}, 1, m))
+		clusters = append(clusters, n.become(t, Identity{Cluster: "c", Main: 2, MainEpoch: 5}, 1, m))
 	}
 	c := newTestClient(t, nodes[0].address)
 	branch := func(lsn pg.LSN) uint32 {
@@ -149,7 +149,7 @@ func TestMainGoesBack(t *testing.T) {
 	}
 	until(t, "branch 2 is read", func() bool { return branch(500) == 2 })
 	for i := range 2 {
-		clusters[i].id.Store(&Identity{"c", 1, 6})
+		clusters[i].id.Store(&Identity{Cluster: "c", Main: 1, MainEpoch: 6})
 		nodes[i].main.Store(1)
 	}
 	until(t, "branch 1 is read at an LSN", func() bool { return branch(500) == 1 })

@@ -22,19 +22,31 @@ import (
 
 // A request is a query's branch, flags (uint32 each), LSN (uint64), relation and fork, wait in milliseconds (uint32 each),
 // the name of its source padded to a multiple of 4 bytes, and blocks (uint32 each), little endian. The lowest byte of the
-// flags says whether the branch is main, the next one how long the name is. Nodes of older releases are sent no name.
+// flags has flagMain and flagDefault, the next one the length of the name.
 const (
 	requestHead     = 36
 	maxQuickRequest = requestHead + 64 + 4*fewPages
+
+	flagMain = 1
+	// flagDefault stands for the name of the default source, which nodes of older releases cannot be sent. They ignore
+	// the flags only with branch 0. Any other branch number belongs to one source anyway.
+	flagDefault = 2
 )
 
-func (q *query) append(b []byte, source string) []byte {
+func (q *query) append(b []byte) []byte {
 	le := binary.LittleEndian
-	main := uint32(len(source)) << 8
-	if q.at.Main {
-		main |= 1
+	source := q.source
+	if q.older {
+		source = ""
 	}
-	b = le.AppendUint32(le.AppendUint32(b, q.at.Branch), main)
+	flags := uint32(len(source)) << 8
+	if q.at.Main {
+		flags |= flagMain
+	}
+	if q.older && q.at.Branch == 0 {
+		flags |= flagDefault
+	}
+	b = le.AppendUint32(le.AppendUint32(b, q.at.Branch), flags)
 	b = le.AppendUint64(b, uint64(q.at.LSN))
 	for _, n := range [...]uint32{q.rel.Spc, q.rel.DB, q.rel.Rel, uint32(q.rel.Fork), uint32(q.wait.Milliseconds())} {
 		b = le.AppendUint32(b, n)
@@ -52,11 +64,16 @@ func parseQuery(b []byte) (q query, err error) {
 	}
 	le := binary.LittleEndian
 	q.at = Position{Branch: le.Uint32(b), LSN: pg.LSN(le.Uint64(b[8:]))}
-	q.at.Main = q.at.Branch != 0 && b[4] != 0
+	q.at.Main = q.at.Branch != 0 && b[4]&flagMain != 0
 	q.rel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: le.Uint32(b[16:]), DB: le.Uint32(b[20:]), Rel: le.Uint32(b[24:])}, Fork: pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))}
 	q.wait = waitOf(le.Uint32(b[32:]))
-	name := int(b[5])
-	q.source, b = string(b[requestHead:requestHead+name]), b[requestHead+(name+3)&^3:]
+	name := b[requestHead:][:b[5]]
+	if b[4]&flagDefault != 0 || string(name) == DefaultSource { // without an allocation
+		q.source = DefaultSource
+	} else {
+		q.source = string(name)
+	}
+	b = b[requestHead+(len(name)+3)&^3:]
 	q.blocks = make([]pg.BlockNumber, len(b)/4)
 	for i := range q.blocks {
 		q.blocks[i] = le.Uint32(b[4*i:])
@@ -297,11 +314,7 @@ func (s *pageStream) framed(q *query, dst []byte) error {
 	conn, old, err := s.n.lanes[kindOf(len(q.blocks))].conn(s.ctx, s.n)
 	s.reused = s.reused || old
 	if err == nil {
-		name := ""
-		if source := s.n.source.Load(); source.confirmed {
-			name = source.name
-		}
-		request := q.append(make([]byte, 0, requestHead+len(name)+3+4*len(q.blocks)), name)
+		request := q.append(make([]byte, 0, requestHead+len(q.source)+3+4*len(q.blocks)))
 		err = conn.Do(s.ctx, request, func(b []byte) error { return s.answer.parseFrame(b, s.lastID, q, dst) })
 	}
 	switch {

@@ -2,6 +2,7 @@ package pageapi
 
 import (
 	"context"
+	"fmt"
 	"math/bits"
 	"net"
 	"strings"
@@ -160,6 +161,14 @@ func clientOf(ctx context.Context) countedPeer {
 // methodOf is a method's name in the table of package access: without the leading slash and the package.
 func methodOf(full string) string { return strings.TrimPrefix(full, "/everpage.v1.") }
 
+// audited names a call for the audit log: its method, and after a space its source, unless that is the default one.
+func audited(ctx context.Context, method string) string {
+	if source, _ := NamedSource(ctx); source != "" && source != DefaultSource && access.Table[method].Scope != access.WholeCluster {
+		return fmt.Sprintf("%s %.64s", method, source)
+	}
+	return method
+}
+
 // open counts a request that may be made. What is done for it finds the stream in the context.
 func (l *limiter) open(ctx context.Context, method string) (context.Context, *quota.Stream, error) {
 	p, _ := peer.FromContext(ctx)
@@ -167,9 +176,17 @@ func (l *limiter) open(ctx context.Context, method string) (context.Context, *qu
 	if err := client.check(); CodeOf(err) == Unavailable {
 		return nil, nil, toGRPC(err)
 	}
-	if err := access.Check(client.who, method); err != nil {
-		l.audit(client.who, p.Addr, method, err)
+	who, err := callerOf(ctx, client.who, method)
+	if err == nil {
+		err = access.Check(who, method)
+	}
+	if err != nil {
+		l.audit(who, p.Addr, audited(ctx, method), err)
 		return nil, nil, toGRPC(Errorf(Denied, "%w", err))
+	}
+	if Forwarded(ctx) {
+		client.who = who
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr, LocalAddr: p.LocalAddr, AuthInfo: client})
 	}
 	s, err := client.quota.Open()
 	if err != nil {
@@ -199,7 +216,7 @@ func (l *limiter) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo
 	resp, err := handler(ctx, req)
 	if access.Table[method].Changes {
 		p, _ := peer.FromContext(ctx)
-		l.audit(Caller(ctx), p.Addr, method, err)
+		l.audit(Caller(ctx), p.Addr, audited(ctx, method), err)
 	}
 	if err == nil {
 		err = l.count(ctx, s, resp)

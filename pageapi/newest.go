@@ -25,6 +25,14 @@ type reach struct {
 
 // reaches asks all nodes that are not suspect how far they are, the furthest first. silent are those that did not say.
 func (c *Client) reaches(ctx context.Context, branch uint32) (list []reach, silent int, err error) {
+	list, err = followMove(ctx, c, func() (list []reach, err error) {
+		list, silent, err = askReaches(ctx, c, branch)
+		return list, err
+	})
+	return list, silent, err
+}
+
+func askReaches(ctx context.Context, c *Client, branch uint32) (list []reach, silent int, err error) {
 	nodes, err := c.anyNodes(Position{Branch: branch})
 	if err != nil {
 		return nil, 0, err

@@ -24,7 +24,6 @@ import (
 type node struct {
 	ctx     context.Context // of the client
 	address string
-	source  *atomic.Pointer[chosenSource] // the client's
 	conn    *grpc.ClientConn
 	pages   pb.PageServiceClient
 	idle    chan *pageStream
@@ -51,8 +50,8 @@ const (
 )
 
 // newNode makes a node, whose streams end with ctx at the latest.
-func newNode(ctx context.Context, address string, source *atomic.Pointer[chosenSource], dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
-	n := &node{ctx: ctx, address: address, source: source, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
+func newNode(ctx context.Context, address string, source func() string, dial func(context.Context, string) (net.Conn, error), async func(func()) bool) (*node, error) {
+	n := &node{ctx: ctx, address: address, async: async, idle: make(chan *pageStream, idleStreams), readable: map[uint32]pg.LSN{}}
 	n.dial = func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dial(ctx, address)
 		if err == nil {
@@ -60,7 +59,7 @@ func newNode(ctx context.Context, address string, source *atomic.Pointer[chosenS
 		}
 		return conn, err
 	}
-	conn, err := grpc.NewClient("passthrough:///"+address, append(sourceOptions(func() string { return source.Load().name }),
+	conn, err := grpc.NewClient("passthrough:///"+address, append(sourceOptions(source),
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(n.dial), // which encrypts
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(16<<20)),
 		grpc.WithInitialWindowSize(4<<20), grpc.WithInitialConnWindowSize(8<<20),

@@ -73,8 +73,10 @@ func (c *Client) readRuns(ctx context.Context, at Position, rel pg.RelFork, bloc
 			return 0, err
 		}
 	}
+	source := c.source.Load()
 	read := func(ctx context.Context, r run) (pg.LSN, error) {
-		q := query{at: at, rel: rel, blocks: blocks[r.from:r.to], dst: dst[r.from*pg.BlockSize : r.to*pg.BlockSize]}
+		q := query{at: at, rel: rel, blocks: blocks[r.from:r.to], dst: dst[r.from*pg.BlockSize : r.to*pg.BlockSize], source: source.name}
+		q.older = source.name == DefaultSource && !source.confirmed
 		return c.readChunk(ctx, &q)
 	}
 	if len(runs) == 0 {
@@ -103,7 +105,7 @@ func runsOf(m *placement.Map, rel pg.RelFork, blocks []pg.BlockNumber) []run {
 	var last placement.Chunk
 	for i, b := range blocks {
 		chunk := placement.ChunkOf(pg.PageKey{RelFork: rel, Block: b}, m.SegmentBlocks)
-		if n := len(runs); n > 0 && i-runs[n-1].from < MaxBatch && (chunk == last || len(m.Nodes) == 1) {
+		if n := len(runs); n > 0 && i-runs[n-1].from < MaxBatch && (chunk == last || len(m.Nodes)+len(m.Others) == 1) {
 			runs[n-1].to = i + 1
 		} else {
 			runs = append(runs, run{i, i + 1})
@@ -121,7 +123,9 @@ type query struct {
 	dst    []byte
 	epoch  uint64 // of the map by which it was routed
 	wait   time.Duration
-	source string // of a framed request that has arrived
+	source string // empty: the request names none
+	// older is set on a client whose nodes may be of an older release, which would take the name for blocks.
+	older bool
 }
 
 func (q *query) String() string {
@@ -154,7 +158,7 @@ func (c *Client) verify(n *node, q *query, id uint64, a *pagesAnswer) (pg.LSN, e
 	read := Position{Branch: q.at.Branch, LSN: a.lsn}
 	switch {
 	case a.id != id, a.rel != q.rel, !slices.Equal(a.blocks, q.blocks), a.n != len(q.blocks)*pg.BlockSize,
-		q.at.LSN != 0 && read.LSN != q.at.LSN, a.checksum != pagesChecksum(read, q.rel, q.blocks, a.dst[:a.n]):
+		q.at.LSN != 0 && read.LSN != q.at.LSN, a.checksum != pagesChecksum(q.source, read, q.rel, q.blocks, a.dst[:a.n]):
 		return 0, Errorf(Corrupt, "node %s: the response does not match the request for %s", n.address, q)
 	}
 	return read.LSN, nil

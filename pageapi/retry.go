@@ -3,6 +3,7 @@ package pageapi
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"everpage/cluster/placement"
@@ -76,7 +77,7 @@ func (c *Client) situation(ctx context.Context, began time.Duration, r *route) s
 	s := situation{cancelled: ctx.Err() != nil, closed: c.ctx.Err() != nil, elapsed: time.Since(clockStart) - began}
 	_, s.deadline = ctx.Deadline()
 	if r != nil {
-		s.nodes, s.replicas, s.untried = len(r.shardMap.Nodes), len(r.replicas), max(0, len(r.replicas)-r.current-1)
+		s.nodes, s.replicas, s.untried = len(r.shardMap.Nodes)+len(r.shardMap.Others), len(r.replicas), max(0, len(r.replicas)-r.current-1)
 		s.nextSuspect = s.untried > 0 && r.alternative() == nil
 		s.mapChanged = c.shardMap.Load() != r.shardMap
 	}
@@ -143,6 +144,22 @@ func (c *Client) awaitRound(ctx context.Context, d decision, routedBy *placement
 	return d.action == reroute || retry.Sleep(ctx, d.pause) == nil
 }
 
+// followMove runs a call that asks the hosts of the client's source, and runs it once more if none of them was available
+// and the source turns out to have moved.
+func followMove[T any](ctx context.Context, c *Client, call func() (T, error)) (T, error) {
+	before := c.shardMap.Load()
+	v, err := call()
+	if CodeOf(err) != Unavailable || before == nil || len(before.Others) == 0 || ctx.Err() != nil {
+		return v, err
+	}
+	short, cancel := context.WithTimeout(ctx, refreshWait)
+	defer cancel()
+	if now, mapErr := c.newerMap(short); mapErr != nil || slices.Equal(now.Nodes, before.Nodes) {
+		return v, err
+	}
+	return call()
+}
+
 // withOwners runs a call other than a page read on the owners of a page, again with a newer shard map for as long as
 // chunkPolicy says so.
 func (c *Client) withOwners(ctx context.Context, at Position, key pg.PageKey, call func([]*node) error) error {
@@ -163,7 +180,7 @@ func (c *Client) withOwners(ctx context.Context, at Position, key pg.PageKey, ca
 			return d.err
 		}
 		m, err := c.newerMap(ctx)
-		if err != nil || m == r.shardMap && (len(m.Nodes) == 1 || retry.Sleep(ctx, d.pause) != nil) {
+		if err != nil || m == r.shardMap && (len(m.Nodes)+len(m.Others) == 1 || retry.Sleep(ctx, d.pause) != nil) {
 			return d.err
 		}
 	}

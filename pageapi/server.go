@@ -6,6 +6,8 @@ import (
 	"io"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"everpage/cluster/pki"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -25,6 +27,7 @@ type Server struct {
 	leases  Leases                                      // nil: there is nobody to ask
 	cluster Cluster                                     // nil: the server tells no identity and no fingerprints
 	route   func(pki.Identity, string) (*Server, error) // nil: there is one source
+	source  string                                      // of pages, as cluster names it
 	pool    pagePool
 }
 
@@ -54,6 +57,13 @@ func waitOf(timeoutMS uint32) time.Duration {
 
 // GetPages answers a stream of requests in their order.
 func (s *Server) GetPages(stream pb.PageService_GetPagesServer) error {
+	return s.GetPagesOf("", stream)
+}
+
+// GetPagesOf is GetPages for one source of a server that has several; see WithSources.
+func (s *Server) GetPagesOf(source string, stream grpc.ServerStream) error {
+	who := Caller(stream.Context())
+	named, _ := NamedSource(stream.Context()) // whoever chose the source has refused several
 	out := &pagesOut{pool: &s.pool, quota: streamOf(stream.Context())}
 	var req pb.GetPagesRequest
 	var answer pagesAnswer
@@ -65,11 +75,15 @@ func (s *Server) GetPages(stream pb.PageService_GetPagesServer) error {
 			return err
 		}
 		rel, err := relFromWire(req.Rel)
+		var of *Server
+		if err == nil {
+			of, err = s.serverOf(who, source) // it may start, stop or move while the stream is open
+		}
 		if err != nil {
 			answer = pagesAnswer{status: statusOf(err)}
 		} else {
-			q := query{at: positionFromWire(req.At), rel: rel, blocks: req.Blocks, wait: waitOf(req.TimeoutMs)}
-			s.answer(stream.Context(), &q, &answer, out)
+			q := query{at: positionFromWire(req.At), rel: rel, blocks: req.Blocks, wait: waitOf(req.TimeoutMs), source: named}
+			of.answer(stream.Context(), &q, &answer, out)
 		}
 		answer.id = req.Id
 		if answer.pages != nil {
@@ -125,7 +139,7 @@ func (s *Server) readPages(ctx context.Context, q *query, a *pagesAnswer, out *p
 	if err != nil {
 		return err
 	}
-	a.checksum = pagesChecksum(Position{Branch: q.at.Branch, LSN: at.LSN}, q.rel, q.blocks, buf)
+	a.checksum = s.checksum(q, at.LSN, buf)
 	return nil
 }
 
@@ -150,8 +164,18 @@ func (s *Server) readCached(q *query, a *pagesAnswer, out *pagesOut) bool {
 			return false
 		}
 	}
-	a.checksum = pagesChecksum(Position{Branch: q.at.Branch, LSN: at.LSN}, q.rel, q.blocks, buf)
+	a.checksum = s.checksum(q, at.LSN, buf)
 	return true
+}
+
+// checksum covers the source that the pages are of, not the one that the request names, so that the client notices a
+// difference. A client that names none cannot know it.
+func (s *Server) checksum(q *query, at pg.LSN, pages []byte) uint64 {
+	source := ""
+	if q.source != "" {
+		source = s.source
+	}
+	return pagesChecksum(source, Position{Branch: q.at.Branch, LSN: at}, q.rel, q.blocks, pages)
 }
 
 // isScan tells whether somebody asks for blocks who reads the whole fork: they are consecutive, and not few.

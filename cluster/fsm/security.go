@@ -125,6 +125,9 @@ func (s *State) useToken(c *command.UseToken) error {
 	return nil
 }
 
+// NoLimitsYet is why a limited certificate is refused in a cluster that has nodes of an older release.
+const NoLimitsYet = "cannot limit a certificate to sources until all nodes run a release that supports multiple sources"
+
 // putCertificate forgets certificates that expired before the new one was made: they count no more anyway.
 func (s *State) putCertificate(c *command.PutCertificate) error {
 	if err := s.secured(); err != nil {
@@ -133,6 +136,12 @@ func (s *State) putCertificate(c *command.PutCertificate) error {
 	list := slices.DeleteFunc(slices.Clone(s.Security.Certificates), func(old command.Certificate) bool { return old.Expires < c.Now })
 	if len(list) >= maxCertificates {
 		return refuse("the limit of %d valid certificates has been reached; issue fewer certificates, with shorter lifetimes", maxCertificates)
+	}
+	if len(c.Sources) > 0 {
+		if !s.AllKnow(SourcesFormat) {
+			return refuse("%s", NoLimitsYet)
+		}
+		s.Format = max(s.Format, SourcesFormat)
 	}
 	s.Security.Certificates = append(list, c.Certificate)
 	return nil

@@ -277,6 +277,11 @@ func (s *State) ClientMap() *placement.Map {
 		m.Nodes = append(m.Nodes, placement.Node{Name: n.Name, Address: n.PageAddress, Zone: n.Zone})
 		number[n.ID] = i
 	}
+	for _, n := range s.Whole().Nodes {
+		if _, hosts := number[n.ID]; !hosts {
+			m.Others = append(m.Others, n.PageAddress)
+		}
+	}
 	serving := func(a Assignment) (out []int) {
 		for _, id := range a.Serving() {
 			if n, ok := number[id]; ok {

@@ -15,6 +15,8 @@ import (
 	"fmt"
 	"math/big"
 	"regexp"
+	"slices"
+	"strings"
 	"time"
 
 	"everpage/wal/disk"
@@ -62,6 +64,36 @@ var hostName = regexp.MustCompile(`^[\w-]{1,63}(\.[\w-]{1,63})*$`)
 
 // Issue signs a certificate for a public key.
 func (a Authority) Issue(role Role, name string, public crypto.PublicKey, life time.Duration, now time.Time) (*x509.Certificate, error) {
+	return a.IssueFor(Known(role, name), public, life, now)
+}
+
+// sourceUnit starts each organizational unit that limits a certificate to a source. Releases without limits take all
+// units together for the role, find no such role, and so deny everything.
+const sourceUnit = "source:"
+
+// IdentityOf reads the identity in a certificate of a cluster's own authority. It does not verify the certificate.
+func IdentityOf(c *x509.Certificate) Identity {
+	who := Identity{Name: c.Subject.CommonName}
+	for _, unit := range c.Subject.OrganizationalUnit {
+		if source, ok := strings.CutPrefix(unit, sourceUnit); ok {
+			who.Sources = append(who.Sources, source)
+		} else {
+			who.Role += Role(unit)
+		}
+	}
+	slices.Sort(who.Sources)
+	return who
+}
+
+// IssueFor is Issue for an identity that may be limited to sources.
+func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Duration, now time.Time) (*x509.Certificate, error) {
+	if err := who.CheckLimit(); err != nil {
+		return nil, err
+	}
+	role, name, units := who.Role, who.Name, []string{string(who.Role)}
+	for _, source := range who.Sources {
+		units = append(units, sourceUnit+source)
+	}
 	parent, err := x509.ParseCertificate(a.Certificate)
 	if err != nil {
 		return nil, err
@@ -75,7 +107,7 @@ func (a Authority) Issue(role Role, name string, public crypto.PublicKey, life t
 		until = parent.NotAfter
 	}
 	t := &x509.Certificate{
-		SerialNumber: serial(), Subject: pkix.Name{Organization: []string{organisation}, OrganizationalUnit: []string{string(role)}, CommonName: name},
+		SerialNumber: serial(), Subject: pkix.Name{Organization: []string{organisation}, OrganizationalUnit: units, CommonName: name},
 		NotBefore: now.Add(-skew), NotAfter: until, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -296,8 +295,9 @@ func (c *Credentials) identify(chain []*x509.Certificate) (Identity, error) {
 	any := []x509.ExtKeyUsage{x509.ExtKeyUsageAny}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: m.roots, KeyUsages: any, CurrentTime: c.clock()})
 	if err == nil {
-		role := Role(strings.Join(leaf.Subject.OrganizationalUnit, ""))
-		return Identity{Role: role, Name: leaf.Subject.CommonName, ended: func() error { return c.counts(leaf) }}, nil
+		who := IdentityOf(leaf)
+		who.ended = func() error { return c.counts(leaf) }
+		return who, nil
 	}
 	if m.outside != nil {
 		if _, err := leaf.Verify(x509.VerifyOptions{Roots: m.outside.roots, Intermediates: pool(chain[1:]), KeyUsages: any, CurrentTime: c.clock()}); err == nil {
@@ -338,5 +338,5 @@ func (m *material) identifyPinned(chain []*x509.Certificate, now time.Time) (Ide
 		return Identity{}, errors.New("this is not the cluster that the token is for")
 	}
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: pool(chain[1:]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}, CurrentTime: now})
-	return Known(Role(strings.Join(leaf.Subject.OrganizationalUnit, "")), leaf.Subject.CommonName), err
+	return IdentityOf(leaf), err
 }

@@ -281,3 +281,40 @@ func TestStockVerification(t *testing.T) {
 		}
 	}
 }
+
+func TestLimitedCertificate(t *testing.T) {
+	now := time.Now()
+	secrets, err := NewSecrets("test", now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	node, err := secrets.ForNode("node1", now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	key, _, err := NewKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	limit := Identity{Role: Reader, Name: "app", Sources: []string{"shop", "billing"}}
+	leaf, err := secrets.Authorities[0].IssueFor(limit, key.Public(), time.Hour, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := New(key, leaf.Raw, secrets.Trusted(now))
+	if err != nil {
+		t.Fatal(err)
+	}
+	who, nodeErr, clientErr := meet(t, node, client)
+	if nodeErr != nil || clientErr != nil || who.Role != Reader || !who.MaySee("billing") || !who.MaySee("shop") || who.MaySee("default") || who.MaySee("bill") {
+		t.Errorf("%+v, %v, %v", who, nodeErr, clientErr)
+	}
+	if role, err := ParseRole(strings.Join(leaf.Subject.OrganizationalUnit, "")); err == nil {
+		t.Errorf("an older release takes it for an unlimited %s", role)
+	}
+	for _, limit.Role = range []Role{Admin, Node} {
+		if _, err := secrets.Authorities[0].IssueFor(limit, key.Public(), time.Hour, now); err == nil {
+			t.Errorf("the role %s can be limited", limit.Role)
+		}
+	}
+}

@@ -34,6 +34,8 @@ func ParseRole(s string) (Role, error) {
 type Identity struct {
 	Role Role
 	Name string // of the node, of the certificate or of the account on this machine
+	// Sources are the only sources that a limited certificate may see. Empty means all.
+	Sources []string
 	// ended tells why the connection must not go on; nil: it always may.
 	ended func() error
 }
@@ -42,7 +44,9 @@ type Identity struct {
 func Known(role Role, name string) Identity { return Identity{Role: role, Name: name} }
 
 // While is somebody for as long as check does not fail.
-func While(role Role, name string, check func() error) Identity { return Identity{role, name, check} }
+func While(role Role, name string, check func() error) Identity {
+	return Identity{Role: role, Name: name, ended: check}
+}
 
 // Refused is somebody who showed what does not count. Check tells why.
 func Refused(why error) Identity { return Identity{ended: func() error { return why }} }
@@ -53,6 +57,28 @@ func (i Identity) Check() error {
 		return nil
 	}
 	return i.ended()
+}
+
+// Limited reports whether some sources may be hidden from the identity.
+func (i Identity) Limited() bool { return len(i.Sources) > 0 }
+
+// MaySee reports whether the identity may learn anything of a source, including that it exists.
+func (i Identity) MaySee(source string) bool {
+	return !i.Limited() || slices.Contains(i.Sources, source)
+}
+
+// MaxSources bounds the sources of a limited certificate, which is sent with each handshake.
+const MaxSources = 100
+
+// CheckLimit refuses a limit that no certificate can have.
+func (i Identity) CheckLimit() error {
+	switch {
+	case i.Limited() && i.Role != Status && i.Role != Reader:
+		return fmt.Errorf("a certificate with the role %s cannot be limited to sources; use the role reader or status", i.Role)
+	case len(i.Sources) > MaxSources:
+		return fmt.Errorf("a certificate can be limited to at most %d sources", MaxSources)
+	}
+	return nil
 }
 
 // String names somebody for logs and errors.

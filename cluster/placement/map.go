@@ -14,6 +14,7 @@ type Map struct {
 	Nodes         []Node
 	Replicas      [][]int         // by shard: indexes into Nodes, in order of preference
 	Chunks        []ChunkReplicas // by chunk: those that have replicas of their own
+	Others        []string        // addresses of the members that do not host the source, but can tell a newer map
 }
 
 // Node is one member of the cluster as clients reach it.

@@ -1,16 +1,23 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/cmd/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -137,6 +144,7 @@ needs a token: remove the directory "keys" in its --data, and start it with --to
 
 func newCertIssue(g *globals) *cobra.Command {
 	var role, out string
+	var sources []string
 	life := 365 * 24 * time.Hour
 	c := &cobra.Command{
 		Use:   "issue NAME",
@@ -145,13 +153,28 @@ func newCertIssue(g *globals) *cobra.Command {
 certificate and the certificate authorities to trust. Copy it to the client, and specify it there
 with --tls-cert or EVERPAGE_TLS_CERT:
 
-  everpage status --server 10.0.0.5:5430 --tls-cert backup-check.pem`,
+  everpage status --server 10.0.0.5:5430 --tls-cert backup-check.pem
+
+With --source, a reader or status certificate is limited to those sources, and the others appear not
+to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configuration file do not.`,
 		Example: `  everpage cert issue backup-check --role reader
+  everpage cert issue billing-team --role reader --source billing
   everpage cert issue ann --role admin --life 30d --out /root/ann.pem`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, err := pki.ParseRole(role); err != nil {
 				return usageError{fmt.Errorf("--role: %w", err)}
+			}
+			sources = slices.Compact(slices.Sorted(slices.Values(sources)))
+			errs := []error{pki.Identity{Role: pki.Role(role), Sources: sources}.CheckLimit()}
+			for _, name := range sources {
+				errs = append(errs, command.CheckSourceName(name))
+			}
+			if err := errors.Join(errs...); err != nil {
+				return usageError{fmt.Errorf("--source: %w", err)}
+			}
+			if env, v, _ := fromEnv("source"); v != "" && len(sources) == 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the certificate is for all sources; %s does not limit it, only --source does\n", env)
 			}
 			if out == "" {
 				out = args[0] + ".pem"
@@ -164,7 +187,7 @@ with --tls-cert or EVERPAGE_TLS_CERT:
 				if err != nil {
 					return err
 				}
-				a, err := admin.IssueCertificate(ctx, &pb.IssueCertificateRequest{Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request})
+				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources})
 				if err != nil {
 					return err
 				}
@@ -181,9 +204,30 @@ with --tls-cert or EVERPAGE_TLS_CERT:
 		},
 	}
 	c.Flags().StringVar(&role, "role", "reader", "`role` of the client: status, reader or admin")
+	c.Flags().StringArrayVar(&sources, "source", nil, "`name` of a source to limit the certificate to; can be repeated (default: all sources)")
+	_ = c.Flags().SetAnnotation("source", values.CommandLineOnly, []string{"true"}) // the flag exists
 	c.Flags().StringVar(&out, "out", "", "output `file` (default: NAME.pem)")
 	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the certificate is valid")
 	return c
+}
+
+// issue has a node sign a certificate. A node of an older release would ignore its limit.
+func issue(ctx context.Context, admin pb.AdminServiceClient, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
+	tooOld := status.Error(codes.FailedPrecondition, fsm.NoLimitsYet)
+	if len(r.Sources) > 0 {
+		if _, err := admin.ListSources(ctx, &pb.ListSourcesRequest{}); status.Code(err) == codes.Unimplemented {
+			return nil, tooOld
+		}
+	}
+	resp, err := admin.IssueCertificate(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	c, err := x509.ParseCertificate(resp.Certificate)
+	if err == nil && !slices.Equal(pki.IdentityOf(c).Sources, r.Sources) {
+		err = tooOld
+	}
+	return resp, err
 }
 
 // certificateView is a certificate as it is printed.
@@ -193,6 +237,7 @@ type certificateView struct {
 	Expires time.Time `json:"expires"`
 	State   string    `json:"state"`
 	Serial  string    `json:"serial"`
+	Sources []string  `json:"sources,omitempty"` // to which it is limited
 }
 
 func newCertList(g *globals) *cobra.Command {
@@ -200,7 +245,7 @@ func newCertList(g *globals) *cobra.Command {
 		Use:   "list",
 		Short: "List client certificates",
 		Long: `List the client certificates that the cluster has issued, with their roles, expiry times, states
-(valid, expired or revoked) and serial numbers.`,
+(valid, expired or revoked) and serial numbers. If any is limited to sources, a column shows them.`,
 		Example: `  everpage cert list
   everpage cert list -o json`,
 		Args: cobra.NoArgs,
@@ -212,7 +257,7 @@ func newCertList(g *globals) *cobra.Command {
 				}
 				list := []certificateView{}
 				for _, c := range a.Certificates {
-					v := certificateView{Name: c.Name, Role: c.Role, Expires: time.Unix(c.Expires, 0), State: "valid", Serial: c.Serial}
+					v := certificateView{Name: c.Name, Role: c.Role, Expires: time.Unix(c.Expires, 0), State: "valid", Serial: c.Serial, Sources: c.Sources}
 					switch {
 					case c.Revoked:
 						v.State = "revoked"
@@ -223,8 +268,16 @@ func newCertList(g *globals) *cobra.Command {
 				}
 				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
 					rows := [][]string{{"NAME", "ROLE", "EXPIRES", "STATE", "SERIAL"}}
+					limits := slices.ContainsFunc(list, func(v certificateView) bool { return len(v.Sources) > 0 })
+					if limits {
+						rows[0] = append(rows[0], "SOURCES")
+					}
 					for _, v := range list {
-						rows = append(rows, []string{v.Name, v.Role, v.Expires.Format(time.DateTime), v.State, v.Serial})
+						row := []string{v.Name, v.Role, v.Expires.Format(time.DateTime), v.State, v.Serial}
+						if limits {
+							row = append(row, cmp.Or(strings.Join(v.Sources, ","), "(all)"))
+						}
+						rows = append(rows, row)
 					}
 					return columns(w, rows...)
 				})

@@ -20,7 +20,7 @@ var (
 	largePackages = map[string]int{
 		"chunk":        11900, // one engine under one lock order
 		"cmd/everpage": 11200, // one independent file for each command
-		"pageapi":      6300,  // the client and the server of one protocol
+		"pageapi":      6600,  // the client and the server of one protocol
 		"redo":         8800,  // one independent file for each resource manager
 	}
 	largeTypes = map[string]int{

@@ -16,7 +16,13 @@ type Rule struct {
 	// Secret tells that the answer lets somebody in later. It is for nobody who came without TLS.
 	Secret bool
 	Scope  Scope
+	// PerHost tells that the method is about one host's own copy of a source. A host never forwards it, because the
+	// caller would take another host's answer for this one's.
+	PerHost bool
 }
+
+// Forwardable reports whether a node that cannot answer for a source may pass the call on to a host.
+func (r Rule) Forwardable() bool { return r.Scope == OneSource || r.Scope == SourceOrCluster }
 
 // Scope says what a method is about.
 type Scope int
@@ -63,9 +69,9 @@ var Table = map[string]Rule{
 	"AdminService/Info":              {Roles: reader},
 	"AdminService/ReserveTimeline":   {Roles: reader},
 	"AdminService/ReadTail":          {Roles: reader},
-	"AdminService/ReadWALFile":       {Roles: reader},
-	"AdminService/Check":             {Roles: admin},
-	"AdminService/Repair":            {Roles: admin, Changes: true},
+	"AdminService/ReadWALFile":       {Roles: reader, PerHost: true},
+	"AdminService/Check":             {Roles: admin, PerHost: true},
+	"AdminService/Repair":            {Roles: admin, Changes: true, PerHost: true},
 	"AdminService/SetNode":           {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListShards":        {Roles: status},
 	"AdminService/MoveShard":         {Roles: admin, Changes: true},
@@ -84,13 +90,13 @@ var Table = map[string]Rule{
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
 	"BackupService/Backups":        {Roles: status},
-	"BackupService/BackupNow":      {Roles: admin, Changes: true},
+	"BackupService/BackupNow":      {Roles: admin, Changes: true, PerHost: true},
 	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},
 	"BackupService/CollectGarbage": {Roles: forwarded, Changes: true},
-	"BackupService/VerifyBackup":   {Roles: admin},
+	"BackupService/VerifyBackup":   {Roles: admin, PerHost: true},
 	"BackupService/DiskUsage":      {Roles: reader},
 	"BackupService/Retention":      {Roles: status},
-	"BackupService/ProbeStore":     {Roles: forwarded},
+	"BackupService/ProbeStore":     {Roles: forwarded, PerHost: true},
 	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true, Scope: WholeCluster},
 	"BackupService/AddPoint":       {Roles: forwarded, Changes: true},
 	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
@@ -126,6 +132,21 @@ func (e *DeniedError) Error() string {
 
 // Unwrap gives the reason.
 func (e *DeniedError) Unwrap() error { return e.Why }
+
+// Delegate returns whom a call counts as that peer has forwarded for client. Only a node is believed. Where TLS is not
+// required that is anybody, who may do as much anyway, except for using the files of the node's account as an owner can.
+func Delegate(peer, client pki.Identity, method string) (pki.Identity, error) {
+	if err := peer.Check(); err != nil {
+		return peer, &DeniedError{peer, method, err}
+	}
+	if rule := Table[method]; peer.Role != pki.Node && peer.Role != pki.Anybody || !rule.Forwardable() || rule.Secret {
+		return peer, &DeniedError{peer, method, fmt.Errorf("%s may not call %s on behalf of another client", peer, method)}
+	}
+	if peer.Role == pki.Anybody && client.Role == pki.Owner {
+		client.Role = pki.Admin
+	}
+	return client, nil
+}
 
 // Check fails with a *DeniedError where somebody may not call a method.
 func Check(who pki.Identity, method string) error {

@@ -66,3 +66,28 @@ func TestHarm(t *testing.T) {
 		t.Error("a method without a rule may be called")
 	}
 }
+
+func TestDelegate(t *testing.T) {
+	owner, reader := pki.Known(pki.Owner, "root"), pki.Identity{Role: pki.Reader, Name: "app", Sources: []string{"billing"}}
+	node, anybody := pki.Known(pki.Node, "node1"), pki.Known(pki.Anybody, "10.0.0.1:1")
+	for _, c := range []struct {
+		peer, client pki.Identity
+		method       string
+		want         pki.Role // Nobody: it is denied
+	}{
+		{node, owner, "AdminService/Attach", pki.Owner},
+		{node, reader, "AdminService/Status", pki.Reader},
+		{anybody, anybody, "AdminService/Detach", pki.Anybody},
+		{anybody, owner, "AdminService/Attach", pki.Admin},
+		{anybody, owner, "AdminService/IssueCertificate", pki.Nobody},
+		{node, owner, "NodeService/FetchWAL", pki.Nobody},
+		{reader, owner, "AdminService/Info", pki.Nobody},
+		{pki.Known(pki.Admin, "ann"), owner, "AdminService/Attach", pki.Nobody},
+		{pki.While(pki.Node, "node2", func() error { return errors.New("revoked") }), owner, "AdminService/Info", pki.Nobody},
+	} {
+		got, err := Delegate(c.peer, c.client, c.method)
+		if denied := err != nil; denied != (c.want == pki.Nobody) || !denied && (got.Role != c.want || got.Name != c.client.Name || !slices.Equal(got.Sources, c.client.Sources)) {
+			t.Errorf("%s for %s, %s: %+v, %v", c.peer, c.client, c.method, got, err)
+		}
+	}
+}

@@ -19,6 +19,11 @@ from everpage.v1 import page_pb2, page_pb2_grpc, types_pb2
 PAGE_SIZE = 8192
 NODE_NAME = "everpage.internal"  # in the certificate of every node
 FINAL_CODES = (types_pb2.CODE_INVALID, types_pb2.CODE_NOT_FOUND, types_pb2.CODE_OUT_OF_WINDOW)
+RPC_CODES = {
+    grpc.StatusCode.PERMISSION_DENIED: types_pb2.CODE_DENIED,
+    grpc.StatusCode.NOT_FOUND: types_pb2.CODE_NOT_FOUND,
+    grpc.StatusCode.INVALID_ARGUMENT: types_pb2.CODE_INVALID,
+}
 ROUNDS = 3
 TIMEOUT = 15  # seconds for one call; a node waits up to 10 for an LSN that it has not reached
 
@@ -32,8 +37,7 @@ class ReadError(Exception):
 
 
 def rpc_error(address, error):
-    denied = error.code() == grpc.StatusCode.PERMISSION_DENIED
-    return ReadError(types_pb2.CODE_DENIED if denied else types_pb2.CODE_UNAVAILABLE, f"node {address}: {error.details()}")
+    return ReadError(RPC_CODES.get(error.code(), types_pb2.CODE_UNAVAILABLE), f"node {address}: {error.details()}")
 
 
 def pem_blocks(path, label):
@@ -69,17 +73,18 @@ def replicas(shard_map, rel, block):
     return [shard_map.nodes[i].address for i in entry.nodes]
 
 
-def checksum(request, pages):
+def checksum(request, pages, source):
     """Compute GetPagesResponse.checksum from what was requested."""
     at, rel, blocks = request.at, request.rel, request.blocks
     key = struct.pack(f"<IQ5I{len(blocks)}I", at.branch, at.lsn, rel.spc, rel.db, rel.rel, rel.fork, len(blocks), *blocks)
-    return xxhash.xxh64(key + pages).intdigest()
+    return xxhash.xxh64(key + pages + (b"" if source == "default" else source.encode())).intdigest()
 
 
 class Client:
-    """Reads the main branch of the cluster that the node at address belongs to."""
+    """Reads the main branch of a source. Without a name, it stays with the one that the cluster chooses first."""
 
-    def __init__(self, address, credentials, server_name=NODE_NAME):
+    def __init__(self, address, credentials, server_name=NODE_NAME, source=""):
+        self._source = source
         self._seed, self._credentials, self._stubs, self._map, self._main = address, credentials, {}, None, 0
         # The name is verified as usual; the option only replaces the host part of the address as the expected name.
         self._options = [("grpc.enable_http_proxy", 0)] + ([("grpc.ssl_target_name_override", server_name)] if server_name else [])
@@ -89,32 +94,44 @@ class Client:
             self._stubs[address] = page_pb2_grpc.PageServiceStub(grpc.secure_channel(address, self._credentials, self._options))
         return self._stubs[address]
 
+    def _metadata(self):
+        return [("everpage-source", self._source)] if self._source else []
+
     def _refresh(self):
         """Fetch the shard map from all nodes, since one of them may not have heard of a failover yet."""
         pending, asked, maps, error = {self._seed}, set(), [], None
         pending.update(node.address for node in (self._map.nodes if self._map else ()))
         while pending := pending - asked - {""}:
-            calls = {a: self._stub(a).GetShardMap.future(page_pb2.GetShardMapRequest(), timeout=TIMEOUT) for a in pending}
+            calls = {a: self._stub(a).GetShardMap.future(page_pb2.GetShardMapRequest(), TIMEOUT, self._metadata()) for a in pending}
             asked.update(calls)
             for address, call in calls.items():
                 try:
-                    maps.append(call.result())
-                    pending.update(node.address for node in maps[-1].nodes)
+                    m = call.result()
+                    told = m.source or "default"  # older releases ignore the metadata
+                    if not self._source and not m.source_unused:
+                        self._source = told
+                    if self._source not in ("", told):
+                        error = ReadError(types_pb2.CODE_NOT_FOUND, f"node {address} does not know source {self._source}")
+                        continue
+                    maps.append(m)
+                    pending.update(node.address for node in m.nodes)
                 except grpc.RpcError as e:
                     error = rpc_error(address, e)
         if not maps:
             raise error
+        if not self._source:
+            raise ReadError(types_pb2.CODE_INVALID, "the cluster has no source, or several; choose one with --source")
         self._map = max(maps, key=lambda m: m.epoch)
         self._main = max(maps, key=lambda m: (m.main_epoch, m.main)).main
 
     def _read(self, address, request):
         try:
-            [response] = self._stub(address).GetPages(iter([request]), timeout=TIMEOUT)
+            [response] = self._stub(address).GetPages(iter([request]), TIMEOUT, self._metadata())
         except grpc.RpcError as e:
             raise rpc_error(address, e) from None
         if response.status.code != types_pb2.CODE_OK:
             raise ReadError(response.status.code, response.status.message)
-        if len(response.pages) != PAGE_SIZE or response.checksum != checksum(request, response.pages):
+        if len(response.pages) != PAGE_SIZE or response.checksum != checksum(request, response.pages, self._source):
             raise ReadError(types_pb2.CODE_CORRUPT, f"node {address}: the response does not match the request")
         return response.pages
 
@@ -170,12 +187,13 @@ def main():
     parser.add_argument("--tls-cert", required=True, help='file written by "everpage cert issue"')
     parser.add_argument("--tls-ca", help="file with the CA certificates to trust (default: those in --tls-cert)")
     parser.add_argument("--tls-name", default=NODE_NAME, help="name in the nodes' certificates; empty: each node's host")
+    parser.add_argument("--source", default="", help="name of the source (default: the source named default, or the only one)")
     parser.add_argument("--lsn", required=True, type=lsn, help="such as 0/16B3740")
     parser.add_argument("relation", type=relation, help="base/DB/REL, global/REL or SPC/DB/REL; the main fork is read")
     parser.add_argument("block", type=block, nargs="+")
     args = parser.parse_args()
     try:
-        client = Client(args.server, load_credentials(args.tls_cert, args.tls_ca), args.tls_name)
+        client = Client(args.server, load_credentials(args.tls_cert, args.tls_ca), args.tls_name, args.source)
         pages = client.pages(args.relation, args.block, args.lsn)
     except ReadError as e:
         sys.exit(f"getpage.py: {types_pb2.Code.Name(e.code)}: {e}")

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 
 	"everpage/cluster"
 	"everpage/cluster/link"
@@ -40,18 +41,33 @@ func New(dialer *link.Dialer) *Peers {
 // For returns Peers whose calls are about another source. They share the connections.
 func (p *Peers) For(source string) *Peers { return &Peers{p.connections, source} }
 
+// Separate returns Peers that share no connection with these. The caller closes them.
+func (p *Peers) Separate() *Peers { return New(p.dialer) }
+
+// peerHeader is the gRPC metadata key that marks the calls of a node, which has no role in a cluster without certificates.
+const peerHeader = "everpage-peer"
+
+// Called reports whether an incoming call says that it was made by Peers. Any client can say so, so it grants nothing.
+func Called(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, peerHeader)) > 0
+}
+
 // sourceConn names a source in each call.
 type sourceConn struct {
 	conn   *grpc.ClientConn
 	source string
 }
 
+func (c sourceConn) mark(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(pageapi.WithSource(ctx, c.source), peerHeader, "1")
+}
+
 func (c sourceConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
-	return c.conn.Invoke(pageapi.WithSource(ctx, c.source), method, req, reply, opts...)
+	return c.conn.Invoke(c.mark(ctx), method, req, reply, opts...)
 }
 
 func (c sourceConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	return c.conn.NewStream(pageapi.WithSource(ctx, c.source), desc, method, opts...)
+	return c.conn.NewStream(c.mark(ctx), desc, method, opts...)
 }
 
 const (
@@ -81,6 +97,9 @@ func (p *Peers) Backup(address string) (pb.BackupServiceClient, error) {
 	}
 	return pb.NewBackupServiceClient(c), nil
 }
+
+// Conn is the connection to the node at an address, for calls of any service.
+func (p *Peers) Conn(address string) (grpc.ClientConnInterface, error) { return p.conn(address) }
 
 func (p *Peers) conn(address string) (grpc.ClientConnInterface, error) {
 	p.mu.Lock()

@@ -45,7 +45,7 @@ func (x branches) parent(ctx context.Context, branch uint32) (uint32, pg.LSN) {
 		return 0, 0
 	}
 	s := x.cluster.State()
-	if s.Branch(branch) == nil && branch >= s.NextBranch {
+	if s.Branch(branch) == nil && branch >= nextOwnBranch(s) {
 		ctx, cancel := context.WithTimeout(ctx, heardWait)
 		defer cancel()
 		if newer, err := x.cluster.Until(ctx, func(s *cluster.State) bool { return s.Branch(branch) != nil }); err == nil {
@@ -56,6 +56,14 @@ func (x branches) parent(ctx context.Context, branch uint32) (uint32, pg.LSN) {
 		return b.Parent, b.Fork
 	}
 	return 0, 0
+}
+
+// nextOwnBranch is above the numbers of a source's branches. Unlike NextBranch it tells nothing of other sources.
+func nextOwnBranch(s *cluster.State) (next uint32) {
+	for _, b := range s.Branches {
+		next = max(next, b.Number+1)
+	}
+	return next
 }
 
 // isMain refuses a branch that main is not any more at an LSN, and waits for a time where this node has not heard of it yet.

@@ -18,8 +18,9 @@ import (
 type fingerprints struct{ n *Services }
 
 // Identity implements pageapi.Cluster.
-func (f fingerprints) Identity() pageapi.Identity {
-	s := f.n.cluster.State()
+func (f fingerprints) Identity() pageapi.Identity { return identityOf(f.n.cluster.State()) }
+
+func identityOf(s *fsm.State) pageapi.Identity {
 	id := pageapi.Identity{Cluster: s.ID, Main: s.MainBranch(), MainEpoch: s.Follow.Epoch}
 	if s.Source.ID != "" { // each source counts its own epochs
 		id.Cluster += "/" + s.Source.ID
@@ -38,7 +39,7 @@ func (f fingerprints) Fingerprint(ctx context.Context, want pageapi.Position, wa
 	}
 	at, err := f.n.pages.Position(ctx, want, wait)
 	if err != nil {
-		return fp, &pageapi.AbsentError{Absence: f.absence(want), Err: err}
+		return fp, &pageapi.AbsentError{Absence: f.absence(want, pageapi.Caller(ctx).Limited()), Err: err}
 	}
 	note, err := f.n.pages.note(at.Branch)
 	if err != nil {
@@ -95,9 +96,13 @@ func (f fingerprints) hashWAL(at pageapi.Position, from pg.LSN) uint64 {
 const connectGrace = 5 * time.Second
 
 // absence tells whether a position that is not readable may still arrive.
-func (f fingerprints) absence(at pageapi.Position) pageapi.Absence {
+func (f fingerprints) absence(at pageapi.Position, limited bool) pageapi.Absence {
 	s, store := f.n.cluster.State(), f.n.store
-	if s.Branch(at.Branch) == nil && at.Branch < s.NextBranch {
+	next := s.NextBranch
+	if limited { // that also counts the branches of other sources
+		next = nextOwnBranch(s)
+	}
+	if s.Branch(at.Branch) == nil && at.Branch < next {
 		return pageapi.AbsentDeleted
 	}
 	p, here := store.Progress(at.Branch)

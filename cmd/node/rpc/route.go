@@ -1,13 +1,16 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"everpage/cluster/command"
@@ -15,22 +18,25 @@ import (
 	"everpage/cluster/pki"
 	"everpage/pageapi"
 	"everpage/pageapi/access"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
 )
 
 // route describes one gRPC method.
 type route struct {
-	scope access.Scope
-	of    func(*Services) any
-	unary grpc.MethodHandler // nil for a stream
+	access.Rule
+	method string // in full
+	of     func(*Services) any
+	unary  grpc.MethodHandler // nil for a stream
 }
 
 // routes are by full method name.
-var routes = func() map[string]route {
-	all := map[string]route{}
+var routes = func() map[string]*route {
+	all := map[string]*route{}
 	for _, service := range services {
 		add := func(method string, unary grpc.MethodHandler) {
-			full := service.desc.ServiceName + "/" + method
-			all["/"+full] = route{access.Table[strings.TrimPrefix(full, "everpage.v1.")].Scope, service.of, unary}
+			full := "/" + service.desc.ServiceName + "/" + method
+			all[full] = &route{access.Table[strings.TrimPrefix(full, "/everpage.v1.")], full, service.of, unary}
 		}
 		for _, m := range service.desc.Methods {
 			add(m.MethodName, m.Handler)
@@ -42,119 +48,246 @@ var routes = func() map[string]route {
 	return all
 }()
 
-func (s *Server) routeUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handleAtHome grpc.UnaryHandler) (any, error) {
-	r := routes[info.FullMethod]
-	n, err := s.await(ctx, r.scope)
-	switch {
-	case err != nil:
-		return nil, pageapi.StatusError(err)
-	case n.source.ID == "":
-		return handleAtHome(ctx, req)
-	}
-	decode := func(into any) error {
-		proto.Merge(into.(proto.Message), req.(proto.Message))
+// call is one incoming call with a single request.
+type call struct {
+	*route
+	request proto.Message
+	serve   func(context.Context, *Services) error // answers it on this node
+	reply   func(proto.Message) error              // sends a response that serve did not make
+}
+
+func (s *Server) routeUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handleAtHome grpc.UnaryHandler) (resp any, err error) {
+	c := &call{route: routes[info.FullMethod], request: req.(proto.Message)}
+	c.reply = func(m proto.Message) error {
+		resp = m
 		return nil
 	}
-	return r.unary(r.of(n), ctx, decode, nil)
+	c.serve = func(ctx context.Context, n *Services) (err error) {
+		if n.source.ID == "" {
+			resp, err = handleAtHome(ctx, req)
+		} else {
+			resp, err = c.unary(c.of(n), ctx, c.decode, nil)
+		}
+		return err
+	}
+	if err := s.dispatch(ctx, c); err != nil {
+		return nil, err
+	}
+	if st, ok := resp.(*pb.StatusResponse); ok && pageapi.Caller(ctx).Limited() {
+		hideShared(st)
+	}
+	return resp, nil
 }
 
 func (s *Server) routeStream(_ any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-	r := routes[info.FullMethod]
-	n, err := s.await(stream.Context(), r.scope)
-	if err != nil {
-		return pageapi.StatusError(err)
+	c := &call{route: routes[info.FullMethod], reply: func(m proto.Message) error { return stream.SendMsg(m) }}
+	if c.method == pb.PageService_GetPages_FullMethodName {
+		return s.routePageStream(stream)
 	}
-	return handle(r.of(n), stream)
+	request, _, err := messagesOf(c.method)
+	if err != nil {
+		return err
+	}
+	c.request = request.New().Interface()
+	if err := stream.RecvMsg(c.request); err != nil {
+		return err
+	}
+	c.serve = func(ctx context.Context, n *Services) error { return handle(c.of(n), received{stream, ctx, c}) }
+	return s.dispatch(stream.Context(), c)
 }
 
-// routePages routes a framed read. It must not wait.
-func (s *Server) routePages(who pki.Identity, name string) (*pageapi.Server, error) {
-	n, _, err := s.find(who, name, access.OneSource)
-	if err != nil {
-		return nil, err
-	}
-	return n.pageServer, nil
+func (c *call) decode(into any) error {
+	proto.Merge(into.(proto.Message), c.request)
+	return nil
 }
 
-// Another node may have heard of a new source a moment before this one, which then has to open it.
+// received is a stream whose only request has been read already.
+type received struct {
+	grpc.ServerStream
+	ctx  context.Context
+	call *call
+}
+
+// Context implements grpc.ServerStream.
+func (r received) Context() context.Context { return r.ctx }
+
+// RecvMsg implements grpc.ServerStream.
+func (r received) RecvMsg(m any) error { return r.call.decode(m) }
+
+// Another node may have heard of a new source a moment before this one, and the hosts then have to open it.
 const (
 	unknownWait = 500 * time.Millisecond
 	startWait   = 10 * time.Second
+	routePause  = 25 * time.Millisecond
 )
 
 var (
 	errUnknownSource = errors.New("does not exist")
 	errStarting      = errors.New("is still starting")
+	errNotHost       = errors.New("this node does not host")
+	errNoSource      = pageapi.Errorf(pageapi.NotFound, "the certificate is limited to sources; choose one with --source")
 )
 
-// await finds the Services for a call.
-func (s *Server) await(ctx context.Context, scope access.Scope) (*Services, error) {
-	name := ""
-	if values := metadata.ValueFromIncomingContext(ctx, pageapi.SourceHeader); len(values) > 1 {
-		return nil, pageapi.Errorf(pageapi.Invalid, "a call can name only one source")
-	} else if len(values) == 1 {
-		name = values[0]
+// dispatch has a call answered, here or by a host of its source. It returns the error of the gRPC call.
+func (s *Server) dispatch(ctx context.Context, c *call) error {
+	name, err := pageapi.NamedSource(ctx)
+	if err != nil {
+		return pageapi.StatusError(err)
 	}
 	for began := time.Now(); ; {
-		_, agreed := s.cluster.Watch()
-		n, started, err := s.find(pageapi.Caller(ctx), name, scope)
+		outcome, unanswered := s.attempt(ctx, c, name)
+		if unanswered == nil {
+			return outcome
+		}
 		var patience time.Duration
 		switch {
-		case errors.Is(err, errUnknownSource):
+		case pageapi.Forwarded(ctx):
+			return decline(ctx, unanswered)
+		case errors.Is(unanswered, errUnknownSource):
 			patience = unknownWait
-		case errors.Is(err, errStarting):
+		case errors.Is(unanswered, errStarting):
 			patience = startWait
-		default:
-			return n, err
 		}
-		select {
-		case <-agreed:
-		case <-started:
-		case <-ctx.Done():
-			return nil, err
-		case <-time.After(patience - time.Since(began)):
-			return nil, err
+		if time.Since(began) >= patience || retry.Sleep(ctx, routePause) != nil {
+			return pageapi.StatusError(unanswered)
 		}
 	}
 }
 
-// find returns the Services for a caller who names a source, or none. started is closed when a source starts or stops.
-func (s *Server) find(who pki.Identity, name string, scope access.Scope) (_ *Services, started <-chan struct{}, _ error) {
-	state := s.cluster.State()
-	source, err := choose(state, who, name, scope)
-	if err != nil {
-		return nil, nil, err
+// attempt returns the outcome of a call, or else why no node has begun to carry it out.
+func (s *Server) attempt(ctx context.Context, c *call, name string) (outcome, unanswered error) {
+	who, state := pageapi.Caller(ctx), s.cluster.State()
+	source, err := choose(state, who, name, c.Scope)
+	if errors.Is(err, errNoSource) {
+		return s.answerWithoutSource(ctx, c, state), nil
+	} else if err != nil {
+		return nil, err
 	}
-	x, started := s.hosted.watch(source.ID)
+	x := s.hosted.get(source.ID)
+	unanswered = s.whyNotHere(source, x)
 	switch {
-	case x.services != nil:
-		return x.services, started, nil
-	case x.failure != nil:
-		return nil, started, pageapi.Errorf(pageapi.Unavailable, "source %q has stopped on this node: %w", source.Name, x.failure)
-	case source.Host(s.cluster.ID()) == nil:
-		return nil, started, pageapi.Errorf(pageapi.Unavailable, "this node does not host source %q", source.Name)
+	case unanswered == nil:
+		return c.serveBy(ctx, x)
+	case c.method == pb.PageService_GetShardMap_FullMethodName: // clients must find the hosts while none of them responds
+		return c.replyWithMap(ctx, absentServer(state.View(source.ID), unanswered)), nil
+	case c.mayForward(ctx, source.Host(s.cluster.ID()) != nil):
+		outcome, refusal := s.forward(ctx, c, state.View(source.ID), x.services != nil)
+		if refusal == nil {
+			return outcome, nil
+		}
+		if !errors.Is(unanswered, errStarting) {
+			unanswered = pageapi.Errorf(pageapi.Unavailable, "%w, and %w", unanswered, refusal)
+		}
 	}
-	return nil, started, pageapi.Errorf(pageapi.Unavailable, "source %q %w on this node", source.Name, errStarting)
+	if x.services != nil && !strings.HasPrefix(c.method, "/"+pb.PageService_ServiceDesc.ServiceName) { // it needs no pages
+		return c.serveBy(ctx, x)
+	}
+	return nil, unanswered
 }
 
-// choose decides which source a call is about.
-func choose(state *fsm.State, _ pki.Identity, name string, scope access.Scope) (fsm.SourceInfo, error) {
+// serveBy answers a call on this node. Its results are those of attempt.
+func (c *call) serveBy(ctx context.Context, x hosting) (outcome, unanswered error) {
+	n := x.services
+	if n.source.ID == "" { // it ends with the server
+		return c.serve(ctx, n), nil
+	}
+	if !x.hold() { // the next attempt finds out why
+		return nil, pageapi.Errorf(pageapi.Unavailable, "source %q %w on this node", n.source.Name, errStarting)
+	}
+	defer x.holders.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(x.ctx, cancel)()
+	nameSource(ctx, n.source)
+	if outcome = c.serve(ctx, n); outcome != nil && x.ctx.Err() != nil {
+		outcome = status.Errorf(codes.Unavailable, "source %q stopped on this node during the call: %s", n.source.Name, status.Convert(outcome).Message())
+	}
+	return outcome, nil
+}
+
+// nameSource tells the client which source the response is for.
+func nameSource(ctx context.Context, source fsm.SourceInfo) {
+	if source.ID != "" {
+		_ = grpc.SetHeader(ctx, metadata.Pairs(pageapi.SourceHeader, source.Name)) // fails only once the call has ended
+	}
+}
+
+// whyNotHere explains why this node cannot read a source; nil if it can.
+func (s *Server) whyNotHere(source fsm.SourceInfo, x hosting) error {
+	switch {
+	case x.services != nil && !x.lacksData():
+		return nil
+	case x.services != nil:
+		return pageapi.Errorf(pageapi.Unavailable, "this node has not received the data of source %q yet", source.Name)
+	case source.Host(s.cluster.ID()) == nil:
+		return pageapi.Errorf(pageapi.Unavailable, "%w source %q", errNotHost, source.Name)
+	case x.failure != nil:
+		return pageapi.Errorf(pageapi.Unavailable, "source %q has stopped on this node: %w", source.Name, x.failure)
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "source %q %w on this node", source.Name, errStarting)
+}
+
+// routePageStream serves a GetPages stream. All of its requests are about the source that it means when it is opened.
+func (s *Server) routePageStream(stream grpc.ServerStream) error {
+	ctx := stream.Context()
+	name, err := pageapi.NamedSource(ctx)
+	if err != nil {
+		return pageapi.StatusError(err)
+	}
+	source, err := choose(s.cluster.State(), pageapi.Caller(ctx), name, access.OneSource)
+	if err != nil {
+		return pageapi.StatusError(err)
+	}
+	nameSource(ctx, source)
+	return s.hosted.get("").services.pageServer.GetPagesOf(cmp.Or(source.Name, command.DefaultSource), stream)
+}
+
+// routePages routes a page read. Those are never forwarded, and it must not wait.
+func (s *Server) routePages(who pki.Identity, name string) (*pageapi.Server, error) {
+	state := s.cluster.State()
+	source, err := choose(state, who, name, access.OneSource)
+	if errors.Is(err, errUnknownSource) { // the client has a shard map of it, so this node may be behind
+		return nil, pageapi.Errorf(pageapi.WrongOwner, "%w", err)
+	} else if err != nil {
+		return nil, err
+	}
+	x := s.hosted.get(source.ID)
+	switch err = s.whyNotHere(source, x); {
+	case err == nil:
+		return x.services.pageServer, nil
+	case errors.Is(err, errNotHost):
+		err = pageapi.Errorf(pageapi.WrongOwner, "%w", err)
+	}
+	return absentServer(state.View(source.ID), err), nil
+}
+
+// choose decides which source a call is about. A source that the caller may not see takes the same path as one that does
+// not exist. errNoSource means that the call is to show the nodes alone.
+func choose(state *fsm.State, who pki.Identity, name string, scope access.Scope) (fsm.SourceInfo, error) {
 	if scope == access.WholeCluster {
 		return state.Source, nil
 	}
 	if name == "" {
-		switch names := state.Candidates(func(string) bool { return true }); {
-		case scope == access.BetweenNodes, len(names) == 0, len(names) > 1 && scope == access.SourceOrCluster:
+		switch names := state.Candidates(who.MaySee); {
+		case scope == access.BetweenNodes, len(names) != 1 && scope == access.SourceOrCluster, len(names) == 0 && !who.Limited():
 			name = command.DefaultSource
+		case len(names) == 0:
+			name = who.Sources[0]
 		case len(names) == 1:
 			name = names[0]
 		default:
 			return fsm.SourceInfo{}, pageapi.Errorf(pageapi.Invalid, "the cluster has several sources; choose one with --source: %s", strings.Join(names, ", "))
 		}
 	}
-	source, ok := state.FindSource(name)
+	var source fsm.SourceInfo
+	found := false
+	if who.MaySee(name) {
+		source, found = state.FindSource(name)
+	}
 	switch {
-	case !ok:
+	case !found && name == command.DefaultSource && scope == access.SourceOrCluster:
+		return source, errNoSource
+	case !found:
 		if err := command.CheckSourceName(name); err != nil {
 			return source, pageapi.Errorf(pageapi.Invalid, "%w", err)
 		}

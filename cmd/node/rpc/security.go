@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -30,7 +32,10 @@ func (s *Server) audit(who pki.Identity, from net.Addr, method string, err error
 	if refused || err != nil && who.Role == pki.Nobody {
 		log = s.strangers
 	}
-	log = log.With("part", "audit", "who", who.String(), "from", where, "call", method)
+	method, source, named := strings.Cut(method, " ")
+	if log = log.With("part", "audit", "who", who.String(), "from", where, "call", method); named {
+		log = log.With("source", source)
+	}
 	switch {
 	case refused:
 		log.Warn("refused", "reason", err)
@@ -114,17 +119,18 @@ func (a *admin) MakeToken(ctx context.Context, r *pb.MakeTokenRequest) (*pb.Make
 }
 
 // IssueCertificate implements pb.AdminServiceServer. Whoever has a role gets a short certificate for it, so that a command on a node's machine reaches the other nodes.
+// That one has the caller's limit.
 func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
 	secrets, err := a.n.secrets()
 	if err != nil {
 		return nil, err
 	}
 	who := pageapi.Caller(ctx)
-	role, may := who.Role, who.Role == pki.Admin || who.Role == pki.Owner
+	role, sources, may := who.Role, who.Sources, who.Role == pki.Admin || who.Role == pki.Owner
 	if may {
 		role = pki.Admin
 	}
-	lent := r.Name == "" && r.Role == ""
+	lent := r.Name == "" && r.Role == "" && len(r.Sources) == 0
 	if !lent {
 		if !may {
 			return nil, status.Error(codes.PermissionDenied, who.String()+" may not issue certificates: the admin role is required")
@@ -134,6 +140,10 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 		}
 		if role, err = pki.ParseRole(r.Role); err != nil {
 			return nil, status.Error(codes.InvalidArgument, err.Error())
+		}
+		sources = slices.Compact(slices.Sorted(slices.Values(r.Sources)))
+		if err := a.n.checkLimit(ctx, pki.Identity{Role: role, Sources: sources}); err != nil {
+			return nil, err
 		}
 	}
 	public, err := pki.RequestedKey(r.Request)
@@ -147,12 +157,12 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	if lent {
 		life, name = min(life, lentLife), who.Name
 	}
-	c, err := secrets.Authorities[0].Issue(role, name, public, life, now)
+	c, err := secrets.Authorities[0].IssueFor(pki.Identity{Role: role, Name: name, Sources: sources}, public, life, now)
 	if err != nil {
 		return nil, err
 	}
 	if !lent {
-		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix()}
+		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: sources}
 		if _, err := a.n.cluster.Propose(ctx, &command.PutCertificate{Certificate: listed, Now: now.Unix()}); err != nil {
 			return nil, adminError(err)
 		}
@@ -164,7 +174,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 func (a *admin) ListCertificates(context.Context, *pb.ListCertificatesRequest) (*pb.ListCertificatesResponse, error) {
 	resp := &pb.ListCertificatesResponse{}
 	for _, c := range a.n.cluster.State().Security.Certificates {
-		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked})
+		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: c.Sources})
 	}
 	return resp, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/link"
+	"everpage/cmd/node/peer"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/pageapi/quota"
@@ -23,13 +24,13 @@ type Server struct {
 	strangers *slog.Logger // for what anybody can cause
 	clients   *quota.Quota
 	hosted    hosted
+	// forwarding has connections of its own, because a node closes one on which responses remain unread.
+	forwarding *peer.Peers
 }
 
 // NewServer answers nothing until it is served. The Services of the default source must be added before that.
 func NewServer(c *cluster.Cluster, door *link.Door, log *slog.Logger) *Server {
-	s := &Server{cluster: c, door: door, log: log, strangers: quota.Log(log), clients: quota.New(pageapi.DefaultLimits())}
-	s.hosted.changed = make(chan struct{})
-	return s
+	return &Server{cluster: c, door: door, log: log, strangers: quota.Log(log), clients: quota.New(pageapi.DefaultLimits())}
 }
 
 // Clients tells what clients have in use.
@@ -52,6 +53,8 @@ const stopWait = 2 * time.Second
 // Serve answers on all listeners until ctx ends.
 func (s *Server) Serve(ctx context.Context, listeners []net.Listener) error {
 	home := s.hosted.get("").services
+	s.forwarding = home.peers.Separate()
+	defer s.forwarding.Close()
 	options := pageapi.ServerOptionsWith(ctx, home.pageServer.WithSources(s.routePages), s.clients, s.door, s.audit)
 	g := grpc.NewServer(append(options, grpc.ChainUnaryInterceptor(s.routeUnary), grpc.ChainStreamInterceptor(s.routeStream))...)
 	for _, service := range services {

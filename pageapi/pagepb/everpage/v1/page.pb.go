@@ -165,7 +165,7 @@ type GetPagesResponse struct {
 	Rel           *RelFork               `protobuf:"bytes,4,opt,name=rel,proto3" json:"rel,omitempty"`
 	Blocks        []uint32               `protobuf:"varint,5,rep,packed,name=blocks,proto3" json:"blocks,omitempty"`
 	Pages         []byte                 `protobuf:"bytes,6,opt,name=pages,proto3" json:"pages,omitempty"`        // 8192 bytes a block, in the order asked
-	Checksum      uint64                 `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 over branch, lsn, rel, blocks and pages, so that a page is bound to its key on the wire
+	Checksum      uint64                 `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 over branch, lsn, rel, blocks, pages and the source that the call names unless that is "default"
 	Map           *GetShardMapResponse   `protobuf:"bytes,8,opt,name=map,proto3" json:"map,omitempty"`            // with CODE_WRONG_OWNER
 	Readable      uint64                 `protobuf:"varint,9,opt,name=readable,proto3" json:"readable,omitempty"` // the newest LSN that this node can read of the branch
 	unknownFields protoimpl.UnknownFields
@@ -2596,21 +2596,22 @@ func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetShardMapResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Shards        uint32                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
-	SegmentBlocks uint32                 `protobuf:"varint,3,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
-	Nodes         []*Node                `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Replicas      []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`                               // one a shard
-	Chunks        []*ChunkReplicas       `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                                   // those that have replicas of their own, in the order of their spc, db, rel, fork and segment
-	Main          uint32                 `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"`                                      // the branch that main is, as far as the node has heard; 0: there is none yet
-	Cluster       string                 `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`                                 // its ID. Epochs compare only within one cluster; a recovered cluster has a new ID
-	MainEpoch     uint64                 `protobuf:"varint,9,opt,name=main_epoch,json=mainEpoch,proto3" json:"main_epoch,omitempty"`           // increases whenever main changes, which may be to a lower number
-	Source        string                 `protobuf:"bytes,10,opt,name=source,proto3" json:"source,omitempty"`                                  // that the map is of; empty until all nodes know of sources
-	SourceUnused  bool                   `protobuf:"varint,11,opt,name=source_unused,json=sourceUnused,proto3" json:"source_unused,omitempty"` // it has neither a primary nor a history, so a call that names no source may soon mean another
-	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Epoch          uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Shards         uint32                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
+	SegmentBlocks  uint32                 `protobuf:"varint,3,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
+	Nodes          []*Node                `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Replicas       []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`                                    // one a shard
+	Chunks         []*ChunkReplicas       `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                                        // those that have replicas of their own, in the order of their spc, db, rel, fork and segment
+	Main           uint32                 `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"`                                           // the branch that main is, as far as the node has heard; 0: there is none yet
+	Cluster        string                 `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`                                      // its ID. Epochs compare only within one cluster; a recovered cluster has a new ID
+	MainEpoch      uint64                 `protobuf:"varint,9,opt,name=main_epoch,json=mainEpoch,proto3" json:"main_epoch,omitempty"`                // increases whenever main changes, which may be to a lower number
+	Source         string                 `protobuf:"bytes,10,opt,name=source,proto3" json:"source,omitempty"`                                       // that the map is of; empty until all nodes know of sources
+	SourceUnused   bool                   `protobuf:"varint,11,opt,name=source_unused,json=sourceUnused,proto3" json:"source_unused,omitempty"`      // it has neither a primary nor a history, so a call that names no source may soon mean another
+	OtherAddresses []string               `protobuf:"bytes,12,rep,name=other_addresses,json=otherAddresses,proto3" json:"other_addresses,omitempty"` // of the members that do not host the source; they can tell a newer map, too
+	Checksum       uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetShardMapResponse) Reset() {
@@ -2718,6 +2719,13 @@ func (x *GetShardMapResponse) GetSourceUnused() bool {
 		return x.SourceUnused
 	}
 	return false
+}
+
+func (x *GetShardMapResponse) GetOtherAddresses() []string {
+	if x != nil {
+		return x.OtherAddresses
+	}
+	return nil
 }
 
 func (x *GetShardMapResponse) GetChecksum() uint64 {
@@ -3096,7 +3104,7 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\aabsence\x18\x05 \x01(\x0e2\x14.everpage.v1.AbsenceR\aabsence\x12\x16\n" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x14\n" +
-	"\x12GetShardMapRequest\"\xa5\x03\n" +
+	"\x12GetShardMapRequest\"\xce\x03\n" +
 	"\x13GetShardMapResponse\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12%\n" +
@@ -3110,7 +3118,8 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"main_epoch\x18\t \x01(\x04R\tmainEpoch\x12\x16\n" +
 	"\x06source\x18\n" +
 	" \x01(\tR\x06source\x12#\n" +
-	"\rsource_unused\x18\v \x01(\bR\fsourceUnused\x12\x1a\n" +
+	"\rsource_unused\x18\v \x01(\bR\fsourceUnused\x12'\n" +
+	"\x0fother_addresses\x18\f \x03(\tR\x0eotherAddresses\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"H\n" +
 	"\x04Node\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
