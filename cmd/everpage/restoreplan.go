@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -110,8 +111,10 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 		}
 	}
 	fetch := fmt.Sprintf("%s wal fetch --quiet --server %s%s", shellQuote(program), shellQuote(strings.Join(servers, ",")), g.accessFlags())
-	if source := client.Source(); source != "" { // empty in a cluster that may still be downgraded to a release without the flag
+	if source := cmp.Or(client.Source(), pageapi.DefaultSource); source != pageapi.DefaultSource {
 		fetch += " --source " + source
+	} else { // the program may still be downgraded to a release without the flag
+		fetch = "EVERPAGE_SOURCE=" + source + " " + fetch
 	}
 	fetch = strings.ReplaceAll(fetch, "%", "%%") + ` %f "%p"`
 	standby.Settings = [][2]string{{"primary_conninfo", primary}, {"primary_slot_name", ""}, {"restore_command", fetch}, {"hot_standby", "on"}}

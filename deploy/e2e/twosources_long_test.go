@@ -46,7 +46,19 @@ func TestSourcesOfCopies(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantText(t, string(conf), " --source default ")
+	wantText(t, string(conf), "restore_command = 'EVERPAGE_SOURCE=default ")
+
+	// An endpoint serves only what its flag or its certificate allows, and that source is then implied.
+	certificate := filepath.Join(t.TempDir(), "billing.pem")
+	n.Must(t, "cert", "issue", "team", "--role", "reader", "--source", "billing", "--out", certificate)
+	for _, limit := range []string{"--source=billing", "--node-cert=" + certificate} {
+		p := startSQLProxy(t, n, h, limit)
+		want(t, conninfoAs(p.port, "app", "postgres@named"), selectName, "billing")
+		if state := loginState(t, p.port, "app", "postgres@named", "everpage.source=default"); state != "28P01" {
+			t.Errorf("%s: a login to default: %s", limit, state)
+		}
+	}
+	refused(t, n, 3, []string{`source "nope" does not exist`}, "sql", "--listen", "127.0.0.1:0", "--clones", h.Dir, "--source", "nope")
 }
 
 // What was made of an implied source does not move to the next one.

@@ -10,6 +10,7 @@ import (
 
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 // twins is a node with the sources default and billing. They are copies of one system, with the same identifier and
@@ -115,7 +116,12 @@ func TestTwoSources(t *testing.T) {
 
 	branch := fmt.Sprint(c.Branch)
 	refused(t, n, 3, []string{`"everpage history list --source default"`}, "history", "drop", branch, "--yes")
-	refused(t, billing, 1, []string{`"everpage detach --source billing"`}, "history", "drop", branch, "--yes")
+	admin, _, err := newClient(t, billing).Admin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = admin.DropHistory(t.Context(), &pb.DropHistoryRequest{Branch: c.Branch})
+	wantText(t, fmt.Sprint(err), `"everpage detach --source billing"`) // the node itself names the source
 	billing.Must(t, "detach")
 	out, err = w.withEnv(t, "billing", "y\n", "history", "drop", branch)
 	if err != nil {

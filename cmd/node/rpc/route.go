@@ -68,7 +68,11 @@ func (s *Server) routeUnary(ctx context.Context, req any, info *grpc.UnaryServer
 		} else {
 			resp, err = c.unary(c.of(n), ctx, c.decode, nil)
 		}
-		return err
+		source := hintSource(n, c.Scope)
+		if err == nil {
+			resp = hintResponse(source, c.method, resp.(proto.Message))
+		}
+		return hintError(source, err)
 	}
 	if err := s.dispatch(ctx, c); err != nil {
 		return nil, err
@@ -92,7 +96,9 @@ func (s *Server) routeStream(_ any, stream grpc.ServerStream, info *grpc.StreamS
 	if err := stream.RecvMsg(c.request); err != nil {
 		return err
 	}
-	c.serve = func(ctx context.Context, n *Services) error { return handle(c.of(n), received{stream, ctx, c}) }
+	c.serve = func(ctx context.Context, n *Services) error {
+		return hintError(hintSource(n, c.Scope), handle(c.of(n), received{stream, ctx, c}))
+	}
 	return s.dispatch(stream.Context(), c)
 }
 
