@@ -104,10 +104,18 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 	if s.from == 0 && size > room {
 		return nil, false, tooLarge()
 	}
-	if bytesOf(m.Layers[s.from:s.to]) >= slowUpload { // objects that wait for their manifests must not grow old meanwhile
+	// Objects that wait for their manifests must not grow old meanwhile.
+	inputs := bytesOf(m.Layers[s.from:s.to])
+	if inputs >= slowUpload {
 		if err := g.publish(ctx); err != nil {
 			return nil, false, err
 		}
+	}
+	if inputs >= largeMerge {
+		if err := x.u.opt.Shared.beginMerge(ctx, g.publish); err != nil {
+			return nil, false, err
+		}
+		defer x.u.opt.Shared.endMerge()
 	}
 	if history, ok := x.u.opt.History.(merger); ok && key.shard != placement.Metadata {
 		c, err = x.u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) {

@@ -157,7 +157,7 @@ func (s *schedule) newest(yield func(branch uint32, at pg.LSN) bool) {
 func (s *schedule) cutDue() bool {
 	for b, at := range s.newest {
 		cut, ok := s.cuts[b]
-		if !ok || at > cut && (uint64(at-cut) >= s.opt.Bytes || time.Since(s.cutAt) >= s.opt.Every) {
+		if !ok || at > cut && (uint64(at-cut) >= s.opt.Shared.part(s.opt.Bytes) || time.Since(s.cutAt) >= s.opt.Every) {
 			return true
 		}
 	}

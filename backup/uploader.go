@@ -36,7 +36,7 @@ type merger interface {
 	Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error
 }
 
-// Options describe an Uploader. All but Log, Owns and PackBytes must be given.
+// Options describe an Uploader. All but Log, Owns, PackBytes and Shared must be given.
 type Options struct {
 	Store     store.Store
 	Registry  Registry
@@ -50,6 +50,7 @@ type Options struct {
 	PackBytes int64                           // from which size on an object is uploaded and another one begun; packSize. It bounds merges, too
 	Every     time.Duration                   // at most between two uploads of pages while there is something new
 	Bytes     uint64                          // of WAL, after which an upload doesn't wait for Every
+	Shared    *Shared                         // with the Uploaders of other sources
 	Log       *slog.Logger
 }
 
@@ -97,6 +98,9 @@ type Status struct {
 func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
+	}
+	if opt.Shared == nil {
+		opt.Shared = NewShared(nil)
 	}
 	u := &Uploader{
 		opt: opt, now: make(chan chan error), rooting: make(chan struct{}, 1),

@@ -22,7 +22,7 @@ import (
 // branchState is one branch in memory.
 type branchState struct {
 	num      uint32
-	id       uint64                     // differs from that of a dropped branch of the same number
+	id       uint64                     // differs from that of a dropped branch of the same number, and from those of other stores
 	progress atomic.Pointer[Progress]   // nil: nothing was ever committed
 	cover    atomic.Pointer[cover]      // changed under Store.mu
 	at       atomic.Uint64              // the LSN of the record that the writer is in, or was in last
@@ -202,7 +202,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	if s.opt.DiskBytes != 0 {
 		size = s.active.Size + s.active.saved
 	}
-	if size >= s.opt.MemtableBytes>>s.early {
+	if size >= s.opt.MemtableBytes>>s.early || !s.active.Empty() && s.share.Due(size) {
 		return s.freeze()
 	}
 	return nil

@@ -24,7 +24,12 @@ func (s *Store) room(b *branchState, lsn pg.LSN) (*flushable, error) {
 			return nil, ErrClosed
 		}
 		// Commit freezes full memtables, where possible between records. A memtable is frozen here if a batch is large or if the branch goes back.
-		if a := s.active; a.Size < s.opt.MemtableBytes+s.opt.MemtableBytes/4 && !a.Full() && (b.mem != a || lsn >= b.runLSN) {
+		a := s.active
+		if a.Empty() {
+			s.share.Start(&a.Table)
+			break
+		}
+		if limit := s.share.Limit(); a.Size < limit+limit/4 && !a.Full() && (b.mem != a || lsn >= b.runLSN) {
 			break
 		}
 		if err := s.freeze(); err != nil {
@@ -63,9 +68,10 @@ func (s *Store) freeze() error {
 	if s.early > 0 {
 		s.early--
 	}
+	s.share.Count(&s.active.Table)
 	s.frozen = append(s.frozen, s.active)
 	s.frozenN++
-	s.active = newFlushable(s.opt.MemtableBytes, s.memory)
+	s.active = &flushable{}
 	s.publish()
 	s.cond.Broadcast()
 	return nil
@@ -199,6 +205,8 @@ func (s *Store) ingestMemtable(r *flushable, u *unsynced) error {
 	}
 	s.mu.Lock()
 	s.writeErr = nil
+	s.share.Flushed(&r.Table)
+	s.frozen[0] = nil
 	s.frozen = s.frozen[1:]
 	s.flushedN++
 	s.gen++
@@ -226,7 +234,7 @@ func (s *Store) discard(paths ...string) (err error) {
 func (s *Store) awaitCompactions() error {
 	for {
 		m := database(s).Metrics()
-		if m.Levels[0].Sublevels < int32(s.most) || m.Compact.NumInProgress == 0 {
+		if m.Levels[0].Sublevels < int32(s.most) || m.Compact.NumInProgress == 0 && !s.compactions.Queued() {
 			return nil
 		}
 		t := time.NewTimer(retryEvery)

@@ -19,9 +19,3 @@ type flushable struct {
 	progress    []branchProgress // set when the memtable is frozen
 	cover       []pair           // coverage that has changed, in key order; set when the memtable is frozen
 }
-
-func newFlushable(bytes int64, pool *memtable.Pool) *flushable {
-	f := &flushable{}
-	f.Init(bytes, pool)
-	return f
-}

@@ -289,6 +289,7 @@ func TestUnreadableProgressSweepsNothing(t *testing.T) {
 	}
 	// The same bytes with the bit flipped back.
 	opt := pebbleOptions(s)
+	opt.Cache, opt.FileCache = nil, nil // they were closed with the store
 	db, err := pebble.Open(fs.PathJoin("store", "pebble"), opt)
 	if err != nil {
 		t.Fatal(err)
@@ -296,7 +297,6 @@ func TestUnreadableProgressSweepsNothing(t *testing.T) {
 	if err := errors.Join(db.Set(key, good, pebble.NoSync), db.Flush(), db.Close()); err != nil {
 		t.Fatal(err)
 	}
-	opt.Cache.Unref()
 	if s, err = Open(testOptions(fs)); err != nil {
 		t.Fatal(err)
 	}

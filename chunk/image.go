@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync/atomic"
 
 	"everpage/chunk/format"
+	"everpage/chunk/internal/depths"
 	"everpage/chunk/memtable"
 
 	"everpage/redo"
@@ -23,10 +23,10 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	t.swaps, t.image, t.made = t.swaps[:0], t.image[:0], -1
 	opt := &t.s.opt
 	last := len(versions) - 1
-	var d depth
+	var d depths.Depth
 	if oldest := &versions[last]; !starts(oldest.Value.Kind()) {
 		var ok bool
-		if d, ok = t.s.depths.get(p); !ok {
+		if d, ok = t.s.depths.Get(p); !ok {
 			var err error
 			if d, err = t.below(p, oldest.LSN-1); err != nil {
 				return err
@@ -36,14 +36,14 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	for i := last; i >= 0; i-- {
 		kind := versions[i].Value.Kind()
 		if starts(kind) {
-			d = depth{}
+			d = depths.Depth{}
 			if VersionKind(kind) != KindInit {
 				continue
 			}
 		}
-		d.deltas++
-		d.bytes += versions[i].Value.Length()
-		if int(d.deltas) <= opt.MaxChain && int(d.bytes) <= opt.MaxChainBytes {
+		d.Deltas++
+		d.Bytes += versions[i].Value.Length()
+		if int(d.Deltas) <= opt.MaxChain && int(d.Bytes) <= opt.MaxChainBytes {
 			continue
 		}
 		if VersionKind(kind) == KindInit {
@@ -54,12 +54,12 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 		}
 		// Also where the page can't be made: reads will say why until something starts it anew, and to try with every further delta would walk
 		// down all of them each time.
-		d = depth{}
+		d = depths.Depth{}
 	}
 	if t.made >= 0 {
 		t.s.cache.Put(t.s.branch(p.Branch()).id, p.PageKey(), versions[t.made].LSN, t.buf)
 	}
-	t.s.depths.put(p, d)
+	t.s.depths.Put(p, d)
 	return nil
 }
 
@@ -73,7 +73,7 @@ func starts(kind uint8) bool {
 }
 
 // below counts what lies over the last image at or below lsn.
-func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depth, err error) {
+func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depths.Depth, err error) {
 	r, err := t.s.reader()
 	if err != nil {
 		return d, err
@@ -88,8 +88,8 @@ func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depth, err error) {
 		if !ok || VersionKind(v.value[0]) != KindInit && starts(v.value[0]) {
 			return d, nil
 		}
-		d.deltas++
-		d.bytes += uint32(len(v.value))
+		d.Deltas++
+		d.Bytes += uint32(len(v.value))
 		if starts(v.value[0]) {
 			return d, nil
 		}
@@ -204,49 +204,6 @@ func unlessCorrupt(err error) error {
 		return nil
 	}
 	return err
-}
-
-// depth is how much lies over a page's last image.
-type depth struct {
-	deltas uint32
-	bytes  uint32
-}
-
-// depthTable caches the depths of pages for all table writers. It has a fixed size, and is set-associative because a
-// miss costs a read.
-type depthTable struct{ slots []atomic.Uint64 } // tag (0: empty) << 32 | deltas << 16 | bytes in units of 16, rounded up
-
-func newDepthTable(bytes int64) *depthTable {
-	return &depthTable{make([]atomic.Uint64, max(depthWays, bytes/8))}
-}
-
-const depthWays = 4
-
-// slot returns the page's tag and the slot that has it, or else an empty one, or else one to evict.
-func (t *depthTable) slot(p *format.Prefix) (*atomic.Uint64, uint64) {
-	h := p.Hash()
-	i, tag := h%uint64(len(t.slots)/depthWays*depthWays), h>>32|1
-	set := t.slots[i-i%depthWays:][:depthWays]
-	for k := range set {
-		if v := set[k].Load() >> 32; v == tag || v == 0 { // a set fills from its start, and no slot becomes empty again
-			return &set[k], tag
-		}
-	}
-	return &t.slots[i], tag
-}
-
-func (t *depthTable) get(p *format.Prefix) (d depth, ok bool) {
-	s, tag := t.slot(p)
-	v := s.Load()
-	if v>>32 != tag {
-		return d, false
-	}
-	return depth{uint32(v >> 16 & 0xFFFF), uint32(v&0xFFFF) * 16}, true
-}
-
-func (t *depthTable) put(p *format.Prefix, d depth) {
-	s, tag := t.slot(p)
-	s.Store(tag<<32 | uint64(min(d.deltas, 0xFFFF))<<16 | uint64(min((d.bytes+15)/16, 0xFFFF)))
 }
 
 func sortProgress(ps []branchProgress) {

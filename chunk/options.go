@@ -18,6 +18,7 @@ type Options struct {
 	// RedoerOf is Redoer for a branch, where branches are of servers of several majors. It must not block.
 	RedoerOf func(branch uint32) Redoer
 	Logger   *slog.Logger
+	Shared   *Shared // with other stores, for which the six sizes below then hold together; nil: the store is alone
 
 	CacheBytes     int64  // of Pebble's block cache; 56 MiB
 	MemtableBytes  int64  // size at which a memtable is frozen and becomes a table; 32 MiB. Up to 3 memtables exist at a time

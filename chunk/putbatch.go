@@ -43,11 +43,16 @@ type put struct {
 	off, n uint32
 }
 
-func (b *batch) reset() {
+// spareBatches are empty. A writer has no batch between a commit and its next version, so an idle one holds no memory.
+var spareBatches = sync.Pool{New: func() any { return &batch{} }}
+
+// recycle ends the use of a batch.
+func (b *batch) recycle() {
 	b.puts, b.bytes, b.err, b.saved = b.puts[:0], b.bytes[:0], nil, 0
 	if cap(b.bytes) > 8*batchBytes { // it has grown for a giant value
 		b.bytes = nil
 	}
+	spareBatches.Put(b)
 }
 
 // add makes room for a version with n bytes of content. It returns the batch's copy of the prefix, too.
@@ -97,16 +102,24 @@ func (s *Store) apply(br *branchState, b *batch) error {
 		}
 		mem.Push(&v.p, b.hashes[i], v.lsn, b.bytes[v.off:v.off+v.n])
 	}
+	s.share.Count(&s.active.Table)
 	return nil
 }
 
 // batches is a writer's way to the memtable.
 type batches struct {
-	full    int // versions in a full batch
-	filling *batch
-	under   []*batch // each has a goroutine; oldest first
-	spare   []*batch
+	full    int        // versions in a full batch
+	filling *batch     // nil if there is no version in it
+	under   []*batch   // each has a goroutine; oldest first
 	turn    chan error // gets the outcome of the batch that was handed over last
+}
+
+// batch returns the batch that takes the next version.
+func (w *batches) batch() *batch {
+	if w.filling == nil {
+		w.filling = spareBatches.Get().(*batch)
+	}
+	return w.filling
 }
 
 // handIfFull hands a full batch to a goroutine.
@@ -122,12 +135,7 @@ func hand(w *Writer) error {
 		return err
 	}
 	b, before, turn := w.filling, w.turn, make(chan error, 1)
-	w.under, w.turn = append(w.under, b), turn
-	if n := len(w.spare) - 1; n >= 0 {
-		w.filling, w.spare = w.spare[n], w.spare[:n]
-	} else {
-		w.filling = &batch{}
-	}
+	w.filling, w.under, w.turn = nil, append(w.under, b), turn
 	b.running.Go(func() {
 		b.prepare(w.s.upgraded.Load())
 		if before != nil {
@@ -150,8 +158,8 @@ func (w *Writer) back(most int) (err error) {
 			w.lost(b)
 			err, most = w.fail(b.err), 0
 		}
-		b.reset()
-		w.under, w.spare = slices.Delete(w.under, 0, 1), append(w.spare, b)
+		b.recycle()
+		w.under = slices.Delete(w.under, 0, 1)
 	}
 	return err
 }
@@ -162,21 +170,25 @@ func (w *Writer) gathered() error {
 		return w.err
 	}
 	b := w.filling
+	if b == nil {
+		return w.back(0)
+	}
 	b.prepare(w.s.upgraded.Load())
-	if err := w.back(0); err != nil || len(b.puts) == 0 {
+	if err := w.back(0); err != nil {
 		return err
 	}
 	if err := w.s.apply(w.b, b); err != nil {
 		return w.fail(err)
 	}
-	b.reset()
+	w.filling = nil
+	b.recycle()
 	return nil
 }
 
 // end gives up what is not in the memtable yet.
 func (w *Writer) end() {
 	_ = w.back(0) // the writer is closed; if it failed, that was told or is of what was not committed
-	w.lost(w.filling)
+	w.lost(w.batch())
 }
 
 // lost makes the size cache forget what a batch says of sizes: it must not know what the store does not.

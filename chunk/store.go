@@ -14,10 +14,8 @@ import (
 
 	"everpage/chunk/format"
 	"everpage/chunk/internal/badblocks"
-	"everpage/chunk/internal/ballast"
 	"everpage/chunk/internal/compactions"
 	"everpage/chunk/memtable"
-	"everpage/chunk/pagecache"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable/block"
@@ -46,18 +44,14 @@ const maxSublevels = 60
 // Store is an open page store. Its methods may be called from any goroutine.
 type Store struct {
 	chunks
+	resources
 	opt          Options
 	fs           vfs.FS
 	log          *slog.Logger
 	db           any // a *pebbleDB: see database
 	lock         io.Closer
-	ballast      *ballast.File
 	most         int // tables that may lie over each other on top: maxSublevels, or as many as Options.DiskBytes allows
-	cache        *pagecache.Cache
-	depths       *depthTable
 	redoFailures redoFailures
-	order        memtable.Sorted // the flusher's
-	memory       *memtable.Pool
 
 	compactions compactions.Scheduler
 	compacting  compactions.Running
@@ -67,7 +61,6 @@ type Store struct {
 	upgrading sync.Mutex
 	upgraded  atomic.Bool // the directory has FormatVersion
 
-	ids      atomic.Uint64
 	branches sync.Map // uint32 → *branchState
 	state    atomic.Pointer[readState]
 	iters    iterators
@@ -83,7 +76,8 @@ type Store struct {
 	mu       sync.Mutex
 	dropping map[shardOf]bool
 	cond     *sync.Cond // memtables were frozen, written or failed
-	active   *flushable
+	share    memtable.Share
+	active   *flushable   // has no memory while it is empty
 	frozen   []*flushable // oldest first
 	gen      uint64
 	frozenN  uint64 // memtables ever frozen
@@ -121,6 +115,9 @@ func (o *Options) defaults() error {
 	}
 	if o.FS == nil {
 		o.FS = vfs.Default
+	}
+	if o.Shared == nil {
+		o.Shared = &Shared{}
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -162,7 +159,7 @@ func (o *Options) defaults() error {
 
 // Open opens the store in opt.Dir, making it if the directory is empty or absent.
 // It fails with ErrLocked (naming the pid) if another process has it open, with ErrFormat if a newer release wrote it.
-func Open(opt Options) (*Store, error) {
+func Open(opt Options) (_ *Store, err error) {
 	if err := opt.defaults(); err != nil {
 		return nil, err
 	}
@@ -170,19 +167,26 @@ func Open(opt Options) (*Store, error) {
 		opt:       opt,
 		chunks:    chunks{opt.SegmentBlocks, opt.Shards},
 		log:       opt.Logger,
-		cache:     pagecache.New(opt.PageCacheBytes),
-		depths:    newDepthTable(opt.DepthBytes),
-		memory:    memtable.NewPool(opt.MemtableBytes),
+		resources: opt.Shared.acquire(&opt),
+		active:    &flushable{},
 		retry:     make(chan struct{}, 1),
 		compacted: make(chan struct{}, 1),
 		replaced:  make(chan struct{}, 1),
 		quit:      make(chan struct{}),
 		dropping:  map[shardOf]bool{},
 	}
-	s.active = newFlushable(opt.MemtableBytes, s.memory)
+	defer func() {
+		if err == nil {
+			return
+		}
+		if s.lock != nil {
+			s.lock.Close()
+		}
+		opt.Shared.release()
+	}()
+	s.share.Budget, s.compactions.Slots = s.memory, s.slots
 	s.cond = sync.NewCond(&s.mu)
 	s.lineage.Store(&lineage{})
-	s.ballast = ballast.New(opt.FS, opt.Dir, opt.ReserveBytes, opt.Logger)
 	s.fs = vfs.OnDiskFull(opt.FS, s.ballast.Release)
 	if err := s.fs.MkdirAll(opt.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
@@ -190,16 +194,9 @@ func Open(opt Options) (*Store, error) {
 	if err := syncDir(s.fs, s.fs.PathDir(opt.Dir)); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
-	var err error
 	if s.lock, err = lockDir(opt.FS, opt.Dir); err != nil {
 		return nil, err
 	}
-	ok := false
-	defer func() {
-		if !ok {
-			s.lock.Close()
-		}
-	}()
 	if err := checkFormat(s); err != nil {
 		return nil, err
 	}
@@ -214,7 +211,6 @@ func Open(opt Options) (*Store, error) {
 	db := &pebbleDB{opt: pebbleOptions(s)}
 	s.db = db
 	if db.DB, err = pebble.Open(s.fs.PathJoin(opt.Dir, "pebble"), db.opt); err != nil {
-		db.opt.Cache.Unref()
 		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
 	if err := syncDir(s.fs, opt.Dir); err != nil { // its database is new, perhaps
@@ -228,11 +224,9 @@ func Open(opt Options) (*Store, error) {
 	if err != nil {
 		s.dropIdle(true)
 		db.Close()
-		db.opt.Cache.Unref()
 		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
 	s.loadRedoFailures()
-	ok = true
 	s.flusher.Add(2)
 	go s.flushLoop()
 	go s.idleLoop()
@@ -260,12 +254,14 @@ func (s *Store) Close() error {
 	s.cond.Broadcast()
 	s.mu.Unlock()
 	s.flusher.Wait()
+	s.mu.Lock()
+	s.share.Close()
+	s.mu.Unlock()
 	s.dropIdle(true)
 	s.readers.Wait()
 	s.saveRedoFailures()
-	db := database(s)
-	err = errors.Join(err, db.Close())
-	db.opt.Cache.Unref()
+	err = errors.Join(err, database(s).Close())
+	s.opt.Shared.release()
 	return errors.Join(err, s.lock.Close())
 }
 
@@ -282,15 +278,15 @@ func (s *Store) publish() {
 func pebbleOptions(s *Store) *pebble.Options {
 	tables := &badblocks.FS{FS: s.fs}
 	o := &pebble.Options{
-		Cache:                       pebble.NewCache(s.opt.CacheBytes),
+		Cache:                       s.blocks.(*pebble.Cache),
+		FileCache:                   s.files.(*pebble.FileCache),
 		Comparer:                    format.Comparer,
 		Filters:                     format.Filters(),
 		DisableWAL:                  true,
 		FS:                          tables,
 		FormatMajorVersion:          pebble.FormatTableFormatV6,
 		Logger:                      pebbleLog{s},
-		MaxOpenFiles:                1000,
-		MemTableSize:                1 << 20,
+		MemTableSize:                64 << 10,     // only deletions of branches pass through it, and it is taken from the block cache
 		L0CompactionThreshold:       maxSublevels, // twice the tables over each other at which they are compacted. Each time the level below is written again: rarer ones write less, and bloom filters keep reads from many tables cheap
 		L0StopWritesThreshold:       1000,         // memtables wait in flushLoop instead
 		LBaseMaxBytes:               2 << 30,      // about twice what a compaction of level 0 adds; a smaller level would pass all of it on at once
@@ -352,9 +348,6 @@ func pebbleOptions(s *Store) *pebble.Options {
 	return o
 }
 
-// plentyOfDisk is from which Options.DiskBytes on two compactions side by side don't matter.
-const plentyOfDisk = 16 << 30
-
 // fit makes compactions so small that what one writes, while all that it replaces is still there, takes about a quarter of Options.DiskBytes at most: of the tables on
 // top, as of the level that they are merged into, there is less, and what is merged further down is a few tables at a time.
 func fit(s *Store, o *pebble.Options) {
@@ -369,9 +362,6 @@ func fit(s *Store, o *pebble.Options) {
 		o.TargetFileSizes[i] = min(o.TargetFileSizes[i], max(d/256, 128<<10)) // up to 25 of them are merged at once
 	}
 	o.MaxManifestFileSize = min(o.MaxManifestFileSize, max(d/64, 256<<10))
-	if d < plentyOfDisk {
-		o.CompactionConcurrencyRange = func() (int, int) { return 1, 1 }
-	}
 }
 
 // pebbleLog passes on what matters of the database's own log.
@@ -469,7 +459,7 @@ type Stats struct {
 	DiskBytes       uint64
 	Passing         uint64 // of these, what compactions write and what they have replaced: it goes by itself
 	Tables          int64
-	CacheHits       int64 // of the block cache
+	CacheHits       int64 // of the block cache, for all stores that share it
 	CacheMisses     int64
 	ReadAmp         int    // tables that a read may have to look into
 	Compacting      int64  // compactions under way

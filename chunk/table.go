@@ -61,9 +61,8 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	if u.err != nil {
 		return u
 	}
-	o := &s.order
-	o.Sort(&r.Table)
-	defer func() { clear(o.Nodes) }() // they are the memtable's
+	o := s.memory.Sort(&r.Table)
+	defer s.memory.Recycle(o)
 	n, ends := 1, []int{len(o.Nodes)}
 	unprobed := s.unprobed.Load()
 	if r.Size >= splitBytes && !unprobed {

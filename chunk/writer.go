@@ -76,7 +76,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, listed: blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)}, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions), filling: &batch{}}}, nil
+	return &Writer{s: s, b: b, listed: blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)}, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions)}}, nil
 }
 
 // Close gives up the branch. What was not committed is not visible, and must be fed again.
@@ -207,7 +207,7 @@ func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill fu
 	if n > memtable.MaxValue-format.ValueOver {
 		return w.fail(fmt.Errorf("branch %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
 	}
-	if _, content := w.filling.add(p, kind, origin, w.lsn, n); fill != nil {
+	if _, content := w.batch().add(p, kind, origin, w.lsn, n); fill != nil {
 		fill(content)
 	}
 	return w.handIfFull()
@@ -275,7 +275,7 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 		p := w.s.pagePrefix(w.b.num, *key)
 		return w.put(&p, uint8(kind), origin, len(b), func(v []byte) { copy(v, b) })
 	}
-	p, content := w.filling.add(&c.prefix, uint8(kind), origin, w.lsn, len(b))
+	p, content := w.batch().add(&c.prefix, uint8(kind), origin, w.lsn, len(b))
 	p.SetBlock(key.Block)
 	copy(content, b)
 	return w.handIfFull()
@@ -425,11 +425,11 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	}
 	w.maxTime = max(w.maxTime, end.Time)
 	e := commitEntry{Commit: Commit{TransactionEnd: end, Start: start, End: lsn}, maxTime: w.maxTime}
-	_, entry := w.filling.add(&p, commitKind, Origin{}, lsn, commitBody)
+	_, entry := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 	e.put(entry)
 	if w.lastCommit.End == 0 || !together(&w.lastCommit, &e.Commit) || !w.s.upgraded.Load() { // older releases need every entry
 		p = format.XIDPrefix(w.b.num, end.XID)
-		_, again := w.filling.add(&p, commitKind, Origin{}, lsn, commitBody)
+		_, again := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 		copy(again, entry)
 	}
 	w.lastCommit = e.Commit

@@ -36,7 +36,7 @@ type ReaderOptions struct {
 	// Growing says that the Source is being written to and holds WAL only: ErrMore ends it for now, anything invalid is an error.
 	Growing bool
 
-	BufferSize int // bytes asked from the Source at once, 0: 256 KiB
+	BufferSize int // the most bytes asked from the Source at once, 0: 256 KiB
 }
 
 const (
@@ -93,7 +93,7 @@ func NewReader(src Source, opts ReaderOptions) (*Reader, error) {
 		opts.BufferSize = defaultReadBuffer
 	}
 	opts.BufferSize = max(opts.BufferSize, minReadBuffer)
-	r := &Reader{src: src, opts: opts, window: make([]byte, opts.BufferSize)}
+	r := &Reader{src: src, opts: opts, window: make([]byte, minReadBuffer)}
 	if opts.Major != 0 && opts.Major.PageMagic() == 0 {
 		return nil, fmt.Errorf("PostgreSQL %d is not supported: supported versions are %s", opts.Major, pg.MajorRange())
 	}
@@ -494,6 +494,10 @@ func (r *Reader) bytes(at pg.LSN, n int) ([]byte, error) {
 
 // fill moves the window to at and reads until it holds n bytes.
 func (r *Reader) fill(at pg.LSN, n int) error {
+	// The window grows once the source has had enough to fill it. That of an idle server stays small.
+	if r.filled == len(r.window) && r.filled < r.opts.BufferSize {
+		r.window = append(r.window, make([]byte, min(3*r.filled, r.opts.BufferSize-r.filled))...)
+	}
 	if at < r.base || at >= r.base+pg.LSN(r.filled) {
 		r.filled = 0
 	} else if at > r.base {

@@ -77,9 +77,11 @@ type index struct {
 	n       atomic.Uint32
 }
 
-// Init makes r an empty memtable for about so many bytes.
+func slabSize(tableBytes int64) int { return int(min(1<<20, max(tableBytes/16, 32<<10))) }
+
+// Init gives r memory for about so many bytes. It must precede the first Push; until then readers find r empty.
 func (r *Table) Init(bytes int64, mem *Pool) {
-	r.pool, r.slabBytes = mem, int(min(1<<20, max(bytes/4, 32<<10)))
+	r.pool, r.slabBytes = mem, slabSize(bytes)
 	n := 1 << max(6, bits.Len64(uint64(bytes/256)))
 	r.pages.buckets = mem.bucket(n)
 	r.metadata.buckets = mem.bucket(max(64, n/2))
@@ -214,7 +216,11 @@ func (r *Table) jump(e *Entry, top uint32) {
 
 // Seek finds an object's newest entry at or below lsn.
 func (r *Table) Seek(p *format.Prefix, h uint64, lsn pg.LSN) uint32 {
-	n, _ := r.index(p).find(p, h)
+	t := r.index(p)
+	if t.n.Load() == 0 { // Init may be running
+		return 0
+	}
+	n, _ := t.find(p, h)
 	if n == nil {
 		return 0
 	}

@@ -11,6 +11,7 @@ type Pool struct {
 	mu      sync.Mutex
 	limit   int64 // bytes that are kept at most; what is given back beyond it is the collector's
 	kept    int64
+	slab    int // size of the values that are kept; smaller memtables have smaller ones
 	values  [][]byte
 	entries []*[entrySlab]Entry
 	nodes   []*[nodeSlab]Node
@@ -23,7 +24,7 @@ const (
 )
 
 // NewPool makes a pool for memtables of so many bytes.
-func NewPool(bytes int64) *Pool { return &Pool{limit: bytes + bytes/2} }
+func NewPool(bytes int64) *Pool { return &Pool{limit: bytes + bytes/2, slab: slabSize(bytes)} }
 
 // Bytes is what is kept now.
 func (m *Pool) Bytes() int64 {
@@ -47,6 +48,9 @@ func pop[T any](list *[]T) (v T, ok bool) {
 
 // value is a slab of n bytes, whose content is undefined.
 func (m *Pool) value(n int) []byte {
+	if n != m.slab {
+		return make([]byte, n)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if b, ok := pop(&m.values); ok {
@@ -78,7 +82,7 @@ func (m *Pool) node() *[nodeSlab]Node {
 	return new([nodeSlab]Node)
 }
 
-// bucket is n buckets that are empty. A store's memtables have tables of two sizes.
+// bucket is n buckets that are empty.
 func (m *Pool) bucket(n int) []atomic.Uint32 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -109,7 +113,7 @@ func (m *Pool) Give(r *Table) {
 	}
 	// The memtable loses all of it, so that whoever looks at it against the rules fails, and reads nothing that is another memtable's.
 	for _, t := range []*index{&r.pages, &r.metadata} {
-		if room(4 * len(t.buckets)) {
+		if t.buckets != nil && room(4*len(t.buckets)) {
 			m.buckets = append(m.buckets, t.buckets)
 		}
 		t.buckets = nil
@@ -127,7 +131,7 @@ func (m *Pool) Give(r *Table) {
 		r.entries[i] = nil
 	}
 	for i, b := range r.slabs[:r.nslabs] {
-		if len(b) == r.slabBytes && room(len(b)) {
+		if len(b) == m.slab && room(len(b)) {
 			m.values = append(m.values, b)
 		}
 		r.slabs[i] = nil

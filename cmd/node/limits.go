@@ -10,6 +10,8 @@ import (
 
 const (
 	leastBudget = 16 << 20
+	// spoolPiece is how much of a WAL segment's space is taken at once where the whole would be too much.
+	spoolPiece = 1 << 20
 	// backupBytes is how much WAL makes an upload worth it before its time. Layers of less WAL compress much worse.
 	backupBytes = 8 << 30
 )
@@ -60,5 +62,5 @@ func (c *Config) spoolReserve() int64 {
 	if c.DiskBudget == 0 {
 		return 0
 	}
-	return 1 << 20
+	return spoolPiece
 }

@@ -35,6 +35,7 @@ type node struct {
 	joined  atomic.Pointer[cluster.Cluster] // cluster, for those who connect while it starts
 	server  *rpc.Server
 	reads   *metrics.Reads
+	shared  shared
 }
 
 // Run runs a node until ctx ends or it can't go on. beside, where set, runs from when the node answers until it ends.

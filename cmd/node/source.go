@@ -64,7 +64,7 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	s.peers, s.redoers.state = n.peers.For(s.name), c.State
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{
-		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
+		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, Shared: &n.shared.stores, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
 		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(), PlainImages: state.Format < fsm.CompressedFormat,
 		SegmentBlocks: cfg.SegmentBlocks, Shards: cfg.Shards, Checksum: pg.Checksum, Took: n.reads.Took,
 		Fatal: func(msg string) {
@@ -83,6 +83,14 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 }
 
 func (s *source) path(name string) string { return filepath.Join(s.dir, name) }
+
+// othersDir is where the directories of other sources lie within this one's; "" if none do.
+func (s *source) othersDir() string {
+	if s.dir != s.node.cfg.Data {
+		return ""
+	}
+	return s.path(sourcesDir)
+}
 
 // assemble makes the parts of the source, each after those that it builds on.
 func (s *source) assemble(started time.Time) (err error) {
@@ -166,7 +174,10 @@ func (s *source) newFollower() (*follow.Follower, error) {
 	opt := follow.Options{
 		Node: cfg.Node, SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Data: s.dir, Spool: s.path(spoolDir), SpoolKeep: cfg.SpoolKeep, SpoolReserve: cfg.spoolReserve(), Direct: cfg.Direct,
 		SlotGrace: cfg.SlotGrace, Recovered: cfg.Recover, Cluster: s.cluster, Store: s.store, Peers: s.peers, ArchiveEvery: cfg.ArchiveEvery,
-		Pack: s.path(packDir), Log: s.log,
+		Pack: s.path(packDir), Sources: s.node.attachedSources, Log: s.log,
+	}
+	if s.dir != cfg.Data { // there may be many, most of them idle
+		opt.SpoolReserve = spoolPiece
 	}
 	if s.backend != nil { // else an interface that holds nil
 		opt.Objects = s.backend.Objects
@@ -189,6 +200,7 @@ func (s *source) objectStore() *objectstore.Objects {
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
 	}
+	opt.Shared = s.node.uploads()
 	if cfg.DiskBudget > 0 {
 		opt.Room = func(bytes int64) bool { return s.cache.Room(bytes) } // asked once both run
 	}
@@ -200,7 +212,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	objects.Restorer.Start = s.trimmer.FillStart
 	if cfg.DiskBudget > 0 {
 		s.cache = diskcache.New(diskcache.Options{
-			Data: cfg.Data, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log,
+			Data: s.dir, Others: s.othersDir(), Shares: &s.node.shared.disk, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log,
 		})
 	}
 	return objects

@@ -12,19 +12,24 @@ import (
 // failed compaction of level 0 immediately and forever. With a corrupt block among its inputs that occupies a core, and
 // writers would wait for a compaction that never succeeds.
 type Scheduler struct {
+	Slots *Slots // must be set before the database is opened
+
 	db      pebble.DBForCompaction
+	refused chan struct{} // the database may be waiting for a compaction
+	turn    chan struct{} // a slot has become free for it
 	stop    chan struct{}
 	polling sync.WaitGroup
 
 	granting sync.Mutex // held during calls that take Pebble's lock; taken before mu
-	stopped  bool
 
 	mu        sync.Mutex
+	stopped   bool // changed under granting, too
 	running   int
 	failures  int // consecutive
 	notBefore time.Time
 }
 
+// poll is how often a refused compaction is considered again.
 const poll = 100 * time.Millisecond
 
 // Compactions wait for Pause after each consecutive failure, up to MaxPause.
@@ -55,16 +60,21 @@ func (c *Scheduler) Resume() {
 // Register implements pebble.CompactionScheduler.
 func (c *Scheduler) Register(_ int, db pebble.DBForCompaction) {
 	c.db, c.stop, c.stopped = db, make(chan struct{}), false
+	c.refused, c.turn = make(chan struct{}, 1), make(chan struct{}, 1)
 	c.polling.Go(func() {
-		tick := time.NewTicker(poll)
-		defer tick.Stop()
 		for {
 			select {
-			case <-tick.C:
-				c.grant()
+			case <-c.refused:
 			case <-c.stop:
 				return
 			}
+			select {
+			case <-time.After(poll):
+			case <-c.turn:
+			case <-c.stop:
+				return
+			}
+			c.grant()
 		}
 	})
 }
@@ -72,10 +82,13 @@ func (c *Scheduler) Register(_ int, db pebble.DBForCompaction) {
 // Unregister implements pebble.CompactionScheduler.
 func (c *Scheduler) Unregister() {
 	c.granting.Lock()
+	c.mu.Lock()
 	if !c.stopped && c.stop != nil {
 		close(c.stop)
 	}
 	c.stopped = true
+	c.Slots.leave(c)
+	c.mu.Unlock()
 	c.granting.Unlock()
 	c.polling.Wait()
 }
@@ -84,12 +97,18 @@ func (c *Scheduler) Unregister() {
 func (c *Scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.running >= c.db.GetAllowedWithoutPermission() || time.Now().Before(c.notBefore) {
-		return false, nil
+	if c.stopped || c.running >= c.db.GetAllowedWithoutPermission() || time.Now().Before(c.notBefore) {
+		c.Slots.leave(c)
+	} else if c.Slots.take(c) {
+		c.running++
+		return true, c
 	}
-	c.running++
-	return true, c
+	signal(c.refused)
+	return false, nil
 }
+
+// Queued reports whether the database waits for the compactions of others to end.
+func (c *Scheduler) Queued() bool { return c.Slots.queued(c) }
 
 // grant starts the compactions that TrySchedule has refused, as far as they may run now.
 func (c *Scheduler) grant() {
@@ -110,6 +129,7 @@ func (c *Scheduler) release() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.running--
+	c.Slots.give()
 }
 
 // Done implements pebble.CompactionGrantHandle.

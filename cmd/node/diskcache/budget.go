@@ -27,14 +27,17 @@ import (
 //
 // Compactions write tables beside those that they replace. What they take for a while is not what eviction goes by, since nothing that is evicted would make it less: the
 // marks leave room for it, and the store keeps its compactions as small as that (chunk.Options.DiskBytes).
+//
+// Each source has a Cache, whose marks are its part of the node's: see Shares.
 type Cache struct {
-	opt       Options
-	store     *chunk.Store
-	objects   *objectstore.Objects
-	high, low uint64 // marks of what stays
-	clock     atomic.Int64
-	full      atomic.Bool // less is free than a mark, as of the last look
-	reads     sync.Map    // placement.Chunk → *chunkReads
+	opt     Options
+	store   *chunk.Store
+	objects *objectstore.Objects
+	shares  *Shares
+	marks   marks // of the node
+	clock   atomic.Int64
+	full    atomic.Bool // less is free than a mark, as of the last look
+	reads   sync.Map    // placement.Chunk → *chunkReads
 
 	mu   sync.Mutex
 	last Status
@@ -47,6 +50,8 @@ const (
 	// budgetEvery is how often the disk is looked at, budgetShare bounds the part of its time that a node does.
 	budgetEvery = 200 * time.Millisecond
 	budgetShare = 50
+	// A source whose size has not changed waits idleStep for each source of the node, so idle ones together cost no more than a few.
+	idleStep = 40 * time.Millisecond
 	// Chunks that take less are not worth it, while there are others.
 	leastChunk = 4 << 10
 	// evictTogether is how many chunks go in one step.
@@ -59,17 +64,19 @@ const (
 
 // Options say what a Cache works with.
 type Options struct {
-	Data    string // the directory that is measured
-	Spool   string // of it, where received WAL lies
-	Bytes   uint64 // the budget
-	Run     uint64 // bytes of versions that are gathered in memory and then come at once
+	Data    string  // the directory that is measured
+	Others  string  // directory in Data that has one for each other source; "": there is none
+	Spool   string  // of it, where received WAL lies
+	Bytes   uint64  // the budget of the node
+	Run     uint64  // bytes of versions that are gathered in memory and then come at once
+	Shares  *Shares // of the node; nil: there is only this source
 	Store   *chunk.Store
 	Objects *objectstore.Objects
 	Trimmer *Trimmer
 	Log     *slog.Logger
 }
 
-// Status is how the budget is kept.
+// Status is how the budget is kept. Budget and Used are those of the node, the rest is about one source.
 type Status struct {
 	Budget    uint64
 	Used      uint64 // of pages, and of WAL
@@ -84,12 +91,21 @@ func passing(budget uint64) uint64 { return max(budget/16, min(budget/3, mostPas
 
 // New evicts nothing until it runs.
 func New(opt Options) *Cache {
-	b := &Cache{opt: opt, store: opt.Store, objects: opt.Objects, last: Status{Budget: opt.Bytes}}
-	b.high = opt.Bytes - passing(opt.Bytes) - opt.Run
-	b.low = b.high - opt.Bytes/8
+	b := &Cache{opt: opt, store: opt.Store, objects: opt.Objects, shares: cmp.Or(opt.Shares, &Shares{}), last: Status{Budget: opt.Bytes}}
+	b.marks.high = opt.Bytes - passing(opt.Bytes) - opt.Run
+	b.marks.low = b.marks.high - opt.Bytes/8
 	b.clock.Store(time.Now().Unix())
 	return b
 }
+
+// marks bound what stays on disk.
+type marks struct{ high, low uint64 }
+
+// high is the mark beyond which the source shrinks.
+func (b *Cache) high() uint64 { return b.shares.allowance(b.opt.Data, b.marks.high) }
+
+// low is the mark to which it shrinks then, and up to which it may fetch more.
+func (b *Cache) low() uint64 { return b.shares.allowance(b.opt.Data, b.marks.low) }
 
 // chunkReads is what is known of the reads of a chunk since the start.
 type chunkReads struct {
@@ -120,21 +136,22 @@ func (b *Cache) lastRead(c placement.Chunk) (when int64, newest pg.LSN) {
 	return 0, 0
 }
 
-// used is what the node takes on disk, and what of it stays once compactions are done.
-func (b *Cache) used() (all, stays uint64) {
-	passing := b.store.Stats().Passing
-	all = uint64(disk.Used(b.opt.Data) + b.objects.Uploader.Gathered())
-	return all, all - min(passing, all)
-}
-
-// stays is what of all that the node takes does not go by itself.
+// stays measures the source, and returns what of its disk space does not go by itself.
 func (b *Cache) stays() uint64 {
-	_, n := b.used()
-	return n
+	passing := b.store.Stats().Passing
+	all := uint64(b.objects.Uploader.Gathered())
+	for _, path := range entries(b.opt.Data) {
+		if path != b.opt.Others {
+			all += uint64(disk.Used(path))
+		}
+	}
+	u := usage{all, all - min(passing, all)}
+	b.shares.record(b.opt.Data, u)
+	return u.stays
 }
 
 // Room tells whether something may come that takes so much.
-func (b *Cache) Room(bytes int64) bool { return b.stays()+uint64(max(bytes, 0)) <= b.low }
+func (b *Cache) Room(bytes int64) bool { return b.stays()+uint64(max(bytes, 0)) <= b.low() }
 
 // Free is how much may come if all goes that can be evicted now.
 func (b *Cache) Free(ctx context.Context) (uint64, error) {
@@ -146,7 +163,8 @@ func (b *Cache) Free(ctx context.Context) (uint64, error) {
 	for i := range list {
 		stays -= min(stays, list[i].bytes)
 	}
-	return b.high - min(b.high, stays), nil
+	high := b.high()
+	return high - min(high, stays), nil
 }
 
 // Full tells whether less is free than is to be, as of the last look.
@@ -154,7 +172,8 @@ func (b *Cache) Full() bool { return b.full.Load() }
 
 // Run watches the disk until ctx ends.
 func (b *Cache) Run(ctx context.Context) error {
-	wait := budgetEvery
+	defer b.shares.join(b.opt.Data)()
+	wait, before := budgetEvery, uint64(0)
 	for {
 		select {
 		case <-ctx.Done():
@@ -163,19 +182,18 @@ func (b *Cache) Run(ctx context.Context) error {
 			b.clock.Store(now.Unix())
 		}
 		began := time.Now()
-		all, used := b.used()
-		wait = max(budgetEvery, budgetShare*time.Since(began))
-		b.full.Store(used > b.low)
-		b.note(func(l *Status) { l.Used, l.Evicted = all, b.evicted() })
-		var err error
-		if used > b.high {
-			err = b.shrink(ctx)
-			if used = b.stays(); err == nil && used > b.high {
-				err = b.why(used)
-			}
-		} else {
-			err = b.fill(ctx, used)
+		if b.opt.Others != "" {
+			b.shares.measureStopped(b.opt.Others)
 		}
+		used := b.stays()
+		all, sources := b.shares.total()
+		wait = max(budgetEvery, budgetShare*time.Since(began))
+		if used == before {
+			wait = max(wait, time.Duration(sources)*idleStep)
+		}
+		before = used
+		b.note(func(l *Status) { l.Used, l.Evicted = all, b.evicted() })
+		err := b.adjust(ctx, used)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -183,16 +201,29 @@ func (b *Cache) Run(ctx context.Context) error {
 	}
 }
 
-// shrink gives up old versions, and current pages only if the node still takes too much then.
-func (b *Cache) shrink(ctx context.Context) error {
-	err := b.trim(ctx, b.low)
-	if used := b.stays(); used > b.high {
-		err = errors.Join(err, b.evictColdest(ctx, used-b.low, math.MaxInt64))
+// adjust shrinks a source that takes too much, and otherwise brings back what is wanted.
+func (b *Cache) adjust(ctx context.Context, used uint64) error {
+	b.full.Store(used > b.low())
+	if used <= b.high() {
+		return b.fill(ctx, used)
+	}
+	err := b.shrink(ctx)
+	if used = b.stays(); err == nil && used > b.high() {
+		return b.why(used)
 	}
 	return err
 }
 
-// trim gives up old versions until the node takes at most so many bytes, or has none left.
+// shrink gives up old versions, and current pages only if the source still takes too much then.
+func (b *Cache) shrink(ctx context.Context) error {
+	err := b.trim(ctx, b.low())
+	if used := b.stays(); used > b.high() {
+		err = errors.Join(err, b.evictColdest(ctx, used-min(used, b.low()), math.MaxInt64))
+	}
+	return err
+}
+
+// trim gives up old versions until the source takes at most so many bytes, or has none left.
 func (b *Cache) trim(ctx context.Context, most uint64) (err error) {
 	for used, more := b.stays(), true; more && used > most; used = b.stays() {
 		more, err = b.opt.Trimmer.Shed(ctx, used-most)
@@ -241,9 +272,9 @@ func (b *Cache) evicted() (n uint64) {
 func (b *Cache) why(used uint64) error {
 	spool := uint64(disk.Used(b.opt.Spool))
 	lag, at := b.objects.Lag()
-	return fmt.Errorf("%d bytes are in use, including %d of WAL, but a budget of %d allows %d for resident data; nothing more can be evicted: "+
+	return fmt.Errorf("%d bytes are in use, including %d of WAL, but a budget of %d allows this source %d for resident data; nothing more can be evicted: "+
 		"the remaining data is newer than the backup (%d bytes behind, at %s), too small, or being written",
-		used, spool, b.opt.Bytes, b.high, lag, at)
+		used, spool, b.opt.Bytes, b.high(), lag, at)
 }
 
 // victim is a chunk that may be evicted.
@@ -384,15 +415,16 @@ func (b *Cache) fill(ctx context.Context, used uint64) error {
 	if err != nil {
 		return nil // the store is away: backups say so
 	}
-	if most := b.low - min(b.low, uint64(size)); used > most {
-		if uint64(size) > b.high {
+	low, high := b.low(), b.high()
+	if most := low - min(low, uint64(size)); used > most {
+		if uint64(size) > high {
 			return nil // it would never fit
 		}
 		err := b.trim(ctx, most)
 		if used = b.stays(); err == nil && used > most {
 			err = b.evictColdest(ctx, used-most, best.read-colder)
 		}
-		if err != nil || b.stays()+uint64(size) > b.high {
+		if err != nil || b.stays()+uint64(size) > high {
 			return err
 		}
 	}

@@ -49,7 +49,7 @@ func settled(b *Cache) uint64 {
 
 // shrinkTo gives the cache marks at so many bytes, and has it shrink as Run would.
 func shrinkTo(t *testing.T, b *Cache, bytes uint64) error {
-	b.low, b.high = bytes, bytes
+	b.marks = marks{bytes, bytes}
 	for range 10 {
 		if err := b.shrink(t.Context()); err != nil || settled(b) <= bytes {
 			return err

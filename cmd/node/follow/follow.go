@@ -67,9 +67,19 @@ type Options struct {
 	ArchiveEvery time.Duration // how long the newest WAL may be missing there
 	Pack         string        // directory in which objects are gathered
 
+	Sources func() int // among how many followers SpoolKeep is divided; nil: 1
+
 	Room func(ctx context.Context) (uint64, error) // what a disk budget leaves for a new history; nil: there is no budget
 
 	Log *slog.Logger
+}
+
+// spoolKeep is this follower's part of SpoolKeep.
+func (o *Options) spoolKeep() uint64 {
+	if o.Sources == nil {
+		return o.SpoolKeep
+	}
+	return o.SpoolKeep / uint64(o.Sources())
 }
 
 // Follower follows one primary: import, spool, ingest. Its Run method owns all goroutines.

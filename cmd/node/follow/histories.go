@@ -150,7 +150,7 @@ func (f *feed) room(ctx context.Context, conninfo string) error {
 	if err != nil {
 		return err
 	}
-	if need += int64(f.opt.SpoolKeep); int64(free) < need {
+	if need += int64(f.opt.spoolKeep()); int64(free) < need {
 		return fmt.Errorf("only %s free in %s, but up to %s may be needed; "+
 			`free disk space, or delete an older history (see "everpage history list")`, pg.PrettySize(free), f.opt.Data, pg.PrettySize(need))
 	}

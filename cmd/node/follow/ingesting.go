@@ -92,7 +92,7 @@ func (f *feed) reader() (*wal.Reader, error) {
 const flushEvery = 10 * time.Second
 
 // flushAndTrim makes the store durable while nothing is written, since a run in memory leaves it by itself only when it is full, and removes WAL that the store has
-// made durable from the spool, but for the last Config.SpoolKeep bytes.
+// made durable from the spool, but for its part of Options.SpoolKeep.
 func (f *feed) flushAndTrim(ctx context.Context) error {
 	tick := time.NewTicker(flushEvery)
 	defer tick.Stop()
@@ -120,10 +120,11 @@ func (f *feed) flushAndTrim(ctx context.Context) error {
 		if from, held := progress.RereadFrom(); held {
 			done = min(done, from)
 		}
-		if uint64(done) <= f.opt.SpoolKeep {
+		keep := pg.LSN(f.opt.spoolKeep())
+		if done <= keep {
 			continue
 		}
-		if _, err := f.spool.Trim(done - pg.LSN(f.opt.SpoolKeep)); err != nil {
+		if _, err := f.spool.Trim(done - keep); err != nil {
 			return err
 		}
 	}

@@ -260,8 +260,9 @@ func (f *Follower) keepTail(ctx context.Context, t tail) error {
 		if needs == 0 {
 			needs = t.Branch
 		}
-		if durable, ok := f.store.Durable(needs); ok && uint64(durable.Resume) > f.opt.SpoolKeep {
-			if _, err := w.spool.Trim(min(durable.Resume-pg.LSN(f.opt.SpoolKeep), archived())); err != nil {
+		keep := pg.LSN(f.opt.spoolKeep())
+		if durable, ok := f.store.Durable(needs); ok && durable.Resume > keep {
+			if _, err := w.spool.Trim(min(durable.Resume-keep, archived())); err != nil {
 				return err
 			}
 		}

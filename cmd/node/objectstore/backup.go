@@ -30,6 +30,7 @@ type Options struct {
 	Cluster     *cluster.Cluster
 	Store       *chunk.Store
 	Log         *slog.Logger
+	Shared      *backup.Shared // by the node's uploaders
 
 	Backend   *Backend
 	Registry  *Registry
@@ -91,7 +92,7 @@ func New(opt Options) *Objects {
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: store.Limit(o.Store, opt.RestoreRate), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
 		Store: store.Limit(o.Store, opt.UploadRate), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.Archived, Hurry: opt.Archive.HurryArchive, Owns: o.Owner.Check,
-		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Log: opt.Log,
+		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
 	})
 	return o
 }

@@ -1,0 +1,73 @@
+package chunk
+
+import (
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"everpage/chunk/internal/ballast"
+	"everpage/chunk/internal/compactions"
+	"everpage/chunk/internal/depths"
+	"everpage/chunk/memtable"
+	"everpage/chunk/pagecache"
+)
+
+// Shared bounds the caches, memtables, open files, compactions and reserved disk space of several stores together. The
+// zero value is ready for use.
+//
+// The Options of the first store that is opened with it set the sizes. That store also holds the reserved space, so it
+// must be on the same file system as the others, and be closed last.
+type Shared struct {
+	mu     sync.Mutex
+	stores int
+	resources
+}
+
+// resources are what a store has in common with others.
+type resources struct {
+	blocks, files interface{ Unref() } // a *pebble.Cache and a *pebble.FileCache: see database
+	cache         *pagecache.Cache
+	depths        depths.Table
+	memory        *memtable.Budget
+	slots         *compactions.Slots
+	ballast       *ballast.File
+	// ids numbers the branches of all stores. Pages are cached under these numbers, and Pebble does the same for its
+	// databases, so no store finds what another one has cached, not even an earlier one in the same directory.
+	ids *atomic.Uint64
+}
+
+const maxOpenFiles = 1000
+
+// acquire returns the resources for one more store.
+func (sh *Shared) acquire(opt *Options) resources {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if sh.stores++; sh.stores > 1 {
+		sh.depths = sh.depths.Another()
+		return sh.resources
+	}
+	sh.resources = resources{
+		blocks:  pebble.NewCache(opt.CacheBytes),
+		files:   pebble.NewFileCache(runtime.GOMAXPROCS(0), pebble.FileCacheSize(maxOpenFiles)),
+		cache:   pagecache.New(opt.PageCacheBytes),
+		depths:  depths.New(opt.DepthBytes),
+		memory:  memtable.NewBudget(opt.MemtableBytes, maxMemtables),
+		slots:   compactions.NewSlots(compactions.Limit(opt.DiskBytes)),
+		ballast: ballast.New(opt.FS, opt.Dir, opt.ReserveBytes, opt.Logger),
+		ids:     new(atomic.Uint64),
+	}
+	return sh.resources
+}
+
+// release ends a store's use of the resources, and frees them after the last one.
+func (sh *Shared) release() {
+	sh.mu.Lock()
+	defer sh.mu.Unlock()
+	if sh.stores--; sh.stores == 0 {
+		sh.files.Unref()
+		sh.blocks.Unref()
+		sh.resources = resources{}
+	}
+}
