@@ -16,6 +16,11 @@ import (
 // MakeAlone makes, of what a node knew last, a cluster of that node alone: where the others are lost for good and with them the majority without which
 // nothing can be agreed on. The node must not run. It returns the names of those that are no members any more. Called again, it does no harm.
 func MakeAlone(cfg Config, slot func(name string) (string, error)) (lost []string, err error) {
+	return MakeAloneWithout(cfg, nil, slot)
+}
+
+// MakeAloneWithout is MakeAlone for a node that lacks some sources. The new cluster does not have them.
+func MakeAloneWithout(cfg Config, sources []string, slot func(name string) (string, error)) (lost []string, err error) {
 	if _, err := os.Stat(filepath.Join(cfg.Dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not the data directory of a node", cfg.Dir)
 	}
@@ -28,6 +33,10 @@ func MakeAlone(cfg Config, slot func(name string) (string, error)) (lost []strin
 			if n.ID != id.ID {
 				lost = append(lost, n.Name)
 			}
+		}
+		s, err := fsm.Abandon(s, id.ID, sources)
+		if err != nil {
+			return nil, err
 		}
 		return s.Alone(id.ID, newID(), slot)
 	})

@@ -144,6 +144,7 @@ type member struct {
 	cached  atomic.Pointer[State]           // until the log has come as far
 
 	gathering gathering
+	lease     lease
 
 	stop  context.CancelFunc
 	group *errgroup.Group
@@ -194,6 +195,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.group.Go(func() error { return c.stayMember(runCtx) })
 	c.group.Go(func() error { return c.lead(runCtx) })
 	c.group.Go(func() error { return c.proposeGathered(runCtx) })
+	c.group.Go(func() error { return c.lease.renew(runCtx, c) })
 	return c, nil
 }
 
@@ -425,7 +427,7 @@ func (c *Cluster) IsLeader() bool {
 	if c.source == "" {
 		return c.raft.Leads() && c.Err() == nil
 	}
-	return c.Leader() == c.id.ID && c.Err() == nil
+	return c.lease.valid() && c.State().Source.Lead == c.id.ID && c.Err() == nil
 }
 
 // Term is the current term of the source's leadership: no two leaders have one in common.
@@ -438,18 +440,30 @@ func (c *Cluster) Term() uint64 {
 
 // Leader is the id of the node that leads the source, "" if none is known.
 func (c *Cluster) Leader() string {
-	if leader := c.raft.Leader(); c.source == "" || leader == "" {
-		return leader
+	if c.source == "" {
+		return c.raft.Leader()
 	}
-	return c.State().Source.Lead
+	if lead := c.State().Source.Lead; lead != c.id.ID || c.lease.valid() {
+		return lead
+	}
+	return ""
 }
 
-// TransferLeadership makes another voter the leader. Only the leader can.
+// TransferLeadership makes another node the source's leader: a voter for the default source, and a host for any other.
+// Only the leader can.
 func (c *Cluster) TransferLeadership(ctx context.Context, id string) error {
-	return c.raft.TransferTo(ctx, id)
+	if c.source == "" {
+		return c.raft.TransferTo(ctx, id)
+	}
+	source := c.State().Source
+	if source.Lead != c.id.ID {
+		return raft.ErrNotLeader
+	}
+	_, err := c.Propose(ctx, &command.SetLead{Node: id, Term: source.Term, Handover: true})
+	return err
 }
 
-// Servers lists who takes part in the log.
+// Servers lists who takes part in the log, whichever sources they host.
 func (c *Cluster) Servers() ([]raft.Server, error) { return c.raft.Servers() }
 
 // Applied is the index of the last log entry that this node has.

@@ -61,6 +61,11 @@ const (
 	kindRemoveSource
 	kindForgetSource
 	kindInSource
+	kindSetHost
+	kindRemoveHost
+	kindSetLead
+	kindSetStandbys
+	kindSetSize
 )
 
 // known are all commands, once each.
@@ -71,6 +76,7 @@ var known = []Command{
 	&ReportChunks{}, &CollectObjects{}, &BeginHistory{}, &DropHistory{}, &AgeDropped{}, &KeepFiles{},
 	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{}, &RaiseFormat{},
 	&AddPoint{}, &RemovePoint{}, &AddSource{}, &RemoveSource{}, &ForgetSource{}, &InSource{},
+	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
 }
 
 // types are the known commands by kind.

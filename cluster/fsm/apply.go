@@ -86,6 +86,7 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.Attach:
 		return nil, s.attach(c)
 	case *command.Detach:
+		s.Source.Standbys = command.Standbys{}
 		return nil, s.detach(c)
 	case *command.TakeImport:
 		return nil, s.takeImport(c)
@@ -161,6 +162,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, s.removeSource(c)
 	case *command.ForgetSource:
 		return nil, s.forgetSource(c)
+	case *command.SetHost, *command.RemoveHost, *command.SetLead, *command.SetStandbys, *command.SetSize:
+		return nil, applyToHosts(s, c)
 	case *command.InSource:
 		return s.inSource(c)
 	case *command.Sync, *command.SetStore:
@@ -293,47 +296,16 @@ func (s *State) removeNode(c *command.RemoveNode) error {
 	if len(s.Nodes) == 1 {
 		return refuse("cannot remove node %s: it is the last node of the cluster", name)
 	}
-	if !c.Force && len(s.Branches) > 0 {
-		for shard, a := range s.Map {
-			if has := a.Serving(); len(has) == 1 && has[0] == c.ID {
-				return refuse("node %s has the only full replica of shard %d; "+
-					`run "everpage node drain %s" first, or restart a node that has another replica`, name, shard, name)
-			}
-		}
-	}
-	if len(s.Branches) == 0 {
-		s.Chunks = nil
-	}
-	s.Map, s.Chunks = slices.Clone(s.Map), slices.Clone(s.Chunks)
-	for i := range s.Map {
-		withdraw(&s.Map[i], c.ID)
-	}
-	for i := range s.Chunks {
-		withdraw(&s.Chunks[i].Assignment, c.ID)
-	}
-	for _, o := range s.Chunks {
-		if len(o.Serving()) == 0 { // its shard's replicas have it
-			s.unsplit(o.Chunk)
-		}
+	if shard, only := onlyReplica(s.Map, c.ID); only && !c.Force && len(s.Branches) > 0 {
+		return refuse("node %s has the only full replica of shard %d; "+
+			`run "everpage node drain %s" first, or restart a node that has another replica`, name, shard, name)
 	}
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(x Node) bool { return x.ID == c.ID })
+	withdrawNode(s, c.ID, len(s.Branches) == 0)
 	if c.Slot != "" && s.Follow.Conninfo != "" {
 		s.Left = append(slices.Clone(s.Left), LeftSlot{Slot: c.Slot, Conninfo: s.Follow.Conninfo, Primary: s.Follow.Primary})
 	}
-	if s.Follow.Importer == c.ID {
-		s.Follow.Importer = ""
-		s.Follow.Epoch++
-	}
-	if len(s.Branches) == 0 { // nothing is lost: all shards are as good anywhere
-		for i := range s.Map {
-			if len(s.Map[i].Replicas) == 0 {
-				epoch := s.Map[i].Epoch + 1
-				s.Map[i] = Assignment{Epoch: epoch, Replicas: []Replica{{Node: s.Nodes[0].ID, Role: full, Since: epoch}}}
-			}
-		}
-	}
-	s.MapEpoch++
-	return nil
+	return removeFromSources(s, *n, c.Force)
 }
 
 // withdraw takes a node's replica away from an assignment, which is our own.

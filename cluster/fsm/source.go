@@ -29,12 +29,17 @@ type SourceInfo struct {
 	Hosts []Host `json:",omitempty"`
 	Lead  string `json:",omitempty"` // ID of the host that does the leader's duties for the source
 	Term  uint64 `json:",omitempty"` // increases whenever Lead changes
+	// HandedOver is set if the previous lead gave up because it could not do its duties.
+	HandedOver bool             `json:",omitempty"`
+	Standbys   command.Standbys `json:",omitzero"`  // of the attached primary, as last seen
+	Bytes      uint64           `json:",omitempty"` // of one replica of all shards, roughly
 }
 
 // Host is a node that receives the WAL of a source and may hold its shards.
 type Host struct {
 	Node    string // ID
 	Leaving bool   `json:",omitempty"` // its shards move to the other hosts
+	Since   uint64 `json:",omitempty"` // Index at which it was added, which tells this stay from earlier ones
 }
 
 // Source is the stored form of a source other than the default one. Its fields are described in State.
@@ -201,7 +206,8 @@ func (src *Source) view(whole *State) *State {
 	}
 	for _, n := range whole.Nodes {
 		if h := src.Host(n.ID); h != nil {
-			if h.Leaving {
+			// A node that is being drained keeps its replicas until the source has another host for them.
+			if n.State = command.Active; h.Leaving {
 				n.State = command.Draining
 			}
 			v.Nodes = append(v.Nodes, n)

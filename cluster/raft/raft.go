@@ -224,6 +224,14 @@ func (r *Raft) Leader() string {
 // Leads tells whether this node leads.
 func (r *Raft) Leads() bool { return r.raft.State() == raft.Leader }
 
+// LastContact is when this node last heard from the leader; now if it leads.
+func (r *Raft) LastContact() time.Time {
+	if r.Leads() {
+		return time.Now()
+	}
+	return r.raft.LastContact()
+}
+
 // Term is the current term.
 func (r *Raft) Term() uint64 { return r.raft.CurrentTerm() }
 

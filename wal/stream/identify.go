@@ -77,6 +77,16 @@ func Identify(ctx context.Context, c *Conn) (Server, error) {
 	return s, s.readSettings(ctx, c)
 }
 
+// SynchronousNames asks a server for synchronous_standby_names, over a replication connection of its own.
+func SynchronousNames(ctx context.Context, conninfo string, line ServerIdentity) (string, error) {
+	c, err := ConnectOne(ctx, conninfo, Replication, "everpage settings", line)
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	return c.show(ctx, "synchronous_standby_names")
+}
+
 // readSettings reads the settings that matter to us, over either kind of connection.
 func (s *Server) readSettings(ctx context.Context, c *Conn) error {
 	r := settingReader{ctx: ctx, c: c}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"strconv"
 	"strings"
 
@@ -23,9 +22,6 @@ var (
 	ErrSlotLogical = errors.New("replication slot is logical")
 )
 
-// maxSlotName is NAMEDATALEN - 1.
-const maxSlotName = 63
-
 // holdNode is the name that no node may have: its slot is the cluster's own.
 const holdNode = "hold"
 
@@ -35,10 +31,10 @@ func NodeSlot(cluster, node string) (string, error) {
 	if cluster == "" || node == "" {
 		return "", errors.New("a slot name requires a cluster name and a node name")
 	}
-	if slotPart(node) == holdNode {
+	if pg.SlotPart(node) == holdNode {
 		return "", fmt.Errorf("node name %q is reserved for the cluster's own slot; choose another name", node)
 	}
-	return slotName(cluster, node), nil
+	return pg.SlotName(cluster, node), nil
 }
 
 // HoldSlot names the slot with which a cluster holds WAL until its store has it.
@@ -46,35 +42,12 @@ func HoldSlot(cluster string) (string, error) {
 	if cluster == "" {
 		return "", errors.New("a slot name requires a cluster name")
 	}
-	return slotName(cluster, holdNode), nil
-}
-
-func slotName(cluster, node string) string {
-	name := "everpage_" + slotPart(cluster) + "_" + slotPart(node)
-	if len(name) <= maxSlotName {
-		return name
-	}
-	h := fnv.New32a()
-	h.Write([]byte(name)) // never fails
-	return fmt.Sprintf("%s_%08x", name[:maxSlotName-9], h.Sum32())
-}
-
-// slotPart keeps what ReplicationSlotValidateName allows.
-func slotPart(s string) string {
-	return strings.Map(func(r rune) rune {
-		switch {
-		case r >= 'a' && r <= 'z', r >= '0' && r <= '9':
-			return r
-		case r >= 'A' && r <= 'Z':
-			return r - 'A' + 'a'
-		}
-		return '_'
-	}, s)
+	return pg.SlotName(cluster, holdNode), nil
 }
 
 func checkSlotName(name string) error {
-	if name == "" || len(name) > maxSlotName || slotPart(name) != name {
-		return fmt.Errorf("invalid slot name %q: use 1 to %d of the characters a-z, 0-9 and _", name, maxSlotName)
+	if name == "" || len(name) > pg.MaxSlotName || pg.SlotPart(name) != name {
+		return fmt.Errorf("invalid slot name %q: use 1 to %d of the characters a-z, 0-9 and _", name, pg.MaxSlotName)
 	}
 	return nil
 }

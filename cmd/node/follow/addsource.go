@@ -8,6 +8,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/hostplan"
 	"everpage/wal/stream"
 )
 
@@ -24,7 +25,11 @@ func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRu
 	if !s.AllKnow(fsm.SourcesFormat) {
 		return nil, StateErrorf("cannot add a source until all nodes run a release that supports multiple sources")
 	}
-	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(home.cluster)}
+	if s.Node(home.cluster.ID()) == nil {
+		return nil, StateErrorf("this node is no longer a member of the cluster")
+	}
+	server, where, unidentified := identify(ctx, conninfo, home.opt.Node)
+	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(home.cluster, s, server.SynchronousNames)}
 	owner := fsm.SlotOwner(s.Name, name)
 	var slots []string
 	for _, id := range add.Hosts {
@@ -34,12 +39,13 @@ func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRu
 		}
 		slots = append(slots, slot)
 	}
-	checks, err := preflight(ctx, &home.opt, owner, conninfo, slots[:min(len(slots), home.opt.Direct)])
+	opt := home.opt
+	opt.Node = s.Node(add.Hosts[0]).Name // the checks advise which node commits should wait for
+	checks, err := preflight(ctx, &opt, owner, conninfo, slots[:min(len(slots), home.opt.Direct)])
 	if err != nil {
 		return checks, err
 	}
-	server, where, err := identify(ctx, conninfo, home.opt.Node)
-	if err == nil {
+	if err = unidentified; err == nil {
 		err = server.CheckSource()
 	}
 	if err != nil && dryRun { // the checks say why
@@ -64,13 +70,12 @@ func newSourceID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// firstHosts chooses the hosts of a new source.
-func firstHosts(c *cluster.Cluster) []string {
-	s, hosts := c.State(), []string{c.ID()}
-	for _, n := range s.Nodes {
-		if alive, _ := c.Alive(n.ID); alive && n.ID != c.ID() && n.State == command.Active && len(hosts) < s.WantReplicas() {
-			hosts = append(hosts, n.ID)
-		}
+// firstHosts chooses the hosts of a new source for the primary's synchronous_standby_names.
+func firstHosts(c *cluster.Cluster, s *cluster.State, setting string) []string {
+	standbys, _ := parseStandbys(setting)
+	hosts := hostplan.First(s, standbys, func(id string) bool { alive, _ := c.Alive(id); return alive })
+	if len(hosts) == 0 {
+		return []string{c.ID()}
 	}
 	return hosts
 }

@@ -103,7 +103,7 @@ type Follower struct {
 	warnings              []string
 	imported, importTotal int64
 	feeding               *feed                 // from the primary; nil while nothing is received
-	spools                map[uint32]*wal.Spool // that other nodes may read, by branch
+	spools                map[uint32]*wal.Spool // that other nodes may read, by branch; nil: it cannot be opened
 	changed               chan struct{}         // closed and replaced when st changes
 	idle                  chan struct{}         // closed while nothing is followed: detach waits for it
 
@@ -113,6 +113,7 @@ type Follower struct {
 
 	Config *Config // of the server that is followed
 	Slots  Slots   // on that server
+	Host   *Host
 
 	automatic automatic // of the feed that runs
 	archivers archivers
@@ -128,7 +129,7 @@ func New(opt Options) (*Follower, error) {
 		slots:   slots{opt.SlotOwner, opt.Cluster, opt.Objects != nil},
 		current: StateDetached, changed: make(chan struct{}), idle: idle, spools: map[uint32]*wal.Spool{},
 	}
-	f.Slots = Slots{f}
+	f.Slots, f.Host = Slots{f}, &Host{f: f}
 	f.Config = &Config{f: f, asking: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
 	f.unredone.warn = func(text string) { f.log.Warn(text) }
 	if _, err := stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
@@ -427,6 +428,7 @@ func (f *Follower) Status() Status {
 		State: f.current, Message: f.message, Primary: f.target.Primary, Major: f.target.Major, SystemIdentifier: f.target.SystemIdentifier, Timeline: f.target.Timeline, Slot: f.target.Slot,
 		ImportDone: f.imported, ImportTotal: f.importTotal, Records: f.records.Load(), Rate: f.rate.perSecond(), Warnings: slices.Clone(f.warnings),
 	}
+	s.Warnings = append(s.Warnings, f.Host.warnings(f.cluster.State())...)
 	for _, l := range f.cluster.State().Left {
 		if l.Former {
 			s.Warnings = append(s.Warnings, fmt.Sprintf("replication slot %s, from before this cluster was recovered, still retains WAL on %s; "+

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/peer"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -23,8 +24,10 @@ func (f *Follower) copyMetadata(ctx context.Context, line []target) error {
 			return err
 		}
 	}
-	if err := f.slots.ensure(ctx, line[len(line)-1]); err != nil {
-		return err
+	if !fsm.Retired(f.cluster.State(), f.cluster.ID()) { // its slot may have been dropped for good
+		if err := f.slots.ensure(ctx, line[len(line)-1]); err != nil {
+			return err
+		}
 	}
 	for _, st := range line {
 		if _, here := f.store.Progress(st.Branch); here {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"everpage/backup/archive"
-	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/peer"
 	"everpage/wal"
@@ -50,19 +50,15 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	return g.Wait()
 }
 
-// direct tells whether this node receives from the primary itself: the first ones by name of those that are there do.
-func (f *feed) direct() bool {
+// direct tells whether this node receives from the primary itself.
+func (f *feed) direct() bool { return streamsDirectly(f.Follower, f.cluster.State(), f.cluster.ID()) }
+
+// directAt tells the same of the node at an address.
+func (f *feed) directAt(address string) bool {
 	s := f.cluster.State()
-	before := 0
-	for _, x := range s.Nodes {
-		if x.ID == f.cluster.ID() {
-			break
-		}
-		if alive, _ := f.cluster.Alive(x.ID); alive && x.State == command.Active {
-			before++
-		}
-	}
-	return before < f.opt.Direct
+	return slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool {
+		return f.cluster.PageAddress(n.ID) == address && streamsDirectly(f.Follower, s, n.ID)
+	})
 }
 
 // watchDirect ends ctx when the node's way of receiving changes.
@@ -90,6 +86,11 @@ func (f *feed) receiveWhile(ctx context.Context) error {
 	if f.st.Until != 0 { // the rest of a timeline that was left: whoever has it will do
 		return f.receive(ctx)
 	}
+	f.Host.streaming.Add(1)
+	defer f.Host.streaming.Add(-1)
+	if !f.direct() { // it was retired before it was counted
+		return nil
+	}
 	watched, stop := f.watchDirect(ctx, true)
 	defer stop()
 	err := f.receive(watched)
@@ -114,7 +115,7 @@ func (f *feed) fetchWhile(ctx context.Context) error {
 				caughtUp = true
 				slot.Go(func() error { f.giveUpSlot(watched); return nil })
 			}
-			if err == nil {
+			if err == nil && f.directAt(address) { // two others could wait for each other
 				err = f.fillFrom(watched, address, true)
 			}
 			if spoolErr := f.spool.Err(); spoolErr != nil {

@@ -215,10 +215,12 @@ func (f *Follower) keepTails(ctx context.Context, st target) error {
 		return err
 	}
 	var keeping sync.WaitGroup
+	keeping.Go(func() { copyOtherBranches(ctx, f) })
 	for _, t := range left {
 		keeping.Go(func() {
 			if err := f.keepTail(ctx, t); err != nil && ctx.Err() == nil {
 				f.log.Info("this node does not keep the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "reason", err)
+				f.shareSpool(t.Branch, nil)
 			}
 		})
 	}
@@ -229,8 +231,8 @@ func (f *Follower) keepTails(ctx context.Context, st target) error {
 
 // keepTail is keepTails for one branch.
 func (f *Follower) keepTail(ctx context.Context, t tail) error {
-	if _, here := f.store.Progress(t.Branch); !here {
-		return nil
+	if err := f.store.Wait(ctx, t.Branch, 0); err != nil { // until it is copied here
+		return err
 	}
 	w, err := f.openFeed(t.target, nil)
 	if err != nil {

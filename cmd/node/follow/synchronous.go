@@ -8,38 +8,41 @@ import (
 	"strings"
 
 	"everpage/cluster"
+	"everpage/cluster/command"
 )
 
 // standbyName is one name of synchronous_standby_names, as PostgreSQL's syncrep_scanner.l reads it.
 var standbyName = regexp.MustCompile(`"(?:[^"]|"")*"|\*|[^\s,()"*]+`)
 
-// waitsForUs tells whether commits would wait for ever, by synchronous_standby_names, without the standbys that are ours: too few others are left.
-func waitsForUs(setting string, ours []string) bool {
-	list, wanted := setting, 1
-	if head, inside, ok := strings.Cut(setting, "("); ok {
-		list = inside
-		fields := strings.Fields(head)
-		if len(fields) == 0 {
-			return false
-		}
-		var err error
-		if wanted, err = strconv.Atoi(fields[len(fields)-1]); err != nil {
-			return false
-		}
+// standbyCount matches what precedes a list of names in parentheses.
+var standbyCount = regexp.MustCompile(`(?i)^\s*(?:(?:any|first)\s+)?(\d+)\s*\(`)
+
+// parseStandbys reads synchronous_standby_names. wanted is the number of standbys that a commit waits for.
+func parseStandbys(setting string) (s command.Standbys, wanted int) {
+	wanted = 1
+	if m := standbyCount.FindStringSubmatch(setting); m != nil {
+		setting = setting[len(m[0]):]
+		wanted, _ = strconv.Atoi(m[1]) // the largest int if out of range
 	}
-	others, used := 0, false
-	for _, name := range standbyName.FindAllString(list, -1) {
+	for _, name := range standbyName.FindAllString(setting, -1) {
 		if quoted, ok := strings.CutPrefix(name, `"`); ok {
 			name = strings.ReplaceAll(strings.TrimSuffix(quoted, `"`), `""`, `"`)
 		}
-		// PostgreSQL compares them without case. An asterisk fits whoever is there, which may be us alone.
-		if name == "*" || slices.ContainsFunc(ours, func(x string) bool { return strings.EqualFold(x, name) }) {
-			used = true
+		if name == "*" {
+			s.Any = wanted
 		} else {
-			others++
+			s.Names = append(s.Names, name)
 		}
 	}
-	return used && others < wanted
+	return s, wanted
+}
+
+// waitsForUs tells whether commits would wait for ever, by synchronous_standby_names, without the standbys that are ours: too few others are left.
+func waitsForUs(setting string, ours []string) bool {
+	s, wanted := parseStandbys(setting)
+	others := slices.DeleteFunc(slices.Clone(s.Names), command.Standbys{Names: ours}.Lists)
+	// An asterisk fits whoever is there, which may be us alone.
+	return (s.Any > 0 || len(others) < len(s.Names)) && len(others) < wanted
 }
 
 // refuseWaiting refuses to leave a primary whose commits would then hang. One that can't be asked has none that wait.
@@ -51,7 +54,7 @@ func refuseWaiting(ctx context.Context, s *cluster.State, conninfo string) error
 		return nil
 	}
 	var ours []string
-	for _, n := range s.Nodes {
+	for _, n := range s.Whole().Nodes {
 		ours = append(ours, n.Name)
 	}
 	if waitsForUs(server.SynchronousNames, ours) {

@@ -66,6 +66,9 @@ type leader struct {
 	usage  placement.Usage      // as the nodes said
 	asked  time.Time            // for it
 
+	notSmaller time.Time // when the source last had about its recorded size
+	left       int       // slots that were left at the last look
+
 	planned map[uint32]plannedHorizon // by branch
 	horizon time.Time                 // of the last look at where history is to begin
 
@@ -109,18 +112,20 @@ func (l *leader) duties(ctx context.Context) error {
 	if s.ID == "" {
 		return nil
 	}
-	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s), l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.raiseFormat(ctx, s),
+	return errors.Join(l.importer(ctx, s), l.plan(ctx, s), l.recordSize(ctx, s), l.expire(ctx, s), l.moveHorizons(ctx, s), l.dropSlots(ctx, s), l.ageDropped(ctx, s), l.raiseFormat(ctx, s),
 		l.transferIfStoreDown(ctx, s))
 }
 
 // downFor is how long a node has been away, 0 if it is there. A node that was never seen counts from when this node began to lead.
-func (l *leader) downFor(id string) time.Duration {
-	alive, since := l.cluster.Alive(id)
+func (l *leader) downFor(id string) time.Duration { return downFor(l.cluster, id, l.since) }
+
+func downFor(c *cluster.Cluster, id string, leading time.Time) time.Duration {
+	alive, since := c.Alive(id)
 	if alive {
 		return 0
 	}
-	if since.Before(l.since) {
-		since = l.since
+	if since.Before(leading) {
+		since = leading
 	}
 	return max(time.Since(since), 1)
 }
@@ -202,7 +207,9 @@ func (l *leader) expire(ctx context.Context, s *cluster.State) error {
 
 // dropSlots drops the slots of nodes that were removed, and of those that are dead for so long that the WAL kept for them may fill the primary's disk.
 func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
-	if s.Follow.Conninfo == "" || time.Since(l.slots) < min(slotsEvery, max(leadEvery, l.opt.SlotGrace/4)) {
+	more := s.Source.ID != "" && len(s.Left) > l.left // hosts leave routinely, and status warns of their slots
+	l.left = len(s.Left)
+	if s.Follow.Conninfo == "" || !more && time.Since(l.slots) < min(slotsEvery, max(leadEvery, l.opt.SlotGrace/4)) {
 		return nil
 	}
 	l.slots = time.Now()

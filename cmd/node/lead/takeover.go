@@ -10,6 +10,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/wal/pg"
 )
 
@@ -52,7 +53,7 @@ func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) erro
 	return l.cluster.TransferLeadership(ctx, to)
 }
 
-// reaches finds a voter that can write to the store: of several the one that has read furthest.
+// reaches finds a node that may lead and can write to the store: of several the one that has read furthest.
 func (l *leader) reaches(ctx context.Context, s *cluster.State) (id string, err error) {
 	servers, err := l.cluster.Servers()
 	if err != nil {
@@ -66,7 +67,11 @@ func (l *leader) reaches(ctx context.Context, s *cluster.State) (id string, err 
 	err = errors.New("no other node is available")
 	for _, x := range servers {
 		node := s.Node(x.ID)
-		if alive, _ := l.cluster.Alive(x.ID); !x.Voter || !alive || node == nil || x.ID == l.cluster.ID() {
+		mayLead := x.Voter
+		if h := s.Source.Host(x.ID); h != nil {
+			mayLead = !h.Leaving && fsm.Serves(s.Map, x.ID)
+		}
+		if alive, _ := l.cluster.Alive(x.ID); !mayLead || !alive || node == nil || x.ID == l.cluster.ID() {
 			continue
 		}
 		wg.Go(func() {

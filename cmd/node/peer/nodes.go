@@ -104,6 +104,18 @@ func (p *Peers) Progress(ctx context.Context, c *cluster.Cluster) map[string]*pb
 	})
 }
 
+// ProgressAt asks the node at an address how far it is.
+func (p *Peers) ProgressAt(ctx context.Context, address string) (*pb.NodeProgress, error) {
+	node, err := p.at(address)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	defer cancel()
+	r, err := node.State(ctx, &pb.StateRequest{})
+	return r.GetProgress(), err
+}
+
 // Stored asks all other nodes, by id, up to where their stores have made each branch durable.
 func (p *Peers) Stored(ctx context.Context, c *cluster.Cluster) map[string]map[uint32]pg.LSN {
 	out := map[string]map[uint32]pg.LSN{}

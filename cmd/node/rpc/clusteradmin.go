@@ -127,6 +127,14 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 		if err := a.n.cluster.MayRemove(id); err != nil {
 			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("could not remove node %s: %v", r.Name, err))
 		}
+		if alive, _ := a.n.cluster.Alive(id); alive && !r.Force {
+			for _, src := range a.n.cluster.State().Sources {
+				if src.Standbys.Lists(r.Name) {
+					return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: commits of source %q may wait for it; "+
+						"remove it from synchronous_standby_names on the primary first, or stop the node", r.Name, src.Name)
+				}
+			}
+		}
 		cmd = &command.RemoveNode{ID: id, Force: r.Force, Slot: slot}
 	default:
 		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown action %q", r.Action))
