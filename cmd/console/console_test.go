@@ -147,6 +147,8 @@ func TestViewsRunTheirCommandOnly(t *testing.T) {
 		{"clone", "name=--allow-network&lsn=0/1", "clone create --lsn=0/1 -- --allow-network"},
 		{"clone", "name=a&allow-network=true", ""},
 		{"status", "server=evil:1", ""},
+		{"clone", "name=a&source=billing&lsn=0/1", "clone create --source=billing --lsn=0/1 -- a"},
+		{"status", "source=a+--insecure", "status --source=a --insecure --"}, // one word, which the command refuses as a name
 	} {
 		given, err := url.ParseQuery(c.query)
 		if err != nil {

@@ -36,6 +36,7 @@ const (
 var moment = []string{"lsn", "branch"}
 
 var views = map[string]view{
+	"sources":   {command: []string{"source", "list"}},
 	"status":    {command: []string{"status"}},
 	"info":      {command: []string{"info"}},
 	"nodes":     {command: []string{"node", "list"}},
@@ -60,16 +61,17 @@ var views = map[string]view{
 	},
 }
 
-// args is the command line of a view. What the page gives can't become another flag.
+// args is the command line of a view. What the page gives can't become another flag. Every view takes a source.
 func (v view) args(given url.Values) ([]string, error) {
 	args := slices.Clone(v.command)
-	for _, f := range v.flags {
+	flags := append([]string{"source"}, v.flags...)
+	for _, f := range flags {
 		if given.Get(f) != "" {
 			args = append(args, "--"+f+"="+given.Get(f))
 		}
 	}
 	for name := range given {
-		if !slices.Contains(v.flags, name) && !slices.Contains(v.arguments, name) {
+		if !slices.Contains(flags, name) && !slices.Contains(v.arguments, name) {
 			return nil, fmt.Errorf("%s: unknown field", name)
 		}
 	}

@@ -159,9 +159,10 @@ func disks(r *Report) (list []Fault) {
 			})
 		case h.GetDiskBytes() > 0 && n.DiskFreeBytes*100 < h.DiskBytes*fullPercent && n.DiskFreeBytes < max(ampleFree, n.StoreBytes+n.SpoolBytes):
 			list = append(list, Fault{
-				Node:  n.Name,
-				Fault: "the disk is nearly full",
-				Cause: fmt.Sprintf("%s of %s free; the page store uses %s, the WAL spool %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
+				Node:   n.Name,
+				Fault:  "the disk is nearly full",
+				shared: n.Name,
+				Cause:  fmt.Sprintf("%s of %s free; the page store uses %s, the WAL spool %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
 				Cure: "retain less history: everpage retention set 7d; or evict pages that are in the object store: " +
 					"everpage serve --disk-budget SIZE",
 			})

@@ -51,13 +51,15 @@ type Certificate struct {
 
 // Fault is one thing that is wrong.
 type Fault struct {
-	Check string `json:"check"`
-	Node  string `json:"node,omitempty"`
-	Fault string `json:"fault"`
-	Cause string `json:"cause"`
-	Cure  string `json:"cure"` // a command to type, where there is one
+	Check  string `json:"check"`
+	Source string `json:"source,omitempty"` // empty if it is about the cluster, or the default source is the only one
+	Node   string `json:"node,omitempty"`
+	Fault  string `json:"fault"`
+	Cause  string `json:"cause"`
+	Cure   string `json:"cure"` // a command to type, where there is one
 
-	warning bool // it is a risk, or may pass
+	warning bool   // it is a risk, or may pass
+	shared  string // identifies a fault that all sources have in common; empty for any other
 }
 
 // Result is what one check found. It is "ok" only if all three lists are empty.
@@ -75,7 +77,17 @@ type check struct {
 	find       func(*Report) []Fault
 	unchecked  func(*Report) []string // nil: it always sees everything
 	applies    func(*Report) bool     // whether the deployment has such a thing at all; nil: it does
+	scope      scope
 }
+
+// scope says what a check is about.
+type scope int
+
+const (
+	ofSource scope = iota
+	ofCluster
+	ofBoth // those of its faults that are shared are about the cluster
+)
 
 func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
 
@@ -86,43 +98,46 @@ func checks(r *Report) []check {
 		lagWhat, proofWhat = "reads and backups are not lagging", "everpage verify and everpage prove passed recently"
 	}
 	return []check{
-		{"nodes", "all nodes respond", nodes, silentNodes, nil},
-		{"primary", "the primary is attached and correctly configured", primary, primaryUnchecked, nil},
-		{"slots", "the primary retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil},
-		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil},
-		{"object store", "all nodes reach the object store, and it has the required capabilities", objectStore, storeUnchecked, nil},
-		{"secrets", "no password is known to be exposed", exposedSecrets, nil, hasExposedSecret},
-		{"store key", "a copy of the object store's keys has been confirmed", storeKey, silentNodes, hasStoreKey},
-		{"archive", "no WAL is known to be lost", archive, archiveUnchecked, nil},
-		{"lag", lagWhat, lag, lagUnchecked, nil},
-		{"replicas", "every shard has its replicas", replicas, nil, nil},
-		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil},
-		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil},
-		{"proof", proofWhat, proof, proofUnchecked, nil},
-		{"versions", "all nodes run the same release", versions, silentNodes, nil},
-		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates},
-		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil},
+		{"nodes", "all nodes respond", nodes, silentNodes, nil, ofCluster},
+		{"primary", "the primary is attached and correctly configured", primary, primaryUnchecked, nil, ofSource},
+		{"slots", "the primary retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil, ofSource},
+		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil, ofBoth},
+		{"object store", "all nodes reach the object store, and it has the required capabilities", objectStore, storeUnchecked, nil, ofSource},
+		{"secrets", "no password is known to be exposed", exposedSecrets, nil, hasExposedSecret, ofSource},
+		{"store key", "a copy of the object store's keys has been confirmed", storeKey, silentNodes, hasStoreKey, ofCluster},
+		{"archive", "no WAL is known to be lost", archive, archiveUnchecked, nil, ofSource},
+		{"lag", lagWhat, lag, lagUnchecked, nil, ofSource},
+		{"replicas", "every shard has its replicas", replicas, nil, nil, ofSource},
+		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil, ofSource},
+		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
+		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
+		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
+		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
+		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil, ofCluster},
 	}
 }
 
-// Run runs the checks that apply to a deployment.
+// Run runs the checks that apply to a deployment with one source.
 func Run(r *Report) (results []Result) {
 	for _, c := range checks(r) {
-		if c.applies != nil && !c.applies(r) {
-			continue
+		if c.applies == nil || c.applies(r) {
+			results = append(results, c.run(r))
 		}
-		result := Result{Name: c.name, What: c.what}
-		for _, f := range c.find(r) {
-			if f.Check = c.name; f.warning {
-				result.Warnings = append(result.Warnings, f)
-			} else {
-				result.Faults = append(result.Faults, f)
-			}
-		}
-		if c.unchecked != nil && len(result.Faults) == 0 {
-			result.Unchecked = c.unchecked(r)
-		}
-		results = append(results, result)
 	}
 	return results
+}
+
+func (c check) run(r *Report) Result {
+	result := Result{Name: c.name, What: c.what}
+	for _, f := range c.find(r) {
+		if f.Check = c.name; f.warning {
+			result.Warnings = append(result.Warnings, f)
+		} else {
+			result.Faults = append(result.Faults, f)
+		}
+	}
+	if c.unchecked != nil && len(result.Faults) == 0 {
+		result.Unchecked = c.unchecked(r)
+	}
+	return result
 }

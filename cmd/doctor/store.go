@@ -53,7 +53,7 @@ func objectStore(r *Report) (list []Fault) {
 			})
 		}
 		for _, p := range s.Problems {
-			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning}
+			f := Fault{Node: s.Node, Fault: "the object store cannot be relied on", Cause: p.What, Cure: p.Remedy, warning: p.Warning, shared: p.What}
 			if p.Warning {
 				f.Fault = "the object store may grow without limit"
 			}

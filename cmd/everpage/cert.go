@@ -215,7 +215,7 @@ to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configu
 func issue(ctx context.Context, admin pb.AdminServiceClient, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
 	tooOld := status.Error(codes.FailedPrecondition, fsm.NoLimitsYet)
 	if len(r.Sources) > 0 {
-		if _, err := admin.ListSources(ctx, &pb.ListSourcesRequest{}); status.Code(err) == codes.Unimplemented {
+		if _, err := admin.ListSources(ctx, &pb.ListSourcesRequest{NamesOnly: true}); status.Code(err) == codes.Unimplemented {
 			return nil, tooOld
 		}
 	}

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -28,13 +30,18 @@ primary. It can create a clone on this machine, as "everpage clone create" does,
 script of "everpage undo" for download. Press Ctrl-C to stop the console; clones that you created
 keep running.
 
+If the cluster has several sources, the page lists them and lets you select one. --source sets the
+one that is selected first.
+
 To use a browser on another machine, choose a port with --port and forward it with ssh.`,
 		Example: `  everpage console
   everpage console --port 8430     # on the other machine: ssh -L 8430:127.0.0.1:8430 HOST`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ask := g.asker(cmd)
-			if err := ask(cmd.Context(), io.Discard, "status"); err != nil { // better here than in the browser
+			if err := g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
+				_, err := severalSources(ctx, c) // an error is better here than in the browser; a broken source is none
+				return err
+			}); err != nil {
 				return err
 			}
 			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port))))
@@ -45,7 +52,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			if cmd.Flags().Changed("server") {
 				flags = " --server " + shellQuote(g.server) + flags
 			}
-			return console.Serve(cmd.Context(), l, ask, flags, func(link string) error {
+			return console.Serve(cmd.Context(), l, g.asker(cmd), flags, func(link string) error {
 				v := struct {
 					Link string `json:"link"`
 				}{link}
@@ -66,15 +73,18 @@ type deniedView struct{ error }
 // Unwrap lets the console know it.
 func (e *deniedView) Unwrap() []error { return []error{e.error, console.ErrDenied} }
 
-// asker runs other commands as if they had been typed with the global flags of this one.
+// asker runs other commands as if they had been typed with the global flags of this one. They may name another source.
 func (g *globals) asker(cmd *cobra.Command) console.Ask {
 	var same []string
 	cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Changed && f.Name != "output" {
+		if f.Changed && f.Name != "output" && f.Name != "source" {
 			same = append(same, "--"+f.Name+"="+f.Value.String())
 		}
 	})
 	return func(ctx context.Context, w io.Writer, args ...string) error {
+		if g.source != "" && !slices.ContainsFunc(args, func(a string) bool { return strings.HasPrefix(a, "--source=") }) {
+			args = append([]string{"--source=" + g.source}, args...)
+		}
 		root := newRoot()
 		root.SetOut(w)
 		root.SetErr(io.Discard)

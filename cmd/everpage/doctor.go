@@ -14,6 +14,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/doctor"
+	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/node"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -32,20 +33,18 @@ A check is reported as "ok" only if it could be performed; otherwise it is liste
 with the reason. A warning is a risk, or an error that may be transient. The exit code is 1 if there
 is a fault.
 
-Each node tests the object store by writing and deleting one object. Nothing else is changed.`,
+Without --source, all sources are checked, each within --timeout, and a fault in any of them counts.
+
+Each node tests the object store by writing and deleting one object for each source. Nothing else is
+changed.`,
 		Example: `  everpage doctor
   everpage doctor -o json --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var r *doctor.Report
-			err := g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) (err error) {
-				r, err = examine(ctx, c, clone.Home(clones))
-				return err
-			})
+			results, err := g.diagnose(cmd.Context(), clone.Home(clones))
 			if err != nil {
 				return err
 			}
-			results := doctor.Run(r)
 			v, faults := doctorJSON(results)
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
@@ -80,10 +79,10 @@ func doctorJSON(results []doctor.Result) (v doctorView, faults int) {
 	for _, c := range results {
 		faults += len(c.Faults)
 		v.Warnings = append(v.Warnings, c.Warnings...)
-		switch {
-		case len(c.Unchecked) > 0:
+		if len(c.Unchecked) > 0 {
 			v.Unchecked = append(v.Unchecked, uncheckedView{c.Name, c.Unchecked})
-		case len(c.Faults) > 0 || len(c.Warnings) == 0:
+		}
+		if len(c.Faults) > 0 || len(c.Warnings)+len(c.Unchecked) == 0 {
 			v.Checks = append(v.Checks, checkView{c.Name, c.What, append([]doctor.Fault{}, c.Faults...)})
 		}
 	}
@@ -96,6 +95,9 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 	describe := func(b *strings.Builder, label string, list []doctor.Fault) {
 		for _, f := range list {
 			where := f.Check
+			if f.Source != "" {
+				where += ", source " + f.Source
+			}
 			if f.Node != "" {
 				where += ", " + f.Node
 			}
@@ -120,8 +122,62 @@ func printDoctor(w io.Writer, results []doctor.Result) error {
 	return err
 }
 
-// examine gathers what the checks look at. Only that no node answers is an error: all else is for the checks.
-func examine(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
+// sourcesAtOnce bounds how many sources are examined at a time. One with a dead primary may take all of --timeout.
+const sourcesAtOnce = 8
+
+// diagnose checks the cluster, and the source of --source or else all of them.
+func (g *globals) diagnose(ctx context.Context, home clone.Home) ([]doctor.Result, error) {
+	gather := func(source string, with func(context.Context, *pageapi.Client, clone.Home) (*doctor.Report, error)) (r *doctor.Report, err error) {
+		one := *g
+		one.source = source
+		err = one.withClient(ctx, func(ctx context.Context, c *pageapi.Client) (err error) {
+			r, err = with(ctx, c, home)
+			return err
+		})
+		return r, err
+	}
+	var listed *pb.ListSourcesResponse
+	if err := g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) (err error) {
+		listed, err = severalSources(ctx, c)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	var sources []doctor.Source
+	for _, s := range listed.Sources {
+		if sourcelist.Live(s) && (g.source == "" || g.source == s.Name) {
+			sources = append(sources, doctor.Source{Status: s})
+		}
+	}
+	if len(listed.Sources) == 0 || g.source != "" && len(sources) == 0 { // the default source, or an error
+		r, err := gather(g.source, examine)
+		if err != nil {
+			return nil, err
+		}
+		return doctor.Run(r), nil
+	}
+	cluster, err := gather(pageapi.DefaultSource, examineNodes)
+	if err != nil {
+		return nil, err
+	}
+	var all errgroup.Group
+	all.SetLimit(sourcesAtOnce)
+	for i, s := range sources {
+		all.Go(func() (err error) {
+			if sources[i].Report, err = gather(s.Status.Name, examine); err != nil {
+				sources[i].Error = pg.Text(err.Error())
+			}
+			return ctx.Err()
+		})
+	}
+	if err := all.Wait(); err != nil {
+		return nil, err
+	}
+	return doctor.RunSources(cluster, sources), nil
+}
+
+// examineNodes gathers the state of the nodes and of the clients.
+func examineNodes(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
 		return nil, err
@@ -131,6 +187,19 @@ func examine(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.R
 		return nil, pageapi.CallError(address, err)
 	}
 	r.Ended = time.Now()
+	return r, addClients(ctx, r, admin, address, home)
+}
+
+// examine gathers what the checks look at. Only that no node answers is an error: all else is for the checks.
+func examine(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Report, error) {
+	r, err := examineNodes(ctx, c, home)
+	if err != nil {
+		return nil, err
+	}
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
 	if r.Info, err = admin.Info(ctx, &pb.InfoRequest{}); err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
@@ -140,9 +209,6 @@ func examine(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.R
 	}
 	if r.Retention, err = service.Retention(ctx, &pb.RetentionRequest{}); err != nil {
 		return nil, pageapi.CallError(address, err)
-	}
-	if err := addClients(ctx, r, admin, address, home); err != nil {
-		return nil, err
 	}
 	// The primary and the object store may each use up the time, so they come last and side by side.
 	var all errgroup.Group
@@ -179,7 +245,11 @@ func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClie
 	}
 	for _, x := range certificates.Certificates {
 		if !x.Revoked {
-			r.Certificates = append(r.Certificates, doctor.Certificate{Name: x.Name, Ends: time.Unix(x.Expires, 0), Renew: fmt.Sprintf("everpage cert issue %s --role %s", shellQuote(x.Name), x.Role)})
+			renew := fmt.Sprintf("everpage cert issue %s --role %s", shellQuote(x.Name), x.Role)
+			for _, source := range x.Sources {
+				renew += " --source " + source
+			}
+			r.Certificates = append(r.Certificates, doctor.Certificate{Name: x.Name, Ends: time.Unix(x.Expires, 0), Renew: renew})
 		}
 	}
 	clones, err := home.Reading()

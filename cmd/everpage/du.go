@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -26,6 +27,7 @@ type usageView struct {
 	Store     uint64          `json:"store_bytes"`
 	StoreWAL  uint64          `json:"store_wal_bytes"`
 	Silent    []string        `json:"silent"` // nodes that did not answer
+	amongSources
 }
 
 type relationUsage struct {
@@ -46,7 +48,10 @@ current size.
 
 The figures count one compressed copy of all retained page versions. Versions that are still in
 memory are not counted. A relation that no longer exists is shown by number, as
-tablespace/database/relation.`,
+tablespace/database/relation.
+
+If the cluster has several sources and --source is not set, a table of all of them follows. Its
+column OBJECT STORE counts pages, not WAL.`,
 		Example: `  everpage du --top 10
   everpage du -o json`,
 		Args: cobra.NoArgs,
@@ -59,19 +64,22 @@ tablespace/database/relation.`,
 				return usageError{fmt.Errorf("invalid --top %d: specify a number of relations, or 0 for all", top)}
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				service, address, err := c.Backup(ctx)
-				if err != nil {
-					return err
-				}
-				resp, err := service.DiskUsage(ctx, &pb.DiskUsageRequest{Branch: number})
-				if err != nil {
-					return pageapi.CallError(address, err)
-				}
-				v := usageOf(resp, top)
-				if err := v.name(ctx, c); err != nil {
-					fmt.Fprintln(cmd.ErrOrStderr(), "note: could not look up relation names:", err)
-				}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printUsage(w, v) })
+				return g.printSources(ctx, c, cmd.OutOrStdout(), sourcelist.Usage, func(among amongSources) (detail, error) {
+					service, address, err := c.Backup(ctx)
+					if err != nil {
+						return detail{}, err
+					}
+					resp, err := service.DiskUsage(ctx, &pb.DiskUsageRequest{Branch: number})
+					if err != nil {
+						return detail{}, pageapi.CallError(address, err)
+					}
+					v := usageOf(resp, top)
+					v.amongSources = among
+					if err := v.name(ctx, c); err != nil {
+						fmt.Fprintln(cmd.ErrOrStderr(), "note: could not look up relation names:", err)
+					}
+					return detail{v, func(w io.Writer) error { return printUsage(w, v) }}, nil
+				})
 			})
 		},
 	}

@@ -18,7 +18,7 @@ func addCommands(root *cobra.Command, g *globals) {
 			root.AddCommand(c)
 		}
 	}
-	add("setup", "Set up", newServe(g), newAttach(g), newDetach(g))
+	add("setup", "Set up", newServe(g), newAttach(g), newDetach(g), newSource(g))
 	add("monitor", "Monitor", newStatus(g), newInfo(g), newDoctor(g), newConsole(g))
 	add("query", "Clone and query", newClone(g), newSQL(g), newMount(g))
 	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),

@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/sourcelist"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -22,28 +24,35 @@ func newInfo(g *globals) *cobra.Command {
 points, how far the object store lags behind, and any gaps or damaged relations. After a failover,
 the commits that the new primary lacks are listed.
 
-The output ends with the retention policy and the result of the last "everpage prove".`,
+The output ends with the retention policy and the result of the last "everpage prove". If the
+cluster has several sources and --source is not set, a table of all of them follows.`,
 		Example: `  everpage info
   everpage info -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				admin, address, err := c.Admin(ctx)
-				if err != nil {
-					return err
-				}
-				info, err := admin.Info(ctx, &pb.InfoRequest{})
-				if err != nil {
-					return pageapi.CallError(address, err)
-				}
-				v := infoView{Cluster: info.Cluster, Retention: info.Retention, Branches: []branchView{}, Notes: info.Notes, Proof: proofOf(info.Proof)}
-				for _, b := range info.Branches {
-					v.Branches = append(v.Branches, branchJSON(b))
-				}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printInfo(w, v) })
+				return g.printSources(ctx, c, cmd.OutOrStdout(), sourcelist.Info, func(among amongSources) (detail, error) {
+					return describeInfo(ctx, c, among)
+				})
 			})
 		},
 	}
+}
+
+func describeInfo(ctx context.Context, c *pageapi.Client, among amongSources) (detail, error) {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return detail{}, err
+	}
+	info, err := admin.Info(ctx, &pb.InfoRequest{})
+	if err != nil {
+		return detail{}, pageapi.CallError(address, err)
+	}
+	v := infoView{Cluster: info.Cluster, Retention: info.Retention, Branches: []branchView{}, Notes: info.Notes, Proof: proofOf(info.Proof), amongSources: among}
+	for _, b := range info.Branches {
+		v.Branches = append(v.Branches, branchJSON(b))
+	}
+	return detail{v, func(w io.Writer) error { return printInfo(w, v) }}, nil
 }
 
 type infoView struct {
@@ -52,6 +61,7 @@ type infoView struct {
 	Branches  []branchView `json:"branches"`
 	Notes     []string     `json:"notes,omitempty"`
 	Proof     *proofView   `json:"proof,omitempty"` // the newest
+	amongSources
 }
 
 type branchView struct {
@@ -151,7 +161,11 @@ func printInfo(w io.Writer, v infoView) error {
 		}
 	}
 	if len(v.Branches) == 0 {
-		_, err := fmt.Fprintf(w, "cluster %s has no history yet; run \"everpage attach CONNINFO\" to attach a primary\n", v.Cluster)
+		what := "cluster " + v.Cluster
+		if v.Source != "" {
+			what = "source " + v.Source
+		}
+		_, err := fmt.Fprintln(w, what, hint.For(v.Source, `has no history yet; run "everpage attach CONNINFO" to attach a primary`))
 		return err
 	}
 	for _, b := range v.Branches {
@@ -184,7 +198,8 @@ func printInfo(w io.Writer, v infoView) error {
 				[]string{"page upload", behindText(k.Lag, k.LagSeconds)}, []string{"WAL archive", behindText(k.Archive, k.ArchiveSeconds)})
 		}
 		if b.DeletedHours > 0 {
-			rows = append(rows, []string{"deleted", fmt.Sprintf(`data is removed in %d hours; "everpage history undrop %d" cancels the deletion`, b.DeletedHours, b.Number)})
+			text := fmt.Sprintf(`data is removed in %d hours; "everpage history undrop %d" cancels the deletion`, b.DeletedHours, b.Number)
+			rows = append(rows, []string{"deleted", hint.For(v.Source, text)})
 		}
 		if n := len(b.RestorePoints); n > 0 {
 			last := b.RestorePoints[n-1]

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -43,7 +44,11 @@ the node with "everpage serve --join". To take one out, drain it and then remove
 		Short: "List the nodes with their roles, shards and LSNs",
 		Long: `List the nodes of the cluster. ROLE is a node's role in Raft. SHARDS is the number of complete shard
 replicas on the node, and JOINING the number that it is still receiving. INGEST is the state of its
-WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and can serve pages.`,
+WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and can serve pages.
+
+In a cluster with named sources, SHARDS and JOINING count the replicas of all sources, and SOURCES
+the named sources that a node hosts. The other columns are about the source default. With --source,
+only that source's nodes and figures are listed.`,
 		Example: `  everpage node list
   everpage node list -o json`,
 		Args: cobra.NoArgs,
@@ -56,6 +61,13 @@ WAL stream. DURABLE and READABLE are the LSNs up to which it has flushed WAL and
 				v := nodesView{Cluster: st.Cluster, Leader: st.Leader, Nodes: []nodeView{}}
 				for _, n := range st.Nodes {
 					v.Nodes = append(v.Nodes, nodeJSON(n))
+				}
+				if g.source == "" {
+					all, err := listUnlessSole(ctx, admin)
+					if err != nil {
+						return err
+					}
+					v.countSources(all.Sources)
 				}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printNodes(w, v) })
 			})
@@ -131,6 +143,30 @@ type nodeView struct {
 	Free     uint64   `json:"disk_free_bytes"`
 	Memory   uint64   `json:"rss_bytes"`
 	Warnings []string `json:"warnings"`
+	Sources  []string `json:"sources,omitzero"` // the named ones that it hosts; absent if the cluster has none
+}
+
+// countSources replaces the shards and sizes of the default source with those of all sources, if there are others.
+func (v *nodesView) countSources(sources []*pb.SourceStatus) {
+	if !slices.ContainsFunc(sources, func(s *pb.SourceStatus) bool { return s.Name != pageapi.DefaultSource }) {
+		return
+	}
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		n.Full, n.Joining, n.Sources = 0, 0, []string{}
+		for _, s := range sources {
+			for _, h := range s.Hosts {
+				if h.Node != n.Name {
+					continue
+				}
+				n.Full, n.Joining = n.Full+h.FullShards, n.Joining+h.JoiningShards
+				if s.Name != pageapi.DefaultSource {
+					n.Sources = append(n.Sources, s.Name)
+					n.Store, n.Spool = n.Store+h.Progress.GetLocalBytes(), n.Spool+h.Progress.GetSpoolBytes()
+				}
+			}
+		}
+	}
 }
 
 func nodeJSON(n *pb.NodeStatus) nodeView {
@@ -155,6 +191,12 @@ func printNodes(w io.Writer, v nodesView) error {
 			part = "leader"
 		}
 		rows = append(rows, []string{n.Name, n.Address, n.Zone, state, part, strconv.Itoa(int(n.Full)), strconv.Itoa(int(n.Joining)), n.Follow, n.Durable.String(), n.Readable.String()})
+	}
+	if len(v.Nodes) > 0 && v.Nodes[0].Sources != nil {
+		rows[0] = append(rows[0], "SOURCES")
+		for i, n := range v.Nodes {
+			rows[i+1] = append(rows[i+1], strconv.Itoa(len(n.Sources)))
+		}
 	}
 	return columns(w, rows...)
 }

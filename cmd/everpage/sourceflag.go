@@ -62,13 +62,13 @@ func reachCluster(ctx context.Context, c *pageapi.Client) (pb.AdminServiceClient
 	return admin, address, err
 }
 
-// sourcesOf lists the sources that the caller may see. c is a client for reachCluster.
+// sourcesOf lists the names and phases of the sources that the caller may see. c is a client for reachCluster.
 func sourcesOf(ctx context.Context, c *pageapi.Client) ([]*pb.SourceStatus, error) {
 	admin, address, err := reachCluster(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{})
+	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{NamesOnly: true})
 	if status.Code(err) == codes.Unimplemented {
 		return []*pb.SourceStatus{{Name: pageapi.DefaultSource}}, nil
 	}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/sourcelist"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -22,6 +24,8 @@ func newStatus(g *globals) *cobra.Command {
 		Short: "Show the nodes, the attached primary and the replication lag",
 		Long: `Show the nodes and their resource usage, the attached primary, the progress of the initial import,
 how far WAL ingest lags behind the primary, the active leases, and any warnings.
+
+If the cluster has several sources and --source is not set, a table of all of them follows.
 
 For the recoverable range, use "everpage info". To diagnose a problem, use "everpage doctor".`,
 		Example: `  everpage status
@@ -60,15 +64,19 @@ For the recoverable range, use "everpage info". To diagnose a problem, use "ever
 func (g *globals) status(ctx context.Context, client *pageapi.Client, w io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
-	admin, address, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	st, err := admin.Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return pageapi.CallError(address, err)
-	}
-	return g.print(w, statusJSON(st), func(w io.Writer) error { return printStatus(w, st) })
+	return g.printSources(ctx, client, w, sourcelist.Status, func(among amongSources) (detail, error) {
+		admin, address, err := client.Admin(ctx)
+		if err != nil {
+			return detail{}, err
+		}
+		st, err := admin.Status(ctx, &pb.StatusRequest{})
+		if err != nil {
+			return detail{}, pageapi.CallError(address, err)
+		}
+		v := statusJSON(st)
+		v.amongSources = among
+		return detail{v, func(w io.Writer) error { return printStatus(w, st, among.Source) }}, nil
+	})
 }
 
 // statusView is status in JSON: LSNs as PostgreSQL prints them.
@@ -77,6 +85,7 @@ type statusView struct {
 	Nodes   []*pb.NodeStatus `json:"nodes"`
 	Follow  followView       `json:"follow"`
 	Leases  []leaseView      `json:"leases,omitempty"`
+	amongSources
 }
 
 type leaseView struct {
@@ -157,7 +166,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 	return statusView{Cluster: st.Cluster, Nodes: st.Nodes, Follow: v, Leases: leasesJSON(st)}
 }
 
-func printStatus(w io.Writer, st *pb.StatusResponse) error {
+func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UPTIME", "PAGE STORE", "WAL", "DISK FREE", "MEMORY"}}
 	for _, n := range st.Nodes {
 		rows = append(rows, []string{n.Name, n.Address, n.Version, (time.Duration(n.UptimeSeconds) * time.Second).String(), values.Size(n.StoreBytes), values.Size(n.SpoolBytes),
@@ -179,15 +188,17 @@ func printStatus(w io.Writer, st *pb.StatusResponse) error {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}
 	}
-	rows = [][]string{{"cluster", st.Cluster}, {"state", f.State}}
+	rows = [][]string{{"cluster", st.Cluster}}
 	add := func(name, value string) {
 		if value != "" && value != "0" && value != "0/0" {
 			rows = append(rows, []string{name, value})
 		}
 	}
+	add("source", source)
+	add("state", f.State)
 	add("", f.Message)
 	if f.State == "detached" && f.Primary == "" {
-		add("hint", `run "everpage attach CONNINFO" to attach a primary`)
+		add("hint", hint.For(source, `run "everpage attach CONNINFO" to attach a primary`))
 	}
 	add("primary", f.Primary)
 	if f.Major != 0 {

@@ -2,18 +2,18 @@ package node
 
 import (
 	"crypto/tls"
+	"fmt"
+	"strings"
 
-	"everpage/chunk"
 	"everpage/cluster/pki"
-	"everpage/cmd/node/follow"
+	"everpage/cmd/node/rpc"
 	"everpage/cmd/values"
 )
 
 // Running is a node that answers.
 type Running struct {
-	follower *follow.Follower
-	store    *chunk.Store
-	own      func() *pki.Credentials
+	home *rpc.Services // of the default source
+	own  func() *pki.Credentials
 }
 
 // Certificate is what the node shows to a client now. It is nil in a cluster without certificates.
@@ -26,8 +26,34 @@ func (r Running) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, erro
 }
 
 // Health says in one line how the node is. It takes the locks that reads and ingest need, so it doesn't return in a node that hangs.
+// It takes no lock of a named source: one that hangs must not get the node restarted.
 func (r Running) Health() string {
-	s, stats := r.follower.Status(), r.store.Stats()
+	home := r.home.Parts()
+	text, named := defaultHealth(home), home.Server.Hosted()[1:]
+	if len(named) == 0 {
+		return text
+	}
+	var stopped []string
+	running := 0
+	for _, h := range named {
+		if h.Services != nil {
+			running++
+		} else if h.Failure != nil {
+			stopped = append(stopped, h.Name)
+		}
+	}
+	others := fmt.Sprintf("%d of %d named sources running", running, len(named))
+	if len(stopped) > 0 {
+		others += "; stopped: " + strings.Join(stopped, ", ")
+	}
+	if !home.Cluster.State().InUse() {
+		return others
+	}
+	return "default: " + text + "; " + others
+}
+
+func defaultHealth(home rpc.Options) string {
+	s, stats := home.Follower.Status(), home.Store.Stats()
 	text := s.State
 	if s.Message != "" {
 		text += ": " + s.Message

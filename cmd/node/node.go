@@ -183,14 +183,11 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 		if err != nil {
 			return fmt.Errorf("metrics service: %w", err)
 		}
-		watched := metrics.Options{
-			Data: cfg.Data, Follower: home.follower, Store: home.store, Damage: home.services.Parts().Damage, Cluster: n.cluster, Services: home.services, Cache: home.cache,
-			Trimmer: home.trimmer, Reads: n.reads, Profiles: cfg.Profiles,
-		}
+		watched := metrics.Options{Home: home.services, Reads: n.reads, Profiles: cfg.Profiles}
 		parts = append(parts, func(ctx context.Context) error { return metrics.Serve(ctx, l, watched) })
 	}
 	if beside != nil {
-		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{home.follower, home.store, n.keys.Own}) })
+		parts = append(parts, func(ctx context.Context) error { return beside(ctx, Running{home.services, n.keys.Own}) })
 	}
 	cfg.Logger.Info("node is up", "node", cfg.Node, "cluster", cfg.Cluster, "listen", cfg.Listen, "data", cfg.Data)
 	return runAll(ctx, parts)

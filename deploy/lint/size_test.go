@@ -19,7 +19,7 @@ const (
 var (
 	largePackages = map[string]int{
 		"chunk":        11900, // one engine under one lock order
-		"cmd/everpage": 11200, // one independent file for each command
+		"cmd/everpage": 12200, // one independent file for each command
 		"pageapi":      6600,  // the client and the server of one protocol
 		"redo":         8800,  // one independent file for each resource manager
 	}

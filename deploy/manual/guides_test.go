@@ -31,6 +31,9 @@ var guides = []string{
 	"upgrading", "upgrading-from-331275f", "failures", "limits",
 }
 
+// sourcesGuide runs on machines of its own, after the first steps of getting-started.
+const sourcesGuide = "sources"
+
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
 	"install":     "make package-test and the tests of deploy/package",
@@ -71,6 +74,13 @@ func (e examples) replace(text string) string {
 var situations = map[string][]command{
 	"docs/sql.md#connect": { // instead of typing the passwords
 		{prompt: "node1#", text: "umask 077; echo '*:*:*:app:app-secret' >>.pgpass; echo '*:*:*:replicator:secret' >>.pgpass"},
+	},
+	"docs/sources.md#attach-a-second-server": {
+		{prompt: "db#", text: "pg_createcluster 15 billing --port 5433 --start -o listen_addresses='*' -- --no-sync"},
+		{prompt: "db$", text: `psql -p 5433 -c "CREATE ROLE replicator SUPERUSER REPLICATION LOGIN PASSWORD 'secret'" -c "CREATE ROLE clerk LOGIN PASSWORD 'clerk-secret'" ` +
+			`-c "CREATE TABLE invoices AS SELECT generate_series(1, 20) id; GRANT SELECT ON invoices TO clerk"`},
+		{prompt: "db$", text: "printf 'host %s all 10.0.0.0/24 scram-sha-256\\n' replication all >>/etc/postgresql/15/billing/pg_hba.conf; pg_ctlcluster 15 billing reload"},
+		{prompt: "node1#", text: "umask 077; echo '*:*:*:clerk:clerk-secret' >>.pgpass"},
 	},
 	"docs/failures.md#a-majority-of-nodes-is-lost": {
 		{prompt: "node1#", text: "systemctl stop everpage"},
@@ -245,6 +255,21 @@ func newReader(t *testing.T, bin string, machines ...string) *reader {
 	return r
 }
 
+// preparePrimary runs the section of getting-started that admits the nodes.
+func (r *reader) preparePrimary() {
+	for _, b := range readPage(r.t, "docs/getting-started.md").blocks {
+		if b.anchor == "prepare-the-primary" && b.isShell() {
+			commands, err := b.commands()
+			if err != nil {
+				r.t.Fatal(err)
+			}
+			for _, c := range commands {
+				r.must(c.prompt, c.text)
+			}
+		}
+	}
+}
+
 func TestGuides(t *testing.T) {
 	pgtest.NeedsServer(t)
 	if os.Geteuid() != 0 {
@@ -255,20 +280,18 @@ func TestGuides(t *testing.T) {
 	t.Run("README", func(t *testing.T) {
 		t.Parallel()
 		r := newReader(t, bin, "db", "node1")
-		// The README leaves the primary's preparation to the first guide.
-		for _, b := range readPage(t, "docs/getting-started.md").blocks {
-			if b.anchor == "prepare-the-primary" && b.isShell() {
-				commands, err := b.commands()
-				if err != nil {
-					t.Fatal(err)
-				}
-				for _, c := range commands {
-					r.must(c.prompt, c.text)
-				}
-			}
-		}
-		r.attached = true // before the README first writes to the primary
+		r.preparePrimary() // the README leaves that to the first guide
+		r.attached = true  // before the README first writes to the primary
 		r.follow("README.md")
+	})
+
+	t.Run(sourcesGuide, func(t *testing.T) {
+		t.Parallel()
+		r := newReader(t, bin, "db", "node1")
+		r.preparePrimary()
+		r.must("node1#", "systemctl start everpage")
+		r.must("node1#", "everpage attach 'postgresql://replicator:secret@db.example/postgres' --wait")
+		r.follow("docs/" + sourcesGuide + ".md")
 	})
 
 	t.Run("docs", func(t *testing.T) {
@@ -325,7 +348,7 @@ func TestEveryBlockIsRunOrMarked(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		switch {
 		case filepath.Dir(path) != "docs" || !strings.HasSuffix(path, ".md") || otherPages[name] != "":
-		case slices.Contains(guides, name):
+		case slices.Contains(guides, name), name == sourcesGuide:
 			paths = append(paths, path)
 		default:
 			t.Errorf("%s is in neither guides nor otherPages", path)

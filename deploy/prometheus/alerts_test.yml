@@ -307,3 +307,94 @@ tests:
         eval_time: 4m
         exp_samples:
           - {labels: '{alertname="EverpagePasswordExposed"}', value: 1}
+  - name: two healthy sources whose LSNs are far apart
+    interval: 1m
+    input_series:
+      - {series: 'everpage_attached{job="everpage", instance="node1"}', values: '1x30'}
+      - {series: 'everpage_following{job="everpage", instance="node1"}', values: '1x30'}
+      - {series: 'everpage_primary_lsn_bytes{job="everpage", instance="node1"}', values: '9e9x30'}
+      - {series: 'everpage_readable_lsn_bytes{job="everpage", instance="node1"}', values: '9e9x30'}
+      - {series: 'everpage_attached{job="everpage", instance="node1", source="billing"}', values: '1x30'}
+      - {series: 'everpage_following{job="everpage", instance="node1", source="billing"}', values: '1x30'}
+      - {series: 'everpage_primary_lsn_bytes{job="everpage", instance="node1", source="billing"}', values: '1e6x30'}
+      - {series: 'everpage_readable_lsn_bytes{job="everpage", instance="node1", source="billing"}', values: '1e6x30'}
+      - {series: 'everpage_source_running{job="everpage", instance="node1", source="billing"}', values: '1x30'}
+      - {series: 'everpage_source_hosts_up{job="everpage", instance="node1", source="billing"}', values: '1x30'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+  - name: the primary of a named source is dead
+    interval: 1m
+    input_series:
+      - {series: 'everpage_attached{job="everpage", instance="node1"}', values: '1x20'}
+      - {series: 'everpage_following{job="everpage", instance="node1"}', values: '1x20'}
+      - {series: 'everpage_attached{job="everpage", instance="node1", source="billing"}', values: '1x20'}
+      - {series: 'everpage_following{job="everpage", instance="node1", source="billing"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="EverpageNotFollowing", source="billing"}', value: 1}
+    alert_rule_test:
+      - alertname: EverpageNotFollowing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: everpage, severity: page, source: billing}
+            exp_annotations:
+              summary: 'Source billing: no node receives WAL from the primary'
+              description: New commits are not being recorded. `everpage status` shows the cause. The primary retains the WAL until the slot is invalidated.
+  - name: the primary of the default source is dead
+    interval: 1m
+    input_series:
+      - {series: 'everpage_attached{job="everpage", instance="node1"}', values: '1x20'}
+      - {series: 'everpage_following{job="everpage", instance="node1"}', values: '0x20'}
+      - {series: 'everpage_attached{job="everpage", instance="node1", source="billing"}', values: '1x20'}
+      - {series: 'everpage_following{job="everpage", instance="node1", source="billing"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="EverpageNotFollowing"}', value: 1}
+    alert_rule_test:
+      - alertname: EverpageNotFollowing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: everpage, severity: page}
+            exp_annotations:
+              summary: 'Source default: no node receives WAL from the primary'
+              description: New commits are not being recorded. `everpage status` shows the cause. The primary retains the WAL until the slot is invalidated.
+  - name: the source with the lower LSNs is behind, is not archived, and was proved long ago
+    interval: 1m
+    input_series:
+      - {series: 'everpage_primary_lsn_bytes{job="everpage", instance="node1"}', values: '90e9x30'}
+      - {series: 'everpage_readable_lsn_bytes{job="everpage", instance="node1"}', values: '90e9x30'}
+      - {series: 'everpage_following{job="everpage", instance="node1"}', values: '1x30'}
+      - {series: 'everpage_backup_lag_bytes{job="everpage", instance="node1"}', values: '0x30'}
+      - {series: 'everpage_archive_lag_bytes{job="everpage", instance="node1"}', values: '0x30'}
+      - {series: 'everpage_proof_timestamp_seconds{job="everpage", instance="node1"}', values: '0x30'}
+      - {series: 'everpage_primary_lsn_bytes{job="everpage", instance="node1", source="billing"}', values: '9e9x30'}
+      - {series: 'everpage_readable_lsn_bytes{job="everpage", instance="node1", source="billing"}', values: '6e9x30'}
+      - {series: 'everpage_following{job="everpage", instance="node1", source="billing"}', values: '1x30'}
+      - {series: 'everpage_backup_lag_bytes{job="everpage", instance="node1", source="billing"}', values: '0x30'}
+      - {series: 'everpage_proof_timestamp_seconds{job="everpage", instance="node1", source="billing"}', values: '-1e6x30'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="EverpageFarBehind", source="billing"}', value: 1}
+          - {labels: '{alertname="EverpageNotArchiving", source="billing"}', value: 1}
+          - {labels: '{alertname="EverpageProofStale", source="billing"}', value: 1}
+  - name: one source has stopped on a node, and all nodes of another are down
+    interval: 1m
+    input_series:
+      - {series: 'everpage_source_running{job="everpage", instance="node1", source="billing"}', values: '0x20'}
+      - {series: 'everpage_source_running{job="everpage", instance="node2", source="billing"}', values: '1x20'}
+      - {series: 'everpage_source_hosts_up{job="everpage", instance="node1", source="billing"}', values: '2x20'}
+      - {series: 'everpage_source_hosts_up{job="everpage", instance="node1", source="crm"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="EverpageSourceStopped", source="billing"}', value: 1}
+          - {labels: '{alertname="EverpageSourceDown", source="crm"}', value: 1}

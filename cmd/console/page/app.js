@@ -1,11 +1,12 @@
-import { ask, command, enter, h, put, sentence, zone } from './dom.js';
+import { ask, command, enter, h, imply, put, sentence, source, sourceLink, zone } from './dom.js';
 import overview from './overview.js';
 import pages from './pages.js';
 import relations from './relations.js';
+import sources, { live } from './sources.js';
 import time from './time.js';
 import transaction from './transaction.js';
 
-const views = { overview, time, pages, relations, transaction };
+const views = { sources, overview, time, pages, relations, transaction };
 const view = document.getElementById('view');
 const trouble = document.getElementById('trouble');
 let leave = new AbortController();
@@ -56,15 +57,38 @@ function refused(e) {
 // showContext names the cluster and its primary. Nodes report only the primary's address, not its connection string.
 async function showContext() {
   const { cluster, follow } = await ask('status');
+  if (!follow) throw new Error('the cluster now has several sources; reload the page');
   document.getElementById('cluster').textContent = cluster;
   const primary = follow.state === 'detached' || !follow.primary ? ['No primary is attached']
     : ['Primary ', h('strong', {}, follow.primary), follow.major ? `, PostgreSQL ${follow.major}` : ''];
   put(document.getElementById('primary'), [follow.state, follow.primary, follow.major], primary);
 }
 
+const chooser = document.getElementById('source');
+let several = false; // the cluster has other sources than the default one
+
+// A transaction or an LSN means nothing in another source, so only the view is kept.
+chooser.addEventListener('change', () => location.assign(sourceLink(chooser.value, location.hash.match(/^#(time|pages|relations)/)?.[1] ?? 'overview')));
+
+// learnSources fills the list of sources in the header. Errors are left to the views: older nodes list no sources.
+async function learnSources() {
+  const found = await ask('sources', { source: '' }).catch(() => null);
+  if (!found) return;
+  several = found.sources.some((x) => x.name !== 'default' || !live(x));
+  if (several) imply(found.selected);
+  document.getElementById('cluster').textContent = found.cluster;
+  chooser.hidden = !several;
+  document.getElementById('all').hidden = !several;
+  const names = found.sources.filter(live).map((x) => x.name);
+  put(chooser, [names, source], () => [
+    !names.includes(source) && h('option', { selected: true, disabled: true }, source || 'Select a source'),
+    names.map((name) => h('option', { value: name, selected: name === source }, name))]);
+}
+
 function show() {
   const [name, ...rest] = location.hash.slice(1).split('?');
-  const chosen = Object.hasOwn(views, name) ? name : 'overview';
+  const unselected = several && !source;
+  const chosen = unselected || (several && !name) ? 'sources' : Object.hasOwn(views, name) ? name : 'overview';
   leave.abort();
   leave = new AbortController();
   const { signal } = leave;
@@ -74,16 +98,19 @@ function show() {
   }
   wrong.clear();
   report(null);
-  document.title = `${chosen[0].toUpperCase()}${chosen.slice(1)} · Everpage`;
+  document.title = `${chosen[0].toUpperCase()}${chosen.slice(1)}${source && chosen !== 'sources' ? ` · ${source}` : ''} · Everpage`;
   const root = h('div', { class: chosen });
   view.replaceChildren(root);
-  every(signal, 5000, showContext);
+  if (chosen === 'sources') put(document.getElementById('primary'), null);
+  else every(signal, 5000, showContext);
   views[chosen](root, { every: (period, job) => every(signal, period, job), report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)), signal, fields: new URLSearchParams(rest.join('?')) });
 }
 
 try {
   await enter();
   document.getElementById('zone').textContent = `Times in ${zone}`;
+  await learnSources();
+  setInterval(() => document.hidden || learnSources(), 10000);
   addEventListener('hashchange', show);
   show();
 } catch (e) {

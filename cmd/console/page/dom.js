@@ -124,9 +124,10 @@ export function working(what, cancel) {
   return el;
 }
 
-// command shows a line to type. Those of everpage get the flags that reach this cluster.
+// command shows a line to type. Those of everpage get the flags that reach this cluster and this source.
 export function command(line) {
-  const text = line.startsWith('everpage ') ? line + flags : line;
+  const named = !source || /^everpage( [a-z-]+){1,3} --source /.test(line) || aboutCluster.test(line);
+  const text = line.startsWith('everpage ') ? `${line}${named ? '' : ` --source ${quote(source)}`}${flags}` : line;
   const button = h('button', { type: 'button', 'aria-label': `Copy: ${text}`, onclick: async () => {
     await navigator.clipboard.writeText(text);
     button.textContent = 'Copied';
@@ -137,6 +138,20 @@ export function command(line) {
 
 let token = '';
 let flags = '';
+
+// source is what all views and buttons are about; empty if the cluster has only the default source. It stands in the
+// address, so selecting another one loads the page anew, and nothing of one source can be shown under the name of another.
+export let source = new URLSearchParams(location.search).get('source') ?? '';
+export const sourceLink = (name, view) => `/?${new URLSearchParams({ source: name })}#${view}`;
+
+// imply selects a source unless the address names one.
+export function imply(name) {
+  if (source || !name) return;
+  source = name;
+  history.replaceState(null, '', sourceLink(name, location.hash.slice(1)));
+}
+
+const aboutCluster = /^everpage (serve|node|cluster|cert|source|store|clone (?!create))/;
 
 async function read(response) {
   if (response.ok) return response;
@@ -153,7 +168,7 @@ export async function enter() {
 }
 
 export async function call(name, fields, options) {
-  const query = new URLSearchParams(Object.entries(fields).filter(([, v]) => v !== '' && v != null));
+  const query = new URLSearchParams(Object.entries({ source, ...fields }).filter(([, v]) => v !== '' && v != null));
   let response;
   try {
     response = await fetch(`/view/${name}?${query}`, options);

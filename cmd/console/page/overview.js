@@ -1,7 +1,7 @@
 // Overview: is history safe, how far is each link behind, and what needs attention.
 import { act, ask, command, count, h, lsn, moment, put, s, seconds, sentence, size, span } from './dom.js';
 
-const urgent = ['archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
+const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
 const kept = 120; // seconds that the chart shows
 
 export default function overview(root, { every, signal }) {
@@ -110,7 +110,7 @@ function showVerdict(el, reach, follow, main) {
 }
 
 // sign is a shape for each state, for those who can't tell the colours.
-function sign(state) {
+export function sign(state) {
   const shapes = { good: 'M5 12.5l4.5 4.5L19 7.5', bad: 'M12 6v7M12 16.5v1', wait: 'M7 12h.5M12 12h.5M17 12h.5' };
   const frame = state === 'bad' ? s('path', { d: 'M12 1.5L23 21.5H1z', class: 'frame' }) : s('circle', { cx: 12, cy: 12, r: 11, class: 'frame' });
   return s('svg', { viewBox: '0 0 24 24', class: `sign ${state}`, 'aria-hidden': 'true' }, frame, s('path', { d: shapes[state], class: 'mark' }));

@@ -1,5 +1,5 @@
 // Time: what can be restored, as a time line; a moment of it, the commits around it, and what to type to get there.
-import { ask, command, count, exact, h, moment, put, seconds, sentence, size, span, stamp } from './dom.js';
+import { ask, command, count, exact, h, moment, put, seconds, sentence, source, size, span, stamp } from './dom.js';
 import { transactionLink } from './changes.js';
 import { walChart } from './charts.js';
 import { cloneForm } from './clone.js';
@@ -68,7 +68,7 @@ export default function time(root, { every, report, signal, fields }) {
     walChart(kinds, stats, stats.kinds.map((k) => ({ ...k, title: k.name })), { bars: true });
   };
   const look = async () => {
-    clones = (await ask('clones')).filter((c) => c.lsn && !c.shared && !c.once);
+    clones = (await ask('clones')).filter((c) => c.lsn && !c.shared && !c.once && (!source || (c.source || 'default') === source));
     if (known.length) draw();
   };
   every(30000, look);
@@ -180,7 +180,7 @@ function show(found, before, elsewhere, side, choose, look) {
     h('section', {}, h('h2', {}, 'Use this target'),
       h('p', {}, 'A clone is a writable server at this target. It starts within a second, on the console’s machine.'),
       cloneForm({ lsn: found.lsn, branch: elsewhere ? found.branch : '' }, side, 'Start a clone', look), h('p', {}, 'From a terminal:'), command(`everpage clone create ${side} ${at}`),
-      !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql "host=127.0.0.1 port=5433 dbname='postgres@${found.lsn}'"`)],
+      !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql "host=127.0.0.1 port=5433 dbname='${source && `${source}/`}postgres@${found.lsn}'"`)],
       h('p', {}, 'To restore a data directory:'), command(`everpage restore /srv/${side} ${at}`),
       h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Inspect pages at this target'))),
   ];

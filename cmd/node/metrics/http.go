@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/rpc"
 )
 
 // Serve answers metrics and health on l until ctx ends.
@@ -30,24 +32,32 @@ func Serve(ctx context.Context, l net.Listener, opt Options) error {
 	return ctx.Err()
 }
 
+// handler serves the metrics and the health checks. A named source that has failed or hangs fails none of the checks:
+// restarting the node, or taking it out of service, would harm all other sources.
 func handler(opt Options) http.Handler {
+	home := opt.Home.Parts()
 	r := prometheus.NewRegistry()
-	r.MustRegister(newCollector(opt), opt.Reads.seconds, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	r.MustRegister(newCollector(opt.Home), opt.Reads.seconds, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", promhttp.HandlerFor(r, promhttp.HandlerOpts{}))
 	mux.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) {
-		opt.Store.Stats() // as Follower.Status takes the locks that reads and ingest need: a node that hangs doesn't answer
-		fmt.Fprintln(w, opt.Follower.Status().State)
+		home.Store.Stats() // as Follower.Status takes the locks that reads and ingest need: a node that hangs doesn't answer
+		fmt.Fprintln(w, home.Follower.Status().State)
 	})
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) {
-		f := opt.Follower.Status()
+		f := home.Follower.Status()
 		if f.State == follow.StateStopped {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 		fmt.Fprintln(w, f.State)
+		for _, h := range home.Server.Hosted() {
+			if h.Failure != nil {
+				fmt.Fprintf(w, "source %s has stopped\n", h.Name)
+			}
+		}
 	})
 	mux.HandleFunc("/readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if reason := unready(opt.Follower.Status(), opt.Cluster.Err()); reason != "" {
+		if reason := unready(home.Follower.Status(), home.Server.Hosted()[1:], home.Cluster.Err()); reason != "" {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			fmt.Fprintln(w, reason)
 			return
@@ -65,10 +75,12 @@ func handler(opt Options) http.Handler {
 }
 
 // unready says why a node can't answer reads; empty if it can, or if there is nothing to read yet: then it waits for everpage attach.
-func unready(f follow.Status, cluster error) string {
+// A node that serves a named source is ready even during the base backup of the default source, whose status is f.
+func unready(f follow.Status, named []rpc.Hosted, cluster error) string {
 	switch {
 	case cluster != nil:
 		return "could not apply the cluster's Raft log: " + cluster.Error()
+	case slices.ContainsFunc(named, func(h rpc.Hosted) bool { return h.Services != nil }):
 	case f.Consistent == 0 && f.State != follow.StateDetached:
 		return "no LSN is readable yet: " + f.State
 	}

@@ -2,14 +2,11 @@
 package metrics
 
 import (
+	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"everpage/chunk"
-	"everpage/cluster"
-	"everpage/cmd/node/damage"
-	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
 	"everpage/cmd/node/rpc"
 	"everpage/wal/disk"
@@ -17,22 +14,16 @@ import (
 
 // Options are the parts of a node that are looked at.
 type Options struct {
-	Data     string // directory whose disk is watched
-	Follower *follow.Follower
-	Store    *chunk.Store
-	Damage   *damage.Inspector
-	Cluster  *cluster.Cluster
-	Services *rpc.Services
-	Cache    *diskcache.Cache   // nil: there is no disk budget
-	Trimmer  *diskcache.Trimmer // nil: there is no object store
+	Home     *rpc.Services // of the default source
 	Reads    *Reads
 	Profiles bool // /debug/pprof answers, too
 }
 
-// collector reads the node's state when it is scraped.
+// collector reads the node's state when it is scraped. A metric about a source has the label "source", except that of the
+// default source: its series are those of releases that had no others.
 type collector struct {
-	Options
-	descs map[string]*prometheus.Desc
+	home            *rpc.Services
+	plain, labelled map[string]*prometheus.Desc // without and with the label "source"
 }
 
 // help has every metric of the collector. Names that were released stay.
@@ -54,6 +45,9 @@ var help = map[string]string{
 	"everpage_client_connections":     "Open connections from clients and other nodes.",
 	"everpage_client_streams":         "Open requests and streams of clients and other nodes.",
 	"everpage_client_bytes":           "Bytes of responses being prepared or waiting to be read by a client.",
+
+	"everpage_source_running":  "1 while a named source runs on this node; 0 while it starts, has stopped or does not respond.",
+	"everpage_source_hosts_up": "Nodes that host a named source and are reachable from this node. All nodes report it.",
 
 	"everpage_attached":         "1 while a primary is attached.",
 	"everpage_following":        "1 while WAL streams from the primary.",
@@ -97,8 +91,8 @@ var help = map[string]string{
 	"everpage_write_failed":      "1 while writes to the page store fail.",
 }
 
-func newCollector(opt Options) *collector {
-	c := &collector{Options: opt, descs: map[string]*prometheus.Desc{}}
+func newCollector(home *rpc.Services) *collector {
+	c := &collector{home, map[string]*prometheus.Desc{}, map[string]*prometheus.Desc{}}
 	for name, text := range help {
 		var labels []string
 		switch name {
@@ -107,33 +101,38 @@ func newCollector(opt Options) *collector {
 		case "everpage_backup_stalled_seconds":
 			labels = []string{"stage"}
 		}
-		c.descs[name] = prometheus.NewDesc(name, text, labels, nil)
+		c.plain[name] = prometheus.NewDesc(name, text, labels, nil)
+		c.labelled[name] = prometheus.NewDesc(name, text, append(labels, "source"), nil)
 	}
 	return c
 }
 
-// Describe implements prometheus.Collector.
-func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range c.descs {
-		ch <- d
-	}
-}
+// Describe implements prometheus.Collector. It describes nothing, because only an unchecked collector may report one
+// metric with two sets of labels.
+func (c *collector) Describe(chan<- *prometheus.Desc) {}
 
-// scrape is one answer.
+// scrape gathers the metrics of the node, or of one source.
 type scrape struct {
 	*collector
-	ch chan<- prometheus.Metric
+	source  string // the label's value; empty for the node and for the default source
+	metrics []prometheus.Metric
 }
 
-func (s scrape) gauge(name string, v float64, labels ...string) {
-	s.ch <- prometheus.MustNewConstMetric(s.descs[name], prometheus.GaugeValue, v, labels...)
+func (s *scrape) add(name string, kind prometheus.ValueType, v float64, labels ...string) {
+	desc := s.plain[name]
+	if s.source != "" {
+		desc, labels = s.labelled[name], append(labels, s.source)
+	}
+	s.metrics = append(s.metrics, prometheus.MustNewConstMetric(desc, kind, v, labels...))
 }
 
-func (s scrape) counter(name string, v float64) {
-	s.ch <- prometheus.MustNewConstMetric(s.descs[name], prometheus.CounterValue, v)
+func (s *scrape) gauge(name string, v float64, labels ...string) {
+	s.add(name, prometheus.GaugeValue, v, labels...)
 }
 
-func (s scrape) flag(name string, on bool) {
+func (s *scrape) counter(name string, v float64) { s.add(name, prometheus.CounterValue, v) }
+
+func (s *scrape) flag(name string, on bool) {
 	v := 0.0
 	if on {
 		v = 1
@@ -141,21 +140,94 @@ func (s scrape) flag(name string, on bool) {
 	s.gauge(name, v)
 }
 
+func (s *scrape) send(ch chan<- prometheus.Metric) {
+	for _, m := range s.metrics {
+		ch <- m
+	}
+}
+
+// sourceWait is how long a scrape waits for a named source. Prometheus waits for 10 seconds by default.
+const sourceWait = 3 * time.Second
+
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	s := scrape{c, ch}
-	s.following()
-	s.store()
-	s.cluster()
-	s.objectStore()
-	clients := c.Services.Parts().Server.Clients()
+	node := &scrape{collector: c}
+	node.node(c.home.Parts())
+	node.send(ch)
+	c.scrapeSource(c.home).send(ch)
+
+	home := c.home.Parts()
+	named := home.Server.Hosted()[1:]
+	ctx, cancel := context.WithTimeout(context.Background(), sourceWait)
+	defer cancel()
+	scraped := rpc.Inspect(ctx, named, c.scrapeSource)
+	for _, source := range home.Cluster.State().Sources {
+		if source.Removed > 0 {
+			continue
+		}
+		s, up := &scrape{collector: c, source: source.Name}, 0
+		for _, h := range source.Hosts {
+			if alive, _ := home.Cluster.Alive(h.Node); alive {
+				up++
+			}
+		}
+		s.gauge("everpage_source_hosts_up", float64(up))
+		if source.Host(home.Cluster.ID()) != nil {
+			s.flag("everpage_source_running", scraped[source.Name] != nil)
+		}
+		s.send(ch)
+		if own := scraped[source.Name]; own != nil {
+			own.send(ch)
+		}
+	}
+}
+
+func (c *collector) scrapeSource(services *rpc.Services) *scrape {
+	parts := services.Parts()
+	s := &scrape{collector: c, source: parts.Cluster.State().Source.Name}
+	s.following(parts.Follower)
+	s.store(parts)
+	s.history(services)
+	s.objectStore(services)
+	return s
+}
+
+// node adds the metrics that all sources share.
+func (s *scrape) node(home rpc.Options) {
+	clients := home.Server.Clients()
 	s.gauge("everpage_client_connections", float64(clients.Conns))
 	s.gauge("everpage_client_streams", float64(clients.Streams))
 	s.gauge("everpage_client_bytes", float64(clients.Bytes))
+	st := home.Store.Stats()
+	s.counter("everpage_block_cache_hits_total", float64(st.CacheHits))
+	s.counter("everpage_block_cache_miss_total", float64(st.CacheMisses))
+	if free, err := disk.Free(home.Data); err == nil {
+		s.gauge("everpage_disk_free_bytes", float64(free))
+	}
+	if home.Cache != nil {
+		b := home.Cache.Status()
+		s.gauge("everpage_disk_budget_bytes", float64(b.Budget))
+		s.gauge("everpage_disk_used_bytes", float64(b.Used))
+	}
+	c := home.Cluster
+	if at := c.State().NextExpiry(time.Now()); !at.IsZero() {
+		s.gauge("everpage_certificate_expires_timestamp_seconds", float64(at.Unix()))
+	}
+	s.flag("everpage_cluster_followed", c.Err() == nil)
+	s.flag("everpage_leader", c.IsLeader())
+	s.counter("everpage_skipped_commands_total", float64(c.Skipped().Commands))
+	nodes, away := c.State().Nodes, 0
+	for _, n := range nodes {
+		if alive, _ := c.Alive(n.ID); !alive {
+			away++
+		}
+	}
+	s.gauge("everpage_nodes", float64(len(nodes)))
+	s.gauge("everpage_nodes_away", float64(away))
 }
 
-func (s scrape) following() {
-	f := s.Follower.Status()
+func (s *scrape) following(follower *follow.Follower) {
+	f := follower.Status()
 	s.gauge("everpage_primary_lsn_bytes", float64(f.PrimaryEnd))
 	s.gauge("everpage_received_lsn_bytes", float64(f.Received))
 	s.gauge("everpage_durable_lsn_bytes", float64(f.Durable))
@@ -165,11 +237,11 @@ func (s scrape) following() {
 	s.flag("everpage_following", f.State == follow.StateStreaming)
 	s.flag("everpage_attached", f.State != follow.StateDetached)
 	unredone := uint64(0)
-	for _, t := range s.Follower.Unredone() {
+	for _, t := range follower.Unredone() {
 		unredone += t.Count
 	}
 	s.counter("everpage_unredone_records_total", float64(unredone))
-	slots := s.Follower.Slots.Last()
+	slots := follower.Slots.Last()
 	lost := len(slots.Missing)
 	for _, slot := range slots.Slots {
 		if slot.Lost() {
@@ -183,63 +255,40 @@ func (s scrape) following() {
 	s.gauge("everpage_slots_lost", float64(lost))
 }
 
-func (s scrape) store() {
-	st := s.Store.Stats()
+func (s *scrape) store(parts rpc.Options) {
+	st := parts.Store.Stats()
 	s.gauge("everpage_store_bytes", float64(st.DiskBytes))
 	s.gauge("everpage_run_bytes", float64(st.MemtableBytes))
 	s.counter("everpage_flushes_total", float64(st.Flushes))
 	s.counter("everpage_chain_images_total", float64(st.Images))
-	s.counter("everpage_block_cache_hits_total", float64(st.CacheHits))
-	s.counter("everpage_block_cache_miss_total", float64(st.CacheMisses))
 	s.counter("everpage_repaired_reads_total", float64(st.Repaired))
 	s.flag("everpage_write_failed", st.WriteErr != nil)
-	s.gauge("everpage_corrupt_shards", float64(s.Store.CorruptCount()))
-	relations, pages := s.Damage.Found(), 0
+	s.gauge("everpage_corrupt_shards", float64(parts.Store.CorruptCount()))
+	relations, pages := parts.Damage.Found(), 0
 	for _, r := range relations {
 		pages += r.Pages
 	}
 	s.gauge("everpage_damaged_relations", float64(len(relations)))
 	s.gauge("everpage_damaged_pages", float64(pages))
-	if at, ok := s.Services.Verified(); ok {
-		s.gauge("everpage_verified_timestamp_seconds", float64(at.Unix()))
-	}
-	if free, err := disk.Free(s.Data); err == nil {
-		s.gauge("everpage_disk_free_bytes", float64(free))
-	}
-	if s.Trimmer != nil {
-		s.gauge("everpage_local_history_start_lsn_bytes", float64(s.Trimmer.Status().Start))
-	}
-	if s.Cache != nil {
-		b := s.Cache.Status()
-		s.gauge("everpage_disk_budget_bytes", float64(b.Budget))
-		s.gauge("everpage_disk_used_bytes", float64(b.Used))
+	if parts.Trimmer != nil {
+		s.gauge("everpage_local_history_start_lsn_bytes", float64(parts.Trimmer.Status().Start))
 	}
 }
 
-func (s scrape) cluster() {
-	if at := s.Cluster.State().NextExpiry(time.Now()); !at.IsZero() {
-		s.gauge("everpage_certificate_expires_timestamp_seconds", float64(at.Unix()))
+func (s *scrape) history(services *rpc.Services) {
+	state := services.Parts().Cluster.State()
+	if at, ok := services.Verified(); ok {
+		s.gauge("everpage_verified_timestamp_seconds", float64(at.Unix()))
 	}
-	if p := s.Cluster.State().LastSuccess(); p != nil {
+	if p := state.LastSuccess(); p != nil {
 		s.gauge("everpage_proof_timestamp_seconds", float64(p.Began)/1e6)
 	}
-	if p := s.Cluster.State().LastProof(); p != nil {
+	if p := state.LastProof(); p != nil {
 		s.flag("everpage_proof_failed", p.Failure != "")
 		s.gauge("everpage_proof_duration_seconds", p.Took.Seconds())
 	}
-	s.flag("everpage_cluster_followed", s.Cluster.Err() == nil)
-	s.flag("everpage_leader", s.Cluster.IsLeader())
-	s.counter("everpage_skipped_commands_total", float64(s.Cluster.Skipped().Commands))
-	nodes, away := s.Cluster.State().Nodes, 0
-	for _, n := range nodes {
-		if alive, _ := s.Cluster.Alive(n.ID); !alive {
-			away++
-		}
-	}
-	s.gauge("everpage_nodes", float64(len(nodes)))
-	s.gauge("everpage_nodes_away", float64(away))
-	s.gauge("everpage_missing_replicas", float64(s.Services.Replicas().Missing))
-	lag := s.Services.Lag(s.Cluster.State().MainBranch())
+	s.gauge("everpage_missing_replicas", float64(services.Replicas().Missing))
+	lag := services.Lag(state.MainBranch())
 	if lag.Archived {
 		s.gauge("everpage_archive_lag_bytes", float64(lag.ArchiveBytes))
 		s.gauge("everpage_archive_lag_seconds", lag.ArchiveSeconds)
@@ -250,8 +299,8 @@ func (s scrape) cluster() {
 	}
 }
 
-func (s scrape) objectStore() {
-	h := s.Services.StoreHealth()
+func (s *scrape) objectStore(services *rpc.Services) {
+	h := services.StoreHealth()
 	if h == nil {
 		return
 	}

@@ -8,7 +8,8 @@ import (
 	"everpage/chunk"
 )
 
-// Reads counts how long pages take, by where they come from.
+// Reads counts how long pages take, by where they come from. Its label "source" says that, and does not name a source of
+// the cluster: the histogram covers all of those.
 type Reads struct {
 	seconds              *prometheus.HistogramVec
 	memory, disk         prometheus.Observer

@@ -75,8 +75,10 @@ type ReplicaCount struct {
 }
 
 // Replicas counts them.
-func (n *Services) Replicas() ReplicaCount {
-	s := n.cluster.State()
+func (n *Services) Replicas() ReplicaCount { return countReplicas(n.cluster) }
+
+func countReplicas(source *cluster.Cluster) ReplicaCount {
+	s := source.State()
 	c := ReplicaCount{full: map[string]uint32{}, joining: map[string]uint32{}}
 	for _, a := range s.Map {
 		have := 0
@@ -87,7 +89,7 @@ func (n *Services) Replicas() ReplicaCount {
 				continue
 			}
 			c.full[r.Node]++
-			if alive, _ := n.cluster.Alive(r.Node); alive {
+			if alive, _ := source.Alive(r.Node); alive {
 				have++
 			}
 		}

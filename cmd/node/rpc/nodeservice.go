@@ -44,7 +44,10 @@ func (s *nodeService) Propose(ctx context.Context, r *pb.ProposeRequest) (*pb.Pr
 	return &pb.ProposeResponse{Index: o.Index, Result: o.Result, Refused: o.Refused}, nil
 }
 
-func (s *nodeService) State(context.Context, *pb.StateRequest) (*pb.StateResponse, error) {
+func (s *nodeService) State(ctx context.Context, r *pb.StateRequest) (*pb.StateResponse, error) {
+	if len(r.Sources) > 0 {
+		return &pb.StateResponse{Sources: reportSources(ctx, s.n, r.Sources)}, nil
+	}
 	return &pb.StateResponse{Progress: s.n.progress()}, nil
 }
 

@@ -4,6 +4,7 @@ package rpc
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"everpage/chunk"
@@ -58,6 +59,7 @@ type Services struct {
 	pageServer *pageapi.Server
 	began      time.Time // when the node was ready to answer, which may be long after its start
 	saver      leaseSaver
+	inspectors atomic.Int32 // see Inspect
 }
 
 // New answers nothing until it is added to the Server.

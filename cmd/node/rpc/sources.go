@@ -31,19 +31,3 @@ func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.At
 	}
 	return &pb.AttachResponse{Checks: checksToWire(checks), Recorded: !req.DryRun}, nil
 }
-
-// ListSources implements pb.AdminServiceServer.
-func (a *admin) ListSources(ctx context.Context, _ *pb.ListSourcesRequest) (*pb.ListSourcesResponse, error) {
-	resp := &pb.ListSourcesResponse{}
-	for _, s := range a.n.cluster.State().Views() {
-		if !pageapi.Caller(ctx).MaySee(s.SourceName()) {
-			continue
-		}
-		x := &pb.SourceStatus{Name: s.SourceName(), Phase: string(s.Phase()), Primary: s.Follow.Primary, Major: uint32(s.SystemOf(0).Major), Retention: s.Kept().String()}
-		for _, n := range s.Nodes {
-			x.Nodes = append(x.Nodes, n.Name)
-		}
-		resp.Sources = append(resp.Sources, x)
-	}
-	return resp, nil
-}

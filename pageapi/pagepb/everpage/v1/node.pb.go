@@ -366,6 +366,7 @@ func (x *ProposeResponse) GetRefused() string {
 
 type StateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Sources       []string               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"` // if there are any, the response tells about these in place of progress
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -400,9 +401,17 @@ func (*StateRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
+func (x *StateRequest) GetSources() []string {
+	if x != nil {
+		return x.Sources
+	}
+	return nil
+}
+
 type StateResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Progress      *NodeProgress          `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
+	Sources       map[string]*SourceHost `protobuf:"bytes,2,rep,name=sources,proto3" json:"sources,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by name
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -440,6 +449,13 @@ func (*StateResponse) Descriptor() ([]byte, []int) {
 func (x *StateResponse) GetProgress() *NodeProgress {
 	if x != nil {
 		return x.Progress
+	}
+	return nil
+}
+
+func (x *StateResponse) GetSources() map[string]*SourceHost {
+	if x != nil {
+		return x.Sources
 	}
 	return nil
 }
@@ -1467,7 +1483,7 @@ var File_everpage_v1_node_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x16everpage/v1/node.proto\x12\veverpage.v1\x1a\x17everpage/v1/types.proto\"\xf8\x02\n" +
+	"\x16everpage/v1/node.proto\x12\veverpage.v1\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\xf8\x02\n" +
 	"\vJoinRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1499,10 +1515,15 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x0fProposeResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\fR\x06result\x12\x18\n" +
-	"\arefused\x18\x03 \x01(\tR\arefused\"\x0e\n" +
-	"\fStateRequest\"F\n" +
+	"\arefused\x18\x03 \x01(\tR\arefused\"(\n" +
+	"\fStateRequest\x12\x18\n" +
+	"\asources\x18\x01 \x03(\tR\asources\"\xde\x01\n" +
 	"\rStateResponse\x125\n" +
-	"\bprogress\x18\x01 \x01(\v2\x19.everpage.v1.NodeProgressR\bprogress\"\xa4\x05\n" +
+	"\bprogress\x18\x01 \x01(\v2\x19.everpage.v1.NodeProgressR\bprogress\x12A\n" +
+	"\asources\x18\x02 \x03(\v2'.everpage.v1.StateResponse.SourcesEntryR\asources\x1aS\n" +
+	"\fSourcesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.everpage.v1.SourceHostR\x05value:\x028\x01\"\xa4\x05\n" +
 	"\fNodeProgress\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12%\n" +
@@ -1606,7 +1627,7 @@ func file_everpage_v1_node_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_node_proto_rawDescData
 }
 
-var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_everpage_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_everpage_v1_node_proto_goTypes = []any{
 	(*JoinRequest)(nil),           // 0: everpage.v1.JoinRequest
 	(*JoinResponse)(nil),          // 1: everpage.v1.JoinResponse
@@ -1630,47 +1651,51 @@ var file_everpage_v1_node_proto_goTypes = []any{
 	(*PlaceUsage)(nil),            // 19: everpage.v1.PlaceUsage
 	(*FetchSecretsRequest)(nil),   // 20: everpage.v1.FetchSecretsRequest
 	(*FetchSecretsResponse)(nil),  // 21: everpage.v1.FetchSecretsResponse
-	(*Collecting)(nil),            // 22: everpage.v1.Collecting
-	(*DiskBudget)(nil),            // 23: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),            // 24: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),          // 25: everpage.v1.LocalHistory
-	(*RelFork)(nil),               // 26: everpage.v1.RelFork
+	nil,                           // 22: everpage.v1.StateResponse.SourcesEntry
+	(*Collecting)(nil),            // 23: everpage.v1.Collecting
+	(*DiskBudget)(nil),            // 24: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),            // 25: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),          // 26: everpage.v1.LocalHistory
+	(*RelFork)(nil),               // 27: everpage.v1.RelFork
+	(*SourceHost)(nil),            // 28: everpage.v1.SourceHost
 }
 var file_everpage_v1_node_proto_depIdxs = []int32{
 	6,  // 0: everpage.v1.StateResponse.progress:type_name -> everpage.v1.NodeProgress
-	7,  // 1: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
-	22, // 2: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
-	23, // 3: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
-	24, // 4: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
-	25, // 5: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
-	26, // 6: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
-	26, // 7: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
-	16, // 8: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
-	19, // 9: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
-	26, // 10: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
-	0,  // 11: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
-	2,  // 12: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
-	4,  // 13: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
-	8,  // 14: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
-	10, // 15: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
-	12, // 16: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
-	14, // 17: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
-	17, // 18: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
-	20, // 19: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
-	1,  // 20: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
-	3,  // 21: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
-	5,  // 22: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
-	9,  // 23: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
-	11, // 24: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
-	13, // 25: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
-	15, // 26: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
-	18, // 27: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
-	21, // 28: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
-	20, // [20:29] is the sub-list for method output_type
-	11, // [11:20] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	22, // 1: everpage.v1.StateResponse.sources:type_name -> everpage.v1.StateResponse.SourcesEntry
+	7,  // 2: everpage.v1.NodeProgress.branches:type_name -> everpage.v1.BranchProgress
+	23, // 3: everpage.v1.NodeProgress.collecting:type_name -> everpage.v1.Collecting
+	24, // 4: everpage.v1.NodeProgress.budget:type_name -> everpage.v1.DiskBudget
+	25, // 5: everpage.v1.NodeProgress.health:type_name -> everpage.v1.NodeHealth
+	26, // 6: everpage.v1.NodeProgress.local_history:type_name -> everpage.v1.LocalHistory
+	27, // 7: everpage.v1.FetchLayerRequest.rel:type_name -> everpage.v1.RelFork
+	27, // 8: everpage.v1.FetchVersionsRequest.rel:type_name -> everpage.v1.RelFork
+	16, // 9: everpage.v1.FetchVersionsResponse.versions:type_name -> everpage.v1.StoredVersion
+	19, // 10: everpage.v1.UsageResponse.places:type_name -> everpage.v1.PlaceUsage
+	27, // 11: everpage.v1.PlaceUsage.rel:type_name -> everpage.v1.RelFork
+	28, // 12: everpage.v1.StateResponse.SourcesEntry.value:type_name -> everpage.v1.SourceHost
+	0,  // 13: everpage.v1.NodeService.Join:input_type -> everpage.v1.JoinRequest
+	2,  // 14: everpage.v1.NodeService.Propose:input_type -> everpage.v1.ProposeRequest
+	4,  // 15: everpage.v1.NodeService.State:input_type -> everpage.v1.StateRequest
+	8,  // 16: everpage.v1.NodeService.FetchWAL:input_type -> everpage.v1.FetchWALRequest
+	10, // 17: everpage.v1.NodeService.FetchLayer:input_type -> everpage.v1.FetchLayerRequest
+	12, // 18: everpage.v1.NodeService.FetchSmall:input_type -> everpage.v1.FetchSmallRequest
+	14, // 19: everpage.v1.NodeService.FetchVersions:input_type -> everpage.v1.FetchVersionsRequest
+	17, // 20: everpage.v1.NodeService.Usage:input_type -> everpage.v1.UsageRequest
+	20, // 21: everpage.v1.NodeService.FetchSecrets:input_type -> everpage.v1.FetchSecretsRequest
+	1,  // 22: everpage.v1.NodeService.Join:output_type -> everpage.v1.JoinResponse
+	3,  // 23: everpage.v1.NodeService.Propose:output_type -> everpage.v1.ProposeResponse
+	5,  // 24: everpage.v1.NodeService.State:output_type -> everpage.v1.StateResponse
+	9,  // 25: everpage.v1.NodeService.FetchWAL:output_type -> everpage.v1.FetchWALResponse
+	11, // 26: everpage.v1.NodeService.FetchLayer:output_type -> everpage.v1.FetchLayerResponse
+	13, // 27: everpage.v1.NodeService.FetchSmall:output_type -> everpage.v1.FetchSmallResponse
+	15, // 28: everpage.v1.NodeService.FetchVersions:output_type -> everpage.v1.FetchVersionsResponse
+	18, // 29: everpage.v1.NodeService.Usage:output_type -> everpage.v1.UsageResponse
+	21, // 30: everpage.v1.NodeService.FetchSecrets:output_type -> everpage.v1.FetchSecretsResponse
+	22, // [22:31] is the sub-list for method output_type
+	13, // [13:22] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_node_proto_init() }
@@ -1678,6 +1703,7 @@ func file_everpage_v1_node_proto_init() {
 	if File_everpage_v1_node_proto != nil {
 		return
 	}
+	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1685,7 +1711,7 @@ func file_everpage_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_node_proto_rawDesc), len(file_everpage_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

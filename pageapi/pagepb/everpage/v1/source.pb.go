@@ -81,9 +81,11 @@ func (x *AddSourceRequest) GetDryRun() bool {
 }
 
 type ListSourcesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	UnlessSoleDefault bool                   `protobuf:"varint,1,opt,name=unless_sole_default,json=unlessSoleDefault,proto3" json:"unless_sole_default,omitempty"` // list nothing, and ask no other node, if "default" is the only source and not removed
+	NamesOnly         bool                   `protobuf:"varint,2,opt,name=names_only,json=namesOnly,proto3" json:"names_only,omitempty"`                           // tell only the name and phase of each source, which takes no call to another node
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ListSourcesRequest) Reset() {
@@ -116,9 +118,25 @@ func (*ListSourcesRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_source_proto_rawDescGZIP(), []int{1}
 }
 
+func (x *ListSourcesRequest) GetUnlessSoleDefault() bool {
+	if x != nil {
+		return x.UnlessSoleDefault
+	}
+	return false
+}
+
+func (x *ListSourcesRequest) GetNamesOnly() bool {
+	if x != nil {
+		return x.NamesOnly
+	}
+	return false
+}
+
 type ListSourcesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sources       []*SourceStatus        `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"` // "default" first, then by name
+	Cluster       string                 `protobuf:"bytes,2,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Implied       string                 `protobuf:"bytes,3,opt,name=implied,proto3" json:"implied,omitempty"` // the source that this caller's calls are about if they name none; empty: there is none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -160,16 +178,36 @@ func (x *ListSourcesResponse) GetSources() []*SourceStatus {
 	return nil
 }
 
+func (x *ListSourcesResponse) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *ListSourcesResponse) GetImplied() string {
+	if x != nil {
+		return x.Implied
+	}
+	return ""
+}
+
 type SourceStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Phase         string                 `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"`     // detached, importing, following, reimporting, removed or purging
-	Primary       string                 `protobuf:"bytes,3,opt,name=primary,proto3" json:"primary,omitempty"` // where and as whom, without secrets
-	Major         uint32                 `protobuf:"varint,4,opt,name=major,proto3" json:"major,omitempty"`
-	Retention     string                 `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
-	Nodes         []string               `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"` // that host it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Phase           string                 `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"`     // detached, importing, following, reimporting, removed or purging
+	Primary         string                 `protobuf:"bytes,3,opt,name=primary,proto3" json:"primary,omitempty"` // where and as whom, without secrets
+	Major           uint32                 `protobuf:"varint,4,opt,name=major,proto3" json:"major,omitempty"`
+	Retention       string                 `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
+	Hosts           []*SourceHost          `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Lead            string                 `protobuf:"bytes,7,opt,name=lead,proto3" json:"lead,omitempty"` // name of the host that archives its WAL; empty: none is known
+	MissingReplicas uint32                 `protobuf:"varint,8,opt,name=missing_replicas,json=missingReplicas,proto3" json:"missing_replicas,omitempty"`
+	RemovedHours    uint32                 `protobuf:"varint,9,opt,name=removed_hours,json=removedHours,proto3" json:"removed_hours,omitempty"`     // left until a removal can no longer be undone
+	ProofBeganUs    int64                  `protobuf:"fixed64,10,opt,name=proof_began_us,json=proofBeganUs,proto3" json:"proof_began_us,omitempty"` // of the latest everpage prove, since 1970; 0: it never ran
+	ProofFailed     bool                   `protobuf:"varint,11,opt,name=proof_failed,json=proofFailed,proto3" json:"proof_failed,omitempty"`
+	Progress        *SourceProgress        `protobuf:"bytes,12,opt,name=progress,proto3" json:"progress,omitempty"` // over all hosts that run it; absent if none does
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SourceStatus) Reset() {
@@ -237,11 +275,279 @@ func (x *SourceStatus) GetRetention() string {
 	return ""
 }
 
-func (x *SourceStatus) GetNodes() []string {
+func (x *SourceStatus) GetHosts() []*SourceHost {
 	if x != nil {
-		return x.Nodes
+		return x.Hosts
 	}
 	return nil
+}
+
+func (x *SourceStatus) GetLead() string {
+	if x != nil {
+		return x.Lead
+	}
+	return ""
+}
+
+func (x *SourceStatus) GetMissingReplicas() uint32 {
+	if x != nil {
+		return x.MissingReplicas
+	}
+	return 0
+}
+
+func (x *SourceStatus) GetRemovedHours() uint32 {
+	if x != nil {
+		return x.RemovedHours
+	}
+	return 0
+}
+
+func (x *SourceStatus) GetProofBeganUs() int64 {
+	if x != nil {
+		return x.ProofBeganUs
+	}
+	return 0
+}
+
+func (x *SourceStatus) GetProofFailed() bool {
+	if x != nil {
+		return x.ProofFailed
+	}
+	return false
+}
+
+func (x *SourceStatus) GetProgress() *SourceProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+// SourceHost is the condition of a source on one node.
+type SourceHost struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Condition     string                 `protobuf:"bytes,2,opt,name=condition,proto3" json:"condition,omitempty"` // running, starting, stopped or silent
+	Failure       string                 `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`     // why it has stopped
+	Leaving       bool                   `protobuf:"varint,4,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	Progress      *SourceProgress        `protobuf:"bytes,5,opt,name=progress,proto3" json:"progress,omitempty"`                        // absent unless it is running
+	FullShards    uint32                 `protobuf:"varint,6,opt,name=full_shards,json=fullShards,proto3" json:"full_shards,omitempty"` // as in NodeStatus
+	JoiningShards uint32                 `protobuf:"varint,7,opt,name=joining_shards,json=joiningShards,proto3" json:"joining_shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SourceHost) Reset() {
+	*x = SourceHost{}
+	mi := &file_everpage_v1_source_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceHost) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceHost) ProtoMessage() {}
+
+func (x *SourceHost) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_source_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceHost.ProtoReflect.Descriptor instead.
+func (*SourceHost) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_source_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SourceHost) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SourceHost) GetCondition() string {
+	if x != nil {
+		return x.Condition
+	}
+	return ""
+}
+
+func (x *SourceHost) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *SourceHost) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
+func (x *SourceHost) GetProgress() *SourceProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *SourceHost) GetFullShards() uint32 {
+	if x != nil {
+		return x.FullShards
+	}
+	return 0
+}
+
+func (x *SourceHost) GetJoiningShards() uint32 {
+	if x != nil {
+		return x.JoiningShards
+	}
+	return 0
+}
+
+// SourceProgress tells how far a source is followed and backed up, and what it occupies.
+type SourceProgress struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	State             string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // as in FollowStatus
+	Message           string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	PrimaryLsn        uint64                 `protobuf:"varint,3,opt,name=primary_lsn,json=primaryLsn,proto3" json:"primary_lsn,omitempty"` // 0: not known
+	OldestLsn         uint64                 `protobuf:"varint,4,opt,name=oldest_lsn,json=oldestLsn,proto3" json:"oldest_lsn,omitempty"`    // of main; 0: nothing is readable
+	NewestLsn         uint64                 `protobuf:"varint,5,opt,name=newest_lsn,json=newestLsn,proto3" json:"newest_lsn,omitempty"`
+	OldestTimeUs      *int64                 `protobuf:"fixed64,6,opt,name=oldest_time_us,json=oldestTimeUs,proto3,oneof" json:"oldest_time_us,omitempty"` // as in BranchInfo
+	NewestTimeUs      *int64                 `protobuf:"fixed64,7,opt,name=newest_time_us,json=newestTimeUs,proto3,oneof" json:"newest_time_us,omitempty"`
+	LocalBytes        uint64                 `protobuf:"varint,8,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"` // of the page store
+	SpoolBytes        uint64                 `protobuf:"varint,9,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"`
+	StoreBytes        *uint64                `protobuf:"varint,10,opt,name=store_bytes,json=storeBytes,proto3,oneof" json:"store_bytes,omitempty"`                         // of pages in the object store; absent: not known
+	BackupLagSeconds  *float64               `protobuf:"fixed64,11,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3,oneof" json:"backup_lag_seconds,omitempty"`    // absent without an object store
+	ArchiveLagSeconds *float64               `protobuf:"fixed64,12,opt,name=archive_lag_seconds,json=archiveLagSeconds,proto3,oneof" json:"archive_lag_seconds,omitempty"` // absent unless WAL is being archived
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *SourceProgress) Reset() {
+	*x = SourceProgress{}
+	mi := &file_everpage_v1_source_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SourceProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SourceProgress) ProtoMessage() {}
+
+func (x *SourceProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_source_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SourceProgress.ProtoReflect.Descriptor instead.
+func (*SourceProgress) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_source_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SourceProgress) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *SourceProgress) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *SourceProgress) GetPrimaryLsn() uint64 {
+	if x != nil {
+		return x.PrimaryLsn
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetOldestLsn() uint64 {
+	if x != nil {
+		return x.OldestLsn
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetNewestLsn() uint64 {
+	if x != nil {
+		return x.NewestLsn
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetOldestTimeUs() int64 {
+	if x != nil && x.OldestTimeUs != nil {
+		return *x.OldestTimeUs
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetNewestTimeUs() int64 {
+	if x != nil && x.NewestTimeUs != nil {
+		return *x.NewestTimeUs
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetLocalBytes() uint64 {
+	if x != nil {
+		return x.LocalBytes
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetSpoolBytes() uint64 {
+	if x != nil {
+		return x.SpoolBytes
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetStoreBytes() uint64 {
+	if x != nil && x.StoreBytes != nil {
+		return *x.StoreBytes
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetBackupLagSeconds() float64 {
+	if x != nil && x.BackupLagSeconds != nil {
+		return *x.BackupLagSeconds
+	}
+	return 0
+}
+
+func (x *SourceProgress) GetArchiveLagSeconds() float64 {
+	if x != nil && x.ArchiveLagSeconds != nil {
+		return *x.ArchiveLagSeconds
+	}
+	return 0
 }
 
 var File_everpage_v1_source_proto protoreflect.FileDescriptor
@@ -252,17 +558,64 @@ const file_everpage_v1_source_proto_rawDesc = "" +
 	"\x10AddSourceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bconninfo\x18\x02 \x01(\tR\bconninfo\x12\x17\n" +
-	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x14\n" +
-	"\x12ListSourcesRequest\"J\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"c\n" +
+	"\x12ListSourcesRequest\x12.\n" +
+	"\x13unless_sole_default\x18\x01 \x01(\bR\x11unlessSoleDefault\x12\x1d\n" +
+	"\n" +
+	"names_only\x18\x02 \x01(\bR\tnamesOnly\"~\n" +
 	"\x13ListSourcesResponse\x123\n" +
-	"\asources\x18\x01 \x03(\v2\x19.everpage.v1.SourceStatusR\asources\"\x9c\x01\n" +
+	"\asources\x18\x01 \x03(\v2\x19.everpage.v1.SourceStatusR\asources\x12\x18\n" +
+	"\acluster\x18\x02 \x01(\tR\acluster\x12\x18\n" +
+	"\aimplied\x18\x03 \x01(\tR\aimplied\"\x9b\x03\n" +
 	"\fSourceStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x18\n" +
 	"\aprimary\x18\x03 \x01(\tR\aprimary\x12\x14\n" +
 	"\x05major\x18\x04 \x01(\rR\x05major\x12\x1c\n" +
-	"\tretention\x18\x05 \x01(\tR\tretention\x12\x14\n" +
-	"\x05nodes\x18\x06 \x03(\tR\x05nodesB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\tretention\x18\x05 \x01(\tR\tretention\x12-\n" +
+	"\x05hosts\x18\x06 \x03(\v2\x17.everpage.v1.SourceHostR\x05hosts\x12\x12\n" +
+	"\x04lead\x18\a \x01(\tR\x04lead\x12)\n" +
+	"\x10missing_replicas\x18\b \x01(\rR\x0fmissingReplicas\x12#\n" +
+	"\rremoved_hours\x18\t \x01(\rR\fremovedHours\x12$\n" +
+	"\x0eproof_began_us\x18\n" +
+	" \x01(\x10R\fproofBeganUs\x12!\n" +
+	"\fproof_failed\x18\v \x01(\bR\vproofFailed\x127\n" +
+	"\bprogress\x18\f \x01(\v2\x1b.everpage.v1.SourceProgressR\bprogress\"\xf3\x01\n" +
+	"\n" +
+	"SourceHost\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1c\n" +
+	"\tcondition\x18\x02 \x01(\tR\tcondition\x12\x18\n" +
+	"\afailure\x18\x03 \x01(\tR\afailure\x12\x18\n" +
+	"\aleaving\x18\x04 \x01(\bR\aleaving\x127\n" +
+	"\bprogress\x18\x05 \x01(\v2\x1b.everpage.v1.SourceProgressR\bprogress\x12\x1f\n" +
+	"\vfull_shards\x18\x06 \x01(\rR\n" +
+	"fullShards\x12%\n" +
+	"\x0ejoining_shards\x18\a \x01(\rR\rjoiningShards\"\xaa\x04\n" +
+	"\x0eSourceProgress\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
+	"\vprimary_lsn\x18\x03 \x01(\x04R\n" +
+	"primaryLsn\x12\x1d\n" +
+	"\n" +
+	"oldest_lsn\x18\x04 \x01(\x04R\toldestLsn\x12\x1d\n" +
+	"\n" +
+	"newest_lsn\x18\x05 \x01(\x04R\tnewestLsn\x12)\n" +
+	"\x0eoldest_time_us\x18\x06 \x01(\x10H\x00R\foldestTimeUs\x88\x01\x01\x12)\n" +
+	"\x0enewest_time_us\x18\a \x01(\x10H\x01R\fnewestTimeUs\x88\x01\x01\x12\x1f\n" +
+	"\vlocal_bytes\x18\b \x01(\x04R\n" +
+	"localBytes\x12\x1f\n" +
+	"\vspool_bytes\x18\t \x01(\x04R\n" +
+	"spoolBytes\x12$\n" +
+	"\vstore_bytes\x18\n" +
+	" \x01(\x04H\x02R\n" +
+	"storeBytes\x88\x01\x01\x121\n" +
+	"\x12backup_lag_seconds\x18\v \x01(\x01H\x03R\x10backupLagSeconds\x88\x01\x01\x123\n" +
+	"\x13archive_lag_seconds\x18\f \x01(\x01H\x04R\x11archiveLagSeconds\x88\x01\x01B\x11\n" +
+	"\x0f_oldest_time_usB\x11\n" +
+	"\x0f_newest_time_usB\x0e\n" +
+	"\f_store_bytesB\x15\n" +
+	"\x13_backup_lag_secondsB\x16\n" +
+	"\x14_archive_lag_secondsB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_source_proto_rawDescOnce sync.Once
@@ -276,20 +629,25 @@ func file_everpage_v1_source_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_source_proto_rawDescData
 }
 
-var file_everpage_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_everpage_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
 var file_everpage_v1_source_proto_goTypes = []any{
 	(*AddSourceRequest)(nil),    // 0: everpage.v1.AddSourceRequest
 	(*ListSourcesRequest)(nil),  // 1: everpage.v1.ListSourcesRequest
 	(*ListSourcesResponse)(nil), // 2: everpage.v1.ListSourcesResponse
 	(*SourceStatus)(nil),        // 3: everpage.v1.SourceStatus
+	(*SourceHost)(nil),          // 4: everpage.v1.SourceHost
+	(*SourceProgress)(nil),      // 5: everpage.v1.SourceProgress
 }
 var file_everpage_v1_source_proto_depIdxs = []int32{
 	3, // 0: everpage.v1.ListSourcesResponse.sources:type_name -> everpage.v1.SourceStatus
-	1, // [1:1] is the sub-list for method output_type
-	1, // [1:1] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	4, // 1: everpage.v1.SourceStatus.hosts:type_name -> everpage.v1.SourceHost
+	5, // 2: everpage.v1.SourceStatus.progress:type_name -> everpage.v1.SourceProgress
+	5, // 3: everpage.v1.SourceHost.progress:type_name -> everpage.v1.SourceProgress
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_source_proto_init() }
@@ -297,13 +655,14 @@ func file_everpage_v1_source_proto_init() {
 	if File_everpage_v1_source_proto != nil {
 		return
 	}
+	file_everpage_v1_source_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_source_proto_rawDesc), len(file_everpage_v1_source_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   6,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
