@@ -38,21 +38,28 @@ const (
 
 // TakeInventory lists a store and reads the current manifests of the branches.
 func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32) (*Inventory, error) {
+	return takeInventory(ctx, s, r, branches, shards, "")
+}
+
+// takeInventory is TakeInventory that lists only some directories.
+func takeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32, dirs ...string) (*Inventory, error) {
 	inv := &Inventory{Objects: map[string]store.Info{}, Needed: map[string]bool{}, read: map[string]bool{}, Oldest: map[uint32]pg.LSN{}, WALFrom: map[uint32]pg.LSN{}}
 	// The listing comes first: what is uploaded meanwhile is not in it, so that it can't be taken for garbage.
-	err := s.List(ctx, "", func(i store.Info) error {
+	add := func(i store.Info) error {
 		switch {
 		case strings.HasPrefix(i.Name, layersDir), strings.HasPrefix(i.Name, manifestsDir), strings.HasPrefix(i.Name, probeDir):
 			inv.Objects[i.Name] = i
 			inv.Bytes += i.Size
-		case strings.HasPrefix(i.Name, walDir), strings.HasPrefix(i.Name, rootDir), strings.HasPrefix(i.Name, ownerDir):
+		case strings.HasPrefix(i.Name, walDir), strings.HasPrefix(i.Name, rootDir), strings.HasPrefix(i.Name, ownerDir), strings.HasPrefix(i.Name, sourcesDir):
 		default:
 			inv.Strange = append(inv.Strange, i.Name)
 		}
 		return nil
-	})
-	if err != nil {
-		return nil, err
+	}
+	for _, dir := range dirs {
+		if err := s.List(ctx, dir, add); err != nil {
+			return nil, err
+		}
 	}
 	if err := r.ReadBarrier(ctx); err != nil {
 		return nil, err
@@ -330,7 +337,7 @@ func (inv *Inventory) neededFrom(w WAL) pg.LSN {
 func (c *Collector) inventory(ctx context.Context) (*Inventory, error) {
 	var before []string
 	for {
-		inv, err := TakeInventory(ctx, c.Store, c.Registry, c.Branches(), c.Shards)
+		inv, err := takeInventory(ctx, c.Store, c.Registry, c.Branches(), c.Shards, layersDir, manifestsDir, probeDir)
 		if err != nil {
 			return nil, err
 		}

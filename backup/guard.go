@@ -99,7 +99,7 @@ func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 	if !ok {
 		return nil
 	}
-	problems = bucket.ReviewBucket(ctx, []string{layersDir, manifestsDir, walDir, rootDir, ownerDir})
+	problems = bucket.ReviewBucket(ctx, []string{layersDir, manifestsDir, walDir, rootDir, ownerDir, sourcesDir})
 	var oldest store.Info
 	err := bucket.List(ctx, layersDir, func(i store.Info) error {
 		// Lifecycle rules on AWS leave smaller objects where they are by default.

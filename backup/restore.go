@@ -194,8 +194,11 @@ func (f *ShardRestorer) missing() (list []shardKey) {
 	for _, b := range f.Target.Branches() {
 		for shard := range f.Target.Shards() {
 			// What the node has itself begins at From. Where the backup ends before that, only another replica can fill the shard.
-			have := f.Source.registry.Current(b, placement.Shard(shard))
-			if c := f.Target.Coverage(b, placement.Shard(shard)); c.Owned && !c.Complete && have.Ref != "" && c.From <= have.LSN {
+			c := f.Target.Coverage(b, placement.Shard(shard))
+			if !c.Owned || c.Complete {
+				continue
+			}
+			if have := f.Source.registry.Current(b, placement.Shard(shard)); have.Ref != "" && c.From <= have.LSN {
 				list = append(list, shardKey{b, placement.Shard(shard)})
 			}
 		}
@@ -208,13 +211,15 @@ func (f *ShardRestorer) missing() (list []shardKey) {
 func (f *ShardRestorer) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { f.Source.extents.readAhead(ctx); return nil })
-	for range fillers {
-		g.Go(func() error { return f.run(ctx) })
+	work := make(chan struct{}, fillers)
+	for i := range fillers {
+		g.Go(func() error { return f.run(ctx, i == 0, work) })
 	}
 	return g.Wait()
 }
 
-func (f *ShardRestorer) run(ctx context.Context) error {
+// run is one filler. While nothing is missing only the one that polls looks again; it wakes the others through work.
+func (f *ShardRestorer) run(ctx context.Context, polls bool, work chan struct{}) error {
 	// Whoever has waited for this node to start comes first. If that is a restore, filling goes on yielding.
 	f.mu.Lock()
 	f.left = len(f.missing())
@@ -225,7 +230,19 @@ func (f *ShardRestorer) run(ctx context.Context) error {
 	for failures := 1; ; {
 		wait := backoff.After(failures)
 		key, ok := f.next(ctx)
+		if !ok && !polls {
+			select {
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			case <-work:
+				continue
+			}
+		}
 		if ok {
+			select {
+			case work <- struct{}{}:
+			default:
+			}
 			err := f.fill(ctx, key)
 			f.filled(ctx, key, err)
 			if ctx.Err() != nil {

@@ -21,13 +21,13 @@ import (
 const (
 	// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards image layers.
 	CompressedRoot = 2
-	// PointsRoot is the format of the roots of a cluster at format 8. They may list kept points.
+	// PointsRoot is the format of the roots of a cluster at format 8. They may list kept points and other sources.
 	PointsRoot = 3
 
 	rootFormat = PointsRoot
 )
 
-// Root is where recovery begins: all that a new cluster must know to go on from the store alone. Each is an object of its own; the newest counts.
+// Root is where the recovery of a source begins: all that a new cluster must know to go on from the store alone. Each is an object of its own; the newest counts.
 type Root struct {
 	Format  int
 	Epoch   uint64 // of the writing cluster: grows with every start and leader
@@ -64,6 +64,12 @@ type Root struct {
 
 	// Files is what the cluster keeps of the primary's configuration files, in its own words.
 	Files json.RawMessage `json:",omitempty"`
+
+	Removed bool `json:",omitempty"` // the source was removed, which can still be undone
+
+	// Only the root of the default source has these, and only while there are other sources.
+	Sources    []SourceRecord `json:",omitempty"`
+	NextBranch uint32         `json:",omitempty"` // no source has used this number or a higher one
 }
 
 // Lease is recorded for its holder, who can't take a new one below the horizon after a recovery.

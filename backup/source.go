@@ -22,6 +22,8 @@ type Source struct {
 	// Kept, where set, tells whether a page is kept as it is at an LSN however far the history was collected, since a database was copied just behind or a branch
 	// forked off there. Base layers have that, too, below where they begin.
 	Kept func(branch uint32, key pg.PageKey, at pg.LSN) (bool, error)
+	// Caches, where set, is the memory limit that this Source shares with others.
+	Caches *Caches
 
 	mu          sync.Mutex
 	manifests   map[shardKey]*Manifest
@@ -277,6 +279,7 @@ func (s *Source) failed(ctx context.Context, l Layer, err error) error {
 
 // open opens a layer of a manifest, or finds it open.
 func (s *Source) open(m *Manifest, l Layer) (*chunk.LayerFile, error) {
+	s.Caches.use(s)
 	key := layerKey{l.Object, l.Offset}
 	s.mu.Lock()
 	o := s.layers[key]

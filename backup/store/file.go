@@ -190,6 +190,17 @@ func (f *File) Delete(ctx context.Context, name string) error {
 	return fileError("delete", name, err)
 }
 
+// RemoveEmpty removes the directories that the deletion of all objects below dir has left. It never removes a file.
+func (f *File) RemoveEmpty(dir string) {
+	entries, _ := os.ReadDir(f.path(dir))
+	for _, e := range entries {
+		if e.IsDir() {
+			f.RemoveEmpty(dir + e.Name() + "/")
+		}
+	}
+	_ = syscall.Rmdir(f.path(dir)) // an empty directory does no harm
+}
+
 // List implements Store.
 func (f *File) List(ctx context.Context, prefix string, fn func(Info) error) error {
 	// The walk begins at the deepest directory that the prefix names: all others hold nothing of it.

@@ -15,11 +15,25 @@ type Limited struct {
 }
 
 // Limit caps what goes to s and comes from it; 0: it doesn't. What was not used in one second may be used in the next.
-func Limit(s Store, bytesPerSecond int64) Store {
+func Limit(s Store, bytesPerSecond int64) Store { return NewRate(bytesPerSecond).Limit(s) }
+
+// Rate is a limit that several stores can share. The zero value is no limit.
+type Rate struct{ limiter *rate.Limiter }
+
+// NewRate makes a limit of so many bytes a second; 0 is no limit.
+func NewRate(bytesPerSecond int64) Rate {
 	if bytesPerSecond <= 0 {
+		return Rate{}
+	}
+	return Rate{rate.NewLimiter(rate.Limit(bytesPerSecond), int(bytesPerSecond))}
+}
+
+// Limit counts what goes to s and comes from it against the rate.
+func (r Rate) Limit(s Store) Store {
+	if r.limiter == nil {
 		return s
 	}
-	return &Limited{Store: s, limiter: rate.NewLimiter(rate.Limit(bytesPerSecond), int(bytesPerSecond))}
+	return &Limited{Store: s, limiter: r.limiter}
 }
 
 // Put implements Store.

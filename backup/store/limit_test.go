@@ -29,3 +29,17 @@ func TestLimit(t *testing.T) {
 		}
 	})
 }
+
+func TestRateIsShared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rate, began := store.NewRate(1000), time.Now()
+		for range 4 {
+			if err := rate.Limit(store.NewMemory()).Put(t.Context(), "a", store.Bytes(make([]byte, 1000))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began).Round(time.Millisecond); took != 3*time.Second {
+			t.Errorf("4000 bytes to four stores took %v at 1000 a second", took)
+		}
+	})
+}

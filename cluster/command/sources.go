@@ -28,6 +28,8 @@ type AddSource struct {
 	Hosts []string // node IDs; the first one leads the source
 	// Attach is nil only for a source that is being recovered.
 	Attach *Attach `json:",omitempty"`
+	// Purging recovers a source that was being deleted, so that its remaining objects are.
+	Purging bool `json:",omitempty"`
 }
 
 // RemoveSource marks a detached source as removed, or takes that back. It is deleted after DroppedHours.

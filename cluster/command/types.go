@@ -295,6 +295,9 @@ type SetBranch struct {
 	Begin        pg.LSN `json:",omitempty"` // where the timeline's WAL begins, if that is behind Fork
 	// System is whose history begins with the branch, where a cluster with several histories is recovered.
 	System *System `json:",omitempty"`
+	// NextBranch is at least the next branch number to give out, where a cluster is recovered. The numbers of sources
+	// interleave, so Number may then be any lower one that no source has.
+	NextBranch uint32 `json:",omitempty"`
 }
 
 // ForkBranch makes the branch of a timeline that the primary went over to, and lets main be it. The result is its number. Every node that sees the switch says

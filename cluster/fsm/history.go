@@ -120,14 +120,8 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	s.Branches = slices.Clone(s.Branches)
 	i := slices.IndexFunc(s.Branches, func(b Branch) bool { return b.Number == number })
 	if i < 0 {
-		if c.Imported && number > s.NextBranch {
-			s.NextBranch = number // history that is recovered keeps its numbers
-		}
-		if number != s.NextBranch {
-			return nil, refuse("invalid branch number %d: the next number is %d", number, s.NextBranch)
-		}
-		if number == math.MaxUint32 {
-			return nil, refuse("branch numbers are exhausted")
+		if err := checkNewBranch(s, c, number); err != nil {
+			return nil, err
 		}
 		if c.Parent != 0 && s.Branch(c.Parent) == nil {
 			return nil, refuse("the parent of branch %d, branch %d, does not exist", c.Number, c.Parent)
@@ -136,7 +130,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 			return nil, err
 		}
 		s.Branches = append(slices.DeleteFunc(s.Branches, func(b Branch) bool { return b.Parent == 0 && !b.Imported }), Branch{Number: number, Parent: c.Parent, Fork: c.Fork, System: s.newSystem(c, number)})
-		s.NextBranch++
+		s.NextBranch = max(s.NextBranch, number+1, c.NextBranch)
 		i = len(s.Branches) - 1
 	} else if s.Branches[i].Parent != c.Parent || s.Branches[i].Fork != c.Fork {
 		return nil, refuse("branch %d already exists with a different parent or fork point", number)
@@ -164,6 +158,26 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	}
 	s.Follow.Epoch++
 	return number, nil
+}
+
+// checkNewBranch refuses a number that a new branch cannot have.
+func checkNewBranch(s *State, c *command.SetBranch, number uint32) error {
+	switch {
+	case number == math.MaxUint32:
+		return refuse("branch numbers are exhausted")
+	case number == s.NextBranch, c.Imported && number > s.NextBranch: // history that is recovered keeps its numbers
+		return nil
+	case !c.Imported || number >= c.NextBranch:
+		return refuse("invalid branch number %d: the next number is %d", number, s.NextBranch)
+	case len(s.Branches) > 0 && s.Branches[len(s.Branches)-1].Number > number:
+		return refuse("invalid branch number %d: the branches of a source must be recovered in order", number)
+	}
+	for _, other := range s.Views() {
+		if other.Branch(number) != nil {
+			return refuse("branch %d belongs to source %q", number, other.SourceName())
+		}
+	}
+	return nil
 }
 
 // forkBranch answers the number of the branch that goes on where the parent's timeline was left. One of the same timeline takes its parent's place: its WAL is read

@@ -67,6 +67,9 @@ func (s *State) addSource(c *command.AddSource) error {
 		}
 		src.Hosts = append(src.Hosts, Host{Node: id})
 	}
+	if c.Purging {
+		src.Removed = command.DroppedHours + 2
+	}
 	s.Format = max(s.Format, SourcesFormat)
 	i, _ := slices.BinarySearchFunc(s.Sources, c.Name, func(src *Source, name string) int { return strings.Compare(src.Name, name) })
 	s.Sources = slices.Insert(slices.Clone(s.Sources), i, src)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -23,29 +24,12 @@ The history is kept, and a later "everpage attach" resumes it. To delete it, use
 		Example: "  everpage detach",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
+			resp, err := detach(cmd.Context(), g, force)
 			if err != nil {
 				return err
-			}
-			defer client.Close()
-			admin, address, err := client.Admin(cmd.Context())
-			if err != nil {
-				return err
-			}
-			resp, err := admin.Detach(cmd.Context(), &pb.DetachRequest{KeepData: true, Force: force})
-			if err != nil {
-				return pageapi.CallError(address, err)
 			}
 			return g.print(cmd.OutOrStdout(), resp, func(w io.Writer) error {
-				for _, s := range resp.DroppedSlots {
-					fmt.Fprintf(w, "dropped slot %s\n", s)
-				}
-				if resp.Message != "" {
-					fmt.Fprintln(w, resp.Message)
-				}
-				if resp.Sql != "" {
-					fmt.Fprintf(w, "run this on the primary; otherwise the slots retain WAL until its disk is full:\n  %s\n", resp.Sql)
-				}
+				printDetached(w, resp)
 				return nil
 			})
 		},
@@ -56,4 +40,33 @@ The history is kept, and a later "everpage attach" resumes it. To delete it, use
 	}
 	c.Flags().BoolVar(&force, "force", false, "detach even if the nodes are synchronous standbys of the primary; its commits will then hang")
 	return c
+}
+
+func detach(ctx context.Context, g *globals, force bool) (*pb.DetachResponse, error) {
+	client, err := g.client()
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	admin, address, err := client.Admin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := admin.Detach(ctx, &pb.DetachRequest{KeepData: true, Force: force})
+	if err != nil {
+		return nil, pageapi.CallError(address, err)
+	}
+	return resp, nil
+}
+
+func printDetached(w io.Writer, resp *pb.DetachResponse) {
+	for _, s := range resp.DroppedSlots {
+		fmt.Fprintf(w, "dropped slot %s\n", s)
+	}
+	if resp.Message != "" {
+		fmt.Fprintln(w, resp.Message)
+	}
+	if resp.Sql != "" {
+		fmt.Fprintf(w, "run this on the primary; otherwise the slots retain WAL until its disk is full:\n  %s\n", resp.Sql)
+	}
 }

@@ -135,6 +135,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	values.SpanVar(f, &c.LocalHistory, "local-history", "`duration` of history to keep on this node; older versions are read from the object store (default: all history)")
 	values.SizeVar(f, &c.DiskBudget, "disk-budget", "maximum `size` of --data, at least ten WAL segments; beyond it, old versions and then current pages are read from the object store (default: no limit)")
 	f.BoolVar(&c.Recover, "recover", false, "recover the cluster from the object store into an empty --data; the object store holds no passwords, so set PGPASSWORD or attach again; the old cluster's replication slots are dropped once unused for --slot-grace")
+	f.StringSliceVar(&c.RecoverSkip, "recover-skip", nil, "`names` of sources that --recover leaves out because their backup is damaged; their objects are not deleted")
 	values.SpanVar(f, &c.BackupEvery, "backup-every", "maximum `duration` between two uploads of pages")
 	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads")
 	values.SpanVar(f, &c.GCGrace, "gc-grace", "`duration` for which unreferenced objects are kept in the object store")

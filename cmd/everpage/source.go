@@ -26,7 +26,7 @@ it in other commands.`,
 		Example: `  everpage attach 'host=billing.example user=replicator' --source billing
   everpage source list`,
 	}
-	c.AddCommand(newSourceList(g))
+	c.AddCommand(newSourceList(g), newSourceRemove(g))
 	return c
 }
 

@@ -55,6 +55,7 @@ type Config struct {
 	DiskBudget    uint64        // bytes that Data may take; what the store has is evicted beyond that. 0: no limit
 	LocalHistory  time.Duration // how long versions stay in Data once the store has them. 0: as long as they are retained
 	Recover       bool          // an empty Data is made out of the store
+	RecoverSkip   []string      // sources that Recover leaves out
 	ArchiveEvery  time.Duration // how long the newest WAL may be missing in the store
 	BackupEvery   time.Duration // at most between two uploads of pages
 	TakeoverAfter time.Duration // for which the leader may fail to archive until a node that reaches the store takes the lead; 0: a minute, below: never
@@ -118,6 +119,9 @@ func (c *Config) fillIn() error {
 	}
 	if n := len(c.GossipKey); n != 0 && n != 16 && n != 24 && n != 32 {
 		return fmt.Errorf("the gossip key has %d bytes, but must have 16, 24 or 32", n)
+	}
+	if len(c.RecoverSkip) > 0 && !c.Recover {
+		return fmt.Errorf("--recover-skip requires --recover")
 	}
 	if c.Replicas < 0 {
 		return fmt.Errorf("invalid --replicas %d: use 1 or more, or 0 for one replica per node up to 3", c.Replicas)

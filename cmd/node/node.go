@@ -8,10 +8,10 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
-	"everpage/backup"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
@@ -19,7 +19,6 @@ import (
 	"everpage/cmd/node/metrics"
 	"everpage/cmd/node/objectstore"
 	"everpage/cmd/node/peer"
-	"everpage/cmd/node/recovery"
 	"everpage/cmd/node/rpc"
 	"everpage/wal/disk"
 )
@@ -62,19 +61,19 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	n.door = &link.Door{Own: n.keys.Own, Plain: n.plain, Local: cfg.LocalRoles}
 	dialer := &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}
 	n.peers = peer.New(dialer)
-	if n.backend, err = n.openBackend(ctx, fsm.SourceInfo{}); err != nil {
+	if err := n.openObjects(ctx); err != nil {
 		return err
 	}
-	recovering, root, err := n.recovery(ctx)
+	recovering, plan, err := n.beginRecovery(ctx)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, n.peers.Close()) }()
 	// A new node is refused before it creates or joins a cluster. A member's state says whether the store is in use.
 	_, err = os.Stat(n.path(clusterDir))
-	member := err == nil && root == nil
+	member := err == nil && plan == nil
 	if !member {
-		if err := n.admitObjects(ctx, root != nil, len(cfg.Join) > 0); err != nil {
+		if err := n.admitObjects(ctx, plan != nil, len(cfg.Join) > 0); err != nil {
 			return err
 		}
 	}
@@ -107,27 +106,36 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 		return err
 	}
 	defer func() { err = errors.Join(err, home.store.Close()) }()
-	if root != nil {
-		recovering.Cluster, recovering.Store, recovering.Registry = n.cluster, home.store, home.registry
-		if err := recovering.From(ctx, root); err != nil {
+	if plan != nil {
+		if err := n.recoverSources(ctx, recovering, plan, home); err != nil {
 			return err
 		}
 	}
 	return n.run(ctx, home, listeners, started, beside)
 }
 
-// openBackend opens a source's place in the object store; nil if the node has no object store.
-func (n *node) openBackend(ctx context.Context, source fsm.SourceInfo) (*objectstore.Backend, error) {
-	if n.cfg.Store == "" {
-		return nil, nil
+// openObjects opens the object store, if the node has one.
+func (n *node) openObjects(ctx context.Context) (err error) {
+	cfg := &n.cfg
+	if cfg.Store == "" {
+		return nil
 	}
 	backedUp := func() bool {
 		c := n.joined.Load()
-		return c != nil && len(c.State().View(source.ID).Manifests) > 0
+		if c == nil {
+			return false
+		}
+		s := c.State()
+		return len(s.Manifests) > 0 || slices.ContainsFunc(s.Sources, func(other *fsm.Source) bool { return len(other.Manifests) > 0 })
 	}
-	return objectstore.OpenBackend(ctx, objectstore.BackendOptions{
-		URL: objectstore.SourceURL(n.cfg.Store, source), Keys: n.cfg.StoreKeys, Data: n.sourceDir(source), BackedUp: backedUp, Log: n.sourceLog(source),
+	n.backend, err = objectstore.OpenBackend(ctx, objectstore.BackendOptions{
+		URL: cfg.Store, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Log: cfg.Logger,
 	})
+	return err
+}
+
+func (n *node) openBackend(_ context.Context, source fsm.SourceInfo) (*objectstore.Backend, error) {
+	return n.backend.For(source), nil
 }
 
 // admitObjects tests the object store before it is trusted.
@@ -143,27 +151,6 @@ func (n *node) admitObjects(ctx context.Context, recovering, clusterExists bool)
 	return n.backend.Admit(ctx, objectstore.NewCluster)
 }
 
-// recovery reads what the data directory is to be made of, before anything of it is opened; root is nil where it is whole.
-func (n *node) recovery(ctx context.Context) (r *recovery.Recovery, root *backup.Root, err error) {
-	switch {
-	case !n.cfg.Recover && recovery.Half(n.cfg.Data):
-		return nil, nil, fmt.Errorf("the recovery of %s is incomplete; start the node with --recover again", n.cfg.Data)
-	case !n.cfg.Recover:
-		return nil, nil, nil
-	case n.backend == nil:
-		return nil, nil, &ConfigError{errors.New("--recover requires --store: specify the object store to recover from")}
-	}
-	r = &recovery.Recovery{
-		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), Spool: n.path(spoolDir), SpoolReserve: n.cfg.spoolReserve(), Pack: n.path(packDir),
-		Objects: n.backend.Objects, Node: n.cfg.Node, Log: n.cfg.Logger,
-	}
-	if root, err = r.Root(ctx); root != nil {
-		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = root.Shards, root.SegmentBlocks, root.Cluster
-		r.ClusterName = root.Cluster
-	}
-	return r, root, err
-}
-
 func (n *node) path(name string) string { return filepath.Join(n.cfg.Data, name) }
 
 // run runs the node with its default source, home, and its other sources, until ctx ends or a part of it cannot go on.
@@ -176,6 +163,9 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 	n.server.Add(home.services)
 	parts := append(home.parts, n.watchOutside, n.watchLog,
 		func(ctx context.Context) error { return n.hostSources(ctx, started) },
+		func(ctx context.Context) error {
+			return objectstore.PurgeSources(ctx, n.cluster, home.services.Parts().Objects, cfg.Logger)
+		},
 		func(ctx context.Context) error { return n.server.Serve(ctx, listeners) },
 		func(ctx context.Context) error { return n.keys.Run(ctx, n.cluster, n.peers) })
 	if cfg.HTTP != "" {

@@ -196,9 +196,9 @@ func (s *source) objectStore() *objectstore.Objects {
 	}
 	opt := objectstore.Options{
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Backend: s.backend, Registry: s.registry,
-		Owner: objectstore.Claim(s.backend.Objects, s.cluster, cfg.Cluster, cfg.Node), Archive: s.follower, HoldError: s.follower.Slots.HoldError,
+		Node: cfg.Node, Archive: s.follower, HoldError: s.follower.Slots.HoldError,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
-		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate,
+		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace,
 	}
 	opt.Shared = s.node.uploads()
 	if cfg.DiskBudget > 0 {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"everpage/backup/store"
 	"everpage/cmd/node"
 	"everpage/deploy/nodetest"
 	"everpage/wal/disk"
@@ -25,12 +26,20 @@ func serveHours(hour string, args []string) (err error) {
 		return err
 	}
 	f := flag.NewFlagSet("serve", flag.ContinueOnError)
-	for name, to := range map[string]*string{"data": &c.Data, "listen": &c.Listen, "http": &c.HTTP, "raft": &c.Raft, "gossip": &c.Gossip, "store": &c.Store} {
+	for name, to := range map[string]*string{"data": &c.Data, "listen": &c.Listen, "http": &c.HTTP, "raft": &c.Raft, "gossip": &c.Gossip, "store": &c.Store, "node": &c.Node} {
 		f.StringVar(to, name, *to, "")
 	}
+	f.BoolVar(&c.Recover, "recover", false, "")
+	f.Int64Var(&c.BackupRate, "backup-rate", 0, "")
+	shards := f.Uint("shards", uint(c.Shards), "")
+	f.Func("store-key-file", "", func(path string) (err error) {
+		c.StoreKeys, err = store.ReadKeys(path)
+		return err
+	})
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+	c.Shards = uint32(*shards)
 	c.Logger = slog.New(slog.NewTextHandler(os.Stderr, nil))
 	return node.Run(context.Background(), c, nil)
 }

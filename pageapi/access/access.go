@@ -87,6 +87,7 @@ var Table = map[string]Rule{
 	"AdminService/Activity":          {Roles: reader},
 	"AdminService/ListNotable":       {Roles: reader},
 	"AdminService/AddSource":         {Roles: admin, Changes: true, Scope: WholeCluster},
+	"AdminService/RemoveSource":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
 	"BackupService/Backups":        {Roles: status},

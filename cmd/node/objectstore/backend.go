@@ -34,23 +34,40 @@ type BackendOptions struct {
 	Data     string      // the node's data directory
 	BackedUp func() bool // whether the cluster's state refers to objects; false while that is not known
 	Log      *slog.Logger
+
+	// Bytes a second, for all sources together; 0: no limit.
+	UploadRate  int64
+	RestoreRate int64 // of shards that are filled
 }
 
-// Backend is an opened object store, and what the node has found out about it.
+// Backend is a source's place in an opened object store.
 type Backend struct {
-	Objects *store.Counter // guarded and encrypted
+	*shared
+	Objects *store.Counter // of this source; guarded and encrypted
 
+	dir string // of Objects in the whole store; empty for the default source
+}
+
+// shared is an opened object store, and what the node has found out about it. All sources have it in common.
+type shared struct {
 	opt        BackendOptions
 	guard      *backup.Guard
+	encrypted  store.Store
+	whole      *store.Counter // the Objects of the default source
+	uploads    store.Rate
+	restores   store.Rate
+	caches     backup.Caches
+	newFormat  atomic.Bool // see checkFormat
 	claimed    atomic.Bool
 	rebuilding atomic.Bool // while Rebuild claims an empty store
 	away       error       // why it did not answer when it was opened
 
 	mu       sync.Mutex
 	problems []store.Problem
+	returned chan struct{} // closed and replaced when the store was empty and is no longer
 }
 
-// OpenBackend opens an object store. It fails if the store says soon that a key is missing; otherwise each call asks first.
+// OpenBackend opens an object store for the default source. It fails if the store says soon that a key is missing; otherwise each call asks first.
 func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	raw, err := store.Open(ctx, opt.URL)
 	if err != nil {
@@ -60,7 +77,7 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	b := &Backend{opt: opt}
+	b := &Backend{shared: &shared{opt: opt, uploads: store.NewRate(opt.UploadRate), restores: store.NewRate(opt.RestoreRate), returned: make(chan struct{})}}
 	b.claimed.Store(string(claimed) == raw.String()+"\n")
 	b.guard = &backup.Guard{Store: raw, Used: func() bool { return !b.rebuilding.Load() && (b.claimed.Load() || opt.BackedUp()) }}
 	encrypted := store.Encrypt(b.guard, opt.Keys)
@@ -70,6 +87,7 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 		return nil, b.away
 	}
 	b.Objects = store.Count(encrypted)
+	b.encrypted, b.whole = encrypted, b.Objects
 	return b, nil
 }
 

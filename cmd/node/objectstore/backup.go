@@ -4,7 +4,6 @@ package objectstore
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -34,7 +33,7 @@ type Options struct {
 
 	Backend   *Backend
 	Registry  *Registry
-	Owner     *backup.Owner
+	Node      string // its name
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
@@ -44,8 +43,6 @@ type Options struct {
 	ArchiveEvery time.Duration          // at most until new WAL is archived
 	Bytes        uint64                 // of WAL make an upload worth it before its time
 	Grace        time.Duration          // how old an object must be that is deleted
-	UploadRate   int64                  // bytes a second; 0: no limit
-	RestoreRate  int64                  // of shards that are filled, bytes a second; 0: no limit
 	Room         func(bytes int64) bool // tells whether so much may come here; nil: it may
 }
 
@@ -59,15 +56,17 @@ type Archive interface {
 	HurryArchive()
 }
 
-// Objects is a node's part in the object store.
+// Objects is a node's part in the objects of one source.
 type Objects struct {
 	opt     Options
 	cluster *cluster.Cluster
 	store   *chunk.Store
 
-	stalls     stalls
-	files      storedFiles
-	purgedTerm uint64 // in which purgeSecrets last finished
+	stalls      stalls
+	files       storedFiles
+	purgedTerm  uint64          // in which purgeSecrets last finished
+	purgedEpoch uint64          // of fsm.Follow, in which purgeDefault last finished
+	returned    <-chan struct{} // for which refill waits
 
 	Backend  *Backend
 	Store    *store.Counter
@@ -85,13 +84,15 @@ func Claim(s store.Store, c *cluster.Cluster, clusterName, node string) *backup.
 
 // New uploads and takes nothing until it runs.
 func New(opt Options) *Objects {
-	o := &Objects{opt: opt, cluster: opt.Cluster, store: opt.Store, Backend: opt.Backend, Store: opt.Backend.Objects, Registry: opt.Registry, Owner: opt.Owner}
+	o := &Objects{opt: opt, cluster: opt.Cluster, store: opt.Store, Backend: opt.Backend, Store: opt.Backend.Objects, Registry: opt.Registry}
+	o.returned = o.Backend.nextReturn()
+	o.Owner = Claim(o.Backend.whole, opt.Cluster, opt.ClusterName, opt.Node)
 	o.Owner.Claimed = o.Backend.markClaimed
 	o.Source = backup.NewSource(o.Store, o.Registry)
-	o.Source.Kept = o.store.Kept
-	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: store.Limit(o.Store, opt.RestoreRate), Target: o.store, Room: opt.Room, Log: opt.Log}
+	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
+	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
-		Store: store.Limit(o.Store, opt.UploadRate), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.Archived, Hurry: opt.Archive.HurryArchive, Owns: o.Owner.Check,
+		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.Archived, Hurry: opt.Archive.HurryArchive, Owns: o.owns,
 		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
 	})
 	return o
@@ -99,16 +100,44 @@ func New(opt Options) *Objects {
 
 // Run uploads, fills and collects until ctx ends.
 func (o *Objects) Run(ctx context.Context) error {
+	defer o.Backend.caches.Forget(o.Source)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
 	g.Go(func() error { return o.watchStages(ctx) })
-	g.Go(func() error { return repeat(ctx, o.examine) })
-	g.Go(func() error { return repeat(ctx, o.claim) })
 	g.Go(func() error { return repeat(ctx, o.refill) })
-	g.Go(func() error { return repeat(ctx, o.purgeSecrets) })
+	if !o.named() { // the default source runs on every node, and looks after the store as a whole
+		g.Go(func() error { return repeat(ctx, o.examine) })
+		g.Go(func() error { return repeat(ctx, o.claim) })
+		g.Go(func() error { return repeat(ctx, o.watchEmpty) })
+		g.Go(func() error { return repeat(ctx, o.purgeSecrets) })
+		g.Go(func() error { return repeat(ctx, o.purgeDefault) })
+	}
 	return g.Wait()
+}
+
+// named reports whether the source is another than the default one.
+func (o *Objects) named() bool { return o.Backend.dir != "" }
+
+// owns makes sure that this source may write layers and roots, and delete objects.
+func (o *Objects) owns(ctx context.Context) error {
+	if err := o.Owner.Check(ctx); err != nil {
+		return err
+	}
+	return o.Backend.checkFormat(ctx)
+}
+
+// WriteRoot brings the source's root up to date. Only its leader can.
+func (o *Objects) WriteRoot(ctx context.Context) error {
+	if err := o.owns(ctx); err != nil {
+		return err
+	}
+	release, err := o.Uploader.HoldRoots(ctx)
+	if err == nil {
+		release()
+	}
+	return err
 }
 
 // Intervals are the longest times that new WAL and new pages normally wait for their upload.
@@ -153,23 +182,27 @@ func systemOf(s *cluster.State, branch uint32) backup.System {
 // Branches are those that the object store may have something of.
 func (o *Objects) Branches() []uint32 { return o.cluster.State().BranchesAnd(o.store.Branches()) }
 
-// root is what this node knows of a root object; false while nothing is followed.
+// root is what this node knows of a root object; false while there is nothing to record.
 func (o *Objects) root() (backup.Root, bool) {
 	s := o.cluster.State()
 	main := s.Branch(0)
 	of := systemOf(s, 0)
-	if of.SystemID == 0 || main == nil {
+	if (of.SystemID == 0 || main == nil) && !alwaysRooted(s) {
 		return backup.Root{}, false
 	}
-	history, err := follow.HistoryOf(main)
-	if err != nil {
-		return backup.Root{}, false
+	var history wal.History
+	var err error
+	if main != nil {
+		if history, err = follow.HistoryOf(main); err != nil {
+			return backup.Root{}, false
+		}
 	}
 	r := backup.Root{
 		Cluster: o.opt.ClusterName, SystemID: of.SystemID, Major: of.Major, WALSegmentSize: of.SegmentSize, History: history,
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, NextTimeline: s.NextTimeline,
 		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{}, Keep: backup.Keep(s.Keep),
 	}
+	describeSources(s, &r)
 	switch {
 	case s.Format >= fsm.PointsFormat:
 		r.Format = backup.PointsRoot
@@ -227,37 +260,4 @@ func (o *Objects) Lag() (lag uint64, at pg.LSN) {
 		lag = uint64(p.Readable - at)
 	}
 	return lag, at
-}
-
-// Collector deletes in the object store what no recovery needs.
-func (o *Objects) Collector() *backup.Collector {
-	abandoned := o.opt.Grace
-	if len(o.cluster.State().Nodes) > 1 { // else every upload but this process's own is a dead one's
-		abandoned = max(abandoned, time.Hour)
-	}
-	sweeper, _ := o.Backend.guard.Store.(store.Sweeper)
-	return &backup.Collector{
-		Store: o.Store, Registry: o.Registry, Branches: o.Branches, Shards: o.store.Shards(), WAL: o.WAL, Several: o.cluster.State().Follow.Several, Grace: o.opt.Grace, Owns: o.Owner.Check,
-		HoldRoots: o.Uploader.HoldRoots, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
-	}
-}
-
-// collect removes garbage from the store, from time to time, until ctx ends.
-func (o *Objects) collect(ctx context.Context) error {
-	tick := time.NewTicker(max(o.opt.Grace, time.Minute))
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
-		}
-		removed, err := o.Collector().Collect(ctx, false)
-		if err != nil && !errors.Is(err, backup.ErrNotLeader) && ctx.Err() == nil {
-			o.opt.Log.Warn("could not remove garbage from the object store; retrying", "error", err)
-		}
-		if len(removed) > 0 {
-			o.opt.Log.Info("removed garbage from the object store", "objects", len(removed))
-		}
-	}
 }

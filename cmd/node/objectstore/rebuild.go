@@ -13,7 +13,8 @@ import (
 // with their next attempt.
 const rebuildPatience = 2 * time.Minute
 
-// Rebuild claims an empty store whose backup was lost, and uploads everything again. No node may have seen the lost
+// Rebuild claims an empty store whose backup was lost, and uploads everything of this source again. The other sources
+// follow by themselves. No node may have seen the lost
 // backup since it started, because it would take those objects for present.
 func (o *Objects) Rebuild(ctx context.Context) error {
 	err := o.Backend.CheckPresent(ctx)
@@ -49,16 +50,40 @@ func (o *Objects) uploadAll(ctx context.Context) error {
 	return o.Uploader.Now(ctx)
 }
 
-// refill uploads once a store that was empty is no longer: on an idle primary nothing else would.
-func (o *Objects) refill(ctx context.Context) (time.Duration, error) {
-	guard := o.Backend.guard
-	if !guard.WasEmpty.Load() {
+// watchEmpty tells all sources when a store that was empty is no longer.
+func (o *Objects) watchEmpty(ctx context.Context) (time.Duration, error) {
+	b := o.Backend
+	if !b.guard.WasEmpty.Load() {
 		return time.Second, nil
 	}
-	if guard.CheckPresent(ctx) != nil {
+	if b.guard.CheckPresent(ctx) != nil {
 		return 2 * time.Second, nil
 	}
+	b.guard.WasEmpty.Store(false)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	close(b.returned)
+	b.returned = make(chan struct{})
+	return time.Second, nil
+}
+
+func (b *Backend) nextReturn() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.returned
+}
+
+// refill uploads once a store that was empty is no longer: on an idle primary nothing else would.
+func (o *Objects) refill(ctx context.Context) (time.Duration, error) {
+	select {
+	case <-ctx.Done():
+		return 0, nil
+	case <-o.returned:
+	}
+	next := o.Backend.nextReturn()
 	err := o.uploadAll(ctx)
-	guard.WasEmpty.Store(err != nil)
-	return time.Second, err
+	if err == nil {
+		o.returned = next
+	}
+	return 0, err
 }

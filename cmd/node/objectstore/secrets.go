@@ -127,6 +127,9 @@ func (o *Objects) describe(e exposure) store.Problem {
 
 // ExposedSecret reports a password that this node found in the object store and that is not known to be changed.
 func (o *Objects) ExposedSecret() (p store.Problem, exposed bool) {
+	if o.named() { // no earlier release has written its roots
+		return p, false
+	}
 	b, err := os.ReadFile(o.exposedPath())
 	var e exposure
 	if err != nil || json.Unmarshal(b, &e) != nil {

@@ -45,7 +45,7 @@ func TestExposureIsReportedUntilThePasswordChanges(t *testing.T) {
 	o := &Objects{
 		opt:     Options{Log: slog.New(slog.DiscardHandler)},
 		cluster: startCluster(t, conninfo),
-		Backend: &Backend{opt: BackendOptions{Data: t.TempDir()}},
+		Backend: &Backend{shared: &shared{opt: BackendOptions{Data: t.TempDir()}}},
 	}
 	if err := o.recordExposure([]*backup.Root{{Conninfo: conninfo, Primary: "primary"}}); err != nil {
 		t.Fatal(err)

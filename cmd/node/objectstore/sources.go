@@ -1,22 +1,69 @@
 package objectstore
 
 import (
-	"net/url"
+	"context"
+	"errors"
+	"fmt"
 
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/cluster"
 	"everpage/cluster/fsm"
 )
 
-// sourcesPrefix has the objects of all sources but the default one. Below its key, each is laid out like a whole store.
-const sourcesPrefix = "sources"
+func recordOf(source fsm.SourceInfo) backup.SourceRecord {
+	return backup.SourceRecord{Name: source.Name, ID: source.ID, Purging: source.Purging()}
+}
 
 // SourceKey names a source other than the default one in a data directory and in the object store.
-func SourceKey(source fsm.SourceInfo) string { return source.Name + "." + source.ID }
+func SourceKey(source fsm.SourceInfo) string { return recordOf(source).Key() }
 
-// SourceURL is where in an object store a source has its objects.
-func SourceURL(store string, source fsm.SourceInfo) string {
-	u, err := url.Parse(store)
-	if err != nil || source.ID == "" {
-		return store // opening it reports the error
+// For is a named source's place in the same object store. It costs no request. Without an object store, b and the result are nil.
+func (b *Backend) For(source fsm.SourceInfo) *Backend {
+	if b == nil {
+		return nil
 	}
-	return u.JoinPath("/", sourcesPrefix, SourceKey(source)).String()
+	dir := recordOf(source).Dir()
+	return &Backend{shared: b.shared, Objects: store.Count(store.Below(b.encrypted, dir)), dir: dir}
+}
+
+// alwaysRooted reports whether a source gets a root even while it has no branch. A recovery then knows that it exists,
+// which other sources there are, and that a deleted history is gone.
+func alwaysRooted(s *cluster.State) bool {
+	return s.Format >= fsm.SourcesFormat && !s.Source.Purging() && (s.Source.ID != "" || len(s.Sources) > 0 || s.Follow.Several)
+}
+
+// describeSources adds to a root what a recovery must know of its source and, in that of the default source, of the others.
+func describeSources(s *cluster.State, r *backup.Root) {
+	r.Removed = s.Source.Removed > 0
+	for _, source := range s.Sources {
+		r.Sources, r.NextBranch = append(r.Sources, recordOf(source.SourceInfo)), s.NextBranch
+	}
+}
+
+// Outline changes whenever a source needs a new root because a source was added, attached, detached, removed or deleted.
+// It is empty in a cluster that has had only one history.
+func Outline(s *cluster.State) string {
+	if !alwaysRooted(s) {
+		return ""
+	}
+	var r backup.Root
+	describeSources(s, &r)
+	return fmt.Sprint(s.Follow.Conninfo != "", s.Follow.Primary, len(s.Branches) > 0, r.Removed, r.Sources, r.NextBranch)
+}
+
+// checkFormat keeps a named source from making a backup while the newest root at the top of the store has the format
+// of an older release. That release would recover the default source alone, without a warning.
+func (b *Backend) checkFormat(ctx context.Context) error {
+	if b.dir == "" || b.newFormat.Load() {
+		return nil
+	}
+	switch root, err := backup.ReadRoot(ctx, b.whole); {
+	case err == nil && root.Format < backup.PointsRoot:
+		return errors.New("the cluster's leader has not recorded the source in the object store yet")
+	case err != nil && store.Temporary(err) && !errors.Is(err, backup.ErrNoRoot):
+		return err
+	}
+	b.newFormat.Store(true)
+	return nil
 }

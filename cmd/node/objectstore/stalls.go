@@ -128,7 +128,11 @@ func (o *Objects) observeStages() {
 
 // watchStages notes when a stall begins, even if nobody asks.
 func (o *Objects) watchStages(ctx context.Context) error {
-	for retry.Sleep(ctx, time.Second) == nil {
+	every := time.Second
+	if o.named() { // there may be hundreds
+		every = failingLimit / 3
+	}
+	for retry.Sleep(ctx, every) == nil {
 		o.observeStages()
 	}
 	return context.Cause(ctx)

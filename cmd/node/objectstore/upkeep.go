@@ -45,12 +45,12 @@ func (o *Objects) examine(ctx context.Context) (time.Duration, error) {
 	return examineEvery, err
 }
 
-// claim claims the store as soon as a primary is attached, so that the WAL of the first base backup is guarded too.
+// claim claims the store as soon as any source has a primary, so that the WAL of the first base backup is guarded too.
 func (o *Objects) claim(ctx context.Context) (time.Duration, error) {
-	switch {
+	switch s := o.cluster.State(); {
 	case o.Backend.claimed.Load():
 		return examineEvery, nil
-	case o.cluster.State().Follow.Conninfo == "":
+	case s.Follow.Conninfo == "" && len(s.Sources) == 0:
 		return upkeepEvery, nil
 	}
 	return upkeepEvery, o.Owner.Check(ctx)

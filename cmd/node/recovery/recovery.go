@@ -1,33 +1,22 @@
-// Package recovery makes a data directory out of the object store: what is small, and the WAL behind it. The pages come later, or when they are asked for.
+// Package recovery makes a data directory out of the object store: for each source what is small, and the WAL behind it.
+// The pages come later, or when they are asked for.
 package recovery
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"everpage/backup"
-	"everpage/backup/archive"
 	"everpage/backup/store"
-	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cmd/node/follow"
 	"everpage/cmd/node/objectstore"
-	"everpage/wal"
 	"everpage/wal/disk"
-	"everpage/wal/pg"
-	"everpage/wal/stream"
 )
 
 // recoveringFile is there while a data directory is being made from the store.
@@ -39,364 +28,92 @@ func Half(data string) bool {
 	return err == nil
 }
 
-// Recovery makes the data directory of one node.
+// Recovery makes the data directory of one node. It recovers all sources or fails, and the node does not run before it
+// has succeeded: a source that ran without its backup would delete it as garbage.
 type Recovery struct {
-	Data         string // the directory
-	ClusterDir   string // what of it says that it was whole before
-	Spool        string // of it, where WAL goes
-	SpoolReserve int64  // how much of a segment's disk space is taken at once; 0: all of it
-	Pack         string // of it, for what is read from the object store
-	Objects      store.Store
-	Log          *slog.Logger
-
-	// These are there once the root is read.
-	Node, ClusterName string
-	Cluster           *cluster.Cluster
-	Store             *chunk.Store
-	Registry          *objectstore.Registry
-
-	archived *archive.Inventory // of main's history
+	Data       string   // the directory
+	ClusterDir string   // what of it says that it was whole before
+	SourceDirs []string // what of it has the data of sources
+	Objects    store.Store
+	Node       string
+	Skip       []string // sources that are left out
+	Joins      bool     // the node is told to join a cluster
+	Log        *slog.Logger
 }
 
-// Root reads from where the node is to be recovered, before anything is opened: it says how the data directory must be made. nil: there is nothing
-// to recover, since the data directory is whole.
-func (n *Recovery) Root(ctx context.Context) (*backup.Root, error) {
-	if _, err := os.Stat(n.ClusterDir); err == nil && !Half(n.Data) {
-		n.Log.Info("skipping recovery: the data directory already exists", "data", n.Data)
+// Begin reads what the node is to be recovered from, before anything is opened: it says how the data directory must be
+// made. nil: there is nothing to recover, since the data directory is whole.
+func (r *Recovery) Begin(ctx context.Context) (*Plan, error) {
+	half := Half(r.Data)
+	if _, err := os.Stat(r.ClusterDir); err == nil && !half {
+		r.Log.Info("skipping recovery: the data directory already exists", "data", r.Data)
 		return nil, nil
 	}
 	// Whoever gave a wrong address or keys is to learn it soon; a store that is away for a moment is waited for.
-	root, err := backup.ReadRoot(ctx, n.patient(recoverPatience))
+	plan, err := readPlan(ctx, patient(r.Objects, recoverPatience, r.Log), r.Skip, r.Log)
 	if err != nil {
 		return nil, fmt.Errorf("could not recover the cluster: %w", err)
 	}
+	if r.Joins && len(plan.sources) > 1 {
+		return nil, errors.New("--recover cannot be used with --join: recover one node, then let the others join it")
+	}
+	if half {
+		return plan, r.discardAttempt()
+	}
 	// What is made from here on must not be taken for whole after a power loss.
-	return root, errors.Join(os.WriteFile(filepath.Join(n.Data, recoveringFile), nil, 0o600), disk.Sync(n.Data))
+	return plan, errors.Join(os.WriteFile(filepath.Join(r.Data, recoveringFile), nil, 0o600), disk.Sync(r.Data))
+}
+
+// discardAttempt removes what an interrupted recovery has left. The cluster's state goes last, because a page store
+// without it is refused.
+func (r *Recovery) discardAttempt() error {
+	for _, dir := range r.SourceDirs {
+		if err := os.RemoveAll(dir); err != nil {
+			return err
+		}
+	}
+	if err := disk.Sync(r.Data); err != nil {
+		return err
+	}
+	return os.RemoveAll(r.ClusterDir)
 }
 
 // recoverPatience is how long a recovery waits for the first answer of the store. Once it had one it waits for as long as it takes.
 const recoverPatience = time.Minute
 
 // patient is the store for what a recovery can't do without.
-func (n *Recovery) patient(bound time.Duration) store.Store {
-	return &store.Retrying{Store: n.Objects, For: bound, Told: func(err error, wait time.Duration) {
-		n.Log.Warn("recovery is waiting for the object store", "error", err, "retry_in", wait)
+func patient(objects store.Store, bound time.Duration, log *slog.Logger) store.Store {
+	return &store.Retrying{Store: objects, For: bound, Told: func(err error, wait time.Duration) {
+		log.Warn("recovery is waiting for the object store", "error", err, "retry_in", wait)
 	}}
 }
 
-// From makes a data directory out of the store: what is small, and the spool. The pages come behind, or when they are asked for.
-func (n *Recovery) From(ctx context.Context, root *backup.Root) error {
-	for _, b := range slices.Backward(n.Store.Branches()) { // what an interrupted attempt left
-		if err := n.Store.DropBranch(b); err != nil {
-			return err
-		}
-	}
-	if err := os.RemoveAll(n.Spool); err != nil {
+// Run recovers the sources of a plan into a new cluster. with opens the source that has an ID, calls fill, and closes it.
+func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with func(id string, fill func(Target) error) error) error {
+	// From here on whoever wrote there before writes no more, should it still be there. One claim covers all sources.
+	if err := objectstore.Claim(patient(r.Objects, 0, r.Log), c, plan.Cluster, r.Node).Take(ctx); err != nil {
 		return err
 	}
-	// From here on whoever wrote there before writes no more, should it still be there.
-	objects := n.patient(0)
-	if err := objectstore.Claim(objects, n.Cluster, n.ClusterName, n.Node).Take(ctx); err != nil {
-		return err
-	}
-	var resume map[uint32]chunk.Progress
-	g, both := errgroup.WithContext(ctx)
-	g.Go(func() (err error) {
-		resume, err = backup.RestoreMetadata(both, objects, n.Store, root)
-		return err
-	})
-	g.Go(func() (err error) {
-		n.archived, err = archive.List(both, objects, root.SystemOf(root.Main).ID)
-		return err
-	})
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	if err := n.Store.Flush(); err != nil {
-		return err
-	}
-	lines, main, err := recoverLines(root, resume)
-	if err != nil {
-		return err
-	}
-	var end pg.LSN
-	for _, l := range lines {
-		at, err := n.recoverLine(ctx, root, l, resume)
-		if err != nil && l.Branch == main {
-			return err
-		} else if err != nil {
-			n.Log.Warn("could not recover the WAL of an old timeline", "branch", l.Branch, "timeline", l.Timeline, "error", err)
-		}
-		for _, p := range root.Points {
-			if p.Branch == l.Branch && p.LSN > max(at, resume[l.Branch].Resume) {
-				n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
+	for _, s := range plan.sources {
+		if s.ID != "" {
+			if _, err := c.Propose(ctx, &command.AddSource{Name: s.Name, ID: s.ID, Hosts: []string{c.ID()}, Purging: s.Purging}); err != nil {
+				return skippable(s.SourceRecord, err)
 			}
 		}
-		end = max(end, at)
-	}
-	if err := n.recoverState(ctx, root, lines, main); err != nil {
-		return err
-	}
-	if err := os.Remove(filepath.Join(n.Data, recoveringFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := disk.Sync(n.Data); err != nil {
-		return err
-	}
-	n.Log.Info("recovered from the object store", "branch", main, "layers_up_to", resume[main].Resume, "wal_up_to", end, "written", root.Written)
-	return nil
-}
-
-// recoverLines lists the branches that the store gives back, each after the one that it forked off, and which of them is main. One that forked off is made anew
-// out of its parent and its WAL where its own backup was not whole.
-func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []backup.BranchRecord, main uint32, err error) {
-	all := root.Lines
-	if len(all) == 0 { // of a release that knew one branch
-		for branch := range resume {
-			main = max(main, branch)
-		}
-		p, ok := resume[main]
-		if !ok {
-			return nil, 0, errors.New("the object store has no complete backup of any branch")
-		}
-		l := backup.BranchRecord{Branch: main, Timeline: root.History.Timeline, Start: p.Start}
-		if len(root.History.Parents) > 0 {
-			l.History = root.History.Format()
-		}
-		return []backup.BranchRecord{l}, main, nil
-	}
-	have := map[uint32]bool{}
-	for _, l := range all {
-		if _, ok := resume[l.Branch]; ok || have[l.Parent] {
-			have[l.Branch] = true
-			lines = append(lines, l)
-			if main != root.Main {
-				main = l.Branch
+		switch {
+		case s.root != nil:
+			if err := with(s.ID, func(t Target) error {
+				t.Objects = patient(t.Objects, 0, t.Log)
+				return (&source{Target: t, node: r.Node, nextBranch: plan.nextBranch}).from(ctx, s.root)
+			}); err != nil {
+				return skippable(s.SourceRecord, err)
 			}
+		case s.ID != "" && !s.Purging:
+			r.Log.Warn("the source had no backup yet, and is recovered without history; attach its primary again", "source", s.Name)
 		}
 	}
-	if main == 0 {
-		return nil, 0, errors.New("the object store has no complete backup of any branch")
-	}
-	return lines, main, nil
-}
-
-// recoverLine brings the WAL of a branch's own timeline into the spool: that which its store must be fed from, and all behind it.
-func (n *Recovery) recoverLine(ctx context.Context, root *backup.Root, l backup.BranchRecord, resume map[uint32]chunk.Progress) (end pg.LSN, err error) {
-	history := wal.History{Timeline: l.Timeline}
-	if len(l.History) > 0 {
-		if history, err = wal.ParseHistory(l.Timeline, l.History); err != nil {
-			return 0, err
-		}
-	}
-	p, whole := resume[l.Branch]
-	if !whole {
-		p.Resume = l.Fork
-	}
-	p.Resume = max(p.Resume, l.Begin)
-	begins := p.Resume == max(l.Fork, l.Begin) && l.Parent != 0
-	if begins { // nothing of its own timeline was relied on
-		if err := follow.MarkCopy(n.Data, l.Branch, l.Fork); err != nil {
-			return 0, err
-		}
-	}
-	end, err = n.recoverSpool(ctx, root, l.Branch, p.Resume, history, begins)
-	if err != nil && !whole {
-		n.Log.Info("no archived WAL for the new timeline yet", "timeline", l.Timeline, "reason", err)
-		return 0, nil
-	}
-	return end, err
-}
-
-// recoverState has the new cluster agree on what the root says.
-func (n *Recovery) recoverState(ctx context.Context, root *backup.Root, lines []backup.BranchRecord, main uint32) error {
-	for _, l := range lines {
-		if _, err := n.Cluster.Propose(ctx, &command.SetBranch{
-			Number: l.Branch, Parent: l.Parent, Fork: l.Fork, Timeline: l.Timeline, History: l.History, Start: l.Start, Begin: l.Begin, Imported: true, Main: l.Branch == main,
-			NextTimeline: root.NextTimeline, System: systemOf(l),
-		}); err != nil {
-			return err
-		}
-	}
-	if err := n.Registry.Restore(ctx, root); err != nil {
+	if err := os.Remove(filepath.Join(r.Data, recoveringFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := n.recoverHorizon(ctx, root, main); err != nil {
-		return err
-	}
-	if err := n.recoverFiles(ctx, root); err != nil {
-		return err
-	}
-	if root.Conninfo == "" { // nothing was followed
-		return n.recoverDeleted(ctx, lines)
-	}
-	mine, err := stream.NodeSlot(n.ClusterName, n.Node)
-	if err != nil {
-		return err
-	}
-	former := slices.DeleteFunc(slices.Clone(root.Slots), func(slot string) bool { return slot == mine })
-	_, err = n.Cluster.Propose(ctx, &command.Attach{
-		Conninfo: root.Conninfo, Primary: root.Primary, SystemIdentifier: root.SystemID, Major: root.Major, WALSegmentSize: uint32(root.WALSegmentSize), Importer: n.Cluster.ID(),
-		Former: former,
-	})
-	if err != nil {
-		return err
-	}
-	return n.recoverDeleted(ctx, lines)
-}
-
-// recoverDeleted marks what was deleted, and can still be brought back.
-func (n *Recovery) recoverDeleted(ctx context.Context, lines []backup.BranchRecord) error {
-	for _, l := range lines {
-		if l.Deleted {
-			if _, err := n.Cluster.Propose(ctx, &command.DropHistory{Branch: l.Branch}); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// systemOf is whose history begins with a line, as the cluster has it; nil: that of what is followed.
-func systemOf(l backup.BranchRecord) *command.System {
-	if l.System == nil {
-		return nil
-	}
-	return &command.System{SystemIdentifier: l.System.SystemID, Major: l.System.Major, WALSegmentSize: uint32(l.System.SegmentSize), Place: l.System.Place}
-}
-
-// recoverHorizon has the new cluster agree on where history begins, on how long it is kept, on the leases of clones and on the kept points.
-func (n *Recovery) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
-	for _, l := range root.Leases { // first, since they may lie below the horizon
-		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
-			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro()})
-		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
-			n.Log.Warn("could not recover a lease", "holder", l.Holder, "lsn", l.LSN, "reason", err)
-		} else if err != nil {
-			return err
-		}
-	}
-	if err := n.skipLeaseNumbers(ctx, main); err != nil {
-		return err
-	}
-	if _, err := n.Cluster.Propose(ctx, &command.SetRetention{Retention: root.Retention, Bytes: root.RetentionBytes, Keep: command.Keep(root.Keep), Changes: command.KeepAll}); err != nil {
-		return err
-	}
-	for _, p := range root.Points {
-		if n.Cluster.State().Branch(p.Branch) == nil {
-			n.Log.Warn("could not recover a kept point: the object store has no complete backup of its branch", "name", p.Name, "branch", p.Branch)
-		} else if _, err := n.Cluster.Propose(ctx, &command.AddPoint{Point: command.Point(p)}); err != nil {
-			return fmt.Errorf("kept point %s: %w", p.Name, err)
-		}
-	}
-	// A parent's horizon can pass a fork only after the child's has.
-	for _, b := range slices.Backward(n.Cluster.State().Branches) {
-		h := root.Horizons[b.Number]
-		if h == 0 {
-			continue
-		}
-		_, err := n.Cluster.Propose(ctx, &command.PlanHorizon{Branch: b.Number, LSN: h})
-		if err == nil {
-			_, err = n.Cluster.Propose(ctx, &command.ApplyHorizon{Branch: b.Number, LSN: h})
-		}
-		if _, refused := errors.AsType[*cluster.RejectedError](err); refused && b.Number != main {
-			n.Log.Warn("could not recover the horizon of a branch", "branch", b.Number, "reason", err)
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// leaseNumbersSkipped is far more than the leases that a root can lack.
-const leaseNumbersSkipped = 100_000
-
-// skipLeaseNumbers keeps the new cluster from reusing the numbers of leases that the root lacks. Their holders would
-// otherwise renew and end the leases of others. The clock separates two recoveries from the same root.
-func (n *Recovery) skipLeaseNumbers(ctx context.Context, main uint32) error {
-	number := max(n.Cluster.State().NextLease+leaseNumbersSkipped, uint64(time.Now().Unix()))
-	if _, err := n.Cluster.Propose(ctx, &command.Lease{Number: number, Branch: main, LSN: math.MaxUint64, Seconds: 1}); err != nil {
-		return err
-	}
-	_, err := n.Cluster.Propose(ctx, &command.EndLeases{Leases: []uint64{number}})
-	return err
-}
-
-// recoverFiles has the new cluster know the configuration files that the old one knew.
-func (n *Recovery) recoverFiles(ctx context.Context, root *backup.Root) error {
-	if root.Files == nil {
-		return nil
-	}
-	var versions []command.FilesVersion
-	if err := json.Unmarshal(root.Files, &versions); err != nil {
-		return fmt.Errorf("configuration files in the object store: %w", err)
-	}
-	for _, v := range versions {
-		var refused *cluster.RejectedError
-		if _, err := n.Cluster.Propose(ctx, &command.KeepFiles{FilesVersion: v}); errors.As(err, &refused) { // of a branch that is not there any more
-			n.Log.Warn("could not recover a version of the configuration files", "branch", v.Branch, "lsn", v.LSN, "reason", err)
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// recoverSpool writes the WAL from which the store must be fed, and all behind it. Where the store resumes at the end of a segment, that segment is written, too: it has
-// the last page, which is held against the primary's. It is not of a timeline that begins there.
-func (n *Recovery) recoverSpool(ctx context.Context, root *backup.Root, branch uint32, resume pg.LSN, history wal.History, begins bool) (end pg.LSN, err error) {
-	of := root.SystemOf(branch)
-	id := of.ID
-	objects := n.patient(0)
-	inv := n.archived
-	if inv == nil || inv.ID != id {
-		if inv, err = archive.List(ctx, objects, id); err != nil {
-			return 0, err
-		}
-	}
-	from := id.SegmentSize.Floor(resume - 1)
-	if begins || inv.End(history, from) < resume {
-		from = id.SegmentSize.Floor(resume)
-	}
-	if from == resume { // the segment before is not there; nothing needs it
-		if err := follow.MarkCopy(n.Data, branch, resume); err != nil {
-			return 0, err
-		}
-	}
-	end = inv.End(history, from)
-	if end < resume {
-		return 0, fmt.Errorf("WAL is missing: the archived WAL ends at %s, before the end of the page backup at %s", end, resume)
-	}
-	spool, err := wal.OpenSpool(wal.SpoolOptions{
-		Dir: follow.SpoolDir(n.Spool, id.Place), SegmentSize: id.SegmentSize, Major: of.Major, SystemID: id.SystemID, History: history,
-		Reserve: n.SpoolReserve,
-	})
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, spool.Close()) }()
-	src := archive.NewSource(ctx, objects, inv, history, n.Pack)
-	defer src.Close()
-	buf := make([]byte, 1<<20)
-	for at := from; at < end; {
-		m, err := src.ReadWAL(buf[:min(uint64(len(buf)), uint64(end-at))], at)
-		if err != nil {
-			return 0, err
-		}
-		if err := spool.Append(at, buf[:m]); err != nil {
-			return 0, err
-		}
-		at += pg.LSN(m)
-	}
-	durable, err := spool.Sync()
-	if err != nil {
-		return 0, err
-	}
-	if durable == 0 && from == resume {
-		return resume, nil // nothing came behind
-	}
-	if durable < resume {
-		return 0, fmt.Errorf("the archived WAL is complete only up to %s, but the page backup requires it up to %s", durable, resume)
-	}
-	return durable, nil
+	return disk.Sync(r.Data)
 }

@@ -184,6 +184,8 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	}
 	root, err := backup.ReadRoot(ctx, b.Store)
 	switch {
+	case err == nil && len(root.Branches) == 0:
+		report("root: the object store has no backup of this source yet")
 	case err == nil:
 		scrub.Root = root
 	case store.Temporary(err) && !errors.Is(err, backup.ErrNoRoot):

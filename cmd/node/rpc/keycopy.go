@@ -28,6 +28,7 @@ func (s *backupService) ConfirmKeyCopy(_ context.Context, r *pb.ConfirmKeyCopyRe
 }
 
 func (n *Services) keyCopied() bool {
-	b, err := os.ReadFile(filepath.Join(n.opt.Data, keyCopyFile))
+	home := n.opt.Server.hosted.get("").services // all sources have the same keys
+	b, err := os.ReadFile(filepath.Join(home.opt.Data, keyCopyFile))
 	return err == nil && strings.TrimSpace(string(b)) == n.opt.StoreKeys
 }

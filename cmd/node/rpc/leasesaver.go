@@ -13,8 +13,8 @@ import (
 	"everpage/wal/retry"
 )
 
-// leaseSaver has the leader write a root whenever the leases, the kept points or the retention change, so that a recovery
-// knows them. Backups alone would not do: they come minutes apart, and never while the primary is idle.
+// leaseSaver has the leader write a root whenever the leases, the kept points, the retention or the sources change, so that
+// a recovery knows them. Backups alone would not do: they come minutes apart, and never while the primary is idle.
 type leaseSaver struct {
 	mu      sync.Mutex
 	saved   uint64 // index of the newest state whose leases are in the object store
@@ -38,6 +38,12 @@ func sameKept(a, b *fsm.State) bool {
 		a.Retention == b.Retention && a.RetentionBytes == b.RetentionBytes
 }
 
+// needsRoot reports whether a state differs from the saved one in something that a recovery must know.
+func needsRoot(s, saved *fsm.State) bool {
+	outline := objectstore.Outline(s)
+	return (s.Main != 0 || outline != "") && (!sameKept(s, saved) || outline != objectstore.Outline(saved))
+}
+
 // awaitRoot gives the leader a moment to record in the object store what was just agreed.
 func (n *Services) awaitRoot(ctx context.Context) {
 	if n.objects != nil && n.cluster.IsLeader() {
@@ -55,15 +61,15 @@ func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objec
 		var err error
 		if !c.IsLeader() {
 			saved = &fsm.State{} // the last leader may not have saved them
-		} else if s.Main != 0 && !sameKept(s, saved) {
-			if err = writeRoot(ctx, objects); err == nil {
+		} else if needsRoot(s, saved) {
+			if err = objects.WriteRoot(ctx); err == nil {
 				saved = s
 			}
 		}
 		l.report(s.Index, err)
 		if err != nil && ctx.Err() == nil {
 			if failures++; failures == 1 {
-				log.Warn("could not record the leases and kept points in the object store; retrying", "error", err)
+				log.Warn("could not record the leases, kept points and sources in the object store; retrying", "error", err)
 			}
 			_ = retry.Sleep(ctx, savePause.After(failures))
 			continue
@@ -74,17 +80,6 @@ func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objec
 		case <-changed:
 		}
 	}
-}
-
-func writeRoot(ctx context.Context, objects *objectstore.Objects) error {
-	if err := objects.Owner.Check(ctx); err != nil {
-		return err
-	}
-	release, err := objects.Uploader.HoldRoots(ctx)
-	if err == nil {
-		release()
-	}
-	return err
 }
 
 func (l *leaseSaver) report(index uint64, err error) {

@@ -5022,7 +5022,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x1a\n" +
 	"\binserted\x18\x04 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x05 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x06 \x01(\x04R\adeleted2\x85\x10\n" +
+	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xda\x10\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -5052,7 +5052,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bActivity\x12\x1c.everpage.v1.ActivityRequest\x1a\x1d.everpage.v1.ActivityResponse\x12P\n" +
 	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponse\x12G\n" +
 	"\tAddSource\x12\x1d.everpage.v1.AddSourceRequest\x1a\x1b.everpage.v1.AttachResponse\x12P\n" +
-	"\vListSources\x12\x1f.everpage.v1.ListSourcesRequest\x1a .everpage.v1.ListSourcesResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\vListSources\x12\x1f.everpage.v1.ListSourcesRequest\x1a .everpage.v1.ListSourcesResponse\x12S\n" +
+	"\fRemoveSource\x12 .everpage.v1.RemoveSourceRequest\x1a!.everpage.v1.RemoveSourceResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_admin_proto_rawDescOnce sync.Once
@@ -5145,7 +5146,9 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*RelFork)(nil),                   // 74: everpage.v1.RelFork
 	(*AddSourceRequest)(nil),          // 75: everpage.v1.AddSourceRequest
 	(*ListSourcesRequest)(nil),        // 76: everpage.v1.ListSourcesRequest
-	(*ListSourcesResponse)(nil),       // 77: everpage.v1.ListSourcesResponse
+	(*RemoveSourceRequest)(nil),       // 77: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),       // 78: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),      // 79: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5209,34 +5212,36 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	63, // 58: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
 	75, // 59: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
 	76, // 60: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	6,  // 61: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 62: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 63: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 64: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 65: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 66: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 67: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 68: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 69: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 70: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 71: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 72: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 73: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 74: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 75: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 76: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 77: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 78: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 79: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 80: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 81: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 82: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 83: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	64, // 84: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	6,  // 85: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	77, // 86: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	61, // [61:87] is the sub-list for method output_type
-	35, // [35:61] is the sub-list for method input_type
+	77, // 61: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,  // 62: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 63: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 64: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	13, // 65: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	21, // 66: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	31, // 67: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	33, // 68: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	35, // 69: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	29, // 70: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	18, // 71: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	37, // 72: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	39, // 73: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	43, // 74: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	45, // 75: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	48, // 76: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	51, // 77: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	53, // 78: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	55, // 79: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	57, // 80: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	60, // 81: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	62, // 82: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	24, // 83: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 84: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	64, // 85: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	6,  // 86: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	78, // 87: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	79, // 88: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	62, // [62:89] is the sub-list for method output_type
+	35, // [35:62] is the sub-list for method input_type
 	35, // [35:35] is the sub-list for extension type_name
 	35, // [35:35] is the sub-list for extension extendee
 	0,  // [0:35] is the sub-list for field type_name

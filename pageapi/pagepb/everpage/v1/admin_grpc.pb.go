@@ -44,6 +44,7 @@ const (
 	AdminService_ListNotable_FullMethodName       = "/everpage.v1.AdminService/ListNotable"
 	AdminService_AddSource_FullMethodName         = "/everpage.v1.AdminService/AddSource"
 	AdminService_ListSources_FullMethodName       = "/everpage.v1.AdminService/ListSources"
+	AdminService_RemoveSource_FullMethodName      = "/everpage.v1.AdminService/RemoveSource"
 )
 
 // AdminServiceClient is the client API for AdminService service.
@@ -97,6 +98,8 @@ type AdminServiceClient interface {
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error)
 	ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error)
+	// RemoveSource removes a detached source, or takes that back within a day.
+	RemoveSource(ctx context.Context, in *RemoveSourceRequest, opts ...grpc.CallOption) (*RemoveSourceResponse, error)
 }
 
 type adminServiceClient struct {
@@ -394,6 +397,16 @@ func (c *adminServiceClient) ListSources(ctx context.Context, in *ListSourcesReq
 	return out, nil
 }
 
+func (c *adminServiceClient) RemoveSource(ctx context.Context, in *RemoveSourceRequest, opts ...grpc.CallOption) (*RemoveSourceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveSourceResponse)
+	err := c.cc.Invoke(ctx, AdminService_RemoveSource_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AdminServiceServer is the server API for AdminService service.
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
@@ -445,6 +458,8 @@ type AdminServiceServer interface {
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error)
 	ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error)
+	// RemoveSource removes a detached source, or takes that back within a day.
+	RemoveSource(context.Context, *RemoveSourceRequest) (*RemoveSourceResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }
 
@@ -532,6 +547,9 @@ func (UnimplementedAdminServiceServer) AddSource(context.Context, *AddSourceRequ
 }
 func (UnimplementedAdminServiceServer) ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSources not implemented")
+}
+func (UnimplementedAdminServiceServer) RemoveSource(context.Context, *RemoveSourceRequest) (*RemoveSourceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveSource not implemented")
 }
 func (UnimplementedAdminServiceServer) mustEmbedUnimplementedAdminServiceServer() {}
 func (UnimplementedAdminServiceServer) testEmbeddedByValue()                      {}
@@ -1001,6 +1019,24 @@ func _AdminService_ListSources_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_RemoveSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveSourceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RemoveSource(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RemoveSource_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RemoveSource(ctx, req.(*RemoveSourceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AdminService_ServiceDesc is the grpc.ServiceDesc for AdminService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1099,6 +1135,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListSources",
 			Handler:    _AdminService_ListSources_Handler,
+		},
+		{
+			MethodName: "RemoveSource",
+			Handler:    _AdminService_RemoveSource_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

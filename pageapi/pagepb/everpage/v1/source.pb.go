@@ -550,6 +550,143 @@ func (x *SourceProgress) GetArchiveLagSeconds() float64 {
 	return 0
 }
 
+type RemoveSourceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Undo          bool                   `protobuf:"varint,2,opt,name=undo,proto3" json:"undo,omitempty"`
+	DryRun        bool                   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"` // only describe the source; it need not be detached
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveSourceRequest) Reset() {
+	*x = RemoveSourceRequest{}
+	mi := &file_everpage_v1_source_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveSourceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveSourceRequest) ProtoMessage() {}
+
+func (x *RemoveSourceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_source_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveSourceRequest.ProtoReflect.Descriptor instead.
+func (*RemoveSourceRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_source_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RemoveSourceRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RemoveSourceRequest) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
+func (x *RemoveSourceRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// RemoveSourceResponse describes the source as it was before the call.
+type RemoveSourceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Removed       bool                   `protobuf:"varint,1,opt,name=removed,proto3" json:"removed,omitempty"`
+	Primary       string                 `protobuf:"bytes,2,opt,name=primary,proto3" json:"primary,omitempty"` // empty if it is detached
+	Points        []string               `protobuf:"bytes,3,rep,name=points,proto3" json:"points,omitempty"`   // the names of its kept points
+	Leases        uint32                 `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"`
+	Hours         uint32                 `protobuf:"varint,5,opt,name=hours,proto3" json:"hours,omitempty"` // for which the cluster must still run until a removal is final
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveSourceResponse) Reset() {
+	*x = RemoveSourceResponse{}
+	mi := &file_everpage_v1_source_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveSourceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveSourceResponse) ProtoMessage() {}
+
+func (x *RemoveSourceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_source_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveSourceResponse.ProtoReflect.Descriptor instead.
+func (*RemoveSourceResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_source_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RemoveSourceResponse) GetRemoved() bool {
+	if x != nil {
+		return x.Removed
+	}
+	return false
+}
+
+func (x *RemoveSourceResponse) GetPrimary() string {
+	if x != nil {
+		return x.Primary
+	}
+	return ""
+}
+
+func (x *RemoveSourceResponse) GetPoints() []string {
+	if x != nil {
+		return x.Points
+	}
+	return nil
+}
+
+func (x *RemoveSourceResponse) GetLeases() uint32 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *RemoveSourceResponse) GetHours() uint32 {
+	if x != nil {
+		return x.Hours
+	}
+	return 0
+}
+
 var File_everpage_v1_source_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_source_proto_rawDesc = "" +
@@ -615,7 +752,17 @@ const file_everpage_v1_source_proto_rawDesc = "" +
 	"\x0f_newest_time_usB\x0e\n" +
 	"\f_store_bytesB\x15\n" +
 	"\x13_backup_lag_secondsB\x16\n" +
-	"\x14_archive_lag_secondsB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"\x14_archive_lag_seconds\"V\n" +
+	"\x13RemoveSourceRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x90\x01\n" +
+	"\x14RemoveSourceResponse\x12\x18\n" +
+	"\aremoved\x18\x01 \x01(\bR\aremoved\x12\x18\n" +
+	"\aprimary\x18\x02 \x01(\tR\aprimary\x12\x16\n" +
+	"\x06points\x18\x03 \x03(\tR\x06points\x12\x16\n" +
+	"\x06leases\x18\x04 \x01(\rR\x06leases\x12\x14\n" +
+	"\x05hours\x18\x05 \x01(\rR\x05hoursB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_source_proto_rawDescOnce sync.Once
@@ -629,14 +776,16 @@ func file_everpage_v1_source_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_source_proto_rawDescData
 }
 
-var file_everpage_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_everpage_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_everpage_v1_source_proto_goTypes = []any{
-	(*AddSourceRequest)(nil),    // 0: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),  // 1: everpage.v1.ListSourcesRequest
-	(*ListSourcesResponse)(nil), // 2: everpage.v1.ListSourcesResponse
-	(*SourceStatus)(nil),        // 3: everpage.v1.SourceStatus
-	(*SourceHost)(nil),          // 4: everpage.v1.SourceHost
-	(*SourceProgress)(nil),      // 5: everpage.v1.SourceProgress
+	(*AddSourceRequest)(nil),     // 0: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),   // 1: everpage.v1.ListSourcesRequest
+	(*ListSourcesResponse)(nil),  // 2: everpage.v1.ListSourcesResponse
+	(*SourceStatus)(nil),         // 3: everpage.v1.SourceStatus
+	(*SourceHost)(nil),           // 4: everpage.v1.SourceHost
+	(*SourceProgress)(nil),       // 5: everpage.v1.SourceProgress
+	(*RemoveSourceRequest)(nil),  // 6: everpage.v1.RemoveSourceRequest
+	(*RemoveSourceResponse)(nil), // 7: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_source_proto_depIdxs = []int32{
 	3, // 0: everpage.v1.ListSourcesResponse.sources:type_name -> everpage.v1.SourceStatus
@@ -662,7 +811,7 @@ func file_everpage_v1_source_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_source_proto_rawDesc), len(file_everpage_v1_source_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"slices"
+	"sync"
+)
+
+// Caches bounds what the Sources of a node keep in memory. The one that was read last has its own limits, and all
+// others together may keep as much again.
+type Caches struct {
+	mu     sync.Mutex
+	recent []*Source // that may have something; the one that was read last comes first
+}
+
+// use notes that s is being read, and empties the caches of those that no longer fit. c may be nil.
+func (c *Caches) use(s *Source) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.recent) > 0 && c.recent[0] == s {
+		return
+	}
+	room := int64(maxExtents + maxLayerMemory)
+	c.recent = slices.DeleteFunc(c.recent, func(other *Source) bool {
+		if other == s {
+			return true
+		}
+		if room -= other.cachedBytes(); room < 0 {
+			other.emptyCaches()
+		}
+		return room < 0
+	})
+	c.recent = slices.Insert(c.recent, 0, s)
+}
+
+// Forget releases a Source that is no longer read.
+func (c *Caches) Forget(s *Source) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.recent = slices.DeleteFunc(c.recent, func(other *Source) bool { return other == s })
+}
+
+func (s *Source) cachedBytes() int64 {
+	s.mu.Lock()
+	layers := s.layerMemory
+	s.mu.Unlock()
+	s.extents.mu.Lock()
+	defer s.extents.mu.Unlock()
+	return layers + s.extents.bytes
+}
+
+func (s *Source) emptyCaches() {
+	s.mu.Lock()
+	clear(s.layers)
+	s.layerMemory = 0
+	s.mu.Unlock()
+	s.extents.mu.Lock()
+	defer s.extents.mu.Unlock()
+	clear(s.extents.m)
+	s.extents.bytes = 0
+}

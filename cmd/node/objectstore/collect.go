@@ -1,0 +1,83 @@
+package objectstore
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/cluster"
+)
+
+// Collector deletes in the object store what no recovery needs.
+func (o *Objects) Collector() *backup.Collector {
+	abandoned := o.opt.Grace
+	if len(o.cluster.State().Nodes) > 1 { // else every upload but this process's own is a dead one's
+		abandoned = max(abandoned, time.Hour)
+	}
+	sweeper := store.SweeperBelow(o.Backend.guard.Store, o.Backend.dir)
+	return &backup.Collector{
+		Store: o.Store, Registry: o.Registry, Branches: o.Branches, Shards: o.store.Shards(), WAL: o.WAL, Several: o.cluster.State().Follow.Several, Grace: o.opt.Grace, Owns: o.owns,
+		HoldRoots: o.Uploader.HoldRoots, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
+	}
+}
+
+// collect removes garbage from the store, from time to time, until ctx ends.
+func (o *Objects) collect(ctx context.Context) error {
+	tick := time.NewTicker(max(o.opt.Grace, time.Minute))
+	defer tick.Stop()
+	var idle idleness
+	for {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-tick.C:
+		}
+		s := o.cluster.State()
+		if o.named() && idle.skips(s, time.Now()) {
+			continue
+		}
+		removed, err := o.Collector().Collect(ctx, false)
+		switch {
+		case err == nil:
+			idle.collected(s, time.Now())
+		case !errors.Is(err, backup.ErrNotLeader) && ctx.Err() == nil:
+			o.opt.Log.Warn("could not remove garbage from the object store; retrying", "error", err)
+		}
+		if len(removed) > 0 {
+			o.opt.Log.Info("removed garbage from the object store", "objects", len(removed))
+		}
+	}
+}
+
+const (
+	// settlingPasses are so many collections of one state that all its garbage was older than the grace period in the last.
+	settlingPasses = 3
+	// idleCollectEvery is for garbage that no change of the state announces: kept WAL that expires, and failed uploads.
+	idleCollectEvery = 24 * time.Hour
+)
+
+// idleness spares a source whose backup does not change the requests of garbage collection.
+type idleness struct {
+	state  *cluster.State // of the last collection
+	passes int            // that found the backup as it was then
+	at     time.Time
+}
+
+func (i *idleness) same(s *cluster.State) bool {
+	return i.state != nil && slices.Equal(s.Manifests, i.state.Manifests) && s.Follow.Epoch == i.state.Follow.Epoch &&
+		s.Keep == i.state.Keep && s.Source.Term == i.state.Source.Term
+}
+
+func (i *idleness) skips(s *cluster.State, now time.Time) bool {
+	return i.same(s) && i.passes >= settlingPasses && now.Sub(i.at) < idleCollectEvery
+}
+
+func (i *idleness) collected(s *cluster.State, now time.Time) {
+	if !i.same(s) {
+		i.passes = 0
+	}
+	i.state, i.passes, i.at = s, i.passes+1, now
+}

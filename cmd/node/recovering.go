@@ -1,0 +1,50 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"everpage/cmd/node/recovery"
+)
+
+// beginRecovery reads what the data directory is to be made of, before anything of it is opened; plan is nil where it is whole.
+func (n *node) beginRecovery(ctx context.Context) (r *recovery.Recovery, plan *recovery.Plan, err error) {
+	switch {
+	case !n.cfg.Recover && recovery.Half(n.cfg.Data):
+		return nil, nil, fmt.Errorf("the recovery of %s is incomplete; start the node with --recover again", n.cfg.Data)
+	case !n.cfg.Recover:
+		return nil, nil, nil
+	case n.backend == nil:
+		return nil, nil, &ConfigError{errors.New("--recover requires --store: specify the object store to recover from")}
+	}
+	r = &recovery.Recovery{
+		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), SourceDirs: []string{n.path(storeDir), n.path(spoolDir), n.path(sourcesDir)},
+		Objects: n.backend.Objects, Node: n.cfg.Node, Skip: n.cfg.RecoverSkip, Joins: len(n.cfg.Join) > 0, Log: n.cfg.Logger,
+	}
+	if plan, err = r.Begin(ctx); plan != nil {
+		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = plan.Shards, plan.SegmentBlocks, plan.Cluster
+	}
+	return r, plan, err
+}
+
+// recoverSources fills the data directory, one source after the other. home is the default source, which is open already.
+func (n *node) recoverSources(ctx context.Context, r *recovery.Recovery, plan *recovery.Plan, home *source) error {
+	return r.Run(ctx, plan, n.cluster, func(id string, fill func(recovery.Target) error) (err error) {
+		s := home
+		if id != "" {
+			info := n.cluster.State().View(id).Source
+			if err := makeData(n.sourceDir(info)); err != nil {
+				return err
+			}
+			if s, err = n.openSource(id, n.backend.For(info)); err != nil {
+				return err
+			}
+			defer func() { err = errors.Join(err, s.store.Close()) }()
+		}
+		return fill(recovery.Target{
+			Dir: s.dir, Spool: s.path(spoolDir), SpoolReserve: n.cfg.spoolReserve(), Pack: s.path(packDir),
+			Objects: s.backend.Objects, Cluster: s.cluster, Store: s.store, Registry: s.registry, Log: s.log,
+		})
+	})
+}
