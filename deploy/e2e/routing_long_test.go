@@ -55,7 +55,7 @@ func TestSourcesAreFollowedToOtherNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	plant(t, nodes[0], "atlantis") // from now on, naming no source means this one
+	plant(t, nodes[0].Source("default"), "atlantis") // from now on, naming no source means this one
 
 	host.Must(t, "node", "drain", name)
 	eventually(t, "the source has left its host", func() (bool, string) {

@@ -26,7 +26,7 @@ func identityOf(s *fsm.State) pageapi.Identity {
 		id.Cluster += "/" + s.Source.ID
 	}
 	if s.Format >= fsm.SourcesFormat {
-		id.Source, id.SourceUnused = s.SourceName(), !s.InUse()
+		id.Source, id.SourceUnused = s.SourceName(), !s.InUse() || s.Source.Removed > 0
 	}
 	return id
 }

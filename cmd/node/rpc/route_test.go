@@ -52,6 +52,16 @@ func TestChoose(t *testing.T) {
 	}
 }
 
+// Each page read chooses its source.
+func TestChooseDoesNotAllocate(t *testing.T) {
+	state := &fsm.State{Branches: []fsm.Branch{{Number: 1}}, Sources: []*fsm.Source{{SourceInfo: fsm.SourceInfo{Name: "billing", ID: "1"}}}}
+	for _, name := range []string{"", "default", "billing"} {
+		if n := testing.AllocsPerRun(10, func() { _, _ = choose(state, pki.Identity{}, name, access.OneSource) }); n != 0 {
+			t.Errorf("%q: %v allocations", name, n)
+		}
+	}
+}
+
 // Forwarding sends one request, and finds the messages' types by the method's name.
 func TestEveryMethodCanBeRouted(t *testing.T) {
 	for method := range routes {
