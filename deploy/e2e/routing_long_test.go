@@ -123,6 +123,18 @@ func TestSourcesWithALimitedCertificate(t *testing.T) {
 		t.Errorf("a hidden source: %v\nan unknown one: %v", hidden, unknown)
 	}
 
+	stubs := t.TempDir()
+	if _, stderr, err := runPageClient(t, "../..", "pageapi/python/setup.sh", stubs); err != nil {
+		t.Fatalf("%v: %s", err, stderr)
+	}
+	for source, found := range map[string]bool{"": true, "billing": true, "zanzibar": false} {
+		page, stderr, err := runPageClient(t, "../..", "env", "PYTHONPATH="+stubs, "pageapi/python/getpage.py", "--server", n.Address(), "--tls-cert", file,
+			"--source", source, "--lsn", billing.at.LSN.String(), billing.rel.RelFileLocator.String(), "0")
+		if bytes.Contains(page, []byte("invoices row")) != found || strings.Contains(stderr, "CODE_NOT_FOUND") == found {
+			t.Errorf("getpage.py --source %q: %v, %s", source, err, stderr)
+		}
+	}
+
 	view := consoleViews(t, n)
 	for _, name := range []string{"sources", "status", "info", "nodes", "relations", "usage"} {
 		if code, body := view(name); code != http.StatusOK || strings.Contains(body, "zanzibar") || strings.Contains(body, home.word) {
