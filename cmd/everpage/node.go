@@ -75,7 +75,8 @@ only that source's nodes and figures are listed.`,
 	}
 	c.AddCommand(list, newNodeToken(g),
 		g.nodeAction("drain", "Move a node's shards to other nodes", `Move a node's shards and its Raft vote to other nodes. The node keeps serving reads until they have
-all its data. --undo allows it to receive shards again.
+all its data. It leaves the sources that it hosts, except those whose synchronous_standby_names
+names it. --undo allows it to receive shards again.
 
   everpage node drain node2 && everpage node list
   everpage node remove node2        # once it has no shards left`),

@@ -49,7 +49,16 @@ func (m *movingSources) host(source string) *nodetest.Node {
 // no other running node has a directory, a slot or a stream of it.
 func (m *movingSources) settle(what string, loads ...int) {
 	m.t.Helper()
-	for source, primary := range m.primaries { // a wait for each move
+	eventually(m.t, what, func() (bool, string) {
+		count := map[string]int{}
+		for source := range m.primaries {
+			for _, name := range m.hosts(source) {
+				count[name]++
+			}
+		}
+		return slices.Equal(slices.Sorted(maps.Values(count)), loads), fmt.Sprintf("the nodes host %v sources", count)
+	})
+	for source, primary := range m.primaries {
 		eventually(m.t, what, func() (bool, string) {
 			hosts := m.hosts(source)
 			if len(hosts) != 2 {
@@ -80,15 +89,6 @@ func (m *movingSources) settle(what string, loads ...int) {
 			return slices.Equal(using, hosts), fmt.Sprintf("%s is on %v, and its primary serves %v", source, hosts, using)
 		})
 	}
-	eventually(m.t, what, func() (bool, string) {
-		count := map[string]int{}
-		for source := range m.primaries {
-			for _, name := range m.hosts(source) {
-				count[name]++
-			}
-		}
-		return slices.Equal(slices.Sorted(maps.Values(count)), loads), fmt.Sprintf("the nodes host %v sources", count)
-	})
 }
 
 // verify checks that all earlier LSNs read as before, then changes each source and remembers one more.
@@ -116,10 +116,12 @@ func (m *movingSources) verify() {
 // TestSourcesMoveBetweenNodes: nodes join, are named as synchronous standbys, are drained, die and return. Each source ends
 // up on two nodes, the others keep nothing of it, and it reads as before.
 func TestSourcesMoveBetweenNodes(t *testing.T) {
-	args := []string{"--shards", "4", "--store", "file://" + t.TempDir(), "--backup-every", "3s"}
-	first := newNode(t, append(args, "--dead-after", "5s")...)
+	args := []string{"--shards", "4", "--dead-after", "15s", "--store", "file://" + t.TempDir(), "--backup-every", "3s"}
+	first := newNode(t, args...)
 	m := &movingSources{t: t, nodes: map[string]*nodetest.Node{"node1": first}, primaries: map[string]*pgtest.Server{}, detached: map[string]bool{}}
-	join := func(name string) { m.nodes[name] = joinNode(t, name, first, args...) }
+	join := func(name string) {
+		m.nodes[name] = newNode(t, append([]string{"--node", name, "--join", first.Address()}, args...)...)
+	}
 	for _, source := range []string{"shop", "old"} {
 		m.primaries[source] = newPrimary(t)
 		fillTables(t, m.primaries[source], 500)
@@ -138,7 +140,6 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	join("node3")
 	join("node4")
 	m.settle("the sources spread over four nodes", 1, 1, 1, 1)
-	m.settle("the last move ends", 1, 1, 1, 1)
 	m.verify()
 
 	// A node that commits wait for becomes a host, and stays one while it is drained.
@@ -175,12 +176,19 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	commit()
 	first.Must(t, "node", "drain", named, "--undo")
 	m.settle("the node hosts a source again", 1, 1, 1, 1)
-	m.settle("the last move ends", 1, 1, 1, 1)
 	m.verify()
 
 	// The lead dies. It leaves only when it is back.
-	members := nodeList(t, m.host("shop"))
-	lead := members[slices.IndexFunc(members, func(x nodetest.Member) bool { return x.Leader })].Name
+	var lead string
+	eventually(t, "the lead is known", func() (bool, string) {
+		members := nodeList(t, m.host("shop"))
+		for _, x := range members {
+			if x.Leader {
+				lead = x.Name
+			}
+		}
+		return lead != "", fmt.Sprint(members)
+	})
 	dead := m.nodes[lead]
 	dead.Kill9()
 	delete(m.nodes, lead)
@@ -191,7 +199,44 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	}
 	m.nodes[lead] = dead
 	m.settle("the node is back", 1, 1, 1, 1)
-	m.settle("the last move ends", 1, 1, 1, 1)
 	m.verify()
-	compareStopped(t, m.host("shop"), shop)
+
+	// One host alone has the last WAL of a primary that is gone. It is given up while it is down, and hands the WAL over before it leaves.
+	hosts := m.hosts("shop")
+	staying, leaving := m.nodes[hosts[0]].Source("shop"), m.nodes[hosts[1]].Source("shop")
+	waitState(t, leaving, "streaming", "")
+	staying.Kill9()
+	commit()
+	if err := shop.Stop(t.Context(), pgtest.Fast); err != nil {
+		t.Fatal(err)
+	}
+	leaving.Kill9()
+	if err := staying.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "one replica is enough", func() (bool, string) { // there may be no leader yet
+		r := m.nodes[hosts[0]].Run(t.Context(), "cluster", "set", "replicas", "1")
+		return r.Code == 0, r.Stderr
+	})
+	settled(t, staying, map[string]int{hosts[0]: 4, hosts[1]: 0})
+	if err := leaving.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the other host leaves", func() (bool, string) { return slices.Equal(m.hosts("shop"), hosts[:1]), fmt.Sprint(m.hosts("shop")) })
+
+	// The remaining host goes on alone, but only after the source that it lacks is given up by name.
+	for _, n := range m.nodes {
+		n.Kill9()
+	}
+	alone := []string{"node", "force-new-cluster", "--data", staying.Data(), "--node", hosts[0]}
+	refused(t, m.nodes[hosts[0]], 1, []string{"--abandon-source old"}, alone...)
+	m.nodes[hosts[0]].Must(t, append(alone, "--abandon-source", "old")...)
+	if err := staying.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	if r, err := staying.CompareStopped(ctx, shop.DataDir()); err != nil || !r.OK() || r.Final.Pages == 0 {
+		t.Errorf("the stopped primary differs: %+v, error %v", r, err)
+	}
 }

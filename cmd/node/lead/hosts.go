@@ -158,7 +158,7 @@ func (l *leader) recordSize(ctx context.Context, s *cluster.State) error {
 	}
 	old := s.Source.Bytes
 	step := max(old/4, sizeStep)
-	if bytes+step > old || l.notSmaller.IsZero() {
+	if bytes+step > old || l.notSmaller.IsZero() || s.Follow.Importer != "" { // nothing is measured during a base backup
 		l.notSmaller = time.Now()
 	}
 	if s.Source.ID == "" || bytes < old+step && time.Since(l.notSmaller) < shrinkAfter {
