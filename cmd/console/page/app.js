@@ -68,7 +68,11 @@ const chooser = document.getElementById('source');
 let several = false; // the cluster has other sources than the default one
 
 // A transaction or an LSN means nothing in another source, so only the view is kept.
-chooser.addEventListener('change', () => location.assign(sourceLink(chooser.value, location.hash.match(/^#(time|pages|relations)/)?.[1] ?? 'overview')));
+chooser.addEventListener('change', () => {
+  const link = sourceLink(chooser.value, location.hash.match(/^#(time|pages|relations)/)?.[1] ?? 'overview');
+  chooser.value = source; // the browser may keep this page for its Back button
+  location.assign(link);
+});
 
 // learnSources fills the list of sources in the header. Errors are left to the views: older nodes list no sources.
 async function learnSources() {
