@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -41,6 +42,8 @@ func TestMetrics(t *testing.T) {
 		}
 		wanted = append(wanted, regexp.MustCompile(`\b(everpage|process)_[a-z_]+`).FindAllString(string(b), -1)...)
 	}
+	// Only named sources have these; see TestViewsOfTwoSources.
+	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })
 	eventually(t, "every metric of the alert rules and the dashboard is there", func() (bool, string) {
 		text := ask(t, http, "/metrics", 200, "everpage_following 1")
 		for _, name := range wanted {
