@@ -42,7 +42,7 @@ func applyToHosts(view *State, c command.Command) error {
 	case *command.RemoveHost:
 		return removeHost(view, c)
 	case *command.SetLead:
-		return setLead(&view.Source, c)
+		return setLead(view, c)
 	case *command.SetStandbys:
 		if view.Follow.Conninfo == "" {
 			return refuse("no primary is attached")
@@ -93,7 +93,8 @@ func removeHost(view *State, c *command.RemoveHost) error {
 	return nil
 }
 
-func setLead(info *SourceInfo, c *command.SetLead) error {
+func setLead(view *State, c *command.SetLead) error {
+	info := &view.Source
 	switch {
 	case info.Lead == c.Node:
 		return nil // proposed twice
@@ -103,6 +104,7 @@ func setLead(info *SourceInfo, c *command.SetLead) error {
 		return refuse("node %s does not host source %q", c.Node, info.Name)
 	}
 	info.Lead, info.Term, info.HandedOver = c.Node, info.Term+1, c.Handover
+	view.MapEpoch++ // a retired host streams again while it leads
 	return nil
 }
 

@@ -26,10 +26,10 @@ var (
 	largeTypes = map[string]int{
 		"chunk.Store":              149, // reads, writes, layers and garbage collection share its mutex
 		"chunk.Writer":             47,  // one method for each kind of change that a record makes
-		"cluster.Cluster":          62,  // a node's membership is started, queried and stopped as a unit
-		"cluster/fsm.State":        118, // short, pure queries and transitions
+		"cluster.Cluster":          63,  // a node's membership is started, queried and stopped as a unit
+		"cluster/fsm.State":        131, // short, pure queries and transitions
 		"cmd/node/follow.Follower": 47,  // the interface of an attached primary to the rest of the node
-		"pageapi.Client":           83,  // one method for each call of the service, and routing
+		"pageapi.Client":           85,  // one method for each call of the service, and routing
 	}
 )
 

@@ -57,7 +57,7 @@ func (h *Host) Run(ctx context.Context) error {
 			wait = leaveEvery
 			h.tryToLeave(ctx, s)
 		} else {
-			h.retired = time.Time{}
+			h.retired, h.endsOf = time.Time{}, 0
 			h.obstacle.Store(nil)
 			if c.IsLeader() && h.standbysDue(s) {
 				if err := h.recordStandbys(ctx, s); err != nil && ctx.Err() == nil {

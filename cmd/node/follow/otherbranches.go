@@ -22,7 +22,8 @@ func copyOtherBranches(ctx context.Context, f *Follower) {
 			}
 			missing = true
 			followed := s.Follow.Conninfo != "" && slices.ContainsFunc(s.Line(s.Main), func(x *fsm.Branch) bool { return x.Number == b.Number })
-			if followed || b.Parent != 0 && f.applied(b.Parent) < b.Fork {
+			// A node that serves shards may have their only copy, so it forks the branch and replays its WAL once that is followed.
+			if followed || b.Parent != 0 && (f.applied(b.Parent) < b.Fork || fsm.Serves(s.Map, f.cluster.ID())) {
 				continue
 			}
 			if err := copyFromFurthest(ctx, f, b.Number); err != nil && ctx.Err() == nil && !told {

@@ -220,7 +220,6 @@ func (f *Follower) keepTails(ctx context.Context, st target) error {
 		keeping.Go(func() {
 			if err := f.keepTail(ctx, t); err != nil && ctx.Err() == nil {
 				f.log.Info("this node does not keep the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "reason", err)
-				f.shareSpool(t.Branch, nil)
 			}
 		})
 	}
@@ -230,15 +229,22 @@ func (f *Follower) keepTails(ctx context.Context, st target) error {
 }
 
 // keepTail is keepTails for one branch.
-func (f *Follower) keepTail(ctx context.Context, t tail) error {
+func (f *Follower) keepTail(ctx context.Context, t tail) (err error) {
 	if err := f.store.Wait(ctx, t.Branch, 0); err != nil { // until it is copied here
 		return err
 	}
 	w, err := f.openFeed(t.target, nil)
 	if err != nil {
+		f.shareSpool(t.Branch, nil)
 		return err
 	}
 	defer w.close()
+	defer func() {
+		if ctx.Err() == nil { // other nodes may still need what the spool has
+			f.log.Warn("could not update the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "error", err)
+			<-ctx.Done()
+		}
+	}()
 	archived, end := w.archiveTail(ctx)
 	defer end()
 	tick := time.NewTicker(tailEvery)

@@ -135,6 +135,10 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 					return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: commits of source %q may wait for it; "+
 						"remove it from synchronous_standby_names on the primary first, or stop the node", r.Name, src.Name)
 				}
+				if h := src.Host(id); h != nil && h.Leaving && !src.Purging() {
+					return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: it is still handing over source %q, and may have the only copy of some WAL; "+
+						"try again later, or use --force", r.Name, src.Name)
+				}
 			}
 		}
 		cmd = &command.RemoveNode{ID: id, Force: r.Force, Slot: slot}
