@@ -127,9 +127,12 @@ func (u *Uploader) checkRebuild(ctx context.Context, key shardKey, old Current, 
 
 // hasHistory reports whether the page store has all of a shard from the horizon on.
 func (u *Uploader) hasHistory(key shardKey) bool {
+	if key.shard == placement.Metadata { // every node has all of it, and the page store knows no such shard
+		return true
+	}
 	from, whole := u.opt.History.Since(key.branch, key.shard)
 	p, _ := u.opt.History.Progress(key.branch)
-	return key.shard == placement.Metadata || whole && from <= oldestOwn(p)
+	return whole && from <= oldestOwn(p)
 }
 
 // oldestOwn is the oldest LSN, pins aside, at which a branch is read from its own versions.

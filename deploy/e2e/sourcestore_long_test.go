@@ -8,10 +8,12 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
@@ -74,6 +76,24 @@ func (s *sharedStore) glob(pattern string) []string {
 	return found
 }
 
+// awaitRoot waits until a named source has a root that says whether it is removed.
+func (s *sharedStore) awaitRoot(name string, removed bool) {
+	s.t.Helper()
+	keys, keysErr := store.ReadKeys(s.keys)
+	files, err := store.OpenFile(s.dir)
+	if err := errors.Join(keysErr, err); err != nil {
+		s.t.Fatal(err)
+	}
+	eventually(s.t, "the root of "+name+" is written", func() (bool, string) {
+		dirs := s.glob("sources/" + name + ".*")
+		if len(dirs) != 1 {
+			return false, fmt.Sprint(dirs)
+		}
+		root, err := backup.ReadRoot(s.t.Context(), store.Below(store.Encrypt(files, keys), "sources/"+filepath.Base(dirs[0])+"/"))
+		return err == nil && root.Removed == removed, fmt.Sprintf("%+v, %v", root, err)
+	})
+}
+
 // phases are those of a node's sources, by name.
 func (s *sharedStore) phases(n *nodetest.Node) map[string]string {
 	s.t.Helper()
@@ -100,7 +120,7 @@ func (s *sharedStore) awaitPhases(n *nodetest.Node, want map[string]string) {
 	})
 }
 
-// TestSourcesInTheObjectStore takes three sources through collection, removal, deletion and two recoveries.
+// TestSourcesInTheObjectStore takes three sources through collection, removal, deletion and recovery.
 func TestSourcesInTheObjectStore(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -164,11 +184,16 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	}
 	refused(t, old.Source("crm"), 3, []string{"was removed"}, "info")
 	old.Must(t, "source", "rm", "crm", "--undo")
-	old.Source("crm").Must(t, "gc") // and so writes a root
 	s.compare(old, "crm")
-	roots := fmt.Sprint(s.glob("sources/crm.*/root/*"))
+	s.awaitRoot("crm", false)
 	old.Must(t, "source", "rm", "crm", "--yes")
-	eventually(t, "the removal is in the object store", func() (bool, string) { return fmt.Sprint(s.glob("sources/crm.*/root/*")) != roots, roots })
+	s.awaitRoot("crm", true)
+
+	earlier := nodetest.Config{Binary: releaseBefore(t, "331275f"), Data: filepath.Join(t.TempDir(), "node"), Args: s.args("--recover")}
+	if n, err := nodetest.Start(ctx, earlier); err == nil || !strings.Contains(err.Error(), "use the newer release") {
+		n.Kill9()
+		t.Fatalf("a recovery by release 331275f: %v", err)
+	}
 
 	// The first recovery fails halfway, at the last source, and is repeated. The old node still runs.
 	manifests := s.glob("sources/crm.*/manifests")[0]
@@ -233,7 +258,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	restart("1h", "--backup-rate", "8000")
 	attach(t, second.Source("crm"), crm)
 	onBranch(t, second.Source("crm"), 5, 1)
-	eventually(t, "the new source has a root", func() (bool, string) { return len(s.glob("sources/crm.*/root/*")) > 0, "" })
+	s.awaitRoot("crm", false)
 	second.Kill9()
 	third := nodetest.New(t, s.config("--node", "third", "--recover"))
 	if !strings.Contains(third.Log(), "no complete backup yet") {
@@ -245,7 +270,8 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 
 	// The backup is lost, and rebuilt.
 	restored(t, third.Source("billing"))
-	if err := errors.Join(third.Stop(), os.Rename(s.dir, filepath.Join(t.TempDir(), "lost")), third.StartAgain(ctx)); err != nil {
+	third.Kill9()
+	if err := errors.Join(os.Rename(s.dir, filepath.Join(t.TempDir(), "lost")), third.StartAgain(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	refused(t, third.Source("crm"), 5, []string{"--rebuild"}, "backup", "now")
@@ -253,8 +279,23 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	for _, name := range []string{"billing", "crm"} {
 		eventually(t, "the backup of "+name+" is whole", func() (bool, string) {
 			r := third.Source(name).Run(ctx, "verify")
+			if strings.Contains(r.Stderr, "no server answers") {
+				t.Fatal("the node has ended")
+			}
 			return r.Code == 0, r.Stdout + r.Stderr
 		})
 		compareStopped(t, third.Source(name), s.primaries[name])
+	}
+
+	// A source that is skipped keeps its objects.
+	third.Kill9()
+	layers := s.glob("sources/billing.*/layers/*/*")
+	last := newNode(t, s.args("--recover", "--recover-skip", "billing", "--gc-grace", "1ms")...)
+	s.awaitPhases(last, map[string]string{"crm": "following"})
+	s.compare(last, "crm")
+	last.Must(t, "gc")
+	last.Source("default").Must(t, "gc")
+	if left := s.glob("sources/billing.*/layers/*/*"); len(layers) == 0 || !slices.Equal(left, layers) {
+		t.Errorf("of the layers %q, %q are left", layers, left)
 	}
 }
