@@ -253,6 +253,8 @@ func (f *ShardRestorer) run(ctx context.Context, polls bool, work chan struct{})
 				continue
 			}
 			f.Log.Warn("could not fetch a shard from the object store", "branch", key.branch, "shard", key.shard, "error", err, "retry_in", wait)
+		} else {
+			wait = retry.UntilTick(lookEvery)
 		}
 		if err := retry.Sleep(ctx, wait); err != nil {
 			return err

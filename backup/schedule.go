@@ -9,6 +9,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // The uploader works in rounds. Every round brings the metadata and the root up to date, which is cheap. Pages are uploaded much
@@ -36,7 +37,7 @@ type schedule struct {
 
 // Run uploads until ctx ends. What fails is tried again, slower and slower.
 func (u *Uploader) Run(ctx context.Context) error {
-	tick := time.NewTicker(lookEvery)
+	tick := retry.NewTicker(lookEvery)
 	defer tick.Stop()
 	var notBefore time.Time
 	failures := 0

@@ -188,7 +188,9 @@ func (w *Writer) gathered() error {
 // end gives up what is not in the memtable yet.
 func (w *Writer) end() {
 	_ = w.back(0) // the writer is closed; if it failed, that was told or is of what was not committed
-	w.lost(w.batch())
+	if w.filling != nil {
+		w.lost(w.filling)
+	}
 }
 
 // lost makes the size cache forget what a batch says of sizes: it must not know what the store does not.

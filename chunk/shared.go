@@ -22,6 +22,7 @@ import (
 type Shared struct {
 	mu     sync.Mutex
 	stores int
+	refund func() // gives the block cache back what charge has taken
 	resources
 }
 
@@ -46,6 +47,7 @@ func (sh *Shared) acquire(opt *Options) resources {
 	defer sh.mu.Unlock()
 	if sh.stores++; sh.stores > 1 {
 		sh.depths = sh.depths.Another()
+		sh.charge()
 		return sh.resources
 	}
 	sh.resources = resources{
@@ -65,9 +67,25 @@ func (sh *Shared) acquire(opt *Options) resources {
 func (sh *Shared) release() {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
-	if sh.stores--; sh.stores == 0 {
+	sh.stores--
+	sh.charge()
+	if sh.stores == 0 {
 		sh.files.Unref()
 		sh.blocks.Unref()
 		sh.resources = resources{}
+	}
+}
+
+// storeOverhead is about the memory that an idle store and its writer take.
+const storeOverhead = 1 << 20
+
+// charge takes the overhead of all stores but one from the block cache, up to half of it.
+func (sh *Shared) charge() {
+	if sh.refund != nil {
+		sh.refund()
+		sh.refund = nil
+	}
+	if blocks := sh.blocks.(*pebble.Cache); sh.stores > 1 {
+		sh.refund = blocks.Reserve(min((sh.stores-1)*storeOverhead, int(blocks.MaxSize()/2)))
 	}
 }

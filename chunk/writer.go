@@ -88,7 +88,7 @@ func (w *Writer) Close() {
 	w.end()
 	// A record that ended halfway is fed again as an old one, whose sizes the branch's cache doesn't take.
 	w.b.mu.Lock()
-	clear(w.b.sizes)
+	w.b.sizes = map[pg.RelFork]sizeEntry{}
 	w.b.mu.Unlock()
 	w.s.mu.Lock()
 	w.b.writing = false

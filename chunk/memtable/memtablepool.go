@@ -3,6 +3,7 @@ package memtable
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // Pool keeps what memtables that have left lay in, for those to come: fresh memory must be zeroed and its pages faulted in, 32 MiB of it many times a second.
@@ -16,7 +17,11 @@ type Pool struct {
 	entries []*[entrySlab]Entry
 	nodes   []*[nodeSlab]Node
 	buckets [][]atomic.Uint32
+	expiry  *time.Timer // empties the pool
 }
+
+// keptFor is how long after the last memtable was given back the pool is emptied.
+const keptFor = 10 * time.Second
 
 const (
 	entrySlabBytes = entrySlab * 32
@@ -100,10 +105,20 @@ func (m *Pool) bucket(n int) []atomic.Uint32 {
 	return make([]atomic.Uint32, n)
 }
 
+func (m *Pool) empty() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.kept, m.values, m.entries, m.nodes, m.buckets = 0, nil, nil, nil, nil
+}
+
 // Give takes the memory of a memtable that nobody looks at any more.
 func (m *Pool) Give(r *Table) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.expiry == nil {
+		m.expiry = time.AfterFunc(keptFor, m.empty)
+	}
+	m.expiry.Reset(keptFor)
 	room := func(bytes int) bool {
 		if m.kept+int64(bytes) > m.limit {
 			return false

@@ -40,6 +40,7 @@ func (n *node) hostSources(ctx context.Context, started time.Time) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { _ = lead.PlaceSources(ctx, n.cluster, n.peers, n.cfg.DeadAfter, n.cfg.Logger) }) // ends with ctx only
+	running.Go(func() { n.releaseIdleMemory(ctx) })
 	kept, ended := map[string]bool{}, make(chan string)
 	keep := func(dir string) {
 		if kept[dir] {
@@ -166,11 +167,7 @@ func (n *node) runSource(ctx context.Context, source fsm.SourceInfo, stay fsm.Ho
 	if err := hostdir.Claim(n.sourceDir(source), n.cluster.State(), stay); err != nil {
 		return err
 	}
-	backend, err := n.openBackend(ctx, source)
-	if err != nil {
-		return err
-	}
-	s, err := n.openSource(source.ID, backend)
+	s, err := n.openSource(source.ID, n.backend.For(source))
 	if err != nil {
 		return err
 	}

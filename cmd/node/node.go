@@ -134,10 +134,6 @@ func (n *node) openObjects(ctx context.Context) (err error) {
 	return err
 }
 
-func (n *node) openBackend(_ context.Context, source fsm.SourceInfo) (*objectstore.Backend, error) {
-	return n.backend.For(source), nil
-}
-
 // admitObjects tests the object store before it is trusted.
 func (n *node) admitObjects(ctx context.Context, recovering, clusterExists bool) error {
 	switch {

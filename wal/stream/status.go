@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // flusher makes what was appended durable and acknowledges it, until the session stops or the sink fails.
@@ -46,7 +47,7 @@ func (s *session) flush() error {
 // that waits for us must not wait for long (its fast shutdown does).
 func (s *session) keepTime() {
 	o := s.r.o
-	tick := time.NewTicker(max(min(o.StatusInterval, o.ReceiveTimeout, o.StallTimeout)/8, time.Millisecond))
+	tick := retry.NewTicker(max(min(o.StatusInterval, o.ReceiveTimeout, o.StallTimeout)/8, time.Millisecond))
 	defer tick.Stop()
 	pinged := int64(0) // the last message's time when we pinged
 	for {

@@ -12,6 +12,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -147,7 +148,7 @@ func (f *feed) archive(ctx context.Context) error {
 
 // whileLeading runs fn while this node leads the cluster, until ctx ends or fn fails: one node writes the WAL in the store.
 func whileLeading(ctx context.Context, c *cluster.Cluster, fn func(context.Context) error) error {
-	tick := time.NewTicker(leadEvery)
+	tick := retry.NewTicker(leadEvery)
 	defer tick.Stop()
 	for {
 		if c.IsLeader() {

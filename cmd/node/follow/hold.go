@@ -37,7 +37,7 @@ func (k *holdKeeper) advance(ctx context.Context, end pg.LSN) error {
 
 // retry repeats a failed advance until ctx ends. On an idle primary the archive would not ask again.
 func (k *holdKeeper) retry(ctx context.Context) {
-	for retry.Sleep(ctx, time.Second) == nil {
+	for retry.Sleep(ctx, retry.UntilTick(time.Second)) == nil {
 		if k.failure.Load() != nil {
 			_ = k.advance(ctx, 0) // kept in failure
 		}

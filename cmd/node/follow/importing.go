@@ -29,6 +29,7 @@ type pendingImport struct {
 func (p *pendingImport) close() {
 	if p != nil && p.closed.CompareAndSwap(false, true) {
 		p.im.Close()
+		p.im = nil // p lives as long as the branch is followed
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/node/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -67,7 +68,7 @@ func (f *feed) watchDirect(ctx context.Context, direct bool) (context.Context, f
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		tick := time.NewTicker(exchangeEvery)
+		tick := retry.NewTicker(exchangeEvery)
 		defer tick.Stop()
 		for f.direct() == direct {
 			select {
@@ -161,7 +162,7 @@ func (f *feed) giveUpSlot(ctx context.Context) {
 
 // exchange takes WAL from the others while the primary sends none.
 func (f *feed) exchange(ctx context.Context) error {
-	tick := time.NewTicker(exchangeEvery)
+	tick := retry.NewTicker(exchangeEvery)
 	defer tick.Stop()
 	for {
 		select {

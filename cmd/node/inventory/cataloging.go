@@ -14,6 +14,7 @@ import (
 	"everpage/cluster/catalog"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Each node compares what the cluster's inventory says with the sizes that its store has, and reports what is missing of the chunks for which it speaks: those whose
@@ -57,7 +58,7 @@ func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, log *sl
 				log.Warn("could not compare the chunk catalog with the page store; retrying", "branch", branch, "error", err)
 			}
 		}
-		wait = max(catalogEvery, catalogShare*time.Since(began))
+		wait = max(retry.UntilTick(catalogEvery), catalogShare*time.Since(began))
 		if batch.Len() == 0 {
 			continue
 		}

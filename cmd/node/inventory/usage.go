@@ -18,6 +18,9 @@ import (
 const (
 	// UsageEvery is how often a node measures what its chunks take on disk, and the leader asks all nodes.
 	UsageEvery = 30 * time.Second
+	// A store whose size has changed by less than leastChange is measured only after measureAnew.
+	leastChange = 256 << 10
+	measureAnew = 10 * time.Minute
 	// usageShare bounds the part of its time that a node measures.
 	usageShare = 20
 	// readsOver is how long it takes until a change of the rate of reads is seen for the most part.
@@ -101,6 +104,8 @@ func (u *Usage) look(now time.Time) {
 // Measure looks at what is on disk and read, again and again, until ctx ends.
 func (u *Usage) Measure(ctx context.Context, log *slog.Logger) error {
 	wait := UsageEvery / 10
+	var measured time.Time
+	var size uint64 // of the store then
 	for {
 		select {
 		case <-ctx.Done():
@@ -109,6 +114,11 @@ func (u *Usage) Measure(ctx context.Context, log *slog.Logger) error {
 		}
 		began := time.Now()
 		u.look(began)
+		now := u.store.Stats().DiskBytes
+		if wait = UsageEvery; max(now, size)-min(now, size) < leastChange && began.Sub(measured) < measureAnew {
+			continue
+		}
+		measured, size = began, now
 		bytes := make([]uint64, u.store.Shards())
 		var huge []chunk.ChunkUsage
 		for _, b := range u.store.Branches() {

@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/peer"
 	"everpage/cmd/node/retention"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -83,7 +84,7 @@ type leaseSeen struct {
 // Run does the leader's duties while this node leads, until ctx ends.
 func Run(ctx context.Context, opt Options) error {
 	c := opt.Cluster
-	tick := time.NewTicker(min(leadEvery, opt.DroppedHour))
+	tick := retry.NewTicker(min(leadEvery, opt.DroppedHour))
 	defer tick.Stop()
 	var l *leader
 	for {

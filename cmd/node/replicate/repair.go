@@ -26,7 +26,7 @@ func (n *Replicas) locateCorruption(ctx context.Context) {
 		if err := n.store.Locate(ctx); err != nil && ctx.Err() == nil {
 			n.log.Warn("could not search the page store for corrupt shards; retrying", "error", err)
 		}
-		pause = max(moveEvery, 9*time.Since(began))
+		pause = max(retry.UntilTick(moveEvery), 9*time.Since(began))
 	}
 }
 

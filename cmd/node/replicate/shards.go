@@ -22,6 +22,7 @@ import (
 	"everpage/cmd/node/peer"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 const (
@@ -71,7 +72,7 @@ func (n *Replicas) Run(ctx context.Context) error {
 	defer locating.Wait()
 	locating.Go(func() { n.locateCorruption(ctx) })
 	unwanted := map[placement.Place]time.Time{}
-	tick := time.NewTicker(moveEvery)
+	tick := retry.NewTicker(moveEvery)
 	defer tick.Stop()
 	for {
 		s, changed := n.cluster.Watch()

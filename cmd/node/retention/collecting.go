@@ -17,6 +17,7 @@ import (
 	"everpage/cluster"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Options say what a node's part in retention works with.
@@ -98,7 +99,7 @@ func (r *Retention) Run(ctx context.Context) error {
 
 // eachHorizon calls fn for each branch that has a horizon, whenever the cluster's state changes and from time to time, until ctx ends.
 func (r *Retention) eachHorizon(ctx context.Context, fn func(s *cluster.State, branch uint32)) error {
-	tick := time.NewTicker(collectEvery)
+	tick := retry.NewTicker(collectEvery)
 	defer tick.Stop()
 	for {
 		s, changed := r.opt.Cluster.Watch()
