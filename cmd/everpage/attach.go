@@ -113,6 +113,7 @@ func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.Att
 	if err != nil {
 		return nil, false, err
 	}
+	req.SourceImplied = g.source == ""
 	resp, err := admin.Attach(ctx, req)
 	return resp, false, pageapi.CallError(address, err)
 }

@@ -251,7 +251,8 @@ This also works for a running clone. The node is used only if it has the clone's
 		Example: `  everpage clone start audit
   everpage clone start reports --allow-write /srv/reports-tablespace
   everpage clone start audit --server pages2.example:5430 --tls-cert reader.pem`,
-		Args: cobra.ExactArgs(1),
+		Args:    cobra.ExactArgs(1),
+		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			redirectClone(cmd, g, home, args[0])
 			return supervised(home, func(s *clone.Client) error {
@@ -281,6 +282,7 @@ func newCloneStop(g *globals, home homeFunc) *cobra.Command {
 lease, and remains stopped until "everpage clone start" is run.`,
 		Example: `  everpage clone stop audit`,
 		Args:    cobra.ExactArgs(1),
+		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return supervised(home, func(s *clone.Client) error {
 				state, err := s.Stop(cmd.Context(), args[0])
@@ -306,6 +308,7 @@ ordinary data directory and requires neither a mount nor the cluster.
 Ctrl-C only stops the waiting: the pages are still fetched in the background.`,
 		Example: `  everpage clone hydrate audit`,
 		Args:    cobra.ExactArgs(1),
+		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return supervised(home, func(s *clone.Client) error {
 				if _, err := s.Hydrate(cmd.Context(), args[0]); err != nil {
@@ -336,6 +339,7 @@ Each session receives the name of its clone in a notice when it connects. Sessio
 this command get a different clone.`,
 		Example: `  everpage clone keep sql-1-16B3740-1`,
 		Args:    cobra.ExactArgs(1),
+		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return supervised(home, func(s *clone.Client) error {
 				state, err := s.Keep(cmd.Context(), args[0])

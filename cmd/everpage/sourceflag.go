@@ -18,7 +18,10 @@ import (
 )
 
 // refuseSource are the commands that would do more than --source suggests.
-var refuseSource = []string{"everpage node drain", "everpage node remove", "everpage node force-new-cluster", "everpage cluster set", "everpage cert revoke"}
+var refuseSource = []string{
+	"everpage node drain", "everpage node remove", "everpage node force-new-cluster", "everpage cluster set",
+	"everpage cert revoke", "everpage cert init", "everpage cert rotate-ca", "everpage cert rotate-gossip",
+}
 
 // checkSource checks the value of --source, and that the command can honor it.
 func (g *globals) checkSource(cmd *cobra.Command) error {

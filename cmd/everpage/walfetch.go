@@ -47,6 +47,15 @@ func checkSourceExists(ctx context.Context, client *pageapi.Client) error {
 	return err
 }
 
+// checkDefaultNotRemoved keeps a restore_command that names no source from switching to the one that remains.
+func checkDefaultNotRemoved(ctx context.Context, g *globals) error {
+	list, err := g.sources(ctx)
+	if err == nil && len(list) > 0 && list[0].Name == pageapi.DefaultSource {
+		return pageapi.Errorf(pageapi.Invalid, "source %q was removed; specify a source with --source", pageapi.DefaultSource)
+	}
+	return err
+}
+
 func newWALFetch(g *globals) *cobra.Command {
 	var branch string
 	wait := time.Minute
@@ -92,6 +101,11 @@ of ending recovery too early.`,
 				Caller: caller, Name: args[0], Path: args[1], Wait: wait,
 				Fetch: func(ctx context.Context) (pageapi.WALContent, error) {
 					content, err := client.FetchWAL(ctx, number, args[0])
+					if g.source == "" && client.Source() != "" && client.Source() != pageapi.DefaultSource {
+						if err := checkDefaultNotRemoved(ctx, g); err != nil {
+							return pageapi.WALContent{}, err
+						}
+					}
 					if pageapi.CodeOf(err) == pageapi.NotFound && caller.Role != walrestore.Standby && args[0] != wal.HistoryName(1) {
 						err = cmp.Or(checkSourceExists(ctx, client), err)
 					}

@@ -85,7 +85,7 @@ func (p *Proxy) choose(ctx context.Context, names []string, w *wanted) (*source,
 		return nil, &unknownSource{w.source}
 	case w.source != "":
 		return p.source(w.source)
-	case slash && slices.Contains(names, prefix):
+	case slash && (w.replication || slices.Contains(names, prefix)): // replication would ignore a misspelled source
 	case implied != "":
 		return p.source(implied)
 	case slash:
@@ -103,6 +103,9 @@ func (p *Proxy) choose(ctx context.Context, names []string, w *wanted) (*source,
 		} else if has {
 			return src, nil
 		}
+	}
+	if !slices.Contains(names, prefix) {
+		return nil, &unknownSource{prefix}
 	}
 	w.prefixed, w.database = true, truncated(cmp.Or(rest, w.user))
 	return p.source(prefix)

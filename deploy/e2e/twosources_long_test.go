@@ -70,6 +70,8 @@ func TestSourcesImpliedLater(t *testing.T) {
 	n.Must(t, "detach")
 	n.Must(t, "source", "rm", "default", "--yes")
 	refused(t, n, 126, []string{"was removed"}, "wal", "fetch", "0000000100000000000000FF", filepath.Join(t.TempDir(), "wal"), "--source", "default")
+	refused(t, n, 126, []string{"was removed"}, "wal", "fetch", "0000000100000000000000FF", filepath.Join(t.TempDir(), "wal"))
+	refused(t, n, 1, []string{`not the server of source "billing"`}, "attach", newPrimary(t, nil).URI("postgres"))
 	want(t, conninfoAs(p.port, "app", "postgres@named"), selectName, "billing")
 	c := h.create(t, "implied")
 	if c.Source != "billing" {

@@ -117,3 +117,17 @@ func refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where s
 func errShared(where, source string) error {
 	return StateErrorf(`%s is already attached as source %q; use --source %[2]s, or run "everpage detach --source %[2]s" first`, where, source)
 }
+
+// RefuseOtherSystem keeps a server out of a source that was only implied: whoever may read the source could then read
+// that server.
+func RefuseOtherSystem(ctx context.Context, f *Follower, conninfo string) error {
+	if err := stream.CheckConninfo(conninfo); err != nil {
+		return err
+	}
+	server, where, err := identify(ctx, conninfo, f.opt.Node)
+	if s := f.cluster.State(); err == nil && server.SystemID != s.Follow.SystemIdentifier {
+		return StateErrorf("%s is not the server of source %q, the cluster's only source; "+
+			"use --source with a new name to add it, or --source %[2]s to start a new history there", where, s.SourceName())
+	}
+	return nil // attaching reports a server that cannot be identified
+}

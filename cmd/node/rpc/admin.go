@@ -44,6 +44,11 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 			return nil, adminError(err)
 		}
 	}
+	if req.SourceImplied && a.n.source.ID != "" {
+		if err := follow.RefuseOtherSystem(ctx, a.n.follow, req.Conninfo); err != nil {
+			return nil, adminError(err)
+		}
+	}
 	checks, err := a.n.follow.Preflight(ctx, req.Conninfo)
 	resp.Checks = checksToWire(checks)
 	if err != nil {

@@ -373,8 +373,9 @@ type AttachRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Conninfo      string                 `protobuf:"bytes,1,opt,name=conninfo,proto3" json:"conninfo,omitempty"` // a URI of libpq, with bytes that aren't UTF-8 as %NN, or keywords
 	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	NewHistory    bool                   `protobuf:"varint,3,opt,name=new_history,json=newHistory,proto3" json:"new_history,omitempty"` // even where the one that is there could go on
-	Followed      bool                   `protobuf:"varint,4,opt,name=followed,proto3" json:"followed,omitempty"`                       // with dry_run: the primary that is followed now, not that of conninfo
+	NewHistory    bool                   `protobuf:"varint,3,opt,name=new_history,json=newHistory,proto3" json:"new_history,omitempty"`          // even where the one that is there could go on
+	Followed      bool                   `protobuf:"varint,4,opt,name=followed,proto3" json:"followed,omitempty"`                                // with dry_run: the primary that is followed now, not that of conninfo
+	SourceImplied bool                   `protobuf:"varint,5,opt,name=source_implied,json=sourceImplied,proto3" json:"source_implied,omitempty"` // the user named no source, so a source other than "default" takes no other server
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -433,6 +434,13 @@ func (x *AttachRequest) GetNewHistory() bool {
 func (x *AttachRequest) GetFollowed() bool {
 	if x != nil {
 		return x.Followed
+	}
+	return false
+}
+
+func (x *AttachRequest) GetSourceImplied() bool {
+	if x != nil {
+		return x.SourceImplied
 	}
 	return false
 }
@@ -4674,13 +4682,14 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\arecords\x18\x01 \x03(\x04B\x02\x10\x01R\arecords\x12\x18\n" +
 	"\x05bytes\x18\x02 \x03(\x04B\x02\x10\x01R\x05bytes\x12#\n" +
 	"\vimage_bytes\x18\x03 \x03(\x04B\x02\x10\x01R\n" +
-	"imageBytes\"\x81\x01\n" +
+	"imageBytes\"\xa8\x01\n" +
 	"\rAttachRequest\x12\x1a\n" +
 	"\bconninfo\x18\x01 \x01(\tR\bconninfo\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
 	"\vnew_history\x18\x03 \x01(\bR\n" +
 	"newHistory\x12\x1a\n" +
-	"\bfollowed\x18\x04 \x01(\bR\bfollowed\"\\\n" +
+	"\bfollowed\x18\x04 \x01(\bR\bfollowed\x12%\n" +
+	"\x0esource_implied\x18\x05 \x01(\bR\rsourceImplied\"\\\n" +
 	"\x0eAttachResponse\x12.\n" +
 	"\x06checks\x18\x01 \x03(\v2\x16.everpage.v1.PreflightR\x06checks\x12\x1a\n" +
 	"\brecorded\x18\x02 \x01(\bR\brecorded\"g\n" +
