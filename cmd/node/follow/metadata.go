@@ -13,6 +13,7 @@ import (
 	"everpage/cmd/node/peer"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // copyMetadata makes branches here of what every node keeps whole, from nodes that have it, each after the one that it forked off. The slot is made before, so that
@@ -25,7 +26,9 @@ func (f *Follower) copyMetadata(ctx context.Context, line []target) error {
 		}
 	}
 	if !fsm.Retired(f.cluster.State(), f.cluster.ID()) { // its slot may have been dropped for good
-		if err := f.slots.ensure(ctx, line[len(line)-1]); err != nil {
+		// A primary that is down must not keep its history on too few nodes. The slot is then made when it returns, and
+		// the other nodes supply the WAL in between.
+		if err := f.slots.ensure(ctx, line[len(line)-1]); err != nil && !stream.Passing(err) {
 			return err
 		}
 	}
