@@ -23,12 +23,13 @@ const longestWait = 30 * time.Second
 
 // TestRollingUpgrade: three nodes of an earlier release are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
 // and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
+// The cluster of 331275f also gets a second source.
 func TestRollingUpgrade(t *testing.T) {
-	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t)) })
-	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f")) })
+	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t), false) })
+	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f"), true) })
 }
 
-func testRollingUpgrade(t *testing.T, before string) {
+func testRollingUpgrade(t *testing.T, before string, secondSource bool) {
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
 		t.Fatal(err)
@@ -57,6 +58,11 @@ func testRollingUpgrade(t *testing.T, before string) {
 		t.Fatal(err)
 	}
 
+	var later *laterSource
+	if secondSource {
+		later = newLaterSource(t, c, s, before)
+	}
+
 	load := startLoad(t, s)
 	commits := repeat(t, "commits", func(ctx context.Context, i int) error {
 		_, err := s.SQL(ctx, "postgres", fmt.Sprintf("set synchronous_commit = on; insert into log values (%d)", i))
@@ -74,6 +80,9 @@ func testRollingUpgrade(t *testing.T, before string) {
 	})
 
 	for i, n := range c.Nodes {
+		if secondSource {
+			later.checkRefused()
+		}
 		if err := n.Stop(); err != nil {
 			t.Fatalf("node%d of the release before does not stop in order: %v", i+1, err)
 		}
@@ -89,8 +98,6 @@ func testRollingUpgrade(t *testing.T, before string) {
 			}
 		}
 	}
-	commits.stop(t)
-	reads.stop(t)
 	t.Logf("%d pages at %s stayed what they were", pages, at)
 
 	last := c.Nodes[2]
@@ -101,16 +108,29 @@ func testRollingUpgrade(t *testing.T, before string) {
 	if err := last.StartAgain(t.Context()); err == nil {
 		settle()
 		t.Log("a node goes back to the release before")
-	} else if strings.Contains(err.Error(), "newer release") {
+		if secondSource {
+			later.checkRefused()
+		}
+	} else if strings.Contains(err.Error(), "newer release") && !secondSource { // a refused source must leave the way back open
 		t.Logf("a node does not go back, and says so: %v", err)
 	} else {
-		t.Errorf("a node that goes back to the release before fails without saying why: %v", err)
+		t.Errorf("a node that goes back to the release before fails: %v", err)
 	}
 	last.Kill9()
 	last.SetBinary(everpage)
 	if err := last.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	if secondSource {
+		settle()
+		later.add()
+		settle()
+		if got, _, err := last.Digest(t.Context(), at); err != nil || got != want {
+			t.Errorf("beside a second source: other pages at %s than before (%v)", at, err)
+		}
+	}
+	commits.stop(t)
+	reads.stop(t)
 	load.stop()
 	s.MustSQL(t, "postgres", "alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
 	compareStopped(t, c.Nodes[0], s)
