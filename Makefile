@@ -165,16 +165,17 @@ console-test: servers ## open the console in a headless Chromium, beside a node 
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestConsole ./cmd/console -pictures $(abspath out/console)
 
 .PHONY: rolling
-rolling: servers ## replace three nodes of each earlier release by this one under load, and open the data that those releases wrote
+rolling: servers ## replace three nodes of each earlier release by this one under load, add a second source, and open the data that those releases wrote
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
 
 .PHONY: sources
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags long,pebblegozstd -timeout 60m -run '^TestSources' -v ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
 
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh
+	$(GO) test -tags long,pebblegozstd -count=1 -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord' -v ./deploy/e2e
 	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
 
 .PHONY: soak
