@@ -60,7 +60,9 @@ func ReadSourceRoot(ctx context.Context, s store.Store) (*Root, error) {
 		return nil, err
 	}
 	if len(names) > 0 && names[len(names)-1] != root.name() {
-		return nil, fmt.Errorf("the newest root in %s, %s, cannot be read, and the one before has no complete backup", s, names[len(names)-1])
+		return root, s.List(ctx, layersDir, func(store.Info) error {
+			return fmt.Errorf("the newest root in %s, %s, cannot be read, and the one before has no complete backup", s, names[len(names)-1])
+		})
 	}
 	return root, nil
 }

@@ -30,6 +30,8 @@ type AddSource struct {
 	Attach *Attach `json:",omitempty"`
 	// Purging recovers a source that was being deleted, so that its remaining objects are.
 	Purging bool `json:",omitempty"`
+	// NextBranch is as in SetBranch.
+	NextBranch uint32 `json:",omitempty"`
 }
 
 // RemoveSource marks a detached source as removed, or takes that back. It is deleted after DroppedHours.

@@ -70,7 +70,7 @@ func (s *State) addSource(c *command.AddSource) error {
 	if c.Purging {
 		src.Removed = command.DroppedHours + 2
 	}
-	s.Format = max(s.Format, SourcesFormat)
+	s.Format, s.NextBranch = max(s.Format, SourcesFormat), max(s.NextBranch, c.NextBranch)
 	i, _ := slices.BinarySearchFunc(s.Sources, c.Name, func(src *Source, name string) int { return strings.Compare(src.Name, name) })
 	s.Sources = slices.Insert(slices.Clone(s.Sources), i, src)
 	return s.changeSource(i, func(view *State) error {

@@ -137,7 +137,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.BoolVar(&c.Recover, "recover", false, "recover the cluster from the object store into an empty --data; the object store holds no passwords, so set PGPASSWORD or attach again; the old cluster's replication slots are dropped once unused for --slot-grace")
 	f.StringSliceVar(&c.RecoverSkip, "recover-skip", nil, "`names` of sources that --recover leaves out because their backup is damaged; their objects are not deleted")
 	values.SpanVar(f, &c.BackupEvery, "backup-every", "maximum `duration` between two uploads of pages")
-	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads")
+	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads, unless --local-history requires more")
 	values.SpanVar(f, &c.GCGrace, "gc-grace", "`duration` for which unreferenced objects are kept in the object store")
 	values.SpanVar(f, &c.TakeoverAfter, "takeover-after", "`duration` after which a leader that cannot reach the object store transfers leadership to a node that can (-1s: never)")
 	values.SizeVar(f, &c.BackupRate, "backup-rate", "maximum `bytes` per second for uploading pages (0: no limit)")

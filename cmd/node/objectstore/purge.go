@@ -91,7 +91,7 @@ func (o *Objects) purgeDefault(ctx context.Context) (time.Duration, error) {
 	if !o.cluster.IsLeader() || !alwaysRooted(s) || !s.Follow.Several || s.InUse() || s.Follow.Epoch == o.purgedEpoch {
 		return time.Second, nil
 	}
-	old, err := backup.FindRoots(ctx, o.Store, func(r *backup.Root) bool { return r.SystemID != 0 || len(r.Lines) > 0 })
+	old, err := backup.FindRoots(ctx, o.Store, func(r *backup.Root) bool { return len(r.Branches) > 0 || len(r.Lines) > 0 })
 	if err == nil && len(old) > 0 {
 		err = o.Uploader.RemoveRoots(ctx, old)
 	}

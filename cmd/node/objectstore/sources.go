@@ -37,7 +37,10 @@ func alwaysRooted(s *cluster.State) bool {
 func describeSources(s *cluster.State, r *backup.Root) {
 	r.Removed = s.Source.Removed > 0
 	for _, source := range s.Sources {
-		r.Sources, r.NextBranch = append(r.Sources, recordOf(source.SourceInfo)), s.NextBranch
+		r.Sources = append(r.Sources, recordOf(source.SourceInfo))
+	}
+	if s.Source.ID == "" && s.Format >= fsm.SourcesFormat { // also for the sake of sources that a recovery has skipped
+		r.NextBranch = s.NextBranch
 	}
 }
 

@@ -96,7 +96,7 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 	}
 	for _, s := range plan.sources {
 		if s.ID != "" {
-			if _, err := c.Propose(ctx, &command.AddSource{Name: s.Name, ID: s.ID, Hosts: []string{c.ID()}, Purging: s.Purging}); err != nil {
+			if _, err := c.Propose(ctx, &command.AddSource{Name: s.Name, ID: s.ID, Hosts: []string{c.ID()}, Purging: s.Purging, NextBranch: plan.nextBranch}); err != nil {
 				return skippable(s.SourceRecord, err)
 			}
 		}

@@ -40,3 +40,12 @@ func TestRecoverLines(t *testing.T) {
 		t.Errorf("an import that is not uploaded: %+v, main %d, error %v", lines, main, err)
 	}
 }
+
+// A root names no main once main's history was deleted. The histories that remain must still come back.
+func TestRecoverLinesWithoutMain(t *testing.T) {
+	root := &backup.Root{Lines: []backup.BranchRecord{{Branch: 1}, {Branch: 2, Parent: 1}}}
+	lines, main, err := recoverLines(root, map[uint32]chunk.Progress{1: {}})
+	if err != nil || len(lines) != 2 || main != 2 {
+		t.Errorf("branches %+v, main %d: %v", lines, main, err)
+	}
+}

@@ -87,7 +87,9 @@ func (n *source) recoverHistory(ctx context.Context, root *backup.Root) ([]backu
 		return err
 	})
 	g.Go(func() (err error) {
-		n.archived, err = archive.List(both, n.Objects, root.SystemOf(root.Main).ID)
+		if id := root.SystemOf(root.Main).ID; id.SystemID != 0 { // else main's history was deleted
+			n.archived, err = archive.List(both, n.Objects, id)
+		}
 		return err
 	})
 	if err := g.Wait(); err != nil {
@@ -145,7 +147,7 @@ func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []
 		if _, ok := resume[l.Branch]; ok || have[l.Parent] {
 			have[l.Branch] = true
 			lines = append(lines, l)
-			if main != root.Main {
+			if root.Main == 0 || main != root.Main {
 				main = l.Branch
 			}
 		}
