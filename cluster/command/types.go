@@ -220,8 +220,8 @@ type Certificate struct {
 	Role    string
 	Expires int64 // seconds since 1970
 	Revoked bool  `json:",omitempty"`
-	// Sources repeats the limit in the certificate. A limit raises the cluster to fsm.SourcesFormat.
-	Sources []string `json:",omitempty"`
+	// Sources repeats the limit in the certificate, separated by spaces. A limit raises the cluster to fsm.SourcesFormat.
+	Sources string `json:",omitempty"`
 }
 
 // RevokeCertificate revokes the certificate with a serial, or all with a name.

@@ -20,12 +20,12 @@ import (
 type FSM struct {
 	state atomic.Pointer[State]
 
-	mu       sync.Mutex
-	changed  chan struct{}            // closed and replaced when the state changes
-	bySource map[string]chan struct{} // by ID: closed and removed when that source's view changes
-	failed   chan struct{}            // closed when the log can't be followed any more
-	err      error
-	skipped  Skipped
+	mu      sync.Mutex
+	changed chan struct{} // closed and replaced when the state changes
+	sources *sourceWatches
+	failed  chan struct{} // closed when the log can't be followed any more
+	err     error
+	skipped Skipped
 }
 
 // Skipped are the commands in the log that no release can carry out. All nodes pass them over.
@@ -36,7 +36,7 @@ type Skipped struct {
 
 // New starts from a state; nil is the empty one.
 func New(s *State) *FSM {
-	f := &FSM{changed: make(chan struct{}), bySource: map[string]chan struct{}{}, failed: make(chan struct{})}
+	f := &FSM{changed: make(chan struct{}), sources: &sourceWatches{}, failed: make(chan struct{})}
 	if s == nil {
 		s = &State{}
 	}
@@ -61,10 +61,7 @@ func (f *FSM) WatchSource(id string) (*State, <-chan struct{}) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.bySource[id] == nil {
-		f.bySource[id] = make(chan struct{})
-	}
-	return f.state.Load(), f.bySource[id]
+	return f.state.Load(), f.sources.watch(id)
 }
 
 // Skipped tells of commands that were passed over.
@@ -159,13 +156,7 @@ func (f *FSM) Apply(l *raft.Log) any {
 func (f *FSM) publish(s *State) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	old := f.state.Swap(s)
-	for id, changed := range f.bySource {
-		if !sameFor(id, old, s) {
-			close(changed)
-			delete(f.bySource, id)
-		}
-	}
+	f.sources.wake(f.state.Swap(s), s)
 	close(f.changed)
 	f.changed = make(chan struct{})
 }

@@ -137,7 +137,7 @@ func (s *State) putCertificate(c *command.PutCertificate) error {
 	if len(list) >= maxCertificates {
 		return refuse("the limit of %d valid certificates has been reached; issue fewer certificates, with shorter lifetimes", maxCertificates)
 	}
-	if len(c.Sources) > 0 {
+	if c.Sources != "" {
 		if !s.AllKnow(SourcesFormat) {
 			return refuse("%s", NoLimitsYet)
 		}

@@ -9,7 +9,7 @@ import (
 func TestALimitedCertificateKeepsOlderNodesOut(t *testing.T) {
 	t.Parallel()
 	const older = SourcesFormat - 1
-	limited := &command.PutCertificate{Certificate: command.Certificate{Serial: "1", Name: "team", Role: "reader", Sources: []string{"default"}}}
+	limited := &command.PutCertificate{Certificate: command.Certificate{Serial: "1", Name: "team", Role: "reader", Sources: "default"}}
 	cluster := func(format uint32) *State {
 		return &State{ID: "c", Format: older, Nodes: []Node{{ID: "a", Name: "a", Format: SourcesFormat}, {ID: "b", Name: "b", Format: format}}}
 	}

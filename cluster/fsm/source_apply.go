@@ -121,10 +121,3 @@ func (s *State) forgetSource(c *command.ForgetSource) error {
 	s.Sources = slices.Delete(slices.Clone(s.Sources), i, i+1)
 	return nil
 }
-
-// sameFor reports whether two states give a source the same view, apart from Index and the next numbers.
-func sameFor(id string, a, b *State) bool {
-	i, j := a.sourceIndex(id), b.sourceIndex(id)
-	return i >= 0 && j >= 0 && a.Sources[i] == b.Sources[j] && a.ID == b.ID && a.Format == b.Format && a.Replicas == b.Replicas &&
-		a.Security.Secrets == b.Security.Secrets && slices.Equal(a.Nodes, b.Nodes)
-}

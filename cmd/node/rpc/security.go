@@ -162,7 +162,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 		return nil, err
 	}
 	if !lent {
-		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: sources}
+		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " ")}
 		if _, err := a.n.cluster.Propose(ctx, &command.PutCertificate{Certificate: listed, Now: now.Unix()}); err != nil {
 			return nil, adminError(err)
 		}
@@ -174,7 +174,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 func (a *admin) ListCertificates(context.Context, *pb.ListCertificatesRequest) (*pb.ListCertificatesResponse, error) {
 	resp := &pb.ListCertificatesResponse{}
 	for _, c := range a.n.cluster.State().Security.Certificates {
-		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: c.Sources})
+		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: strings.Fields(c.Sources)})
 	}
 	return resp, nil
 }
