@@ -21,9 +21,11 @@ func copyOtherBranches(ctx context.Context, f *Follower) {
 				continue
 			}
 			missing = true
-			followed := s.Follow.Conninfo != "" && slices.ContainsFunc(s.Line(s.Main), func(x *fsm.Branch) bool { return x.Number == b.Number })
-			// A node that serves shards may have their only copy, so it forks the branch and replays its WAL once that is followed.
-			if followed || b.Parent != 0 && (f.applied(b.Parent) < b.Fork || fsm.Serves(s.Map, f.cluster.ID())) {
+			// Following forks the branches of main and replays their WAL. A node that serves shards waits for that even while no
+			// primary is attached, because it may have their only copy.
+			ofMain := slices.ContainsFunc(s.Line(s.Main), func(x *fsm.Branch) bool { return x.Number == b.Number })
+			replayed := ofMain && (s.Follow.Conninfo != "" || b.Parent != 0 && fsm.Serves(s.Map, f.cluster.ID()))
+			if replayed || b.Parent != 0 && f.applied(b.Parent) < b.Fork {
 				continue
 			}
 			if err := copyFromFurthest(ctx, f, b.Number); err != nil && ctx.Err() == nil && !told {
