@@ -219,6 +219,7 @@ func (s *schedule) look() {
 	}
 }
 
+// archiveWait is how long the archive may stand still while an upload waits for it.
 const archiveWait = 20 * time.Second
 
 // awaitArchive waits until the WAL of what was ingested by now is archived, where this node is the one that archives.
@@ -233,10 +234,14 @@ func (s *schedule) awaitArchive(ctx context.Context) error {
 	}
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	end := time.Now().Add(archiveWait)
+	end, reached := time.Now().Add(archiveWait), map[uint32]pg.LSN{}
 	for {
 		for b, at := range want {
-			if s.opt.Archived(b) >= at {
+			archived := s.opt.Archived(b)
+			if archived > reached[b] {
+				end, reached[b] = time.Now().Add(archiveWait), archived
+			}
+			if archived >= at {
 				delete(want, b)
 			}
 		}

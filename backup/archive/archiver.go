@@ -2,12 +2,15 @@ package archive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/backup/store"
 	"everpage/wal"
@@ -31,7 +34,7 @@ type Options struct {
 	Every   time.Duration // how long the newest WAL may be missing in the store
 	Dir     string        // for what is being compressed
 	Log     *slog.Logger
-	// Advance is told where the store's gap-free WAL ends, whenever that moves. An error is shown and the call repeated with the next move.
+	// Advance is told where the store's gap-free WAL ends after that has moved. An error is shown and the call repeated with the next move.
 	Advance func(ctx context.Context, end pg.LSN) error
 	// FromPeers reads WAL, from one LSN to another and in order, that is missing in the store and that this spool no longer has or never had. done ends it.
 	// ErrNowhere says that nobody can have it.
@@ -317,40 +320,62 @@ func (a *Archiver) gather(ctx context.Context, spool Spool, end pg.LSN) (bool, e
 
 // upload brings the store up to what is durable now: whole segments, and the newest WAL behind them where it is due.
 func (a *Archiver) upload(ctx context.Context, spool Spool, due bool) error {
-	size, tli := a.opt.ID.SegmentSize, a.opt.History.Timeline
 	durable := spool.Durable()
 	a.update(func(s *Status) { s.Durable = durable })
-	for {
-		end := a.Status().End
-		if end >= durable {
-			return nil
-		}
-		start := size.Floor(end)
-		stop := start + pg.LSN(size)
-		if durable >= stop {
-			if err := a.put(ctx, spool.DurableWAL(), start, stop); err != nil {
+	if err := a.uploadSegments(ctx, spool, a.opt.ID.SegmentSize.Floor(durable)); err != nil {
+		return err
+	}
+	end := a.Status().End
+	if end >= durable || !due {
+		return nil
+	}
+	if err := a.put(ctx, spool.DurableWAL(), end, durable); err != nil {
+		return err
+	}
+	return a.moved(ctx, durable)
+}
+
+// advanceEvery is how often Options.Advance is called while the archive catches up. Each call costs the primary an fsync.
+const advanceEvery = time.Second
+
+// uploadSegments uploads the whole segments up to an LSN. They are stored in order, so that a crash leaves no gap, and
+// the next one is compressed meanwhile.
+func (a *Archiver) uploadSegments(ctx context.Context, spool Spool, to pg.LSN) error {
+	id, tli, size := a.opt.ID, a.opt.History.Timeline, pg.LSN(a.opt.ID.SegmentSize)
+	g, running := errgroup.WithContext(ctx)
+	g.SetLimit(2)
+	stored, advanced := make(chan struct{}), time.Now()
+	close(stored)
+	for start := id.SegmentSize.Floor(a.Status().End); start < to && running.Err() == nil; start += size {
+		turn, done := stored, make(chan struct{})
+		stored = done
+		put := func(h head, body store.Body) error {
+			select {
+			case <-turn:
+			case <-running.Done():
+				return context.Cause(running)
+			}
+			if err := a.putObject(ctx, h, body); err != nil {
 				return err
 			}
 			// Readers take the whole segment where it is there, so that its pieces are of no use any more. One that stays is only an orphan.
 			for _, name := range a.pieces {
-				if name != a.opt.ID.segmentName(tli, size.Number(start)) {
+				if name != id.segmentName(tli, id.SegmentSize.Number(start)) {
 					_ = a.opt.Store.Delete(ctx, name)
 				}
 			}
 			a.pieces = nil
-			if err := a.moved(ctx, stop); err != nil {
-				return err
+			defer close(done)
+			if start+size < to && time.Since(advanced) < advanceEvery {
+				a.update(func(s *Status) { s.End, s.Moved = start+size, time.Now() })
+				return nil
 			}
-			continue
+			advanced = time.Now()
+			return a.moved(ctx, start+size)
 		}
-		if !due {
-			return nil
-		}
-		if err := a.put(ctx, spool.DurableWAL(), end, durable); err != nil {
-			return err
-		}
-		return a.moved(ctx, durable)
+		g.Go(func() error { return assemble(a.opt.Dir, id, tli, spool.DurableWAL(), start, start+size, put) })
 	}
+	return cmp.Or(g.Wait(), context.Cause(ctx))
 }
 
 func (a *Archiver) moved(ctx context.Context, end pg.LSN) error {
