@@ -172,6 +172,11 @@ rolling: servers ## replace three nodes of each earlier release by this one unde
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
 	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
 
+.PHONY: branches
+branches: servers ## named branches on all majors, and under 100 random faults; as root, about 20 minutes
+	@deploy/chaos/tools.sh
+	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestBranches' -v ./deploy/e2e
+
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh

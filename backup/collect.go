@@ -27,6 +27,7 @@ type Inventory struct {
 	WALFrom map[uint32]pg.LSN
 	root    *Root // nil: there is none
 	read    map[string]bool
+	named   []*Manifest // made up for the layers of named branches
 }
 
 // The kinds of objects, as their names begin.
@@ -90,10 +91,22 @@ func takeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 			}
 		}
 	}
+	if named, ok := r.(namedRegistry); ok {
+		inv.needNamed(named.Named())
+	}
 	if err := inv.needRoot(ctx, s); err != nil {
 		return nil, err
 	}
 	return inv, inv.newer(ctx, s)
+}
+
+func (inv *Inventory) needNamed(list []NamedRoot) {
+	for _, n := range list {
+		inv.named = append(inv.named, n.asManifest())
+		for _, l := range n.Layers {
+			inv.Needed[l.Object] = true
+		}
+	}
 }
 
 // newer adds the needed objects that came after the listing.
@@ -122,6 +135,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 		return err
 	}
 	inv.root = root
+	inv.needNamed(root.Named)
 	whole := map[uint32]bool{}
 	for _, b := range root.Branches {
 		whole[b.Branch] = b.whole(root.Shards)

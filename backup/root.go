@@ -65,6 +65,8 @@ type Root struct {
 	// Files is what the cluster keeps of the primary's configuration files, in its own words.
 	Files json.RawMessage `json:",omitempty"`
 
+	Named []NamedRoot `json:",omitempty"` // parents first
+
 	Removed bool `json:",omitempty"` // the source was removed, which can still be undone
 
 	// Only the root of the default source has these, and only while there are other sources.

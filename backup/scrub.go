@@ -92,7 +92,7 @@ func (s *Scrub) layers(ctx context.Context, inv *Inventory) error {
 	read := map[layerKey]bool{}
 	for round := 1; ; round++ {
 		var gone []placed
-		for _, m := range slices.Concat(inv.Lists, inv.Rooted) {
+		for _, m := range slices.Concat(inv.Lists, inv.Rooted, inv.named) {
 			for _, l := range m.all() {
 				key := layerKey{l.Object, l.Offset}
 				if read[key] {

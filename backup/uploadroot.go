@@ -117,7 +117,7 @@ func (u *Uploader) nextRoot() (Root, bool) {
 		}
 	}
 	if now, ok := u.opt.Root(); ok { // no manifest that was listed begins beyond this
-		r.Horizons, r.Leases, r.Points = now.Horizons, now.Leases, now.Points
+		r.Horizons, r.Leases, r.Points, r.Named = now.Horizons, now.Leases, now.Points, now.Named
 	}
 	return r, true
 }

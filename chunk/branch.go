@@ -83,11 +83,13 @@ func (s *Store) branch(num uint32) *branchState {
 	return b.(*branchState)
 }
 
-// Branches lists the branches that have progress, in number order.
-func (s *Store) Branches() []uint32 {
+// Branches lists the sharded branches that have progress, in number order.
+func (s *Store) Branches() []uint32 { return listBranches(s, false) }
+
+func listBranches(s *Store, unsharded bool) []uint32 {
 	var out []uint32
 	s.branches.Range(func(k, v any) bool {
-		if v.(*branchState).current() != nil {
+		if p := v.(*branchState).current(); p != nil && p.Unsharded == unsharded {
 			out = append(out, k.(uint32))
 		}
 		return true
@@ -184,7 +186,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 		if o.Consistent != 0 {
 			p.Consistent = o.Consistent
 		}
-		p.Parent, p.Fork, p.Horizon, p.Pins, p.Copied = o.Parent, o.Fork, o.Horizon, o.Pins, o.Copied
+		p.Parent, p.Fork, p.Horizon, p.Pins, p.Copied, p.Unsharded = o.Parent, o.Fork, o.Horizon, o.Pins, o.Copied, o.Unsharded
 		if o.Unproven != 0 {
 			p.Unproven, p.UnprovenReason = o.Unproven, o.UnprovenReason
 		}
@@ -306,9 +308,11 @@ func (s *Store) DropBranch(branch uint32) error {
 		s.mu.Unlock()
 		return fmt.Errorf("could not drop branch %d: it is %w", branch, ErrBusy)
 	}
-	if at := s.lines().children(branch); len(at) > 0 {
-		s.mu.Unlock()
-		return fmt.Errorf("could not drop branch %d: %w: a branch forked from it at %s", branch, ErrBusy, at[0])
+	for _, f := range s.lines() {
+		if f.parent == branch {
+			s.mu.Unlock()
+			return fmt.Errorf("could not drop branch %d: %w: a branch forked from it at %s", branch, ErrBusy, f.at)
+		}
 	}
 	b.dropped = true // no writer, no reader from here on
 	old := b.progress.Swap(nil)

@@ -166,8 +166,8 @@ func (w *versionWalk) enterParent() error {
 	if w.have, _ = w.r.s.coverageOf(parent.cover, w.key); !w.have.Owned {
 		return w.notHere()
 	}
-	if w.limit = w.have.limit(w.pos); w.have.Complete {
-		w.limit = 0 // what a child branch needs is never removed
+	if w.limit = w.have.limit(w.pos); w.have.Complete && !parent.pinned {
+		w.limit = 0 // what a sharded child branch needs is never removed
 	}
 	w.limit = max(w.limit, min(w.pos, w.view.distrust))
 	w.prefix, w.remote, w.fetched = w.r.s.pagePrefix(w.line, w.key), false, nil

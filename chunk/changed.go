@@ -115,7 +115,7 @@ func (x *changeSearch) open(b *branchState) (err error) {
 		}
 		x.close()
 	}
-	lines := append([]ancestor{{b, x.At, v.cover}}, v.up...)
+	lines := append([]ancestor{{b: b, at: x.At, cover: v.cover}}, v.up...)
 	for i, line := range lines {
 		part := branchPart{line.b.num, line.cover, x.After, min(line.at, x.At)}
 		if i+1 < len(lines) {

@@ -55,12 +55,13 @@ func (s *Store) freeze() error {
 	}
 	s.branches.Range(func(_, v any) bool {
 		if b := v.(*branchState); !b.dropped {
-			if p := b.current(); p != nil {
+			// There may be thousands of unsharded branches, most of them idle.
+			if p := b.current(); p != nil && (!p.Unsharded || b.dirty || b.mem == s.active) {
 				s.active.progress = append(s.active.progress, branchProgress{b: b, p: p, high: max(b.high, b.reach), minute: b.unfinished()})
 				s.active.cover = append(s.active.cover, b.cover.Load().sortedPairs(b.num, b.coverDirty)...)
 				clear(b.coverDirty)
 			}
-			b.dirty = false
+			b.dirty, b.mem = false, nil // an idle branch must not keep the memtable alive
 		}
 		return true
 	})

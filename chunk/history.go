@@ -74,7 +74,10 @@ func (s *Store) HistoryAt(ctx context.Context, branch uint32, key pg.PageKey, at
 	}
 	defer r.release()
 	h := &historyWalk{r: r, view: view, key: key, fn: fn, oldest: s.Oldest(branch), last: math.MaxUint64}
-	for _, line := range append([]ancestor{{s.branch(branch), hi, view.cover}}, view.up...) {
+	for _, line := range append([]ancestor{{b: s.branch(branch), at: hi, cover: view.cover}}, view.up...) {
+		if line.pinned { // the history of an unsharded branch starts at its fork
+			break
+		}
 		if err := h.walk(line.b.num, line.cover, min(at, line.at)); err != nil {
 			return err
 		}

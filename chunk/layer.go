@@ -41,7 +41,8 @@ type Layer struct {
 	Branch        uint32
 	Shard         placement.Shard
 	Chunk         *placement.Chunk // only this one of the shard's chunks
-	Metadata      bool             `json:"Small"` // sizes, control state, the commit index, damage marks: all but pages
+	Metadata      bool             `json:"Small"`      // sizes, control state, the commit index, damage marks: all but pages
+	Unsharded     bool             `json:",omitempty"` // with Metadata: the pages of all shards, too
 	Shards        uint32
 	SegmentBlocks uint32
 
@@ -149,6 +150,8 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 
 func (l *Layer) what() string {
 	switch {
+	case l.Unsharded:
+		return fmt.Sprintf("branch %d", l.Branch)
 	case l.Metadata:
 		return fmt.Sprintf("the metadata of branch %d", l.Branch)
 	case l.Chunk != nil:

@@ -34,6 +34,7 @@ type Import struct {
 	l      Layer  // branch, shard, chunk or small; Lo and Hi of what was added
 	shrunk uint64 // branchState.shrunk of the shard when it began
 	resume pg.LSN // from where WAL is read again after a crash, at the earliest
+	after  pg.LSN // of an unsharded branch: what it has up to here stays as it is
 	parts  int
 	last   format.Prefix // of the layer that is being added
 
@@ -260,7 +261,7 @@ func (im *Import) accept(l Layer) error {
 	case l.Shards != im.s.opt.Shards || l.SegmentBlocks != im.s.opt.SegmentBlocks:
 		return fmt.Errorf("the layer is for %d shards and chunks of %d blocks, but this page store has %d and %d", l.Shards, l.SegmentBlocks, im.s.opt.Shards,
 			im.s.opt.SegmentBlocks)
-	case l.Branch != im.l.Branch || l.Metadata != im.l.Metadata || l.Shard != im.l.Shard || !sameChunk:
+	case l.Branch != im.l.Branch || l.Metadata != im.l.Metadata || l.Unsharded || l.Shard != im.l.Shard || !sameChunk:
 		return fmt.Errorf("the layer belongs to %s", l.what())
 	case im.parts == 0 && l.Delta:
 		return fmt.Errorf("the first layer is a delta from %s on", l.Lo)
@@ -416,7 +417,7 @@ func (im *Import) lacksAll(l Layer) bool {
 	c := im.b.cover.Load()
 	lacks := func(have Coverage) bool { return l.Hi <= have.From && im.meets(have) }
 	if l.Metadata {
-		return true // the branch is new
+		return l.Lo >= im.after // or the branch is new
 	}
 	if im.l.Chunk != nil || !lacks(c.shard(im.l.Shard)) {
 		return false
@@ -537,7 +538,7 @@ func (t *trimmer) version(pairs *format.PairWriter, p *format.Prefix, lsn pg.LSN
 	if lsn > t.l.Hi || t.l.Delta && lsn <= t.l.Lo {
 		return fmt.Errorf("%w: a version of %s at %s is outside of the layer, %s to %s", format.ErrShape, *p, lsn, t.l.Lo, t.l.Hi)
 	}
-	if lsn > t.limit {
+	if lsn > t.limit || im.l.Unsharded && lsn <= im.after {
 		return nil
 	}
 	t.kept++
@@ -547,7 +548,7 @@ func (t *trimmer) version(pairs *format.PairWriter, p *format.Prefix, lsn pg.LSN
 // object finds out up to where the versions of an object are wanted.
 func (t *trimmer) object(p *format.Prefix) error {
 	im := t.im
-	if p.Branch() != im.l.Branch || p.IsMetadata() != im.l.Metadata || p.Class() >= format.ClassProgress {
+	if p.Branch() != im.l.Branch || p.IsMetadata() != im.l.Metadata && !im.l.Unsharded || p.Class() >= format.ClassProgress {
 		return fmt.Errorf("%w: %s does not belong in the layer", format.ErrShape, *p)
 	}
 	if im.l.Metadata {

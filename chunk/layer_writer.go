@@ -42,7 +42,7 @@ type layerWriter struct {
 const historyBlockSize = 128 << 10
 
 // hasHistory tells whether the layer is expected to have several images of a page.
-func (l *Layer) hasHistory() bool { return !l.Metadata && (l.Delta || len(l.Pins) > 0) }
+func (l *Layer) hasHistory() bool { return l.Unsharded || !l.Metadata && (l.Delta || len(l.Pins) > 0) }
 
 func (x *layerWriter) begin(w io.Writer, l *Layer) {
 	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
@@ -107,7 +107,7 @@ func (x *layerWriter) add(p *format.Prefix, v version) error {
 		x.table = sstable.NewWriter(tableBytes{&x.buf}, opt)
 		x.pairs, x.first = format.PairWriter{Set: x.table.Set}, *p
 	}
-	if x.l.hasHistory() && VersionKind(v.value[0]) == KindImage && format.IsCompressed(format.Body(v.value)) {
+	if x.l.hasHistory() && !p.IsMetadata() && VersionKind(v.value[0]) == KindImage && format.IsCompressed(format.Body(v.value)) {
 		if x.page == nil {
 			x.page = make(pg.Page, pg.BlockSize)
 		}

@@ -17,15 +17,16 @@ import (
 type forkPoint struct {
 	parent uint32
 	at     pg.LSN
+	pinned bool // the child is unsharded, so the parent keeps its versions there as those of a pin
 }
 
 // lineage has the forkPoint of each branch that has a parent. It never changes: a change makes another one. nil: no branch has one.
 type lineage map[uint32]forkPoint
 
-// children lists where branches forked off, newest first.
+// children lists where sharded branches forked off, newest first.
 func (l lineage) children(parent uint32) (at []pg.LSN) {
 	for _, f := range l {
-		if f.parent == parent {
+		if f.parent == parent && !f.pinned {
 			at = append(at, f.at)
 		}
 	}
@@ -40,12 +41,12 @@ func (s *Store) relate(fresh uint32, of *Progress) {
 	l := lineage{}
 	s.branches.Range(func(k, v any) bool {
 		if p := v.(*branchState).current(); p != nil && p.Fork != 0 {
-			l[k.(uint32)] = forkPoint{p.Parent, p.Fork}
+			l[k.(uint32)] = forkPoint{p.Parent, p.Fork, p.Unsharded}
 		}
 		return true
 	})
 	if of != nil && of.Fork != 0 {
-		l[fresh] = forkPoint{of.Parent, of.Fork}
+		l[fresh] = forkPoint{of.Parent, of.Fork, of.Unsharded}
 	}
 	s.lineage.Store(&l)
 }
@@ -60,35 +61,15 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	pb, b := s.branch(parent), s.branch(child)
 	s.mu.Lock()
 	p := pb.current()
-	var err error
-	switch {
-	case s.closing:
-		err = ErrClosed
-	case p == nil:
-		err = ErrNoBranch
-	case b.current() != nil:
-		err = fmt.Errorf("branch %d already exists", child)
-	case b.writing || b.dropped || parent == child:
-		err = fmt.Errorf("branch %d is %w", child, ErrBusy)
-	case at > p.Readable:
-		err = fmt.Errorf("%w: it is readable only up to %s", ErrNotYet, p.Readable)
-	case at < p.Start || p.Horizon != 0 && at < p.Horizon:
+	err := checkFork(s, pb, b, at)
+	if err == nil && (at < p.Start || p.Horizon != 0 && at < p.Horizon) {
 		err = ErrBelowHorizon
 	}
 	if err != nil {
 		s.mu.Unlock()
 		return fail(err)
 	}
-	n := *p
-	n.Parent, n.Fork, n.Readable, n.Resume = parent, at, at, at
-	n.Horizon, n.Pins, n.Copied = 0, nil, 0
-	if n.Consistent > at {
-		n.Consistent = 0
-	}
-	if n.Unproven > at {
-		n.Unproven, n.UnprovenReason = 0, ""
-	}
-	n.Unredone = n.Unredone.At(at)
+	n := p.forked(parent, at)
 	pc := pb.cover.Load()
 	cc := pc.clone(s.opt.Shards)
 	clear(cc.chunks)
@@ -117,6 +98,38 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	return s.flush(true)
 }
 
+// checkFork refuses a child that exists, and a parent that has not reached an LSN. Under Store.mu.
+func checkFork(s *Store, parent, child *branchState, at pg.LSN) error {
+	switch p := parent.current(); {
+	case s.closing:
+		return ErrClosed
+	case p == nil:
+		return ErrNoBranch
+	case child.current() != nil:
+		return fmt.Errorf("branch %d already exists", child.num)
+	case child.writing || child.dropped || parent == child:
+		return fmt.Errorf("branch %d is %w", child.num, ErrBusy)
+	case at > p.Readable:
+		return fmt.Errorf("%w: it is readable only up to %s", ErrNotYet, p.Readable)
+	}
+	return nil
+}
+
+// forked is the first progress of a child.
+func (p *Progress) forked(parent uint32, at pg.LSN) Progress {
+	n := *p
+	n.Parent, n.Fork, n.Readable, n.Resume = parent, at, at, at
+	n.Horizon, n.Pins, n.Copied = 0, nil, 0
+	if n.Consistent > at {
+		n.Consistent = 0
+	}
+	if n.Unproven > at {
+		n.Unproven, n.UnprovenReason = 0, ""
+	}
+	n.Unredone = n.Unredone.At(at)
+	return n
+}
+
 // cutCoverage makes the shards and chunks incomplete that cannot be what a child stands on, because they do not answer
 // where it forks off. Under Store.covering and Store.mu.
 func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
@@ -138,9 +151,10 @@ func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
 
 // ancestor is a branch that a read may go on in.
 type ancestor struct {
-	b     *branchState
-	at    pg.LSN
-	cover *cover
+	b      *branchState
+	at     pg.LSN
+	cover  *cover
+	pinned bool // see forkPoint
 }
 
 // ancestors are a branch's parent, that one's parent and so on.
@@ -151,7 +165,7 @@ func (s *Store) ancestors(l lineage, branch uint32) (up []ancestor) {
 		if n := len(up); n > 0 {
 			at = min(at, up[n-1].at)
 		}
-		up = append(up, ancestor{b, at, b.cover.Load()})
+		up = append(up, ancestor{b, at, b.cover.Load(), f.pinned})
 	}
 	return up
 }

@@ -105,6 +105,8 @@ type Progress struct {
 	// Parent and Fork, where Fork is not 0: at and below Fork the branch is what its parent is. See Store.Fork.
 	Parent uint32 `json:",omitempty"`
 	Fork   pg.LSN `json:",omitempty"`
+	// Unsharded is set for a branch that ForkUnsharded made.
+	Unsharded bool `json:",omitempty"`
 
 	// Horizon is the first LSN that is answered where versions were collected, 0 if none were; Pins are LSNs below it that are answered all the same.
 	// See Store.Collect.

@@ -34,7 +34,7 @@ func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) 
 // isRetained tells whether a branch's versions at an LSN were not collected.
 func (s *Store) isRetained(p *Progress, at pg.LSN) bool {
 	p = s.keeper(p, at)
-	return p == nil || p.Retains(at)
+	return p == nil || p.Retains(at) && forksRetained(s, p)
 }
 
 // Oldest is the first LSN that a branch answers, 0 while it answers none.
@@ -42,6 +42,9 @@ func (s *Store) Oldest(branch uint32) pg.LSN {
 	p := s.branch(branch).current()
 	if p == nil || p.Consistent == 0 {
 		return 0
+	}
+	if p.Unsharded {
+		return max(p.Fork, p.Horizon)
 	}
 	if p.Fork != 0 && p.Horizon <= p.Fork {
 		return max(p.Consistent, s.Oldest(p.Parent))

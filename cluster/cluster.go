@@ -129,6 +129,7 @@ type JoinAnswer struct {
 type Cluster struct {
 	*member
 	source string // ID
+	branch string // the named branch that its view shows as main; see ForBranch
 	view   atomic.Pointer[derived]
 	opened atomic.Pointer[opened]
 }

@@ -25,6 +25,8 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 			return nil, err
 		}
 		o.Current = &now.Cluster
+	case o.Continue:
+		o.Timeline = s.state.Cluster.Control.Copy.Timeline
 	case o.Configuration != nil && keep == 0:
 		// A clone has no archive and no standbys, and is never followed, so its number need not be unique.
 		o.Timeline, o.Reason = s.state.Cluster.Control.Copy.Timeline+1, "cloned by everpage at "+s.LSN().String()

@@ -66,6 +66,14 @@ const (
 	kindSetLead
 	kindSetStandbys
 	kindSetSize
+	kindPutNamedBranch
+	kindDropNamedBranch
+	kindStartEpoch
+	kindFenceEpoch
+	kindEndEpoch
+	kindOpenNamedBranch
+	kindReleaseWAL
+	kindSetBranchBackup
 )
 
 // known are all commands, once each.
@@ -77,6 +85,7 @@ var known = []Command{
 	&RequireTLS{}, &KeepSecrets{}, &PutToken{}, &UseToken{}, &PutCertificate{}, &RevokeCertificate{}, &SealConninfo{}, &KeepProof{}, &RaiseFormat{},
 	&AddPoint{}, &RemovePoint{}, &AddSource{}, &RemoveSource{}, &ForgetSource{}, &InSource{},
 	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
+	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 }
 
 // types are the known commands by kind.
@@ -222,6 +231,7 @@ type Certificate struct {
 	Revoked bool  `json:",omitempty"`
 	// Sources repeats the limit in the certificate, separated by spaces. A limit raises the cluster to fsm.SourcesFormat.
 	Sources string `json:",omitempty"`
+	Quota   int    `json:",omitempty"` // of a developer's branches
 }
 
 // RevokeCertificate revokes the certificate with a serial, or all with a name.

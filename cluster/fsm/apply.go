@@ -164,6 +164,22 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, s.forgetSource(c)
 	case *command.SetHost, *command.RemoveHost, *command.SetLead, *command.SetStandbys, *command.SetSize:
 		return nil, applyToHosts(s, c)
+	case *command.PutNamedBranch:
+		return nil, putNamed(s, c)
+	case *command.DropNamedBranch:
+		return nil, dropNamed(s, c)
+	case *command.StartEpoch:
+		return nil, startEpoch(s, c)
+	case *command.FenceEpoch:
+		return nil, fenceEpoch(s, c)
+	case *command.EndEpoch:
+		return nil, endEpoch(s, c)
+	case *command.OpenNamedBranch:
+		return nil, openNamed(s, c)
+	case *command.ReleaseWAL:
+		return nil, releaseWAL(s, c)
+	case *command.SetBranchBackup:
+		return nil, setBranchBackup(s, c)
 	case *command.InSource:
 		return s.inSource(c)
 	case *command.Sync, *command.SetStore:

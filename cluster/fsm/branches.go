@@ -10,7 +10,7 @@ import (
 // Line lists a branch and those that it descends from, the oldest first; 0 is main.
 func (s *State) Line(branch uint32) []*Branch {
 	var line []*Branch
-	for b := s.Branch(branch); b != nil && len(line) <= len(s.Branches); b = s.Branch(b.Parent) {
+	for b := s.Branch(branch); b != nil && len(line) <= len(s.Branches)+len(s.Named); b = s.Branch(b.Parent) {
 		line = append(line, b)
 		if b.Parent == 0 {
 			break

@@ -159,7 +159,7 @@ func (s *State) endBeginning() {
 
 func (s *State) dropHistory(c *command.DropHistory) error {
 	b := s.Branch(c.Branch)
-	if c.Branch == 0 || b == nil {
+	if c.Branch == 0 || b == nil || s.Named.Number(c.Branch) != nil {
 		return refuse("branch %d does not exist", c.Branch)
 	}
 	marked := s.Offspring(c.Branch)
@@ -169,6 +169,8 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 		}
 	} else if s.Follow.Conninfo != "" && slices.Contains(marked, s.Main) {
 		return refuse(`branch %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
+	} else if err := refuseNeeded(s, func(b uint32) bool { return slices.Contains(marked, b) }); err != nil {
+		return refuse("cannot drop branch %d, because %v", c.Branch, err)
 	}
 	s.several()
 	for i := range s.Branches {

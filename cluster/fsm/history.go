@@ -248,7 +248,7 @@ func (s *State) dropBranches() error {
 	if s.Follow.Conninfo != "" {
 		return refuse("a primary is still attached")
 	}
-	s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files, s.Points = nil, 0, nil, nil, nil, nil, nil, nil, nil
+	s.Named, s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files, s.Points = nil, nil, 0, nil, nil, nil, nil, nil, nil, nil
 	s.Follow = Follow{Epoch: s.Follow.Epoch + 1, Several: s.Follow.Several}
 	// Nobody has anything now: joining replicas have nothing left to get.
 	s.Map = slices.Clone(s.Map)

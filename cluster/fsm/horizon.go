@@ -39,7 +39,7 @@ func (s *State) Kept() *command.SetRetention {
 
 // Keeper is the branch that has the versions of another one at an LSN: below the LSN where a branch forked off that is the one it comes from.
 func (s *State) Keeper(branch uint32, at pg.LSN) uint32 {
-	for range s.Branches { // a bound, should parents ever go in a circle
+	for range len(s.Branches) + len(s.Named) { // a bound, should parents ever go in a circle
 		b := s.Branch(branch)
 		if b == nil || b.Parent == 0 || at > b.Fork {
 			break
@@ -139,9 +139,10 @@ func (s *State) OldestLease(branch uint32) pg.LSN {
 	return oldest
 }
 
-// Pins are the LSNs of leases and kept points whose versions a branch keeps, in order. Below the horizon they can begin
-// only where a point is kept already, so the pins there only ever become fewer.
-func (s *State) Pins(branch uint32) (pins []pg.LSN) {
+// Pins are the LSNs of leases, kept points and named branches whose versions a branch keeps, in order. Below the horizon
+// they can begin only where there is one already, so the pins there only ever become fewer.
+func (s *State) Pins(branch uint32) []pg.LSN {
+	pins := s.Named.pins(branch)
 	for _, l := range s.Leases {
 		if s.Keeper(l.Branch, l.LSN) == branch {
 			pins = append(pins, l.LSN)

@@ -79,7 +79,7 @@ func (s *State) addPoint(p command.Point) error {
 		return nil
 	case exists:
 		return refuse("a point named %q is already kept, at %s", p.Name, s.Points[i].LSN)
-	case b == nil:
+	case b == nil, s.Named.Number(p.Branch) != nil:
 		return refuse("branch %d does not exist", p.Branch)
 	case b.Dropped > 0:
 		return refuse(`branch %d was dropped; run "everpage history undrop %[1]d" to restore it`, p.Branch)

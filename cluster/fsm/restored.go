@@ -33,6 +33,11 @@ func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 	for _, b := range s.Branches {
 		r.Timeline = max(r.Timeline, b.Timeline+1)
 	}
+	if b := s.Named.Number(r.Branch); b != nil && r.inPlace() {
+		return nil, refuse("branch %q cannot be restored in place, because the cluster could not follow that server; restore it into a new directory", b.Name)
+	} else if b != nil {
+		r.Timeline = max(r.Timeline, b.Timeline+1)
+	}
 	if r.Timeline == math.MaxUint32 {
 		return nil, refuse("timeline IDs are exhausted")
 	}

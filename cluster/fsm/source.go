@@ -48,6 +48,7 @@ type Source struct {
 
 	Follow       Follow
 	Branches     []Branch
+	Named        Named `json:",omitempty"`
 	Main         uint32
 	NextTimeline pg.TimelineID
 	Left         []LeftSlot             `json:",omitempty"`
@@ -199,7 +200,7 @@ func (src *Source) view(whole *State) *State {
 		whole: whole, Index: whole.Index, ID: whole.ID, Name: whole.Name, Format: whole.Format, Shards: whole.Shards, SegmentBlocks: whole.SegmentBlocks,
 		Replicas: whole.Replicas, NextBranch: whole.NextBranch, NextLease: whole.NextLease, Security: whole.Security, Former: whole.Former,
 
-		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
+		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Named: src.Named, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
 		Restored: src.Restored, Files: src.Files, Proofs: src.Proofs,
 		Retention: src.Retention, RetentionBytes: src.RetentionBytes, Keep: src.Keep, Points: src.Points, Horizons: src.Horizons, Leases: src.Leases,
 		Map: src.Map, MapEpoch: src.MapEpoch, Chunks: src.Chunks, Inventory: src.Inventory, Manifests: src.Manifests, CollectedUS: src.CollectedUS,
@@ -219,7 +220,7 @@ func (src *Source) view(whole *State) *State {
 // sourceOf is the inverse of Source.view.
 func sourceOf(v *State) *Source {
 	return &Source{
-		SourceInfo: v.Source, Follow: v.Follow, Branches: v.Branches, Main: v.Main, NextTimeline: v.NextTimeline, Left: v.Left,
+		SourceInfo: v.Source, Follow: v.Follow, Branches: v.Branches, Named: v.Named, Main: v.Main, NextTimeline: v.NextTimeline, Left: v.Left,
 		Restored: v.Restored, Files: v.Files, Proofs: v.Proofs,
 		Retention: v.Retention, RetentionBytes: v.RetentionBytes, Keep: v.Keep, Points: v.Points, Horizons: v.Horizons, Leases: v.Leases,
 		Map: v.Map, MapEpoch: v.MapEpoch, Chunks: v.Chunks, Inventory: v.Inventory, Manifests: v.Manifests, CollectedUS: v.CollectedUS,

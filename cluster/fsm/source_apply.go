@@ -46,6 +46,7 @@ func (s *State) addSource(c *command.AddSource) error {
 		return never("%v", err)
 	}
 	other, taken := s.FindSource(c.Name)
+	branch, _ := FindNamed(s, c.Name)
 	switch {
 	case c.ID == "" || strings.Trim(c.ID, "0123456789abcdef") != "" || len(c.Hosts) == 0:
 		return never("a source requires a hexadecimal ID and a host")
@@ -55,6 +56,8 @@ func (s *State) addSource(c *command.AddSource) error {
 		return refuse("source %q was removed, and its data is still being deleted; try again later, or choose another name", c.Name)
 	case taken, s.sourceIndex(c.ID) >= 0:
 		return refuse("source %q already exists", c.Name)
+	case branch != nil:
+		return refuse("%q is the name of a branch; choose another name", c.Name)
 	case !s.AllKnow(SourcesFormat):
 		return refuse("cannot add a source until all nodes run a release that supports multiple sources")
 	case len(s.Sources) >= MaxSources:
@@ -90,6 +93,8 @@ func (s *State) removeSource(c *command.RemoveSource) error {
 		return refuse("cannot remove a source until all nodes run a release that supports it")
 	case s.Follow.Conninfo != "":
 		return refuse("a primary is still attached to source %q", s.SourceName())
+	case len(s.Named) > 0:
+		return RefuseRemoval(s)
 	case !s.InUse():
 		return refuse("source %q has no history", s.SourceName())
 	default:
@@ -98,6 +103,14 @@ func (s *State) removeSource(c *command.RemoveSource) error {
 		if s.whole == nil { // any other source implies that format
 			s.Format = max(s.Format, SourcesFormat)
 		}
+	}
+	return nil
+}
+
+// RefuseRemoval is why a source with named branches cannot be removed; nil if it has none.
+func RefuseRemoval(s *State) error {
+	if err := refuseNeeded(s, func(uint32) bool { return true }); err != nil {
+		return refuse("cannot remove source %q, because %v", s.SourceName(), err)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
 // configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
-// 8 reclaims the timelines of clones, and has kept points and several sources.
+// 8 reclaims the timelines of clones, and has kept points, several sources and named branches.
 const Format = TimelineFormat
 
 // TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
@@ -47,6 +47,7 @@ type State struct {
 
 	Follow       Follow
 	Branches     []Branch // by number
+	Named        Named    `json:",omitempty"`
 	Main         uint32   // the branch that the alias main names, 0: none yet
 	NextBranch   uint32
 	NextTimeline pg.TimelineID
@@ -218,7 +219,7 @@ func (s *State) NodeNamed(name string) *Node {
 	return &s.Nodes[i]
 }
 
-// Branch finds a branch by number; 0 is main.
+// Branch finds a branch by number, be it a named one; 0 is main.
 func (s *State) Branch(number uint32) *Branch {
 	if number == 0 {
 		number = s.Main
@@ -227,6 +228,9 @@ func (s *State) Branch(number uint32) *Branch {
 		if s.Branches[i].Number == number {
 			return &s.Branches[i]
 		}
+	}
+	if b := s.Named.Number(number); b != nil {
+		return &Branch{Number: number, Parent: b.Parent, Fork: b.Fork, Timeline: b.Timeline, History: b.History, Imported: true}
 	}
 	return nil
 }

@@ -15,7 +15,9 @@ const (
 	Status Role = "status" // sees how the nodes and the backup are, but no data and no configuration
 	Reader Role = "reader" // reads all data of all databases, password hashes included
 	Admin  Role = "admin"  // reads and changes everything
-	Node   Role = "node"   // is one of the nodes
+	// Developer makes branches of the parents in its Sources, and reads them by SQL only.
+	Developer Role = "developer"
+	Node      Role = "node" // is one of the nodes
 	// Owner may read the data directory anyway: root and the node's account on its own machine.
 	Owner Role = "owner"
 	// Anybody connects without TLS to a node that takes that: may do everything but get certificates.
@@ -24,10 +26,10 @@ const (
 
 // ParseRole reads a role that people may have.
 func ParseRole(s string) (Role, error) {
-	if r := Role(s); slices.Contains([]Role{Status, Reader, Admin}, r) {
+	if r := Role(s); slices.Contains([]Role{Status, Developer, Reader, Admin}, r) {
 		return r, nil
 	}
-	return Nobody, fmt.Errorf("invalid role %q: must be status, reader or admin", s)
+	return Nobody, fmt.Errorf("invalid role %q: must be status, developer, reader or admin", s)
 }
 
 // Identity is who is at the other end of a connection.
@@ -73,7 +75,9 @@ const MaxSources = 100
 // CheckLimit refuses a limit that no certificate can have.
 func (i Identity) CheckLimit() error {
 	switch {
-	case i.Limited() && i.Role != Status && i.Role != Reader:
+	case i.Role == Developer && !i.Limited():
+		return fmt.Errorf("a certificate with the role %s must name the sources or branches from which it may make branches", i.Role)
+	case i.Limited() && i.Role != Status && i.Role != Reader && i.Role != Developer:
 		return fmt.Errorf("a certificate with the role %s cannot be limited to sources; use the role reader or status", i.Role)
 	case len(i.Sources) > MaxSources:
 		return fmt.Errorf("a certificate can be limited to at most %d sources", MaxSources)

@@ -20,6 +20,9 @@ host    all       all   ::1/128       md5
 // access returns the clone's pg_hba.conf. A standby also serves standbys of its own, before and after a promotion.
 func (s *settings) access() string {
 	const note = "the clone has its own pg_hba.conf and pg_ident.conf: its socket requires no password, and localhost requires the role's password"
+	if s.clone.Writer {
+		return "local all all trust\nlocal replication all trust\n"
+	}
 	if !s.clone.Standby {
 		s.clone.Differences = append(s.clone.Differences, note)
 		return localAccess

@@ -20,7 +20,8 @@ import (
 
 // options describes the clone's directory. Planning it fills in the clone's Notes and Differences.
 func (c *Clone) options(ctx context.Context, src *pageapi.Snapshot, home Home, r Request) datadir.Options {
-	return datadir.Options{Standby: r.Standby, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
+	continues := c.Writer && c.Timeline == r.writes
+	return datadir.Options{Standby: r.Standby, Continue: continues, Configuration: func(cluster *datadir.Cluster, source map[string]string) ([]datadir.ConfigFile, error) {
 		s := settings{clone: c, request: r, src: src, cluster: cluster, source: source, locale: Locales(), values: map[string]string{}}
 		return s.files(ctx, home.sockets(c.Name))
 	}}
@@ -66,6 +67,9 @@ func (s *settings) files(ctx context.Context, sockets string) ([]datadir.ConfigF
 	delete(s.values, "everpage.time") // the source may be a promoted clone
 	if !c.Time.IsZero() {
 		s.values["everpage.time"] = c.Time.Format("2006-01-02 15:04:05.999999Z07:00")
+	}
+	if c.Writer {
+		s.writer()
 	}
 	conf := fmt.Appendf(nil, "# A clone as of %s, made by everpage.\n", c.LSN)
 	for _, name := range slices.Sorted(maps.Keys(s.values)) {

@@ -21,6 +21,7 @@ import (
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
+	"everpage/wal/pg"
 )
 
 // Request says what clone is wanted.
@@ -49,6 +50,8 @@ type Request struct {
 	NodeAccount bool           // the server may run as the account of a node
 
 	Supervisor *Client // will start the clone
+
+	writes pg.TimelineID // it is a Writer on this timeline; 0: it is not
 }
 
 // NoMountError says why a clone can't be mounted here, and what a copy of it would take.
@@ -83,7 +86,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	}()
 	c = &Clone{
 		Name: r.Name, Phase: Unchecked, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
-		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil,
+		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, Shared: r.Shared, Once: r.Once, Standby: r.Standby != nil, Writer: r.writes != 0,
 		Hydrate: r.Standby != nil && !r.Copy, // it is to stay, so it should not depend on the page server
 	}
 	src, err := client.Snapshot(ctx, r.At)
@@ -103,6 +106,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	}
 	c.Source = cmp.Or(client.Source(), pageapi.DefaultSource)
 	at := src.Position()
+	c.Timeline = cluster.Control.Copy.Timeline // until the plan has its own
 	c.Branch, c.LSN, c.Prepared, c.NextXID = at.Branch, at.LSN, len(cluster.TwoPhase), uint64(cluster.Control.Copy.NextXID)
 	err = c.make(ctx, client, src, home, r)
 	if c.Lease.ID != 0 && (err != nil || r.Copy) { // what is written needs no pages any more

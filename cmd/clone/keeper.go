@@ -98,8 +98,13 @@ func (k *keeper) run(ctx context.Context) {
 	defer cancel()
 	defer k.closeGates()
 	k.adopt(ctx)
+	if k.clone.Writer && k.abandoned() {
+		k.mu.Lock()
+		k.phase = phaseRemoving
+		k.mu.Unlock()
+	}
 	if k.phase == phaseRemoving {
-		k.log.Warn("deleting clone: the machine went down while it was being created")
+		k.log.Warn("deleting clone: the machine went down while it was being created, or the endpoint of its branch is gone")
 	} else {
 		k.source.start(ctx, k)
 	}
@@ -129,7 +134,7 @@ func (k *keeper) step(ctx context.Context) {
 	default:
 	}
 	k.keepLease(ctx)
-	if (k.clone.Shared || k.clone.Once) && k.unused(ctx) && k.enter(phaseRemoving, nil) == nil {
+	if ((k.clone.Shared || k.clone.Once) && k.unused(ctx) || k.clone.Writer && k.abandoned()) && k.enter(phaseRemoving, nil) == nil {
 		return
 	}
 	select {
@@ -154,6 +159,9 @@ func (k *keeper) untilDue() time.Duration {
 	}
 	if k.clone.Shared || k.clone.Once {
 		d = min(d, lookEvery)
+	}
+	if k.clone.Writer {
+		d = min(d, writerPoll)
 	}
 	if k.phase == phaseFailed {
 		d = min(d, time.Until(k.retryAt))

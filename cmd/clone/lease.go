@@ -31,6 +31,9 @@ func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home
 			return source.write(home.dir(c.Name))
 		})
 	}
+	if c.Writer { // its epoch keeps the pages
+		return g.Wait()
+	}
 	want := pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: c.oneMoment()}
 	held, err := client.Lease(ctx, want, d)
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow && c.Once && !c.Standby { // a kept point has no history behind it

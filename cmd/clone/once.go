@@ -66,7 +66,9 @@ func (h Home) config(c *Clone) (*pgconn.Config, error) {
 	config.TLSConfig, config.Fallbacks = nil, nil
 	path := h.socket(c)
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) { return socket.Dial(ctx, path) }
-	config.RuntimeParams = session.Params(c.Major)
+	if config.RuntimeParams = session.Params(c.Major); c.Writer {
+		config.RuntimeParams["synchronous_commit"] = "local"
+	}
 	return config, nil
 }
 

@@ -46,7 +46,13 @@ func (k *keeper) start(life context.Context) error {
 		}
 	})
 
-	err := k.mount(ctx, life)
+	var err error
+	if k.clone.Ran && (!k.Server.alive() || !k.Mount.alive()) {
+		k.Server.kill()
+		err = errors.New("the server of a branch is not restarted; the next connection starts a new one")
+	} else {
+		err = k.mount(ctx, life)
+	}
 	if err == nil && k.phase == Unsynced {
 		err = k.sync()
 	}
@@ -169,6 +175,9 @@ func (k *keeper) open(ctx, life context.Context) error {
 		}
 		pid := k.Server.PID
 		k.gate = openGate(l, func(net.Conn) (net.Conn, error) { return dialIn(pid, c.Port) })
+	}
+	if c.Writer && !c.Ran {
+		return k.enter(phaseRunning, nil, func(c *Clone) { c.Ran = true })
 	}
 	return k.enter(phaseRunning, nil)
 }

@@ -141,7 +141,8 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 }
 
 // protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
-const protocol = 2
+// 3: writers.
+const protocol = 3
 
 // answer is what the supervisor says to its clients.
 type answer struct {

@@ -37,6 +37,7 @@ var moment = []string{"lsn", "branch"}
 
 var views = map[string]view{
 	"sources":   {command: []string{"source", "list"}},
+	"branches":  {command: []string{"branch", "list"}},
 	"status":    {command: []string{"status"}},
 	"info":      {command: []string{"info"}},
 	"nodes":     {command: []string{"node", "list"}},

@@ -33,6 +33,9 @@ func rolesByName(flag string, list []string) (map[string]pki.Role, error) {
 			return nil, fmt.Errorf("invalid --%s entry %q: use the form NAME=ROLE", flag, entry)
 		}
 		role, err := pki.ParseRole(text)
+		if role == pki.Developer {
+			err = errors.New(`the role developer requires a certificate from "everpage cert issue"`)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("--%s %s: %w", flag, entry, err)
 		}
@@ -90,9 +93,10 @@ operating system account.
 
 A client certificate has one of these roles:
 
-  status   can see the state of the nodes and the backup, but no data or configuration
-  reader   can read all data of all databases, including the password hashes of roles
-  admin    can read and change everything`,
+  status     can see the state of the nodes and the backup, but no data or configuration
+  developer  can create branches of the parents that it was given, and use its own by SQL
+  reader     can read all data of all databases, including password hashes, and use any branch
+  admin      can read and change everything`,
 		Example: `  everpage cert issue backup-check --role reader
   everpage cert list
   everpage cert revoke backup-check`,
@@ -145,6 +149,7 @@ needs a token: remove the directory "keys" in its --data, and start it with --to
 func newCertIssue(g *globals) *cobra.Command {
 	var role, out string
 	var sources []string
+	var quota uint32
 	life := 365 * 24 * time.Hour
 	c := &cobra.Command{
 		Use:   "issue NAME",
@@ -156,9 +161,13 @@ with --tls-cert or EVERPAGE_TLS_CERT:
   everpage status --server 10.0.0.5:5430 --tls-cert backup-check.pem
 
 With --source, a reader or status certificate is limited to those sources, and the others appear not
-to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configuration file do not.`,
+to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configuration file do not.
+
+For a developer, --source names the parents from which it may create branches: a branch that was
+masked by an --init script, or a source, whose data it can then read unmasked.`,
 		Example: `  everpage cert issue backup-check --role reader
   everpage cert issue billing-team --role reader --source billing
+  everpage cert issue bob --role developer --source staging --quota 3
   everpage cert issue ann --role admin --life 30d --out /root/ann.pem`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -172,6 +181,11 @@ to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configu
 			}
 			if err := errors.Join(errs...); err != nil {
 				return usageError{fmt.Errorf("--source: %w", err)}
+			}
+			if developer := pki.Role(role) == pki.Developer; developer && quota == 0 || !developer && cmd.Flags().Changed("quota") {
+				return usageError{errors.New("--quota must be at least 1, and applies only to the role developer")}
+			} else if !developer {
+				quota = 0
 			}
 			if env, v, _ := fromEnv("source"); v != "" && len(sources) == 0 {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the certificate is for all sources; %s does not limit it, only --source does\n", env)
@@ -187,7 +201,7 @@ to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configu
 				if err != nil {
 					return err
 				}
-				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources})
+				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources, Quota: quota})
 				if err != nil {
 					return err
 				}
@@ -203,7 +217,8 @@ to exist. Only the command line sets this limit; EVERPAGE_SOURCE and the configu
 			})
 		},
 	}
-	c.Flags().StringVar(&role, "role", "reader", "`role` of the client: status, reader or admin")
+	c.Flags().StringVar(&role, "role", "reader", "`role` of the client: status, developer, reader or admin")
+	c.Flags().Uint32Var(&quota, "quota", 5, "maximum `number` of branches that a developer can have")
 	c.Flags().StringArrayVar(&sources, "source", nil, "`name` of a source to limit the certificate to; can be repeated (default: all sources)")
 	_ = c.Flags().SetAnnotation("source", values.CommandLineOnly, []string{"true"}) // the flag exists
 	c.Flags().StringVar(&out, "out", "", "output `file` (default: NAME.pem)")

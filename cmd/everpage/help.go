@@ -20,7 +20,7 @@ func addCommands(root *cobra.Command, g *globals) {
 	}
 	add("setup", "Set up", newServe(g), newAttach(g), newDetach(g), newSource(g))
 	add("monitor", "Monitor", newStatus(g), newInfo(g), newDoctor(g), newConsole(g))
-	add("query", "Clone and query", newClone(g), newSQL(g), newMount(g))
+	add("query", "Clone and query", newClone(g), newBranch(g), newSQL(g), newMount(g))
 	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),
 		newLSN(g), newBisect(g), newRescue(g), newRestore(g))
 	add("inspect", "Inspect history", newRel(g), newPage(g), newWAL(g), newDU(g))

@@ -23,9 +23,11 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/branchserver"
 	"everpage/cmd/internal/hba"
 	"everpage/cmd/node"
 	"everpage/cmd/sqlproxy"
+	"everpage/cmd/values"
 	"everpage/wal/disk"
 )
 
@@ -36,6 +38,7 @@ type sqlFlags struct {
 	nodeCert   string
 	hba        string
 	maxServers int
+	branches   branchserver.Options
 	node       *node.Running // in this process; nil: there is none
 }
 
@@ -44,6 +47,10 @@ func (s *sqlFlags) commonFlags(f *pflag.FlagSet) {
 	s.cloneFlags.flags(f)
 	f.StringVar(&s.hba, "hba", "", "`file` in pg_hba.conf format that controls who may connect, read at each login (default: the primary's pg_hba.conf)")
 	f.IntVar(&s.maxServers, "max-servers", clone.DefaultMaxServers, "maximum `number` of clones running for sessions at once; one role can use at most half of them")
+	f.IntVar(&s.branches.Max, "max-branches", 32, "maximum `number` of branches that are awake here at once")
+	s.branches.Idle = 5 * time.Minute
+	values.SpanVar(f, &s.branches.Idle, "branch-idle", "`duration` without sessions after which a branch's server is stopped")
+	f.StringVar(&s.branches.Address, "sql-advertise", "", "`host:port` at which other SQL endpoints reach this one (default: its listen address, or this machine's name)")
 }
 
 func (s *sqlFlags) flags(f *pflag.FlagSet) {
@@ -98,6 +105,9 @@ billing/shop@10min_ago, or sets everpage.source, and logs in with the roles of t
 Otherwise it gets the source named default, or the only one. If that has a database whose name
 contains the slash, the name means that database. Replication connections must use the setting.
 
+The endpoint is also the door to branches. A connection to pr-17/shop starts the server of branch
+pr-17 on this machine, unless another endpoint runs it. See "everpage branch".
+
 A role with the REPLICATION attribute can take a base backup as of a target:
 
   pg_basebackup -D /srv/copy \
@@ -135,6 +145,9 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if s.maxServers < 1 {
 		return usageError{errors.New("--max-servers must be at least 1")}
 	}
+	if s.branches.Max < 1 {
+		return usageError{errors.New("--max-branches must be at least 1")}
+	}
 	if s.hba != "" {
 		if _, err := hba.FromFile(s.hba); err != nil {
 			return usageError{fmt.Errorf("--hba: %w", err)}
@@ -157,9 +170,18 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if err := sources.announce(ctx); err != nil && s.node == nil { // a node must start before its source can be attached
 		return errors.Join(err, listener.Close())
 	}
+	host := &branchserver.Host{Options: s.branches}
+	if host.Address, err = doorAddress(host.Address, listener.Addr()); err != nil {
+		return errors.Join(err, listener.Close())
+	}
+	host.Pool, host.Connect, host.Log = sources.pool, g.clientFor, log
+	defer host.Close()
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
 		Sources: sources.names, Source: sources.open, Log: log,
+		Branch: func(ctx context.Context, name string) (*sqlproxy.Branch, error) {
+			return sources.branch(ctx, host, name)
+		},
 		TLS: &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/lead"
 	"everpage/cmd/node/objectstore"
@@ -32,6 +33,7 @@ import (
 const (
 	storeDir = "store"
 	spoolDir = "spool"
+	namedDir = "branch-wal"
 	packDir  = "pack" // where objects are gathered that go to the object store
 )
 
@@ -50,6 +52,7 @@ type source struct {
 	registry *objectstore.Registry // nil without an object store
 
 	follower *follow.Follower
+	named    *named.Keeper
 	trimmer  *diskcache.Trimmer // nil without an object store
 	cache    *diskcache.Cache   // nil without a disk budget
 	services *rpc.Services
@@ -95,6 +98,11 @@ func (s *source) othersDir() string {
 // assemble makes the parts of the source, each after those that it builds on.
 func (s *source) assemble(started time.Time) (err error) {
 	n, cfg := s.node, &s.node.cfg
+	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.path(namedDir), Grace: cfg.DroppedHour, Log: s.log}
+	if s.backend != nil {
+		branches.Objects = s.backend.Objects
+	}
+	s.named = named.New(branches)
 	if s.follower, err = s.newFollower(); err != nil {
 		return err
 	}
@@ -104,7 +112,7 @@ func (s *source) assemble(started time.Time) (err error) {
 	})
 	objects := s.objectStore()
 	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log}
-	s.parts = append(s.parts, s.follower.Run, horizons.Run)
+	s.parts = append(s.parts, s.follower.Run, s.named.Run, horizons.Run)
 	if objects != nil {
 		keeping.Objects, s.parts = objects.Source, append(s.parts, objects.Run)
 	}
@@ -121,7 +129,7 @@ func (s *source) assemble(started time.Time) (err error) {
 	})
 	s.services = rpc.New(rpc.Options{
 		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: s.dir, Spool: s.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
-		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
+		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Named: s.named, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
 		Trimmer: s.trimmer, Keys: n.keys, Log: s.log,
 	})
 	leading := lead.Options{
@@ -175,6 +183,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 		Node: cfg.Node, SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Data: s.dir, Spool: s.path(spoolDir), SpoolKeep: cfg.SpoolKeep, SpoolReserve: cfg.spoolReserve(), Direct: cfg.Direct,
 		SlotGrace: cfg.SlotGrace, Recovered: cfg.Recover, Cluster: s.cluster, Store: s.store, Peers: s.peers, ArchiveEvery: cfg.ArchiveEvery,
 		Pack: s.path(packDir), Sources: s.node.attachedSources, Log: s.log,
+		MayLeave: func(ctx context.Context) error { return s.named.CheckRedundant(ctx, s.cluster.ID()) },
 	}
 	if s.dir != cfg.Data { // there may be many, most of them idle
 		opt.SpoolReserve = spoolPiece

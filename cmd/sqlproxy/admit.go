@@ -30,6 +30,8 @@ type visit struct {
 	rules  *hba.Rules // of today
 	role   rights.Role
 	today  *present
+	// ofBranch says that it reads the past of a named branch, to which the primary's pg_hba.conf does not apply.
+	ofBranch bool
 
 	// These are set by admitAt.
 	moment   Moment
@@ -158,6 +160,9 @@ func (src *source) admitAt(ctx context.Context, v *visit, m Moment) (err error) 
 // password. A reload writes no WAL, so rules that take effect exactly at the moment's LSN may be younger than the moment.
 // Those before them count as well.
 func (src *source) admittedThen(ctx context.Context, v *visit) error {
+	if v.ofBranch {
+		return nil
+	}
 	var refused error
 	for _, lsn := range []pg.LSN{v.moment.LSN, v.moment.LSN - 1} {
 		m := Moment{Branch: v.moment.Branch, LSN: lsn}

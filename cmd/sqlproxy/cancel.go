@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"net"
 	"sync"
 	"time"
 
@@ -41,8 +42,15 @@ func (c *cancels) forward(ctx context.Context, body []byte) error {
 	return r.(*relay).link.Load().cancel(ctx)
 }
 
+func (l *link) dialAgain(ctx context.Context) (net.Conn, error) {
+	if l.door != "" {
+		return (&net.Dialer{Timeout: doorWait}).DialContext(ctx, "tcp", l.door)
+	}
+	return socket.Dial(ctx, l.socket)
+}
+
 func (l *link) cancel(ctx context.Context) error {
-	server, err := socket.Dial(ctx, l.socket)
+	server, err := l.dialAgain(ctx)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 // link is a session on the server of a moment.
 type link struct {
 	socket string
+	door   string // instead of socket: the address of the endpoint that runs the server
 	conn   net.Conn
 	from   *bufio.Reader
 	key    pgproto3.BackendKeyData

@@ -44,6 +44,8 @@ type Config struct {
 	Sources func(ctx context.Context) ([]string, error)
 	// Source connects to one of them. It is called until it has succeeded once, and must not wait.
 	Source func(name string) (Source, error)
+	// Branch finds a named branch; nil if there is none. It is called for each login that may mean one, and may itself be nil.
+	Branch func(ctx context.Context, name string) (*Branch, error)
 	// TLS must choose the certificate by GetCertificate, or channel binding is not offered.
 	TLS *tls.Config
 	Log *slog.Logger
@@ -154,6 +156,14 @@ func (p *Proxy) serve(ctx context.Context, conn net.Conn) error {
 	if err != nil {
 		return s.refuse(err)
 	}
+	if b, err := p.findBranch(ctx, names, &want); err != nil {
+		return s.refuse(err)
+	} else if b != nil {
+		return p.serveBranch(ctx, s, want, b, func() error {
+			p.strangers.remove(conn)
+			return conn.SetDeadline(time.Time{})
+		})
+	}
 	src, err := p.choose(ctx, names, &want)
 	if unknown, ok := errors.AsType[*unknownSource](err); ok { // it looks like a wrong password; only the log tells the cause
 		return fmt.Errorf("%w (%w)", s.refuse(p.authenticate(s, unknown.name, want.user, rights.Role{}, true)), err)
@@ -240,6 +250,8 @@ const (
 	codeTooMany       = "53300" // too_many_connections
 	codeClosed        = "55000" // object_not_in_prerequisite_state
 	codeNoServer      = "57P03" // cannot_connect_now
+	codeShutdown      = "57P01" // admin_shutdown
+	codeElsewhere     = "08004" // sqlserver_rejected_establishment_of_sqlconnection
 	codeNotSupported  = "0A000" // feature_not_supported
 	codePrivilege     = "42501" // insufficient_privilege
 )

@@ -47,13 +47,15 @@ type sizes struct {
 	idleSources   int
 	idleFor       time.Duration // that they are measured; they are left alone for twice as long before
 	spreadSources int           // on six nodes
+
+	manyBranches int // that sleep, and wakes of one
 }
 
 var (
 	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
-		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12}
+		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12, manyBranches: 1000}
 	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
-		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4}
+		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4, manyBranches: 20}
 )
 
 // part is a group of measurements that can be run, and is stored, on its own.
@@ -77,6 +79,7 @@ var parts = []part{
 	{name: "sources", title: "Many sources", run: (*bench).sources},
 	{name: "clones", title: "Clones", run: (*bench).clones},
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
+	{name: "branches", title: "Branches", run: (*bench).branches},
 	{name: "large", title: "Clones of a large database", run: (*bench).largeClones, target: "bench-large"},
 }
 
@@ -118,7 +121,7 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, large (default: all but growth and large)")
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, branches, large (default: all but growth and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	before := flag.String("before", "", "another everpage `binary`, with which the part cost compares the first scan")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide and growth (default 1, 0.1 with -quick)")

@@ -41,7 +41,7 @@ func (b *bench) withShop(ctx context.Context, orders int, fn func(*shop) error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, s.primary.Close()) }()
-	progress("rows: making %d orders", orders)
+	progress("shop: making %d orders", orders)
 	if _, err := s.primary.Psql(ctx, "postgres", b.shopLoad.schema, map[string]string{"orders": strconv.Itoa(orders)}); err != nil {
 		return err
 	}

@@ -18,8 +18,8 @@ const (
 // ceiling; lower the ceiling when the item shrinks.
 var (
 	largePackages = map[string]int{
-		"chunk":        11950, // one engine under one lock order
-		"cmd/everpage": 12200, // one independent file for each command
+		"chunk":        12150, // one engine under one lock order
+		"cmd/everpage": 12700, // one independent file for each command
 		"pageapi":      6600,  // the client and the server of one protocol
 		"redo":         8800,  // one independent file for each resource manager
 	}

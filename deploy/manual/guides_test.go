@@ -31,8 +31,8 @@ var guides = []string{
 	"upgrading", "upgrading-from-331275f", "failures", "limits",
 }
 
-// sourcesGuide runs on machines of its own, after the first steps of getting-started.
-const sourcesGuide = "sources"
+// separateGuides are lists of pages that run on machines of their own, after the first steps of getting-started.
+var separateGuides = [][]string{{"sources"}, {"branches", "branches-for-teams"}}
 
 // otherPages are the remaining pages of docs/, with what tests their commands instead.
 var otherPages = map[string]string{
@@ -81,6 +81,12 @@ var situations = map[string][]command{
 			`-c "CREATE TABLE invoices AS SELECT generate_series(1, 20) id; GRANT SELECT ON invoices TO clerk"`},
 		{prompt: "db$", text: "printf 'host %s all 10.0.0.0/24 scram-sha-256\\n' replication all >>/etc/postgresql/15/billing/pg_hba.conf; pg_ctlcluster 15 billing reload"},
 		{prompt: "node1#", text: "umask 077; echo '*:*:*:clerk:clerk-secret' >>.pgpass"},
+	},
+	"docs/branches.md#start-a-door": { // as docs/cluster.md does
+		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
+	},
+	"docs/branches.md#create-and-use-a-branch": {
+		{prompt: "node1#", text: "timeout 60 sh -c 'until pg_isready -q -h 10.0.0.5 -p 5433; do sleep 0.1; done'"},
 	},
 	"docs/failures.md#a-majority-of-nodes-is-lost": {
 		{prompt: "node1#", text: "systemctl stop everpage"},
@@ -285,14 +291,18 @@ func TestGuides(t *testing.T) {
 		r.follow("README.md")
 	})
 
-	t.Run(sourcesGuide, func(t *testing.T) {
-		t.Parallel()
-		r := newReader(t, bin, "db", "node1")
-		r.preparePrimary()
-		r.must("node1#", "systemctl start everpage")
-		r.must("node1#", "everpage attach 'postgresql://replicator:secret@db.example/postgres' --wait")
-		r.follow("docs/" + sourcesGuide + ".md")
-	})
+	for _, names := range separateGuides {
+		t.Run(names[0], func(t *testing.T) {
+			t.Parallel()
+			r := newReader(t, bin, "db", "node1")
+			r.preparePrimary()
+			r.must("node1#", "systemctl start everpage")
+			r.must("node1#", "everpage attach 'postgresql://replicator:secret@db.example/postgres' --wait")
+			for _, name := range names {
+				r.follow("docs/" + name + ".md")
+			}
+		})
+	}
 
 	t.Run("docs", func(t *testing.T) {
 		t.Parallel()
@@ -348,7 +358,7 @@ func TestEveryBlockIsRunOrMarked(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		switch {
 		case filepath.Dir(path) != "docs" || !strings.HasSuffix(path, ".md") || otherPages[name] != "":
-		case slices.Contains(guides, name), name == sourcesGuide:
+		case slices.Contains(guides, name), slices.Contains(slices.Concat(separateGuides...), name):
 			paths = append(paths, path)
 		default:
 			t.Errorf("%s is in neither guides nor otherPages", path)

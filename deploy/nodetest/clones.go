@@ -96,8 +96,8 @@ func (c *Clones) Restart(ctx context.Context, name string) error {
 }
 
 // ServeSQL has ordinary clients ask the node's past at an address, until stop is called.
-func (c *Clones) ServeSQL(address string) (stop func() error, err error) {
-	proxy := exec.Command(c.node.commandBinary(), "sql", "--listen", address, "--clones", c.Dir, "--server", c.node.Address())
+func (c *Clones) ServeSQL(address string, args ...string) (stop func() error, err error) {
+	proxy := exec.Command(c.node.commandBinary(), append([]string{"sql", "--listen", address, "--clones", c.Dir, "--server", c.node.Address()}, args...)...)
 	proxy.Stderr = os.Stderr
 	if err := proxy.Start(); err != nil {
 		return nil, err

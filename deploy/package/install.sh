@@ -43,7 +43,7 @@ bash_completion=share/bash-completion/completions/everpage
 zsh_completion=share/zsh/site-functions/_everpage
 fish_completion=share/fish/vendor_completions.d/everpage.fish
 sysusers=lib/sysusers.d/everpage.conf
-units=(everpage.service everpage-clones.service everpage-prove.service everpage-prove.timer everpage-prove@.service everpage-prove@.timer)
+units=(everpage.service everpage-clones.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@.service everpage-prove@.timer)
 
 # put FILE PATH copies a file to a path below the prefix.
 put() {
@@ -90,7 +90,7 @@ install_all() {
 	# The manual keeps the checkout's layout, so that its links to these files work.
 	(
 		cd "$checkout"
-		find LICENSE README.md ARCHITECTURE.md docs deploy/{systemd,kubernetes,grafana,prometheus/alerts.yml,console/overview.png} \
+		find LICENSE README.md ARCHITECTURE.md docs deploy/{systemd,examples,kubernetes,grafana,prometheus/alerts.yml,console/overview.png} \
 			pageapi/{example_test.go,python/getpage.py,pagepb/everpage/v1/*.proto} -type f ! -name '.*'
 	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"

@@ -53,9 +53,11 @@ type Server struct {
 	held    *Port // nil where the configuration names the port
 	account account
 	proc    *process
-	temp    bool       // dir is ours to remove
-	foreign bool       // see Of
-	locks   []*os.File // held until Close
+	temp    bool // dir is ours to remove
+	foreign bool // see Of
+
+	password, options string     // see OfBranch
+	locks             []*os.File // held until Close
 }
 
 // Start makes a new database cluster with superuser postgres and starts its server. ctx bounds the start, not the
@@ -338,6 +340,10 @@ func (s *Server) logFrom(offset int64) string {
 
 // MakeDir makes a directory that the server may write, for a tablespace or an archive.
 func (s *Server) MakeDir(dir string) error {
+	if parent, err := os.Stat(filepath.Dir(dir)); s.foreign && err == nil { // somebody else's server must own the parent
+		stat := parent.Sys().(*syscall.Stat_t)
+		return errors.Join(os.MkdirAll(dir, 0o700), os.Lchown(dir, int(stat.Uid), int(stat.Gid)))
+	}
 	if err := s.account.mkdir(dir); err != nil {
 		return fmt.Errorf("make %s for the server: %w", dir, err)
 	}

@@ -17,6 +17,15 @@ func Of(ctx context.Context, major int, sockets string, port int) (*Server, erro
 	return &Server{cfg: Config{Major: major}, clients: clients, sockets: sockets, port: port, foreign: true}, err
 }
 
+// OfBranch is Of for a named branch behind the SQL endpoint at a local port. at is a target in its past; it may be empty.
+func OfBranch(ctx context.Context, major, port int, name, password, at string) (*Server, error) {
+	s, err := Of(ctx, major, "127.0.0.1", port)
+	if s.password, s.options = password, "-c everpage.source="+name; at != "" {
+		s.options += " -c everpage.at=" + at
+	}
+	return s, err
+}
+
 // ConnString returns libpq keywords for a connection to a database as superuser postgres: over TCP, unless the server is somebody else's.
 func (s *Server) ConnString(db string) string {
 	quoted := strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(db)
@@ -24,7 +33,11 @@ func (s *Server) ConnString(db string) string {
 	if s.foreign {
 		host = s.sockets
 	}
-	return fmt.Sprintf("host=%s port=%d user=postgres dbname='%s' sslmode=disable connect_timeout=10", host, s.port, quoted)
+	text := fmt.Sprintf("host=%s port=%d user=postgres dbname='%s' sslmode=disable connect_timeout=10", host, s.port, quoted)
+	if s.password != "" {
+		text += fmt.Sprintf(" password=%s options='%s'", s.password, s.options)
+	}
+	return text
 }
 
 // URI returns the same connection as a URI.

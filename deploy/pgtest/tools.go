@@ -19,6 +19,9 @@ func (s *Server) client(ctx context.Context, stdin, program string, args ...stri
 	cmd := exec.CommandContext(ctx, filepath.Join(s.clients, program), args...)
 	cmd.Dir = "/"
 	cmd.Env = append(childEnv("/"), "PGHOST="+s.sockets, "PGPORT="+strconv.Itoa(s.port), "PGUSER=postgres", "PGDATABASE=postgres")
+	if s.password != "" {
+		cmd.Env = append(cmd.Env, "PGPASSWORD="+s.password, "PGOPTIONS="+s.options, "PGSSLMODE=disable")
+	}
 	cmd.Stdin = strings.NewReader(stdin)
 	var stdout, stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr

@@ -19,6 +19,8 @@ type Rule struct {
 	// PerHost tells that the method is about one host's own copy of a source. A host never forwards it, because the
 	// caller would take another host's answer for this one's.
 	PerHost bool
+	// Branch tells that a call may name a named branch in place of a source.
+	Branch bool
 }
 
 // Forwardable reports whether a node that cannot answer for a source may pass the call on to a host.
@@ -41,35 +43,39 @@ var (
 	reader = []pki.Role{pki.Reader, pki.Admin, pki.Node}
 	admin  = []pki.Role{pki.Admin}
 	node   = []pki.Role{pki.Node}
+	// A developer finds a target and manages branches, and reads no data.
+	anyClient = []pki.Role{pki.Status, pki.Developer, pki.Reader, pki.Admin, pki.Node}
+	developer = []pki.Role{pki.Developer, pki.Reader, pki.Admin}
+	door      = []pki.Role{pki.Reader, pki.Admin}
 	// forwarded are calls of administrators that one node hands on to another.
 	forwarded = []pki.Role{pki.Admin, pki.Node}
 )
 
 // Table has the rule of each method, by service and name.
 var Table = map[string]Rule{
-	"PageService/GetPages":         {Roles: reader},
-	"PageService/GetRelSize":       {Roles: reader},
-	"PageService/ListRelations":    {Roles: reader},
-	"PageService/GetSlruSegment":   {Roles: reader},
-	"PageService/ListSlruSegments": {Roles: reader},
-	"PageService/GetPageHistory":   {Roles: reader},
-	"PageService/GetClusterState":  {Roles: reader},
-	"PageService/ResolveTarget":    {Roles: reader},
-	"PageService/GetFingerprint":   {Roles: reader},
-	"PageService/LeaseLsn":         {Roles: reader},
-	"PageService/GetShardMap":      {Roles: status, Scope: SourceOrCluster},
+	"PageService/GetPages":         {Roles: reader, Branch: true},
+	"PageService/GetRelSize":       {Roles: reader, Branch: true},
+	"PageService/ListRelations":    {Roles: reader, Branch: true},
+	"PageService/GetSlruSegment":   {Roles: reader, Branch: true},
+	"PageService/ListSlruSegments": {Roles: reader, Branch: true},
+	"PageService/GetPageHistory":   {Roles: reader, Branch: true},
+	"PageService/GetClusterState":  {Roles: reader, Branch: true},
+	"PageService/ResolveTarget":    {Roles: append(developer, pki.Node), Branch: true},
+	"PageService/GetFingerprint":   {Roles: reader, Branch: true},
+	"PageService/LeaseLsn":         {Roles: reader, Branch: true},
+	"PageService/GetShardMap":      {Roles: anyClient, Scope: SourceOrCluster, Branch: true},
 
-	"PageService/ListChangedBlocks": {Roles: reader},
-	"PageService/ListCommits":       {Roles: reader},
+	"PageService/ListChangedBlocks": {Roles: reader, Branch: true},
+	"PageService/ListCommits":       {Roles: reader, Branch: true},
 
 	"AdminService/Attach":            {Roles: admin, Changes: true},
 	"AdminService/Detach":            {Roles: admin, Changes: true},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},
 	"AdminService/Status":            {Roles: status, Scope: SourceOrCluster},
-	"AdminService/Info":              {Roles: reader},
-	"AdminService/ReserveTimeline":   {Roles: reader},
-	"AdminService/ReadTail":          {Roles: reader},
-	"AdminService/ReadWALFile":       {Roles: reader, PerHost: true},
+	"AdminService/Info":              {Roles: reader, Branch: true},
+	"AdminService/ReserveTimeline":   {Roles: reader, Branch: true},
+	"AdminService/ReadTail":          {Roles: reader, Branch: true},
+	"AdminService/ReadWALFile":       {Roles: reader, PerHost: true, Branch: true},
 	"AdminService/Check":             {Roles: admin, PerHost: true},
 	"AdminService/Repair":            {Roles: admin, Changes: true, PerHost: true},
 	"AdminService/SetNode":           {Roles: admin, Changes: true, Scope: WholeCluster},
@@ -84,8 +90,8 @@ var Table = map[string]Rule{
 	"AdminService/RevokeCertificate": {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ReportProof":       {Roles: admin, Changes: true},
 	"AdminService/RotateSecrets":     {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
-	"AdminService/Activity":          {Roles: reader},
-	"AdminService/ListNotable":       {Roles: reader},
+	"AdminService/Activity":          {Roles: reader, Branch: true},
+	"AdminService/ListNotable":       {Roles: reader, Branch: true},
 	"AdminService/AddSource":         {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/RemoveSource":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
@@ -95,13 +101,26 @@ var Table = map[string]Rule{
 	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},
 	"BackupService/CollectGarbage": {Roles: forwarded, Changes: true},
 	"BackupService/VerifyBackup":   {Roles: admin, PerHost: true},
-	"BackupService/DiskUsage":      {Roles: reader},
-	"BackupService/Retention":      {Roles: status},
+	"BackupService/DiskUsage":      {Roles: reader, Branch: true},
+	"BackupService/Retention":      {Roles: status, Branch: true},
 	"BackupService/ProbeStore":     {Roles: forwarded, PerHost: true},
 	"BackupService/ConfirmKeyCopy": {Roles: admin, Changes: true, Scope: WholeCluster},
 	"BackupService/AddPoint":       {Roles: forwarded, Changes: true},
 	"BackupService/RemovePoint":    {Roles: admin, Changes: true},
 	"BackupService/ListPoints":     {Roles: status},
+
+	"BranchService/CreateBranch":   {Roles: developer, Changes: true, Branch: true},
+	"BranchService/ResetBranch":    {Roles: developer, Changes: true, Branch: true},
+	"BranchService/RemoveBranch":   {Roles: developer, Changes: true, Branch: true},
+	"BranchService/GetBranch":      {Roles: developer, Branch: true},
+	"BranchService/ListBranches":   {Roles: anyClient, Scope: WholeCluster},
+	"BranchService/WakeBranch":     {Roles: door, Branch: true},
+	"BranchService/OpenBranch":     {Roles: door, Changes: true, Branch: true},
+	"BranchService/SleepBranch":    {Roles: door, Branch: true},
+	"BranchService/AppendWAL":      {Roles: door, PerHost: true, Branch: true},
+	"BranchService/ReportBranches": {Roles: node, Scope: BetweenNodes},
+	"BranchService/PollEpoch":      {Roles: node, Scope: BetweenNodes},
+	"BranchService/FetchBranch":    {Roles: node, Scope: BetweenNodes},
 
 	"NodeService/Join":          {Roles: node, Scope: WholeCluster},
 	"NodeService/Propose":       {Roles: node, Scope: WholeCluster},

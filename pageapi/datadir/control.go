@@ -28,7 +28,10 @@ func (b *builder) control(context.Context) error {
 		return fmt.Errorf("cannot create a checkpoint at %s with WAL segments of %d bytes", b.o.At, size)
 	}
 	parent := c.Copy.Timeline
-	if b.o.Timeline <= parent {
+	if b.o.Continue && (b.o.Timeline != parent || b.o.WAL != nil) {
+		return fmt.Errorf("cannot continue timeline %d at %s, which is on timeline %d", b.o.Timeline, b.o.At, parent)
+	}
+	if !b.o.Continue && b.o.Timeline <= parent {
 		return fmt.Errorf("new timeline %d must be greater than timeline %d, which contains %s", b.o.Timeline, parent, b.o.At)
 	}
 	if uint64(b.o.At)/size+1 > ^uint64(0)/size-1 {
@@ -44,6 +47,9 @@ func (b *builder) control(context.Context) error {
 	history, err := extendHistory(b.o.Parents, parent, at, b.o.Reason)
 	if err != nil {
 		return err
+	}
+	if b.o.Continue {
+		history = b.o.Parents
 	}
 
 	c.State = pg.DBShutdowned

@@ -22,6 +22,8 @@ type Options struct {
 	At pg.LSN
 	// Timeline is the new timeline that the server will write. If the server may become the primary, it must be above every timeline that a primary has used.
 	Timeline pg.TimelineID
+	// Continue has the server stay on the timeline that At lies on, with the next segment. Timeline must be that one.
+	Continue bool
 	// Parents is the content of the history file of the timeline that At lies on; empty on timeline 1.
 	Parents []byte
 	// WAL is what the new timeline begins with. Nil: it is nowhere any more, and the timeline begins with the next segment, so that no standby can cross the switch.

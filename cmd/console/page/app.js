@@ -1,4 +1,5 @@
 import { ask, command, enter, h, imply, put, sentence, source, sourceLink, zone } from './dom.js';
+import branches from './branches.js';
 import overview from './overview.js';
 import pages from './pages.js';
 import relations from './relations.js';
@@ -6,7 +7,7 @@ import sources, { live } from './sources.js';
 import time from './time.js';
 import transaction from './transaction.js';
 
-const views = { sources, overview, time, pages, relations, transaction };
+const views = { sources, branches, overview, time, pages, relations, transaction };
 const view = document.getElementById('view');
 const trouble = document.getElementById('trouble');
 let leave = new AbortController();
@@ -92,7 +93,8 @@ async function learnSources() {
 function show() {
   const [name, ...rest] = location.hash.slice(1).split('?');
   const unselected = several && !source;
-  const chosen = unselected || (several && !name) ? 'sources' : Object.hasOwn(views, name) ? name : 'overview';
+  const chosen = (unselected && name !== 'branches') || (several && !name) ? 'sources' : Object.hasOwn(views, name) ? name : 'overview';
+  const ofCluster = chosen === 'sources' || chosen === 'branches';
   leave.abort();
   leave = new AbortController();
   const { signal } = leave;
@@ -102,10 +104,10 @@ function show() {
   }
   wrong.clear();
   report(null);
-  document.title = `${chosen[0].toUpperCase()}${chosen.slice(1)}${source && chosen !== 'sources' ? ` · ${source}` : ''} · Everpage`;
+  document.title = `${chosen[0].toUpperCase()}${chosen.slice(1)}${source && !ofCluster ? ` · ${source}` : ''} · Everpage`;
   const root = h('div', { class: chosen });
   view.replaceChildren(root);
-  if (chosen === 'sources') put(document.getElementById('primary'), null);
+  if (ofCluster) put(document.getElementById('primary'), null);
   else every(signal, 5000, showContext);
   views[chosen](root, { every: (period, job) => every(signal, period, job), report: (error) => signal.aborted || (error?.denied ? refused(error) : report(error, view)), signal, fields: new URLSearchParams(rest.join('?')) });
 }

@@ -12,7 +12,7 @@ import (
 
 // sourceCommands are the commands that are about one source. An entry includes its subcommands.
 var sourceCommands = []string{
-	"attach", "detach", "status", "info", "doctor", "console", "clone create", "sql", "changes", "undo", "diff", "row history", "lsn",
+	"attach", "detach", "status", "info", "doctor", "console", "clone create", "branch create", "sql", "changes", "undo", "diff", "row history", "lsn",
 	"bisect", "rescue", "restore", "rel", "page", "wal fetch", "wal stats", "du", "retention", "keep", "gc", "history", "backup",
 	"prove", "verify", "check", "repair", "shard", "chunk", "bench getpage",
 }
@@ -23,8 +23,9 @@ func TakesSource(path string) bool {
 }
 
 // suggestion matches a command with its subcommand. "everpage sql" is only mentioned, never suggested, and serves all sources.
+// "everpage branch create" is suggested with its parent.
 var suggestion = func() *regexp.Regexp {
-	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" })
+	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" || c == "branch create" })
 	const subcommands = "add|drop|end-lease|find|get|history|list|move|now|rm|set|show|size|undrop"
 	return regexp.MustCompile(`\beverpage (?:` + strings.Join(commands, "|") + `)\b(?: (?:` + subcommands + `)\b)?`)
 }()

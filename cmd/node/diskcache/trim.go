@@ -305,6 +305,11 @@ func (t *Trimmer) trim(ctx context.Context, branch uint32, list []candidate, to 
 				batch.Pins = append(batch.Pins, l.LSN)
 			}
 		}
+		for _, b := range s.Named {
+			if b.Parent == branch {
+				batch.Pins = append(batch.Pins, b.Fork)
+			}
+		}
 		got, err := t.store.Trim(ctx, branch, batch, opt)
 		if err == nil {
 			err = t.store.Reclaim(ctx)

@@ -71,6 +71,8 @@ type Options struct {
 
 	Room func(ctx context.Context) (uint64, error) // what a disk budget leaves for a new history; nil: there is no budget
 
+	MayLeave func(ctx context.Context) error // fails while the node is needed for more than its WAL; nil: it never is
+
 	Log *slog.Logger
 }
 

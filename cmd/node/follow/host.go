@@ -139,6 +139,11 @@ func (h *Host) leave(ctx context.Context, s *cluster.State) (err error) {
 	if err := h.checkHandedOver(ctx, s); err != nil {
 		return err
 	}
+	if h.f.opt.MayLeave != nil {
+		if err := h.f.opt.MayLeave(ctx); err != nil {
+			return err
+		}
+	}
 	_, err = h.f.cluster.Propose(ctx, &command.RemoveHost{Node: h.f.cluster.ID(), Epoch: s.MapEpoch})
 	return err
 }

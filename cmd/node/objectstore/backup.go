@@ -62,11 +62,12 @@ type Objects struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 
-	stalls      stalls
-	files       storedFiles
-	purgedTerm  uint64          // in which purgeSecrets last finished
-	purgedEpoch uint64          // of fsm.Follow, in which purgeDefault last finished
-	returned    <-chan struct{} // for which refill waits
+	stalls       stalls
+	files        storedFiles
+	namedUploads namedUploads
+	purgedTerm   uint64          // in which purgeSecrets last finished
+	purgedEpoch  uint64          // of fsm.Follow, in which purgeDefault last finished
+	returned     <-chan struct{} // for which refill waits
 
 	Backend  *Backend
 	Store    *store.Counter
@@ -104,6 +105,7 @@ func (o *Objects) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
+	g.Go(func() error { return o.runNamed(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
 	g.Go(func() error { return o.watchStages(ctx) })
 	g.Go(func() error { return repeat(ctx, o.refill) })
@@ -245,7 +247,7 @@ func (o *Objects) root() (backup.Root, bool) {
 			return r, false
 		}
 	}
-	return r, true
+	return r, describeNamed(s, &r) == nil
 }
 
 // Lag is how far the store's layers are behind what can be read here.

@@ -68,7 +68,7 @@ type idleness struct {
 
 func (i *idleness) same(s *cluster.State) bool {
 	return i.state != nil && slices.Equal(s.Manifests, i.state.Manifests) && s.Follow.Epoch == i.state.Follow.Epoch &&
-		s.Keep == i.state.Keep && s.Source.Term == i.state.Source.Term
+		s.Keep == i.state.Keep && s.Source.Term == i.state.Source.Term && SameNamed(s, i.state)
 }
 
 func (i *idleness) skips(s *cluster.State, now time.Time) bool {

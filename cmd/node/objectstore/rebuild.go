@@ -41,7 +41,7 @@ func (o *Objects) Rebuild(ctx context.Context) error {
 
 // uploadAll uploads this node's shards, and succeeds if all nodes' manifests are in the store and, on the leader, in a root.
 func (o *Objects) uploadAll(ctx context.Context) error {
-	if err := o.Uploader.Now(ctx); err != nil {
+	if err := o.UploadNow(ctx); err != nil {
 		return err
 	}
 	if _, err := o.Source.Manifests(ctx, o.Branches(), o.store.Shards()); err != nil {

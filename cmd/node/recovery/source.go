@@ -103,6 +103,7 @@ func (n *source) recoverHistory(ctx context.Context, root *backup.Root) ([]backu
 		return nil, err
 	}
 	var end pg.LSN
+	ends := map[uint32]pg.LSN{}
 	for _, l := range lines {
 		at, err := n.recoverLine(ctx, root, l, resume)
 		if err != nil && l.Branch == main {
@@ -115,9 +116,9 @@ func (n *source) recoverHistory(ctx context.Context, root *backup.Root) ([]backu
 				n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
 			}
 		}
-		end = max(end, at)
+		end, ends[l.Branch] = max(end, at), max(at, resume[l.Branch].Readable)
 	}
-	if err := n.recoverState(ctx, root, lines, main); err != nil {
+	if err := n.recoverState(ctx, root, lines, main, ends); err != nil {
 		return nil, err
 	}
 	n.Log.Info("recovered from the object store", "branch", main, "layers_up_to", resume[main].Resume, "wal_up_to", end, "written", root.Written)
@@ -186,7 +187,7 @@ func (n *source) recoverLine(ctx context.Context, root *backup.Root, l backup.Br
 }
 
 // recoverState has the new cluster agree on what the root says.
-func (n *source) recoverState(ctx context.Context, root *backup.Root, lines []backup.BranchRecord, main uint32) error {
+func (n *source) recoverState(ctx context.Context, root *backup.Root, lines []backup.BranchRecord, main uint32, ends map[uint32]pg.LSN) error {
 	for _, l := range lines {
 		if _, err := n.Cluster.Propose(ctx, &command.SetBranch{
 			Number: l.Branch, Parent: l.Parent, Fork: l.Fork, Timeline: l.Timeline, History: l.History, Start: l.Start, Begin: l.Begin, Imported: true, Main: l.Branch == main,
@@ -196,6 +197,9 @@ func (n *source) recoverState(ctx context.Context, root *backup.Root, lines []ba
 		}
 	}
 	if err := n.Registry.Restore(ctx, root); err != nil {
+		return err
+	}
+	if err := n.recoverNamed(ctx, root, ends); err != nil { // before the horizons, which may have passed their forks
 		return err
 	}
 	if err := n.recoverHorizon(ctx, root, main); err != nil {
@@ -272,7 +276,11 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 		}
 	}
 	// A parent's horizon can pass a fork only after the child's has.
-	for _, b := range slices.Backward(n.Cluster.State().Branches) {
+	branches := slices.Clone(n.Cluster.State().Branches)
+	for _, b := range n.Cluster.State().Named {
+		branches = append(branches, fsm.Branch{Number: b.Number})
+	}
+	for _, b := range slices.Backward(branches) {
 		h := root.Horizons[b.Number]
 		if h == 0 {
 			continue

@@ -46,7 +46,7 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 		}
 		out = append(out, t)
 	}
-	return out
+	return append(out, r.namedTargets(s, newest)...)
 }
 
 // newestCommit is the time of the newest commit that this node knows of, or now where that is earlier. Retention counts from there: a clock that jumps

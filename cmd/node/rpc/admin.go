@@ -122,7 +122,7 @@ func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResp
 
 func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, error) {
 	resp := &pb.InfoResponse{Cluster: a.n.opt.ClusterName, Notes: a.n.walNotes(ctx), Retention: a.n.cluster.State().Kept().String(), Proof: proofToWire(a.n.cluster.State())}
-	for _, b := range a.n.store.Branches() {
+	for _, b := range a.n.shownBranches() {
 		info, err := a.n.branchInfo(ctx, b)
 		if err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
@@ -154,7 +154,7 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 			info.Lost = append(info.Lost, &pb.LostCommit{Xid: c.XID, TimeUs: int64(c.Time), Lsn: uint64(c.End)})
 		}
 	}
-	if info.Alias != "" {
+	if info.Alias != "" && !n.isBranch {
 		info.Damaged = damagedToWire(n.opt.Damage.Found())
 	}
 	if u := p.Unredone; u != nil && u.Metadata != 0 {
@@ -227,6 +227,9 @@ const (
 )
 
 func (a *admin) ReadTail(req *pb.ReadTailRequest, s pb.AdminService_ReadTailServer) error {
+	if err := a.n.refuseWAL(req.Branch); err != nil {
+		return err
+	}
 	tail, err := a.n.follow.Tail(s.Context(), req.Branch, pg.LSN(req.Lsn))
 	if err != nil {
 		return status.Error(codes.NotFound, err.Error())
@@ -255,6 +258,9 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return status.Error(codes.Unavailable, err.Error())
 		}
 		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err := a.n.refuseWAL(req.Branch); err != nil { // not NotFound, which would end a recovery early
+		return status.Error(codes.FailedPrecondition, status.Convert(err).Message())
 	}
 	files := follow.Files{Follower: a.n.follow}
 	if tli, err := wal.ParseHistoryName(req.Name); err == nil {

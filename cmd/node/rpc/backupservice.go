@@ -127,7 +127,7 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 			}
 		}
 	}
-	upload := b.Uploader.Now
+	upload := b.UploadNow
 	if req.Rebuild {
 		upload = b.Rebuild
 	}

@@ -160,14 +160,14 @@ func (a *admin) MoveChunk(ctx context.Context, r *pb.MoveChunkRequest) (*pb.Move
 
 // ends are the nodes that a replica goes to and from. The one must be there.
 func (a *admin) ends(s *cluster.State, toName, fromName string) (to, from string, err error) {
-	if to, err = named(s, toName); err != nil {
+	if to, err = nodeNamed(s, toName); err != nil {
 		return "", "", err
 	}
 	if alive, _ := a.n.cluster.Alive(to); !alive {
 		return "", "", status.Error(codes.FailedPrecondition, fmt.Sprintf("cannot move a chunk to node %s: it does not respond", toName))
 	}
 	if fromName != "" {
-		if from, err = named(s, fromName); err != nil {
+		if from, err = nodeNamed(s, fromName); err != nil {
 			return "", "", err
 		}
 	}

@@ -98,8 +98,8 @@ func countReplicas(source *cluster.Cluster) ReplicaCount {
 	return c
 }
 
-// named finds a node for an administrator.
-func named(s *cluster.State, name string) (string, error) {
+// nodeNamed finds a node for an administrator.
+func nodeNamed(s *cluster.State, name string) (string, error) {
 	n := s.NodeNamed(name)
 	if n == nil {
 		return "", status.Error(codes.FailedPrecondition, fmt.Sprintf(`node %s is not a member of the cluster; run "everpage node list" to see the members`, name))
@@ -111,7 +111,7 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
 		return nil, adminError(err)
 	}
-	id, err := named(a.n.cluster.State(), r.Name)
+	id, err := nodeNamed(a.n.cluster.State(), r.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -141,6 +141,14 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 				}
 			}
 		}
+		for _, n := range a.n.opt.Server.Running() {
+			if r.Force {
+				break
+			}
+			if err := n.opt.Named.CheckRedundant(ctx, id); err != nil {
+				return nil, status.Errorf(codes.FailedPrecondition, `cannot remove node %s: %v; drain it and try again later, or use --force`, r.Name, err)
+			}
+		}
 		cmd = &command.RemoveNode{ID: id, Force: r.Force, Slot: slot}
 	default:
 		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown action %q", r.Action))
@@ -165,7 +173,7 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 		return nil, adminError(err)
 	}
 	s := a.n.cluster.State()
-	to, err := named(s, r.To)
+	to, err := nodeNamed(s, r.To)
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +185,7 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 	}
 	from := ""
 	if r.From != "" {
-		if from, err = named(s, r.From); err != nil {
+		if from, err = nodeNamed(s, r.From); err != nil {
 			return nil, err
 		}
 		if s.Map[r.Shard].Replica(from) == nil {
@@ -216,7 +224,7 @@ func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.Se
 // walNotes says where received WAL ends, over all nodes, and whether all could be asked: a commit that waited for some of them is on at least one of those.
 func (n *Services) walNotes(ctx context.Context) []string {
 	s := n.cluster.State()
-	if len(s.Nodes) < 2 || s.Main == 0 {
+	if len(s.Nodes) < 2 || s.Main == 0 || n.isBranch {
 		return nil
 	}
 	var end pg.LSN

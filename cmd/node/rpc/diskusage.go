@@ -41,6 +41,9 @@ func (n *Services) diskUsage(ctx context.Context, branch uint32) (*pb.DiskUsageR
 		return nil, err
 	}
 	resp := &pb.DiskUsageResponse{Branch: branch, LocalBytes: n.store.Stats().DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool))}
+	if n.cluster.State().Named.Number(branch) != nil {
+		resp.LocalBytes, resp.SpoolBytes = n.store.BranchBytes(branch), 0
+	}
 	for name, bytes := range sums {
 		resp.Relations = append(resp.Relations, &pb.RelationUsage{Relation: name, Bytes: bytes})
 	}
@@ -78,6 +81,9 @@ func (n *Services) inStore(ctx context.Context, branch uint32) (out stored) {
 	b := n.objects
 	if b == nil {
 		return out
+	}
+	if named := n.cluster.State().Named.Number(branch); named != nil {
+		return stored{n.store.Oldest(branch), named.BackedUp(), branchToWire(named, n.source).StoreBytes}
 	}
 	ctx, cancel := context.WithTimeout(ctx, manifestsWait)
 	defer cancel()
@@ -134,10 +140,14 @@ func (n *Services) Lag(branch uint32) (l Lag) {
 	}
 	l.BackedUp = true
 	p, _ := n.store.Progress(branch)
-	if at, _ := n.cluster.State().BackedUp(branch); p.Readable > at {
+	at, _ := n.cluster.State().BackedUp(branch)
+	if named := n.cluster.State().Named.Number(branch); named != nil {
+		at = named.BackedUp()
+	}
+	if p.Readable > at {
 		l.BackupBytes, l.BackupSeconds = uint64(p.Readable-at), n.lagSeconds(branch, at)
 	}
-	if st, ok := n.follow.Archive(); ok && branch == n.cluster.State().MainBranch() {
+	if st, ok := n.follow.Archive(); ok && branch == n.home().pages.main() {
 		l.Archived = true
 		if l.ArchiveBytes = st.Lag(); st.Lag() > 0 {
 			l.ArchiveSeconds = n.lagSeconds(branch, st.End)

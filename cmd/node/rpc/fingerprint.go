@@ -25,6 +25,9 @@ func identityOf(s *fsm.State) pageapi.Identity {
 	if s.Source.ID != "" { // each source counts its own epochs
 		id.Cluster += "/" + s.Source.ID
 	}
+	if b := s.Named.Number(s.Main); b != nil { // and so does each named branch
+		id.Cluster += "/" + b.Name
+	}
 	if s.Format >= fsm.SourcesFormat {
 		id.Source, id.SourceUnused = s.SourceName(), !s.InUse() || s.Source.Removed > 0
 	}
@@ -114,6 +117,9 @@ func (f fingerprints) absence(at pageapi.Position, limited bool) pageapi.Absence
 	}
 	if fork, left := s.MainLeft(at.Branch); left && fork < at.LSN && here && p.Readable < at.LSN {
 		return pageapi.AbsentEnded
+	}
+	if s.Named.Number(at.Branch) != nil {
+		return pageapi.AbsentPending
 	}
 	following := f.n.follow.Status()
 	known := following.Durable

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/backup/archive"
+	"everpage/chunk"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -152,7 +153,7 @@ func (s *backupService) collectHere(ctx context.Context, dryRun bool) (*pb.Colle
 		}
 	}
 	resp := &pb.CollectGarbageResponse{Done: true}
-	for _, b := range n.store.Branches() {
+	for _, b := range append(n.store.Branches(), chunk.Unsharded(n.store)...) {
 		if horizons[b] == 0 && (dryRun || n.opt.Trimmer == nil || n.opt.Trimmer.Start(b) == 0) {
 			continue
 		}
@@ -241,6 +242,8 @@ func (s *backupService) DiskUsage(ctx context.Context, r *pb.DiskUsageRequest) (
 	})
 	if n.objects != nil {
 		resp.StoreBytes = n.inStore(ctx, branch).layers
+	}
+	if n.objects != nil && !n.isBranch {
 		for _, w := range n.objects.WAL() {
 			inv, err := archive.List(ctx, n.objects.Store, w.ID)
 			if err != nil {

@@ -18,7 +18,7 @@ var adviceFields = []protoreflect.Name{"message", "follow_message", "warning", "
 // hintSource is the source that the commands suggested by a call must name. It is empty if the call is not a client's
 // about one source, or if the cluster has only the default one.
 func hintSource(n *Services, scope access.Scope) string {
-	if s := n.cluster.State(); len(s.Whole().Sources) > 0 && s.InUse() && (scope == access.OneSource || scope == access.SourceOrCluster) {
+	if s := n.cluster.State(); (n.isBranch || len(s.Whole().Sources) > 0) && s.InUse() && (scope == access.OneSource || scope == access.SourceOrCluster) {
 		return s.SourceName()
 	}
 	return ""

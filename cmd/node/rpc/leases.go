@@ -74,7 +74,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 		return lease, leaseError(err)
 	}
 	if lease.ID == 0 {
-		l.n.awaitRoot(ctx)
+		l.n.home().awaitRoot(ctx)
 	}
 	lease.ID, lease.Expires, lease.Moment = id, began.Add(d), want.Moment
 	return lease, nil

@@ -35,7 +35,7 @@ func sameLease(a, b fsm.Lease) bool {
 // sameKept reports whether two states keep the same history.
 func sameKept(a, b *fsm.State) bool {
 	return slices.EqualFunc(a.Leases, b.Leases, sameLease) && slices.Equal(a.Points, b.Points) && a.Keep == b.Keep &&
-		a.Retention == b.Retention && a.RetentionBytes == b.RetentionBytes
+		a.Retention == b.Retention && a.RetentionBytes == b.RetentionBytes && objectstore.SameNamed(a, b)
 }
 
 // needsRoot reports whether a state differs from the saved one in something that a recovery must know.

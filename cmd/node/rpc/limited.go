@@ -23,11 +23,11 @@ import (
 
 // checkLimit refuses a limit that a new certificate cannot have.
 func (n *Services) checkLimit(ctx context.Context, who pki.Identity) error {
-	if !who.Limited() {
-		return nil
-	}
 	if err := who.CheckLimit(); err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	if !who.Limited() {
+		return nil
 	}
 	if err := n.cluster.ReadBarrier(ctx); err != nil {
 		return adminError(err)
@@ -39,6 +39,9 @@ func (n *Services) checkLimit(ctx context.Context, who pki.Identity) error {
 	for _, name := range who.Sources {
 		if err := command.CheckSourceName(name); err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())
+		}
+		if b, _ := fsm.FindNamed(state, name); b != nil && who.Role != pki.Developer {
+			return status.Errorf(codes.InvalidArgument, "%q is a branch, and its pages hold all data of its source; name the source, or use the role developer", name)
 		}
 		if _, err := choose(state, who, name, access.OneSource); err != nil {
 			return pageapi.StatusError(err)

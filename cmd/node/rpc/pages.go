@@ -28,13 +28,15 @@ const maxDamage = 200
 type pages struct {
 	store *chunk.Store
 	main  func() uint32 // the number of the branch that the alias main (0 on the wire) names; 0: there is none yet
-	maps  atomic.Pointer[placement.Map]
+	maps  *atomic.Pointer[placement.Map]
 	// read is told of every page that is read.
 	read func(key pg.PageKey, at pg.LSN)
 	// name is what a damaged relation is called, if that is known already.
 	name func(fork pg.RelFork) string
 	// behind explains why an LSN is not readable yet: which link is behind.
 	behind func(branch uint32, lsn pg.LSN) string
+	// settle waits until the latest LSN of a branch can be told.
+	settle func(ctx context.Context, branch uint32) error
 	state  func() *fsm.State
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
 	files       func(branch uint32, at pg.LSN) (files []ingest.ConfigFile, known, partly bool, err error)
@@ -94,14 +96,18 @@ func (p *pages) Position(ctx context.Context, at pageapi.Position, wait time.Dur
 		}
 		at.Main = false
 	}
-	at.Branch = p.branch(at.Branch)
+	if at.Branch = p.branch(at.Branch); at.LSN == 0 {
+		if err := p.settle(ctx, at.Branch); err != nil {
+			return at, err
+		}
+	}
 	progress, ok := p.store.Progress(at.Branch)
 	if !ok {
 		parent, fork := p.parent(ctx, at.Branch)
 		switch {
 		case parent == 0:
 			return at, noData(at.Branch)
-		case at.LSN != 0 && at.LSN <= fork: // the same there
+		case at.LSN != 0 && at.LSN <= fork && p.state().Named.Number(at.Branch) == nil: // the same there
 			at.Branch = parent
 			return p.Position(ctx, at, wait)
 		}
@@ -124,7 +130,7 @@ func (p *pages) ReadablePosition(at pageapi.Position) (pageapi.Position, bool) {
 	}
 	at.Branch, at.Main = p.branch(at.Branch), false
 	progress, ok := p.store.Progress(at.Branch)
-	if !ok || at.LSN > progress.Readable {
+	if !ok || at.LSN > progress.Readable || at.LSN == 0 && progress.Unsharded {
 		return at, false
 	}
 	at, err := p.positionOn(context.Background(), at, progress, noWait)
@@ -177,6 +183,9 @@ func (p *pages) forked(ctx context.Context, branch uint32, fork pg.LSN, wait tim
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	err := p.store.Wait(ctx, branch, fork)
+	if b := p.state().Named.Number(branch); b != nil && err != nil {
+		return pageapi.Errorf(pageapi.Unavailable, "branch %q is not available on this node yet: it needs its parent up to %s", b.Name, fork)
+	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return pageapi.Errorf(pageapi.Unavailable, "branch %d is not available yet: the primary switched to it at %s, and the old timeline is still being ingested up to there; earlier LSNs can be read", branch, fork)
 	}
@@ -414,6 +423,9 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 // locate is target.Resolver.Locate.
 func (p *pages) locate(ctx context.Context, t pageapi.Target) (uint32, chunk.Progress, error) {
 	branch := p.branch(t.Branch)
+	if err := p.settle(ctx, branch); err != nil {
+		return 0, chunk.Progress{}, err
+	}
 	progress, ok := p.store.Progress(branch)
 	if !ok {
 		parent, fork := p.parent(ctx, branch)

@@ -30,6 +30,9 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 	case source.Purging():
 		return nil, status.Errorf(codes.FailedPrecondition, "source %q was removed more than a day ago, and its data is being deleted", req.Name)
 	}
+	if err := fsm.RefuseRemoval(s); err != nil { // before the caller detaches the primary
+		return nil, adminError(err)
+	}
 	resp := &pb.RemoveSourceResponse{Leases: uint32(len(s.Leases)), Removed: source.Removed > 0}
 	if s.Follow.Conninfo != "" {
 		resp.Primary = s.Follow.Primary

@@ -86,10 +86,14 @@ func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (
 	st := s.n.cluster.State()
 	resp := &pb.RetentionResponse{Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st), Points: s.points(st), Warning: s.n.retention.PointsWarning(st)}
 	targets := map[uint32]retention.Target{}
-	for _, t := range s.n.retention.Targets(ctx, st, s.n.retention.Silence) {
+	for _, t := range s.n.retention.Targets(ctx, s.n.home().cluster.State(), s.n.retention.Silence) {
 		targets[t.Branch] = t
 	}
-	for _, b := range st.Branches {
+	list := st.Branches
+	if main := st.Branch(0); s.n.isBranch && main != nil {
+		list = []fsm.Branch{*main}
+	}
+	for _, b := range list {
 		h, t := st.Horizon(b.Number), targets[b.Number]
 		oldest := s.n.store.Oldest(b.Number)
 		bh := &pb.BranchHorizon{
@@ -103,7 +107,7 @@ func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (
 		}
 		resp.Branches = append(resp.Branches, bh)
 	}
-	if r.Costs {
+	if r.Costs && !s.n.isBranch {
 		s.n.addCosts(ctx, st, resp)
 	}
 	return resp, nil

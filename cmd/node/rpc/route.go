@@ -63,7 +63,7 @@ func (s *Server) routeUnary(ctx context.Context, req any, info *grpc.UnaryServer
 		return nil
 	}
 	c.serve = func(ctx context.Context, n *Services) (err error) {
-		if n.source.ID == "" {
+		if n.source.Name == "" {
 			resp, err = handleAtHome(ctx, req)
 		} else {
 			resp, err = c.unary(c.of(n), ctx, c.decode, nil)
@@ -97,7 +97,7 @@ func (s *Server) routeStream(_ any, stream grpc.ServerStream, info *grpc.StreamS
 		return err
 	}
 	c.serve = func(ctx context.Context, n *Services) error {
-		return hintError(hintSource(n, c.Scope), handle(c.of(n), received{stream, ctx, c}))
+		return hintError(hintSource(n, c.Scope), handle(c.of(n), &received{stream, ctx, c}))
 	}
 	return s.dispatch(stream.Context(), c)
 }
@@ -107,18 +107,24 @@ func (c *call) decode(into any) error {
 	return nil
 }
 
-// received is a stream whose only request has been read already.
+// received is a stream whose first request has been read already.
 type received struct {
 	grpc.ServerStream
 	ctx  context.Context
-	call *call
+	call *call // nil once that request is passed on
 }
 
 // Context implements grpc.ServerStream.
-func (r received) Context() context.Context { return r.ctx }
+func (r *received) Context() context.Context { return r.ctx }
 
 // RecvMsg implements grpc.ServerStream.
-func (r received) RecvMsg(m any) error { return r.call.decode(m) }
+func (r *received) RecvMsg(m any) error {
+	if first := r.call; first != nil {
+		r.call = nil
+		return first.decode(m)
+	}
+	return r.ServerStream.RecvMsg(m)
+}
 
 // Another node may have heard of a new source a moment before this one, and the hosts then have to open it.
 const (
@@ -169,15 +175,18 @@ func (s *Server) attempt(ctx context.Context, c *call, name string) (outcome, un
 	} else if err != nil {
 		return nil, err
 	}
+	if source.isBranch && !c.Branch {
+		return nil, pageapi.Errorf(pageapi.Invalid, `%q is a branch, and this applies only to sources; "everpage branch list" shows its state and its source`, source.Name)
+	}
 	x := s.hosted.get(source.ID)
-	unanswered = s.whyNotHere(source, x)
+	unanswered = s.whyNotHere(source.SourceInfo, x)
 	switch {
 	case unanswered == nil:
-		return c.serveBy(ctx, x)
+		return c.serveBy(ctx, x, source)
 	case c.method == pb.PageService_GetShardMap_FullMethodName: // clients must find the hosts while none of them responds
-		return c.replyWithMap(ctx, absentServer(state.View(source.ID), unanswered)), nil
+		return c.replyWithMap(ctx, absentServer(source.view(state), unanswered)), nil
 	case c.mayForward(ctx, source.Host(s.cluster.ID()) != nil):
-		outcome, refusal := s.forward(ctx, c, state.View(source.ID), x.services != nil)
+		outcome, refusal := s.forward(ctx, c, source.view(state), x.services != nil)
 		if refusal == nil {
 			return outcome, nil
 		}
@@ -186,15 +195,16 @@ func (s *Server) attempt(ctx context.Context, c *call, name string) (outcome, un
 		}
 	}
 	if x.services != nil && !strings.HasPrefix(c.method, "/"+pb.PageService_ServiceDesc.ServiceName) { // it needs no pages
-		return c.serveBy(ctx, x)
+		return c.serveBy(ctx, x, source)
 	}
 	return nil, unanswered
 }
 
 // serveBy answers a call on this node. Its results are those of attempt.
-func (c *call) serveBy(ctx context.Context, x hosting) (outcome, unanswered error) {
-	n := x.services
+func (c *call) serveBy(ctx context.Context, x hosting, source chosen) (outcome, unanswered error) {
+	n := source.services(x)
 	if n.source.ID == "" { // it ends with the server
+		nameSource(ctx, n.source)
 		return c.serve(ctx, n), nil
 	}
 	if !x.hold() { // the next attempt finds out why
@@ -213,7 +223,7 @@ func (c *call) serveBy(ctx context.Context, x hosting) (outcome, unanswered erro
 
 // nameSource tells the client which source the response is for.
 func nameSource(ctx context.Context, source fsm.SourceInfo) {
-	if source.ID != "" {
+	if source.Name != "" {
 		_ = grpc.SetHeader(ctx, metadata.Pairs(pageapi.SourceHeader, source.Name)) // fails only once the call has ended
 	}
 }
@@ -244,7 +254,7 @@ func (s *Server) routePageStream(stream grpc.ServerStream) error {
 	if err != nil {
 		return pageapi.StatusError(err)
 	}
-	nameSource(ctx, source)
+	nameSource(ctx, source.SourceInfo)
 	return s.hosted.get("").services.pageServer.GetPagesOf(cmp.Or(source.Name, command.DefaultSource), stream)
 }
 
@@ -258,48 +268,11 @@ func (s *Server) routePages(who pki.Identity, name string) (*pageapi.Server, err
 		return nil, err
 	}
 	x := s.hosted.get(source.ID)
-	switch err = s.whyNotHere(source, x); {
+	switch err = s.whyNotHere(source.SourceInfo, x); {
 	case err == nil:
-		return x.services.pageServer, nil
+		return source.services(x).pageServer, nil
 	case errors.Is(err, errNotHost):
 		err = pageapi.Errorf(pageapi.WrongOwner, "%w", err)
 	}
-	return absentServer(state.View(source.ID), err), nil
-}
-
-// choose decides which source a call is about. A source that the caller may not see takes the same path as one that does
-// not exist. errNoSource means that the call is to show the nodes alone.
-func choose(state *fsm.State, who pki.Identity, name string, scope access.Scope) (fsm.SourceInfo, error) {
-	if scope == access.WholeCluster {
-		return state.Source, nil
-	}
-	if name == "" {
-		switch names := state.Candidates(who.MaySee); {
-		case scope == access.BetweenNodes, len(names) != 1 && scope == access.SourceOrCluster, len(names) == 0 && !who.Limited():
-			name = command.DefaultSource
-		case len(names) == 0:
-			name = who.Sources[0]
-		case len(names) == 1:
-			name = names[0]
-		default:
-			return fsm.SourceInfo{}, pageapi.Errorf(pageapi.Invalid, "the cluster has several sources; choose one with --source: %s", strings.Join(names, ", "))
-		}
-	}
-	var source fsm.SourceInfo
-	found := false
-	if who.MaySee(name) {
-		source, found = state.FindSource(name)
-	}
-	switch {
-	case !found && name == command.DefaultSource && scope == access.SourceOrCluster:
-		return source, errNoSource
-	case !found:
-		if err := command.CheckSourceName(name); err != nil {
-			return source, pageapi.Errorf(pageapi.Invalid, "%w", err)
-		}
-		return source, pageapi.Errorf(pageapi.NotFound, `source %q %w; run "everpage source list" to see the sources`, name, errUnknownSource)
-	case source.Removed > 0 && scope != access.BetweenNodes && (scope != access.SourceOrCluster || source.ID != ""):
-		return source, pageapi.Errorf(pageapi.NotFound, `source %q was removed; "everpage source rm %[1]s --undo" restores it within a day`, name)
-	}
-	return source, nil
+	return absentServer(source.view(state), err), nil
 }

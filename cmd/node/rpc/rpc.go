@@ -10,9 +10,11 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cluster/placement"
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/keys"
 	"everpage/cmd/node/objectstore"
@@ -35,6 +37,7 @@ type Options struct {
 	Store     *chunk.Store
 	Peers     *peer.Peers
 	Follower  *follow.Follower
+	Named     *named.Keeper
 	Retention *retention.Retention
 	Usage     *inventory.Usage
 	Damage    *damage.Inspector
@@ -60,14 +63,25 @@ type Services struct {
 	began      time.Time // when the node was ready to answer, which may be long after its start
 	saver      leaseSaver
 	inspectors atomic.Int32 // see Inspect
+
+	isBranch bool      // they are the view of a named branch, whose name source has
+	parent   *Services // of such a view
+	views    branchViews
 }
 
 // New answers nothing until it is added to the Server.
 func New(opt Options) *Services {
+	n := newServices(opt)
+	n.pages.maps = new(atomic.Pointer[placement.Map])
+	n.Refresh(n.cluster.State())
+	return n
+}
+
+func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
 		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
-	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.follow.Behind, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
+	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, settle: n.settle, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
 		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
@@ -79,7 +93,6 @@ func New(opt Options) *Services {
 		}
 	}
 	n.pageServer = pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
-	n.Refresh(n.cluster.State())
 	return n
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/pageapi"
 	"everpage/pageapi/access"
@@ -142,6 +143,9 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 			return nil, status.Error(codes.InvalidArgument, err.Error())
 		}
 		sources = slices.Compact(slices.Sorted(slices.Values(r.Sources)))
+		if (role == pki.Developer) != (r.Quota > 0) || r.Quota > fsm.MaxNamed {
+			return nil, status.Errorf(codes.InvalidArgument, "the role developer requires a quota of 1 to %d branches, and no other role has one", fsm.MaxNamed)
+		}
 		if err := a.n.checkLimit(ctx, pki.Identity{Role: role, Sources: sources}); err != nil {
 			return nil, err
 		}
@@ -162,7 +166,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 		return nil, err
 	}
 	if !lent {
-		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " ")}
+		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " "), Quota: int(r.Quota)}
 		if _, err := a.n.cluster.Propose(ctx, &command.PutCertificate{Certificate: listed, Now: now.Unix()}); err != nil {
 			return nil, adminError(err)
 		}
@@ -174,7 +178,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 func (a *admin) ListCertificates(context.Context, *pb.ListCertificatesRequest) (*pb.ListCertificatesResponse, error) {
 	resp := &pb.ListCertificatesResponse{}
 	for _, c := range a.n.cluster.State().Security.Certificates {
-		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: strings.Fields(c.Sources)})
+		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: strings.Fields(c.Sources), Quota: uint32(c.Quota)})
 	}
 	return resp, nil
 }

@@ -23,8 +23,8 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 		return r, err
 	}
 	s := rs.State()
-	if err == nil && rs.onMain(s.Branch(0), t, r.LSN) {
-		return r, nil
+	if s.Named.Number(s.Main) != nil || err == nil && rs.onMain(s.Branch(0), t, r.LSN) {
+		return r, err
 	}
 	var found []*pageapi.Resolution
 	for i := range s.Branches {

@@ -6,11 +6,12 @@
 package pagepb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -3789,10 +3790,11 @@ func (x *MakeTokenResponse) GetToken() string {
 type IssueCertificateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`        // empty: the caller's own
-	Role          string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`        // status, reader or admin; empty: the caller's own
+	Role          string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`        // status, developer, reader or admin; empty: the caller's own
 	Seconds       uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // for which it is valid
 	Request       []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`  // PKCS #10, DER
 	Sources       []string               `protobuf:"bytes,5,rep,name=sources,proto3" json:"sources,omitempty"`  // the only ones that it may see; none: all. Older releases ignore this, so check the result
+	Quota         uint32                 `protobuf:"varint,6,opt,name=quota,proto3" json:"quota,omitempty"`     // of a developer's branches
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3860,6 +3862,13 @@ func (x *IssueCertificateRequest) GetSources() []string {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *IssueCertificateRequest) GetQuota() uint32 {
+	if x != nil {
+		return x.Quota
+	}
+	return 0
 }
 
 type IssueCertificateResponse struct {
@@ -4002,6 +4011,7 @@ type Certificate struct {
 	Expires       int64                  `protobuf:"varint,4,opt,name=expires,proto3" json:"expires,omitempty"` // seconds since 1970
 	Revoked       bool                   `protobuf:"varint,5,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	Sources       []string               `protobuf:"bytes,6,rep,name=sources,proto3" json:"sources,omitempty"` // to which it is limited; none: it is not
+	Quota         uint32                 `protobuf:"varint,7,opt,name=quota,proto3" json:"quota,omitempty"`    // of a developer's branches
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4076,6 +4086,13 @@ func (x *Certificate) GetSources() []string {
 		return x.Sources
 	}
 	return nil
+}
+
+func (x *Certificate) GetQuota() uint32 {
+	if x != nil {
+		return x.Quota
+	}
+	return 0
 }
 
 type RevokeCertificateRequest struct {
@@ -4971,26 +4988,28 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x14\n" +
 	"\x05nodes\x18\x02 \x01(\rR\x05nodes\")\n" +
 	"\x11MakeTokenResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\tR\x05token\"\x8f\x01\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\"\xa5\x01\n" +
 	"\x17IssueCertificateRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\x04R\aseconds\x12\x18\n" +
 	"\arequest\x18\x04 \x01(\fR\arequest\x12\x18\n" +
-	"\asources\x18\x05 \x03(\tR\asources\"^\n" +
+	"\asources\x18\x05 \x03(\tR\asources\x12\x14\n" +
+	"\x05quota\x18\x06 \x01(\rR\x05quota\"^\n" +
 	"\x18IssueCertificateResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12 \n" +
 	"\vauthorities\x18\x02 \x03(\fR\vauthorities\"\x19\n" +
 	"\x17ListCertificatesRequest\"X\n" +
 	"\x18ListCertificatesResponse\x12<\n" +
-	"\fcertificates\x18\x01 \x03(\v2\x18.everpage.v1.CertificateR\fcertificates\"\x9b\x01\n" +
+	"\fcertificates\x18\x01 \x03(\v2\x18.everpage.v1.CertificateR\fcertificates\"\xb1\x01\n" +
 	"\vCertificate\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\tR\x06serial\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x03 \x01(\tR\x04role\x12\x18\n" +
 	"\aexpires\x18\x04 \x01(\x03R\aexpires\x12\x18\n" +
 	"\arevoked\x18\x05 \x01(\bR\arevoked\x12\x18\n" +
-	"\asources\x18\x06 \x03(\tR\asources\"F\n" +
+	"\asources\x18\x06 \x03(\tR\asources\x12\x14\n" +
+	"\x05quota\x18\a \x01(\rR\x05quota\"F\n" +
 	"\x18RevokeCertificateRequest\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\tR\x06serial\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x1b\n" +

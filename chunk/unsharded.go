@@ -1,0 +1,157 @@
+package chunk
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"everpage/chunk/format"
+	"everpage/wal/pg"
+)
+
+// An unsharded branch has all of its own versions in each store that has it, and moves between stores as one layer. It
+// reads its parent as any client does at a pin, so the parent's collection, trimming and layers know nothing of it.
+// Whoever makes one must keep the fork among the parent's pins; otherwise its reads fail.
+
+// ForkUnsharded makes an unsharded branch, which becomes durable with the next table. parent must be the branch that has
+// the versions at the LSN.
+func ForkUnsharded(s *Store, parent, child uint32, at pg.LSN) error {
+	pb, b := s.branch(parent), s.branch(child)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := pb.current()
+	err := checkFork(s, pb, b, at)
+	switch {
+	case err != nil:
+	case p.Consistent == 0 || at < p.Consistent || at <= p.Fork:
+		err = ErrNotConsistent
+	case !p.Retains(at):
+		err = ErrBelowHorizon
+	}
+	if err != nil {
+		return fmt.Errorf("fork of branch %d at %s: %w", parent, at, err)
+	}
+	n := p.forked(parent, at)
+	n.Unsharded, n.Tracker = true, nil
+	b.high, b.dirty = at, true
+	s.relate(child, &n)
+	b.progress.Store(&n)
+	b.wake(false)
+	return nil
+}
+
+// Unsharded lists the unsharded branches of a store, in number order.
+func Unsharded(s *Store) []uint32 { return listBranches(s, true) }
+
+// forksRetained reports whether the ancestors of a branch still answer at the pins that it depends on.
+func forksRetained(s *Store, p *Progress) bool {
+	for p.Unsharded {
+		parent := s.branch(p.Parent).current()
+		if parent == nil || !parent.Retains(p.Fork) {
+			return false
+		}
+		p = parent
+	}
+	return true
+}
+
+// ExportUnsharded writes the durable versions of an unsharded branch beyond an LSN, as garbage collection has left them.
+// They complete any store that has the branch up to that LSN.
+func ExportUnsharded(ctx context.Context, s *Store, branch uint32, after pg.LSN, w io.Writer) (Layer, error) {
+	l := Layer{Branch: branch, Metadata: true, Unsharded: true, Delta: true, Lo: after, Shards: s.opt.Shards, SegmentBlocks: s.opt.SegmentBlocks}
+	x, err := s.export(ctx, branch, 0, after)
+	if err != nil {
+		return l, fmt.Errorf("export of %s: %w", l.what(), err)
+	}
+	defer x.close()
+	p, now := x.progress, s.branch(branch).current() // asked after the iterators were made, which have all that it retains
+	switch l.Hi = x.hi; {
+	case now == nil || !p.Unsharded:
+		err = ErrNoBranch
+	case l.Hi <= after || l.Hi < now.Horizon:
+		err = fmt.Errorf("%w: the last durable LSN is %s", ErrNotYet, l.Hi)
+	}
+	if err != nil {
+		return l, fmt.Errorf("export of %s: %w", l.what(), err)
+	}
+	p.Horizon, p.Pins = now.Horizon, now.Pins
+	l.Progress = &p
+	x.begin(w, &l)
+	for class := uint8(format.ClassPage); class < format.ClassProgress; class++ {
+		x.walk(branchRange(class, branch))
+	}
+	return l, x.end()
+}
+
+// ImportUnsharded durably extends an unsharded branch that has no writer by what ExportUnsharded wrote. Reads go on
+// meanwhile. An import that fails leaves true versions beyond the readable LSN, as a writer that crashes does.
+func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) error {
+	in := bufio.NewReaderSize(r, 64<<10)
+	l, err := readLayer(s, in)
+	if err != nil {
+		return err
+	}
+	im := &Import{s: s, b: s.branch(branch), l: l}
+	if err := beginUnsharded(im); err != nil {
+		return fmt.Errorf("import of branch %d: %w", branch, err)
+	}
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		im.b.writing = false
+	}()
+	if l.Hi <= im.after {
+		return nil
+	}
+	if err := s.flush(true); err != nil { // the highest LSN must be durable before the versions are
+		return err
+	}
+	if err := im.tables(ctx, l, in); err != nil {
+		return fmt.Errorf("import of branch %d: %w", branch, err)
+	}
+	finishUnsharded(im)
+	return s.flush(true)
+}
+
+// beginUnsharded checks that a layer continues a branch, and takes the place of its writer.
+func beginUnsharded(im *Import) error {
+	s, b, l := im.s, im.b, &im.l
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch p := b.current(); {
+	case s.closing:
+		return ErrClosed
+	case p == nil || !p.Unsharded:
+		return ErrNoBranch
+	case b.writing || b.dropped:
+		return ErrBusy
+	case !l.Unsharded || !l.Metadata || !l.Delta || l.Branch != b.num || l.Progress == nil || l.Progress.Parent != p.Parent || l.Progress.Fork != p.Fork:
+		return fmt.Errorf("the layer belongs to %s", l.what())
+	case l.Shards != s.opt.Shards || l.SegmentBlocks != s.opt.SegmentBlocks:
+		return errors.New("the layer is for another number of shards or another chunk size")
+	case l.Lo > p.Readable:
+		return fmt.Errorf("a layer that starts at %s cannot follow %s", l.Lo, p.Readable)
+	default:
+		im.after = p.Readable
+	}
+	b.writing, b.dirty, b.high = true, true, max(b.high, l.Hi)
+	return nil
+}
+
+// finishUnsharded makes the imported versions readable. A pin stays if the side that supplied its versions retained it.
+func finishUnsharded(im *Import) {
+	s, b, theirs := im.s, im.b, im.l.Progress
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ours, n := b.current(), *theirs
+	n.Horizon = max(ours.Horizon, theirs.Horizon)
+	n.Pins = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(slices.Concat(ours.Pins, theirs.Pins)))), func(at pg.LSN) bool {
+		return at >= n.Horizon || at <= im.after && !ours.Retains(at) || at > im.after && !theirs.Retains(at)
+	})
+	b.progress.Store(&n)
+	b.dirty, b.minute = true, nil
+	b.wake(false)
+}

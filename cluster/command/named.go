@@ -1,0 +1,169 @@
+package command
+
+import (
+	"fmt"
+
+	"everpage/wal/pg"
+)
+
+// NamedBranch is a branch whose server Everpage runs. In a state it must not be changed.
+type NamedBranch struct {
+	Name string
+	From string `json:",omitempty"` // the named branch that it was made from; empty: the source
+
+	Owner      string `json:",omitempty"` // empty in a cluster without certificates
+	Restricted bool   `json:",omitempty"` // a developer made it, so its login is no superuser
+	Masked     bool   `json:",omitempty"` // a superuser's script has run in Database, here or in an ancestor
+	Database   string
+	Init       string `json:",omitempty"` // SQL that runs before anybody is let in
+	Password   string `json:",omitempty"`
+	CreatedUS  int64  // µs since 1970, of the last reset
+	ExpiresUS  int64  `json:",omitempty"` // 0: never
+
+	Number   uint32 // changes with each reset
+	Parent   uint32 // that has the versions at Fork, which is a pin there
+	Fork     pg.LSN
+	Timeline pg.TimelineID
+	History  []byte // the .history file of Timeline
+
+	Opened  pg.LSN `json:",omitempty"` // where Init had ended and the login existed; 0: not yet
+	Failure string `json:",omitempty"` // of Init; the branch then never opens
+
+	End      pg.LSN  // of the last epoch that has ended, or Fork
+	Released pg.LSN  // a majority of the replicas has the page versions up to here, so that WAL may be gone
+	Epochs   []Epoch `json:",omitempty"` // those with WAL beyond Released, oldest first; only the last can be open
+	Bytes    uint64  `json:",omitempty"` // of its own versions on one node, roughly
+
+	Backup []BranchLayer `json:",omitempty"` // consecutive, from Fork on
+}
+
+// Epoch is the life of one server of a named branch. Its WAL starts with the segment after Base, so it never overlaps
+// what an earlier server wrote but did not have acknowledged.
+type Epoch struct {
+	ID        uint64   // random
+	Door      string   // address of the SQL endpoint that runs the server
+	Acceptors []string // IDs of the nodes of which a majority must sync a commit
+	Base      pg.LSN   // the server reads its pages here
+	Fenced    bool     `json:",omitempty"` // acceptors acknowledge nothing more
+	End       pg.LSN   `json:",omitempty"` // 0 while it is open
+}
+
+// Quorum is how many acceptors must have synced a commit.
+func (e *Epoch) Quorum() int { return len(e.Acceptors)/2 + 1 }
+
+// Witnesses is how many acceptors include one of every quorum.
+func (e *Epoch) Witnesses() int { return len(e.Acceptors) - e.Quorum() + 1 }
+
+// BranchLayer is an object with all versions of a named branch in (Lo, Hi].
+type BranchLayer struct {
+	Object string
+	Length int64
+	CRC    uint32
+	Lo, Hi pg.LSN
+}
+
+// Login is the role that clients of the branch use.
+func (b *NamedBranch) Login() string { return "branch_" + b.Name }
+
+// Open is the epoch that has not ended; nil if the branch is asleep.
+func (b *NamedBranch) Open() *Epoch {
+	if n := len(b.Epochs); n > 0 && b.Epochs[n-1].End == 0 {
+		return &b.Epochs[n-1]
+	}
+	return nil
+}
+
+// Epoch finds an epoch by its ID; nil if there is none. b may be nil.
+func (b *NamedBranch) Epoch(id uint64) *Epoch {
+	for i := 0; b != nil && i < len(b.Epochs); i++ {
+		if b.Epochs[i].ID == id {
+			return &b.Epochs[i]
+		}
+	}
+	return nil
+}
+
+// BackedUp is up to where the object store has the branch.
+func (b *NamedBranch) BackedUp() pg.LSN {
+	if len(b.Backup) == 0 {
+		return b.Fork
+	}
+	return b.Backup[len(b.Backup)-1].Hi
+}
+
+// Expired reports whether the branch's time has run out, in µs since 1970.
+func (b *NamedBranch) Expired(nowUS int64) bool { return b.ExpiresUS != 0 && nowUS >= b.ExpiresUS }
+
+// MaxInit bounds the script of a named branch, in bytes.
+const MaxInit = 64 << 10
+
+// CheckBranchName refuses a name that no branch can have. Branches and sources share their names.
+func CheckBranchName(name string) error {
+	if !sourceName.MatchString(name) {
+		return fmt.Errorf("invalid branch name %.80q: use 1 to 40 of the characters a-z, 0-9, _ and -, starting with a letter", name)
+	}
+	return nil
+}
+
+// PutNamedBranch creates a named branch, resets one, or recovers one that has a Number already. It raises the cluster to
+// fsm.NamedFormat.
+type PutNamedBranch struct {
+	NamedBranch
+	FromNumber uint32 `json:",omitempty"` // that From must still have
+	Replaces   uint32 `json:",omitempty"` // the number that a branch which is reset has had
+	Quota      int    `json:",omitempty"` // of restricted branches that Owner may have
+}
+
+// DropNamedBranch deletes a named branch.
+type DropNamedBranch struct{ Branch uint32 }
+
+// StartEpoch gives a sleeping branch a server. Its Base is filled in.
+type StartEpoch struct {
+	Branch uint32
+	Epoch  Epoch
+}
+
+// FenceEpoch stops the acknowledgements of an epoch.
+type FenceEpoch struct {
+	Branch uint32
+	Epoch  uint64
+}
+
+// EndEpoch says where a fenced epoch's WAL ends. The first one counts.
+type EndEpoch struct {
+	Branch uint32
+	Epoch  uint64
+	End    pg.LSN
+}
+
+// OpenNamedBranch records the outcome of a branch's initialization.
+type OpenNamedBranch struct {
+	Branch  uint32
+	Epoch   uint64
+	LSN     pg.LSN `json:",omitempty"`
+	Failure string `json:",omitempty"`
+}
+
+// ReleaseWAL raises NamedBranch.Released.
+type ReleaseWAL struct {
+	Branch uint32
+	LSN    pg.LSN
+	Bytes  uint64
+}
+
+// SetBranchBackup replaces the layers of a named branch, provided that they still end with the object Last.
+type SetBranchBackup struct {
+	Branch   uint32
+	Last     string
+	Layers   []BranchLayer
+	OldestUS int64 `json:",omitempty"` // as in SetManifest
+}
+
+func (*PutNamedBranch) kind() Kind  { return kindPutNamedBranch }
+func (*DropNamedBranch) kind() Kind { return kindDropNamedBranch }
+func (*StartEpoch) kind() Kind      { return kindStartEpoch }
+func (*FenceEpoch) kind() Kind      { return kindFenceEpoch }
+func (*EndEpoch) kind() Kind        { return kindEndEpoch }
+func (*OpenNamedBranch) kind() Kind { return kindOpenNamedBranch }
+func (*ReleaseWAL) kind() Kind      { return kindReleaseWAL }
+func (*SetBranchBackup) kind() Kind { return kindSetBranchBackup }

@@ -1,0 +1,238 @@
+package fsm
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"everpage/cluster/command"
+	"everpage/wal/pg"
+)
+
+// A named branch belongs to a source, and has a branch number. State.Branch finds it, but it is not among State.Branches,
+// so the code that follows a primary and places shards never meets one.
+
+// NamedFormat is the format of clusters that can have named branches.
+const NamedFormat = 8
+
+// Named are the named branches of a source, by number.
+type Named []*command.NamedBranch
+
+func (l Named) search(number uint32) (int, bool) {
+	return slices.BinarySearchFunc(l, number, func(b *command.NamedBranch, n uint32) int { return cmp.Compare(b.Number, n) })
+}
+
+// Number finds a branch by its number; nil if there is none.
+func (l Named) Number(number uint32) *command.NamedBranch {
+	if i, ok := l.search(number); ok {
+		return l[i]
+	}
+	return nil
+}
+
+// Name finds a branch by its name; nil if there is none.
+func (l Named) Name(name string) *command.NamedBranch {
+	if i := slices.IndexFunc(l, func(b *command.NamedBranch) bool { return b.Name == name }); i >= 0 {
+		return l[i]
+	}
+	return nil
+}
+
+// Children lists the names of the branches that were made from a named branch.
+func (l Named) Children(name string) (names []string) {
+	for _, b := range l {
+		if b.From == name {
+			names = append(names, b.Name)
+		}
+	}
+	return names
+}
+
+// FindNamed finds a named branch of any source; nil if there is none.
+func FindNamed(s *State, name string) (*command.NamedBranch, SourceInfo) {
+	s = s.Whole()
+	if b := s.Named.Name(name); b != nil {
+		return b, s.Source
+	}
+	for _, src := range s.Sources {
+		if b := src.Named.Name(name); b != nil {
+			return b, src.SourceInfo
+		}
+	}
+	return nil, SourceInfo{}
+}
+
+// NamedView is the view of a source in which main is one of its named branches. If that does not exist, there is no main.
+func NamedView(source *State, name string) *State {
+	v := *source
+	v.whole, v.Source.Name, v.Main, v.Points, v.Left = source.Whole(), name, 0, nil, nil
+	if b := source.Named.Name(name); b != nil {
+		v.Main = b.Number
+	}
+	v.Follow.Epoch, v.Follow.Conninfo, v.Follow.Hole = uint64(v.Main), "", ""
+	return &v
+}
+
+// pins are the LSNs of a branch at which named branches fork off, or its own server reads.
+func (l Named) pins(branch uint32) (pins []pg.LSN) {
+	for _, b := range l {
+		if b.Parent == branch {
+			pins = append(pins, b.Fork)
+		} else if e := b.Open(); b.Number == branch && e != nil && e.Base > b.Fork {
+			pins = append(pins, e.Base)
+		}
+	}
+	return pins
+}
+
+// refuseNeeded keeps branches of a source from being deleted while named branches depend on them.
+func refuseNeeded(s *State, needed func(branch uint32) bool) error {
+	var names []string
+	for _, b := range s.Named {
+		if needed(b.Parent) {
+			names = append(names, b.Name)
+		}
+	}
+	if len(names) > 0 {
+		return refuse(`these branches depend on it: %s; remove them first with "everpage branch rm"`, someOf(names))
+	}
+	return nil
+}
+
+// someOf lists the first of many names.
+func someOf(names []string) string {
+	if len(names) > 10 {
+		return strings.Join(names[:10], ", ") + " and more"
+	}
+	return strings.Join(names, ", ")
+}
+
+// The limits of one source.
+const (
+	MaxNamed = 5000
+	maxInits = 4 << 20 // bytes of all scripts
+)
+
+func putNamed(s *State, c *command.PutNamedBranch) error {
+	b := c.NamedBranch
+	if err := command.CheckBranchName(b.Name); err != nil {
+		return never("%v", err)
+	}
+	if len(b.Init) > command.MaxInit || b.Parent == 0 || b.Fork == 0 || len(b.Epochs) > 0 {
+		return never("invalid definition of branch %q", b.Name)
+	}
+	if err := parses(b.Timeline, b.History); err != nil {
+		return err
+	}
+	if have := s.Named.Name(b.Name); have != nil && have.CreatedUS == b.CreatedUS && have.Password == b.Password {
+		return nil // proposed twice
+	}
+	if err := cmp.Or(checkNamedPlace(s, c), checkNamedParent(s, c)); err != nil {
+		return err
+	}
+	if b.Number == 0 {
+		restart(s, &b)
+	}
+	if c.Replaces != 0 {
+		forgetNamed(s, c.Replaces)
+	}
+	s.NextBranch = max(s.NextBranch, b.Number+1)
+	i, _ := s.Named.search(b.Number)
+	s.Named = slices.Insert(slices.Clone(s.Named), i, &b)
+	if s.whole == nil { // any other source implies that format
+		s.Format = max(s.Format, NamedFormat)
+	}
+	return nil
+}
+
+// restart gives a branch the next number, and nothing of its own.
+func restart(s *State, b *command.NamedBranch) {
+	b.Number, b.End, b.Released = s.NextBranch, b.Fork, b.Fork
+	b.Opened, b.Failure, b.Epochs, b.Bytes, b.Backup = 0, "", nil, 0, nil
+	s.NextBranch++
+}
+
+// checkNamedPlace refuses a name that is taken, and a branch that exceeds a limit.
+func checkNamedPlace(s *State, c *command.PutNamedBranch) error {
+	other, _ := FindNamed(s, c.Name)
+	if c.Replaces != 0 {
+		if old := s.Named.Number(c.Replaces); old == nil || old != other {
+			return refuse("branch %q was removed or reset concurrently", c.Name)
+		}
+		return refuseParent(s, other, "reset")
+	}
+	owned, inits := 0, len(c.Init)
+	for _, view := range s.Views() {
+		for _, b := range view.Named {
+			if b.Restricted && b.Owner == c.Owner {
+				owned++
+			}
+		}
+	}
+	for _, b := range s.Named {
+		inits += len(b.Init)
+	}
+	switch _, isSource := s.FindSource(c.Name); {
+	case !s.AllKnow(NamedFormat):
+		return refuse("cannot create a branch until all nodes run a release that supports branches")
+	case other != nil:
+		return refuse(`branch %q already exists; choose another name, or run "everpage branch rm %[1]s" first`, c.Name)
+	case isSource:
+		return refuse("%q is the name of a source; choose another name", c.Name)
+	case c.Number != 0 && s.Branch(c.Number) != nil:
+		return refuse("branch number %d is in use", c.Number)
+	case c.Number == 0 && c.Restricted && owned >= c.Quota:
+		return refuse(`%s has reached the quota of %d branches; remove one with "everpage branch rm"`, c.Owner, c.Quota)
+	case len(s.Named) >= MaxNamed:
+		return refuse("a source can have at most %d branches", MaxNamed)
+	case inits > maxInits:
+		return refuse("the scripts of a source's branches can take at most %d MiB; make further branches from one that has run the script", maxInits>>20)
+	}
+	return nil
+}
+
+func checkNamedParent(s *State, c *command.PutNamedBranch) error {
+	from, parent := s.Named.Name(c.From), s.Branch(c.Parent)
+	switch {
+	case s.Source.Removed > 0:
+		return s.refuseRemoved()
+	case c.From != "" && (from == nil || from.Number != c.FromNumber):
+		return refuse("branch %q was removed or reset concurrently", c.From)
+	case parent == nil || !parent.Imported:
+		return refuse("branch %d does not exist", c.Parent)
+	case parent.Dropped > 0:
+		return refuse(`branch %d was dropped; run "everpage history undrop %[1]d" to restore it`, c.Parent)
+	case s.Keeper(c.Parent, c.Fork) != c.Parent:
+		return refuse("branch %d starts after %s", c.Parent, c.Fork)
+	}
+	if h := s.Horizon(c.Parent); c.Fork < h.Planned && !slices.Contains(s.Pins(c.Parent), c.Fork) {
+		return refuse("%s is below the horizon of branch %d, which is planned at %s", c.Fork, c.Parent, h.Planned)
+	}
+	return nil
+}
+
+func refuseParent(s *State, b *command.NamedBranch, action string) error {
+	if names := s.Named.Children(b.Name); len(names) > 0 {
+		return refuse(`cannot %s branch %q, because these branches were made from it: %s; remove them first with "everpage branch rm"`, action, b.Name, someOf(names))
+	}
+	return nil
+}
+
+func dropNamed(s *State, c *command.DropNamedBranch) error {
+	b := s.Named.Number(c.Branch)
+	if b == nil {
+		return nil // proposed twice
+	}
+	if err := refuseParent(s, b, "remove"); err != nil {
+		return err
+	}
+	forgetNamed(s, c.Branch)
+	return nil
+}
+
+func forgetNamed(s *State, number uint32) {
+	s.Named = slices.DeleteFunc(slices.Clone(s.Named), func(b *command.NamedBranch) bool { return b.Number == number })
+	s.Horizons = slices.DeleteFunc(slices.Clone(s.Horizons), func(h Horizon) bool { return h.Branch == number })
+	s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Branch == number })
+	s.Restored = slices.DeleteFunc(slices.Clone(s.Restored), func(r Restored) bool { return r.Branch == number })
+}

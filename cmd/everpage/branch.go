@@ -1,0 +1,404 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/cluster/command"
+	"everpage/cmd/everpage/internal/branchlist"
+	"everpage/cmd/values"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+)
+
+func newBranch(g *globals) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "branch",
+		Short: "Create and manage writable branches for development and tests",
+		Long: `Manage branches. A branch is a writable copy of a source or of another branch, stored in the cluster.
+Creating one copies nothing. "everpage sql" starts its server at the first connection, and stops it
+when it is idle. Other commands take the name of a branch as --source.`,
+		Example: `  psql "$(everpage branch create try-index --ttl 2d)"
+  everpage branch create staging --init mask.sql
+  everpage branch create pr-17 --from staging`,
+	}
+	c.AddCommand(newBranchCreate(g), newBranchList(g), newBranchURL(g), newBranchReset(g), newBranchRemove(g))
+	return c
+}
+
+// branchFlags are those of the commands that print a connection string.
+type branchFlags struct {
+	*globals
+	door string
+	at   targetFlags
+}
+
+func (f *branchFlags) doorFlag(c *cobra.Command) {
+	c.Flags().StringVar(&f.door, "door", "", "`host:port` of everpage sql, for the connection string (default: the host of --server, port 5433)")
+}
+
+// check checks the arguments, and fills in the door.
+func (f *branchFlags) check(args []string) error {
+	if f.door == "" {
+		first, _, _ := strings.Cut(f.server, ",")
+		host, _, _ := net.SplitHostPort(strings.TrimSpace(first))
+		f.door = net.JoinHostPort(host, "5433")
+	}
+	if _, _, err := net.SplitHostPort(f.door); err != nil || strings.ContainsAny(f.door, "/@?#, ") {
+		return usageError{fmt.Errorf("invalid --door address %q: use HOST:PORT, such as 10.0.0.5:5433", f.door)}
+	}
+	if err := command.CheckBranchName(args[0]); err != nil {
+		return usageError{err}
+	}
+	return f.at.setMoment(args[1:])
+}
+
+// hasTarget reports whether a target was given.
+func (t *targetFlags) hasTarget() bool {
+	return t.moment != nil || t.lsn+t.time+t.xid+t.name+t.branch != "" || t.before
+}
+
+// point resolves the target in the parent.
+func (f *branchFlags) point(ctx context.Context, parent *pageapi.Client) (*pb.BranchPoint, error) {
+	at, err := f.at.position(ctx, f.globals, parent)
+	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: !f.at.hasTarget() || f.at.moment != nil && strings.EqualFold(*f.at.moment, "latest")}, err
+}
+
+// callBranch makes a call about a source or a branch.
+func (g *globals) callBranch(ctx context.Context, name string, fn func(context.Context, *pageapi.Client, pb.BranchServiceClient) (*pb.Branch, error)) (b *pb.Branch, err error) {
+	of := *g
+	of.source, of.wholeCluster = name, false
+	err = of.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
+		service, address, err := pageapi.Branches(ctx, c)
+		if pageapi.CodeOf(err) == pageapi.NotFound && name != "" && name != g.source {
+			return pageapi.Errorf(pageapi.NotFound, `branch %q does not exist; run "everpage branch list" to see the branches`, name)
+		} else if err != nil {
+			return err
+		}
+		b, err = fn(ctx, c, service)
+		if _, called := status.FromError(err); called {
+			err = pageapi.CallError(address, err)
+		}
+		return err
+	})
+	return b, err
+}
+
+func getBranch(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+	return service.GetBranch(ctx, &pb.GetBranchRequest{})
+}
+
+func (f *branchFlags) printURL(w io.Writer, b *pb.Branch) error {
+	v := branchlist.New(b, f.door)
+	return f.print(w, v, func(w io.Writer) error {
+		_, err := fmt.Fprintln(w, v.URL)
+		return err
+	})
+}
+
+// open connects to a branch that has a script, so that the script runs now.
+func (f *branchFlags) open(ctx context.Context, b *pb.Branch) error {
+	if !b.HasInit {
+		return nil
+	}
+	config, err := pgconn.ParseConfig(branchlist.New(b, f.door).URL + "?connect_timeout=0")
+	if err != nil {
+		return err
+	}
+	config.DialFunc, config.RuntimeParams = (&net.Dialer{Timeout: f.timeout}).DialContext, nil
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return errors.New(refused.Message)
+	} else if err != nil {
+		return pageapi.Errorf(pageapi.Unavailable, `could not run the script: check that "everpage sql" is running at %s, or specify its address with --door: %w`, f.door, err)
+	}
+	return conn.Close(ctx)
+}
+
+func newBranchCreate(g *globals) *cobra.Command {
+	f, req := &branchFlags{globals: g}, &pb.CreateBranchRequest{}
+	var from, script string
+	var ttl time.Duration
+	c := &cobra.Command{
+		Use:   "create NAME [TARGET]",
+		Short: "Create a branch and print its connection string",
+		Long: `Create a branch of a source, or of another branch, as of a target or of the latest commit. The
+branch has a login of its own, which is a superuser unless a developer creates the branch. The
+passwords of all other roles are removed.
+
+` + momentHelp + `
+
+--init runs an SQL script in the branch's database before anybody is let in, and again at each
+reset. If it fails, the branch is removed. After the script of an admin or a reader, materialized
+views and statistics are computed again, so the script can mask data for developers.`,
+		Example: `  everpage branch create try-index --ttl 2d
+  everpage branch create before-deploy --source billing '2 hours ago'
+  everpage branch create staging --init mask.sql --dbname shop
+  everpage branch create pr-17 --from staging`,
+		Args: cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			ctx := cmd.Context()
+			if err := f.check(args); err != nil {
+				return err
+			}
+			if cmd.Flags().Changed("ttl") && ttl < time.Second {
+				return usageError{errors.New("--ttl must be at least 1s")}
+			}
+			if req.Init, err = readScript(script); err != nil {
+				return usageError{fmt.Errorf("--init: %w", err)}
+			}
+			req.Name, req.TtlSeconds = args[0], uint64(ttl/time.Second)
+			b, err := g.callBranch(ctx, cmp.Or(from, g.source), func(ctx context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
+				if req.At, err = f.point(ctx, c); err != nil {
+					return nil, err
+				}
+				if err := chooseDatabase(ctx, c, service, req); err != nil {
+					return nil, err
+				}
+				return service.CreateBranch(ctx, req)
+			})
+			if err != nil {
+				return err
+			}
+			if err := f.open(ctx, b); err != nil {
+				_, left := g.callBranch(context.WithoutCancel(ctx), b.Name, func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+					return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{CreatedUs: b.CreatedUs})
+				})
+				if left != nil {
+					return fmt.Errorf("%w\nnobody is let into the branch, but it could not be removed: %v", err, left)
+				}
+				return fmt.Errorf("%w\nbranch %q was not created", err, b.Name)
+			}
+			return f.printURL(cmd.OutOrStdout(), b)
+		},
+	}
+	f.at.allFlags(c.Flags())
+	f.doorFlag(c)
+	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from; it takes precedence over --source")
+	c.Flags().StringVar(&script, "init", "", "`file` with SQL to run before anybody is let in")
+	c.Flags().StringVar(&req.Database, "dbname", "", "`database` of the connection string and of --init (default: that of --from, or the only one besides postgres)")
+	values.SpanVar(c.Flags(), &ttl, "ttl", "`duration` after which the branch expires, counted from its last reset (default: never)")
+	return c
+}
+
+func readScript(path string) (string, error) {
+	if path == "" {
+		return "", nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	b, err := io.ReadAll(io.LimitReader(f, 4*command.MaxInit))
+	script := string(disk.Text(b))
+	switch {
+	case err != nil:
+		return "", err
+	case len(script) > command.MaxInit:
+		return "", fmt.Errorf("%s is larger than %d KiB", path, command.MaxInit>>10)
+	case strings.TrimSpace(script) == "":
+		return "", fmt.Errorf("%s is empty", path)
+	case !utf8.ValidString(script):
+		return "", fmt.Errorf("%s is not UTF-8", path)
+	}
+	return script, nil
+}
+
+// chooseDatabase checks or fills in the database of a new branch. A developer cannot list the databases.
+func chooseDatabase(ctx context.Context, c *pageapi.Client, service pb.BranchServiceClient, req *pb.CreateBranchRequest) error {
+	if req.Database == "" && c.Source() != "" {
+		if _, err := getBranch(ctx, c, service); status.Code(err) != codes.NotFound { // it is inherited
+			return nil
+		}
+	}
+	catalogs, at, err := c.Catalogs(ctx, pageapi.Position{Branch: req.At.Branch, LSN: pg.LSN(req.At.Lsn)})
+	var all []datadir.DatabaseRow
+	if err == nil {
+		all, err = datadir.Databases(ctx, catalogs, at.LSN)
+	}
+	switch denied := pageapi.CodeOf(err) == pageapi.Denied; {
+	case denied && req.Database == "":
+		return usageError{errors.New("specify the branch's database with --dbname")}
+	case denied:
+		return nil
+	case err != nil:
+		return err
+	}
+	var own []string
+	for _, d := range all {
+		if d.Name == req.Database {
+			return nil
+		}
+		if !d.Template && d.Name != "postgres" {
+			own = append(own, d.Name)
+		}
+	}
+	slices.Sort(own)
+	switch {
+	case req.Database != "":
+		return pageapi.Errorf(pageapi.NotFound, "database %q does not exist at %s", req.Database, at.LSN)
+	case len(own) == 1 && utf8.ValidString(own[0]):
+		req.Database = own[0]
+	case len(own) > 0 && req.Init != "":
+		return usageError{fmt.Errorf("specify the database for --init with --dbname: %s", pg.Text(strings.Join(own, ", ")))}
+	}
+	return nil
+}
+
+func newBranchList(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list",
+		Short: "List the branches as a tree",
+		Long: `List the branches of all sources, or of the one that --source names. SIZE is what a branch's own
+changes take on each node, without those that are still in memory.`,
+		Example: `  everpage branch list
+  everpage branch list -o json`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
+				service, address, err := pageapi.Branches(ctx, c)
+				if err != nil {
+					return err
+				}
+				resp, err := service.ListBranches(ctx, &pb.ListBranchesRequest{})
+				if err != nil {
+					return pageapi.CallError(address, err)
+				}
+				v := struct {
+					Branches []branchlist.Branch `json:"branches"`
+				}{branchlist.Tree(slices.DeleteFunc(resp.Branches, func(b *pb.Branch) bool { return g.source != "" && b.Source != g.source }))}
+				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
+					if len(v.Branches) == 0 {
+						_, err := fmt.Fprintln(w, `there are no branches; "everpage branch create NAME" creates one`)
+						return err
+					}
+					return columns(w, branchlist.Rows(v.Branches)...)
+				})
+			})
+		},
+	}
+}
+
+func newBranchURL(g *globals) *cobra.Command {
+	f := &branchFlags{globals: g}
+	c := &cobra.Command{
+		Use:     "url NAME",
+		Short:   "Print the connection string of a branch",
+		Long:    `Print the connection string of a branch. It contains the password, and stays the same after a reset.`,
+		Example: `  psql "$(everpage branch url pr-17)"`,
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := f.check(args); err != nil {
+				return err
+			}
+			b, err := g.callBranch(cmd.Context(), args[0], getBranch)
+			if err != nil {
+				return err
+			}
+			if b.State == "expired" || b.State == "failed" {
+				return fmt.Errorf(`branch %q has %s; "everpage branch reset %[1]s" starts it again`, b.Name, strings.TrimSuffix(b.State+": "+b.Failure, ": "))
+			}
+			return f.printURL(cmd.OutOrStdout(), b)
+		},
+	}
+	f.doorFlag(c)
+	return c
+}
+
+func newBranchReset(g *globals) *cobra.Command {
+	f := &branchFlags{globals: g}
+	c := &cobra.Command{
+		Use:   "reset NAME [TARGET]",
+		Short: "Discard the changes of a branch",
+		Long: `Reset a branch to where it began, or to a target in its parent; "latest" is the parent's current
+state. The branch's changes and history are deleted, its sessions are terminated, and its --init
+script runs again. A branch that has branches of its own cannot be reset.
+
+` + momentHelp,
+		Example: `  everpage branch reset pr-17
+  everpage branch reset staging latest`,
+		Args: cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, req := cmd.Context(), &pb.ResetBranchRequest{}
+			if err := f.check(args); err != nil {
+				return err
+			}
+			b, err := g.callBranch(ctx, args[0], getBranch)
+			if err == nil && f.at.hasTarget() {
+				_, err = g.callBranch(ctx, b.Parent, func(ctx context.Context, c *pageapi.Client, _ pb.BranchServiceClient) (_ *pb.Branch, err error) {
+					req.At, err = f.point(ctx, c)
+					return nil, err
+				})
+			}
+			if err == nil {
+				b, err = g.callBranch(ctx, args[0], func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+					return service.ResetBranch(ctx, req)
+				})
+			}
+			if err != nil {
+				return err
+			}
+			if err := f.open(ctx, b); err != nil {
+				return fmt.Errorf("%w\nthe branch was reset, but nobody is let in until its script has succeeded", err)
+			}
+			return f.printURL(cmd.OutOrStdout(), b)
+		},
+	}
+	f.at.allFlags(c.Flags())
+	f.doorFlag(c)
+	return c
+}
+
+func newBranchRemove(g *globals) *cobra.Command {
+	var ifExists bool
+	c := &cobra.Command{
+		Use:   "rm NAME",
+		Short: "Delete a branch",
+		Long: `Delete a branch with its history, at once. Its sessions are terminated, and clones of it stop
+working. A branch that has branches of its own cannot be deleted.`,
+		Example: `  everpage branch rm pr-17
+  everpage branch rm pr-17 --if-exists`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := command.CheckBranchName(args[0]); err != nil {
+				return usageError{err}
+			}
+			_, err := g.callBranch(cmd.Context(), args[0], func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
+				return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{})
+			})
+			if err != nil && (!ifExists || pageapi.CodeOf(err) != pageapi.NotFound) {
+				return err
+			}
+			v := struct {
+				Name    string `json:"name"`
+				Removed bool   `json:"removed"`
+			}{args[0], err == nil}
+			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) (err error) {
+				if v.Removed {
+					_, err = fmt.Fprintf(w, "branch %q is deleted\n", v.Name)
+				}
+				return err
+			})
+		},
+	}
+	c.Flags().BoolVar(&ifExists, "if-exists", false, "succeed if the branch does not exist")
+	return c
+}

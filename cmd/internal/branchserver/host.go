@@ -1,0 +1,247 @@
+// Package branchserver runs the servers of named branches for an SQL endpoint, their door. It wakes a branch on a writer
+// of package clone, sends its WAL to the acceptors, and acknowledges to the server what a quorum has synced.
+package branchserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"everpage/cmd/clone"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// Options configure a Host.
+type Options struct {
+	Address string // at which other doors reach this one
+	Pool    *clone.Pool
+	Connect func(branch string) (*pageapi.Client, error)
+	Idle    time.Duration // without sessions, after which a branch falls asleep
+	Max     int           // branches that are awake at once
+	Log     *slog.Logger
+}
+
+// Host runs the branches that are awake at one door.
+type Host struct {
+	Options
+
+	running sync.WaitGroup
+	mu      sync.Mutex
+	servers map[string]*server
+	waking  map[string]chan struct{} // closed when the session that asks the cluster about a branch is done
+}
+
+// Session is a place on a branch's server, or says where that is.
+type Session struct {
+	Branch *pb.Branch // as of now
+	Epoch  uint64
+	Door   string // that runs the server; empty: this one, and the methods can be used
+	server *server
+}
+
+// ErrFull says that no more branches can be awake at this door.
+var ErrFull = errors.New("too many branches are awake")
+
+// wakeWait bounds how long the cluster may take to name a branch's server. That may include ending an epoch.
+const wakeWait = 20 * time.Second
+
+// Wake returns a session on the server of a branch, which it starts unless another door runs it. gone is an epoch whose
+// door does not respond; it may be 0.
+func (h *Host) Wake(ctx context.Context, name string, gone uint64) (*Session, error) {
+	s, err := h.find(ctx, name, gone)
+	if err != nil || s.Door != "" {
+		return s, err
+	}
+	select {
+	case <-s.server.ready:
+		return s, nil
+	case <-s.server.life.Done():
+		err = context.Cause(s.server.life)
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	s.Release()
+	return nil, err
+}
+
+func (h *Host) find(ctx context.Context, name string, gone uint64) (*Session, error) {
+	ctx, cancel := context.WithTimeout(ctx, wakeWait)
+	defer cancel()
+	unlock, err := h.lock(ctx, name)
+	if err != nil {
+		return nil, fmt.Errorf("could not wake branch %q: the cluster has not responded to an earlier session yet: %w", name, err)
+	}
+	defer unlock()
+	for {
+		ours, err := h.use(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		resp, started, err := h.ask(ctx, name, gone)
+		if ours != nil && err == nil && resp.Epoch == ours.epoch {
+			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, server: ours}, nil
+		}
+		if ours != nil {
+			if h.release(ours); err == nil {
+				ours.stop(errReplaced)
+			}
+		}
+		switch {
+		case err != nil:
+			return nil, err
+		case started != nil:
+			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, server: started}, nil
+		case resp.Branch.Door != h.Address:
+			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, Door: resp.Branch.Door}, nil
+		}
+		gone = resp.Epoch // of an earlier process or server at this address
+	}
+}
+
+// ask asks the cluster for the branch's epoch, and starts a server if it is a new one.
+func (h *Host) ask(ctx context.Context, name string, gone uint64) (*pb.WakeBranchResponse, *server, error) {
+	req := &pb.WakeBranchRequest{Epoch: max(1, rand.Uint64()), Door: h.Address, Replace: gone}
+	client, err := h.Connect(name)
+	if err != nil {
+		return nil, nil, err
+	}
+	resp, err := call(ctx, client, func(c pb.BranchServiceClient) (*pb.WakeBranchResponse, error) { return c.WakeBranch(ctx, req) })
+	if err != nil || resp.Epoch != req.Epoch {
+		client.Close()
+		if pageapi.CodeOf(err) == pageapi.Unavailable {
+			err = fmt.Errorf("could not wake branch %q: %w", name, err)
+		}
+		return resp, nil, err
+	}
+	s := newServer(h, client, resp)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.servers[name] = s
+	h.running.Go(func() {
+		s.run(func() {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			if h.servers[name] == s {
+				delete(h.servers, name)
+			}
+		})
+	})
+	return resp, s, nil
+}
+
+// call makes a call at the first node that responds.
+func call[T any](ctx context.Context, client *pageapi.Client, fn func(pb.BranchServiceClient) (T, error)) (result T, err error) {
+	service, address, err := pageapi.Branches(ctx, client)
+	if err != nil {
+		return result, err
+	}
+	result, err = fn(service)
+	return result, pageapi.CallError(address, err)
+}
+
+// lock lets one session at a time ask about a branch.
+func (h *Host) lock(ctx context.Context, name string) (unlock func(), err error) {
+	for {
+		h.mu.Lock()
+		if h.waking == nil {
+			h.waking, h.servers = map[string]chan struct{}{}, map[string]*server{}
+		}
+		done, busy := h.waking[name]
+		if !busy {
+			done = make(chan struct{})
+			h.waking[name] = done
+			h.mu.Unlock()
+			return func() {
+				h.mu.Lock()
+				defer h.mu.Unlock()
+				delete(h.waking, name)
+				close(done)
+			}, nil
+		}
+		h.mu.Unlock()
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// use counts a session on this door's server of a branch. If there is none, it makes room for one and returns nil.
+func (h *Host) use(ctx context.Context, name string) (*server, error) {
+	for {
+		h.mu.Lock()
+		s := h.servers[name]
+		switch {
+		case s != nil && s.life.Err() == nil:
+			s.users++
+			h.mu.Unlock()
+			return s, nil
+		case s == nil && len(h.servers) < h.Max:
+			h.mu.Unlock()
+			return nil, nil
+		case s == nil:
+			for _, other := range h.servers {
+				if other.users == 0 && (s == nil || other.used.Before(s.used)) {
+					s = other
+				}
+			}
+			if s == nil {
+				h.mu.Unlock()
+				return nil, fmt.Errorf("%w: all %d at this endpoint have sessions (--max-branches)", ErrFull, h.Max)
+			}
+			s.stop(errSleep)
+		}
+		h.mu.Unlock()
+		select {
+		case <-s.asleep:
+		case <-ctx.Done():
+			return nil, fmt.Errorf("could not wake branch %q: a server is still shutting down: %w", name, context.Cause(ctx))
+		}
+	}
+}
+
+func (h *Host) release(s *server) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s.users, s.used = s.users-1, time.Now()
+}
+
+// sleepIfIdle stops a server that has had no session for long enough.
+func (h *Host) sleepIfIdle(s *server) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if s.users == 0 && time.Since(s.used) >= h.Idle {
+		s.stop(errSleep)
+	}
+}
+
+// Close puts all branches to sleep. No call of Wake may be under way or follow.
+func (h *Host) Close() {
+	h.mu.Lock()
+	for _, s := range h.servers {
+		s.stop(errSleep)
+	}
+	h.mu.Unlock()
+	h.running.Wait()
+}
+
+// Socket is the path of the server's Unix socket, which trusts whoever reaches it.
+func (s *Session) Socket() string { return s.server.writer.Socket() }
+
+// Life ends when the server does, with the reason as its cause.
+func (s *Session) Life() context.Context { return s.server.life }
+
+// Lost says that the server does not accept connections.
+func (s *Session) Lost() { s.server.stop(errExited) }
+
+// AwaitSafe must succeed before output of the server is passed on to a client.
+func (s *Session) AwaitSafe() error { return s.server.awaitSafe() }
+
+// Release ends the session.
+func (s *Session) Release() { s.server.host.release(s.server) }

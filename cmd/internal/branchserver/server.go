@@ -1,0 +1,261 @@
+package branchserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+)
+
+// Why a server stops.
+var (
+	errSleep    = errors.New("the branch is going to sleep")
+	errReplaced = errors.New("the branch was reset or removed, has expired, or has moved to another server")
+	errExited   = errors.New("the branch's server has exited")
+	errNoQuorum = errors.New("a majority of the branch's nodes does not respond")
+)
+
+const (
+	// quorumWait is how long a server goes on without a quorum of acceptors. Its commits wait meanwhile.
+	quorumWait = 20 * time.Second
+	checkEvery = 250 * time.Millisecond
+	// sleepWait bounds each step of going to sleep. The cluster ends an epoch by itself whose door is gone.
+	sleepWait = 10 * time.Second
+)
+
+// server is one epoch of a branch.
+type server struct {
+	host    *Host
+	client  *pageapi.Client
+	granted *pb.WakeBranchResponse
+	epoch   uint64
+	log     *slog.Logger
+	quorum  *quorum
+
+	life   context.Context // ends when sessions must
+	stop   context.CancelCauseFunc
+	up     chan struct{} // closed when the fields below are set
+	ready  chan struct{} // closed when sessions may begin
+	asleep chan struct{} // closed when the epoch has ended, or was left to the cluster
+
+	writer    *clone.Writer
+	config    *pgconn.Config
+	serverLog *os.File
+
+	asking  sync.Mutex     // guards control
+	control *pgconn.PgConn // a replication connection, which is in no database's way
+	safeLog atomic.Int64   // size of serverLog at the last barrier
+
+	// Under Host.mu.
+	users int
+	used  time.Time
+}
+
+func newServer(h *Host, client *pageapi.Client, granted *pb.WakeBranchResponse) *server {
+	s := &server{
+		host: h, client: client, granted: granted, epoch: granted.Epoch, log: h.Log.With("branch", granted.Branch.Name), quorum: newQuorum(len(granted.Acceptors)),
+		up: make(chan struct{}), ready: make(chan struct{}), asleep: make(chan struct{}), users: 1,
+	}
+	s.life, s.stop = context.WithCancelCause(context.Background())
+	return s
+}
+
+// run is the server's whole life. It calls forget once the branch can be woken again.
+func (s *server) run(forget func()) {
+	defer s.client.Close()
+	var helpers sync.WaitGroup
+	streaming, stopStreaming := context.WithCancel(context.Background())
+	for i := range s.granted.Acceptors {
+		helpers.Go(func() { s.feed(streaming, i) })
+	}
+	helpers.Go(s.supervise)
+	if err := s.start(s.life); err != nil {
+		s.stop(err)
+	} else {
+		close(s.ready)
+		s.log.Info("the branch is awake", "lsn", pg.LSN(s.granted.BaseLsn))
+	}
+	<-s.life.Done()
+
+	why := context.Cause(s.life)
+	if why == errSleep && isClosed(s.ready) {
+		s.briefly("could not flush the branch's WAL; asynchronous commits may be lost", s.flush)
+	}
+	stopStreaming()
+	if why != errReplaced && why != errNoQuorum {
+		s.briefly("could not end the branch's epoch; the cluster will", func(ctx context.Context) error {
+			_, err := call(ctx, s.client, func(c pb.BranchServiceClient) (*pb.SleepBranchResponse, error) {
+				return c.SleepBranch(ctx, &pb.SleepBranchRequest{Epoch: s.epoch})
+			})
+			return err
+		})
+	}
+	forget()
+	close(s.asleep)
+	s.log.Info("the branch's server has stopped", "reason", why)
+	if s.writer != nil {
+		s.briefly("could not delete the branch's server", s.writer.Close)
+	}
+	helpers.Wait()
+	if s.serverLog != nil {
+		s.serverLog.Close()
+	}
+	s.asking.Lock()
+	defer s.asking.Unlock()
+	if s.control != nil {
+		s.control.Conn().Close()
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+func (s *server) briefly(warning string, step func(context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.Background(), sleepWait)
+	defer cancel()
+	if err := step(ctx); err != nil {
+		s.log.Warn(warning, "error", err)
+	}
+}
+
+func (s *server) start(ctx context.Context) (err error) {
+	b := s.granted.Branch
+	at := pageapi.Position{Branch: b.Number, LSN: pg.LSN(s.granted.BaseLsn)}
+	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline); err != nil {
+		return fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
+	}
+	if s.config, err = s.writer.Config(); err != nil {
+		return err
+	}
+	if s.serverLog, err = os.Open(s.writer.Log()); err != nil {
+		return err
+	}
+	if s.control, err = s.replicate(ctx, "everpage control"); err != nil {
+		return err
+	}
+	close(s.up)
+	conn, err := s.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	// Before the minor releases of May 2025, commits do not wait until the checkpointer has read the configuration.
+	const started = "SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer' AND wait_event_type IN ('Activity', 'Timeout', 'IO')"
+	for {
+		rows, err := session.Query(ctx, conn, started)
+		if err == nil && len(rows) > 0 {
+			break
+		}
+		if err = errors.Join(err, retry.Sleep(ctx, time.Millisecond)); err != nil {
+			return err
+		}
+	}
+	if b.OpenedLsn != 0 {
+		return nil
+	}
+	return s.open(ctx, conn)
+}
+
+// connect opens a superuser's session, if possible in the database that clients will use.
+func (s *server) connect(ctx context.Context) (*pgconn.PgConn, error) {
+	config := s.config.Copy()
+	config.Database = s.granted.Branch.Database
+	if conn, err := pgconn.ConnectConfig(ctx, config); err == nil {
+		return conn, nil
+	}
+	return pgconn.ConnectConfig(ctx, s.config)
+}
+
+func (s *server) replicate(ctx context.Context, application string) (*pgconn.PgConn, error) {
+	config := s.config.Copy()
+	config.Database, config.RuntimeParams = "", map[string]string{"replication": "true", "application_name": application}
+	return pgconn.ConnectConfig(ctx, config)
+}
+
+// supervise stops the server when it has exited, has lost its quorum or is idle.
+func (s *server) supervise() {
+	for retry.Sleep(s.life, retry.UntilTick(checkEvery)) == nil {
+		if time.Since(s.quorum.lastHeard()) > quorumWait {
+			s.stop(errNoQuorum)
+		}
+		if isClosed(s.up) {
+			_, _ = s.flushed() // it stops the server if that is gone
+		}
+		if isClosed(s.ready) {
+			s.host.sleepIfIdle(s)
+		}
+	}
+}
+
+// flushed is up to where the server has written its WAL.
+func (s *server) flushed() (pg.LSN, error) {
+	s.asking.Lock()
+	defer s.asking.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), quorumWait)
+	defer cancel()
+	system, err := pglogrepl.IdentifySystem(ctx, s.control)
+	if err != nil {
+		s.stop(errExited)
+		return 0, errExited
+	}
+	return pg.LSN(system.XLogPos), nil
+}
+
+// barrier waits until a quorum has all WAL that the server has written.
+func (s *server) barrier(ctx context.Context) error {
+	at, err := s.flushed()
+	if err != nil {
+		return err
+	}
+	return s.quorum.awaitSynced(ctx, at)
+}
+
+// awaitSafe returns once no output that was read from the server can report a commit that a quorum lacks.
+//
+// A backend whose wait for the quorum is canceled reports success, with a warning that its client may have turned off. But
+// it logs that warning first. So any growth of the log calls for a barrier.
+func (s *server) awaitSafe() error {
+	info, err := s.serverLog.Stat()
+	if err != nil || info.Size() == s.safeLog.Load() {
+		return err
+	}
+	if err := s.barrier(s.life); err != nil {
+		return err
+	}
+	s.safeLog.Store(info.Size())
+	return nil
+}
+
+// flush has the server write all of its WAL, and waits until a quorum has that.
+func (s *server) flush(ctx context.Context) error {
+	conn, err := s.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	const commit = "SELECT pg_logical_emit_message(true, 'everpage', '') WHERE pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn()"
+	if err := session.Exec(ctx, conn, commit); err != nil {
+		return err
+	}
+	return s.barrier(ctx)
+}

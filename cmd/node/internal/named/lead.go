@@ -1,0 +1,128 @@
+package named
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cmd/node/peer"
+	"everpage/wal/pg"
+)
+
+const (
+	// abandonAfter is how long no acceptor may hear from a door until the leader ends its epoch.
+	abandonAfter = 30 * time.Second
+	// absentAfter is how long WAL is kept for a node that is away. It copies page versions when it returns.
+	absentAfter = time.Minute
+	// releaseStep is how much WAL of an open epoch is worth a command, and maxLag how much is kept for a slow node.
+	releaseStep = 64 << 20
+	maxLag      = 1 << 30
+	// sizeStep is the change of a branch's size that is worth a command.
+	sizeStep = 1 << 20
+)
+
+// leader does the duties for the branches of a source.
+type leader struct {
+	*Keeper
+	since time.Time            // of leading
+	asked time.Time            // for reports
+	heard map[uint64]time.Time // from the door of each open epoch
+	tasks tasks
+}
+
+// lead ends abandoned epochs, releases WAL and deletes expired branches while this node leads, until ctx ends.
+func (k *Keeper) lead(ctx context.Context) {
+	l := &leader{Keeper: k}
+	defer l.tasks.running.Wait()
+	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
+		switch {
+		case !k.cluster.IsLeader():
+			l.since, l.heard = time.Time{}, nil
+		case l.since.IsZero():
+			l.since = time.Now()
+			fallthrough
+		case time.Since(l.asked) >= time.Second/2:
+			l.asked = time.Now()
+			l.duties(ctx, s)
+		}
+		return len(s.Named) > 0
+	})
+}
+
+func (l *leader) duties(ctx context.Context, s *cluster.State) {
+	var active []uint32
+	now := time.Now()
+	for _, b := range s.Named {
+		if len(b.Epochs) > 0 {
+			active = append(active, b.Number)
+		}
+		if b.Expired(now.Add(-l.opt.Grace).UnixMicro()) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 {
+			l.opt.Log.Info("deleting an expired branch", "name", b.Name)
+			l.propose(ctx, b, &command.DropNamedBranch{Branch: b.Number})
+		}
+	}
+	if len(active) == 0 {
+		l.heard = nil
+		return
+	}
+	reports, heard := l.askHosts(ctx, active), map[uint64]time.Time{}
+	for _, number := range active {
+		b := s.Named.Number(number)
+		if e := b.Open(); e != nil {
+			heard[e.ID] = l.heard[e.ID]
+			if heard[e.ID].IsZero() || slices.ContainsFunc(e.Acceptors, func(node string) bool { return reports[node][number].Connected }) {
+				heard[e.ID] = now
+			}
+			leaves := func(node string) bool { return s.Node(node) == nil || s.Node(node).State != command.Active }
+			if e.Fenced || b.Expired(now.UnixMicro()) || now.Sub(heard[e.ID]) >= abandonAfter || slices.ContainsFunc(e.Acceptors, leaves) {
+				l.tasks.start(ctx, number, func(ctx context.Context) { l.warn(ctx, b, l.End(ctx, number, e.ID)) })
+			}
+		}
+		if c := l.release(s, b, reports); c != nil {
+			l.propose(ctx, b, c)
+		}
+	}
+	l.heard = heard
+}
+
+// release is the command that releases the WAL which a majority of the replicas has stored, and which no other host is
+// about to need; nil if none is due.
+func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[string]map[uint32]peer.BranchReport) *command.ReleaseWAL {
+	c := &command.ReleaseWAL{Branch: b.Number}
+	var stored []pg.LSN
+	for _, n := range s.Nodes {
+		r, responded := reports[n.ID][b.Number]
+		if alive, since := l.cluster.Alive(n.ID); !responded && (alive || time.Since(since) < absentAfter) {
+			r.Stored = b.Released
+		}
+		if r.Stored != 0 {
+			stored, c.Bytes = append(stored, r.Stored), max(c.Bytes, r.Bytes)
+		}
+	}
+	majority := s.WantReplicas()/2 + 1
+	if len(stored) < majority {
+		return nil
+	}
+	slices.Sort(stored)
+	safe := stored[len(stored)-majority]
+	c.LSN = max(stored[0], safe-min(safe, maxLag), b.Released)
+	first := b.Epochs[0]
+	if first.End != 0 && c.LSN >= first.End || c.LSN >= b.Released+releaseStep || c.Bytes >= b.Bytes+b.Bytes/4+sizeStep {
+		return c
+	}
+	return nil
+}
+
+func (l *leader) propose(ctx context.Context, b *command.NamedBranch, c command.Command) {
+	_, err := l.cluster.Propose(ctx, c)
+	l.warn(ctx, b, err)
+}
+
+func (l *leader) warn(ctx context.Context, b *command.NamedBranch, err error) {
+	if _, overtaken := errors.AsType[*cluster.RejectedError](err); err != nil && !overtaken && ctx.Err() == nil {
+		l.opt.Log.Warn("a leader task for a branch failed; retrying", "name", b.Name, "error", err)
+	}
+}

@@ -1,0 +1,235 @@
+package named
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"everpage/chunk"
+	"everpage/cluster/command"
+	"everpage/wal"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+)
+
+// epochLog is this node's copy of an epoch's WAL. An epoch has one writer, so of any two copies one is a prefix of the
+// other. What a copy lacks at its start is in the node's page store.
+type epochLog struct {
+	branch  uint32
+	epoch   uint64
+	begin   pg.LSN // of the epoch's WAL
+	options wal.SpoolOptions
+	store   *chunk.Store
+
+	opening sync.Mutex // guards spool and closed
+	spool   *wal.Spool // nil until it is needed
+	closed  bool
+
+	mu        sync.Mutex
+	committed pg.LSN        // a quorum is known to have the WAL up to here
+	heard     time.Time     // from the door
+	changed   chan struct{} // closed when committed or the spool's end moves; nil while nobody waits
+}
+
+// ErrOver says that an epoch takes no more WAL.
+var ErrOver = errors.New("the branch's server was replaced or stopped")
+
+func logName(branch uint32, epoch uint64) string { return fmt.Sprintf("%d-%016x", branch, epoch) }
+
+func parseLogName(name string) (branch uint32, epoch uint64, ok bool) {
+	_, err := fmt.Sscanf(name, "%d-%x", &branch, &epoch)
+	return branch, epoch, err == nil && name == logName(branch, epoch)
+}
+
+// spoolPiece is how much of a segment's disk space is taken at once.
+const spoolPiece = 1 << 20
+
+// log finds or makes the log of an epoch that the cluster knows.
+func (k *Keeper) log(branch uint32, epoch uint64) (*epochLog, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if l := k.logs[epoch]; l != nil && l.branch == branch {
+		return l, nil
+	} else if l != nil {
+		return nil, errors.New("another branch has an epoch of that ID")
+	}
+	s := k.cluster.State()
+	b := s.Named.Number(branch)
+	e := b.Epoch(epoch)
+	if k.logs == nil {
+		return nil, chunk.ErrClosed
+	} else if e == nil {
+		return nil, ErrOver
+	}
+	history, err := wal.ParseHistory(b.Timeline, b.History)
+	if err != nil {
+		return nil, err
+	}
+	dir := filepath.Join(k.opt.Dir, logName(branch, epoch))
+	if err := os.Mkdir(k.opt.Dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+		return nil, err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil { // sweep finds a log by its directory
+		return nil, err
+	}
+	system := s.SystemOf(branch)
+	size := wal.SegmentSize(system.WALSegmentSize)
+	k.logs[epoch] = &epochLog{
+		branch: branch, epoch: epoch, begin: size.Start(size.Number(e.Base) + 1), store: k.store,
+		options: wal.SpoolOptions{Dir: dir, SegmentSize: size, Major: system.Major, SystemID: system.SystemIdentifier, History: history, Reserve: spoolPiece},
+	}
+	return k.logs[epoch], nil
+}
+
+// open returns the spool, and where its next bytes must start. A spool that ends before the page store does is replaced
+// by an empty one: other nodes may no longer have the WAL in between.
+func (l *epochLog) open() (spool *wal.Spool, next pg.LSN, err error) {
+	l.opening.Lock()
+	defer l.opening.Unlock()
+	stored, _ := l.store.Durable(l.branch)
+	first := l.options.SegmentSize.Floor(max(stored.Resume, l.begin))
+	for !l.closed {
+		if l.spool == nil {
+			if l.spool, err = wal.OpenSpool(l.options); err != nil {
+				return nil, 0, err
+			}
+			if err := disk.Sync(filepath.Dir(filepath.Dir(l.options.Dir))); err != nil {
+				return nil, 0, errors.Join(err, l.closeSpool())
+			}
+		}
+		if written := l.spool.Written(); written == 0 || written >= first {
+			return l.spool, cmp.Or(written, first), nil
+		}
+		if err := errors.Join(l.closeSpool(), os.RemoveAll(l.options.Dir)); err != nil {
+			return nil, 0, err
+		}
+	}
+	return nil, 0, ErrOver
+}
+
+func (l *epochLog) closeSpool() (err error) {
+	if l.spool != nil {
+		err, l.spool = l.spool.Close(), nil
+	}
+	return err
+}
+
+func (l *epochLog) close() {
+	l.opening.Lock()
+	defer l.opening.Unlock()
+	l.closed = true
+	_ = l.closeSpool() // what was acknowledged is synced
+}
+
+// sync makes a spool durable, and returns the end of the epoch's last record on this node; 0 if there is none.
+func (l *epochLog) sync(spool *wal.Spool) (pg.LSN, error) {
+	durable, err := spool.Sync()
+	if err != nil {
+		return 0, err
+	}
+	if durable <= spool.First() { // that is no record's end
+		durable = 0
+	}
+	stored, _ := l.store.Durable(l.branch)
+	if durable = max(durable, stored.Resume); durable <= l.begin {
+		return 0, nil
+	}
+	return durable, nil
+}
+
+// advance raises the committed LSN, and wakes those who wait for that or for more WAL.
+func (l *epochLog) advance(committed pg.LSN) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.committed = max(l.committed, committed)
+	if l.changed != nil {
+		close(l.changed)
+		l.changed = nil
+	}
+}
+
+// watch returns up to where the WAL of an epoch may become page versions.
+func (l *epochLog) watch(e *command.Epoch) (committed pg.LSN, changed <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.changed == nil {
+		l.changed = make(chan struct{})
+	}
+	if e != nil && e.End != 0 {
+		return e.End, l.changed
+	}
+	return l.committed, l.changed
+}
+
+// silence is how long a door may send nothing and still count as connected. It sends a message every second.
+const silence = 3 * time.Second
+
+func (l *epochLog) connected() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Since(l.heard) < silence
+}
+
+// pollWait is how long Poll waits for something new, and pollBytes how much WAL it returns at most.
+const (
+	pollWait  = 500 * time.Millisecond
+	pollBytes = 1 << 20
+)
+
+// Poll returns an epoch's durable WAL from an LSN on, and the committed LSN, once either is beyond the caller's.
+func (k *Keeper) Poll(ctx context.Context, branch uint32, epoch uint64, from, known pg.LSN) ([]byte, pg.LSN, error) {
+	l, err := k.log(branch, epoch)
+	if err != nil {
+		return nil, 0, err
+	}
+	spool, _, err := l.open()
+	if err != nil {
+		return nil, 0, err
+	}
+	for timeout := time.After(pollWait); ; {
+		committed, changed := l.watch(nil)
+		if durable := spool.Durable(); durable > from {
+			b := make([]byte, min(durable-from, pollBytes))
+			n, err := spool.DurableWAL().ReadWAL(b, from)
+			return b[:n], committed, err
+		}
+		if committed > known {
+			return nil, committed, nil
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			return nil, committed, nil
+		case <-ctx.Done():
+			return nil, 0, context.Cause(ctx)
+		}
+	}
+}
+
+// pull takes some WAL from another node, and reports whether there was any.
+func (k *Keeper) pull(ctx context.Context, l *epochLog, node string) (got bool, err error) {
+	spool, next, err := l.open()
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, pollWait+answerWait)
+	defer cancel()
+	known, _ := l.watch(nil)
+	b, committed, err := k.peers.Poll(ctx, k.cluster.PageAddress(node), l.branch, l.epoch, next, known)
+	if err == nil && len(b) > 0 {
+		err = spool.Append(next, b)
+	}
+	if err == nil {
+		_, err = spool.Sync()
+	}
+	if err != nil {
+		return false, err
+	}
+	l.advance(committed)
+	return len(b) > 0, nil
+}

@@ -1,0 +1,216 @@
+// Package named is a node's part in the named branches of one source. It takes the WAL of their servers as an acceptor,
+// turns what a quorum has into page versions, and ends epochs. A sleeping branch has no goroutine and no WAL here.
+package named
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cmd/node/peer"
+	"everpage/wal/retry"
+)
+
+// Options say what a Keeper works with.
+type Options struct {
+	Cluster *cluster.Cluster
+	Store   *chunk.Store
+	Peers   *peer.Peers
+	Objects store.Store   // nil: there is no object store
+	Dir     string        // with a directory of WAL for each epoch
+	Grace   time.Duration // after which an expired branch is deleted
+	Log     *slog.Logger
+}
+
+// Keeper keeps this node's copy of the named branches.
+type Keeper struct {
+	opt     Options
+	cluster *cluster.Cluster
+	store   *chunk.Store
+	peers   peer.Branches
+	imports chan struct{} // bounds the layers that are imported at once
+
+	mu     sync.Mutex
+	logs   map[uint64]*epochLog // by epoch; nil once the Keeper has stopped
+	stalls map[uint32]error     // why a branch is behind
+}
+
+// New keeps nothing until it runs.
+func New(opt Options) *Keeper {
+	return &Keeper{
+		opt: opt, cluster: opt.Cluster, store: opt.Store, peers: peer.Branches{Peers: opt.Peers}, imports: make(chan struct{}, 2),
+		logs: map[uint64]*epochLog{}, stalls: map[uint32]error{},
+	}
+}
+
+// tasks runs at most one goroutine for each branch.
+type tasks struct {
+	running sync.WaitGroup
+	cancels sync.Map // branch number to context.CancelFunc
+}
+
+func (t *tasks) start(ctx context.Context, branch uint32, run func(context.Context)) {
+	if _, busy := t.cancels.Load(branch); busy {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	t.cancels.Store(branch, cancel)
+	t.running.Go(func() {
+		defer t.cancels.Delete(branch)
+		defer cancel()
+		run(ctx)
+	})
+}
+
+// cancelGone ends the tasks of branches that a state does not have.
+func (t *tasks) cancelGone(s *cluster.State) {
+	t.cancels.Range(func(branch, cancel any) bool {
+		if s.Named.Number(branch.(uint32)) == nil {
+			cancel.(context.CancelFunc)()
+		}
+		return true
+	})
+}
+
+// Run keeps the branches up to date, and does the leader's duties for them, until ctx ends.
+func (k *Keeper) Run(ctx context.Context) error {
+	defer k.closeLogs()
+	var workers tasks
+	defer workers.running.Wait()
+	workers.running.Go(func() { k.lead(ctx) })
+	workers.running.Go(func() { k.watch(ctx, k.sweep) })
+	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
+		workers.cancelGone(s)
+		for _, b := range s.Named {
+			if !k.current(b) {
+				workers.start(ctx, b.Number, func(ctx context.Context) { k.work(ctx, b.Number) })
+				again = true // a worker that was just ending may have missed this state
+			}
+		}
+		return again
+	})
+	return ctx.Err()
+}
+
+// watch calls step for each state until ctx ends, and after a second if step asks for that.
+func (k *Keeper) watch(ctx context.Context, step func(context.Context, *cluster.State) (again bool)) {
+	for ctx.Err() == nil {
+		s, changed := k.cluster.Watch()
+		var later <-chan time.Time
+		if step(ctx, s) {
+			later = time.After(retry.UntilTick(time.Second))
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-later:
+		}
+	}
+}
+
+// current reports whether a branch is asleep, and all of it is here and durable.
+func (k *Keeper) current(b *command.NamedBranch) bool {
+	_, here := k.store.Progress(b.Number)
+	durable, _ := k.store.Durable(b.Number)
+	return here && b.Open() == nil && (b.End == b.Fork || durable.Readable >= b.End)
+}
+
+// sweep deletes the branches and the WAL that the cluster no longer has.
+func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
+	branches, dirs := k.stale(s)
+	if len(branches)+len(dirs) == 0 {
+		return false
+	}
+	if k.cluster.ReadBarrier(ctx) != nil { // after a restart the state may be older than the disk
+		return true
+	}
+	confirmed, confirmedDirs := k.stale(k.cluster.State())
+	var errs []error
+	for _, dir := range dirs {
+		if slices.Contains(confirmedDirs, dir) {
+			errs = append(errs, k.removeLog(dir))
+		}
+	}
+	for _, b := range slices.Backward(branches) { // children first
+		if !slices.Contains(confirmed, b) {
+			continue
+		}
+		err := k.store.DropBranch(b)
+		if again = again || err != nil; !errors.Is(err, chunk.ErrBusy) { // else its worker is still ending
+			errs = append(errs, err)
+		}
+	}
+	if err := errors.Join(errs...); err != nil && ctx.Err() == nil {
+		k.opt.Log.Warn("could not delete the remains of a branch; retrying", "error", err)
+		again = retry.Sleep(ctx, 10*time.Second) == nil
+	} else if again {
+		_ = retry.Sleep(ctx, 100*time.Millisecond) // the barrier has changed the state, so the next turn would come at once
+	}
+	return again
+}
+
+// stale lists the local branches and directories of WAL that a state does not have.
+func (k *Keeper) stale(s *cluster.State) (branches []uint32, dirs []string) {
+	branches = slices.DeleteFunc(chunk.Unsharded(k.store), func(b uint32) bool { return s.Named.Number(b) != nil })
+	entries, _ := os.ReadDir(k.opt.Dir) // it exists from the first epoch on
+	for _, entry := range entries {
+		if branch, epoch, ok := parseLogName(entry.Name()); ok && s.Named.Number(branch).Epoch(epoch) == nil {
+			dirs = append(dirs, entry.Name())
+		}
+	}
+	return branches, dirs
+}
+
+func (k *Keeper) removeLog(name string) error {
+	_, epoch, _ := parseLogName(name)
+	k.mu.Lock()
+	l := k.logs[epoch]
+	delete(k.logs, epoch)
+	k.mu.Unlock()
+	if l != nil {
+		l.close()
+	}
+	return os.RemoveAll(filepath.Join(k.opt.Dir, name))
+}
+
+func (k *Keeper) closeLogs() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, l := range k.logs {
+		l.close()
+	}
+	k.logs = nil
+}
+
+// Behind says why an LSN of a branch is not readable yet.
+func (k *Keeper) Behind(branch uint32) string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	p, _ := k.store.Progress(branch)
+	if err := k.stalls[branch]; err != nil {
+		return fmt.Sprintf("this node has the branch only up to %s: %v", p.Readable, err)
+	}
+	return fmt.Sprintf("this node has the branch up to %s", p.Readable)
+}
+
+// Warnings name the branches that this node cannot bring up to date.
+func (k *Keeper) Warnings() (list []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for _, b := range k.cluster.State().Named {
+		if err := k.stalls[b.Number]; err != nil && len(list) < 10 {
+			list = append(list, fmt.Sprintf("could not update branch %q on this node: %v", b.Name, err))
+		}
+	}
+	return list
+}

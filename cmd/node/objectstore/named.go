@@ -1,0 +1,171 @@
+package objectstore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/wal/retry"
+)
+
+// Named lists the layers of the named branches, for the inventories of package backup.
+func (a *Registry) Named() (list []backup.NamedRoot) {
+	for _, b := range a.cluster.State().Named {
+		list = append(list, namedRoot(b))
+	}
+	return list
+}
+
+func namedRoot(b *command.NamedBranch) backup.NamedRoot {
+	r := backup.NamedRoot{Branch: b.Number}
+	for _, l := range b.Backup {
+		r.Layers = append(r.Layers, backup.Layer{Object: l.Object, Length: l.Length, CRC: l.CRC, Delta: true, Lo: l.Lo, Hi: l.Hi})
+	}
+	return r
+}
+
+// describeNamed adds the named branches to a root, each as far as its backup goes and without its password.
+func describeNamed(s *cluster.State, r *backup.Root) (err error) {
+	for _, b := range s.Named {
+		record, n := *b, namedRoot(b)
+		record.Password, record.Epochs, record.End, record.Released = "", nil, b.BackedUp(), b.BackedUp()
+		if record.Opened > record.End {
+			record.Opened = 0
+		}
+		if n.Record, err = json.Marshal(record); err != nil {
+			return err
+		}
+		r.Named = append(r.Named, n)
+	}
+	return nil
+}
+
+// SameNamed reports whether a recovery would find the same named branches in two states.
+func SameNamed(a, b *cluster.State) bool {
+	return slices.EqualFunc(a.Named, b.Named, func(x, y *command.NamedBranch) bool {
+		return x == y || x.Number == y.Number && x.Opened == y.Opened && x.Failure == y.Failure && slices.Equal(x.Backup, y.Backup)
+	})
+}
+
+// namedUploads backs up the named branches, on the leader.
+type namedUploads struct {
+	one    sync.Mutex           // upload at a time
+	behind map[uint32]time.Time // since when a branch has had versions that the object store lacks
+	failed map[uint32]time.Time
+}
+
+// runNamed uploads a branch when it falls asleep, when a child needs it, and otherwise as often as pages are uploaded.
+func (o *Objects) runNamed(ctx context.Context) error {
+	for {
+		s, changed := o.cluster.Watch()
+		var later <-chan time.Time
+		if len(s.Named) > 0 {
+			later = time.After(retry.UntilTick(time.Second))
+			if err := o.uploadNamed(ctx, false); err != nil && ctx.Err() == nil {
+				o.opt.Log.Warn("the backup of a branch is lagging", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-changed:
+		case <-later:
+		}
+	}
+}
+
+const namedRetry = 15 * time.Second
+
+// uploadNamed uploads the named branches that are due. With all, those are the ones that have anything new or lost.
+func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
+	u := &o.namedUploads
+	u.one.Lock()
+	defer u.one.Unlock()
+	behind, failed := map[uint32]time.Time{}, map[uint32]time.Time{}
+	defer func() { u.behind, u.failed = behind, failed }()
+	var errs []error
+	s := o.cluster.State()
+	for _, b := range s.Named {
+		if !o.cluster.IsLeader() {
+			break
+		}
+		keep := len(b.Backup)
+		if all {
+			if keep = slices.IndexFunc(b.Backup, func(l command.BranchLayer) bool {
+				_, err := o.Store.Stat(ctx, l.Object)
+				return errors.Is(err, store.ErrNotExist)
+			}); keep < 0 {
+				keep = len(b.Backup)
+			}
+		}
+		p, _ := o.store.Progress(b.Number)
+		if p.Readable < b.BackedUp() || p.Readable == b.BackedUp() && keep == len(b.Backup) {
+			continue
+		}
+		if behind[b.Number] = u.behind[b.Number]; behind[b.Number].IsZero() {
+			behind[b.Number] = time.Now()
+		}
+		due := b.Open() == nil && p.Readable >= b.End || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) ||
+			slices.ContainsFunc(s.Named, func(c *command.NamedBranch) bool { return c.Parent == b.Number && c.Fork > b.BackedUp() })
+		if failed[b.Number] = u.failed[b.Number]; !all && (!due || time.Since(failed[b.Number]) < namedRetry) {
+			continue
+		}
+		err := o.extendNamed(ctx, b, min(keep, unmerged(b.Backup)))
+		if err == nil || o.cluster.State().Named.Number(b.Number) == nil {
+			delete(behind, b.Number)
+			continue
+		}
+		failed[b.Number], errs = time.Now(), append(errs, fmt.Errorf("branch %q: %w", b.Name, err))
+	}
+	return errors.Join(errs...)
+}
+
+// unmerged is how many layers stay when the next one is written. Each is larger than all that follow it, so their number,
+// and how often a version is uploaded, grow with the logarithm of the size.
+func unmerged(layers []command.BranchLayer) int {
+	keep, following := len(layers), int64(64<<10) // smaller layers are not worth an object
+	for i, l := range slices.Backward(layers) {
+		if l.Length <= following {
+			keep = i
+		}
+		following += l.Length
+	}
+	return keep
+}
+
+// extendNamed replaces all but the first layers of a branch by one that reaches its newest version.
+func (o *Objects) extendNamed(ctx context.Context, b *command.NamedBranch, keep int) error {
+	if err := o.owns(ctx); err != nil {
+		return err
+	}
+	c, after := &command.SetBranchBackup{Branch: b.Number}, b.Fork
+	if len(b.Backup) > 0 {
+		c.Last = b.Backup[len(b.Backup)-1].Object
+	}
+	if keep > 0 {
+		after = b.Backup[keep-1].Hi
+	}
+	l, written, err := o.Uploader.UploadLayer(ctx, func(w io.Writer) (chunk.Layer, error) { return chunk.ExportUnsharded(ctx, o.store, b.Number, after, w) })
+	if err != nil {
+		return err
+	}
+	c.OldestUS = written.UnixMicro()
+	c.Layers = append(slices.Clone(b.Backup[:keep]), command.BranchLayer{Object: l.Object, Length: l.Length, CRC: l.CRC, Lo: l.Lo, Hi: l.Hi})
+	_, err = o.cluster.Propose(ctx, c)
+	return err
+}
+
+// UploadNow uploads what is new of the source and its named branches.
+func (o *Objects) UploadNow(ctx context.Context) error {
+	return errors.Join(o.uploadNamed(ctx, true), o.Uploader.Now(ctx))
+}

@@ -1,0 +1,119 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"everpage/deploy/pgtest"
+	"everpage/deploy/randtest"
+	"everpage/deploy/workload"
+	"everpage/wal/pg"
+)
+
+// branchServer is a branch, or a moment of its past, for the stock tools.
+func (d *door) branchServer(major int, name, uri, at string) *pgtest.Server {
+	d.t.Helper()
+	u, _ := url.Parse(uri)
+	password, _ := u.User.Password()
+	s, err := pgtest.OfBranch(d.t.Context(), major, d.port, name, password, at)
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	return s
+}
+
+// tableDigest covers the rows of all logged tables of all databases, with their places.
+func tableDigest(t *testing.T, s *pgtest.Server) string {
+	t.Helper()
+	databases, err := s.Databases(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b strings.Builder
+	for _, db := range databases {
+		for _, row := range s.MustSQL(t, db, `select oid::regclass, query_to_xml(format('select count(*), md5(string_agg(md5(row(ctid, t.*)::text), '''' order by ctid)) from only %s t', oid::regclass), false, true, '')
+			from pg_class where oid >= 16384 and relkind in ('r', 'm') and relispopulated and relpersistence = 'p' order by oid`) {
+			fmt.Fprintln(&b, db, row[0], strings.Join(strings.Fields(row[1])[2:], ""))
+		}
+	}
+	return b.String()
+}
+
+// A branch of a branch runs the mixed workloads, sleeps in between, and has at each moment what it had then.
+func TestBranchesOfAllMajors(t *testing.T) {
+	seed := randtest.Seed(t)
+	for _, m := range pg.Majors() {
+		major := int(m)
+		t.Run(fmt.Sprint(major), func(t *testing.T) {
+			t.Parallel()
+			random := rand.New(rand.NewPCG(seed, uint64(major)))
+			n, s := newNode(t), pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
+			s.MustSQL(t, "postgres", "create extension amcheck")
+			attach(t, n, s)
+			bin, err := pgtest.Fetch(t.Context(), major)
+			if err != nil {
+				t.Fatal(err)
+			}
+			d := newDoor(t, n, "--branch-idle", "1s", "--pg-bin", bin)
+			must := func(_ string, err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			parent := d.branchServer(major, "parent", d.branch(n, "create", "parent"), "")
+			must(parent.Pgbench(t.Context(), "-i", "-q"))
+			uri := d.branch(n, "create", "child", "--from", "parent")
+			child, digests := d.branchServer(major, "child", uri, ""), map[string]string{}
+			must(parent.Pgbench(t.Context(), "-n", "-t", "100"))
+			parentDigest := tableDigest(t, parent)
+			mark := func() string {
+				name := fmt.Sprint("moment", len(digests))
+				digests[name] = tableDigest(t, child)
+				child.MustSQL(t, "postgres", fmt.Sprintf("select pg_create_restore_point('%s')", name), "select txid_current()")
+				return digests[name]
+			}
+			run := func(which workload.Which) {
+				awake := connectTo(t, uri)
+				defer awake.Close(t.Context())
+				sockets := strings.Trim(child.MustSQL(t, "postgres", "show unix_socket_directories")[0][0], `"`) // where the server may write
+				_, err := workload.Run(t.Context(), child, which, workload.Options{Seed: int64(random.Int32()), Dir: filepath.Join(sockets, "workload")})
+				must("", err)
+				for _, gid := range child.MustSQL(t, "postgres", "select gid from pg_prepared_xacts") {
+					child.MustSQL(t, "postgres", fmt.Sprintf("commit prepared '%s'", gid[0]))
+				}
+			}
+			for step := range 8 {
+				switch step {
+				case 2:
+					run(workload.Mixed)
+				case 5:
+					run(workload.Indexes)
+				default:
+					must(child.Pgbench(t.Context(), "-c", "3", "-t", fmt.Sprint(1+random.IntN(200))))
+				}
+				if before := mark(); step == 2 || step == 5 || random.IntN(2) == 0 {
+					waitBranch(t, n, "child", "asleep")
+					if after := tableDigest(t, child); after != before {
+						t.Fatalf("after step %d and a sleep:\n%s\nbefore:\n%s", step, after, before)
+					}
+				}
+			}
+			must(child.Amcheck(t.Context()))
+			for name, digest := range digests {
+				if got := tableDigest(t, d.branchServer(major, "child", uri, name)); got != digest {
+					t.Errorf("at %s:\n%s\nbut it had:\n%s", name, got, digest)
+				}
+			}
+			if got := tableDigest(t, parent); got != parentDigest {
+				t.Errorf("the parent has changed to:\n%s\nfrom:\n%s", got, parentDigest)
+			}
+		})
+	}
+}

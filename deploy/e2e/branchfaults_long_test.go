@@ -1,0 +1,314 @@
+//go:build long
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/deploy/nodetest"
+	"everpage/deploy/pgtest"
+	"everpage/deploy/randtest"
+	"everpage/wal/retry"
+)
+
+var branchFaults = flag.Int("branch-faults", 100, "number of faults in TestBranchesUnderFaults")
+
+// isolatedEnv marks the copy of the test binary that runs in a network namespace of its own.
+const isolatedEnv = "EVERPAGE_TEST_ISOLATED"
+
+// Each node and door runs under a group of its own, by which the firewall tells their packets apart.
+const nodeGroup, doorGroup = 61000, 61100
+
+func asGroup(gid int) []string {
+	return []string{"setpriv", "--keep-groups", "--pdeathsig", "keep", "--regid", fmt.Sprint(gid)}
+}
+
+// receipts are what clients were told. Each commit takes the next number, so two servers that both acknowledge would give
+// one number to two commits.
+type receipts struct {
+	mu      sync.Mutex
+	numbers map[string]string // the ID of the commit that got each
+	next    atomic.Int64
+}
+
+func (l *receipts) size() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.numbers)
+}
+
+// write commits at one door until ctx ends. It keeps a session for as long as that lives, and cancels slow commits.
+func (l *receipts) write(ctx context.Context, t *testing.T, uri string) {
+	for retry.Sleep(ctx, 50*time.Millisecond) == nil {
+		conn, err := pgconn.Connect(ctx, uri+"?connect_timeout=15&client_min_messages=error")
+		for err == nil {
+			id := fmt.Sprint(l.next.Add(1))
+			canceled := make(chan struct{})
+			slow := time.AfterFunc(2*time.Second, func() {
+				defer close(canceled)
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				_ = conn.CancelRequest(ctx)
+			})
+			r := conn.ExecParams(ctx, `with taken as (update counter set n = n + 1 returning n), moved as (update filler set id = id, pad = md5(pad) where id = $1::int % 5000)
+				insert into ledger select n, $1::int, repeat(md5(n::text), 8) from taken returning n`, [][]byte{[]byte(id)}, nil, nil, nil).Read()
+			if !slow.Stop() {
+				<-canceled
+			}
+			if err = r.Err; err != nil {
+				conn.Conn().Close()
+				break
+			}
+			l.mu.Lock()
+			if other, taken := l.numbers[string(r.Rows[0][0])]; taken {
+				t.Errorf("commits %s and %s were both acknowledged as number %s", other, id, r.Rows[0][0])
+			}
+			l.numbers[string(r.Rows[0][0])] = id
+			l.mu.Unlock()
+			err = retry.Sleep(ctx, 5*time.Millisecond)
+		}
+	}
+}
+
+// branchChaos is three nodes and two doors.
+type branchChaos struct {
+	t      *testing.T
+	random *rand.Rand
+	nodes  []*nodetest.Node
+	doors  []*door
+	ledger receipts
+}
+
+func (c *branchChaos) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *branchChaos) nft(rules string) {
+	c.t.Helper()
+	cmd := exec.Command("nft", "-f", "-")
+	cmd.Stdin = strings.NewReader(rules)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		c.t.Fatalf("nft: %v: %s", err, out)
+	}
+}
+
+// cut drops the packets that match any of some rules, until heal is called.
+func (c *branchChaos) cut(rules ...string) (heal func()) {
+	table := fmt.Sprint("inet cut", c.random.Uint32())
+	c.nft(fmt.Sprintf("table %s { chain out { type filter hook output priority 0; %s drop; }; }", table, strings.Join(rules, " drop; ")))
+	return func() { c.nft("delete table " + table) }
+}
+
+// serving is the door that runs the branch, with the processes of its mount and server.
+func (c *branchChaos) serving() (i, mount, server int) {
+	eventually(c.t, "one door runs the branch", func() (bool, string) {
+		found := 0
+		for k, d := range c.doors {
+			for _, name := range d.writers() {
+				i, found = k, found+1
+				mount, server, _ = d.home.Processes(name)
+			}
+		}
+		return found == 1 && mount > 0 && server > 0, fmt.Sprint(found, " servers")
+	})
+	return i, mount, server
+}
+
+func pause(pids ...int) (resume func()) {
+	for _, pid := range pids {
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have ended
+	}
+	return func() {
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, syscall.SIGCONT)
+		}
+	}
+}
+
+// doorFault harms the door that runs the branch.
+func (c *branchChaos) doorFault() (what string, heal func()) {
+	i, mount, server := c.serving()
+	d, nothing := c.doors[i], func() {}
+	switch c.random.IntN(9) {
+	case 0:
+		_ = syscall.Kill(server, syscall.SIGKILL)
+		return "kill the server", nothing
+	case 1:
+		_ = syscall.Kill(mount, syscall.SIGKILL)
+		return "kill the mount", nothing
+	case 2:
+		return "pause the server", pause(server)
+	case 3:
+		return "pause the mount", pause(mount)
+	case 4:
+		return "pause the door", pause(d.cmd.Process.Pid)
+	case 5:
+		d.stop(syscall.SIGKILL)
+		return "kill the door", d.start
+	case 6: // its clients still reach it
+		return "cut off the door", c.cut(fmt.Sprintf("meta skgid %d tcp sport != %d", doorGroup+i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+1-i, d.port))
+	case 7:
+		return "cut between the doors", c.cut(fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+1-i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+i, c.doors[1-i].port))
+	}
+	d.stop(syscall.SIGKILL)
+	c.must(d.home.KillSupervisor())
+	_, _ = syscall.Kill(server, syscall.SIGKILL), syscall.Kill(mount, syscall.SIGKILL)
+	for _, name := range d.writers() {
+		dir := filepath.Join(d.home.Dir, name)
+		entries, _ := os.ReadDir(dir)
+		for _, entry := range entries {
+			_ = syscall.Unmount(filepath.Join(dir, entry.Name()), syscall.MNT_DETACH) // one of them is the mount point
+		}
+		eventually(c.t, "the door's disk is deleted", func() (bool, string) { err := os.RemoveAll(dir); return err == nil, fmt.Sprint(err) })
+	}
+	return "lose the door's machine", func() { c.must(d.home.Supervise()); d.start() }
+}
+
+// nodeFault harms one node, or sometimes a majority.
+func (c *branchChaos) nodeFault() (what string, heal func()) {
+	chosen := c.random.Perm(3)[:[]int{1, 1, 1, 1, 2, 3}[c.random.IntN(6)]]
+	var pids []int
+	var rules []string
+	for _, i := range chosen {
+		pids, rules = append(pids, c.nodes[i].Pid()), append(rules, fmt.Sprint("meta skgid ", nodeGroup+i))
+	}
+	switch c.random.IntN(3) {
+	case 0:
+		return fmt.Sprint("pause nodes ", chosen), pause(pids...)
+	case 1:
+		return fmt.Sprint("cut off nodes ", chosen), c.cut(rules...)
+	}
+	for _, i := range chosen {
+		c.nodes[i].Kill9()
+	}
+	return fmt.Sprint("kill nodes ", chosen), func() {
+		errs := make([]error, len(chosen))
+		var starting sync.WaitGroup
+		for k, i := range chosen {
+			starting.Go(func() { errs[k] = c.nodes[i].StartAgain(c.t.Context()) })
+		}
+		starting.Wait()
+		c.must(errors.Join(errs...))
+	}
+}
+
+// isolated runs the calling test again in a network namespace of its own, and reports whether this is that run.
+func isolated(t *testing.T) bool {
+	if os.Getenv(isolatedEnv) == "" {
+		cmd := exec.Command("sh", append([]string{"-c", `ip link set lo up && exec "$0" "$@"`}, append(os.Args, "-test.run=^"+t.Name()+"$")...)...)
+		cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), isolatedEnv+"=1"), os.Stdout, os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+		if err := cmd.Run(); err != nil {
+			t.Fatalf("the test in its network namespace, which takes root: %v", err)
+		}
+		return false
+	}
+	if links, err := net.Interfaces(); err != nil || len(links) != 1 {
+		t.Fatalf("the test changes the firewall, and is not in a namespace of its own: %v, %v", links, err)
+	}
+	return true
+}
+
+func TestBranchesUnderFaults(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	c := &branchChaos{t: t, random: rand.New(rand.NewPCG(randtest.Seed(t), 0)), ledger: receipts{numbers: map[string]string{}}}
+	for i := range 3 {
+		args := []string{"--node", fmt.Sprint("node", i+1), "--shards", "8", "--dead-after", "1h"}
+		if i > 0 {
+			args = append(args, "--join", c.nodes[0].Address())
+		}
+		for _, name := range []string{"--raft", "--gossip"} { // all nodes may restart at once
+			args = append(args, name, fmt.Sprint("127.0.0.1:", freePort(t)))
+		}
+		c.nodes = append(c.nodes, nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Args: args, Command: asGroup(nodeGroup + i)}))
+	}
+	n, s := c.nodes[0], newPrimary(t)
+	s.MustSQL(t, "postgres", "create table counter as select 0 as n", "create table ledger (n int primary key, id int unique, pad text)",
+		"create table filler as select g as id, md5(g::text) as pad from generate_series(0, 4999) g", "create index on filler (id)", "create index on filler (pad)")
+	attach(t, n, s)
+	settled(t, n, map[string]int{"node1": 8, "node2": 8, "node3": 8})
+	cert := filepath.Join(t.TempDir(), "door.pem") // with which doors use TCP
+	n.Must(t, "cert", "issue", "door", "--out", cert)
+	for i := range 2 {
+		d := newDoor(t, n, "--server", (&nodetest.Cluster{Nodes: c.nodes}).Addresses(), "--node-cert", cert)
+		d.stop(syscall.SIGTERM)
+		d.wrapper = asGroup(doorGroup + i)
+		d.start()
+		c.doors = append(c.doors, d)
+	}
+	uri := c.doors[0].branch(n, "create", "dev")
+	ctx, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for i := range 4 {
+		clients.Go(func() { c.ledger.write(ctx, t, c.doors[i%2].through(uri)) })
+	}
+	progress := func() {
+		t.Helper()
+		before := c.ledger.size()
+		eventually(t, "commits return", func() (bool, string) { return c.ledger.size() > before+20, "" })
+	}
+	for round := 0; round < *branchFaults && !t.Failed(); round++ {
+		progress()
+		faults := [][]func() (string, func()){{c.doorFault}, {c.nodeFault}, {c.doorFault, c.nodeFault}}[c.random.IntN(3)]
+		var names []string
+		var heals []func()
+		for _, fault := range faults {
+			name, heal := fault()
+			names, heals = append(names, name), append(heals, heal)
+		}
+		length := time.Duration(c.random.IntN(6000)) * time.Millisecond
+		t.Logf("%s %d, after %d commits: %s for %s", time.Now().Format(time.TimeOnly), round, c.ledger.size(), strings.Join(names, " and "), length)
+		c.must(retry.Sleep(ctx, length))
+		for _, heal := range heals {
+			heal()
+		}
+	}
+	progress()
+	stop()
+	clients.Wait()
+
+	for _, d := range c.doors { // what is checked comes from the nodes
+		d.stop(syscall.SIGTERM)
+	}
+	c.doors[0].start()
+	branch := c.doors[0].branchServer(pgtest.DefaultMajor, "dev", uri, "")
+	rows := branch.MustSQL(t, "postgres", "select n, id, pad = repeat(md5(n::text), 8) from ledger order by n")
+	for i, row := range rows {
+		if id, acknowledged := c.ledger.numbers[row[0]]; row[0] != strconv.Itoa(i+1) || acknowledged && id != row[1] || row[2] != "t" {
+			t.Fatalf("row %d is %v; commit %q was acknowledged with that number", i+1, row, id)
+		}
+		delete(c.ledger.numbers, row[0])
+	}
+	if len(c.ledger.numbers) > 0 {
+		t.Errorf("%d acknowledged commits are lost", len(c.ledger.numbers))
+	}
+	want(t, uri, "select n || ' ' || (select count(*) from filler) from counter", fmt.Sprint(len(rows), " 5000"))
+	if _, err := branch.Amcheck(t.Context()); err != nil {
+		t.Error(err)
+	}
+	t.Logf("%d commits", len(rows))
+}
