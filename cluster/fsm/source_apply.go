@@ -47,6 +47,9 @@ func (s *State) addSource(c *command.AddSource) error {
 	}
 	other, taken := s.FindSource(c.Name)
 	branch, _ := FindNamed(s, c.Name)
+	developer := slices.IndexFunc(s.Security.Certificates, func(cert command.Certificate) bool {
+		return cert.Quota > 0 && !cert.Revoked && slices.Contains(strings.Fields(cert.Sources), c.Name)
+	})
 	switch {
 	case c.ID == "" || strings.Trim(c.ID, "0123456789abcdef") != "" || len(c.Hosts) == 0:
 		return never("a source requires a hexadecimal ID and a host")
@@ -58,6 +61,8 @@ func (s *State) addSource(c *command.AddSource) error {
 		return refuse("source %q already exists", c.Name)
 	case branch != nil:
 		return refuse("%q is the name of a branch; choose another name", c.Name)
+	case developer >= 0: // it was meant for a masked branch, or for another source
+		return refuse(`the developer %s may make branches of anything that is named %q; revoke that certificate, or choose another name`, s.Security.Certificates[developer].Name, c.Name)
 	case !s.AllKnow(SourcesFormat):
 		return refuse("cannot add a source until all nodes run a release that supports multiple sources")
 	case len(s.Sources) >= MaxSources:

@@ -189,6 +189,9 @@ func (s *settings) limits() {
 	k.MaxConnections, k.MaxWALSenders = max(100, k.MaxConnections), max(10, k.MaxWALSenders)
 	k.MaxPreparedXacts = max(10, k.MaxPreparedXacts, int32(len(s.cluster.TwoPhase)))
 	k.MaxWorkerProcesses, k.WALLogHints = int32(s.request.Workers), false // with hints in the WAL, reading would write
+	if s.clone.Writer && !datadir.StartsWorkers(s.source["shared_preload_libraries"]) {
+		k.MaxWorkerProcesses = source.MaxWorkerProcesses // for parallel queries
+	}
 	if s.clone.Standby {
 		k.MaxWorkerProcesses, k.WALLogHints = max(k.MaxWorkerProcesses, source.MaxWorkerProcesses), source.WALLogHints
 	}

@@ -57,6 +57,7 @@ type Demand struct {
 	At             pageapi.Position
 	Last           time.Time // of the last commit before it
 	Role, Database string
+	Account        string // that the limits count in place of Role; may be empty
 	Restrict       string // SQL that a superuser runs in the database before any session begins; may be empty
 }
 
@@ -76,7 +77,9 @@ func (d Demand) variant() variant {
 
 // user is the role as the limits count it: roles of different sources have nothing in common.
 func (d Demand) user() string {
-	if d.Source == pageapi.DefaultSource {
+	if d.Account != "" {
+		return d.Account
+	} else if d.Source == pageapi.DefaultSource {
 		return d.Role
 	}
 	return d.Source + "/" + d.Role

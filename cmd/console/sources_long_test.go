@@ -55,3 +55,30 @@ func TestConsoleWithSources(t *testing.T) {
 		t.Errorf("the browser complains: %s", <-b.complaints)
 	}
 }
+
+func TestConsoleListsBranches(t *testing.T) {
+	pgtest.NeedsServer(t)
+	build(t)
+	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node")})
+	node.Must(t, "attach", pgtest.New(t, pgtest.Config{}).URI("postgres"), "--wait")
+	link, stop := startConsole(t, node)
+	defer stop()
+	b := openBrowser(t)
+	b.do(chromedp.Navigate(link))
+	b.shows("h1", "History is intact")
+	b.do(chromedp.Click(`nav a[href="#branches"]`))
+	b.shows("h1", "No branches")
+
+	for _, args := range [][]string{{"staging"}, {"zoo"}, {"pr-17", "--from", "staging", "--ttl", "2d"}, {"retry", "--from", "pr-17"}} {
+		node.Must(t, append([]string{"branch", "create"}, args...)...)
+	}
+	b.shows("h1", "4 branches, 0 awake")
+	for _, want := range []string{"pr-17", "staging", "asleep", "0 bytes", "in 1 day 23 hours"} {
+		b.shows(".branches tbody tr:nth-child(2)", want)
+	}
+	b.shows(".branches tbody tr:nth-child(3)", "retry")
+	b.picture("branches")
+	for len(b.complaints) > 0 {
+		t.Errorf("the browser complains: %s", <-b.complaints)
+	}
+}

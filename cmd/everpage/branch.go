@@ -32,7 +32,7 @@ func newBranch(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "branch",
 		Short: "Create and manage writable branches for development and tests",
-		Long: `Manage branches. A branch is a writable copy of a source or of another branch, stored in the cluster.
+		Long: `Manage branches. A branch is a writable copy of a source or another branch, stored in the cluster.
 Creating one copies nothing. "everpage sql" starts its server at the first connection, and stops it
 when it is idle. Other commands take the name of a branch as --source.`,
 		Example: `  psql "$(everpage branch create try-index --ttl 2d)"
@@ -300,11 +300,12 @@ changes take on each node, without those that are still in memory.`,
 func newBranchURL(g *globals) *cobra.Command {
 	f := &branchFlags{globals: g}
 	c := &cobra.Command{
-		Use:     "url NAME",
-		Short:   "Print the connection string of a branch",
-		Long:    `Print the connection string of a branch. It contains the password, and stays the same after a reset.`,
-		Example: `  psql "$(everpage branch url pr-17)"`,
-		Args:    cobra.ExactArgs(1),
+		Use:   "url NAME",
+		Short: "Print the connection string of a branch",
+		Long:  `Print the connection string of a branch. It contains the password, and stays the same after a reset.`,
+		Example: `  everpage branch url pr-17
+  psql "$(everpage branch url pr-17)"`,
+		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := f.check(args); err != nil {
 				return err

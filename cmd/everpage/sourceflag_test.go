@@ -10,15 +10,15 @@ import (
 
 // A command that is missing from hint's list would ignore EVERPAGE_SOURCE, and act on the default source.
 func TestCommandsOfOneSource(t *testing.T) {
-	others := []string{"serve", "node", "cluster", "cert", "source", "store", "clone", "mount", "version", "man", "wal dump", "wal verify", "bench ingest"}
+	others := []string{"serve", "node", "cluster", "cert", "source", "store", "clone", "branch", "mount", "version", "man", "wal dump", "wal verify", "bench ingest"}
 	for _, c := range leaves(newRoot()) {
 		path := c.CommandPath()
-		other := path != "everpage clone create" && slices.ContainsFunc(others, func(o string) bool { return strings.HasPrefix(path+" ", "everpage "+o+" ") })
+		other := !strings.HasSuffix(path, " create") && slices.ContainsFunc(others, func(o string) bool { return strings.HasPrefix(path+" ", "everpage "+o+" ") })
 		if hint.TakesSource(path) == other {
 			t.Errorf("%s: TakesSource is %t", path, other)
 		}
 		want := path + " --source b"
-		if other || path == "everpage sql" {
+		if other || path == "everpage sql" || path == "everpage branch create" {
 			want = path
 		}
 		if got := hint.For("b", path); got != want {

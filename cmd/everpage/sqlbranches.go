@@ -56,6 +56,9 @@ func (s *sqlSources) branch(ctx context.Context, host *branchserver.Host, name s
 			return wake(ctx, host, name, gone)
 		},
 	}
+	if found.Account = b.Name + "/" + b.Login; b.Restricted {
+		found.Account = "developer " + b.Owner
+	}
 	if s.hba != "" {
 		found.Rules, err = hba.FromFile(s.hba)
 	}

@@ -45,6 +45,8 @@ func newSQLSources(g *globals, f *sqlFlags, log *slog.Logger) (s *sqlSources, er
 
 func (s *sqlSources) close() {
 	s.cluster.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, src := range s.byName {
 		src.client.Close()
 	}
@@ -114,6 +116,12 @@ func (s *sqlSources) open(name string) (sqlproxy.Source, error) {
 			return backupOf(ctx, src.client, positionOf(m))
 		},
 		Kept: func(m sqlproxy.Moment) bool { return s.pool.Has(name, positionOf(m)) },
+		Close: func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			delete(s.byName, name)
+			src.client.Close()
+		},
 	}, nil
 }
 
@@ -154,7 +162,7 @@ func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Mo
 
 func (s *sqlSource) server(ctx context.Context, d sqlproxy.Demand) (*sqlproxy.Server, error) {
 	c, release, err := s.pool.Open(ctx, clone.Demand{
-		Source: s.name, Pages: s.client, At: positionOf(d.Moment), Last: d.Last, Role: d.Role, Database: d.Database, Restrict: d.Restrict,
+		Source: s.name, Pages: s.client, At: positionOf(d.Moment), Last: d.Last, Role: d.Role, Account: d.Account, Database: d.Database, Restrict: d.Restrict,
 	})
 	if err != nil {
 		return nil, err

@@ -30,8 +30,7 @@ type visit struct {
 	rules  *hba.Rules // of today
 	role   rights.Role
 	today  *present
-	// ofBranch says that it reads the past of a named branch, to which the primary's pg_hba.conf does not apply.
-	ofBranch bool
+	branch *Branch // whose past it reads; nil for a source
 
 	// These are set by admitAt.
 	moment   Moment
@@ -160,7 +159,7 @@ func (src *source) admitAt(ctx context.Context, v *visit, m Moment) (err error) 
 // password. A reload writes no WAL, so rules that take effect exactly at the moment's LSN may be younger than the moment.
 // Those before them count as well.
 func (src *source) admittedThen(ctx context.Context, v *visit) error {
-	if v.ofBranch {
+	if v.branch != nil { // the primary's pg_hba.conf does not apply
 		return nil
 	}
 	var refused error
@@ -197,6 +196,9 @@ func (v *visit) findDatabase(ctx context.Context) (err error) {
 // demand describes the server for the session. A role that has lost nothing gets the moment as it was.
 func (v *visit) demand() (d Demand, notes []string) {
 	d = Demand{Moment: v.moment, Role: v.role.Name, Database: v.database.Name}
+	if v.branch != nil {
+		d.Account = v.branch.Account
+	}
 	if v.today.mayHaveLost(v.role.Oid, v.then) {
 		r := v.today.restriction(v.then)
 		if d.Restrict = r.SQL; r.SQL != "" {

@@ -21,7 +21,8 @@ import (
 // Branch is a named branch, as a session finds it before its login.
 type Branch struct {
 	Name, Login, Password, Database string
-	Restricted                      bool // only Login may connect, and only to Database
+	Restricted                      bool   // only Login may connect, and only to Database
+	Account                         string // under which its sessions and clones count towards the limits
 	Expired                         bool
 	Number                          uint32
 	Opened                          pg.LSN     // its history starts here; 0: it has none yet
@@ -113,7 +114,7 @@ func (p *Proxy) serveBranch(ctx context.Context, s *session, want wanted, b *Bra
 	if err := b.logIn(ctx, p, s, want); err != nil {
 		return s.refuse(err)
 	}
-	leave, err := p.sessions.enter(b.Name, rights.Role{Name: want.user})
+	leave, err := p.sessions.enter(b.Account, rights.Role{Name: want.user})
 	if err != nil {
 		return s.refuse(err)
 	}
@@ -236,16 +237,17 @@ func (p *Proxy) serveBranchAt(ctx context.Context, s *session, want wanted, b *B
 	if b.Expired {
 		return s.refuse(fmt.Errorf("branch %q has expired", b.Name))
 	}
-	src, err := p.source(b.Name)
+	src, done, err := p.borrow(b.Name)
 	if err != nil {
 		return s.refuse(err)
 	}
+	defer done()
 	m, release, err := src.fixed.find(fmt.Sprint(b.Number, " ", want.user), want.target, want.zone, src.Kept, func() (Moment, error) { return src.Resolve(ctx, want.target, want.zone) })
 	defer release()
 	if err == nil && (m.Branch != b.Number || b.Opened == 0 || m.LSN < b.Opened) {
 		err = &TargetError{fmt.Errorf("the target is before branch %q was opened", b.Name), "The history of a branch starts with its first connection, after any --init script."}
 	}
-	v := &visit{session: s, source: src, want: want, ofBranch: true}
+	v := &visit{session: s, source: src, want: want, branch: b}
 	if err == nil {
 		v.today, err = src.today(ctx, 0, time.Now())
 	}

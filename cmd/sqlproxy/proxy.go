@@ -70,12 +70,15 @@ type Source struct {
 	Backup func(ctx context.Context, m Moment) (*Backup, error)
 	// WAL is that of the primary, as it goes on.
 	WAL WAL
+	// Close is called for a named branch that has not been used for a while.
+	Close func()
 }
 
 // Demand describes the server that a session needs.
 type Demand struct {
 	Moment
 	Role, Database string
+	Account        string // see Branch.Account; empty for a source
 	// Restrict is SQL that a superuser must have run in the database before any session begins. It may be empty.
 	Restrict string
 }

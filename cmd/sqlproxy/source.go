@@ -28,6 +28,10 @@ type source struct {
 	caches    caches
 	backups   backups
 	exporters exporters
+
+	// For a named branch, under sources.mu.
+	borrowers int
+	closing   *time.Timer
 }
 
 // sources are those that clients have used, by name.
@@ -39,6 +43,38 @@ type sources struct {
 func (p *Proxy) source(name string) (*source, error) {
 	p.sources.mu.Lock()
 	defer p.sources.mu.Unlock()
+	return p.sourceLocked(name)
+}
+
+// branchLinger is how long the past of a named branch stays open without a session. It outlasts the fixed moments.
+const branchLinger = 10 * time.Minute
+
+// borrow is source for a named branch. Those come and go, so it is closed some time after the last call of done.
+func (p *Proxy) borrow(name string) (src *source, done func(), err error) {
+	p.sources.mu.Lock()
+	defer p.sources.mu.Unlock()
+	if src, err = p.sourceLocked(name); err != nil {
+		return nil, nil, err
+	}
+	if src.borrowers++; src.closing == nil {
+		src.closing = time.AfterFunc(branchLinger, func() {
+			p.sources.mu.Lock()
+			defer p.sources.mu.Unlock()
+			if src.borrowers == 0 && p.sources.open[name] == src {
+				delete(p.sources.open, name)
+				src.Close()
+			}
+		})
+	}
+	return src, func() {
+		p.sources.mu.Lock()
+		defer p.sources.mu.Unlock()
+		src.borrowers--
+		src.closing.Reset(branchLinger)
+	}, nil
+}
+
+func (p *Proxy) sourceLocked(name string) (*source, error) {
 	if src := p.sources.open[name]; src != nil {
 		return src, nil
 	}

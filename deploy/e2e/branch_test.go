@@ -177,8 +177,9 @@ func TestBranchLifecycle(t *testing.T) {
 		t.Errorf("a new branch: %+v, with the servers %v", b, d.writers())
 	}
 	want(t, dev, countOrders, "1000")
+	want(t, dev, "show max_worker_processes", "8")
 	want(t, dev, "select count(rolpassword) from pg_authid", "0")
-	mustQuery(t, dev, "delete from orders where id > 900; select pg_create_restore_point('nine_hundred')")
+	mustQuery(t, dev, "delete from orders where id > 900")
 	mustQuery(t, dev, "select pg_create_restore_point('past')")
 	accident := mustQuery(t, dev, "with gone as (delete from orders where id > 700) select txid_current()")
 	mustQuery(t, dev, "set synchronous_commit = off; create table notes as select 'kept' as note")

@@ -38,7 +38,8 @@ func TestDeveloperCannotFindWhatWasMasked(t *testing.T) {
 		"select lo_from_bytea(4711, 'planted')", "grant select on large object 4711 to public",
 		"create extension postgres_fdw", "create extension pageinspect", "create server other foreign data wrapper postgres_fdw",
 		"create user mapping for public server other options (password 'planted')", "grant usage on foreign server other to public",
-		"analyze")
+		"alter database shop set lo_compat_privileges = on", "grant select on pg_largeobject to public", "grant execute on function pg_read_binary_file(text) to public",
+		"create role branch_taken", "analyze")
 	attach(t, n, s)
 	s.MustSQL(t, "shop", "select pg_create_restore_point('unmasked')", "select txid_current()")
 	unmasked := caughtUp(t, n, s).String()
@@ -115,6 +116,7 @@ func TestDeveloperCannotFindWhatWasMasked(t *testing.T) {
 		}
 		for _, args := range [][]string{
 			{"create", "x", "--source", "default", "--dbname", "shop"}, {"create", "x", "--from", "raw"}, {"create", "x", "--from", "staging", "--dbname", "hr"},
+			{"create", "taken", "--from", "staging", "--door", d.address(), "--init", scriptFile(t, "select 1")},
 			{"url", "staging"}, {"reset", "staging"}, {"rm", "staging"},
 			{"create", "x", "--from", "staging", "--door", d.address(), "--init", scriptFile(t, "reset session authorization; reset role; select lo_get(4711)")},
 		} {
@@ -163,6 +165,9 @@ func TestDeveloperCannotFindWhatWasMasked(t *testing.T) {
 	n.Must(t, as("bob", "branch", "rm", "second")...)
 	want(t, d.branch(n, as("bob", "reset", "mine", "latest")...), "table ran_as", "branch_mine")
 	n.Must(t, as("bob", "branch", "rm", "mine")...)
+
+	n.Must(t, "branch", "rm", "raw")
+	refused(t, n, 1, []string{"developer bob"}, "attach", newPrimary(t).URI("postgres"), "--source", "raw")
 
 	// The script runs again at a reset, and refuses a column that it does not know.
 	s.MustSQL(t, "shop", "alter table customers add card text default 'planted'")

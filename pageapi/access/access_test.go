@@ -15,7 +15,7 @@ import (
 // TestEveryMethodHasARule: a method that is forgotten here could be called by nobody, and one that is gone would hide a typing error.
 func TestEveryMethodHasARule(t *testing.T) {
 	left := maps.Clone(Table)
-	for _, service := range []grpc.ServiceDesc{pb.PageService_ServiceDesc, pb.AdminService_ServiceDesc, pb.BackupService_ServiceDesc, pb.NodeService_ServiceDesc} {
+	for _, service := range []grpc.ServiceDesc{pb.PageService_ServiceDesc, pb.AdminService_ServiceDesc, pb.BackupService_ServiceDesc, pb.NodeService_ServiceDesc, pb.BranchService_ServiceDesc} {
 		name := service.ServiceName[len("everpage.v1."):] + "/"
 		var methods []string
 		for _, m := range service.Methods {

@@ -164,6 +164,9 @@ func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFil
 // passive are libraries that start no background worker, or one that stays within its own server.
 var passive = []string{"auth_delay", "auto_explain", "passwordcheck", "pg_hint_plan", "pg_prewarm", "pg_stat_statements", "pgaudit", "plpgsql"}
 
+// StartsWorkers reports whether a list of preloaded libraries has one that may run jobs in background workers.
+func StartsWorkers(list string) bool { return len(withWorkers(list)) > 0 }
+
 // withWorkers returns the libraries of a list that are not known to be passive.
 func withWorkers(list string) (names []string) {
 	for name := range strings.SplitSeq(list, ",") {

@@ -45,7 +45,7 @@ func (s *server) feed(ctx context.Context, acceptor int) {
 			s.stop(errReplaced)
 			return
 		}
-		if time.Since(began) > 2*responseWait {
+		if s.feedError.Store(&err); time.Since(began) > 2*responseWait {
 			failures = 1
 		}
 		if failures == 1 && s.life.Err() == nil {

@@ -30,10 +30,11 @@ type Options struct {
 type Host struct {
 	Options
 
-	running sync.WaitGroup
-	mu      sync.Mutex
-	servers map[string]*server
-	waking  map[string]chan struct{} // closed when the session that asks the cluster about a branch is done
+	running  sync.WaitGroup
+	mu       sync.Mutex
+	servers  map[string]*server
+	reserved int                      // places for servers that may be about to start
+	waking   map[string]chan struct{} // closed when the session that asks the cluster about a branch is done
 }
 
 // Session is a place on a branch's server, or says where that is.
@@ -83,6 +84,11 @@ func (h *Host) find(ctx context.Context, name string, gone uint64) (*Session, er
 			return nil, err
 		}
 		resp, started, err := h.ask(ctx, name, gone)
+		if ours == nil {
+			h.mu.Lock()
+			h.reserved--
+			h.mu.Unlock()
+		}
 		if ours != nil && err == nil && resp.Epoch == ours.epoch {
 			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, server: ours}, nil
 		}
@@ -172,7 +178,7 @@ func (h *Host) lock(ctx context.Context, name string) (unlock func(), err error)
 	}
 }
 
-// use counts a session on this door's server of a branch. If there is none, it makes room for one and returns nil.
+// use counts a session on this door's server of a branch. If there is none, it reserves a place for one and returns nil.
 func (h *Host) use(ctx context.Context, name string) (*server, error) {
 	for {
 		h.mu.Lock()
@@ -182,7 +188,8 @@ func (h *Host) use(ctx context.Context, name string) (*server, error) {
 			s.users++
 			h.mu.Unlock()
 			return s, nil
-		case s == nil && len(h.servers) < h.Max:
+		case s == nil && len(h.servers)+h.reserved < h.Max:
+			h.reserved++
 			h.mu.Unlock()
 			return nil, nil
 		case s == nil:

@@ -40,12 +40,15 @@ func (s *server) open(ctx context.Context, admin *pgconn.PgConn) error {
 	return errors.Join(err, told)
 }
 
-var errOpenTransaction = errors.New("the script has left a transaction open or prepared")
+var (
+	errOpenTransaction = errors.New("the script has left a transaction open or prepared")
+	errLoginExists     = errors.New("the parent has a role with the name of the branch's login; choose another name for the branch")
+)
 
 // lasting reports whether an error is the fault of the script or the data, rather than of the server or its storage.
 func lasting(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return errors.Is(err, errOpenTransaction) || ok && !slices.Contains([]string{"08", "40", "53", "58", "XX"}, e.Code[:2]) && !strings.HasPrefix(e.Code, "57P")
+	return errors.Is(err, errOpenTransaction) || errors.Is(err, errLoginExists) || ok && !slices.Contains([]string{"08", "40", "53", "58", "XX"}, e.Code[:2]) && !strings.HasPrefix(e.Code, "57P")
 }
 
 func (s *server) initialize(ctx context.Context, admin *pgconn.PgConn) error {
@@ -138,7 +141,9 @@ func createLogin(ctx context.Context, conn *pgconn.PgConn, b *pb.Branch) error {
 		return err
 	}
 	verb, superuser := "CREATE", "SUPERUSER"
-	if len(exists) > 0 {
+	if len(exists) > 0 && b.Restricted { // it would get that role's privileges
+		return errLoginExists
+	} else if len(exists) > 0 {
 		verb = "ALTER"
 	}
 	if b.Restricted {

@@ -26,7 +26,7 @@ var (
 	errSleep    = errors.New("the branch is going to sleep")
 	errReplaced = errors.New("the branch was reset or removed, has expired, or has moved to another server")
 	errExited   = errors.New("the branch's server has exited")
-	errNoQuorum = errors.New("a majority of the branch's nodes does not respond")
+	errNoQuorum = errors.New("a majority of the branch's nodes does not take its WAL")
 )
 
 const (
@@ -45,6 +45,8 @@ type server struct {
 	epoch   uint64
 	log     *slog.Logger
 	quorum  *quorum
+
+	feedError atomic.Pointer[error] // the last one of any acceptor
 
 	life   context.Context // ends when sessions must
 	stop   context.CancelCauseFunc
@@ -96,7 +98,7 @@ func (s *server) run(forget func()) {
 		s.briefly("could not flush the branch's WAL; asynchronous commits may be lost", s.flush)
 	}
 	stopStreaming()
-	if why != errReplaced && why != errNoQuorum {
+	if why != errReplaced && !errors.Is(why, errNoQuorum) {
 		s.briefly("could not end the branch's epoch; the cluster will", func(ctx context.Context) error {
 			_, err := call(ctx, s.client, func(c pb.BranchServiceClient) (*pb.SleepBranchResponse, error) {
 				return c.SleepBranch(ctx, &pb.SleepBranchRequest{Epoch: s.epoch})
@@ -196,7 +198,11 @@ func (s *server) replicate(ctx context.Context, application string) (*pgconn.PgC
 func (s *server) supervise() {
 	for retry.Sleep(s.life, retry.UntilTick(checkEvery)) == nil {
 		if time.Since(s.quorum.lastHeard()) > quorumWait {
-			s.stop(errNoQuorum)
+			why := errNoQuorum
+			if last := s.feedError.Load(); last != nil {
+				why = fmt.Errorf("%w: %w", why, *last)
+			}
+			s.stop(why)
 		}
 		if isClosed(s.up) {
 			_, _ = s.flushed() // it stops the server if that is gone

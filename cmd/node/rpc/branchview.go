@@ -3,9 +3,12 @@ package rpc
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 
 	"everpage/cluster"
+	"everpage/cluster/command"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -84,4 +87,23 @@ func (n *Services) shownBranches() []uint32 {
 		return nil
 	}
 	return n.store.Branches()
+}
+
+// checkBranchesWithout fails if a named branch of any source might lose acknowledged commits with a node.
+func (n *Services) checkBranchesWithout(ctx context.Context, node string) error {
+	running := n.opt.Server.Running()
+	for _, view := range n.cluster.State().Views() {
+		atRisk := func(b *command.NamedBranch) bool { return b.Open() != nil || b.End > b.BackedUp() }
+		if view.Node(node) == nil || !slices.ContainsFunc(view.Named, atRisk) {
+			continue
+		}
+		i := slices.IndexFunc(running, func(r *Services) bool { return r.source.ID == view.Source.ID })
+		if i < 0 {
+			return fmt.Errorf("it hosts branches of source %q, which only another host of that source can check (--server)", view.SourceName())
+		}
+		if err := running[i].opt.Named.CheckRedundant(ctx, node); err != nil {
+			return err
+		}
+	}
+	return nil
 }

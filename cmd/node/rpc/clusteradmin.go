@@ -141,11 +141,8 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 				}
 			}
 		}
-		for _, n := range a.n.opt.Server.Running() {
-			if r.Force {
-				break
-			}
-			if err := n.opt.Named.CheckRedundant(ctx, id); err != nil {
+		if !r.Force {
+			if err := a.n.checkBranchesWithout(ctx, id); err != nil {
 				return nil, status.Errorf(codes.FailedPrecondition, `cannot remove node %s: %v; drain it and try again later, or use --force`, r.Name, err)
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/fsm"
+	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/target"
 	"everpage/pageapi"
@@ -416,6 +417,9 @@ const resolveWait = 5 * time.Second
 
 // Resolve turns a target into an LSN.
 func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
+	if who, named := pageapi.Caller(ctx), p.state().Named; who.Role == pki.Developer && named.Number(p.branch(t.Branch)) != named.Number(p.main()) {
+		return nil, pageapi.Errorf(pageapi.Denied, "%s may not look into branch %d", who, t.Branch)
+	}
 	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
 	return resolver.Resolve(ctx, t)
 }

@@ -35,7 +35,8 @@ func testPages(t *testing.T, p chunk.Progress) *pages {
 		t.Fatal(err)
 	}
 	return &pages{store: store, state: func() *fsm.State { return &fsm.State{} },
-		read: func(pg.PageKey, pg.LSN) {}, name: func(pg.RelFork) string { return "" }, main: func() uint32 { return 1 }, behind: func(uint32, pg.LSN) string { return "the test has no more" }}
+		read: func(pg.PageKey, pg.LSN) {}, name: func(pg.RelFork) string { return "" }, settle: func(context.Context, uint32) error { return nil },
+		main: func() uint32 { return 1 }, behind: func(uint32, pg.LSN) string { return "the test has no more" }}
 }
 
 func TestUnprovenIsRefusedWhateverIsAsked(t *testing.T) {

@@ -146,7 +146,7 @@ func (s *Server) dispatch(ctx context.Context, c *call) error {
 	if err != nil {
 		return pageapi.StatusError(err)
 	}
-	for began := time.Now(); ; {
+	for began, synced := time.Now(), false; ; {
 		outcome, unanswered := s.attempt(ctx, c, name)
 		if unanswered == nil {
 			return outcome
@@ -155,6 +155,14 @@ func (s *Server) dispatch(ctx context.Context, c *call) error {
 		switch {
 		case pageapi.Forwarded(ctx):
 			return decline(ctx, unanswered)
+		case errors.Is(unanswered, errUnknownSource) && c.method == pb.BranchService_GetBranch_FullMethodName:
+			// A door asks before the login, so a pause would tell strangers which names exist.
+			if !synced {
+				ctx, cancel := context.WithTimeout(ctx, unknownWait)
+				_, synced = s.cluster.ReadBarrier(ctx), true
+				cancel()
+				continue
+			}
 		case errors.Is(unanswered, errUnknownSource):
 			patience = unknownWait
 		case errors.Is(unanswered, errStarting):

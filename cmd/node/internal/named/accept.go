@@ -1,11 +1,14 @@
 package named
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
@@ -20,6 +23,17 @@ type Piece struct {
 type Ack struct {
 	Synced  pg.LSN // end of the bytes, where the next ones must start
 	Durable pg.LSN // end of the last complete record; 0: there is none
+}
+
+// diskReserve is the free space below which a node takes no WAL of branches, so that they cannot stop the ingest of a source.
+const diskReserve = 1 << 30
+
+func (k *Keeper) checkSpace() error {
+	free, err := disk.Free(k.opt.Dir)
+	if err == nil && free < diskReserve {
+		err = fmt.Errorf("the node takes no WAL of branches while less than %s of its disk is free", pg.FormatSize(diskReserve))
+	}
+	return err
 }
 
 // Accept takes an epoch's WAL from its door until either side fails. ErrOver says that the epoch is fenced. receive must
@@ -42,14 +56,17 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 		return err
 	}
 	spool, first, err := l.open()
-	if err != nil {
+	if err = cmp.Or(err, k.checkSpace()); err != nil {
 		return err
 	}
 	due, failed := make(chan struct{}, 1), make(chan error, 1)
 	due <- struct{}{}
 	go func() {
-		for {
+		for checked := first; ; {
 			p, err := receive()
+			if err == nil && p.At >= checked+spoolPiece {
+				checked, err = p.At, k.checkSpace()
+			}
 			if err == nil && len(p.WAL) > 0 {
 				err = spool.Append(p.At, p.WAL)
 			}

@@ -124,7 +124,7 @@ func remaining(s *cluster.State, e *command.Epoch) []string {
 	return slices.DeleteFunc(slices.Clone(e.Acceptors), func(id string) bool { return s.Node(id) == nil })
 }
 
-// End fences an epoch and ends it at the newest WAL of its witnesses, once a quorum has that. Every commit that was
+// End fences an epoch and ends it at the newest WAL of its witnesses, once they all have that. Every commit that was
 // acknowledged is then part of the branch, and no other can be.
 func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	if _, err := k.cluster.Propose(ctx, &command.FenceEpoch{Branch: branch, Epoch: epoch}); err != nil {
@@ -135,11 +135,14 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	if e == nil || e.End != 0 {
 		return nil
 	}
-	nodes := remaining(s, e)
-	if len(nodes) == 0 { // all were removed by force; what the other hosts have is all that is left
-		nodes = append(k.others(nil), k.cluster.ID())
+	nodes, needed := remaining(s, e), e.Witnesses()
+	if len(nodes) < needed { // too many were removed by force; any host may have ingested more than the remaining ones have
+		nodes, needed = nil, len(s.Nodes)
+		for _, n := range s.Nodes {
+			nodes = append(nodes, n.ID)
+		}
 	}
-	end, err := k.agree(ctx, s, branch, e, nodes)
+	end, err := k.agree(ctx, s, branch, e, nodes, needed)
 	if errors.Is(err, ErrOver) {
 		return nil
 	} else if err != nil {
@@ -152,8 +155,9 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 // agreeWait bounds one attempt to end an epoch. The node with the newest WAL may die after its report.
 const agreeWait = 8 * time.Second
 
-// agree finds the end of a fenced epoch. It returns ErrOver if another node has ended the epoch meanwhile.
-func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, nodes []string) (pg.LSN, error) {
+// agree finds the end of a fenced epoch: the furthest WAL that any of some nodes reports, once enough of them have it. It
+// returns ErrOver if another node has ended the epoch meanwhile.
+func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, nodes []string, needed int) (pg.LSN, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, agreeWait)
@@ -203,7 +207,7 @@ func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *
 			mu.Lock()
 			defer mu.Unlock()
 			return 0, fmt.Errorf("could not find the end of the branch's WAL: %d of the %d nodes that receive it have responded, and %d must have all of it: %w",
-				len(have), len(nodes), min(e.Quorum(), len(nodes)), context.Cause(ctx))
+				len(have), len(nodes), needed, context.Cause(ctx))
 		}
 		if now := k.cluster.State().Named.Number(branch).Epoch(e.ID); now == nil || now.End != 0 {
 			return 0, ErrOver
@@ -211,7 +215,7 @@ func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *
 		mu.Lock()
 		_, end, holders := furthest()
 		mu.Unlock()
-		if holders >= min(e.Quorum(), len(nodes)) { // a quorum is never smaller than the witnesses
+		if holders >= needed {
 			return end, nil
 		}
 	}

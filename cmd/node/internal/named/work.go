@@ -65,8 +65,8 @@ func (k *Keeper) step(ctx context.Context, b *command.NamedBranch) error {
 		return chunk.ForkUnsharded(k.store, b.Parent, b.Number, b.Fork)
 	}
 	i := slices.IndexFunc(b.Epochs, func(e command.Epoch) bool { return e.End == 0 || e.End > p.Readable })
-	switch {
-	case i < 0 && p.Readable >= b.End:
+	switch durable, _ := k.store.Durable(b.Number); {
+	case p.Readable >= b.End && (i < 0 || b.End > b.Fork && durable.Readable < b.End): // also if the next epoch has begun
 		return k.store.Flush()
 	case i < 0 || p.Readable < b.Epochs[i].Base:
 		return k.catchUp(ctx, b)
@@ -180,7 +180,7 @@ func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
 					break
 				}
 			}
-			if !progressed && next < b.Released {
+			if !progressed && next < max(b.Released, b.BackedUp(), e.End) {
 				return cmp.Or(spool.Err(), fmt.Errorf("no other node has the WAL from %s on", next))
 			}
 		}
