@@ -9,8 +9,15 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"everpage/deploy/pgtest"
 	"everpage/wal/retry"
+)
+
+const (
+	firstOrder       = " where id = (select id from orders order by id limit 1)"
+	changeFirstOrder = "update orders set total = total + 1" + firstOrder
 )
 
 // branchRun is the measurements of named branches on one shop.
@@ -87,33 +94,44 @@ func (r *branchRun) sleeping(ctx context.Context) error {
 		return err
 	}
 	var seconds []float64
-	for i := range r.manyBranches {
+	uris := make([]string, r.manyBranches)
+	for i := range uris {
 		began := time.Now()
-		if _, err := r.create(ctx, fmt.Sprint("sleeping", i)); err != nil {
+		if uris[i], err = r.create(ctx, fmt.Sprint("sleeping", i)); err != nil {
 			return err
 		}
 		seconds = append(seconds, time.Since(began).Seconds())
 	}
 	created := of("everpage", "s", seconds...)
 	r.report.add("`branch create`", "≤ 0.2 s", created.Median <= 0.2, 0, fmt.Sprintf("of a database of %.0f MB, %d times; the branches stay for the rows below", size/1e6, r.manyBranches), created)
+	writers, writing := errgroup.WithContext(ctx)
+	writers.SetLimit(4)
+	for _, uri := range uris {
+		writers.Go(func() error {
+			_, err := pgtest.Query(writing, uri, changeFirstOrder)
+			return err
+		})
+	}
+	if err := errors.Join(writers.Wait(), r.asleep(ctx)); err != nil {
+		return err
+	}
 	with, err := resident()
 	if err != nil {
 		return err
 	}
-	r.report.add(fmt.Sprintf("memory for %d sleeping branches", r.manyBranches), "≤ 50 MiB", with-without <= 50, 0, "resident in the node, five seconds after a restart",
+	r.report.add(fmt.Sprintf("memory for %d sleeping branches", r.manyBranches), "≤ 50 MiB", with-without <= 50, 0, "each was woken once and written to. Resident in the node, five seconds after a restart",
 		of("more", "MiB", with-without), of("with them", "MiB", with), of("without", "MiB", without))
 	return nil
 }
 
 // wake reads a row in a sleeping branch, changes it, and waits until the branch sleeps again. It returns the time of the read.
 func (r *branchRun) wake(ctx context.Context, uri string) (seconds float64, err error) {
-	const order = " where id = (select min(id) from orders)"
 	began := time.Now()
-	if total, err := pgtest.Query(ctx, uri, "select total from orders"+order); err != nil || total == "" {
+	if total, err := pgtest.Query(ctx, uri, "select total from orders"+firstOrder); err != nil || total == "" {
 		return 0, fmt.Errorf("the first row is %q: %w", total, err)
 	}
 	seconds = time.Since(began).Seconds()
-	if _, err := pgtest.Query(ctx, uri, "update orders set total = total + 1"+order); err != nil {
+	if _, err := pgtest.Query(ctx, uri, changeFirstOrder); err != nil {
 		return 0, err
 	}
 	return seconds, r.asleep(ctx)
