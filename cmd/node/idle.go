@@ -11,8 +11,8 @@ import (
 
 const (
 	idleEvery = 10 * time.Second
-	// A node is idle if it allocates less than this in idleEvery.
-	idleAllocation = 32 << 20
+	// A node is idle if it allocates less than this in idleEvery, plus what polling takes for each source.
+	idleAllocation, sourceAllocation = 32 << 20, 2 << 20
 	// idleSlack is how much memory beyond its live heap an idle node keeps.
 	idleSlack = 12 << 20
 )
@@ -28,7 +28,7 @@ func (n *node) releaseIdleMemory(ctx context.Context) {
 		metrics.Read(samples)
 		allocated, live := samples[0].Value.Uint64(), samples[1].Value.Uint64()
 		held := samples[2].Value.Uint64() + samples[3].Value.Uint64()
-		if len(n.cluster.State().Sources) > 0 && allocated-before < idleAllocation && held > live+idleSlack {
+		if sources := uint64(len(n.cluster.State().Sources)); sources > 0 && allocated-before < idleAllocation+sources*sourceAllocation && held > live+idleSlack {
 			debug.FreeOSMemory()
 		}
 		before = allocated

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/randtest"
 	"everpage/deploy/workload"
@@ -115,5 +116,78 @@ func TestBranchesOfAllMajors(t *testing.T) {
 				t.Errorf("the parent has changed to:\n%s\nfrom:\n%s", got, parentDigest)
 			}
 		})
+	}
+}
+
+// A branch of a named source stays whole while its parent fails over, old history leaves the nodes, and all nodes that have
+// received its WAL are replaced.
+func TestBranchesFollowTheirSource(t *testing.T) {
+	args := []string{"--shards", "4", "--dead-after", "10s", "--store", "file://" + t.TempDir(), "--backup-every", "2s", "--archive-every", "300ms", "--local-history", "1s", "--gc-grace", "1s"}
+	nodes := []*nodetest.Node{newNode(t, args...)}
+	join := func() {
+		nodes = append(nodes, newNode(t, append([]string{"--node", fmt.Sprint("node", len(nodes)+1), "--join", nodes[0].Address()}, args...)...))
+	}
+	p := newPair(t, pgtest.DefaultMajor, nil)
+	p.primary.MustSQL(t, "postgres", "create table log (i int)", "create table filler as select g as id, md5(g::text) as pad from generate_series(1, 20000) g")
+	nodes[0].Source("shop").Must(t, "attach", p.conninfo(), "--wait", "--quiet")
+	join()
+	nodes[0].Must(t, "cluster", "set", "replicas", "2")
+	join()
+	join()
+	last := nodes[3]
+	d := newDoor(t, last, "--branch-idle", "1s")
+
+	p.cut()
+	commit(t, p.primary, 1, 3) // the failover loses these, but not the branch
+	caughtUp(t, nodes[0].Source("shop"), p.primary)
+	uris := map[string]string{"dev": d.branch(last, "create", "dev", "--source", "shop")}
+	mustQuery(t, uris["dev"], "update filler set pad = 'dev' where id % 100 = 0")
+	uris["child"] = d.branch(last, "create", "child", "--from", "dev")
+	mustQuery(t, uris["child"], "delete from filler where id % 7 = 0")
+	digests := map[string]string{}
+	for name, uri := range uris {
+		digests[name] = mustQuery(t, uri, keptDigest)
+	}
+	check := func(when string) {
+		t.Helper()
+		for name, uri := range uris {
+			eventually(t, name+" responds "+when, func() (bool, string) {
+				got, err := pgtest.Query(t.Context(), uri, keptDigest)
+				if err == nil && got != digests[name] {
+					t.Fatalf("%s %s: %s, but it had %s", name, when, got, digests[name])
+				}
+				return err == nil, fmt.Sprint(err)
+			})
+			mustQuery(t, uri, "update log set i = i + 1")
+			digests[name] = mustQuery(t, uri, keptDigest)
+		}
+	}
+
+	if err := p.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
+		t.Fatal(err)
+	}
+	p.promote()
+	for range 5 {
+		p.primary.MustSQL(t, "postgres", "update filler set pad = md5(pad)", "vacuum filler", "checkpoint")
+	}
+	want(t, uris["dev"], "select count(*) from log", "4")
+	check("after the failover")
+	eventually(t, "old history has left a node", func() (bool, string) {
+		last.Source("shop").Run(t.Context(), "backup", "now")
+		out := last.Source("shop").Run(t.Context(), "status").Stdout
+		return strings.Contains(out, "older versions are read from the object store"), out
+	})
+	check("after trimming")
+
+	join()
+	for i, n := range nodes[:3] {
+		name := fmt.Sprint("node", i+1)
+		last.Must(t, "node", "drain", name)
+		eventually(t, name+" is removed", func() (bool, string) {
+			r := last.Run(t.Context(), "node", "remove", name)
+			return r.Code == 0, r.Stderr
+		})
+		n.Kill9()
+		check("without " + name)
 	}
 }
