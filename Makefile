@@ -136,7 +136,7 @@ ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30
 	$(GO) run ./deploy/longrun -budget 6m
 	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -budget 4m
 	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -budget 6m
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients' ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients|TestBranchesFollowTheirSource' ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestDataOfEarlierReleases ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
 

@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -194,7 +195,11 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 			p.Unredone = o.Unredone
 		}
 	}
-	p.Note = slices.Clone(p.Note)
+	if o := b.current(); o != nil && bytes.Equal(o.Note, p.Note) {
+		p.Note = o.Note // which a branch shares with its parent
+	} else {
+		p.Note = slices.Clone(p.Note)
+	}
 	b.progress.Store(&p)
 	b.dirty = true
 	counted.commit(b)
@@ -232,11 +237,16 @@ func (s *Store) loadBranches() error {
 	defer r.release()
 	lo := format.MakePrefix(format.ClassProgress, 0, 0, 0, 0, 0, 0)
 	hi := format.MakePrefix(format.ClassProgress+1, 0, 0, 0, 0, 0, 0)
+	var note []byte // of the last branch; thousands may have inherited the same one
 	if err := r.each(lo, hi, ^pg.LSN(0), func(p *format.Prefix, v version) error {
 		var sp storedProgress
 		if err := json.Unmarshal(format.Body(v.value), &sp); err != nil {
 			return r.corrupt(p, v.lsn, err)
 		}
+		if !bytes.Equal(sp.Note, note) {
+			note = sp.Note
+		}
+		sp.Note = note
 		b := s.branch(p.Branch())
 		b.progress.Store(&sp.Progress)
 		b.durable = &sp.Progress

@@ -17,8 +17,8 @@ const (
 	idleSlack = 12 << 20
 )
 
-// releaseIdleMemory returns unused memory to the operating system while the node has named sources and is idle, until
-// ctx ends. By itself the runtime would keep twice the live heap, and that grows with the number of sources.
+// releaseIdleMemory returns unused memory to the operating system while the node has named sources or branches and is
+// idle, until ctx ends. By itself the runtime would keep twice the live heap, and that grows with their number.
 func (n *node) releaseIdleMemory(ctx context.Context) {
 	samples := []metrics.Sample{
 		{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
@@ -28,7 +28,8 @@ func (n *node) releaseIdleMemory(ctx context.Context) {
 		metrics.Read(samples)
 		allocated, live := samples[0].Value.Uint64(), samples[1].Value.Uint64()
 		held := samples[2].Value.Uint64() + samples[3].Value.Uint64()
-		if sources := uint64(len(n.cluster.State().Sources)); sources > 0 && allocated-before < idleAllocation+sources*sourceAllocation && held > live+idleSlack {
+		s := n.cluster.State()
+		if len(s.Sources)+len(s.Named) > 0 && allocated-before < idleAllocation+uint64(len(s.Sources))*sourceAllocation && held > live+idleSlack {
 			debug.FreeOSMemory()
 		}
 		before = allocated

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -190,4 +191,28 @@ func TestBranchesFollowTheirSource(t *testing.T) {
 		n.Kill9()
 		check("without " + name)
 	}
+}
+
+// A branch that writes without end is stopped before its source is.
+func TestBranchesLeaveDiskToTheirSource(t *testing.T) {
+	disk := t.TempDir()
+	smallDisk(t, disk, 1<<30+300<<20)
+	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(disk, "node")})
+	s, d := shopPrimary(t, n), newDoor(t, n)
+	uri := d.branch(n, "create", "dev")
+	conn, acknowledged := connectTo(t, uri), 0
+	for ; ; acknowledged++ {
+		_, err := conn.Exec(t.Context(), "insert into orders select g, (select string_agg(md5(random()::text || g), '') from generate_series(1, 30)) from generate_series(1, 10000) g").ReadAll()
+		if err != nil && strings.Contains(err.Error(), "of its disk is free") {
+			break
+		} else if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s.MustSQL(t, "shop", "insert into orders values (1)")
+	caughtUp(t, n, s)
+	if rows, _ := strconv.Atoi(mustQuery(t, uri+"@now", countOrders)); acknowledged == 0 || rows < 10000*acknowledged {
+		t.Errorf("%d rows after %d commits", rows, acknowledged)
+	}
+	n.Must(t, "branch", "rm", "dev")
 }
