@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -275,6 +276,10 @@ func (s *Store) sweep() error {
 	if err != nil {
 		return err
 	}
+	committed := func(branch uint32) bool {
+		b, known := s.branches.Load(branch)
+		return known && b.(*branchState).current() != nil
+	}
 	var orphans []uint32
 	for class := uint8(format.ClassPage); class < format.ClassEnd; class++ {
 		lo, hi := format.MakePrefix(class, 0, 0, 0, 0, 0, 0), format.MakePrefix(class+1, 0, 0, 0, 0, 0, 0)
@@ -283,10 +288,14 @@ func (s *Store) sweep() error {
 			if !known || p.Compare(&hi) >= 0 {
 				break
 			}
-			if b, known := s.branches.Load(p.Branch()); (!known || b.(*branchState).current() == nil) && !slices.Contains(orphans, p.Branch()) {
-				orphans = append(orphans, p.Branch())
+			last := p.Branch()
+			if !committed(last) && !slices.Contains(orphans, last) {
+				orphans = append(orphans, last)
 			}
-			if _, lo = branchRange(class, p.Branch()); lo.Compare(&hi) >= 0 {
+			for last < math.MaxUint32 && committed(last+1) { // a seek for each would fill the block cache
+				last++
+			}
+			if _, lo = branchRange(class, last); lo.Compare(&hi) >= 0 {
 				break
 			}
 		}
