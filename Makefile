@@ -113,7 +113,7 @@ docs: ## regenerate docs/commands.md from the help texts
 	$(GO) test -count=1 ./cmd/everpage -run '^TestCommandsPageIsCurrent$$' -update
 
 .PHONY: bench
-bench: build servers ## measure everything into docs/performance.md, about 45 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+bench: build servers ## measure everything into docs/performance.md, about 70 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
 	release=$$(deploy/package/before.sh $(RELEASE)) && $(GO) run ./deploy/bench -before "$$release" -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
@@ -173,7 +173,7 @@ sources: servers ## several sources in one cluster, through kills, failovers and
 	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
 
 .PHONY: branches
-branches: servers ## named branches on all majors, and under 100 random faults; as root, about 20 minutes
+branches: servers ## named branches on all majors, and under 100 random faults; as root, about 15 minutes
 	@deploy/chaos/tools.sh
 	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestBranches' -v ./deploy/e2e
 

@@ -202,7 +202,7 @@ func TestBranchesLeaveDiskToTheirSource(t *testing.T) {
 	uri := d.branch(n, "create", "dev")
 	conn, acknowledged := connectTo(t, uri), 0
 	for ; ; acknowledged++ {
-		_, err := conn.Exec(t.Context(), "insert into orders select g, (select string_agg(md5(random()::text || g), '') from generate_series(1, 30)) from generate_series(1, 10000) g").ReadAll()
+		_, err := conn.Exec(t.Context(), "insert into orders select g, (select string_agg(md5(random()::text || g || i), '') from generate_series(1, 30) i) from generate_series(1, 10000) g").ReadAll()
 		if err != nil && strings.Contains(err.Error(), "of its disk is free") {
 			break
 		} else if err != nil {
