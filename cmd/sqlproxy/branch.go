@@ -94,8 +94,11 @@ func (b *Branch) logIn(ctx context.Context, p *Proxy, s *session, want wanted) e
 	if err != nil {
 		return err
 	}
-	err = s.scram(client.GetStoredCredentials(p.mock(b.Name, want.user).KeyFactors))
-	switch {
+	credentials, err := client.GetStoredCredentialsWithError(p.mock(b.Name, want.user).KeyFactors)
+	if err != nil {
+		return err
+	}
+	switch err = s.scram(credentials); {
 	case errors.Is(err, errPassword), err == nil && b.Restricted && want.user != b.Login:
 		return fmt.Errorf("%w for user %q", errPassword, want.user)
 	case err != nil:
