@@ -89,6 +89,15 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"PageService/GetShardMap":       &pb.GetShardMapRequest{},
 		"PageService/ListChangedBlocks": &pb.ListChangedBlocksRequest{At: at, AfterLsn: lsn - 1, Shards: []uint32{0}},
 		"PageService/ListCommits":       &pb.ListCommitsRequest{At: at, AfterLsn: lsn - 1},
+		"BranchService/ListBranches":    &pb.ListBranchesRequest{},
+		"BranchService/GetBranch":       &pb.GetBranchRequest{},
+		"BranchService/CreateBranch":    &pb.CreateBranchRequest{Name: "billing", At: &pb.BranchPoint{Branch: branch, Lsn: lsn}}, // the name is taken
+		"BranchService/ResetBranch":     &pb.ResetBranchRequest{},
+		"BranchService/RemoveBranch":    &pb.RemoveBranchRequest{},
+		"BranchService/WakeBranch":      &pb.WakeBranchRequest{Epoch: 1, Door: "door:5433"},
+		"BranchService/OpenBranch":      &pb.OpenBranchRequest{Epoch: 1},
+		"BranchService/SleepBranch":     &pb.SleepBranchRequest{Epoch: 1},
+		"BranchService/AppendWAL":       &pb.AppendWALRequest{Epoch: 1},
 		"AdminService/Status":           &pb.StatusRequest{},
 		"AdminService/Info":             &pb.InfoRequest{},
 		"AdminService/ReserveTimeline":  &pb.ReserveTimelineRequest{Branch: branch, ForkLsn: lsn},
@@ -229,6 +238,11 @@ func TestLimitedCertificates(t *testing.T) {
 		}
 	})
 	t.Run("no call tells of other sources", func(t *testing.T) {
+		n.Must(t, "branch", "create", "zanzibar-dev", "--source", "zanzibar")
+		defer n.Must(t, "branch", "rm", "zanzibar-dev")
+		for _, command := range []string{"url", "reset", "rm"} {
+			refused(t, n, 3, []string{"does not exist"}, "branch", command, "zanzibar-dev", "--tls-cert", file)
+		}
 		var all sync.WaitGroup
 		for _, n := range nodes {
 			for _, source := range []string{"", "billing", "default"} {
@@ -240,7 +254,8 @@ func TestLimitedCertificates(t *testing.T) {
 								t.Errorf("%s of source %q tells %q: %.2000q", method, source, l, got)
 							}
 							noStore := method == "BackupService/Backups"
-							if c := code[method]; p == billing && source != "default" && c != codes.OK && c != codes.PermissionDenied && !noStore {
+							noBranch := strings.HasPrefix(method, "BranchService/") && method != "BranchService/ListBranches"
+							if c := code[method]; p == billing && source != "default" && c != codes.OK && c != codes.PermissionDenied && !noStore && !noBranch {
 								t.Errorf("%s of its own source fails: %s", method, got)
 							}
 						}
