@@ -421,12 +421,20 @@ func TestBranchAfterCollectionAndRecovery(t *testing.T) {
 	caughtUp(t, n, s)
 	waitBranch(t, n, "parent", "asleep")
 
+	justAfter := func(n *nodetest.Node, point string) func() nodetest.Result {
+		var at struct{ LSN string }
+		if err := n.JSON(t.Context(), &at, "lsn", "--name", point); err != nil {
+			t.Fatal(err)
+		}
+		return func() nodetest.Result { return n.Run(t.Context(), "lsn", "--lsn", (parseLSN(t, at.LSN) + 8).String()) }
+	}
+	inSource, inParent := justAfter(n, "before_accident"), justAfter(n.Source("parent"), "early")
 	n.Must(t, "retention", "set", "64kB", "--yes")
 	eventually(t, "the horizons have passed the forks", func() (bool, string) {
 		n.Run(t.Context(), "backup", "now")
 		n.Run(t.Context(), "gc")
-		source, branch := n.Run(t.Context(), "lsn", "--xid", "3"), n.Source("parent").Run(t.Context(), "lsn", "--name", "early")
-		return branch.Code != 0 && n.Run(t.Context(), "lsn", "--name", "before_accident", "--before").Code != 0, source.Stderr + branch.Stdout + branch.Stderr
+		source, branch := inSource(), inParent()
+		return source.Code == 4 && branch.Code == 4, fmt.Sprint(source, branch)
 	})
 	sums := map[string]string{"parent": "5350", "child": "55", "untouched": "500500"}
 	check := func(d *door, n *nodetest.Node) {
