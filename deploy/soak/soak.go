@@ -126,8 +126,28 @@ func (s *soaking) start(ctx context.Context) (err error) {
 			return fmt.Errorf("everpage %s: exit code %d: %s", args[0], r.Code, r.Stderr)
 		}
 	}
-	s.client, err = pageapi.NewClient([]string{s.node.Address()})
-	return err
+	if s.client, err = pageapi.NewClient([]string{s.node.Address()}); err != nil {
+		return err
+	}
+	return s.awaitFirstUpload(ctx)
+}
+
+// awaitFirstUpload waits until the object store has the base backup. "attach --wait" does not wait for that, and every
+// sample requires it.
+func (s *soaking) awaitFirstUpload(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*busy)
+	defer cancel()
+	for {
+		_, err := s.named(ctx)
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("the base backup was not uploaded: %w\nlog of the node:\n%s", err, s.node.Log())
+		case <-time.After(s.grace()):
+		}
+	}
 }
 
 // grace is how long what nobody needs stays in the store, and how often backups are made.
