@@ -85,7 +85,8 @@ func IdentityOf(c *x509.Certificate) Identity {
 	return who
 }
 
-// IssueFor is Issue for an identity that may be limited to sources.
+// IssueFor is Issue for an identity that may be limited to sources. If the identity was proven by a certificate, the new
+// one expires no later than that one and is revoked with it.
 func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Duration, now time.Time) (*x509.Certificate, error) {
 	if err := who.CheckLimit(); err != nil {
 		return nil, err
@@ -111,6 +112,11 @@ func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Dur
 		NotBefore: now.Add(-skew), NotAfter: until, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
+	if who.shown != nil {
+		if t.Subject.SerialNumber = revocableSerial(who.shown); until.After(who.shown.NotAfter) {
+			t.NotAfter = who.shown.NotAfter
+		}
+	}
 	if role == Node {
 		t.ExtKeyUsage = append(t.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 		// Stock TLS clients verify a DNS name. Once there is one, they ignore the common name, so that is repeated.
@@ -134,7 +140,15 @@ func serial() *big.Int {
 
 // Serial is how a certificate is named where it is listed and revoked.
 func Serial(c *x509.Certificate) string {
-	return hex.EncodeToString(c.SerialNumber.FillBytes(make([]byte, 16)))
+	return fmt.Sprintf("%032x", c.SerialNumber) // other authorities use up to 20 bytes
+}
+
+// revocableSerial is the serial whose revocation ends a certificate: for a lent one, that of the first in its lineage.
+func revocableSerial(c *x509.Certificate) string {
+	if lender := c.Subject.SerialNumber; lender != "" && slices.Contains(c.Subject.Organization, organisation) {
+		return lender
+	}
+	return Serial(c)
 }
 
 // Fingerprint names an authority.

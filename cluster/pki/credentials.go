@@ -296,7 +296,7 @@ func (c *Credentials) identify(chain []*x509.Certificate) (Identity, error) {
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: m.roots, KeyUsages: any, CurrentTime: c.clock()})
 	if err == nil {
 		who := IdentityOf(leaf)
-		who.ended = func() error { return c.counts(leaf) }
+		who.shown, who.ended = leaf, func() error { return c.counts(leaf) }
 		return who, nil
 	}
 	if m.outside != nil {
@@ -305,7 +305,7 @@ func (c *Credentials) identify(chain []*x509.Certificate) (Identity, error) {
 			if !ok {
 				return Identity{}, fmt.Errorf("the certificate of %q is valid, but that name has no role in --tls-roles", leaf.Subject.CommonName)
 			}
-			return Identity{Role: role, Name: leaf.Subject.CommonName, ended: func() error { return c.counts(leaf) }}, nil
+			return Identity{Role: role, Name: leaf.Subject.CommonName, shown: leaf, ended: func() error { return c.counts(leaf) }}, nil
 		}
 	}
 	return Identity{}, fmt.Errorf("the certificate of %q was issued by another authority than this cluster's CA", leaf.Subject.CommonName)
@@ -313,7 +313,7 @@ func (c *Credentials) identify(chain []*x509.Certificate) (Identity, error) {
 
 // counts tells whether a connection may go on. A certificate that expires meanwhile does not end it: long reads would fail that nobody did anything wrong in.
 func (c *Credentials) counts(leaf *x509.Certificate) error {
-	if m := c.now.Load(); len(m.revoked) > 0 && m.revoked[Serial(leaf)] {
+	if m := c.now.Load(); len(m.revoked) > 0 && m.revoked[revocableSerial(leaf)] {
 		return fmt.Errorf("the certificate of %q was revoked", leaf.Subject.CommonName)
 	}
 	return nil

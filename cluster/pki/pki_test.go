@@ -3,6 +3,7 @@ package pki
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"math/big"
 	"net"
 	"os"
 	"path/filepath"
@@ -119,6 +120,39 @@ func TestWhoIsLetIn(t *testing.T) {
 	}
 	if _, nerr, _ := meet(t, node, reader); nerr == nil {
 		t.Fatal("a revoked certificate lets in")
+	}
+}
+
+// Certificates that were lent, also through each other, end with the one that was shown first.
+func TestLentCertificateEndsWithItsLender(t *testing.T) {
+	s := must(NewSecrets("main", start))(t)
+	node := must(s.ForNode("node1", start))(t)
+	node.clock = at(start)
+	first := client(t, s, Reader, "ann", 2*time.Hour, start).now.Load().own.Leaf
+	peer := func(leaf *x509.Certificate) (Identity, error) {
+		return node.Peer(tls.ConnectionState{PeerCertificates: chainOf(leaf)})
+	}
+	lent := first
+	for range 2 {
+		lent = must(s.Authorities[0].IssueFor(must(peer(lent))(t), first.PublicKey, 24*time.Hour, start))(t)
+	}
+	if !lent.NotAfter.Equal(first.NotAfter) {
+		t.Errorf("it expires at %s, its lender at %s", lent.NotAfter, first.NotAfter)
+	}
+	connected := must(peer(lent))(t)
+	node.Revoke([]string{Serial(first)})
+	if _, err := peer(lent); err == nil || connected.Check() == nil {
+		t.Errorf("after the revocation of its lender: %v for a new connection, %v for an open one", err, connected.Check())
+	}
+}
+
+// Other authorities use serials of up to 20 bytes, which are looked up among the revoked ones like any other.
+func TestSerial(t *testing.T) {
+	for _, text := range []string{"000f" + strings.Repeat("a", 28), strings.Repeat("7f", 20)} {
+		n, _ := new(big.Int).SetString(text, 16)
+		if got := Serial(&x509.Certificate{SerialNumber: n}); got != text {
+			t.Errorf("got %s, want %s", got, text)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@
 package pki
 
 import (
+	"crypto/x509"
 	"fmt"
 	"slices"
 )
@@ -40,6 +41,8 @@ type Identity struct {
 	Sources []string
 	// ended tells why the connection must not go on; nil: it always may.
 	ended func() error
+	// shown is the certificate that proved the identity, if any.
+	shown *x509.Certificate
 }
 
 // Known is somebody who was recognised without a certificate.

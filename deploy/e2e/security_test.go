@@ -25,6 +25,7 @@ import (
 	"everpage/cluster/pki"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
+	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -137,6 +138,10 @@ func TestStrangersAreRefused(t *testing.T) {
 	authority := strings.Split(n.Must(t, "node", "token"), ".")[1]
 	reader := certificate(t, n, "reader", "reader")
 	revoked := certificate(t, n, "gone", "admin")
+	lent, err := pageapi.Certificate(ctx, pb.NewAdminServiceClient(connectAs(t, n.Address(), revoked)), "", "", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
 	n.Must(t, "cert", "revoke", "gone")
 	for _, c := range []struct {
 		who  string
@@ -146,6 +151,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		{"without TLS", nil, codes.Unavailable},
 		{"without a certificate", pki.Pinned(strings.TrimSpace(authority)), codes.PermissionDenied},
 		{"with a revoked certificate", revoked, codes.PermissionDenied},
+		{"with a certificate that was lent for a revoked one", lent, codes.PermissionDenied},
 		{"with an administrator's certificate of another cluster", certificate(t, other, "admin", "admin"), codes.Unavailable},
 	} {
 		conn := connectAs(t, n.Address(), c.own)

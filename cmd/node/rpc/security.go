@@ -120,7 +120,7 @@ func (a *admin) MakeToken(ctx context.Context, r *pb.MakeTokenRequest) (*pb.Make
 }
 
 // IssueCertificate implements pb.AdminServiceServer. Whoever has a role gets a short certificate for it, so that a command on a node's machine reaches the other nodes.
-// That one has the caller's limit.
+// That one has the caller's limit, and ends with the caller's certificate.
 func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
 	secrets, err := a.n.secrets()
 	if err != nil {
@@ -154,19 +154,20 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid certificate request: %v", err))
 	}
-	now, life, name := time.Now(), ordinaryLife, r.Name
+	now, life, subject := time.Now(), ordinaryLife, pki.Identity{Name: r.Name}
 	if r.Seconds > 0 {
 		life = time.Duration(min(r.Seconds, uint64(longestLife/time.Second))) * time.Second
 	}
 	if lent {
-		life, name = min(life, lentLife), who.Name
+		life, subject = min(life, lentLife), who
 	}
-	c, err := secrets.Authorities[0].IssueFor(pki.Identity{Role: role, Name: name, Sources: sources}, public, life, now)
+	subject.Role, subject.Sources = role, sources
+	c, err := secrets.Authorities[0].IssueFor(subject, public, life, now)
 	if err != nil {
 		return nil, err
 	}
 	if !lent {
-		listed := command.Certificate{Serial: pki.Serial(c), Name: name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " "), Quota: int(r.Quota)}
+		listed := command.Certificate{Serial: pki.Serial(c), Name: r.Name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " "), Quota: int(r.Quota)}
 		if _, err := a.n.cluster.Propose(ctx, &command.PutCertificate{Certificate: listed, Now: now.Unix()}); err != nil {
 			return nil, adminError(err)
 		}
