@@ -216,3 +216,15 @@ func TestBranchesLeaveDiskToTheirSource(t *testing.T) {
 	}
 	n.Must(t, "branch", "rm", "dev")
 }
+
+// A door without room for another server still forwards to other doors.
+func TestBranchesBehindAFullDoor(t *testing.T) {
+	n := newNode(t)
+	shopPrimary(t, n)
+	full, other := newDoor(t, n, "--max-branches", "1"), newDoor(t, n)
+	connectTo(t, full.branch(n, "create", "busy"))
+	uri := other.branch(n, "create", "dev", "before_accident")
+	queryFails(t, full.through(uri), countOrders, "too many branches are awake")
+	connectTo(t, uri)
+	want(t, full.through(uri), countOrders, "1000")
+}

@@ -80,6 +80,11 @@ func (h *Host) find(ctx context.Context, name string, gone uint64) (*Session, er
 	defer unlock()
 	for {
 		ours, err := h.use(ctx, name)
+		if errors.Is(err, ErrFull) {
+			if s := h.elsewhere(ctx, name); s != nil {
+				return s, nil
+			}
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -107,6 +112,20 @@ func (h *Host) find(ctx context.Context, name string, gone uint64) (*Session, er
 		}
 		gone = resp.Epoch // of an earlier process or server at this address
 	}
+}
+
+// elsewhere finds a branch that is awake at another door, without waking it; nil if it finds none.
+func (h *Host) elsewhere(ctx context.Context, name string) *Session {
+	client, err := h.Connect(name)
+	if err != nil {
+		return nil
+	}
+	defer client.Close()
+	b, err := call(ctx, client, func(c pb.BranchServiceClient) (*pb.Branch, error) { return c.GetBranch(ctx, &pb.GetBranchRequest{}) })
+	if err != nil || b.Door == "" || b.Door == h.Address {
+		return nil
+	}
+	return &Session{Branch: b, Door: b.Door}
 }
 
 // ask asks the cluster for the branch's epoch, and starts a server if it is a new one.
