@@ -30,6 +30,7 @@ type Scrub struct {
 	Objects int
 	Bytes   int64
 	Layers  int
+	Corrupt []string // the objects with a layer that is corrupt or missing
 }
 
 // Run reads every object that is needed, holds it against its checksums, and holds what is there against what is needed, both ways. The error says that the
@@ -161,6 +162,7 @@ func (s *Scrub) layer(ctx context.Context, l Layer) error {
 }
 
 func (s *Scrub) corrupt(m *Manifest, l Layer, err error) {
+	s.Corrupt = append(s.Corrupt, l.Object)
 	s.Report(fmt.Sprintf("corrupt: layer of shard %d of branch %d from %s to %s in %s at %d: %v", m.Shard, m.Branch, l.Lo, l.Hi, l.Object, l.Offset, err))
 }
 

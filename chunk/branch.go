@@ -349,6 +349,9 @@ func (s *Store) DropBranch(branch uint32) error {
 	}
 	s.branches.Delete(branch)
 	s.relate(0, nil)
+	for shard := range placement.Shard(s.opt.Shards) {
+		s.decayed.Delete(shardOf{branch, shard})
+	}
 	return nil
 }
 

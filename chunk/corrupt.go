@@ -118,7 +118,8 @@ func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard plac
 		if _, other := c.ownsOther(shard, s.opt.Shards); !c.shard(shard).Owned && !other {
 			continue
 		}
-		err := s.scrub(ctx, branch, shard)
+		lo, hi := format.ShardRange(branch, shard)
+		err := s.scrub(ctx, lo, hi)
 		var corrupt *CorruptError
 		if errors.As(err, &corrupt) {
 			s.markCorrupt(corrupt)
@@ -130,13 +131,29 @@ func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard plac
 	return nil
 }
 
-func (s *Store) scrub(ctx context.Context, branch uint32, shard placement.Shard) error {
+// ScrubUnsharded reads the pages of all unsharded branches, and reports each branch that has a corrupt one.
+func ScrubUnsharded(ctx context.Context, s *Store, report func(branch uint32, err error)) error {
+	if err := s.flush(true); err != nil && !errors.Is(err, ErrFull) {
+		return err
+	}
+	for _, branch := range Unsharded(s) {
+		lo, hi := branchRange(format.ClassPage, branch)
+		err := s.scrub(ctx, lo, hi)
+		if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
+			report(branch, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Store) scrub(ctx context.Context, lo, hi format.Prefix) error {
 	it, r, done, err := s.walkers(0)
 	if err != nil {
 		return err
 	}
 	defer done()
-	lo, hi := format.ShardRange(branch, shard)
 	it.SetBounds(lo[:], hi[:])
 	at := lo
 	for ok := it.First(); ok; ok = it.Next() {

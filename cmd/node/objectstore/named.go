@@ -159,10 +159,25 @@ func (o *Objects) extendNamed(ctx context.Context, b *command.NamedBranch, keep 
 	if err != nil {
 		return err
 	}
+	if l.Hi < b.BackedUp() {
+		return fmt.Errorf("this node has the branch only up to %s, but its backup reaches %s", l.Hi, b.BackedUp())
+	}
 	c.OldestUS = written.UnixMicro()
 	c.Layers = append(slices.Clone(b.Backup[:keep]), command.BranchLayer{Object: l.Object, Length: l.Length, CRC: l.CRC, Lo: l.Lo, Hi: l.Hi})
 	_, err = o.cluster.Propose(ctx, c)
 	return err
+}
+
+// ReplaceNamed uploads again the named branches that have a layer in one of some objects, and reports how each went.
+func (o *Objects) ReplaceNamed(ctx context.Context, objects []string, report func(name string, err error)) {
+	o.namedUploads.one.Lock()
+	defer o.namedUploads.one.Unlock()
+	for _, b := range o.cluster.State().Named {
+		keep := slices.IndexFunc(b.Backup, func(l command.BranchLayer) bool { return slices.Contains(objects, l.Object) })
+		if keep >= 0 {
+			report(b.Name, o.extendNamed(ctx, b, keep))
+		}
+	}
 }
 
 // UploadNow uploads what is new of the source and its named branches.

@@ -12,6 +12,7 @@ import (
 
 	"everpage/backup"
 	"everpage/backup/store"
+	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/objectstore"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -169,13 +170,13 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 			sendErr = out.Send(&pb.VerifyBackupResponse{Problem: problem})
 		}
 	}
+	note := func(text string) {
+		if sendErr == nil {
+			sendErr = out.Send(&pb.VerifyBackupResponse{Note: text})
+		}
+	}
 	scrub := &backup.Scrub{
-		Store: b.Store, Registry: b.Registry, Branches: b.Branches(), Shards: s.n.store.Shards(), ID: b.MainWAL(), Grace: s.n.opt.Grace, Report: report,
-		Note: func(text string) {
-			if sendErr == nil {
-				sendErr = out.Send(&pb.VerifyBackupResponse{Note: text})
-			}
-		},
+		Store: b.Store, Registry: b.Registry, Branches: b.Branches(), Shards: s.n.store.Shards(), ID: b.MainWAL(), Grace: s.n.opt.Grace, Report: report, Note: note,
 	}
 	for _, w := range b.WAL() {
 		if w.ID != scrub.ID {
@@ -204,6 +205,21 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 			return storeStatus(err)
 		}
 	}
+	if err := chunk.ScrubUnsharded(ctx, s.n.store, func(branch uint32, err error) {
+		if named := s.n.cluster.State().Named.Number(branch); named != nil {
+			report(fmt.Sprintf("corrupt: branch %q on the disk of node %s: %v; "+
+				"reset or remove the branch, or start the node with an empty data directory", named.Name, s.n.opt.Node, err))
+		}
+	}); err != nil {
+		return storeStatus(err)
+	}
+	b.ReplaceNamed(ctx, scrub.Corrupt, func(name string, err error) {
+		if err != nil {
+			report(fmt.Sprintf("could not upload branch %q again: %v", name, err))
+		} else {
+			note(fmt.Sprintf("branch %q was uploaded again", name))
+		}
+	})
 	pages, err := b.CompareSample(ctx, report)
 	if err := errors.Join(err, sendErr); err != nil {
 		return storeStatus(err)
