@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"everpage/deploy/nodetest"
@@ -227,4 +228,49 @@ func TestBranchesBehindAFullDoor(t *testing.T) {
 	queryFails(t, full.through(uri), countOrders, "too many branches are awake")
 	connectTo(t, uri)
 	want(t, full.through(uri), countOrders, "1000")
+}
+
+// An epoch ends with all of its commits if it has only two acceptors, or if most of them are removed by force.
+func TestBranchesOutliveTheirAcceptors(t *testing.T) {
+	for _, c := range []struct{ nodes, replicas, lost int }{{3, 2, 1}, {5, 3, 2}} {
+		t.Run(fmt.Sprintf("%d of %d", c.lost, c.replicas), func(t *testing.T) {
+			nodes := newCluster(t, c.nodes, "--dead-after", "1h")
+			nodes[0].Must(t, "cluster", "set", "replicas", strconv.Itoa(c.replicas))
+			shopPrimary(t, nodes[0])
+			eventually(t, "all shards are replicated", func() (bool, string) {
+				full, list := 0, nodeList(t, nodes[0])
+				for _, n := range list {
+					full += n.Full
+				}
+				return full == 8*c.replicas, fmt.Sprintf("%+v", list)
+			})
+			d := newDoor(t, nodes[0], "--server", (&nodetest.Cluster{Nodes: nodes}).Addresses())
+			uri := d.branch(nodes[0], "create", "dev", "before_accident")
+			mustQuery(t, uri, "delete from orders where id > 10")
+			mustQuery(t, uri, "select pg_create_restore_point('deleted'), txid_current()")
+
+			first := int(branchList(t, nodes[0])["dev"].Number) // the acceptors are consecutive hosts, from this one on
+			survivor := nodes[(first+c.lost)%c.nodes]
+			eventually(t, "a surviving acceptor has the commit", func() (bool, string) {
+				r := survivor.Source("dev").Run(t.Context(), "lsn", "--name", "deleted")
+				return r.Code == 0, r.Stderr
+			})
+			for i := range c.lost {
+				nodes[(first+i)%c.nodes].Kill9()
+			}
+			d.stop(syscall.SIGKILL)
+			for i := range c.lost {
+				eventually(t, "an acceptor is removed", func() (bool, string) {
+					r := survivor.Run(t.Context(), "node", "remove", fmt.Sprint("node", (first+i)%c.nodes+1), "--force")
+					return r.Code == 0, r.Stderr
+				})
+			}
+			d.start()
+			eventually(t, "the branch takes a commit again", func() (bool, string) {
+				_, err := pgtest.Query(t.Context(), uri, "insert into orders select 11 except select id from orders")
+				return err == nil, fmt.Sprint(err)
+			})
+			want(t, uri, "select sum(id) from orders", "66")
+		})
+	}
 }
