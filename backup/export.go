@@ -32,7 +32,7 @@ func (u *Uploader) branch(ctx context.Context, branch uint32) error {
 	for shard := range u.opt.History.Shards() { // their nodes could be resumed there, so these are between records, too
 		seen = append(seen, u.opt.Registry.Current(branch, placement.Shard(shard)).LSN)
 	}
-	to, limit := pg.LSN(0), min(newest, u.opt.Archived(branch), u.shardsEnd(branch))
+	to, limit := pg.LSN(0), min(newest, u.schedule.archived(branch), u.shardsEnd(branch))
 	for _, at := range seen {
 		if at <= limit {
 			to = max(to, at)

@@ -26,6 +26,7 @@ type schedule struct {
 	opt     *Options
 	seen    map[uint32][]pg.LSN // where each branch was resumable, oldest first
 	cuts    map[uint32]pg.LSN   // by branch
+	awaited map[uint32]pg.LSN   // during an upload that somebody waits for: up to where the WAL was found archived
 	cutAt   time.Time
 	roundAt time.Time // when the last round began
 
@@ -58,6 +59,7 @@ func (u *Uploader) Run(ctx context.Context) error {
 					err = u.upload(ctx)
 				}
 			}
+			u.schedule.awaited = nil
 		case <-tick.C:
 			u.schedule.look()
 			// After a failure the root may be missing although all layers are there.
@@ -219,6 +221,11 @@ func (s *schedule) look() {
 	}
 }
 
+// archived is where the archived WAL of a branch ends. An archiver that has just restarted does not know that yet.
+func (s *schedule) archived(branch uint32) pg.LSN {
+	return max(s.opt.Archived(branch), s.awaited[branch])
+}
+
 // archiveWait is how long the archive may stand still while an upload waits for it.
 const archiveWait = 20 * time.Second
 
@@ -232,6 +239,7 @@ func (s *schedule) awaitArchive(ctx context.Context) error {
 	for b, l := range s.seen {
 		want[b] = l[len(l)-1]
 	}
+	awaited := maps.Clone(want)
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	end, reached := time.Now().Add(archiveWait), map[uint32]pg.LSN{}
@@ -246,6 +254,7 @@ func (s *schedule) awaitArchive(ctx context.Context) error {
 			}
 		}
 		if len(want) == 0 {
+			s.awaited = awaited
 			return nil
 		}
 		s.opt.Hurry()

@@ -5,6 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"everpage/backup/store"
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
 
@@ -26,5 +28,22 @@ func TestAwaitArchive(t *testing.T) {
 				t.Errorf("archive moves: %v; error: %v", moves, err)
 			}
 		})
+	}
+}
+
+// The metadata reaches the WAL that an upload has waited for, even if the archiver restarts meanwhile.
+func TestUploadWhileArchiverRestarts(t *testing.T) {
+	w := newWorld(t, 1)
+	w.grow(100)
+	u, r := w.uploader(store.NewMemory(), t.TempDir())
+	end := w.lsn
+	u.opt.Archived = func(uint32) (at pg.LSN) {
+		at, end = end, 0
+		return at
+	}
+	w.must(u.schedule.awaitArchive(t.Context()))
+	w.must(u.upload(t.Context()))
+	if got := r.Current(testBranch, placement.Metadata).LSN; got != w.lsn {
+		t.Errorf("the metadata ends at %s, want %s", got, w.lsn)
 	}
 }

@@ -42,6 +42,25 @@ func TestBackupNowCoversTheCluster(t *testing.T) {
 	refused(t, follower, 5, []string{"the backup may be incomplete", other.Address()}, "backup", "now")
 }
 
+// A node that starts without a primary completes the backup of what it had received.
+func TestBackupNowAfterDetachAndRestart(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, "--store", "file://"+t.TempDir(), "--backup-every", "1h", "--archive-every", "1h")
+	s := newPrimary(t)
+	attach(t, n, s)
+	n.Must(t, "backup", "now")
+	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
+	end := caughtUp(t, n, s)
+	n.Must(t, "detach")
+	n.Kill9()
+	if err := n.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if b := backupList(t, n, "backup", "now"); len(b.Branches) != 1 || b.Branches[0].Newest < end || b.Archive.End < end {
+		t.Fatalf("the backup does not reach %s: %+v, archive %+v", end, b, b.Archive)
+	}
+}
+
 // A recovery has the retention that was set last, though nothing was uploaded since. With an older, shorter one it would
 // delete history.
 func TestRetentionSurvivesRecovery(t *testing.T) {

@@ -186,6 +186,8 @@ func (f *Follower) Run(ctx context.Context) error {
 		st, changed, paused := f.target, f.changed, f.paused
 		if paused {
 			st.Conninfo = ""
+		} else if st.Conninfo == "" {
+			f.using = st.Branch // or each change of the cluster state would restart keepTails and its archivers
 		}
 		idle := make(chan struct{})
 		f.idle = idle

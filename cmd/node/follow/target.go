@@ -106,6 +106,8 @@ func (s target) differs(next target, using uint32) bool {
 		return true
 	case s.Conninfo != next.Conninfo || s.Slot != next.Slot || s.SystemIdentifier != next.SystemIdentifier || s.Major != next.Major:
 		return true
+	case next.Conninfo == "" && (s.Imported != next.Imported || !slices.Equal(s.Known, next.Known)): // there are other tails to keep
+		return true
 	case !next.Imported:
 		return s.Mine != next.Mine
 	case next.Mine:
