@@ -65,7 +65,7 @@ func putFile(t testing.TB, fs vfs.FS, path string, b []byte) {
 	t.Helper()
 	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err == nil {
-		_, err = f.Write(b)
+		_, err = f.Write(bytes.Clone(b)) // under the race detector, MemFS inverts what it is given
 	}
 	if err == nil {
 		err = f.Sync()
