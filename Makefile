@@ -85,7 +85,7 @@ quick: ## the tests that need neither servers, network nor root: after each chan
 	$(GO) test -short -ldflags=-s ./...
 
 .PHONY: test
-test: servers ## all tests, about 20 minutes on 2 cores
+test: servers ## all tests, about 30 minutes on 2 cores
 	@mkdir -p out; set -o pipefail; $(GO) test -timeout 45m ./... 2>&1 | tee out/test.log || \
 		{ printf '\nFailed, with the whole output in out/test.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/test.log | cut -c1-300; exit 1; }
 
