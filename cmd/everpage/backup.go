@@ -152,7 +152,8 @@ func newVerify(g *globals) *cobra.Command {
 		Short: "Verify the backup in the object store",
 		Long: `Verify the backup in the object store: read every object that a recovery needs, check it against its
 checksums and manifests, and look for missing WAL. Then reconstruct a sample of pages both from the
-node's page store and from the object store, and compare them.
+node's page store and from the object store, and compare them. If the backup of a named branch is
+corrupt, the node uploads that branch again.
 
 The exit code is 6 if a problem is found.`,
 		Example: "  everpage verify\n  everpage verify -o json",

@@ -208,7 +208,7 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	if err := chunk.ScrubUnsharded(ctx, s.n.store, func(branch uint32, err error) {
 		if named := s.n.cluster.State().Named.Number(branch); named != nil {
 			report(fmt.Sprintf("corrupt: branch %q on the disk of node %s: %v; "+
-				"reset or remove the branch, or start the node with an empty data directory", named.Name, s.n.opt.Node, err))
+				"reset or remove the branch, or start the node on an empty data directory, with --recover if it is the only node", named.Name, s.n.opt.Node, err))
 		}
 	}); err != nil {
 		return storeStatus(err)
