@@ -3,7 +3,7 @@ SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
 # The commit of the newest release. Programs that were written for it must keep working.
-RELEASE := 331275f
+RELEASE := 0970f4b
 
 # Only what is built to be run is optimised by the profile: all its dependencies are compiled for it once more. All else is compiled quickly: without debug
 # information, and without inlining in large modules whose speed hardly counts.
