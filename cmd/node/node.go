@@ -15,6 +15,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/keys"
 	"everpage/cmd/node/metrics"
 	"everpage/cmd/node/objectstore"
@@ -35,6 +36,7 @@ type node struct {
 	server  *rpc.Server
 	reads   *metrics.Reads
 	shared  shared
+	duties  duty.Board // of the default source, and of the node as a whole
 }
 
 // Run runs a node until ctx ends or it can't go on. beside, where set, runs from when the node answers until it ends.

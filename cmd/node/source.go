@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/lead"
@@ -43,6 +44,7 @@ type source struct {
 	name    string
 	dir     string
 	log     *slog.Logger
+	duties  *duty.Board
 	cluster *cluster.Cluster     // shows this source only
 	peers   *peer.Peers          // call about this source
 	backend *objectstore.Backend // nil: there is no object store
@@ -65,6 +67,9 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	state := c.State()
 	s := &source{node: n, name: state.SourceName(), dir: n.sourceDir(state.Source), log: n.sourceLog(state.Source), cluster: c, backend: backend}
 	s.peers, s.redoers.state = n.peers.For(s.name), c.State
+	if s.duties = &n.duties; id != "" {
+		s.duties = new(duty.Board)
+	}
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{
 		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, Shared: &n.shared.stores, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
@@ -98,7 +103,7 @@ func (s *source) othersDir() string {
 // assemble makes the parts of the source, each after those that it builds on.
 func (s *source) assemble(started time.Time) (err error) {
 	n, cfg := s.node, &s.node.cfg
-	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.path(namedDir), Grace: cfg.DroppedHour, Log: s.log}
+	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.path(namedDir), Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties}
 	if s.backend != nil {
 		branches.Objects = s.backend.Objects
 	}
@@ -108,10 +113,10 @@ func (s *source) assemble(started time.Time) (err error) {
 	}
 	usage := inventory.NewUsage(s.store)
 	horizons := retention.New(retention.Options{
-		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend != nil, DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log,
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend != nil, DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log, Duties: s.duties,
 	})
 	objects := s.objectStore()
-	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log}
+	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log, Duties: s.duties}
 	s.parts = append(s.parts, s.follower.Run, s.named.Run, horizons.Run)
 	if objects != nil {
 		keeping.Objects, s.parts = objects.Source, append(s.parts, objects.Run)
@@ -125,15 +130,15 @@ func (s *source) assemble(started time.Time) (err error) {
 	replicas := replicate.New(keeping)
 	s.store.SetSource(replicas)
 	inspector := damage.New(damage.Options{
-		Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Address: cfg.Listen, Dialer: &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}, Log: s.log,
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Address: cfg.Listen, Dialer: &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}, Log: s.log, Duties: s.duties,
 	})
 	s.services = rpc.New(rpc.Options{
 		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: s.dir, Spool: s.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
 		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Named: s.named, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
-		Trimmer: s.trimmer, Keys: n.keys, Log: s.log,
+		Trimmer: s.trimmer, Keys: n.keys, Log: s.log, Duties: s.duties,
 	})
 	leading := lead.Options{
-		SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Cluster: s.cluster, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Log: s.log,
+		SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Cluster: s.cluster, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Log: s.log, Duties: s.duties,
 		DeadAfter: cfg.DeadAfter, SlotGrace: cfg.SlotGrace, HorizonGrace: cfg.HorizonGrace, TakeoverAfter: cfg.TakeoverAfter, DroppedHour: cfg.DroppedHour,
 		Recovered: cfg.Recover,
 	}
@@ -182,7 +187,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 	opt := follow.Options{
 		Node: cfg.Node, SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Data: s.dir, Spool: s.path(spoolDir), SpoolKeep: cfg.SpoolKeep, SpoolReserve: cfg.spoolReserve(), Direct: cfg.Direct,
 		SlotGrace: cfg.SlotGrace, Recovered: cfg.Recover, Cluster: s.cluster, Store: s.store, Peers: s.peers, ArchiveEvery: cfg.ArchiveEvery,
-		Pack: s.path(packDir), Sources: s.node.attachedSources, Log: s.log,
+		Pack: s.path(packDir), Sources: s.node.attachedSources, Log: s.log, Duties: s.duties,
 		MayLeave: func(ctx context.Context) error { return s.named.CheckRedundant(ctx, s.cluster.ID()) },
 	}
 	if s.dir != cfg.Data { // there may be many, most of them idle
@@ -204,7 +209,7 @@ func (s *source) objectStore() *objectstore.Objects {
 		return nil
 	}
 	opt := objectstore.Options{
-		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Backend: s.backend, Registry: s.registry,
+		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
 		Node: cfg.Node, Archive: s.follower, HoldError: s.follower.Slots.HoldError,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace,
@@ -216,12 +221,12 @@ func (s *source) objectStore() *objectstore.Objects {
 	objects := objectstore.New(opt)
 	s.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
 		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: s.cluster.State, Store: s.store, Registry: s.registry,
-		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: s.log,
+		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: s.log, Duties: s.duties,
 	})
 	objects.Restorer.Start = s.trimmer.FillStart
 	if cfg.DiskBudget > 0 {
 		s.cache = diskcache.New(diskcache.Options{
-			Data: s.dir, Others: s.othersDir(), Shares: &s.node.shared.disk, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log,
+			Data: s.dir, Others: s.othersDir(), Shares: &s.node.shared.disk, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log, Duties: s.duties,
 		})
 	}
 	return objects

@@ -14,6 +14,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/link"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -30,6 +31,7 @@ type Options struct {
 	Address  string       // of this node's page service, which is asked for the names of relations
 	Dialer   *link.Dialer // connects to it, and to the others
 	Log      *slog.Logger
+	Duties   *duty.Board
 }
 
 // Relation is a relation fork that can't be read whole. Pages of SLRUs stand as one of tablespace 0.

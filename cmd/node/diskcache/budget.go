@@ -16,6 +16,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/objectstore"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -74,6 +75,7 @@ type Options struct {
 	Objects *objectstore.Objects
 	Trimmer *Trimmer
 	Log     *slog.Logger
+	Duties  *duty.Board
 }
 
 // Status is how the budget is kept. Budget and Used are those of the node, the rest is about one source.

@@ -16,6 +16,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -50,6 +51,7 @@ type TrimOptions struct {
 	Registry backup.Registry
 	Verifier *backup.Verifier
 	Log      *slog.Logger
+	Duties   *duty.Board
 }
 
 // trimFormat is the cluster format from which on nodes may trim.

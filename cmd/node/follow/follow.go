@@ -18,6 +18,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -73,7 +74,8 @@ type Options struct {
 
 	MayLeave func(ctx context.Context) error // fails while the node is needed for more than its WAL; nil: it never is
 
-	Log *slog.Logger
+	Log    *slog.Logger
+	Duties *duty.Board
 }
 
 // spoolKeep is this follower's part of SpoolKeep.

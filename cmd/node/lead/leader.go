@@ -15,6 +15,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/peer"
 	"everpage/cmd/node/retention"
@@ -41,6 +42,7 @@ type Options struct {
 	Retention *retention.Retention
 	Usage     *inventory.Usage
 	Log       *slog.Logger
+	Duties    *duty.Board
 	Recovered bool // the node was started to recover its cluster from the object store
 
 	DeadAfter     time.Duration // after which the shards of a node that is gone are given to others

@@ -18,6 +18,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -29,6 +30,7 @@ type Options struct {
 	Cluster     *cluster.Cluster
 	Store       *chunk.Store
 	Log         *slog.Logger
+	Duties      *duty.Board
 	Shared      *backup.Shared // by the node's uploaders
 
 	Backend   *Backend

@@ -18,6 +18,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/peer"
 	"everpage/pageapi"
@@ -40,6 +41,7 @@ type Options struct {
 	Store   *chunk.Store
 	Peers   *peer.Peers
 	Log     *slog.Logger
+	Duties  *duty.Board
 
 	// Objects has the versions of pages that the object store has; nil: there is none.
 	Objects chunk.PagesSource

@@ -15,6 +15,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -31,6 +32,7 @@ type Options struct {
 	Grace     time.Duration // between announcing that history is about to begin later and it doing so
 	Rate      int64         // bytes a second that collecting reads at most in the background
 	Log       *slog.Logger
+	Duties    *duty.Board
 }
 
 // Retention is a node's part in it.

@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/node/damage"
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/keys"
@@ -46,6 +47,7 @@ type Options struct {
 	Trimmer   *diskcache.Trimmer   // nil: there is no object store
 	Keys      *keys.Keys
 	Log       *slog.Logger
+	Duties    *duty.Board
 }
 
 // Services answer the calls about one source. Those of the default source also answer the calls about the whole cluster.

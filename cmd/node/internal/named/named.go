@@ -17,6 +17,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal/retry"
 )
@@ -30,6 +31,7 @@ type Options struct {
 	Dir     string        // with a directory of WAL for each epoch
 	Grace   time.Duration // after which an expired branch is deleted
 	Log     *slog.Logger
+	Duties  *duty.Board
 }
 
 // Keeper keeps this node's copy of the named branches.

@@ -1,0 +1,132 @@
+// Package duty records how a node's background work is going. Each duty reports the outcome of its attempts to a Board,
+// which doctor, status, the metrics and the console read.
+package duty
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Grace is how long a duty may fail before the failure counts as lasting. Elections and restarts take less.
+const Grace = 15 * time.Second
+
+// State is how one duty is going.
+type State struct {
+	Kind        Kind
+	Subject     string        // distinguishes duties of one kind, such as those of two branches; may be empty
+	LastSuccess time.Time     // zero if there was none since the node started
+	Err         error         // of the last attempt
+	FailingFor  time.Duration // since the first of the consecutive failures
+}
+
+// Lasting reports whether the duty has been failing for longer than a transient error explains.
+func (s State) Lasting() bool { return s.Err != nil && s.FailingFor >= Grace }
+
+// Remedy tells the operator what to do about Err.
+func (s State) Remedy() string {
+	if r, ok := errors.AsType[*remedyError](s.Err); ok {
+		return r.remedy
+	}
+	return kinds[s.Kind].remedy
+}
+
+// WithRemedy attaches a remedy to err, in place of the general one of its duty. It returns nil if err is nil.
+func WithRemedy(err error, remedy string) error {
+	if err == nil {
+		return nil
+	}
+	return &remedyError{err, remedy}
+}
+
+type remedyError struct {
+	error
+	remedy string
+}
+
+func (e *remedyError) Unwrap() error { return e.error }
+
+// Board holds the state of the duties of one source on one node. It is safe for concurrent use, and calls nothing while
+// it holds its lock. The zero value is empty, and a nil Board discards reports.
+type Board struct {
+	mu      sync.Mutex
+	entries map[key]entry
+}
+
+type key struct {
+	kind    Kind
+	subject string
+}
+
+type entry struct {
+	succeeded    time.Time
+	err          error
+	failingSince time.Time
+}
+
+// Report records the outcome of an attempt. A failure stands until the next success or until Forget. A canceled attempt
+// has no outcome, and is ignored.
+func (b *Board) Report(kind Kind, subject string, err error) {
+	b.ReportSince(kind, subject, err, time.Now())
+}
+
+// ReportSince is Report for an outcome that is known to date from an earlier time.
+func (b *Board) ReportSince(kind Kind, subject string, err error, at time.Time) {
+	if b == nil || errors.Is(err, context.Canceled) {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k := key{kind, subject}
+	e := b.entries[k]
+	if err == nil {
+		e.succeeded = at
+	} else if e.err == nil {
+		e.failingSince = at
+	}
+	e.err = err
+	if b.entries == nil {
+		b.entries = map[key]entry{}
+	}
+	b.entries[k] = e
+}
+
+// Forget removes a duty that has ended or moved to another node.
+func (b *Board) Forget(kind Kind, subject string) {
+	if b == nil {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.entries, key{kind, subject})
+}
+
+// Retain forgets the duties of a kind whose subject keep rejects.
+func (b *Board) Retain(kind Kind, keep func(subject string) bool) {
+	for _, s := range b.List() {
+		if s.Kind == kind && !keep(s.Subject) {
+			b.Forget(kind, s.Subject)
+		}
+	}
+}
+
+// List returns all duties, sorted by kind and subject.
+func (b *Board) List() (list []State) {
+	if b == nil {
+		return nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for k, e := range b.entries {
+		s := State{Kind: k.kind, Subject: k.subject, LastSuccess: e.succeeded, Err: e.err}
+		if e.err != nil {
+			s.FailingFor = time.Since(e.failingSince)
+		}
+		list = append(list, s)
+	}
+	slices.SortFunc(list, func(x, y State) int { return cmp.Or(cmp.Compare(x.Kind, y.Kind), cmp.Compare(x.Subject, y.Subject)) })
+	return list
+}

@@ -1,0 +1,51 @@
+package duty
+
+// Kind names a duty. The names appear in JSON output and as metric labels, so they must not change.
+type Kind string
+
+// The duties of a node.
+const (
+	Follow       Kind = "follow"        // receive and ingest the primary's WAL
+	Commits      Kind = "commits"       // acknowledge the primary's commits as a synchronous standby
+	Slots        Kind = "slots"         // drop replication slots that are no longer needed
+	Archive      Kind = "archive"       // upload WAL
+	HoldSlot     Kind = "hold-slot"     // advance the slot that retains WAL for the archive
+	Upload       Kind = "upload"        // upload the source's pages
+	UploadBranch Kind = "upload-branch" // upload a named branch
+	Branch       Kind = "branch"        // accept, copy and ingest the WAL of a named branch
+	StartBranch  Kind = "start-branch"  // start the server of a named branch
+	Trim         Kind = "trim"          // remove versions that the object store has
+	Fill         Kind = "fill"          // fetch the shards that are assigned to the node
+	Budget       Kind = "budget"        // stay within the disk budget
+	Collect      Kind = "collect"       // garbage collection
+	Maintain     Kind = "maintain"      // any other recurring task; the subject names it
+)
+
+const (
+	retried   = "correct that; the node retries"
+	backupNow = "correct that, then run: everpage backup now"
+)
+
+var kinds = map[Kind]struct{ check, effect, remedy string }{
+	Follow:  {"primary", "WAL is not being received or ingested", retried},
+	Commits: {"primary", "commits on the primary are waiting for a synchronous standby", "start that standby, or change synchronous_standby_names on the primary"},
+	Slots:   {"slots", "a replication slot that is no longer needed retains WAL", retried},
+	Archive: {"lag", "WAL is not being archived, so the primary retains it and its disk fills", backupNow},
+	HoldSlot: {"slots", "the slot that retains WAL for the archive is not advancing, so the primary's disk fills",
+		"allow the role used by everpage attach to open an SQL connection to the primary: check pg_hba.conf, dbname and the CONNECT privilege"},
+	Upload:       {"lag", "pages are not being uploaded to the object store", backupNow},
+	UploadBranch: {"duties", "a branch is not being uploaded to the object store", backupNow},
+	Branch:       {"duties", "the WAL of a branch is not being stored or ingested", retried},
+	StartBranch:  {"duties", "the server of a branch cannot start", "correct that, then connect to the branch again"},
+	Trim:         {"disk", "old versions are not being removed from the node", retried},
+	Fill:         {"replicas", "the node cannot fetch its shards", retried},
+	Budget:       {"disk", "the node cannot keep its disk budget", "run everpage backup now, so that more can be evicted, or restart the node with a larger --disk-budget"},
+	Collect:      {"duties", "garbage collection is failing", retried},
+	Maintain:     {"duties", "a background task is failing", retried},
+}
+
+// Check names the check of "everpage doctor" under which the duty's failures appear.
+func (k Kind) Check() string { return kinds[k].check }
+
+// Effect says what is wrong while the duty fails.
+func (k Kind) Effect() string { return kinds[k].effect }
