@@ -43,6 +43,17 @@ func (c *Cluster) open(s *State) *State {
 	return &next
 }
 
+// SlotRecords returns the recorded replication slots of all sources, with their connection strings decrypted.
+func (c *Cluster) SlotRecords() fsm.SlotRecords {
+	list := slices.Clone(c.State().Whole().Slots)
+	for i, r := range list {
+		if plain, err := c.cfg.Secrets.Unseal(r.Conninfo); err == nil { // otherwise connecting fails
+			list[i].Conninfo = plain
+		}
+	}
+	return list
+}
+
 func leftSealed(l LeftSlot) bool { return pki.IsSealed(l.Conninfo) }
 
 // seal encrypts what a command has of passwords, once all nodes can read it.
@@ -57,6 +68,10 @@ func (c *Cluster) seal(cmd command.Command) (command.Command, error) {
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err
 	case *command.BeginHistory:
+		s := *x
+		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
+		return &s, err
+	case *command.RecordSlots:
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err
@@ -80,30 +95,37 @@ func (c *Cluster) sealOld(ctx context.Context) error {
 	}
 	var errs []error
 	for _, view := range s.Views() {
-		errs = append(errs, c.Source(view.Source.ID).reseal(ctx, view))
+		errs = append(errs, c.Source(view.Source.ID).reseal(ctx, view.Follow.Conninfo, func(sealed string) command.Command {
+			return &command.SealConninfo{Conninfo: sealed, Epoch: view.Follow.Epoch}
+		}))
+	}
+	for _, r := range s.Slots {
+		errs = append(errs, c.reseal(ctx, r.Conninfo, func(sealed string) command.Command {
+			return &command.RecordSlots{ServerSlots: command.ServerSlots{SlotServer: r.SlotServer, Conninfo: sealed}}
+		}))
 	}
 	return errors.Join(errs...)
 }
 
-// reseal is sealOld for one source.
-func (c *Cluster) reseal(ctx context.Context, s *State) error {
-	if s.Follow.Conninfo == "" {
+// reseal is sealOld for one connection string.
+func (c *Cluster) reseal(ctx context.Context, conninfo string, replace func(sealed string) command.Command) error {
+	if conninfo == "" {
 		return nil
 	}
 	version := c.cfg.Secrets.Version()
-	if pki.IsSealed(s.Follow.Conninfo) && slices.ContainsFunc(s.Whole().Nodes, func(n fsm.Node) bool { return n.Secrets != version }) {
+	if pki.IsSealed(conninfo) && slices.ContainsFunc(c.State().Whole().Nodes, func(n fsm.Node) bool { return n.Secrets != version }) {
 		return nil // the others could not read it yet
 	}
-	plain, err := c.cfg.Secrets.Unseal(s.Follow.Conninfo)
+	plain, err := c.cfg.Secrets.Unseal(conninfo)
 	if err != nil { // whoever connects is told
 		return nil
 	}
 	sealed, err := c.cfg.Secrets.Seal(plain)
-	if err == nil && sealed == s.Follow.Conninfo {
+	if err == nil && sealed == conninfo {
 		return nil
 	}
 	if err == nil {
-		_, err = c.applyHere(ctx, &command.SealConninfo{Conninfo: sealed, Epoch: s.Follow.Epoch})
+		_, err = c.applyHere(ctx, replace(sealed))
 	}
 	if errors.Is(err, raft.ErrNotLeader) {
 		return nil

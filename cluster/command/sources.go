@@ -59,7 +59,7 @@ func ClusterWide(c Command) bool {
 	switch c.(type) {
 	case *MakeCluster, *PutNode, *SetNodeState, *RemoveNode, *SetReplicas, *RaiseFormat, *Sync, *SetStore,
 		*RequireTLS, *KeepSecrets, *PutToken, *UseToken, *PutCertificate, *RevokeCertificate,
-		*AddSource, *ForgetSource, *InSource:
+		*AddSource, *ForgetSource, *InSource, *RecordSlots, *ReleaseSlots:
 		return true
 	}
 	return false

@@ -74,6 +74,8 @@ const (
 	kindOpenNamedBranch
 	kindReleaseWAL
 	kindSetBranchBackup
+	kindRecordSlots
+	kindReleaseSlots
 )
 
 // known are all commands, once each.
@@ -86,6 +88,7 @@ var known = []Command{
 	&AddPoint{}, &RemovePoint{}, &AddSource{}, &RemoveSource{}, &ForgetSource{}, &InSource{},
 	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
+	&RecordSlots{}, &ReleaseSlots{},
 }
 
 // types are the known commands by kind.

@@ -103,6 +103,11 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.ForgetSlot:
 		s.Left = slices.DeleteFunc(slices.Clone(s.Left), func(l LeftSlot) bool { return l.Slot == c.Slot })
 		return nil, nil
+	case *command.RecordSlots:
+		return nil, recordSlots(s, c)
+	case *command.ReleaseSlots:
+		s.Slots = s.Slots.Without(c.SlotServer, c.Slots)
+		return nil, nil
 	case *command.SetManifest:
 		return nil, s.setManifest(c)
 	case *command.CollectObjects:

@@ -15,8 +15,8 @@ import (
 
 // Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
 // configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
-// 8 reclaims the timelines of clones, and has kept points, several sources and named branches.
-const Format = TimelineFormat
+// 8 reclaims the timelines of clones, and has kept points, several sources and named branches, 9 records slots by server.
+const Format = SlotsFormat
 
 // TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
 const TimelineFormat = 8
@@ -85,6 +85,8 @@ type State struct {
 
 	Source  SourceInfo `json:",omitzero"`
 	Sources []*Source  `json:",omitempty"` // all but the default source, by name; nil in their views
+
+	Slots SlotRecords `json:",omitempty"` // of all sources, including deleted ones; nil in views
 
 	whole *State // that this is a view of; nil: this is the whole
 }
