@@ -15,6 +15,7 @@ import (
 	"everpage/cmd/bisect"
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -72,16 +73,19 @@ object. That takes one clone per commit, and the WAL of the period must still be
 			if err != nil {
 				return err
 			}
-			first, last, err := ends(ctx, g, client, from, to)
+			targets := g.targets(client, "bisect")
+			first, last, err := ends(ctx, targets, from, to)
 			if err != nil {
 				return err
 			}
 			p := newProgress(os.Stderr, g.quiet)
 			defer p.done()
 			if all {
-				return bisectAll(ctx, g, client, pool, p, first, last, database, query, cmd.OutOrStdout())
+				return targets.WithRange(ctx, first.LSN, last, func() error {
+					return bisectAll(ctx, g, client, pool, p, first, last, database, query, cmd.OutOrStdout())
+				})
 			}
-			found, err := bisect.Find(ctx, bisect.History{
+			history := bisect.History{
 				Ask: func(ctx context.Context, at pg.LSN) (string, error) {
 					return ask(ctx, pool, pageapi.Position{Branch: first.Branch, LSN: at}, database, query)
 				},
@@ -91,7 +95,12 @@ object. That takes one clone per commit, and the WAL of the period must still be
 				Step: func(at, left pg.LSN) {
 					p.show("searching", 0, 0, fmt.Sprintf("%s of WAL left", values.Size(uint64(left))))
 				},
-			}, first.LSN, last.LSN)
+			}
+			var found *bisect.Answer
+			err = targets.WithRange(ctx, first.LSN, last, func() (err error) {
+				found, err = bisect.Find(ctx, history, first.LSN, last.LSN)
+				return err
+			})
 			p.done()
 			if same, ok := errors.AsType[*bisect.Same](err); ok {
 				return fmt.Errorf("%w (result: %q)", same, same.Answer)
@@ -117,19 +126,15 @@ object. That takes one clone per commit, and the WAL of the period must still be
 }
 
 // ends finds the moments between which the change is. Both must be on one branch.
-func ends(ctx context.Context, g *globals, client *pageapi.Client, from, to string) (first, last pageapi.Position, err error) {
-	at := targetOf(from, nil)
-	if first, err = at.settled(ctx, g, client); err == nil {
-		err = checkHistorySince(ctx, client, first)
-	}
-	if err != nil {
+func ends(ctx context.Context, targets *target.Resolver, from, to string) (first, last pageapi.Position, err error) {
+	if first, err = targets.Readable(ctx, target.Text(from)); err != nil {
 		return first, last, fmt.Errorf("--from %q: %w", from, err)
 	}
-	at = targetFlags{}
+	var at target.Spec
 	if to != "" {
-		at = targetOf(to, nil)
+		at = target.Text(to)
 	}
-	if last, err = at.settled(ctx, g, client); err != nil {
+	if last, err = targets.Readable(ctx, at); err != nil {
 		return first, last, fmt.Errorf("--to %q: %w", to, err)
 	}
 	switch {

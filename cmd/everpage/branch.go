@@ -72,13 +72,13 @@ func (f *branchFlags) check(args []string) error {
 
 // hasTarget reports whether a target was given.
 func (t *targetFlags) hasTarget() bool {
-	return t.moment != nil || t.lsn+t.time+t.xid+t.name+t.branch != "" || t.before
+	return t.HasPoint() || t.Branch != "" || t.Before
 }
 
 // point resolves the target in the parent.
 func (f *branchFlags) point(ctx context.Context, parent *pageapi.Client) (*pb.BranchPoint, error) {
-	at, err := f.at.position(ctx, f.globals, parent)
-	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: !f.at.hasTarget() || f.at.moment != nil && strings.EqualFold(*f.at.moment, "latest")}, err
+	at, err := f.targets(parent, "branch").Position(ctx, f.at.Spec)
+	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: !f.at.hasTarget() || f.at.Text != nil && strings.EqualFold(*f.at.Text, "latest")}, err
 }
 
 // callBranch makes a call about a source or a branch.
@@ -165,10 +165,12 @@ views and statistics are computed again, so the script can mask data for develop
 				return usageError{fmt.Errorf("--init: %w", err)}
 			}
 			req.Name, req.TtlSeconds = args[0], uint64(ttl/time.Second)
-			b, err := g.callBranch(ctx, cmp.Or(from, g.source), func(ctx context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
+			b, err := g.callBranch(ctx, cmp.Or(from, g.source), func(_ context.Context, c *pageapi.Client, service pb.BranchServiceClient) (_ *pb.Branch, err error) {
 				if req.At, err = f.point(ctx, c); err != nil {
 					return nil, err
 				}
+				ctx, cancel := context.WithTimeout(ctx, g.timeout)
+				defer cancel()
 				if err := chooseDatabase(ctx, c, service, req); err != nil {
 					return nil, err
 				}
@@ -344,7 +346,7 @@ script runs again. A branch that has branches of its own cannot be reset.
 			}
 			b, err := g.callBranch(ctx, args[0], getBranch)
 			if err == nil && f.at.hasTarget() {
-				_, err = g.callBranch(ctx, b.Parent, func(ctx context.Context, c *pageapi.Client, _ pb.BranchServiceClient) (_ *pb.Branch, err error) {
+				_, err = g.callBranch(ctx, b.Parent, func(_ context.Context, c *pageapi.Client, _ pb.BranchServiceClient) (_ *pb.Branch, err error) {
 					req.At, err = f.point(ctx, c)
 					return nil, err
 				})

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +16,7 @@ import (
 	"everpage/cmd/internal/changelist"
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -88,7 +88,7 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 // check validates the command line, and returns the table that it names, if any.
 func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.RelName, error) {
 	switch {
-	case f.xid != "" && (f.span.from != "" || f.span.to != ""):
+	case f.xid != "" && (f.span.From != "" || f.span.To != ""):
 		return nil, usageError{errors.New("--xid cannot be used with --from or --to")}
 	case cmd.Flags().Changed("min-rows") && (f.xid != "" || len(args) > 0):
 		return nil, usageError{errors.New("--min-rows cannot be used with a table or --xid")}
@@ -108,22 +108,23 @@ func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.Rel
 
 func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
 	ctx := cmd.Context()
-	span, err := f.span.resolve(ctx, g, client, 24*time.Hour)
-	if err != nil {
-		return err
-	}
+	f.span.Length = 24 * time.Hour
 	var list *changelist.List
 	what := fmt.Sprintf("with DDL or at least %d rows", f.minRows)
-	if len(tables) == 0 {
+	targets := g.targets(client, "changes")
+	err := targets.WithSpan(ctx, f.span.SpanSpec, func(span rowout.Span) (err error) {
+		if len(tables) > 0 {
+			what = "that changed " + tables[0].String()
+			list, err = f.ofTable(cmd, g, client, span, tables[0])
+			return err
+		}
 		p := newProgress(os.Stderr, g.quiet)
+		defer p.done()
 		list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
 			p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
 		})
-		p.done()
-	} else {
-		what = "that changed " + tables[0].String()
-		list, err = f.ofTable(cmd, g, client, span, tables[0])
-	}
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -217,7 +218,7 @@ func rescueCommand(cmd *cobra.Command, client *pageapi.Client, branch uint32, t 
 // xidFlags are the flags by which another command finds a transaction.
 func (f *changesFlags) xidFlags(cmd *cobra.Command, xid pg.TransactionID, branch uint32) string {
 	flags := fmt.Sprint(" --xid ", xid)
-	if f.span.branch != "" {
+	if f.span.Branch != "" {
 		flags += fmt.Sprint(" --branch ", branch)
 	}
 	return flags + inheritedFlags(cmd)
@@ -245,7 +246,7 @@ type transactionHead struct {
 
 func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
 	ctx := cmd.Context()
-	target, err := (&targetFlags{xid: f.xid, branch: cmp.Or(f.span.branch, "main")}).target()
+	wanted, err := target.Spec{XID: f.xid, Branch: f.span.Branch}.Parse()
 	if err != nil {
 		return err
 	}
@@ -254,13 +255,19 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 		return err
 	}
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	t, err := source.Find(ctx, target.Branch, *target.XID)
+	targets := g.targets(client, "changes")
+	// The transaction may have committed just now.
+	if _, err := targets.Resolve(ctx, target.Spec{Branch: f.span.Branch}); err != nil {
+		return err
+	}
+	t, err := source.Find(ctx, wanted.Branch, *wanted.XID)
 	if err != nil {
 		return err
 	}
 	title := fmt.Sprintf("Transaction %d, committed at %s (%s)", t.XID, values.Time(t.Time), t.End)
 	head := transactionHead{t.XID, t.Time.Time().UTC(), t.Branch, t.End, t.Start}
-	return withDecoder(ctx, pool, pageapi.Position{Branch: t.Branch, LSN: t.End}, func(decoder *rowout.Decoder) error {
+	end := pageapi.Position{Branch: t.Branch, LSN: t.End}
+	return withDecoder(ctx, pool, end, func(decoder *rowout.Decoder) error {
 		options, err := f.rows.options(cmd, g, decoder, title, head)
 		if err != nil {
 			return err
@@ -269,9 +276,13 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 		w := rowout.NewWriter(cmd.OutOrStdout(), options)
 		var found atomic.Int64
 		stop := showDiffProgress(ctx, g, &found)
-		report, err := source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) error {
-			found.Add(1)
-			return w.WriteChange(c)
+		var report *rowchange.Report
+		err = targets.WithHistory(ctx, end, func() (err error) {
+			report, err = source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) error {
+				found.Add(1)
+				return w.WriteChange(c)
+			})
+			return err
 		})
 		stop()
 		if err != nil {

@@ -122,7 +122,7 @@ clients can also connect to localhost, with the password that their role had at 
 			if copied && mounted {
 				return usageError{errors.New("--copy and --mount cannot be used together")}
 			}
-			target, err := at.target()
+			target, err := at.Parse()
 			if err != nil {
 				return err
 			}
@@ -143,9 +143,10 @@ clients can also connect to localhost, with the password that their role had at 
 				return err
 			}
 			defer client.Close()
+			point, err := g.targets(client, "clone").Resolve(ctx, at.Spec)
+			pos, resolution := point.Position(), &point.Resolution
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
-			pos, resolution, err := at.resolve(short, client)
 			if err == nil && standby {
 				pos, r.Standby, err = newStandby(short, g, client, primary)
 			}
@@ -153,11 +154,7 @@ clients can also connect to localhost, with the password that their role had at 
 				return err
 			}
 			r.Name, r.At, r.Copy, r.Servers, r.Access = args[0], pos, copied, strings.Split(g.server, ","), g.access
-			for _, e := range resolution.Around {
-				if e.End <= resolution.LSN {
-					r.Time = e.Time.Time()
-				}
-			}
+			r.Time = point.LastCommit()
 			p := newProgress(os.Stderr, g.quiet)
 			r.Progress = func(d datadir.Progress) {
 				p.show("copying", d.Bytes, d.TotalBytes, fmt.Sprintf("%d of %d files", d.Files, d.TotalFiles))
@@ -180,7 +177,7 @@ clients can also connect to localhost, with the password that their role had at 
 				if err != nil {
 					return err
 				}
-				v := createdClone{State: state, Seconds: time.Since(began).Seconds(), Target: resolutionJSON(resolution)}
+				v := createdClone{State: state, Seconds: time.Since(began).Seconds(), Target: resolutionJSON(point)}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printCreated(w, v, resolution) })
 			})
 		},

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/clone"
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowdiff"
 	"everpage/cmd/internal/rowout"
@@ -64,7 +65,7 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 		return err
 	case which.name.Relation == "":
 		return usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", name)}
-	case d.span.from == "":
+	case d.span.From == "":
 		return usageError{errors.New("--from is required, such as --from '1 hour ago'")}
 	}
 	ctx, table := cmd.Context(), pgcatalog.RelName(which.name)
@@ -77,10 +78,13 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 	if err != nil {
 		return err
 	}
-	span, err := d.span.resolve(ctx, g, client, wholeHistory)
-	if err != nil {
-		return err
-	}
+	return g.targets(client, "diff").WithSpan(ctx, d.span.SpanSpec, func(span rowout.Span) error {
+		return d.compare(cmd, g, pool, span, table)
+	})
+}
+
+func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, span rowout.Span, table pgcatalog.RelName) error {
+	ctx := cmd.Context()
 	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
 		options, err := d.rows.options(cmd, g, decoder, fmt.Sprintf("Changes to %s %s", table, span), span)
 		if err != nil {
@@ -90,7 +94,7 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 		w := rowout.NewWriter(cmd.OutOrStdout(), options)
 		var found atomic.Int64
 		stop := showDiffProgress(ctx, g, &found)
-		source := &rowchange.Source{Pages: client, Clone: pool.Once}
+		source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
 		report, err := rowdiff.Compare(ctx, source, span.Branch, span.From, span.To, table, func(c rowchange.Change) error {
 			found.Add(1)
 			return w.WriteChange(c)

@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
 	"everpage/cluster/command"
 	"everpage/cmd/everpage/internal/retain"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -79,16 +78,16 @@ NAME starts with a letter, and has up to 63 letters, digits, underscores, hyphen
 			if err := command.CheckPointName(name); err != nil {
 				return usageError{err}
 			}
-			if _, err := values.ParseTime(name); err == nil || timeLike.MatchString(name) || xidWords.MatchString(name) || strings.EqualFold(name, "latest") {
+			if target.IsReserved(name) {
 				return usageError{fmt.Errorf("invalid name %q: it is already the name of a time or a transaction", name)}
 			}
 			if err := at.setMoment(args[1:]); err != nil {
 				return err
 			}
 			var pos pageapi.Position
-			err := g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) (err error) {
-				pos, err = at.position(ctx, g, c)
-				return err
+			err := g.withTarget(cmd.Context(), at, func(_ context.Context, _ *pageapi.Client, found pageapi.Position) error {
+				pos = found
+				return nil
 			})
 			if err != nil {
 				return err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -45,16 +46,14 @@ zone was used, with a warning if the primary's zone differs.`,
 			if err := at.setMoment(args); err != nil {
 				return err
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				_, r, err := at.find(ctx, c)
+			return g.withClient(cmd.Context(), func(_ context.Context, c *pageapi.Client) error {
+				targets := g.targets(c, "lsn")
+				targets.Messages = cmd.ErrOrStderr()
+				p, err := targets.Resolve(cmd.Context(), at.Spec)
 				if err != nil {
 					return err
 				}
-				v := resolutionJSON(r)
-				if v.Warning = at.reading.warning; v.Warning != "" {
-					fmt.Fprintln(cmd.ErrOrStderr(), "warning:", v.Warning)
-				}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printResolution(w, r) })
+				return g.print(cmd.OutOrStdout(), resolutionJSON(p), func(w io.Writer) error { return printResolution(w, &p.Resolution) })
 			})
 		},
 	}
@@ -80,8 +79,8 @@ type aroundView struct {
 	Name  string   `json:"name,omitempty"`
 }
 
-func resolutionJSON(r *pageapi.Resolution) resolutionView {
-	v := resolutionView{LSN: r.LSN, Branch: r.Branch, Note: r.Note, Around: []aroundView{}}
+func resolutionJSON(r target.Point) resolutionView {
+	v := resolutionView{LSN: r.LSN, Branch: r.Branch, Note: r.Note, Warning: r.Warning, Around: []aroundView{}}
 	for _, e := range r.Around {
 		v.Around = append(v.Around, aroundView{e.Start, e.End, e.Kind, e.XID, jsonTime(e.Time), pg.Text(e.Name)})
 	}

@@ -65,11 +65,7 @@ deleted the row, or changed it and rolled back.
 			if !ok {
 				return usageError{fmt.Errorf("invalid --format %q: use text, hex or raw", format)}
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				pos, err := at.position(ctx, g, c)
-				if err != nil {
-					return err
-				}
+			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
 				rel, pos, err := which.find(ctx, c, pos)
 				if err != nil {
 					return err
@@ -171,11 +167,7 @@ not committed.
 			if err != nil {
 				return err
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				pos, err := at.position(ctx, g, c)
-				if err != nil {
-					return err
-				}
+			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
 				rel, pos, err := which.find(ctx, c, pos)
 				if err != nil {
 					return err

@@ -17,6 +17,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/prove"
 	"everpage/cmd/values"
 	"everpage/pageapi"
@@ -144,7 +145,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 
 // moment is the target, or a random one of the branch. It fails where this machine can't start a server, which says nothing about the history.
 func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.Pool, random *rand.Rand) (pos pageapi.Position, err error) {
-	target, err := p.at.target()
+	wanted, err := p.at.Parse()
 	if err != nil {
 		return pos, err
 	}
@@ -159,26 +160,26 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 		return pos, pageapi.CallError(address, err)
 	}
 	for _, b := range info.Branches {
-		if b.Number != target.Branch && (target.Branch != 0 || b.Alias != "main") {
+		if b.Number != wanted.Branch && (wanted.Branch != 0 || b.Alias != "main") {
 			continue
 		}
 		if err := pool.Ready(ctx, pg.Major(b.Major)); err != nil {
 			return pos, err
 		}
 		from, to := max(b.OldestLsn, b.PlannedLsn, b.HorizonLsn), b.NewestLsn
-		if p.at.lsn+p.at.time+p.at.xid+p.at.name != "" {
-			return p.at.settled(ctx, p.globals, client)
+		if p.at.HasPoint() {
+			return p.targets(client, "prove").Readable(ctx, p.at.Spec)
 		}
 		if from == 0 || from > to {
 			return pos, fmt.Errorf(`branch %d is not recoverable yet; run "everpage status" to see the progress of the import`, b.Number)
 		}
-		at := targetFlags{lsn: prove.Moment(random, pg.LSN(from), pg.LSN(to)).String(), branch: fmt.Sprint(b.Number)}
-		return at.settled(ctx, p.globals, client)
+		at := target.Spec{LSN: prove.Moment(random, pg.LSN(from), pg.LSN(to)).String(), Branch: fmt.Sprint(b.Number)}
+		return p.targets(client, "prove").Readable(ctx, at)
 	}
 	if len(info.Branches) == 0 {
 		return pos, errors.New(`the cluster has no history yet; run "everpage attach CONNINFO" to attach a primary`)
 	}
-	return pos, fmt.Errorf(`branch %s does not exist; run "everpage info" to see the branches`, cmp.Or(p.at.branch, "main"))
+	return pos, fmt.Errorf(`branch %s does not exist; run "everpage info" to see the branches`, cmp.Or(p.at.Branch, "main"))
 }
 
 // check looks at a server that was started.

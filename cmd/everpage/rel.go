@@ -43,11 +43,7 @@ func newRelSize(g *globals) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				pos, err := at.position(ctx, g, c)
-				if err != nil {
-					return err
-				}
+			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
 				rel, pos, err := which.find(ctx, c, pos)
 				if err != nil {
 					return err
@@ -86,12 +82,9 @@ size. A relation whose creating transaction had not yet committed has no name.`,
   everpage rel list --lsn 0/16B3740 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				pos, err := at.position(ctx, g, c)
-				if err != nil {
-					return err
-				}
+			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
 				list := []listedRelation{}
+				var err error
 				pos.LSN, err = c.Relations(ctx, pos, func(r pg.RelFork, blocks pg.BlockNumber) error {
 					list = append(list, listedRelation{RelFork: r, Name: r.String(), Blocks: blocks})
 					return nil

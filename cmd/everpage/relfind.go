@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -76,12 +77,8 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 			if which.name.Relation == "" {
 				return usageError{fmt.Errorf("%s is a file path; specify a relation name, as in psql", args[0])}
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				pos, err := at.settled(ctx, g, c)
-				if err != nil {
-					return err
-				}
-				lives, err := datadir.Find(ctx, c.Past(pos.Branch), pos.LSN, which.name)
+			return g.withClient(cmd.Context(), func(_ context.Context, c *pageapi.Client) error {
+				lives, err := findRelations(cmd.Context(), g.targets(c, "rel find"), at.Spec, which.name)
 				if err != nil {
 					return err
 				}
@@ -106,4 +103,19 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 	at.readFlags(c.Flags())
 	c.Flags().StringVar(&database, "database", "", "`name` of the database to search (default: all)")
 	return c
+}
+
+// findRelations lists the relations that had a name at any time up to a target.
+func findRelations(ctx context.Context, targets *target.Resolver, until target.Spec, name datadir.RelName) (lives []datadir.Life, err error) {
+	pos, err := targets.Readable(ctx, until)
+	if err != nil {
+		return nil, err
+	}
+	err = targets.WithHistory(ctx, pos, func() (err error) {
+		ctx, cancel := context.WithTimeout(ctx, targets.Timeout)
+		defer cancel()
+		lives, err = datadir.Find(ctx, targets.Client.Past(pos.Branch), pos.LSN, name)
+		return err
+	})
+	return lives, err
 }

@@ -181,7 +181,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 	if err != nil {
 		return err
 	}
-	pos, err := r.at.settled(ctx, g, client)
+	pos, err := g.targets(client, "rescue").Readable(ctx, r.at.Spec)
 	if err != nil {
 		return err
 	}
@@ -398,18 +398,6 @@ func printRescued(w io.Writer, v rescued, appended bool) {
 		printPrefixed(w, "the copy lacks", v.Lacks)
 		printPrefixed(w, "the original was used by", v.UsedBy)
 	}
-}
-
-// settled is position for commands that need the number of the branch and the LSN.
-func (t *targetFlags) settled(ctx context.Context, g *globals, c *pageapi.Client) (pageapi.Position, error) {
-	ctx, cancel := context.WithTimeout(ctx, g.timeout)
-	defer cancel()
-	pos, err := t.position(ctx, g, c)
-	if err != nil {
-		return pos, err
-	}
-	_, pos, err = c.Catalogs(ctx, pos)
-	return pos, err
 }
 
 // tableAt splits a table's name into its database and the name that it has there. Without a database in the name or

@@ -68,7 +68,7 @@ DIR, or of the directory in which DIR is created.`,
 			}
 			defer client.Close()
 			r := restore{g: g, client: client, at: &at, dir: args[0], mappings: mappings, allowMissing: allowMissing, scan: scan, inPlace: inPlace, standby: standby, primary: primary, workers: workers}
-			if target, err := at.target(); err != nil {
+			if target, err := at.Parse(); err != nil {
 				return err
 			} else if standby && (inPlace || target != pageapi.Target{}) {
 				return usageError{errors.New("--standby cannot be used with a recovery target or --in-place: a standby starts at the last checkpoint")}

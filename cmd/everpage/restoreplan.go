@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )
@@ -30,9 +31,10 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 			return nil, nil, err
 		}
 	}
+	point, err := r.g.targets(r.client, "restore").Resolve(ctx, r.at.Spec)
+	pos, resolution := point.Position(), &point.Resolution
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)
 	defer cancel()
-	pos, resolution, err := r.at.resolve(short, r.client)
 	var standby *datadir.Standby
 	if r.standby && err == nil {
 		pos, standby, err = newStandby(short, r.g, r.client, r.primary)
@@ -56,7 +58,7 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 	if err := datadir.CheckMapping(targets, cluster.Tablespaces); err != nil {
 		return nil, nil, usageError{err}
 	}
-	if r.release, err = hold(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
+	if r.release, err = target.Pin(short, r.client, pageapi.Position{Branch: pos.Branch, LSN: src.LSN()}); err != nil {
 		return nil, nil, err
 	}
 	// What surrounds the target is known only now that it has been received.

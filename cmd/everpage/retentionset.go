@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/retain"
+	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -57,8 +58,8 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 			var deletion retain.Deletion
 			err = g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) (err error) {
 				deletion, err = retain.Prepare(ctx, c, req, func() *time.Location {
-					zones, _ := askPrimaryZones(ctx, c)
-					return zones.session
+					zones, _ := target.AskPrimaryZones(ctx, c)
+					return zones.Session
 				})
 				return err
 			})

@@ -108,16 +108,16 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 		return err
 	}
 	ctx := cmd.Context()
-	held, err := h.span.hold(ctx, g, client, wholeHistory, "row history")
-	if err != nil {
-		return err
-	}
-	defer held.release()
-	span := held.Span
+	var span rowout.Span
+	var history *rowhistory.History
 	p := newProgress(os.Stderr, g.quiet)
-	history, err := rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
-		Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
-		Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
+	err = g.targets(client, "row history").WithSpan(ctx, h.span.SpanSpec, func(held rowout.Span) (err error) {
+		span = held
+		history, err = rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
+			Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
+			Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
+		})
+		return err
 	})
 	p.done()
 	if errors.Is(err, rowhistory.ErrKey) {
@@ -125,16 +125,13 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 	} else if err != nil {
 		return relationError(err)
 	}
-	if err := held.confirm(ctx, g); err != nil {
-		return err
-	}
 	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
 		options, err := h.rows.options(cmd, g, decoder, "", span)
 		if err != nil {
 			return err
 		}
 		flags := inheritedFlags(cmd)
-		if h.span.branch != "" || h.span.to != "" { // either can select another branch than main
+		if h.span.Branch != "" || h.span.To != "" { // either can select another branch than main
 			flags = fmt.Sprint(" --branch ", span.Branch, flags)
 		}
 		return history.Print(cmd.OutOrStdout(), span, options, flags)

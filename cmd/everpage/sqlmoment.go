@@ -3,43 +3,39 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"sync"
 	"time"
 
+	"everpage/cmd/internal/target"
 	"everpage/cmd/sqlproxy"
 	"everpage/cmd/values"
-	"everpage/pageapi"
 )
 
-// momentOf finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows
+// resolve finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows
 // times in the primary's, which therefore applies.
-func momentOf(ctx context.Context, client *pageapi.Client, text, zone string) (sqlproxy.Moment, error) {
-	at := targetOf(text, nil)
-	at.zones.primary = sync.OnceValues(func() (primaryZones, error) { return askPrimaryZones(ctx, client) })
-	at.zones.caller = func() (*time.Location, error) {
+func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
+	targets := &target.Resolver{Client: s.client, Timeout: s.timeout, Messages: io.Discard}
+	targets.Zones.Primary = sync.OnceValues(func() (target.PrimaryZones, error) { return target.AskPrimaryZones(ctx, s.client) })
+	targets.Zones.Caller = func() (*time.Location, error) {
 		if zone == "" {
-			p, err := at.zones.primary()
-			return p.session, needZone(err)
+			p, err := targets.Zones.Primary()
+			return p.Session, needZone(err)
 		}
 		location, err := values.ParseZone(zone)
 		return location, needZone(err)
 	}
-	pos, r, err := at.find(ctx, client)
+	at, err := targets.Resolve(ctx, target.Text(text))
 	if err != nil {
-		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: targetHint + ` Run "everpage info" to see the recoverable range.`}
+		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: oneLine(target.Help) + ` Run "everpage info" to see the recoverable range.`}
 	}
-	m := sqlproxy.Moment{Branch: pos.Branch, LSN: pos.LSN, Note: r.Note}
-	if at.reading.warning != "" {
-		m.Note = joinNotes(m.Note, "warning: "+at.reading.warning)
+	m := sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN, Note: at.Note, Last: at.LastCommit()}
+	if at.Warning != "" {
+		m.Note = target.JoinNotes(m.Note, "warning: "+at.Warning)
 	}
-	if local, err := values.CallerZone(); err == nil && zone == "" && at.reading.Assumed && !sameOffset(at.reading.At, local) {
-		m.Note = joinNotes(m.Note, fmt.Sprintf("warning: the client sent no TimeZone (PGTZ), so the primary's was used; everpage commands on this machine would use %s",
-			values.ZoneName(local, at.reading.At)))
-	}
-	for _, e := range r.Around {
-		if e.End <= r.LSN {
-			m.Last = e.Time.Time()
-		}
+	if local, err := values.CallerZone(); err == nil && zone == "" && at.Reading.Assumed && !target.SameOffset(at.Reading.At, local) {
+		m.Note = target.JoinNotes(m.Note, fmt.Sprintf("warning: the client sent no TimeZone (PGTZ), so the primary's was used; everpage commands on this machine would use %s",
+			values.ZoneName(local, at.Reading.At)))
 	}
 	return m, nil
 }

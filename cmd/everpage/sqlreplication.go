@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"everpage/cmd/internal/target"
 	"everpage/cmd/sqlproxy"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -21,7 +22,7 @@ func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) 
 		}
 		o.Standby.Backup = true
 	}
-	release, err := hold(ctx, client, at)
+	release, err := target.Pin(ctx, client, at)
 	if err != nil {
 		return nil, err
 	}

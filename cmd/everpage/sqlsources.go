@@ -154,12 +154,6 @@ func (s *sqlSource) rights(ctx context.Context, m sqlproxy.Moment, database pg.O
 	return rights.Read(ctx, catalogs, at.LSN, database)
 }
 
-func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
-	defer cancel()
-	return momentOf(ctx, s.client, text, zone)
-}
-
 func (s *sqlSource) server(ctx context.Context, d sqlproxy.Demand) (*sqlproxy.Server, error) {
 	c, release, err := s.pool.Open(ctx, clone.Demand{
 		Source: s.name, Pages: s.client, At: positionOf(d.Moment), Last: d.Last, Role: d.Role, Account: d.Account, Database: d.Database, Restrict: d.Restrict,

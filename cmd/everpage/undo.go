@@ -16,6 +16,7 @@ import (
 
 	"everpage/cmd/internal/rowchange"
 	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/undo"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -138,14 +139,14 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 // selection parses --xid and --table.
 func (u *undoFlags) selection() (xids []pg.TransactionID, tables []pgcatalog.RelName, err error) {
 	for text := range strings.SplitSeq(strings.Join(u.xids, ","), ",") {
-		target, err := (&targetFlags{xid: strings.TrimSpace(text)}).target()
+		wanted, err := target.Spec{XID: strings.TrimSpace(text)}.Parse()
 		if err != nil {
 			return nil, nil, err
 		}
-		if target.XID == nil {
+		if wanted.XID == nil {
 			return nil, nil, usageError{errors.New("--xid is empty (is a variable not set?)")}
 		}
-		xids = append(xids, *target.XID)
+		xids = append(xids, *wanted.XID)
 	}
 	for _, text := range u.tables {
 		which, err := (&relFlags{fork: "main", database: u.database}).parse(text)
@@ -183,7 +184,8 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	if err != nil {
 		return err
 	}
-	now, err := (&targetFlags{branch: u.branch}).settled(ctx, g, client)
+	targets := g.targets(client, "undo")
+	now, err := targets.Readable(ctx, target.Spec{Branch: u.branch})
 	if err != nil {
 		return err
 	}
@@ -191,11 +193,17 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	progress := newProgress(os.Stderr, g.quiet)
 	defer progress.done()
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	input, err := undo.Read(ctx, source, now, xids, tables, func(rows int64) { progress.show("reading", 0, 0, fmt.Sprint(rows, " rows")) })
+	var input *undo.Input
+	err = targets.WithHistory(ctx, now, func() (err error) {
+		input, err = undo.Read(ctx, source, now, xids, tables, func(rows int64) { progress.show("reading", 0, 0, fmt.Sprint(rows, " rows")) })
+		return err
+	})
+	if input != nil {
+		defer input.Close()
+	}
 	if err != nil {
 		return err
 	}
-	defer input.Close()
 	progress.done()
 
 	v, out := undone{Mode: undoRehearsal, XIDs: input.XIDs()}, cmd.OutOrStdout()

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -79,7 +80,7 @@ collect them.
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				begin, err := timeFlag(ctx, c, cmd.ErrOrStderr(), from)
 				if err == nil {
-					err = refuseFuture(ctx, c, number, from, begin)
+					err = target.RefuseFuture(ctx, c, number, from, begin)
 				}
 				if err != nil {
 					return fmt.Errorf("--from: %w", err)
@@ -119,13 +120,13 @@ collect them.
 }
 
 // timeFlag reads a time as --time does, and tells which zone it assumed.
-func timeFlag(ctx context.Context, c *pageapi.Client, notes io.Writer, text string) (timeReading, error) {
-	r, err := timeZones{}.read(ctx, c, text)
+func timeFlag(ctx context.Context, c *pageapi.Client, notes io.Writer, text string) (target.Reading, error) {
+	r, err := target.Zones{}.Read(ctx, c, text)
 	if r.Assumed {
-		fmt.Fprintln(notes, "note:", r.echo)
+		fmt.Fprintln(notes, "note:", r.Echo)
 	}
-	if r.warning != "" {
-		fmt.Fprintln(notes, "warning:", r.warning)
+	if r.Warning != "" {
+		fmt.Fprintln(notes, "warning:", r.Warning)
 	}
 	return r, err
 }

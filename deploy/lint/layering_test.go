@@ -98,6 +98,7 @@ var may = map[string][]string{
 	"cmd/internal/rowdiff":      rows,
 	"cmd/internal/rowhistory":   rows,
 	"cmd/internal/rowout":       rows,
+	"cmd/internal/target":       {"cmd/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg"},
 	"cmd/internal/undo":         rows,
 
 	"cmd/sqlproxy": {"pageapi/datadir", "wal/pg"},
@@ -110,6 +111,7 @@ var may = map[string][]string{
 	"cmd/node/internal/target":   engine("pageapi"),
 	"cmd/node/internal/hostplan": engine(),
 	"cmd/node/internal/hostdir":  engine(),
+	"cmd/node/internal/latest":   engine("wal/heap"),
 	"cmd/node/internal/named":    engine("cmd/node/peer"),
 	"cmd/node/keys":              engine(),
 	"cmd/node/follow":            engine("cmd/node/peer"),
