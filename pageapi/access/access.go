@@ -81,6 +81,7 @@ var Table = map[string]Rule{
 	"AdminService/SetNode":           {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListShards":        {Roles: status},
 	"AdminService/MoveShard":         {Roles: admin, Changes: true},
+	"AdminService/ForgetServer":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/SetCluster":        {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListChunks":        {Roles: reader},
 	"AdminService/MoveChunk":         {Roles: admin, Changes: true},

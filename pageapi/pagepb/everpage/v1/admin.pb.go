@@ -766,6 +766,102 @@ func (x *DetachResponse) GetMessage() string {
 	return ""
 }
 
+type ForgetServerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetServerRequest) Reset() {
+	*x = ForgetServerRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetServerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetServerRequest) ProtoMessage() {}
+
+func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
+func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ForgetServerRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type ForgetServerResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slots         []string               `protobuf:"bytes,1,rep,name=slots,proto3" json:"slots,omitempty"`
+	Sql           string                 `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"` // drops them, should the server return
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ForgetServerResponse) Reset() {
+	*x = ForgetServerResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ForgetServerResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ForgetServerResponse) ProtoMessage() {}
+
+func (x *ForgetServerResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ForgetServerResponse.ProtoReflect.Descriptor instead.
+func (*ForgetServerResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ForgetServerResponse) GetSlots() []string {
+	if x != nil {
+		return x.Slots
+	}
+	return nil
+}
+
+func (x *ForgetServerResponse) GetSql() string {
+	if x != nil {
+		return x.Sql
+	}
+	return ""
+}
+
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -774,7 +870,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -786,7 +882,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[12]
+	mi := &file_everpage_v1_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -799,7 +895,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
 }
 
 type StatusResponse struct {
@@ -819,7 +915,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -831,7 +927,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[13]
+	mi := &file_everpage_v1_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -844,7 +940,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StatusResponse) GetCluster() string {
@@ -925,7 +1021,7 @@ type LeaseStatus struct {
 
 func (x *LeaseStatus) Reset() {
 	*x = LeaseStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1033,7 @@ func (x *LeaseStatus) String() string {
 func (*LeaseStatus) ProtoMessage() {}
 
 func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[14]
+	mi := &file_everpage_v1_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1046,7 @@ func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
 func (*LeaseStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LeaseStatus) GetLease() uint64 {
@@ -1035,7 +1131,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1143,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[15]
+	mi := &file_everpage_v1_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1156,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -1264,7 +1360,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1372,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[16]
+	mi := &file_everpage_v1_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1385,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -1427,7 +1523,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1535,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[17]
+	mi := &file_everpage_v1_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1548,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -1473,7 +1569,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1581,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[18]
+	mi := &file_everpage_v1_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1594,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -1536,7 +1632,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1644,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[19]
+	mi := &file_everpage_v1_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1657,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -1607,7 +1703,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1715,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[20]
+	mi := &file_everpage_v1_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1728,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
 }
 
 type InfoResponse struct {
@@ -1648,7 +1744,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1756,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[21]
+	mi := &file_everpage_v1_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1769,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -1728,7 +1824,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1740,7 +1836,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[22]
+	mi := &file_everpage_v1_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1753,7 +1849,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{22}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -1821,7 +1917,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1833,7 +1929,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[23]
+	mi := &file_everpage_v1_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1846,7 +1942,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{23}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -1864,7 +1960,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1876,7 +1972,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[24]
+	mi := &file_everpage_v1_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1889,7 +1985,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{24}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
 }
 
 type BranchInfo struct {
@@ -1930,7 +2026,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1942,7 +2038,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[25]
+	mi := &file_everpage_v1_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1955,7 +2051,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{25}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -2179,7 +2275,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2191,7 +2287,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[26]
+	mi := &file_everpage_v1_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2204,7 +2300,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{26}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -2239,7 +2335,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +2347,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[27]
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +2360,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{27}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -2296,7 +2392,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2404,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[28]
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2417,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{28}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
 }
 
 type CheckResponse struct {
@@ -2336,7 +2432,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2444,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2457,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -2406,7 +2502,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +2514,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +2527,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -2481,7 +2577,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2589,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2602,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -2547,7 +2643,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2655,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2668,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -2601,7 +2697,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2613,7 +2709,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2626,7 +2722,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -2661,7 +2757,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2769,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2782,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -2722,7 +2818,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2734,7 +2830,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2747,7 +2843,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -2789,7 +2885,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2897,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +2910,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -2846,7 +2942,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +2954,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +2967,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 type ListShardsRequest struct {
@@ -2882,7 +2978,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +2990,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +3003,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 type ListShardsResponse struct {
@@ -2920,7 +3016,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2932,7 +3028,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2945,7 +3041,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -2973,7 +3069,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3081,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3094,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -3033,7 +3129,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3045,7 +3141,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3058,7 +3154,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -3093,7 +3189,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3201,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3214,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -3150,7 +3246,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3162,7 +3258,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3175,7 +3271,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 type SetClusterRequest struct {
@@ -3188,7 +3284,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3200,7 +3296,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3213,7 +3309,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -3238,7 +3334,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3346,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3359,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 type ListChunksRequest struct {
@@ -3281,7 +3377,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3293,7 +3389,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3306,7 +3402,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -3368,7 +3464,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3476,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3489,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -3420,7 +3516,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3432,7 +3528,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3445,7 +3541,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -3482,7 +3578,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3590,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3603,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -3605,7 +3701,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3617,7 +3713,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3630,7 +3726,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -3662,7 +3758,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3674,7 +3770,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3687,7 +3783,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 type MakeTokenRequest struct {
@@ -3700,7 +3796,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3712,7 +3808,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3725,7 +3821,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -3751,7 +3847,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3859,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3872,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -3800,7 +3896,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3908,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3921,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -3880,7 +3976,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3892,7 +3988,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3905,7 +4001,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -3930,7 +4026,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3942,7 +4038,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3955,7 +4051,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 type ListCertificatesResponse struct {
@@ -3967,7 +4063,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4075,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4088,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -4017,7 +4113,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4029,7 +4125,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4042,7 +4138,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -4104,7 +4200,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4116,7 +4212,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4129,7 +4225,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -4154,7 +4250,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4262,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4275,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 type RotateSecretsRequest struct {
@@ -4193,7 +4289,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4301,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4314,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -4251,7 +4347,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4263,7 +4359,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4276,7 +4372,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -4298,7 +4394,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4310,7 +4406,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4323,7 +4419,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -4365,7 +4461,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4473,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4486,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -4424,7 +4520,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4532,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4545,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -4484,7 +4580,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4496,7 +4592,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4509,7 +4605,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -4596,7 +4692,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4608,7 +4704,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4621,7 +4717,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -4724,7 +4820,12 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x0eDetachResponse\x12#\n" +
 	"\rdropped_slots\x18\x01 \x03(\tR\fdroppedSlots\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"\x0f\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"/\n" +
+	"\x13ForgetServerRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
+	"\x14ForgetServerResponse\x12\x14\n" +
+	"\x05slots\x18\x01 \x03(\tR\x05slots\x12\x10\n" +
+	"\x03sql\x18\x02 \x01(\tR\x03sql\"\x0f\n" +
 	"\rStatusRequest\"\xe0\x02\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12-\n" +
@@ -5049,7 +5150,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x1a\n" +
 	"\binserted\x18\x04 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x05 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xda\x10\n" +
+	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xaf\x11\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -5066,7 +5167,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"ListShards\x12\x1e.everpage.v1.ListShardsRequest\x1a\x1f.everpage.v1.ListShardsResponse\x12J\n" +
 	"\tMoveShard\x12\x1d.everpage.v1.MoveShardRequest\x1a\x1e.everpage.v1.MoveShardResponse\x12M\n" +
 	"\n" +
-	"SetCluster\x12\x1e.everpage.v1.SetClusterRequest\x1a\x1f.everpage.v1.SetClusterResponse\x12M\n" +
+	"SetCluster\x12\x1e.everpage.v1.SetClusterRequest\x1a\x1f.everpage.v1.SetClusterResponse\x12S\n" +
+	"\fForgetServer\x12 .everpage.v1.ForgetServerRequest\x1a!.everpage.v1.ForgetServerResponse\x12M\n" +
 	"\n" +
 	"ListChunks\x12\x1e.everpage.v1.ListChunksRequest\x1a\x1f.everpage.v1.ListChunksResponse\x12J\n" +
 	"\tMoveChunk\x12\x1d.everpage.v1.MoveChunkRequest\x1a\x1e.everpage.v1.MoveChunkResponse\x12J\n" +
@@ -5094,7 +5196,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -5108,74 +5210,76 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*DropHistoryRequest)(nil),        // 9: everpage.v1.DropHistoryRequest
 	(*DropHistoryResponse)(nil),       // 10: everpage.v1.DropHistoryResponse
 	(*DetachResponse)(nil),            // 11: everpage.v1.DetachResponse
-	(*StatusRequest)(nil),             // 12: everpage.v1.StatusRequest
-	(*StatusResponse)(nil),            // 13: everpage.v1.StatusResponse
-	(*LeaseStatus)(nil),               // 14: everpage.v1.LeaseStatus
-	(*NodeStatus)(nil),                // 15: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),              // 16: everpage.v1.FollowStatus
-	(*RepairRequest)(nil),             // 17: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),            // 18: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),           // 19: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),               // 20: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),              // 21: everpage.v1.InfoResponse
-	(*Proof)(nil),                     // 22: everpage.v1.Proof
-	(*ReportProofRequest)(nil),        // 23: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),       // 24: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                // 25: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),              // 26: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                // 27: everpage.v1.LostCommit
-	(*CheckRequest)(nil),              // 28: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),             // 29: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),    // 30: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),   // 31: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),           // 32: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),          // 33: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),        // 34: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),       // 35: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),            // 36: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),           // 37: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),         // 38: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),        // 39: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                 // 40: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),              // 41: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),          // 42: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),         // 43: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),         // 44: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),        // 45: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),         // 46: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                 // 47: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),        // 48: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                 // 49: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),          // 50: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),         // 51: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),          // 52: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),         // 53: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),   // 54: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),  // 55: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),   // 56: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),  // 57: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),               // 58: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),  // 59: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil), // 60: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),      // 61: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),     // 62: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),        // 63: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),       // 64: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                  // 65: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),        // 66: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),               // 67: everpage.v1.NotableFile
-	nil,                               // 68: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                               // 69: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                // 70: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 71: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 72: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),              // 73: everpage.v1.LocalHistory
-	(*RelFork)(nil),                   // 74: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),          // 75: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),        // 76: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),       // 77: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),       // 78: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),      // 79: everpage.v1.RemoveSourceResponse
+	(*ForgetServerRequest)(nil),       // 12: everpage.v1.ForgetServerRequest
+	(*ForgetServerResponse)(nil),      // 13: everpage.v1.ForgetServerResponse
+	(*StatusRequest)(nil),             // 14: everpage.v1.StatusRequest
+	(*StatusResponse)(nil),            // 15: everpage.v1.StatusResponse
+	(*LeaseStatus)(nil),               // 16: everpage.v1.LeaseStatus
+	(*NodeStatus)(nil),                // 17: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),              // 18: everpage.v1.FollowStatus
+	(*RepairRequest)(nil),             // 19: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),            // 20: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),           // 21: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),               // 22: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),              // 23: everpage.v1.InfoResponse
+	(*Proof)(nil),                     // 24: everpage.v1.Proof
+	(*ReportProofRequest)(nil),        // 25: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),       // 26: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                // 27: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),              // 28: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                // 29: everpage.v1.LostCommit
+	(*CheckRequest)(nil),              // 30: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),             // 31: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),    // 32: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),   // 33: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),           // 34: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),          // 35: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),        // 36: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),       // 37: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),            // 38: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),           // 39: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),         // 40: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),        // 41: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                 // 42: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),              // 43: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),          // 44: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),         // 45: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),         // 46: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),        // 47: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),         // 48: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                 // 49: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),        // 50: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                 // 51: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),          // 52: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),         // 53: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),          // 54: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),         // 55: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),   // 56: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),  // 57: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),   // 58: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),  // 59: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),               // 60: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),  // 61: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil), // 62: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),      // 63: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),     // 64: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),        // 65: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),       // 66: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                  // 67: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),        // 68: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),               // 69: everpage.v1.NotableFile
+	nil,                               // 70: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                               // 71: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                // 72: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 73: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 74: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),              // 75: everpage.v1.LocalHistory
+	(*RelFork)(nil),                   // 76: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),          // 77: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),        // 78: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),       // 79: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),       // 80: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),      // 81: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5184,91 +5288,93 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,  // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
 	4,  // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,  // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
-	15, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	16, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
-	14, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	70, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	71, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	72, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	73, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	19, // 13: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	25, // 14: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	22, // 15: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	22, // 16: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	27, // 17: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	19, // 18: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	26, // 19: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	68, // 20: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	69, // 21: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	40, // 22: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	41, // 23: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	74, // 24: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	47, // 25: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	74, // 26: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	49, // 27: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	47, // 28: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	41, // 29: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	47, // 30: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	58, // 31: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	66, // 32: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	65, // 33: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	67, // 34: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	17, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	18, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	16, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
+	72, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	73, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	74, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	75, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	21, // 13: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	27, // 14: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	24, // 15: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	24, // 16: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	29, // 17: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	21, // 18: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	28, // 19: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	70, // 20: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	71, // 21: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	42, // 22: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	43, // 23: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	76, // 24: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	49, // 25: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	76, // 26: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	51, // 27: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	49, // 28: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	43, // 29: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	49, // 30: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	60, // 31: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	68, // 32: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	67, // 33: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	69, // 34: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
 	5,  // 35: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
 	8,  // 36: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
 	9,  // 37: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	12, // 38: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	20, // 39: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	30, // 40: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	32, // 41: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	34, // 42: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	28, // 43: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	17, // 44: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	36, // 45: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	38, // 46: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	42, // 47: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	44, // 48: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	46, // 49: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	50, // 50: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	52, // 51: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	54, // 52: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	56, // 53: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	59, // 54: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	61, // 55: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	23, // 56: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 57: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	63, // 58: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	75, // 59: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	76, // 60: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	77, // 61: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,  // 62: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 63: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 64: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	13, // 65: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	21, // 66: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	31, // 67: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	33, // 68: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	35, // 69: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	29, // 70: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	18, // 71: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	37, // 72: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	39, // 73: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	43, // 74: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	45, // 75: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	48, // 76: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	51, // 77: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	53, // 78: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	55, // 79: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	57, // 80: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	60, // 81: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	62, // 82: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	24, // 83: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 84: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	64, // 85: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	6,  // 86: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	78, // 87: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	79, // 88: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	62, // [62:89] is the sub-list for method output_type
-	35, // [35:62] is the sub-list for method input_type
+	14, // 38: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	22, // 39: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	32, // 40: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	34, // 41: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	36, // 42: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	30, // 43: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	19, // 44: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	38, // 45: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	40, // 46: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	44, // 47: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	46, // 48: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	12, // 49: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	48, // 50: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	52, // 51: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	54, // 52: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	56, // 53: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	58, // 54: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	61, // 55: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	63, // 56: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	25, // 57: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 58: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	65, // 59: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	77, // 60: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	78, // 61: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	79, // 62: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,  // 63: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 64: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 65: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	15, // 66: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	23, // 67: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	33, // 68: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	35, // 69: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	37, // 70: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	31, // 71: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	20, // 72: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	39, // 73: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	41, // 74: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	45, // 75: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	47, // 76: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	13, // 77: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	50, // 78: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	53, // 79: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	55, // 80: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	57, // 81: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	59, // 82: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	62, // 83: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	64, // 84: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	26, // 85: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 86: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	66, // 87: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	6,  // 88: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	80, // 89: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	81, // 90: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	63, // [63:91] is the sub-list for method output_type
+	35, // [35:63] is the sub-list for method input_type
 	35, // [35:35] is the sub-list for extension type_name
 	35, // [35:35] is the sub-list for extension extendee
 	0,  // [0:35] is the sub-list for field type_name
@@ -5281,14 +5387,14 @@ func file_everpage_v1_admin_proto_init() {
 	}
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
-	file_everpage_v1_admin_proto_msgTypes[25].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   70,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

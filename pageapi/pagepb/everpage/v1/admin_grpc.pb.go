@@ -32,6 +32,7 @@ const (
 	AdminService_ListShards_FullMethodName        = "/everpage.v1.AdminService/ListShards"
 	AdminService_MoveShard_FullMethodName         = "/everpage.v1.AdminService/MoveShard"
 	AdminService_SetCluster_FullMethodName        = "/everpage.v1.AdminService/SetCluster"
+	AdminService_ForgetServer_FullMethodName      = "/everpage.v1.AdminService/ForgetServer"
 	AdminService_ListChunks_FullMethodName        = "/everpage.v1.AdminService/ListChunks"
 	AdminService_MoveChunk_FullMethodName         = "/everpage.v1.AdminService/MoveChunk"
 	AdminService_MakeToken_FullMethodName         = "/everpage.v1.AdminService/MakeToken"
@@ -77,6 +78,8 @@ type AdminServiceClient interface {
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
 	// SetCluster changes a setting of the whole cluster.
 	SetCluster(ctx context.Context, in *SetClusterRequest, opts ...grpc.CallOption) (*SetClusterResponse, error)
+	// ForgetServer gives up on dropping the replication slots on a former primary.
+	ForgetServer(ctx context.Context, in *ForgetServerRequest, opts ...grpc.CallOption) (*ForgetServerResponse, error)
 	// ListChunks lists chunks in the order of their names.
 	ListChunks(ctx context.Context, in *ListChunksRequest, opts ...grpc.CallOption) (*ListChunksResponse, error)
 	// MoveChunk gives a chunk replicas of its own, on a node in place of another's, or gives it back to its shard.
@@ -277,6 +280,16 @@ func (c *adminServiceClient) SetCluster(ctx context.Context, in *SetClusterReque
 	return out, nil
 }
 
+func (c *adminServiceClient) ForgetServer(ctx context.Context, in *ForgetServerRequest, opts ...grpc.CallOption) (*ForgetServerResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ForgetServerResponse)
+	err := c.cc.Invoke(ctx, AdminService_ForgetServer_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) ListChunks(ctx context.Context, in *ListChunksRequest, opts ...grpc.CallOption) (*ListChunksResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListChunksResponse)
@@ -437,6 +450,8 @@ type AdminServiceServer interface {
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)
 	// SetCluster changes a setting of the whole cluster.
 	SetCluster(context.Context, *SetClusterRequest) (*SetClusterResponse, error)
+	// ForgetServer gives up on dropping the replication slots on a former primary.
+	ForgetServer(context.Context, *ForgetServerRequest) (*ForgetServerResponse, error)
 	// ListChunks lists chunks in the order of their names.
 	ListChunks(context.Context, *ListChunksRequest) (*ListChunksResponse, error)
 	// MoveChunk gives a chunk replicas of its own, on a node in place of another's, or gives it back to its shard.
@@ -511,6 +526,9 @@ func (UnimplementedAdminServiceServer) MoveShard(context.Context, *MoveShardRequ
 }
 func (UnimplementedAdminServiceServer) SetCluster(context.Context, *SetClusterRequest) (*SetClusterResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetCluster not implemented")
+}
+func (UnimplementedAdminServiceServer) ForgetServer(context.Context, *ForgetServerRequest) (*ForgetServerResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ForgetServer not implemented")
 }
 func (UnimplementedAdminServiceServer) ListChunks(context.Context, *ListChunksRequest) (*ListChunksResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListChunks not implemented")
@@ -803,6 +821,24 @@ func _AdminService_SetCluster_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ForgetServer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ForgetServerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ForgetServer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ForgetServer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ForgetServer(ctx, req.(*ForgetServerRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_ListChunks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListChunksRequest)
 	if err := dec(in); err != nil {
@@ -1087,6 +1123,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetCluster",
 			Handler:    _AdminService_SetCluster_Handler,
+		},
+		{
+			MethodName: "ForgetServer",
+			Handler:    _AdminService_ForgetServer_Handler,
 		},
 		{
 			MethodName: "ListChunks",
