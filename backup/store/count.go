@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"errors"
 	"io"
 	"sync/atomic"
 )
@@ -32,8 +33,9 @@ func (c *Counter) Usage() Usage {
 	}
 }
 
+// failed counts an error, unless it is an ordinary answer or the caller has canceled.
 func (c *Counter) failed(err error) error {
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrExists) && !errors.Is(err, context.Canceled) {
 		c.failures.Add(1)
 	}
 	return err

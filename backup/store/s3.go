@@ -34,7 +34,7 @@ type S3Options struct {
 
 	Attempts int           // of one request, 5
 	Backoff  time.Duration // at most, between two of them, 5 s
-	Stall    time.Duration // for which a body may bring nothing until it is given up, 60 s
+	Stall    time.Duration // without progress until an attempt is given up, 60 s
 	PartSize int64         // bodies above it go in parts, 32 MiB
 }
 
@@ -146,36 +146,11 @@ func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.Rea
 	if err := checkRange(offset, length); err != nil {
 		return nil, &Error{Op: "get", Name: name, Err: err}
 	}
-	in := &s3.GetObjectInput{Bucket: &s.opt.Bucket, Key: s.key(name)}
-	switch {
-	case length > 0:
-		in.Range = aws.String(fmt.Sprintf("bytes=%d-%d", offset, offset+length-1))
-	case offset > 0:
-		in.Range = aws.String(fmt.Sprintf("bytes=%d-", offset))
+	d := &download{s: s, ctx: ctx, name: name, offset: offset, left: length}
+	if err := d.open(); err != nil {
+		return nil, err
 	}
-	// A body that stops coming is given up, so that whoever reads can begin anew: the connection alone would be waited for without end.
-	ctx, cancel := context.WithCancelCause(ctx)
-	out, err := call(ctx, s.conn, func(c *s3.Client) (*s3.GetObjectOutput, error) { return c.GetObject(ctx, in) })
-	if err != nil {
-		cancel(nil)
-		if code, _ := responseOf(err); code == "InvalidRange" {
-			return nil, &Error{Op: "get", Name: name, Kind: ErrTruncated, Err: fmt.Errorf("offset %d is beyond the end of the object", offset)}
-		}
-		return nil, s3Error("get", name, err)
-	}
-	if in.Range != nil && !strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", offset)) {
-		cancel(nil)
-		out.Body.Close()
-		return nil, &Error{Op: "get", Name: name, Kind: ErrUnavailable, Err: fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, *in.Range, aws.ToString(out.ContentRange))}
-	}
-	if length < 0 && out.ContentLength != nil {
-		length = *out.ContentLength
-	}
-	body := &guarded{ReadCloser: out.Body, stall: s.opt.Stall, cancel: cancel}
-	return &exactly{ReadCloser: body, name: name, length: length, wrap: func(err error) error {
-		if context.Cause(ctx) == errStalled {
-			return &Error{Op: "get", Name: name, Kind: ErrUnavailable, Err: errStalled}
-		}
+	return &exactly{ReadCloser: d, name: name, length: d.left, wrap: func(err error) error {
 		if errors.Is(err, io.ErrUnexpectedEOF) {
 			return &Error{Op: "get", Name: name, Kind: ErrTruncated, Err: err}
 		}
@@ -183,27 +158,66 @@ func (s *S3) Get(ctx context.Context, name string, offset, length int64) (io.Rea
 	}}, nil
 }
 
-var (
-	errStalled      = errors.New("the service stopped sending data")
-	errRangeIgnored = errors.New("the service ignores range requests")
-)
+var errRangeIgnored = errors.New("the service ignores range requests")
 
-// guarded is a body of which each read has a bounded time.
-type guarded struct {
+// download is the body of an object. After a stall it requests the rest again.
+type download struct {
 	io.ReadCloser
-	stall  time.Duration
-	cancel context.CancelCauseFunc
+	s      *S3
+	ctx    context.Context
+	name   string
+	offset int64
+	left   int64 // negative if unknown
+	etag   string
 }
 
-func (g *guarded) Read(p []byte) (int, error) {
-	t := time.AfterFunc(g.stall, func() { g.cancel(errStalled) })
-	defer t.Stop()
-	return g.ReadCloser.Read(p)
+func (d *download) open() error {
+	in := &s3.GetObjectInput{Bucket: &d.s.opt.Bucket, Key: d.s.key(d.name)}
+	switch {
+	case d.left > 0:
+		in.Range = aws.String(fmt.Sprintf("bytes=%d-%d", d.offset, d.offset+d.left-1))
+	case d.offset > 0:
+		in.Range = aws.String(fmt.Sprintf("bytes=%d-", d.offset))
+	}
+	out, err := call(d.ctx, d.s.conn, func(c *s3.Client) (*s3.GetObjectOutput, error) { return c.GetObject(d.ctx, in) })
+	if code, _ := responseOf(err); code == "InvalidRange" {
+		return &Error{Op: "get", Name: d.name, Kind: ErrTruncated, Err: fmt.Errorf("offset %d is beyond the end of the object", d.offset)}
+	} else if err != nil {
+		return s3Error("get", d.name, err)
+	}
+	if got := aws.ToString(out.ContentRange); in.Range != nil && !strings.HasPrefix(got, fmt.Sprintf("bytes %d-", d.offset)) {
+		err = fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, *in.Range, got)
+	} else if d.etag != "" && d.etag != aws.ToString(out.ETag) {
+		err = errors.New("the object was replaced during the download")
+	}
+	if err != nil {
+		out.Body.Close()
+		return s3Error("get", d.name, err)
+	}
+	if d.left < 0 && out.ContentLength != nil {
+		d.left = *out.ContentLength
+	}
+	d.ReadCloser, d.etag = out.Body, aws.ToString(out.ETag)
+	return nil
 }
 
-func (g *guarded) Close() error {
-	g.cancel(nil)
-	return g.ReadCloser.Close()
+func (d *download) Read(p []byte) (int, error) {
+	for attempt := 1; ; attempt++ {
+		n, err := d.ReadCloser.Read(p)
+		d.offset, d.left = d.offset+int64(n), d.left-int64(n)
+		switch {
+		case !errors.Is(err, errStalled):
+			return n, err
+		case n > 0:
+			return n, nil // the next read fails again
+		case attempt >= d.s.opt.Attempts:
+			return 0, err
+		}
+		d.Close()
+		if again := d.open(); again != nil {
+			return 0, fmt.Errorf("%w; could not resume: %w", err, again)
+		}
+	}
 }
 
 // Stat implements Store.
@@ -242,7 +256,7 @@ func (s *S3) List(ctx context.Context, prefix string, fn func(Info) error) error
 	}
 	var found []Info
 	for in := (&s3.ListObjectsV2Input{Bucket: &s.opt.Bucket, Prefix: s.key(dir)}); ; {
-		page, err := s.listPage(ctx, in)
+		page, err := call(ctx, s.conn, func(c *s3.Client) (*s3.ListObjectsV2Output, error) { return c.ListObjectsV2(ctx, in) })
 		if err != nil {
 			return s3Error("list", prefix, err)
 		}
@@ -267,14 +281,4 @@ func (s *S3) List(ctx context.Context, prefix string, fn func(Info) error) error
 		}
 	}
 	return nil
-}
-
-func (s *S3) listPage(ctx context.Context, in *s3.ListObjectsV2Input) (*s3.ListObjectsV2Output, error) {
-	for try := 1; ; try++ {
-		page, err := call(ctx, s.conn, func(c *s3.Client) (*s3.ListObjectsV2Output, error) { return c.ListObjectsV2(ctx, in) })
-		// The library makes requests again that are refused or get lost, but not those whose answer breaks off.
-		if !errors.As(err, new(*smithy.DeserializationError)) || try >= s.opt.Attempts || ctx.Err() != nil {
-			return page, err
-		}
-	}
 }

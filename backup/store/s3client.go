@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -18,6 +19,8 @@ import (
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/smithy-go"
+	"github.com/aws/smithy-go/logging"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"everpage/wal/disk"
@@ -27,6 +30,7 @@ import (
 type connection struct {
 	opt      S3Options
 	provider Provider
+	stalled  atomic.Int32 // see operation
 
 	mu     sync.Mutex
 	client *s3.Client
@@ -56,6 +60,7 @@ func loadConfig(ctx context.Context, opt S3Options) (aws.Config, error) {
 				o.MaxAttempts, o.MaxBackoff = opt.Attempts, opt.Backoff
 				// No quota of retries over all requests: a store that is down for a minute must not make the minute after fail too.
 				o.RateLimiter = unlimited{}
+				o.Retryables = append(o.Retryables, retry.IsErrorRetryableFunc(interrupted))
 			})
 		}),
 	}
@@ -72,8 +77,20 @@ func loadConfig(ctx context.Context, opt S3Options) (aws.Config, error) {
 	return cfg, nil
 }
 
+// interrupted makes the SDK also retry a request that stalled, or whose response broke off.
+func interrupted(err error) aws.Ternary {
+	_, status := responseOf(err)
+	if errors.Is(err, errStalled) || status == http.StatusOK && errors.As(err, new(*smithy.DeserializationError)) {
+		return aws.TrueTernary
+	}
+	return aws.UnknownTernary
+}
+
 func (c *connection) newClient(cfg aws.Config) *s3.Client {
 	return s3.NewFromConfig(cfg, func(o *s3.Options) {
+		o.HTTPClient = stallClient{o.HTTPClient, c.opt.Stall}
+		o.APIOptions = append(o.APIOptions, c.trackOperation)
+		o.Logger = logging.Nop{} // its warnings repeat errors, and bypass the node's log
 		o.UsePathStyle = c.opt.PathStyle
 		if c.opt.Endpoint != "" {
 			o.BaseEndpoint = aws.String(c.opt.Endpoint)
@@ -148,7 +165,7 @@ func (unlimited) AddTokens(uint) error { return nil }
 func bounds(t *http.Transport) {
 	t.DialContext = (&net.Dialer{Timeout: 5 * time.Second, KeepAlive: 30 * time.Second}).DialContext
 	t.TLSHandshakeTimeout = 10 * time.Second
-	t.ResponseHeaderTimeout = 60 * time.Second
+	t.ResponseHeaderTimeout = 60 * time.Second // for requests for credentials, which bypass stallClient
 	t.MaxIdleConnsPerHost = 32
 	t.DisableCompression = true
 }

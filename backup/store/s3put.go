@@ -1,19 +1,24 @@
 package store
 
 import (
+	"bytes"
 	"context"
 	"crypto/md5"
+	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+
+	"everpage/wal/retry"
 )
 
 // writeMode says how a write finds out that its name is taken.
@@ -40,6 +45,54 @@ func (s *S3) put(ctx context.Context, name string, body Body, mode writeMode) er
 	if err := CheckName(name); err != nil {
 		return s3Error("put", name, err)
 	}
+	inDoubt := new(atomic.Bool)
+	ctx = context.WithValue(ctx, inDoubtKey{}, inDoubt)
+	backoff := retry.Backoff{Min: 200 * time.Millisecond, Max: s.opt.Backoff}
+	for attempt := 1; ; attempt++ {
+		err := s.putOnce(ctx, name, body, mode)
+		code, status := responseOf(err)
+		switch {
+		case errors.Is(err, ErrExists) && inDoubt.Load(), code == "NoSuchUpload":
+			// A request whose response was lost may have created the object.
+			same, readErr := s.holds(ctx, name, body)
+			switch {
+			case errors.Is(readErr, ErrNotExist):
+				err = &Error{Op: "put", Name: name, Kind: ErrUnavailable, Err: errors.New("the upload was removed concurrently")}
+			case readErr != nil:
+				return readErr
+			case same:
+				return nil
+			default:
+				return &Error{Op: "put", Name: name, Kind: ErrExists}
+			}
+		case status == http.StatusConflict: // with a concurrent request; a multipart upload must start over
+		default:
+			return err
+		}
+		if attempt >= s.opt.Attempts || retry.Sleep(ctx, backoff.After(attempt)) != nil {
+			return err
+		}
+	}
+}
+
+// holds reports whether an object consists of exactly the bytes of body.
+func (s *S3) holds(ctx context.Context, name string, body Body) (bool, error) {
+	r, err := s.Get(ctx, name, 0, -1)
+	if err != nil {
+		return false, err
+	}
+	defer r.Close()
+	stored, ours := sha256.New(), sha256.New()
+	if _, err := io.Copy(stored, io.LimitReader(r, body.Size()+1)); err != nil {
+		return false, err
+	}
+	if _, err := io.Copy(ours, io.NewSectionReader(body, 0, body.Size())); err != nil {
+		return false, &Error{Op: "put", Name: name, Err: err}
+	}
+	return bytes.Equal(stored.Sum(nil), ours.Sum(nil)), nil
+}
+
+func (s *S3) putOnce(ctx context.Context, name string, body Body, mode writeMode) error {
 	write := s.putWhole
 	// For a multipart upload, sending everything only to learn that the name is taken would be a waste.
 	if multipart := body.Size() > s.opt.PartSize; multipart || mode == checkFirst {

@@ -18,7 +18,8 @@ import (
 type Store interface {
 	// Put writes an object that must not exist yet: ErrExists if it does, and what is there stays as it was. A call that returned no error has made the
 	// object durable, whole and readable for everyone. After any other error it may be there as a whole or not at all. body is read from its start,
-	// more than once where an attempt is repeated.
+	// more than once where an attempt is repeated. An attempt whose outcome is unknown counts as successful if the object
+	// then equals body, so writers that compete for a name must write distinct bodies.
 	Put(ctx context.Context, name string, body Body) error
 	// Get reads length bytes from an offset on; a length below 0 means the rest. The reader fails with ErrTruncated where fewer bytes come than were asked for.
 	Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error)

@@ -390,8 +390,11 @@ func TestCountAndFaults(t *testing.T) {
 	if _, err := s.Stat(t.Context(), "a"); !errors.Is(err, store.ErrNotExist) {
 		t.Error(err)
 	}
+	if _, err := s.Stat(t.Context(), "/"); !errors.Is(err, store.ErrName) { // the only failure
+		t.Error(err)
+	}
 	u := c.Usage()
-	if u != (store.Usage{Puts: 1, Gets: 3, Stats: 1, Deletes: 1, Lists: 1, Failures: 1, Uploaded: 8, Downloaded: 24}) || u.Requests() != 7 || calls != 8 {
+	if u != (store.Usage{Puts: 1, Gets: 3, Stats: 2, Deletes: 1, Lists: 1, Failures: 1, Uploaded: 8, Downloaded: 24}) || u.Requests() != 8 || calls != 9 {
 		t.Errorf("%+v, %d requests, %d calls", u, u.Requests(), calls)
 	}
 }
