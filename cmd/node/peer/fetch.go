@@ -92,6 +92,7 @@ func (p *Peers) Versions(ctx context.Context, address string, branch uint32, key
 type WAL struct {
 	stream  pb.NodeService_FetchWALClient
 	address string
+	follow  bool
 
 	At      pg.LSN // of the piece that Next read
 	Bytes   []byte
@@ -99,6 +100,7 @@ type WAL struct {
 }
 
 // WAL reads a timeline's WAL at a peer until ctx ends; with follow it goes on as that node gets more.
+// A followed peer that stays silent may be idle or stuck, so the stream then ends without an error.
 func (p *Peers) WAL(ctx context.Context, address string, branch uint32, tli pg.TimelineID, from pg.LSN, follow bool) (*WAL, error) {
 	c, err := p.at(address)
 	if err != nil {
@@ -108,13 +110,13 @@ func (p *Peers) WAL(ctx context.Context, address string, branch uint32, tli pg.T
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
-	return &WAL{stream: s, address: address}, nil
+	return &WAL{stream: s, address: address, follow: follow}, nil
 }
 
 // Next reads a piece; more is false at the end.
 func (w *WAL) Next() (more bool, err error) {
 	m, err := w.stream.Recv()
-	if errors.Is(err, io.EOF) {
+	if errors.Is(err, io.EOF) || w.follow && errors.Is(err, errStalled) {
 		return false, nil
 	}
 	if err != nil {

@@ -146,10 +146,10 @@ func (p *Peers) Usage(ctx context.Context, c *cluster.Cluster) (out []map[placem
 
 // ProbeStore asks a node whether it reaches the object store and may write there. It answers up to where that node can read main.
 func (p *Peers) ProbeStore(ctx context.Context, address string) (readable pg.LSN, err error) {
-	c, err := p.Backup(address)
+	c, err := p.conn(address)
 	if err != nil {
 		return 0, err
 	}
-	r, err := c.ProbeStore(ctx, &pb.ProbeStoreRequest{})
+	r, err := pb.NewBackupServiceClient(c).ProbeStore(ctx, &pb.ProbeStoreRequest{})
 	return pg.LSN(r.GetReadableLsn()), err
 }

@@ -29,13 +29,18 @@ type Peers struct {
 type connections struct {
 	dialer *link.Dialer
 	mu     sync.Mutex
-	conns  map[string]*grpc.ClientConn
+	conns  map[string]connection
 	closed bool
+}
+
+type connection struct {
+	*grpc.ClientConn
+	limited *stallConn // the same connection
 }
 
 // New has no connections yet. Its calls are about the default source.
 func New(dialer *link.Dialer) *Peers {
-	return &Peers{&connections{dialer: dialer, conns: map[string]*grpc.ClientConn{}}, pageapi.DefaultSource}
+	return &Peers{&connections{dialer: dialer, conns: map[string]connection{}}, pageapi.DefaultSource}
 }
 
 // For returns Peers whose calls are about another source. They share the connections.
@@ -54,7 +59,7 @@ func Called(ctx context.Context) bool {
 
 // sourceConn names a source in each call.
 type sourceConn struct {
-	conn   *grpc.ClientConn
+	conn   grpc.ClientConnInterface
 	source string
 }
 
@@ -89,39 +94,50 @@ func (p *Peers) at(address string) (pb.NodeServiceClient, error) {
 	return pb.NewNodeServiceClient(c), nil
 }
 
-// Backup is the service around the object store of the node at an address.
+// Backup is the service around the object store of the node at an address. It uses Conn.
 func (p *Peers) Backup(address string) (pb.BackupServiceClient, error) {
-	c, err := p.conn(address)
+	c, err := p.Conn(address)
 	if err != nil {
 		return nil, err
 	}
 	return pb.NewBackupServiceClient(c), nil
 }
 
-// Conn is the connection to the node at an address, for calls of any service.
-func (p *Peers) Conn(address string) (grpc.ClientConnInterface, error) { return p.conn(address) }
+// Conn is the connection to the node at an address, for passing on a client's request. Work such as a collection is
+// silent for any length of time, so only keepalives and the client limit these calls.
+func (p *Peers) Conn(address string) (grpc.ClientConnInterface, error) {
+	c, err := p.connect(address)
+	return sourceConn{c.ClientConn, p.source}, err
+}
 
+// conn is the connection for the node's own calls, which fail if they stall.
 func (p *Peers) conn(address string) (grpc.ClientConnInterface, error) {
+	c, err := p.connect(address)
+	return sourceConn{c.limited, p.source}, err
+}
+
+func (p *Peers) connect(address string) (connection, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, errors.New("the node is shutting down")
+		return connection{}, errors.New("the node is shutting down")
 	}
-	c := p.conns[address]
-	if c == nil {
+	c, ok := p.conns[address]
+	if !ok {
 		var err error
 		retry := backoff.DefaultConfig
-		retry.BaseDelay, retry.MaxDelay = peerRetry, 10*peerRetry                                                                                           // a peer that comes back is wanted at once
-		c, err = grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(p.dialer.Dial), // which encrypts
+		retry.BaseDelay, retry.MaxDelay = peerRetry, 10*peerRetry                                                                                                      // a peer that comes back is wanted at once
+		c.ClientConn, err = grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(p.dialer.Dial), // which encrypts
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: peerConnect}),
 			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: peerPing, Timeout: peerSilence}), // one that is paused answers nothing
 			grpc.WithInitialWindowSize(1<<20), grpc.WithInitialConnWindowSize(4<<20), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxPeerMessage)))
 		if err != nil {
-			return nil, err
+			return connection{}, err
 		}
+		c.limited = limitStalls(c.ClientConn)
 		p.conns[address] = c
 	}
-	return sourceConn{c, p.source}, nil
+	return c, nil
 }
 
 // Close ends all connections, and what goes over them.

@@ -39,7 +39,7 @@ func NewcomersSecrets(ctx context.Context, dialer *link.Dialer, address, token, 
 		return nil, err
 	}
 	defer conn.Close()
-	return secretsOf(ctx, address, pb.NewNodeServiceClient(conn), &pb.FetchSecretsRequest{Token: token, By: by})
+	return secretsOf(ctx, address, pb.NewNodeServiceClient(limitStalls(conn)), &pb.FetchSecretsRequest{Token: token, By: by})
 }
 
 func secretsOf(ctx context.Context, address string, c pb.NodeServiceClient, r *pb.FetchSecretsRequest) (*pki.Secrets, error) {
