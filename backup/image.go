@@ -46,10 +46,10 @@ func (m *Manifest) path(at pg.LSN, shortCut bool) (layers []Layer) {
 	return layers
 }
 
-// renewImages uploads the image layers that are due. Failures are only logged.
-func (u *Uploader) renewImages(ctx context.Context) {
+// renewImages uploads the image layers that are due. Without them, restores only read more.
+func (u *Uploader) renewImages(ctx context.Context) (failed error) {
 	if root, _ := u.opt.Root(); root.Format < CompressedRoot { // older releases would take them for garbage
-		return
+		return nil
 	}
 	for _, branch := range u.opt.History.Branches() {
 		at := u.opt.Registry.Current(branch, placement.Metadata).LSN // a recovered node reads the layers there
@@ -62,10 +62,11 @@ func (u *Uploader) renewImages(ctx context.Context) {
 		}
 		for _, shard := range u.tended(branch) {
 			if err := u.renewImage(ctx, shardKey{branch, shard}, at); err != nil && ctx.Err() == nil {
-				u.opt.Log.Warn("could not upload an image layer; restores read more without it", "branch", branch, "shard", shard, "error", err)
+				failed = fmt.Errorf("shard %d of branch %d: %w", shard, branch, err)
 			}
 		}
 	}
+	return failed
 }
 
 // imageBudget is how many bytes a new image layer at an LSN may take; 0 if it would save too little.

@@ -132,11 +132,10 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && s.behind()
 			return s.mergePending
 		})
-		if s.mergedAt, s.mergeFailed = time.Now(), err != nil; err != nil && ctx.Err() == nil { // the backup is complete all the same
-			u.opt.Log.Warn("could not merge layers; the object store keeps them as they are for now", "error", err)
-		}
+		s.mergedAt, s.mergeFailed = time.Now(), err != nil
+		u.opt.Report("merging layers", err) // the backup is complete all the same
 	}
-	u.renewImages(ctx)
+	u.opt.Report("uploading image layers", u.renewImages(ctx))
 	return errors.Join(failed, u.writeRoot(ctx))
 }
 

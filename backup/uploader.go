@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -38,6 +39,10 @@ type merger interface {
 
 // Options describe an Uploader. All but Log, Owns, PackBytes and Shared must be given.
 type Options struct {
+	// Report receives the outcome of each round's optional tasks, such as merges, which Status omits. If it is nil,
+	// failures are logged.
+	Report func(task string, err error)
+
 	Store     store.Store
 	Registry  Registry
 	History   History
@@ -98,6 +103,13 @@ type Status struct {
 func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
+	}
+	if opt.Report == nil {
+		opt.Report = func(task string, err error) {
+			if err != nil && !errors.Is(err, context.Canceled) {
+				opt.Log.Warn("a background task is failing: "+task, "error", err)
+			}
+		}
 	}
 	if opt.Shared == nil {
 		opt.Shared = NewShared(nil)

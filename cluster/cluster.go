@@ -52,6 +52,8 @@ type Config struct {
 
 	Peers  Peers
 	Logger *slog.Logger
+	// Report receives the outcome of each attempt at a recurring task. If it is nil, failures are logged.
+	Report func(task string, err error)
 
 	RaftTimeout time.Duration // see raft.Options
 	FastGossip  bool

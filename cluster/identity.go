@@ -203,8 +203,6 @@ func (c *Cluster) writeCache(k *kept, last bool) time.Duration {
 		k.chunks = s.Inventory
 		return nil
 	}()
-	if err != nil { // a full disk, say: reads go on, and the log has it all
-		c.cfg.Logger.Warn("could not save the cluster's state", "error", err)
-	}
+	c.report("saving the cluster state", err) // reads continue, and the Raft log has the state
 	return max(cacheEvery, chunksEvery-time.Since(k.at))
 }

@@ -155,32 +155,10 @@ const memberEvery = time.Second
 
 // stayMember tells the cluster where this node is until the state says so, and finds the others again after a partition.
 func (c *Cluster) stayMember(ctx context.Context) error {
-	told := ""
 	for n := 0; ; n++ {
-		if !c.announced() && c.raft.Leads() {
-			if err := c.announce(ctx); err != nil && ctx.Err() == nil {
-				c.cfg.Logger.Warn("could not announce this node's addresses", "error", err)
-			}
-		} else if !c.announced() {
-			for _, address := range c.contacts() {
-				callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
-				answer, err := c.cfg.Peers.Join(callCtx, address, c.request())
-				cancel()
-				if err == nil && answer.Refused == "" {
-					break
-				}
-				if answer.Refused != "" && answer.Refused != told {
-					told = answer.Refused
-					c.cfg.Logger.Error("the cluster rejected this node; it still serves reads of its local data", "reason", told)
-				}
-			}
-		}
-		if err := c.members.SetKeys(c.gossipKeys()); err != nil {
-			c.cfg.Logger.Error("could not change the gossip encryption key", "error", err)
-		}
-		if err := c.sealOld(ctx); err != nil && ctx.Err() == nil {
-			c.cfg.Logger.Warn("could not encrypt the primary's password in the Raft log", "error", err)
-		}
+		c.report("announcing the node to the cluster", c.ensureAnnounced(ctx))
+		c.report("changing the gossip encryption key", c.members.SetKeys(c.gossipKeys()))
+		c.report("encrypting the primary's password in the Raft log", c.sealOld(ctx))
 		if n%5 == 0 {
 			c.rejoinGossip()
 		}
@@ -189,6 +167,38 @@ func (c *Cluster) stayMember(ctx context.Context) error {
 			return ctx.Err()
 		case <-time.After(memberEvery):
 		}
+	}
+}
+
+// ensureAnnounced records this node's addresses in the cluster state, unless they are current.
+func (c *Cluster) ensureAnnounced(ctx context.Context) error {
+	if c.announced() {
+		return nil
+	}
+	if c.raft.Leads() {
+		return c.announce(ctx)
+	}
+	var errs []error
+	for _, address := range c.contacts() {
+		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		answer, err := c.cfg.Peers.Join(callCtx, address, c.request())
+		cancel()
+		if answer.Refused != "" {
+			err = errors.New("the cluster rejected this node; it still serves reads of its local data: " + answer.Refused)
+		} else if err == nil {
+			return nil
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// report passes the outcome of a recurring task to Config.Report.
+func (c *Cluster) report(task string, err error) {
+	if c.cfg.Report != nil {
+		c.cfg.Report(task, err)
+	} else if err != nil && !errors.Is(err, context.Canceled) {
+		c.cfg.Logger.Warn("a background task is failing: "+task, "error", err)
 	}
 }
 

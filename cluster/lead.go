@@ -23,15 +23,17 @@ func (c *Cluster) lead(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		_, changed := c.Watch()
+		var failed error
 		if c.raft.Leads() && c.Err() != nil { // a node that knows more of the log is to lead
 			if err := c.raft.Transfer(ctx); err != nil {
 				c.cfg.Logger.Debug("could not transfer leadership", "error", err)
 			}
 		} else if c.raft.Leads() {
 			if err := errors.Join(c.admit(ctx), c.vote(ctx)); err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) {
-				c.cfg.Logger.Warn("could not change the Raft configuration", "error", err)
+				failed = err
 			}
 		}
+		c.report("changing the Raft configuration", failed)
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

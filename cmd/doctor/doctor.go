@@ -54,6 +54,7 @@ type Fault struct {
 	Check  string `json:"check"`
 	Source string `json:"source,omitempty"` // empty if it is about the cluster, or the default source is the only one
 	Node   string `json:"node,omitempty"`
+	Duty   string `json:"duty,omitempty"` // the node's background duty that fails, if it is about one
 	Fault  string `json:"fault"`
 	Cause  string `json:"cause"`
 	Cure   string `json:"cure"` // a command to type, where there is one
@@ -109,6 +110,7 @@ func checks(r *Report) []check {
 		{"lag", lagWhat, lag, lagUnchecked, nil, ofSource},
 		{"replicas", "every shard has its replicas", replicas, nil, nil, ofSource},
 		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil, ofSource},
+		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
@@ -129,7 +131,8 @@ func Run(r *Report) (results []Result) {
 
 func (c check) run(r *Report) Result {
 	result := Result{Name: c.name, What: c.what}
-	for _, f := range c.find(r) {
+	found := c.find(r)
+	for _, f := range append(found, failingDuties(r, c.name, found)...) {
 		if f.Check = c.name; f.warning {
 			result.Warnings = append(result.Warnings, f)
 		} else {

@@ -19,7 +19,8 @@ func healthy() *Report {
 			Name: name, Address: name + ":5430", Alive: true, Version: "1.0", DiskFreeBytes: 50 << 30, ReadableLsn: 10 << 30,
 			Health: &pb.NodeHealth{
 				ClockUs: now.UnixMicro(), DiskBytes: 100 << 30, VerifiedUs: now.Add(-24 * time.Hour).UnixMicro(),
-				Slots: []*pb.SlotHealth{{Name: "everpage_main_" + name, RetainedBytes: 1 << 20, SafeBytes: proto.Uint64(1 << 30)}},
+				Duties: []*pb.Duty{{Name: "follow", LastSuccessUs: now.UnixMicro()}},
+				Slots:  []*pb.SlotHealth{{Name: "everpage_main_" + name, RetainedBytes: 1 << 20, SafeBytes: proto.Uint64(1 << 30)}},
 			},
 		}
 	}
@@ -103,6 +104,8 @@ func TestEachFault(t *testing.T) {
 		{"password exposed", func(r *Report) {
 			second(r).Health.Store = &pb.StoreHealth{ExposedSecret: &pb.StoreProblem{What: "stored", Remedy: "change the password"}}
 		}, "secrets: node2:", "change the password"},
+		{"a duty fails", func(r *Report) { fail(r, "disk") }, "disk: node2:", "the remedy"},
+		{"a duty of a newer release fails", func(r *Report) { fail(r, "unknown") }, "duties: node2:", "the remedy"},
 		{"archive stalled", func(r *Report) { stall(r, "wal", true) }, "lag: node1:", "everpage backup now"},
 		{"hold slot stalled", func(r *Report) { stall(r, "slot", true) }, "slots: node1:", "SQL connection"},
 		{"slot grows without limit", func(r *Report) { second(r).Health.Slots[0] = &pb.SlotHealth{Name: "s", RetainedBytes: 3 << 30} }, "slots: node2:", "max_slot_wal_keep_size"},
@@ -151,7 +154,12 @@ func TestEachFault(t *testing.T) {
 	}
 }
 
+func fail(r *Report, check string) {
+	r.Status.Nodes[1].Health.Duties[0].Failure = &pb.DutyFailure{Check: check, Effect: "it fails", Cause: "an error", Remedy: "the remedy", Fault: true}
+}
+
 func stall(r *Report, stage string, overdue bool) {
+	r.Status.Nodes[0].Health.Duties = nil // as an older release reports it
 	r.Status.Nodes[0].Health.Store = &pb.StoreHealth{Stalls: []*pb.BackupStall{{Stage: stage, What: "it stalls", Cause: "an error", Seconds: 20, Overdue: overdue}}}
 }
 
@@ -168,11 +176,11 @@ func TestNeitherFaultNorOK(t *testing.T) {
 		{"slots not seen", func(r *Report) {
 			r.Status.Nodes[0].Health.Slots, r.Status.Nodes[0].Health.SlotsError = nil, "no pg_hba.conf entry"
 		}, "slots?"},
-		{"silent node", func(r *Report) { r.Status.Nodes[1].Health = nil }, "nodes? slots? disk? lag? versions? clocks?"},
+		{"silent node", func(r *Report) { r.Status.Nodes[1].Health = nil }, "nodes? slots? disk? lag? duties? versions? clocks?"},
 		{"node not reached from here", func(r *Report) { r.Stores[1] = Store{Node: "node2", NodeError: "no route"} }, "object store?"},
 		{"older node", func(r *Report) { r.Stores[1].Examined = false }, "object store?"},
 		{"versioned bucket", func(r *Report) { r.Stores[0].Problems = []*pb.StoreProblem{{What: "versions", Warning: true}} }, "object store!"},
-		{"one failed upload", func(r *Report) { stall(r, "wal", false) }, "lag!"},
+		{"one failed upload", func(r *Report) { stall(r, "wal", false) }, "lag! duties?"},
 		{"archive not listed yet", func(r *Report) { r.Stores[0].Backups.Archive = &pb.WalArchive{LagSeconds: 1e6} }, "archive? lag?"},
 		{"a former leader's lag", func(r *Report) { r.Stores[1].Backups.Archive.LagSeconds = 1e6 }, ""},
 		{"never proved", func(r *Report) { r.Info.Proof = nil }, "proof?"},

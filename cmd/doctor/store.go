@@ -81,11 +81,11 @@ func exposedSecrets(r *Report) (list []Fault) {
 	return list
 }
 
-// stalled reports the given stages of the backup that are not advancing. A brief failure is only a warning.
+// stalled reports the given stages of the backup that are not advancing, on nodes of releases that report no duties.
 func stalled(r *Report, stages ...string) (list []Fault) {
 	for _, n := range r.Status.GetNodes() {
 		for _, s := range n.GetHealth().GetStore().GetStalls() {
-			if !slices.Contains(stages, s.Stage) {
+			if !slices.Contains(stages, s.Stage) || len(n.Health.Duties) > 0 {
 				continue
 			}
 			f := Fault{

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/values"
@@ -178,6 +179,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	f := st.Follow
 	fmt.Fprintln(w)
 	for _, n := range st.Nodes {
+		if text := doctor.LastSuccesses(n.Health); text != "" {
+			fmt.Fprintf(w, "%s time since last success: %s\n", n.Name, text)
+		}
 		if text := collectingText(n.Collecting); text != "" {
 			fmt.Fprintf(w, "%s %s\n", n.Name, text)
 		}

@@ -15,6 +15,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cluster/pki"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/keys"
 	"everpage/cmd/node/peer"
 	"everpage/pageapi"
@@ -70,21 +71,13 @@ const outsideEvery = time.Minute
 
 // watchOutside reads them again, since whoever renews them does not tell the node. While they can't be read those count that it has.
 func (n *node) watchOutside(ctx context.Context) error {
-	told := ""
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(outsideEvery):
 		}
-		text := ""
-		if err := n.loadOutside(); err != nil {
-			text = err.Error()
-		}
-		if text != "" && text != told {
-			n.cfg.Logger.Error("could not reload the certificates of --tls-cert; continuing with the previous ones", "error", text)
-		}
-		told = text
+		n.duties.Report(duty.Node, "reloading the certificates of --tls-cert", n.loadOutside())
 	}
 }
 

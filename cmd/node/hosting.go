@@ -11,6 +11,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/hostdir"
 	"everpage/cmd/node/lead"
 	"everpage/cmd/node/objectstore"
@@ -39,7 +40,7 @@ func (n *node) sourceLog(source fsm.SourceInfo) *slog.Logger {
 func (n *node) hostSources(ctx context.Context, started time.Time) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { _ = lead.PlaceSources(ctx, n.cluster, n.peers, n.cfg.DeadAfter, n.cfg.Logger) }) // ends with ctx only
+	running.Go(func() { _ = lead.PlaceSources(ctx, n.cluster, n.peers, n.cfg.DeadAfter, &n.duties, n.cfg.Logger) }) // ends with ctx only
 	running.Go(func() { n.releaseIdleMemory(ctx) })
 	kept, ended := map[string]bool{}, make(chan string)
 	keep := func(dir string) {
@@ -56,9 +57,7 @@ func (n *node) hostSources(ctx context.Context, started time.Time) error {
 		})
 	}
 	dirs, err := hostdir.List(n.path(sourcesDir))
-	if err != nil {
-		n.cfg.Logger.Warn("could not clean up the directories of former sources", "error", err)
-	}
+	n.reportLeftover(n.path(sourcesDir), err)
 	for _, dir := range dirs {
 		keep(dir)
 	}
@@ -77,6 +76,13 @@ func (n *node) hostSources(ctx context.Context, started time.Time) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// reportLeftover reports an error in deleting the files of former sources, which is retried only by a restart.
+func (n *node) reportLeftover(dir string, err error) {
+	if err != nil {
+		n.duties.Report(duty.Housekeeping, "deleting former sources in "+dir, duty.WithRemedy(err, "correct that, then restart the node"))
+	}
 }
 
 // stay is this node among the hosts of a source; nil if the node is not to run the source.
@@ -105,7 +111,7 @@ func (n *node) keepSource(ctx context.Context, dir string, started time.Time) {
 			}
 		default:
 			if deleted, err := hostdir.Release(dir, s, c.ID()); err != nil {
-				n.cfg.Logger.Warn("could not delete the directory of a source that this node no longer hosts", "directory", dir, "error", err)
+				n.reportLeftover(dir, err)
 			} else if deleted {
 				n.cfg.Logger.Info("deleted the directory of a source that this node no longer hosts", "directory", dir)
 			}

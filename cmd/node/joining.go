@@ -9,6 +9,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/raft"
+	"everpage/cmd/node/internal/duty"
 )
 
 // The ports of the services between nodes.
@@ -73,7 +74,7 @@ func (n *node) join(ctx context.Context, security raft.Security) (*cluster.Clust
 		Dir: filepath.Join(n.cfg.Data, clusterDir), Name: n.cfg.Node, Cluster: n.cfg.Cluster, Zone: n.cfg.Zone, Version: Version(),
 		Page: net.JoinHostPort(n.cfg.reach(host), port), Raft: n.cfg.Raft, Gossip: n.cfg.Gossip, Advertise: n.cfg.Advertise, Join: n.cfg.Join, Key: n.cfg.GossipKey,
 		Shards: n.cfg.Shards, SegmentBlocks: n.cfg.SegmentBlocks, Replicas: n.cfg.Replicas, Peers: n.peers, Logger: n.cfg.Logger,
-		Secrets: n.keys, Security: security,
+		Secrets: n.keys, Security: security, Report: n.duties.For(duty.Node),
 	})
 	if err != nil {
 		return nil, err
@@ -97,7 +98,7 @@ func (n *node) watchLog(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-failed:
-			n.cfg.Logger.Error("this node can no longer apply the cluster's Raft log; continuing with its last known state", "reason", n.cluster.Err())
+			n.duties.Report(duty.Node, "applying the cluster's Raft log", duty.WithRemedy(n.cluster.Err(), "upgrade this node; until then it serves reads from its last known state"))
 			failed = nil
 		case <-changed:
 		}

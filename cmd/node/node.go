@@ -56,7 +56,7 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	if err := refuseOld(cfg.Data); err != nil {
 		return err
 	}
-	n := &node{cfg: cfg, reads: metrics.NewReads()}
+	n := &node{cfg: cfg, reads: metrics.NewReads(), duties: duty.Board{Log: cfg.Logger}}
 	if err := n.openKeys(ctx); err != nil {
 		return err
 	}
@@ -162,10 +162,10 @@ func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, 
 	parts := append(home.parts, n.watchOutside, n.watchLog,
 		func(ctx context.Context) error { return n.hostSources(ctx, started) },
 		func(ctx context.Context) error {
-			return objectstore.PurgeSources(ctx, n.cluster, home.services.Parts().Objects, cfg.Logger)
+			return objectstore.PurgeSources(ctx, n.cluster, home.services.Parts().Objects, &n.duties, cfg.Logger)
 		},
 		func(ctx context.Context) error { return n.server.Serve(ctx, listeners) },
-		func(ctx context.Context) error { return n.keys.Run(ctx, n.cluster, n.peers) })
+		func(ctx context.Context) error { return n.keys.Run(ctx, n.cluster, n.peers, &n.duties) })
 	if cfg.HTTP != "" {
 		l, err := net.Listen("tcp", cfg.HTTP)
 		if err != nil {

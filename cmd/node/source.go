@@ -68,7 +68,7 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	s := &source{node: n, name: state.SourceName(), dir: n.sourceDir(state.Source), log: n.sourceLog(state.Source), cluster: c, backend: backend}
 	s.peers, s.redoers.state = n.peers.For(s.name), c.State
 	if s.duties = &n.duties; id != "" {
-		s.duties = new(duty.Board)
+		s.duties = &duty.Board{Log: s.log}
 	}
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{
@@ -117,7 +117,7 @@ func (s *source) assemble(started time.Time) (err error) {
 	})
 	objects := s.objectStore()
 	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log, Duties: s.duties}
-	s.parts = append(s.parts, s.follower.Run, s.named.Run, horizons.Run)
+	s.parts = append(s.parts, s.follower.Run, s.follower.WatchDuties, s.named.Run, horizons.Run)
 	if objects != nil {
 		keeping.Objects, s.parts = objects.Source, append(s.parts, objects.Run)
 	}
@@ -125,7 +125,7 @@ func (s *source) assemble(started time.Time) (err error) {
 		keeping.Start, s.parts = s.trimmer.Start, append(s.parts, s.trimmer.Run)
 	}
 	if s.cache != nil {
-		keeping.Full, s.parts = s.cache.Full, append(s.parts, s.cache.Run)
+		keeping.Full, keeping.Verify, s.parts = s.cache.Full, s.trimmer.Verify, append(s.parts, s.cache.Run)
 	}
 	replicas := replicate.New(keeping)
 	s.store.SetSource(replicas)
@@ -143,8 +143,8 @@ func (s *source) assemble(started time.Time) (err error) {
 		Recovered: cfg.Recover,
 	}
 	s.parts = append(s.parts, inspector.Run, replicas.Run, s.services.Run, s.watch,
-		func(ctx context.Context) error { return usage.Measure(ctx, s.log) },
-		func(ctx context.Context) error { return inventory.Report(ctx, s.cluster, s.store, s.log) },
+		func(ctx context.Context) error { return usage.Measure(ctx, s.duties) },
+		func(ctx context.Context) error { return inventory.Report(ctx, s.cluster, s.store, s.duties) },
 		func(ctx context.Context) error { return lead.Run(ctx, leading) })
 	return nil
 }
@@ -165,14 +165,10 @@ func runAll(ctx context.Context, parts []func(context.Context) error) error {
 func (s *source) watch(ctx context.Context) error {
 	for {
 		state, changed := s.cluster.Watch()
-		if err := s.follower.Refresh(state); err != nil {
-			s.follower.Warn("could not apply the cluster state: " + err.Error())
-		}
+		s.duties.Report(duty.Maintain, "applying the cluster state", s.follower.Refresh(state))
 		s.services.Refresh(state)
 		if state.Format >= fsm.CompressedFormat {
-			if err := s.store.Upgrade(); err != nil {
-				s.log.Warn("the page store format upgrade is deferred", "error", err)
-			}
+			s.duties.Report(duty.Housekeeping, "upgrading the page store format", s.store.Upgrade())
 		}
 		select {
 		case <-ctx.Done():

@@ -1,7 +1,7 @@
 // Overview: is history safe, how far is each link behind, and what needs attention.
 import { act, ask, command, count, h, lsn, moment, put, s, seconds, sentence, size, span } from './dom.js';
 
-const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
+const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'duties', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
 const kept = 120; // seconds that the chart shows
 
 export default function overview(root, { every, signal }) {
@@ -24,18 +24,22 @@ export default function overview(root, { every, signal }) {
   const rates = [];
   let follow;
   let main;
+  let failures = []; // of the nodes' duties
   let denied = false; // what history has
   let primary = 0;
 
   const show = () => {
     if (!follow) return;
     if (denied) put(verdict, 'denied', () => [h('h1', {}, sign('wait'), 'Node and replication status'), h('p', {}, 'Viewing the history requires a certificate with the reader role.')]);
-    else showVerdict(verdict, reach, follow, main);
+    else showVerdict(verdict, reach, follow, main, failures);
     showLinks(links, follow, main);
   };
   every(1000, async () => {
     try {
-      ({ follow } = await ask('status'));
+      const status = await ask('status');
+      const now = status.nodes.flatMap((n) => n.health?.duties || []).map((d) => d.failure).filter((f) => f?.fault);
+      if (now.length !== failures.length && !check.disabled && !check.hidden) examine();
+      [follow, failures] = [status.follow, now];
     } catch (e) { // nobody is to take old figures for new ones
       follow = null;
       root.classList.add('old');
@@ -84,7 +88,7 @@ export default function overview(root, { every, signal }) {
 }
 
 // judge says in a word and a sentence how history is.
-function judge(follow, main) {
+function judge(follow, main, failures) {
   if (!main && follow.state === 'detached') return ['bad', 'There is no history yet', 'No primary is attached. To attach one, run:', 'everpage attach CONNINFO'];
   if (!main || (lsn(follow.consistent_lsn) === 0 && ['importing', 'catching up'].includes(follow.state))) {
     const done = follow.import_bytes_total ? `${size(follow.import_bytes_done)} of ${size(follow.import_bytes_total)} received` : follow.message;
@@ -95,13 +99,14 @@ function judge(follow, main) {
   if (!['streaming', 'catching up', 'importing'].includes(follow.state)) {
     return ['bad', 'WAL is not streaming from the primary', `${follow.message ? `${sentence(follow.message)} ` : ''}History is intact, but new changes are not being recorded.`];
   }
+  if (failures.length) return ['bad', 'Something needs attention', [...new Set(failures.map((f) => f.effect))].slice(0, 3).join('; ')];
   if (main.unproven.length) return ['wait', 'History has no gaps, but part of it cannot be restored', main.unproven.join('; ')];
   return ['good', 'History is intact', ''];
 }
 
-function showVerdict(el, reach, follow, main) {
+function showVerdict(el, reach, follow, main, failures) {
   if (main === undefined) return;
-  const [state, title, text, line] = judge(follow, main);
+  const [state, title, text, line] = judge(follow, main, failures);
   const from = main?.oldest_time;
   const to = main?.newest_time;
   put(el, [state, title, text], () => [h('h1', {}, sign(state), title), text && h('p', {}, sentence(text)), line && command(line)]);

@@ -84,15 +84,12 @@ func (i *Inspector) Run(ctx context.Context) error {
 		case <-time.After(wait):
 		}
 		began := time.Now()
+		var err error
 		if i.opt.Cluster.IsLeader() {
-			if _, err := i.Repair(ctx, false); err != nil && ctx.Err() == nil {
-				i.opt.Log.Warn("could not repair pages that an older release could not redo; retrying", "error", err)
-			}
+			_, err = i.Repair(ctx, false)
 		}
-		list, err := i.Look(ctx)
-		if err != nil && ctx.Err() == nil {
-			i.opt.Log.Debug("could not list damaged relations", "error", err)
-		}
+		list, lookErr := i.Look(ctx)
+		i.opt.Duties.Report(duty.Housekeeping, "finding and repairing unreadable pages", errors.Join(err, lookErr))
 		for _, r := range list {
 			if told[r.RelFork] != r.Since {
 				told[r.RelFork] = r.Since

@@ -42,7 +42,6 @@ type Cache struct {
 
 	mu   sync.Mutex
 	last Status
-	said time.Time // when it was last said that it can't be met
 }
 
 const (
@@ -59,8 +58,6 @@ const (
 	evictTogether = 64
 	// colder is for how much longer a chunk must not have been read than another one that comes in its place.
 	colder = 60
-	// saidEvery is how often the log repeats that the budget can't be met.
-	saidEvery = time.Minute
 )
 
 // Options say what a Cache works with.
@@ -199,7 +196,7 @@ func (b *Cache) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		b.say(err)
+		b.report(err)
 	}
 }
 
@@ -240,27 +237,20 @@ func (b *Cache) note(fn func(l *Status)) {
 	fn(&b.last)
 }
 
-// say tells that the budget can't be met, or can again. The node goes on either way.
-func (b *Cache) say(err error) {
-	text := ""
-	if err != nil {
-		text = err.Error()
+// report records the outcome of adjust. The node continues to run either way.
+func (b *Cache) report(err error) {
+	b.note(func(l *Status) {
+		if l.Err = ""; err != nil {
+			l.Err = err.Error()
+		}
+	})
+	if all, _ := b.shares.total(); errors.Is(err, errNothingToEvict) && all <= b.opt.Bytes {
+		err = nil // the node uses the room for compactions, but keeps its budget
 	}
-	b.mu.Lock()
-	before := b.last.Err
-	b.last.Err = text
-	loud := text != "" && time.Since(b.said) >= saidEvery
-	if loud {
-		b.said = time.Now()
-	}
-	b.mu.Unlock()
-	switch {
-	case loud:
-		b.opt.Log.Error("disk usage exceeds the disk budget; the node continues to run", "error", text)
-	case text == "" && before != "":
-		b.opt.Log.Info("disk usage is within the disk budget again", "used", b.stays(), "budget", b.opt.Bytes)
-	}
+	b.opt.Duties.Report(duty.Budget, "", err)
 }
+
+var errNothingToEvict = errors.New("nothing more can be evicted")
 
 // evicted counts the chunks of which less is here than of their shards.
 func (b *Cache) evicted() (n uint64) {
@@ -274,9 +264,9 @@ func (b *Cache) evicted() (n uint64) {
 func (b *Cache) why(used uint64) error {
 	spool := uint64(disk.Used(b.opt.Spool))
 	lag, at := b.objects.Lag()
-	return fmt.Errorf("%d bytes are in use, including %d of WAL, but a budget of %d allows this source %d for resident data; nothing more can be evicted: "+
+	return fmt.Errorf("%d bytes are in use, including %d of WAL, but a budget of %d allows this source %d for resident data; %w: "+
 		"the remaining data is newer than the backup (%d bytes behind, at %s), too small, or being written",
-		used, spool, b.opt.Bytes, b.high(), lag, at)
+		used, spool, b.opt.Bytes, b.high(), errNothingToEvict, lag, at)
 }
 
 // victim is a chunk that may be evicted.
@@ -409,8 +399,10 @@ func (b *Cache) wanted() (best *back) {
 
 // fill brings the chunk back that is wanted most.
 func (b *Cache) fill(ctx context.Context, used uint64) error {
+	const task = "fetching evicted chunks"
 	best := b.wanted()
 	if best == nil {
+		b.opt.Duties.Forget(duty.Housekeeping, task)
 		return nil
 	}
 	size, err := b.objects.Restorer.ChunkBytes(ctx, best.branch, best.chunk)
@@ -430,11 +422,10 @@ func (b *Cache) fill(ctx context.Context, used uint64) error {
 			return err
 		}
 	}
-	if err := b.objects.Restorer.Chunk(ctx, best.branch, best.chunk); err != nil {
-		if ctx.Err() == nil {
-			b.opt.Log.Warn("could not fetch an evicted chunk; its pages are still read from the object store", "branch", best.branch, "chunk", best.chunk, "error", err)
-		}
-		return nil
+	err = b.objects.Restorer.Chunk(ctx, best.branch, best.chunk)
+	b.opt.Duties.Report(duty.Housekeeping, task, err)
+	if err != nil {
+		return nil // its pages are still read from the object store
 	}
 	b.note(func(l *Status) { l.Fills++ })
 	b.opt.Log.Info("fetched an evicted chunk from the object store", "branch", best.branch, "chunk", best.chunk, "bytes", size)

@@ -68,7 +68,7 @@ const (
 	// batchBytes is the size of the shards that are trimmed together. Each batch flushes the memtable.
 	batchBytes = 256 << 20
 	trimEvery  = 5 * time.Second
-	trimRetry  = time.Minute
+	trimRetry  = 30 * time.Second
 	unlimited  = 1 << 40 // bytes a second
 )
 
@@ -89,8 +89,8 @@ func (t *Trimmer) Run(ctx context.Context) error {
 		err := errors.Join(errs...)
 		if err != nil && ctx.Err() == nil {
 			wait = min(max(t.opt.History, wait), trimRetry)
-			t.opt.Log.Warn("could not remove old versions from this node; retrying", "error", err, "retry_in", wait)
 		}
+		t.opt.Duties.Report(duty.Trim, "", err)
 		t.mu.Lock()
 		t.err = err
 		t.mu.Unlock()

@@ -16,6 +16,7 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/redo"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -227,14 +228,13 @@ func (c *Config) want() {
 func (c *Config) watch(ctx context.Context, receiver *stream.Receiver) error {
 	tick := time.NewTicker(filesEvery)
 	defer tick.Stop()
-	told := ""
+	const task = "capturing the primary's configuration files for restores"
+	defer c.f.opt.Duties.Forget(duty.Housekeeping, task)
 	for {
 		if receiver.Status().State == stream.Streaming && c.f.cluster.IsLeader() {
-			err := c.ask(ctx, true)
-			if ctx.Err() == nil && err != nil && err.Error() != told {
-				told = err.Error()
-				c.f.log.Warn("could not capture the primary's configuration files; restores will use older versions", "error", err)
-			}
+			c.f.opt.Duties.Report(duty.Housekeeping, task, c.ask(ctx, true))
+		} else {
+			c.f.opt.Duties.Forget(duty.Housekeeping, task)
 		}
 		select {
 		case <-ctx.Done():

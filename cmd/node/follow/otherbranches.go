@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 )
 
@@ -14,7 +15,10 @@ import (
 // histories, those that main left behind, and all of them while no primary is attached. A node takes no shard until it
 // has every branch. It returns when none is missing, or ctx ends.
 func copyOtherBranches(ctx context.Context, f *Follower) {
-	for told := false; ; {
+	const task = "copying old branches from other nodes"
+	defer f.opt.Duties.Forget(duty.Maintain, task)
+	for {
+		var failed error
 		s, missing := f.cluster.State(), false
 		for _, b := range s.Branches { // a parent comes before its children
 			if _, here := f.store.Progress(b.Number); here || !b.Imported {
@@ -28,11 +32,11 @@ func copyOtherBranches(ctx context.Context, f *Follower) {
 			if replayed || b.Parent != 0 && f.applied(b.Parent) < b.Fork {
 				continue
 			}
-			if err := copyFromFurthest(ctx, f, b.Number); err != nil && ctx.Err() == nil && !told {
-				told = true
-				f.log.Warn("could not copy a branch from another node; retrying", "branch", b.Number, "error", err)
+			if err := copyFromFurthest(ctx, f, b.Number); err != nil {
+				failed = fmt.Errorf("branch %d: %w", b.Number, err)
 			}
 		}
+		f.opt.Duties.Report(duty.Maintain, task, failed)
 		if !missing || retry.Sleep(ctx, tailEvery) != nil {
 			return
 		}

@@ -12,6 +12,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/chunk/ingest"
 	"everpage/cluster"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -241,7 +242,9 @@ func (f *Follower) keepTail(ctx context.Context, t tail) (err error) {
 	defer w.close()
 	defer func() {
 		if ctx.Err() == nil { // other nodes may still need what the spool has
-			f.log.Warn("could not update the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "error", err)
+			task := fmt.Sprint("updating the WAL of the old timeline ", t.Timeline)
+			f.opt.Duties.Report(duty.Maintain, task, duty.WithRemedy(err, "correct that, then restart the node"))
+			defer f.opt.Duties.Forget(duty.Maintain, task)
 			<-ctx.Done()
 		}
 	}()

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/catalog"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -35,7 +35,7 @@ const (
 var errReported = errors.New("enough is reported")
 
 // Report reports what happened to the chunks that this node speaks for, again and again, until ctx ends.
-func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, log *slog.Logger) error {
+func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, duties *duty.Board) error {
 	branches := map[uint32]*comparison{}
 	wait := catalogEvery
 	for {
@@ -48,24 +48,23 @@ func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, log *sl
 		var batch catalog.Batch
 		s := c.State()
 		speaks := speaksFor(c, s)
+		var errs []error
 		for _, branch := range Here(s, store) {
 			x := branches[branch]
 			if x == nil {
 				x = &comparison{store: store, branch: branch, segment: store.SegmentBlocks(), examined: map[pg.RelFork]pg.LSN{}}
 				branches[branch] = x
 			}
-			if err := x.look(ctx, s, speaks, &batch); err != nil && ctx.Err() == nil {
-				log.Warn("could not compare the chunk catalog with the page store; retrying", "branch", branch, "error", err)
-			}
+			errs = append(errs, x.look(ctx, s, speaks, &batch))
 		}
 		wait = max(retry.UntilTick(catalogEvery), catalogShare*time.Since(began))
-		if batch.Len() == 0 {
-			continue
+		if batch.Len() > 0 {
+			if err := c.Report(ctx, &batch); err != nil { // the next comparison finds these changes again
+				errs = append(errs, err)
+				clear(branches)
+			}
 		}
-		if err := c.Report(ctx, &batch); err != nil && ctx.Err() == nil { // no leader now, say: what was not taken is found again
-			log.Debug("could not report chunks", "chunks", batch.Len(), "error", err)
-			clear(branches)
-		}
+		duties.Report(duty.Housekeeping, "updating the chunk catalog", errors.Join(errs...))
 	}
 }
 

@@ -3,7 +3,7 @@ package inventory
 import (
 	"cmp"
 	"context"
-	"log/slog"
+	"errors"
 	"math"
 	"slices"
 	"sync"
@@ -12,6 +12,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
 )
 
@@ -102,7 +103,7 @@ func (u *Usage) look(now time.Time) {
 }
 
 // Measure looks at what is on disk and read, again and again, until ctx ends.
-func (u *Usage) Measure(ctx context.Context, log *slog.Logger) error {
+func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 	wait := UsageEvery / 10
 	var measured time.Time
 	var size uint64 // of the store then
@@ -121,6 +122,7 @@ func (u *Usage) Measure(ctx context.Context, log *slog.Logger) error {
 		measured, size = began, now
 		bytes := make([]uint64, u.store.Shards())
 		var huge []chunk.ChunkUsage
+		var errs []error
 		for _, b := range u.store.Branches() {
 			err := u.store.Usage(ctx, b, func(c chunk.ChunkUsage) error {
 				bytes[c.Shard] += c.Bytes
@@ -129,10 +131,9 @@ func (u *Usage) Measure(ctx context.Context, log *slog.Logger) error {
 				}
 				return nil
 			})
-			if err != nil && ctx.Err() == nil {
-				log.Warn("could not measure the size of the shards", "branch", b, "error", err)
-			}
+			errs = append(errs, err)
 		}
+		duties.Report(duty.Housekeeping, "measuring the shards", errors.Join(errs...))
 		slices.SortFunc(huge, func(a, b chunk.ChunkUsage) int { return cmp.Compare(b.Bytes, a.Bytes) })
 		u.mu.Lock()
 		u.bytes, u.huge = bytes, huge[:min(len(huge), reportedChunks)]

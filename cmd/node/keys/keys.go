@@ -15,6 +15,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/pki"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/disk"
 )
 
@@ -218,36 +219,31 @@ type Peers interface {
 const retryEvery = 2 * time.Second
 
 // Run keeps the secrets as the cluster agreed on, and the certificate valid.
-func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers) error {
-	last, times := "", 0
+func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers, duties *duty.Board) error {
 	for {
 		s, changed := c.Watch()
 		if own := k.Own(); own != nil {
 			own.Revoke(s.Revoked())
 		}
 		wait := time.Hour
+		var err error
 		if s.Security.Secrets > 0 && k.Digest() != s.Security.Digest {
-			if err := k.catchUp(ctx, s, c.ID(), peers); err != nil {
+			if err = k.catchUp(ctx, s, c.ID(), peers); err != nil {
 				wait = retryEvery
-				if times++; err.Error() != last {
-					last, times = err.Error(), 1
-				}
-				if times == 2 { // the first time others may just not have them either
-					k.log.Warn("could not fetch the cluster's latest certificates; retrying", "reason", err)
-				}
 			}
 		}
+		duties.Report(duty.Node, "fetching the cluster's latest certificates", err)
 		if secrets := k.Secrets(); secrets != nil {
 			k.mu.Lock()
 			due := time.Until(k.renew)
 			k.mu.Unlock()
 			if due <= 0 {
-				if err := k.use(secrets); err != nil {
-					k.log.Error("could not renew this node's certificate; retrying", "error", err)
-					due = time.Minute
-				} else {
+				err := k.use(secrets)
+				duties.Report(duty.Node, "renewing the node's certificate", err)
+				if err == nil {
 					continue
 				}
+				due = time.Minute
 			}
 			wait = min(wait, due)
 		}

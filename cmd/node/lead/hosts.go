@@ -10,6 +10,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/hostplan"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
@@ -37,11 +38,13 @@ type hostPlacer struct {
 
 // PlaceSources assigns hosts and leads to the sources other than the default one while this node is the Raft leader, until
 // ctx ends. It runs apart from the duties of the default source, which may wait for a primary that does not respond.
-func PlaceSources(ctx context.Context, c *cluster.Cluster, peers *peer.Peers, deadAfter time.Duration, log *slog.Logger) error {
+func PlaceSources(ctx context.Context, c *cluster.Cluster, peers *peer.Peers, deadAfter time.Duration, duties *duty.Board, log *slog.Logger) error {
+	const task = "assigning nodes to sources"
 	var p *hostPlacer
 	for retry.Sleep(ctx, leadEvery) == nil {
 		if !c.IsLeader() || len(c.State().Sources) == 0 {
 			p = nil
+			duties.Forget(duty.Node, task)
 			continue
 		}
 		if p == nil {
@@ -50,9 +53,7 @@ func PlaceSources(ctx context.Context, c *cluster.Cluster, peers *peer.Peers, de
 			}
 			p = &hostPlacer{cluster: c, peers: peers, log: log, deadAfter: deadAfter, since: time.Now(), unfit: map[hostplan.Stay]time.Time{}}
 		}
-		if err := p.place(ctx); err != nil && ctx.Err() == nil {
-			log.Warn("could not change the hosts of a source; retrying", "error", err)
-		}
+		duties.Report(duty.Node, task, p.place(ctx))
 	}
 	return ctx.Err()
 }

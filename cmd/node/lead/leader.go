@@ -88,18 +88,18 @@ func Run(ctx context.Context, opt Options) error {
 	c := opt.Cluster
 	tick := retry.NewTicker(min(leadEvery, opt.DroppedHour))
 	defer tick.Stop()
+	const task = "the leader's tasks"
 	var l *leader
 	for {
 		_, changed := c.Watch()
 		if !c.IsLeader() {
 			l = nil
+			opt.Duties.Forget(duty.Maintain, task)
 		} else {
 			if l == nil {
 				l = &leader{opt: opt, cluster: c, log: opt.Log, since: time.Now(), aged: time.Now(), leases: map[uint64]leaseSeen{}, told: map[string]bool{}, active: map[string]time.Time{}, planned: map[uint32]plannedHorizon{}}
 			}
-			if err := l.duties(ctx); err != nil && ctx.Err() == nil {
-				l.log.Warn("a leader task failed; retrying", "error", err)
-			}
+			opt.Duties.Report(duty.Maintain, task, l.duties(ctx))
 		}
 		select {
 		case <-ctx.Done():

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/rpc"
 	"everpage/wal/disk"
 )
@@ -67,6 +68,10 @@ var help = map[string]string{
 	"everpage_object_store_problems":  "Missing capabilities and unsafe settings of the object store; everpage doctor lists them.",
 	"everpage_password_exposed":       "1 while a password found in the object store is not known to have been changed.",
 
+	"everpage_duty_fault":                     "1 while a background duty has a failure that everpage doctor reports as a fault.",
+	"everpage_duty_failing_seconds":           "Time for which a background duty has been failing; 0 if its last attempt succeeded.",
+	"everpage_duty_success_timestamp_seconds": "Unix time of a background duty's last success. Absent if none is known.",
+
 	"everpage_nodes":                "Nodes in the cluster.",
 	"everpage_nodes_away":           "Nodes that are unreachable from this node.",
 	"everpage_missing_replicas":     "Missing shard replicas, summed over all shards.",
@@ -100,6 +105,8 @@ func newCollector(home *rpc.Services) *collector {
 			labels = []string{"slot"}
 		case "everpage_backup_stalled_seconds":
 			labels = []string{"stage"}
+		case "everpage_duty_fault", "everpage_duty_failing_seconds", "everpage_duty_success_timestamp_seconds":
+			labels = []string{"duty"}
 		}
 		c.plain[name] = prometheus.NewDesc(name, text, labels, nil)
 		c.labelled[name] = prometheus.NewDesc(name, text, append(labels, "source"), nil)
@@ -132,12 +139,12 @@ func (s *scrape) gauge(name string, v float64, labels ...string) {
 
 func (s *scrape) counter(name string, v float64) { s.add(name, prometheus.CounterValue, v) }
 
-func (s *scrape) flag(name string, on bool) {
+func (s *scrape) flag(name string, on bool, labels ...string) {
 	v := 0.0
 	if on {
 		v = 1
 	}
-	s.gauge(name, v)
+	s.gauge(name, v, labels...)
 }
 
 func (s *scrape) send(ch chan<- prometheus.Metric) {
@@ -188,6 +195,7 @@ func (c *collector) scrapeSource(services *rpc.Services) *scrape {
 	s.following(parts.Follower)
 	s.store(parts)
 	s.history(services)
+	s.duties(services.Duties())
 	s.objectStore(services)
 	return s
 }
@@ -277,7 +285,7 @@ func (s *scrape) store(parts rpc.Options) {
 
 func (s *scrape) history(services *rpc.Services) {
 	state := services.Parts().Cluster.State()
-	if at, ok := services.Verified(); ok {
+	if at := duty.Verification(services.Parts().Data).LastSuccess; !at.IsZero() {
 		s.gauge("everpage_verified_timestamp_seconds", float64(at.Unix()))
 	}
 	if p := state.LastSuccess(); p != nil {
@@ -296,6 +304,24 @@ func (s *scrape) history(services *rpc.Services) {
 	if lag.BackedUp {
 		s.gauge("everpage_backup_lag_bytes", float64(lag.BackupBytes))
 		s.gauge("everpage_backup_lag_seconds", lag.BackupSeconds)
+	}
+}
+
+// duties adds the worst state of each kind of duty. Subjects are not labels, because there may be thousands of branches.
+func (s *scrape) duties(list []duty.State) {
+	worst := map[duty.Kind]duty.State{}
+	for _, d := range list {
+		w, known := worst[d.Kind]
+		if !known || d.Err != nil && (w.Err == nil || d.FailingFor > w.FailingFor) || w.Err == nil && d.LastSuccess.After(w.LastSuccess) {
+			worst[d.Kind] = d
+		}
+	}
+	for kind, d := range worst {
+		s.flag("everpage_duty_fault", d.Fault(), string(kind))
+		s.gauge("everpage_duty_failing_seconds", d.FailingFor.Seconds(), string(kind))
+		if !d.LastSuccess.IsZero() {
+			s.gauge("everpage_duty_success_timestamp_seconds", float64(d.LastSuccess.Unix()), string(kind))
+		}
 	}
 }
 

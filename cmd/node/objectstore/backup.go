@@ -64,7 +64,7 @@ type Objects struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 
-	stalls       stalls
+	health       health
 	files        storedFiles
 	namedUploads namedUploads
 	purgedTerm   uint64          // in which purgeSecrets last finished
@@ -97,6 +97,7 @@ func New(opt Options) *Objects {
 	o.Uploader = backup.New(backup.Options{
 		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.Archived, Hurry: opt.Archive.HurryArchive, Owns: o.owns,
 		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
+		Report: opt.Duties.For(duty.Housekeeping),
 	})
 	return o
 }
@@ -109,14 +110,14 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.runNamed(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
-	g.Go(func() error { return o.watchStages(ctx) })
-	g.Go(func() error { return repeat(ctx, o.refill) })
+	g.Go(func() error { return o.watchDuties(ctx) })
+	g.Go(func() error { return o.repeat(ctx, "refilling an empty object store", o.refill) })
 	if !o.named() { // the default source runs on every node, and looks after the store as a whole
-		g.Go(func() error { return repeat(ctx, o.examine) })
-		g.Go(func() error { return repeat(ctx, o.claim) })
-		g.Go(func() error { return repeat(ctx, o.watchEmpty) })
-		g.Go(func() error { return repeat(ctx, o.purgeSecrets) })
-		g.Go(func() error { return repeat(ctx, o.purgeDefault) })
+		g.Go(func() error { return o.repeat(ctx, "testing the object store", o.examine) })
+		g.Go(func() error { return o.repeat(ctx, "claiming the object store", o.claim) })
+		g.Go(func() error { return o.repeat(ctx, "watching an empty object store", o.watchEmpty) })
+		g.Go(func() error { return o.repeat(ctx, "removing passwords from the object store", o.purgeSecrets) })
+		g.Go(func() error { return o.repeat(ctx, "deleting the objects of a deleted history", o.purgeDefault) })
 	}
 	return g.Wait()
 }

@@ -9,6 +9,8 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster"
+	"everpage/cmd/node/internal/duty"
+	"everpage/wal/retry"
 )
 
 // Collector deletes in the object store what no recovery needs.
@@ -26,7 +28,9 @@ func (o *Objects) Collector() *backup.Collector {
 
 // collect removes garbage from the store, from time to time, until ctx ends.
 func (o *Objects) collect(ctx context.Context) error {
-	tick := time.NewTicker(max(o.opt.Grace, time.Minute))
+	const subject = "garbage collection in the object store"
+	every, failures := max(o.opt.Grace, time.Minute), 0
+	tick := time.NewTicker(every)
 	defer tick.Stop()
 	var idle idleness
 	for {
@@ -40,12 +44,19 @@ func (o *Objects) collect(ctx context.Context) error {
 			continue
 		}
 		removed, err := o.Collector().Collect(ctx, false)
+		tick.Reset(every)
 		switch {
+		case errors.Is(err, backup.ErrNotLeader):
+			o.opt.Duties.Forget(duty.Maintain, subject)
+			continue
 		case err == nil:
+			failures = 0
 			idle.collected(s, time.Now())
-		case !errors.Is(err, backup.ErrNotLeader) && ctx.Err() == nil:
-			o.opt.Log.Warn("could not remove garbage from the object store; retrying", "error", err)
+		default:
+			failures++
+			tick.Reset(retry.Backoff{Min: 5 * time.Second, Max: time.Minute}.After(failures))
 		}
+		o.opt.Duties.Report(duty.Maintain, subject, err)
 		if len(removed) > 0 {
 			o.opt.Log.Info("removed garbage from the object store", "objects", len(removed))
 		}

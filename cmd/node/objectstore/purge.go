@@ -2,7 +2,7 @@ package objectstore
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -11,13 +11,14 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 )
 
 // PurgeSources deletes the objects of the sources whose removal can no longer be undone, and then has the cluster forget
 // those sources. It does so while this node is the Raft leader, until ctx ends. c and home are those of the default
 // source; home is nil without an object store.
-func PurgeSources(ctx context.Context, c *cluster.Cluster, home *Objects, log *slog.Logger) error {
+func PurgeSources(ctx context.Context, c *cluster.Cluster, home *Objects, duties *duty.Board, log *slog.Logger) error {
 	for failures := 0; ; {
 		s, changed := c.Watch()
 		var failed error
@@ -31,10 +32,10 @@ func PurgeSources(ctx context.Context, c *cluster.Cluster, home *Objects, log *s
 				break
 			}
 			if err := purge(ctx, c, home, source.SourceInfo, log); err != nil && ctx.Err() == nil {
-				log.Warn("could not delete a removed source; retrying", "source", source.Name, "error", err)
-				failed = err
+				failed = fmt.Errorf("source %s: %w", source.Name, err)
 			}
 		}
+		duties.Report(duty.Node, "deleting removed sources", failed)
 		if failed != nil {
 			failures++
 			if err := retry.Sleep(ctx, upkeepBackoff.After(failures)); err != nil {
@@ -98,11 +99,8 @@ func (o *Objects) purgeDefault(ctx context.Context) (time.Duration, error) {
 	if err == nil {
 		_, err = o.Collector().Collect(ctx, false)
 	}
-	switch {
-	case err == nil:
+	if err == nil {
 		o.purgedEpoch = s.Follow.Epoch
-	case ctx.Err() == nil && !errors.Is(err, backup.ErrNotLeader):
-		o.opt.Log.Warn("could not delete the objects of a deleted history; retrying", "error", err)
 	}
 	return time.Second, err
 }

@@ -78,7 +78,6 @@ func (o *Objects) purgeSecrets(ctx context.Context) (time.Duration, error) {
 			return 0, err
 		}
 		if err := o.Uploader.RemoveRoots(ctx, tainted); err != nil {
-			o.opt.Log.Warn("could not remove the objects that contain a password; will retry", "error", err)
 			return 0, err
 		}
 		o.opt.Log.Info("removed the objects that contained a password from the object store", "objects", len(tainted))

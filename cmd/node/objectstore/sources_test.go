@@ -27,7 +27,7 @@ func TestPurgeWithoutObjectStore(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error)
-	go func() { done <- PurgeSources(ctx, c, nil, slog.New(slog.DiscardHandler)) }()
+	go func() { done <- PurgeSources(ctx, c, nil, nil, slog.New(slog.DiscardHandler)) }()
 	_, err := c.Until(ctx, func(s *cluster.State) bool { return len(s.Sources) < 2 })
 	stop()
 	<-done

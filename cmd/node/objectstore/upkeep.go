@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 )
 
@@ -16,13 +17,14 @@ const (
 
 var upkeepBackoff = retry.Backoff{Min: time.Second, Max: time.Minute}
 
-// repeat runs step until ctx ends: after the pause that it returns, or with a backoff if it fails. Its errors are not
-// logged: the archiver and the uploader report a store that is unavailable.
-func repeat(ctx context.Context, step func(context.Context) (time.Duration, error)) error {
+// repeat runs step until ctx ends: after the pause that it returns, or with a backoff if it fails. Its errors are only
+// warnings: the archiver and the uploader report a store that is unavailable.
+func (o *Objects) repeat(ctx context.Context, task string, step func(context.Context) (time.Duration, error)) error {
 	for failures := 0; ; {
 		attempt, cancel := context.WithTimeout(ctx, upkeepTimeout)
 		pause, err := step(attempt)
 		cancel()
+		o.opt.Duties.Report(duty.Housekeeping, task, err)
 		if failures++; err != nil {
 			pause = upkeepBackoff.After(failures)
 		} else {

@@ -11,21 +11,17 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
-
-// saidEvery is how often the log repeats that something can't be repaired.
-const saidEvery = time.Minute
 
 // locateCorruption looks for corrupt shards whenever the page store has met corruption, until ctx ends. A search reads
 // all pages, so it gets at most a tenth of the time.
 func (n *Replicas) locateCorruption(ctx context.Context) {
 	for pause := moveEvery; retry.Sleep(ctx, pause) == nil; {
 		began := time.Now()
-		if err := n.store.Locate(ctx); err != nil && ctx.Err() == nil {
-			n.log.Warn("could not search the page store for corrupt shards; retrying", "error", err)
-		}
+		n.opt.Duties.Report(duty.Maintain, "searching for corrupt shards", n.store.Locate(ctx))
 		pause = max(retry.UntilTick(moveEvery), 9*time.Since(began))
 	}
 }
@@ -53,10 +49,7 @@ func (n *Replicas) repairShards(ctx context.Context, s *cluster.State, branches 
 			n.log.Info("removed a corrupt shard; fetching it again from another node or the object store", "branch", branch, "first_shard", span.First, "last_shard", span.Last)
 		}
 	}
-	if err := errors.Join(errs...); err != nil && ctx.Err() == nil && time.Since(n.said) >= saidEvery {
-		n.said = time.Now()
-		n.log.Error("could not repair a corrupt shard; retrying", "error", err)
-	}
+	n.opt.Duties.Report(duty.Maintain, "repairing corrupt shards", errors.Join(errs...))
 }
 
 // recoverableUpTo tells for shards in a row up to where another place has them, for as long as they are not here: other replicas, of which the cluster then keeps at

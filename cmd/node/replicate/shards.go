@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -49,6 +50,9 @@ type Options struct {
 	Took func(objectStore bool, d time.Duration)
 	// Full tells whether no more shards fit on the disk than are here; nil: the node may take what it needs.
 	Full func() bool
+	// Verify fails unless the object store answers the reads of a shard between two LSNs, and returns the pins that it
+	// lacks. It is set together with Full.
+	Verify func(ctx context.Context, branch uint32, shard placement.Shard, after, to pg.LSN) ([]pg.LSN, error)
 	// Start is the LSN from which on a branch's history is wanted here; 0 or nil: all of it is.
 	Start func(branch uint32) pg.LSN
 }
@@ -60,7 +64,6 @@ type Replicas struct {
 	store   *chunk.Store
 	peers   *peer.Peers
 	log     *slog.Logger
-	said    time.Time // when it was last said that something corrupt is not repaired
 }
 
 // New changes nothing until it runs.
@@ -78,9 +81,7 @@ func (n *Replicas) Run(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		s, changed := n.cluster.Watch()
-		if err := n.matchShards(ctx, s, unwanted); err != nil && ctx.Err() == nil {
-			n.log.Warn("could not fetch all of this node's shards; retrying", "error", err)
-		}
+		n.opt.Duties.Report(duty.Fill, "", n.matchShards(ctx, s, unwanted))
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -110,13 +111,14 @@ func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted m
 		}
 	}
 	n.repairShards(ctx, s, branches)
-	n.giveUp(ctx, branches, owned, apart, unwanted)
+	n.opt.Duties.Report(duty.Maintain, "removing shards that have moved", n.giveUp(ctx, branches, owned, apart, unwanted))
 	if len(branches) < len(s.Branches) {
 		return nil // the rest is still on its way
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(moves)
-	for _, shard := range owned {
+	for _, i := range rand.Perm(len(owned)) { // a failure ends the pass, so no shard must always come first
+		shard := owned[i]
 		g.Go(func() error { return n.take(ctx, s, branches, placement.Place{Shard: shard}, s.Map[shard]) })
 	}
 	for _, o := range apart {
@@ -134,7 +136,7 @@ func (n *Replicas) coverage(branch uint32, p placement.Place) chunk.Coverage {
 }
 
 // giveUp forgets shards and chunks that were taken from this node, after a while.
-func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placement.Shard, apart []fsm.Override, unwanted map[placement.Place]time.Time) {
+func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placement.Shard, apart []fsm.Override, unwanted map[placement.Place]time.Time) (failed error) {
 	keeps := func(p placement.Place) bool {
 		if p.Chunk != (placement.Chunk{}) {
 			return slices.ContainsFunc(apart, func(o fsm.Override) bool { return o.Chunk == p.Chunk })
@@ -168,15 +170,16 @@ func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placem
 			}
 			// What this node knows may be old: it was cut off, or has just come back. It may have the only copy by now, so the cluster is asked first.
 			if owns, err := n.ownsNow(ctx, p); err != nil || owns {
-				return
+				return failed
 			}
 			if err := n.drop(branch, p); err != nil {
-				n.log.Warn("could not remove the local copy after a move", "what", p, "branch", branch, "error", err)
+				failed = fmt.Errorf("%s of branch %d: %w", p, branch, err)
 				continue
 			}
 			n.log.Info("removed local copy after move", "what", p, "branch", branch)
 		}
 	}
+	return failed
 }
 
 // drop removes a shard or chunk from the store.
@@ -206,7 +209,7 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 	r, of := a.Replica(n.cluster.ID()), command.OfPlace(p)
 	missing := false
 	for _, branch := range branches {
-		missing = missing || !n.served(branch, p)
+		missing = missing || !n.coverage(branch, p).Complete && !n.evictable(branch, p)
 	}
 	if missing && r.Role != placement.Joining && len(a.Serving()) > 1 {
 		// The map says that this node has it: its disk must have lost it. Others may have the rest; until then reads ask them.
@@ -220,18 +223,7 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 		return nil
 	}
 	for _, branch := range branches {
-		have := n.coverage(branch, p)
-		if n.served(branch, p) {
-			continue
-		}
-		err := n.pull(ctx, branch, p, have.From)
-		if errors.Is(err, errCollected) {
-			// This node begins to keep it anew: a replica that has all of it has just sent it.
-			var from pg.LSN
-			if from, err = n.ownAnew(branch, p); err == nil {
-				err = n.pull(ctx, branch, p, from)
-			}
-		}
+		err := n.fetch(ctx, branch, p)
 		if errors.Is(err, errFromStore) {
 			return nil
 		}
@@ -249,6 +241,32 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 	var refused *cluster.RejectedError
 	if errors.As(err, &refused) {
 		return nil // it is wanted elsewhere now
+	}
+	return err
+}
+
+// fetch makes one branch of a shard or chunk readable on this node. Under a disk budget, what does not fit or is on no
+// other node's disk stays in the object store, as if this node had evicted it.
+func (n *Replicas) fetch(ctx context.Context, branch uint32, p placement.Place) (err error) {
+	have := n.coverage(branch, p)
+	if have.Complete {
+		return nil
+	}
+	if !n.evictable(branch, p) || !n.opt.Full() {
+		err = n.pull(ctx, branch, p, have.From)
+		if errors.Is(err, errCollected) { // start again at the current LSN, which the other replica's copy reaches
+			if have.From, err = n.ownAnew(branch, p); err == nil {
+				err = n.pull(ctx, branch, p, have.From)
+			}
+		}
+		if !errors.Is(err, errFromStore) || !n.evictable(branch, p) {
+			return err
+		}
+	}
+	// The node that this one replaces will delete its copy.
+	pins, err := n.opt.Verify(ctx, branch, p.Shard, 0, have.From)
+	if err == nil && len(pins) > 0 {
+		err = fmt.Errorf("the object store lacks the pages as of %s, which a clone, branch or kept point needs", pins[0])
 	}
 	return err
 }
@@ -296,7 +314,7 @@ func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, f
 	}
 	// Others that keep it may have evicted some of it.
 	nowhere := !slices.ContainsFunc(errs, func(err error) bool { return pageapi.CodeOf(err) != pageapi.NotFound })
-	if nowhere && n.opt.Objects != nil && p.Chunk == (placement.Chunk{}) {
+	if nowhere && n.opt.Objects != nil && (p.Chunk == (placement.Chunk{}) || n.opt.Full != nil) {
 		return errFromStore
 	}
 	if len(errs) == 0 {
@@ -305,12 +323,9 @@ func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, f
 	return errors.Join(errs...)
 }
 
-// served tells whether reads of a shard find all they need here or, where a node may take so much only, in the store.
-func (n *Replicas) served(branch uint32, p placement.Place) bool {
+// evictable reports whether the node has a disk budget, and the backup reaches the versions that the node has itself.
+func (n *Replicas) evictable(branch uint32, p placement.Place) bool {
 	have := n.coverage(branch, p)
-	if have.Complete || n.opt.Full == nil || p.Chunk != (placement.Chunk{}) || !have.Owned {
-		return have.Complete
-	}
 	m, ok := n.cluster.State().Manifest(branch, p.Shard)
-	return ok && have.From <= m.LSN && n.opt.Full()
+	return n.opt.Full != nil && have.Owned && ok && have.From <= m.LSN
 }

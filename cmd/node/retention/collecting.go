@@ -76,23 +76,24 @@ const (
 	collectLeast = 4 << 20
 )
 
+// The subjects of duty.Collect, each followed by a branch number.
+const (
+	horizonSubject = "advancing the horizon of branch "
+	passSubject    = "removing old versions of branch "
+)
+
 // Run takes over the horizons that the cluster agrees on, and collects what lies below them in the background.
 func (r *Retention) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		return r.eachHorizon(ctx, func(s *cluster.State, branch uint32) {
-			if err := r.take(s, branch); err != nil {
-				r.opt.Log.Warn("could not advance the horizon; retrying", "branch", branch, "error", err)
-			}
+			r.opt.Duties.Report(duty.Collect, fmt.Sprint(horizonSubject, branch), r.take(s, branch))
 		})
 	})
 	g.Go(func() error {
 		return r.eachHorizon(ctx, func(_ *cluster.State, branch uint32) {
-			if !r.worthPass(branch) {
-				return
-			}
-			if _, err := r.pass(ctx, branch, r.opt.Rate); err != nil && ctx.Err() == nil {
-				r.opt.Log.Warn("could not remove versions below the horizon; retrying", "branch", branch, "error", err, "retry_in", collectRetry)
+			if r.worthPass(branch) {
+				_, _ = r.pass(ctx, branch, r.opt.Rate) // it reports its outcome
 			}
 		})
 	})
@@ -105,9 +106,12 @@ func (r *Retention) eachHorizon(ctx context.Context, fn func(s *cluster.State, b
 	defer tick.Stop()
 	for {
 		s, changed := r.opt.Cluster.Watch()
+		current := map[string]bool{}
 		for _, h := range s.Horizons {
 			fn(s, h.Branch)
+			current[fmt.Sprint(horizonSubject, h.Branch)], current[fmt.Sprint(passSubject, h.Branch)] = true, true
 		}
+		r.opt.Duties.Retain(duty.Collect, func(subject string) bool { return current[subject] })
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -190,6 +194,9 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 	defer r.mu.Unlock()
 	r.last.Running, r.last.Seen, r.last.Gone, r.last.Err = false, got.Bytes, got.GoneBytes, ""
 	r.last.TotalGone += got.GoneBytes
+	if ctx.Err() == nil {
+		r.opt.Duties.Report(duty.Collect, fmt.Sprint(passSubject, branch), err)
+	}
 	switch {
 	case errors.Is(err, chunk.ErrClosed), ctx.Err() != nil:
 	case err != nil:

@@ -14,6 +14,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/objectstore"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -162,10 +163,12 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 		return err
 	}
 	ctx := out.Context()
-	var sendErr error
+	var sendErr, saveErr error
 	problems := 0
 	report := func(problem string) {
-		problems++
+		if problems++; problems == 1 { // recorded at once, in case the run is interrupted
+			saveErr = duty.SaveVerification(s.n.opt.Data, problem)
+		}
 		if sendErr == nil {
 			sendErr = out.Send(&pb.VerifyBackupResponse{Problem: problem})
 		}
@@ -225,9 +228,10 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 		return storeStatus(err)
 	}
 	if problems == 0 {
-		if err := s.n.keepVerified(); err != nil {
-			return storeStatus(err)
-		}
+		saveErr = duty.SaveVerification(s.n.opt.Data, "")
+	}
+	if saveErr != nil {
+		return storeStatus(fmt.Errorf("could not record the result: %w", saveErr))
 	}
 	return out.Send(&pb.VerifyBackupResponse{Done: true, Objects: uint64(scrub.Objects), Bytes: uint64(scrub.Bytes), Layers: uint64(scrub.Layers), Pages: uint64(pages)})
 }

@@ -64,7 +64,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 		}
 		resp.Nodes = append(resp.Nodes, ns)
 	}
-	resp.Follow.Warnings = slices.Concat(resp.Follow.Warnings, storeWarnings(resp))
+	resp.Follow.Warnings = slices.Concat(resp.Follow.Warnings, storeWarnings(resp), dutyWarnings(resp))
 	return resp
 }
 

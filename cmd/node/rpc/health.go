@@ -3,6 +3,7 @@ package rpc
 import (
 	"time"
 
+	"everpage/cmd/node/internal/duty"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -14,9 +15,10 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 	if size, err := disk.Size(n.opt.Data); err == nil {
 		h.DiskBytes = size
 	}
-	if at, ok := n.Verified(); ok {
-		h.VerifiedUs = at.UnixMicro()
+	for _, d := range n.Duties() {
+		h.Duties = append(h.Duties, dutyToWire(d))
 	}
+	h.VerifiedUs = dutyToWire(duty.Verification(n.opt.Data)).LastSuccessUs
 	if h.StoreKey = n.opt.StoreKeys; h.StoreKey != "" {
 		h.StoreKeyCopied = n.keyCopied()
 	}

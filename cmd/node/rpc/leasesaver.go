@@ -2,13 +2,13 @@ package rpc
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/objectstore"
 	"everpage/wal/retry"
 )
@@ -54,7 +54,7 @@ func (n *Services) awaitRoot(ctx context.Context) {
 }
 
 // run saves leases until ctx ends.
-func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objectstore.Objects, log *slog.Logger) {
+func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objectstore.Objects, duties *duty.Board) {
 	saved := &fsm.State{}
 	for failures := 0; ctx.Err() == nil; {
 		s, changed := c.Watch()
@@ -67,10 +67,9 @@ func (l *leaseSaver) run(ctx context.Context, c *cluster.Cluster, objects *objec
 			}
 		}
 		l.report(s.Index, err)
+		duties.Report(duty.Maintain, "recording leases, kept points and sources in the object store", err)
 		if err != nil && ctx.Err() == nil {
-			if failures++; failures == 1 {
-				log.Warn("could not record the leases, kept points and sources in the object store; retrying", "error", err)
-			}
+			failures++
 			_ = retry.Sleep(ctx, savePause.After(failures))
 			continue
 		}

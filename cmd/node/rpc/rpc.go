@@ -107,7 +107,7 @@ func (n *Services) Parts() Options { return n.opt }
 // Run records new leases in the object store until ctx ends.
 func (n *Services) Run(ctx context.Context) error {
 	if n.objects != nil {
-		n.saver.run(ctx, n.cluster, n.objects, n.opt.Log)
+		n.saver.run(ctx, n.cluster, n.objects, n.opt.Duties)
 	}
 	return nil
 }

@@ -7,9 +7,13 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cmd/node/follow"
+	"everpage/cmd/node/internal/duty"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
+
+// backupStages names the duties that StoreHealth lists as stalls.
+var backupStages = map[duty.Kind]string{duty.Archive: "wal", duty.HoldSlot: "slot", duty.Upload: "pages"}
 
 // StoreHealth is what the node knows of the backup without asking the object store; nil if it has none.
 func (n *Services) StoreHealth() *pb.StoreHealth {
@@ -19,8 +23,10 @@ func (n *Services) StoreHealth() *pb.StoreHealth {
 	archiveEvery, backupEvery := n.objects.Intervals()
 	h := &pb.StoreHealth{Problems: problemsToWire(n.objects.Backend.Problems()), ArchiveEverySeconds: archiveEvery.Seconds(), BackupEverySeconds: backupEvery.Seconds()}
 	h.BackupSeen = n.objects.Backend.Seen()
-	for _, s := range n.objects.Stalls() {
-		h.Stalls = append(h.Stalls, &pb.BackupStall{Stage: string(s.Stage), What: s.Stage.What(), Cause: pg.Text(s.Cause.Error()), Seconds: s.For.Seconds(), Overdue: s.Overdue})
+	for _, d := range n.opt.Duties.List() {
+		if f, stage := dutyToWire(d).Failure, backupStages[d.Kind]; f != nil && stage != "" {
+			h.Stalls = append(h.Stalls, &pb.BackupStall{Stage: stage, What: f.Effect, Cause: f.Cause, Seconds: f.Seconds, Overdue: f.Fault})
+		}
 	}
 	if p, exposed := n.objects.ExposedSecret(); exposed {
 		h.ExposedSecret = problemToWire(p)

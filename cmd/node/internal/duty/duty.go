@@ -6,12 +6,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
 
-// Grace is how long a duty may fail before the failure counts as lasting. Elections and restarts take less.
+// Grace is how long a duty may fail before the failure counts as a fault. Elections and restarts take less.
 const Grace = 15 * time.Second
 
 // State is how one duty is going.
@@ -23,8 +25,34 @@ type State struct {
 	FailingFor  time.Duration // since the first of the consecutive failures
 }
 
-// Lasting reports whether the duty has been failing for longer than a transient error explains.
-func (s State) Lasting() bool { return s.Err != nil && s.FailingFor >= Grace }
+// Fault reports whether the duty's failure needs the operator's attention. Any other failure is only a warning.
+func (s State) Fault() bool {
+	switch s.Kind {
+	case Housekeeping:
+		return false
+	case Verify, Prove:
+		return s.Err != nil
+	}
+	return s.Err != nil && s.FailingFor >= Grace
+}
+
+// Effect says what is wrong while the duty fails.
+func (s State) Effect() string {
+	if s.Subject == "" {
+		return kinds[s.Kind].effect
+	}
+	return kinds[s.Kind].effect + ": " + s.Subject
+}
+
+// Cause is Err as one line of limited length. An error may join those of all shards.
+func (s State) Cause() string {
+	const limit = 2000
+	text := strings.ReplaceAll(s.Err.Error(), "\n", "; ")
+	if len(text) > limit {
+		return strings.ToValidUTF8(text[:limit], "") + "..."
+	}
+	return text
+}
 
 // Remedy tells the operator what to do about Err.
 func (s State) Remedy() string {
@@ -49,12 +77,16 @@ type remedyError struct {
 
 func (e *remedyError) Unwrap() error { return e.error }
 
-// Board holds the state of the duties of one source on one node. It is safe for concurrent use, and calls nothing while
-// it holds its lock. The zero value is empty, and a nil Board discards reports.
+// Board holds the state of the duties of one source on one node. It is safe for concurrent use, and may be called with
+// any lock held. The zero value is empty, and a nil Board discards reports.
 type Board struct {
+	Log *slog.Logger // receives each duty's failures, at most one in logEvery; may be nil
+
 	mu      sync.Mutex
 	entries map[key]entry
 }
+
+const logEvery = time.Minute
 
 type key struct {
 	kind    Kind
@@ -65,6 +97,7 @@ type entry struct {
 	succeeded    time.Time
 	err          error
 	failingSince time.Time
+	logged       time.Time
 }
 
 // Report records the outcome of an attempt. A failure stands until the next success or until Forget. A canceled attempt
@@ -88,10 +121,19 @@ func (b *Board) ReportSince(kind Kind, subject string, err error, at time.Time) 
 		e.failingSince = at
 	}
 	e.err = err
+	if err != nil && b.Log != nil && time.Since(e.logged) >= logEvery && kind != Follow { // the follower logs its own
+		e.logged = time.Now()
+		b.Log.Warn(State{Kind: kind, Subject: subject}.Effect(), "duty", kind, "error", err)
+	}
 	if b.entries == nil {
 		b.entries = map[key]entry{}
 	}
 	b.entries[k] = e
+}
+
+// For returns a function that reports duties of one kind, for packages that cannot import this one.
+func (b *Board) For(kind Kind) func(subject string, err error) {
+	return func(subject string, err error) { b.Report(kind, subject, err) }
 }
 
 // Forget removes a duty that has ended or moved to another node.

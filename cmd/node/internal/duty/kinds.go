@@ -9,6 +9,7 @@ const (
 	Commits      Kind = "commits"       // acknowledge the primary's commits as a synchronous standby
 	Slots        Kind = "slots"         // drop replication slots that are no longer needed
 	Archive      Kind = "archive"       // upload WAL
+	ArchiveOld   Kind = "archive-old"   // upload the rest of a timeline that the primary has left
 	HoldSlot     Kind = "hold-slot"     // advance the slot that retains WAL for the archive
 	Upload       Kind = "upload"        // upload the source's pages
 	UploadBranch Kind = "upload-branch" // upload a named branch
@@ -18,7 +19,11 @@ const (
 	Fill         Kind = "fill"          // fetch the shards that are assigned to the node
 	Budget       Kind = "budget"        // stay within the disk budget
 	Collect      Kind = "collect"       // garbage collection
-	Maintain     Kind = "maintain"      // any other recurring task; the subject names it
+	Maintain     Kind = "maintain"      // any other recurring task for a source; the subject names it
+	Node         Kind = "node"          // the same for the node as a whole
+	Housekeeping Kind = "housekeeping"  // a task that neither the history nor its backup depends on
+	Verify       Kind = "verify"        // the last run of everpage verify
+	Prove        Kind = "prove"         // the last run of everpage prove
 )
 
 const (
@@ -33,6 +38,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Archive: {"lag", "WAL is not being archived, so the primary retains it and its disk fills", backupNow},
 	HoldSlot: {"slots", "the slot that retains WAL for the archive is not advancing, so the primary's disk fills",
 		"allow the role used by everpage attach to open an SQL connection to the primary: check pg_hba.conf, dbname and the CONNECT privilege"},
+	ArchiveOld:   {"lag", "the WAL of an old timeline is not being archived", backupNow},
 	Upload:       {"lag", "pages are not being uploaded to the object store", backupNow},
 	UploadBranch: {"duties", "a branch is not being uploaded to the object store", backupNow},
 	Branch:       {"duties", "the WAL of a branch is not being stored or ingested", retried},
@@ -42,10 +48,11 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Budget:       {"disk", "the node cannot keep its disk budget", "run everpage backup now, so that more can be evicted, or restart the node with a larger --disk-budget"},
 	Collect:      {"duties", "garbage collection is failing", retried},
 	Maintain:     {"duties", "a background task is failing", retried},
+	Node:         {"nodes", "a background task is failing", retried},
+	Housekeeping: {"duties", "a background task is failing", retried},
+	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
+	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
 }
 
 // Check names the check of "everpage doctor" under which the duty's failures appear.
 func (k Kind) Check() string { return kinds[k].check }
-
-// Effect says what is wrong while the duty fails.
-func (k Kind) Effect() string { return kinds[k].effect }

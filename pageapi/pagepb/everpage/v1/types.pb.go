@@ -485,6 +485,7 @@ type NodeHealth struct {
 	StoreKeyCopied bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"` // somebody has shown the node a copy of them
 	SlotsError     string                 `protobuf:"bytes,9,opt,name=slots_error,json=slotsError,proto3" json:"slots_error,omitempty"`                // why the primary could not be asked for the slots
 	Store          *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                           // absent without an object store, and in older releases
+	Duties         []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                         // empty in older releases
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -589,6 +590,166 @@ func (x *NodeHealth) GetStore() *StoreHealth {
 	return nil
 }
 
+func (x *NodeHealth) GetDuties() []*Duty {
+	if x != nil {
+		return x.Duties
+	}
+	return nil
+}
+
+// Duty is the state of one background duty of a node, or the last result of everpage verify or everpage prove.
+type Duty struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Subject       string                 `protobuf:"bytes,2,opt,name=subject,proto3" json:"subject,omitempty"`                                     // distinguishes duties of one name, such as those of two branches
+	LastSuccessUs int64                  `protobuf:"varint,3,opt,name=last_success_us,json=lastSuccessUs,proto3" json:"last_success_us,omitempty"` // unix time; 0: none is known
+	Failure       *DutyFailure           `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`                                     // absent if the last attempt succeeded
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Duty) Reset() {
+	*x = Duty{}
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Duty) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Duty) ProtoMessage() {}
+
+func (x *Duty) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Duty.ProtoReflect.Descriptor instead.
+func (*Duty) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Duty) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Duty) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
+}
+
+func (x *Duty) GetLastSuccessUs() int64 {
+	if x != nil {
+		return x.LastSuccessUs
+	}
+	return 0
+}
+
+func (x *Duty) GetFailure() *DutyFailure {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
+type DutyFailure struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Check         string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"` // of everpage doctor, which reports it
+	Effect        string                 `protobuf:"bytes,2,opt,name=effect,proto3" json:"effect,omitempty"`
+	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	Remedy        string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Seconds       float64                `protobuf:"fixed64,5,opt,name=seconds,proto3" json:"seconds,omitempty"` // since the first of the consecutive failures
+	Fault         bool                   `protobuf:"varint,6,opt,name=fault,proto3" json:"fault,omitempty"`      // false: it may be transient, or is harmless
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DutyFailure) Reset() {
+	*x = DutyFailure{}
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DutyFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DutyFailure) ProtoMessage() {}
+
+func (x *DutyFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DutyFailure.ProtoReflect.Descriptor instead.
+func (*DutyFailure) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DutyFailure) GetCheck() string {
+	if x != nil {
+		return x.Check
+	}
+	return ""
+}
+
+func (x *DutyFailure) GetEffect() string {
+	if x != nil {
+		return x.Effect
+	}
+	return ""
+}
+
+func (x *DutyFailure) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *DutyFailure) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *DutyFailure) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+func (x *DutyFailure) GetFault() bool {
+	if x != nil {
+		return x.Fault
+	}
+	return false
+}
+
 // StoreHealth is what a node knows of the backup without asking the object store.
 type StoreHealth struct {
 	state               protoimpl.MessageState `protogen:"open.v1"`
@@ -604,7 +765,7 @@ type StoreHealth struct {
 
 func (x *StoreHealth) Reset() {
 	*x = StoreHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -616,7 +777,7 @@ func (x *StoreHealth) String() string {
 func (*StoreHealth) ProtoMessage() {}
 
 func (x *StoreHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -629,7 +790,7 @@ func (x *StoreHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
 func (*StoreHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *StoreHealth) GetStalls() []*BackupStall {
@@ -688,7 +849,7 @@ type BackupStall struct {
 
 func (x *BackupStall) Reset() {
 	*x = BackupStall{}
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +861,7 @@ func (x *BackupStall) String() string {
 func (*BackupStall) ProtoMessage() {}
 
 func (x *BackupStall) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +874,7 @@ func (x *BackupStall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
 func (*BackupStall) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BackupStall) GetStage() string {
@@ -763,7 +924,7 @@ type StoreProblem struct {
 
 func (x *StoreProblem) Reset() {
 	*x = StoreProblem{}
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -775,7 +936,7 @@ func (x *StoreProblem) String() string {
 func (*StoreProblem) ProtoMessage() {}
 
 func (x *StoreProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -788,7 +949,7 @@ func (x *StoreProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
 func (*StoreProblem) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StoreProblem) GetWhat() string {
@@ -826,7 +987,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +999,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +1012,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -902,7 +1063,7 @@ type LocalHistory struct {
 
 func (x *LocalHistory) Reset() {
 	*x = LocalHistory{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1075,7 @@ func (x *LocalHistory) String() string {
 func (*LocalHistory) ProtoMessage() {}
 
 func (x *LocalHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1088,7 @@ func (x *LocalHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
 func (*LocalHistory) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LocalHistory) GetSeconds() uint64 {
@@ -973,7 +1134,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1146,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1159,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1083,7 +1244,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"gone_bytes\x18\x05 \x01(\x04R\tgoneBytes\x12\x16\n" +
 	"\x06passes\x18\x06 \x01(\x04R\x06passes\x12(\n" +
 	"\x10total_gone_bytes\x18\a \x01(\x04R\x0etotalGoneBytes\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"\xf6\x02\n" +
+	"\x05error\x18\b \x01(\tR\x05error\"\xa1\x03\n" +
 	"\n" +
 	"NodeHealth\x12\x19\n" +
 	"\bclock_us\x18\x01 \x01(\x03R\aclockUs\x12\x1d\n" +
@@ -1100,7 +1261,20 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\vslots_error\x18\t \x01(\tR\n" +
 	"slotsError\x12.\n" +
 	"\x05store\x18\n" +
-	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\"\xbf\x02\n" +
+	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\x12)\n" +
+	"\x06duties\x18\v \x03(\v2\x11.everpage.v1.DutyR\x06duties\"\x90\x01\n" +
+	"\x04Duty\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\tR\asubject\x12&\n" +
+	"\x0flast_success_us\x18\x03 \x01(\x03R\rlastSuccessUs\x122\n" +
+	"\afailure\x18\x04 \x01(\v2\x18.everpage.v1.DutyFailureR\afailure\"\x99\x01\n" +
+	"\vDutyFailure\x12\x14\n" +
+	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
+	"\x06effect\x18\x02 \x01(\tR\x06effect\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x16\n" +
+	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12\x18\n" +
+	"\aseconds\x18\x05 \x01(\x01R\aseconds\x12\x14\n" +
+	"\x05fault\x18\x06 \x01(\bR\x05fault\"\xbf\x02\n" +
 	"\vStoreHealth\x120\n" +
 	"\x06stalls\x18\x01 \x03(\v2\x18.everpage.v1.BackupStallR\x06stalls\x125\n" +
 	"\bproblems\x18\x02 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\x12@\n" +
@@ -1169,7 +1343,7 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),            // 0: everpage.v1.Code
 	(*RelFork)(nil),      // 1: everpage.v1.RelFork
@@ -1178,25 +1352,29 @@ var file_everpage_v1_types_proto_goTypes = []any{
 	(*Target)(nil),       // 4: everpage.v1.Target
 	(*Collecting)(nil),   // 5: everpage.v1.Collecting
 	(*NodeHealth)(nil),   // 6: everpage.v1.NodeHealth
-	(*StoreHealth)(nil),  // 7: everpage.v1.StoreHealth
-	(*BackupStall)(nil),  // 8: everpage.v1.BackupStall
-	(*StoreProblem)(nil), // 9: everpage.v1.StoreProblem
-	(*SlotHealth)(nil),   // 10: everpage.v1.SlotHealth
-	(*LocalHistory)(nil), // 11: everpage.v1.LocalHistory
-	(*DiskBudget)(nil),   // 12: everpage.v1.DiskBudget
+	(*Duty)(nil),         // 7: everpage.v1.Duty
+	(*DutyFailure)(nil),  // 8: everpage.v1.DutyFailure
+	(*StoreHealth)(nil),  // 9: everpage.v1.StoreHealth
+	(*BackupStall)(nil),  // 10: everpage.v1.BackupStall
+	(*StoreProblem)(nil), // 11: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),   // 12: everpage.v1.SlotHealth
+	(*LocalHistory)(nil), // 13: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),   // 14: everpage.v1.DiskBudget
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	10, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	7,  // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
-	8,  // 3: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
-	9,  // 4: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
-	9,  // 5: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
-	6,  // [6:6] is the sub-list for method output_type
-	6,  // [6:6] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	12, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	9,  // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	7,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
+	8,  // 4: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
+	10, // 5: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	11, // 6: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	11, // 7: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -1205,14 +1383,14 @@ func file_everpage_v1_types_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[9].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   12,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,71 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// failingDuties reports the failures that the nodes have assigned to a check. found is what the check itself has found.
+func failingDuties(r *Report, name string, found []Fault) (list []Fault) {
+	for _, n := range r.Status.GetNodes() {
+		for _, d := range n.GetHealth().GetDuties() {
+			f := d.Failure
+			// The check has asked the primary and read the proof, so it knows more about these two.
+			if f == nil || checkOf(r, f) != name || (d.Name == "follow" || d.Name == "prove") && len(found) > 0 {
+				continue
+			}
+			list = append(list, Fault{
+				Node: n.Name, Duty: d.Name, Fault: f.Effect + " (for " + seconds(f.Seconds) + ")", Cause: f.Cause, Cure: f.Remedy, warning: !f.Fault,
+			})
+		}
+	}
+	return list
+}
+
+// checkOf returns the check that reports a failure. A newer node may name one that this release does not have.
+func checkOf(r *Report, f *pb.DutyFailure) string {
+	if slices.ContainsFunc(checks(r), func(c check) bool { return c.name == f.Check && c.applies == nil }) {
+		return f.Check
+	}
+	return "duties"
+}
+
+func dutiesUnchecked(r *Report) []string {
+	reasons := silentNodes(r)
+	for _, n := range r.Status.GetNodes() {
+		if h := n.GetHealth(); h != nil && len(h.Duties) == 0 {
+			reasons = append(reasons, "node "+n.Name+" does not report its background duties")
+		}
+	}
+	return reasons
+}
+
+// nodeWarnings passes on what the nodes warn of, each text once.
+func nodeWarnings(r *Report) (list []Fault) {
+	for _, n := range r.Status.GetNodes() {
+		for _, text := range n.Warnings {
+			if !slices.ContainsFunc(list, func(f Fault) bool { return f.Cause == text }) {
+				list = append(list, Fault{
+					Node: n.Name, Fault: "the node has issued a warning", Cause: text, warning: true,
+					Cure: "act on it if it still applies; a warning about a past event remains until the node restarts",
+				})
+			}
+		}
+	}
+	return list
+}
+
+// LastSuccesses says how long ago each of a node's main duties last succeeded; it is empty if none has.
+func LastSuccesses(h *pb.NodeHealth) string {
+	var list []string
+	for _, d := range h.GetDuties() {
+		if d.Subject == "" && d.LastSuccessUs != 0 {
+			age := time.Duration(max(0, h.ClockUs-d.LastSuccessUs)) * time.Microsecond
+			list = append(list, d.Name+" "+seconds(age.Seconds()))
+		}
+	}
+	return strings.Join(list, ", ")
+}
