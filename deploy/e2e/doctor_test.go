@@ -15,7 +15,7 @@ import (
 	"everpage/deploy/nodetest"
 )
 
-type fault struct{ Check, Node, Fault, Cause, Cure string }
+type fault struct{ Check, Node, Duty, Fault, Cause, Cure string }
 
 // examined is what everpage doctor finds wrong, apart from how full this machine's disk is. Its exit code must agree with that.
 func examined(t *testing.T, n *nodetest.Node) (list []fault) {

@@ -136,6 +136,25 @@ groups:
         annotations:
           summary: 'Source {{ or $labels.source "default" }}: corrupt data was found on the disk of {{ $labels.instance }}'
           description: Reads were served from another replica or the object store, and the shard is being fetched again. Check the disk and the memory of this machine.
+      - alert: EverpageCommitsWaiting
+        expr: max by (job, source) (everpage_duty_fault{duty="commits"}) == 1
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: commits on the primary are waiting for a synchronous standby'
+          description: "`everpage doctor` shows the cause and the remedy."
+      - alert: EverpageVerifyFailed
+        expr: max by (job, source) (everpage_duty_fault{duty="verify"}) == 1
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the latest everpage verify found a problem'
+          description: "`everpage doctor` shows the first problem, and `everpage verify` all of them."
+      - alert: EverpageDutyFailing # the excluded duties have alerts of their own
+        expr: everpage_duty_fault{duty!~"follow|commits|archive|hold-slot|upload|verify|prove"} == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the duty {{ $labels.duty }} is failing on {{ $labels.instance }}'
+          description: "`everpage doctor` shows the cause and the remedy."
       - alert: EverpageNotVerified
         expr: time() - max by (job, source) (everpage_verified_timestamp_seconds) > 35 * 86400
         labels: {severity: ticket}

@@ -398,3 +398,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="EverpageSourceStopped", source="billing"}', value: 1}
           - {labels: '{alertname="EverpageSourceDown", source="crm"}', value: 1}
+  - name: duties fail
+    interval: 1m
+    input_series:
+      - {series: 'everpage_duty_fault{job="everpage", instance="node1", duty="commits"}', values: '1x20'}
+      - {series: 'everpage_duty_fault{job="everpage", instance="node1", duty="verify"}', values: '1x20'}
+      - {series: 'everpage_duty_fault{job="everpage", instance="node1", duty="trim"}', values: '1x20'}
+      - {series: 'everpage_duty_fault{job="everpage", instance="node1", duty="fill"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="EverpageCommitsWaiting"}', value: 1}
+          - {labels: '{alertname="EverpageVerifyFailed"}', value: 1}
+          - {labels: '{alertname="EverpageDutyFailing"}', value: 1}
