@@ -1,6 +1,7 @@
 package pageapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Optio
 		o.Timeline = s.state.Cluster.Control.Copy.Timeline
 	case o.Configuration != nil && keep == 0:
 		// A clone has no archive and no standbys, and is never followed, so its number need not be unique.
-		o.Timeline, o.Reason = s.state.Cluster.Control.Copy.Timeline+1, "cloned by everpage at "+s.LSN().String()
+		o.Timeline, o.Reason = s.state.Cluster.Control.Copy.Timeline+1, cmp.Or(o.Reason, "cloned by everpage at "+s.LSN().String())
 	default:
 		if belowHorizon, err = c.branchOff(ctx, s, &o, keep); err != nil {
 			return nil, err

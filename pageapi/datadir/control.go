@@ -51,6 +51,7 @@ func (b *builder) control(context.Context) error {
 	if b.o.Continue {
 		history = b.o.Parents
 	}
+	b.ownHistory = history
 
 	c.State = pg.DBShutdowned
 	c.Time = b.o.Now.Unix()

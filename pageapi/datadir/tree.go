@@ -182,6 +182,8 @@ type builder struct {
 
 	maybeArchived pg.TimelineID // up to which history files are marked for the archiver, though the archive may have them
 
+	ownHistory []byte // the history file of Options.Timeline; nil for a standby
+
 	subscriptions bool // pg_subscription has pages
 }
 

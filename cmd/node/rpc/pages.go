@@ -333,7 +333,7 @@ func (p *pages) State(ctx context.Context, at pageapi.Position, files bool) (*pa
 	control.Fill(&file)
 	st := &pageapi.ClusterState{LSN: at.LSN, Cluster: datadir.Cluster{Control: file}}
 	if h, ok := p.history(at.Branch, control.Timeline); ok && len(h.Parents) > 0 {
-		st.TimelineHistory = h.Format()
+		st.TimelineHistory = p.historyFile(h, at.Branch, at.LSN)
 	} else if control.Timeline > 1 {
 		return nil, pageapi.Errorf(pageapi.Internal, "the history of timeline %d is unknown", control.Timeline)
 	}
