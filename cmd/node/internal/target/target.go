@@ -151,14 +151,14 @@ func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Tar
 
 // timeTarget finds the first commit or abort in WAL order whose time is after t (at or after with before).
 func (rs *Resolver) timeTarget(branch uint32, progress chunk.Progress, t pg.Timestamp, before bool) (*pageapi.Resolution, error) {
-	if rs.Store.Oldest(branch) == progress.Consistent { // else the first commit that is there tells
-		state, err := ingest.LoadState(rs.Store, branch, progress.Start)
-		if err != nil {
-			return nil, rs.Coded(err)
-		}
-		if oldest := pg.TimestampOf(time.Unix(state.CheckPointTime, 0)); t < oldest {
-			return nil, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the base backup of %s", t.Time().Format(timeLayout), oldest.Time().Format(timeLayout))
-		}
+	// The commit index cannot tell a time before the history from one before its first commit. A time that has expired
+	// since needs no check here: the last commit below the horizon is kept, so it resolves to an LSN that is too old.
+	began, err := baseBackupTime(progress)
+	if err != nil {
+		return nil, rs.Coded(err)
+	}
+	if t < began {
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the base backup of %s", t.Time().Format(timeLayout), began.Time().Format(timeLayout))
 	}
 	c, ok, err := rs.Store.FirstCommitAfter(branch, t, before)
 	if err != nil {
@@ -178,4 +178,15 @@ func (rs *Resolver) timeTarget(branch uint32, progress chunk.Progress, t pg.Time
 			t.Time().Format(timeLayout), last.Time.Time().Format(timeLayout), last.End, r.LSN)
 	}
 	return r, nil
+}
+
+// baseBackupTime returns the time of the checkpoint with which a branch's history begins. It reads the note of the
+// import, which every fork inherits and garbage collection never deletes.
+func baseBackupTime(progress chunk.Progress) (pg.Timestamp, error) {
+	note, err := ingest.NoteOf(progress.Note)
+	if err != nil {
+		return 0, err
+	}
+	control, err := pg.ReadControl(note.ControlFile)
+	return pg.TimestampOf(time.Unix(control.Copy.Time, 0)), err
 }
