@@ -41,6 +41,11 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
+// AmbiguousTargetError is the cause of NotFound for a target that is not on main, but on several other branches.
+type AmbiguousTargetError string
+
+func (e AmbiguousTargetError) Error() string { return string(e) }
+
 // Errorf makes an error with a code.
 func Errorf(code Code, format string, args ...any) error {
 	return &Error{code, fmt.Errorf(format, args...)}
@@ -95,7 +100,11 @@ func toGRPC(err error) error {
 	if err == nil {
 		return nil
 	}
-	return status.Error(grpcCodes[CodeOf(err)], err.Error())
+	s := status.New(grpcCodes[CodeOf(err)], err.Error())
+	if _, ambiguous := errors.AsType[AmbiguousTargetError](err); ambiguous {
+		s, _ = s.WithDetails(&pb.AmbiguousTarget{}) // fails only for the code OK
+	}
+	return s.Err()
 }
 
 // dialError is how gRPC wraps what the system said of a connection.
@@ -128,6 +137,11 @@ func fromGRPC(address string, err error) error {
 		return errTimeout(address)
 	case codes.Unimplemented:
 		return Errorf(Invalid, "node %s %w: %s", address, errUnsupported, s.Message())
+	}
+	for _, detail := range s.Details() {
+		if _, ambiguous := detail.(*pb.AmbiguousTarget); ambiguous {
+			return &Error{NotFound, AmbiguousTargetError(s.Message())}
+		}
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {

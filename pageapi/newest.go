@@ -170,6 +170,9 @@ func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 // resolveAt asks one node.
 func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution, error) {
 	req := &pb.ResolveTargetRequest{Target: targetToWire(t)}
+	if t.CatchUp > 0 {
+		req.CatchUpMs = uint32(min(t.CatchUp, 24*time.Hour).Milliseconds()) + 1
+	}
 	resp, err := n.pages.ResolveTarget(ctx, req)
 	if err != nil {
 		return nil, fromGRPC(n.address, err)
@@ -178,6 +181,9 @@ func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution,
 		return nil, err
 	}
 	r := &Resolution{LSN: pg.LSN(resp.Lsn), Note: resp.Note, Branch: resp.Branch, Major: pg.Major(resp.Major)}
+	if r.Stale = resp.GetStale(); t.CatchUp > 0 && resp.Stale == nil {
+		r.Stale = "the node runs an older release, which does not wait for the primary"
+	}
 	for _, e := range resp.Around {
 		r.Around = append(r.Around, CommitEntry{
 			Start: pg.LSN(e.StartLsn), End: pg.LSN(e.EndLsn), Kind: e.Kind, XID: e.Xid, Time: pg.Timestamp(e.TimeUs), Name: string(e.Name),

@@ -117,6 +117,8 @@ type Target struct {
 	Before bool // leave the target itself out
 	// Anywhere finds the target on another branch where main does not have it.
 	Anywhere bool
+	// CatchUp, for a target on main, is how long the node first waits for the commits that have returned on the primary.
+	CatchUp time.Duration
 }
 
 // Resolution is a target's LSN.
@@ -127,6 +129,8 @@ type Resolution struct {
 	// Branch is the number of the branch that the LSN is of. Main moves when the primary fails over: whoever reads more than once asks for the number.
 	Branch uint32   `json:"branch,omitempty"`
 	Major  pg.Major `json:"-"` // of PostgreSQL on that branch; 0: the node does not tell
+	// Stale says why commits may be missing despite Target.CatchUp.
+	Stale string `json:"-"`
 }
 
 // CommitEntry is a commit, an abort or a restore point.

@@ -183,11 +183,15 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 	if err != nil {
 		return nil, toGRPC(err)
 	}
+	t.CatchUp = time.Duration(req.CatchUpMs) * time.Millisecond
 	r, err := s.pages.Resolve(ctx, t)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
 	resp := &pb.ResolveTargetResponse{Lsn: uint64(r.LSN), Note: r.Note, Branch: r.Branch, Major: uint32(r.Major)}
+	if t.CatchUp > 0 {
+		resp.Stale = &r.Stale
+	}
 	for _, c := range r.Around {
 		resp.Around = append(resp.Around, &pb.CommitEntry{
 			StartLsn: uint64(c.Start), EndLsn: uint64(c.End), Kind: c.Kind, Xid: c.XID, TimeUs: int64(c.Time), Name: []byte(c.Name),

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"everpage/cmd/internal/target"
 	"everpage/cmd/values"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
@@ -124,10 +127,51 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Clie
 			p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
 		})
 		return err
+	}, func() error {
+		if stale := targets.Staleness(); stale != "" && g.output == "json" { // for the console
+			list.Notes = append(list.Notes, stale)
+		}
+		return f.printList(cmd, g, client, list, what)
 	})
-	if err != nil {
-		return err
+	switch {
+	case len(tables) > 0 && (err == nil || exitCode(err) == exitNotFound):
+		g.pointToOtherSources(cmd, searchRelation(datadir.RelName(tables[0]), "changes", cmd.Flags().Arg(0), f.database))
+	case len(tables) == 0 && list != nil:
+		g.pointToOtherSources(cmd, f.searchNotable(list.Span))
 	}
+	return err
+}
+
+// searchNotable searches another source in the period of a span, whose LSNs mean nothing there.
+func (f *changesFlags) searchNotable(like rowout.Span) sourceSearch {
+	spec := target.SpanSpec{Length: f.span.Length}
+	if f.span.From != "" {
+		spec.Since = like.FromTime
+	}
+	if f.span.To != "" && !like.ToTime.IsZero() && !strings.EqualFold(f.span.To, "now") && !strings.EqualFold(f.span.To, "latest") {
+		spec.To = like.ToTime.Format(time.RFC3339Nano)
+	}
+	return func(ctx context.Context, targets *target.Resolver) (found, command string, err error) {
+		err = targets.WithSpan(ctx, spec, func(span rowout.Span) error {
+			list, err := changelist.Notable(ctx, targets.Client, span, f.minRows, func(int, int) {})
+			if err != nil || len(list.Transactions) == 0 {
+				return err
+			}
+			found = fmt.Sprintf("%s with DDL or at least %d rows", count(len(list.Transactions), "transaction"), f.minRows)
+			command = "everpage changes"
+			if f.span.From+f.span.To != "" {
+				command += fmt.Sprintf(" --from %s --to %s --branch %d", span.From, span.To, span.Branch)
+			}
+			if f.minRows != changelist.MinRows {
+				command += fmt.Sprint(" --min-rows ", f.minRows)
+			}
+			return nil
+		}, nil)
+		return found, command, err
+	}
+}
+
+func (f *changesFlags) printList(cmd *cobra.Command, g *globals, client *pageapi.Client, list *changelist.List, what string) (err error) {
 	if cmd.Flags().Changed("limit") {
 		list.Limit(int(min(f.rows.limit, math.MaxInt32)))
 	} else if g.output == "table" {
@@ -246,7 +290,8 @@ type transactionHead struct {
 
 func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
 	ctx := cmd.Context()
-	wanted, err := target.Spec{XID: f.xid, Branch: f.span.Branch}.Parse()
+	spec := target.Spec{XID: f.xid, Branch: f.span.Branch}
+	wanted, err := spec.Parse()
 	if err != nil {
 		return err
 	}
@@ -256,9 +301,12 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 	}
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
 	targets := g.targets(client, "changes")
-	// The transaction may have committed just now.
-	if _, err := targets.Resolve(ctx, target.Spec{Branch: f.span.Branch}); err != nil {
+	// This waits for a transaction that has only just committed. Find also knows subtransactions and other branches.
+	if _, err := targets.Resolve(ctx, spec); pageapi.CodeOf(err) == pageapi.Unavailable {
 		return err
+	}
+	if stale := targets.Staleness(); stale != "" {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", stale)
 	}
 	t, err := source.Find(ctx, wanted.Branch, *wanted.XID)
 	if err != nil {

@@ -80,7 +80,7 @@ func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
 	}
 	return g.targets(client, "diff").WithSpan(ctx, d.span.SpanSpec, func(span rowout.Span) error {
 		return d.compare(cmd, g, pool, span, table)
-	})
+	}, nil)
 }
 
 func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, span rowout.Span, table pgcatalog.RelName) error {

@@ -38,6 +38,8 @@ type globals struct {
 	access  link.Access
 
 	wholeCluster bool // the command is not about one source, so only the command line can set source
+
+	others *otherSources // nil unless the command is about the implied source
 }
 
 // firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.
@@ -180,6 +182,9 @@ func (g *globals) client() (*pageapi.Client, error) {
 	c, err := clientOf(servers, g.access)
 	if err != nil {
 		return nil, err
+	}
+	if g.source == "" && g.others != nil {
+		g.others.start()
 	}
 	if c.UseSource(g.source); g.source == "" && g.wholeCluster {
 		c.UseSource(pageapi.DefaultSource) // see reachCluster

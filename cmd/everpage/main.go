@@ -140,6 +140,7 @@ Nodes, clones and restores require Linux; the other commands also run on macOS.`
 	root.SetGlobalNormalizationFunc(newestName)
 	_ = root.RegisterFlagCompletionFunc("source", g.completeSource) // it fails only for an unknown flag
 	addCommands(root, g)
+	g.noteImpliedSource(root)
 	explainUsage(root)
 	guardFlags(root)
 	return root

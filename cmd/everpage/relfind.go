@@ -82,6 +82,7 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 				if err != nil {
 					return err
 				}
+				defer g.pointToOtherSources(cmd, searchRelation(which.name, "rel find", args[0], database))
 				if len(lives) == 0 {
 					return pageapi.Errorf(pageapi.NotFound, "no relation named %s exists in the retained history", which.name)
 				}
@@ -103,6 +104,21 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 	at.readFlags(c.Flags())
 	c.Flags().StringVar(&database, "database", "", "`name` of the database to search (default: all)")
 	return c
+}
+
+// searchRelation searches another source for a relation, which a subcommand was given as an argument and --database.
+func searchRelation(name datadir.RelName, subcommand, argument, database string) sourceSearch {
+	command := "everpage " + subcommand + " " + shellQuote(argument)
+	if database != "" {
+		command += " --database " + shellQuote(database)
+	}
+	return func(ctx context.Context, targets *target.Resolver) (found, _ string, err error) {
+		lives, err := findRelations(ctx, targets, target.Spec{}, name)
+		if len(lives) > 0 {
+			found = fmt.Sprintf("a relation named %s in its history", name)
+		}
+		return found, command, err
+	}
 }
 
 // findRelations lists the relations that had a name at any time up to a target.

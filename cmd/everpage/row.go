@@ -110,22 +110,20 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 	ctx := cmd.Context()
 	var span rowout.Span
 	var history *rowhistory.History
-	p := newProgress(os.Stderr, g.quiet)
-	err = g.targets(client, "row history").WithSpan(ctx, h.span.SpanSpec, func(held rowout.Span) (err error) {
+	read := func(held rowout.Span) (err error) {
 		span = held
+		p := newProgress(os.Stderr, g.quiet)
+		defer p.done()
 		history, err = rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
 			Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
 			Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
 		})
-		return err
-	})
-	p.done()
-	if errors.Is(err, rowhistory.ErrKey) {
-		return usageError{err}
-	} else if err != nil {
+		if errors.Is(err, rowhistory.ErrKey) {
+			return usageError{err}
+		}
 		return relationError(err)
 	}
-	return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(decoder *rowout.Decoder) error {
+	show := func(decoder *rowout.Decoder) error {
 		options, err := h.rows.options(cmd, g, decoder, "", span)
 		if err != nil {
 			return err
@@ -135,5 +133,8 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 			flags = fmt.Sprint(" --branch ", span.Branch, flags)
 		}
 		return history.Print(cmd.OutOrStdout(), span, options, flags)
+	}
+	return g.targets(client, "row history").WithSpan(ctx, h.span.SpanSpec, read, func() error {
+		return withDecoder(ctx, pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, show)
 	})
 }

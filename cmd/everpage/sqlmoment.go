@@ -16,7 +16,11 @@ import (
 // times in the primary's, which therefore applies.
 func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
 	targets := &target.Resolver{Client: s.client, Timeout: s.timeout, Messages: io.Discard}
-	targets.Zones.Primary = sync.OnceValues(func() (target.PrimaryZones, error) { return target.AskPrimaryZones(ctx, s.client) })
+	targets.Zones.Primary = sync.OnceValues(func() (target.PrimaryZones, error) {
+		ctx, cancel := context.WithTimeout(ctx, s.timeout)
+		defer cancel()
+		return target.AskPrimaryZones(ctx, s.client)
+	})
 	targets.Zones.Caller = func() (*time.Location, error) {
 		if zone == "" {
 			p, err := targets.Zones.Primary()
@@ -29,7 +33,7 @@ func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Mo
 	if err != nil {
 		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: oneLine(target.Help) + ` Run "everpage info" to see the recoverable range.`}
 	}
-	m := sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN, Note: at.Note, Last: at.LastCommit()}
+	m := sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN, Note: at.Note, Last: at.LastCommit(), Latest: at.AtEnd && at.Reading.At.IsZero()}
 	if at.Warning != "" {
 		m.Note = target.JoinNotes(m.Note, "warning: "+at.Warning)
 	}

@@ -27,6 +27,7 @@ type Moment struct {
 	LSN    pg.LSN
 	Last   time.Time // of the last commit before it; zero if that is not known
 	Note   string    // how the target was understood
+	Latest bool      // the target is "now" or "latest", and no restore point has that name
 }
 
 // TargetError is a mistake in what a client asked for. Its hint tells how it is done right.

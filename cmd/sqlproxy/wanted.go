@@ -188,6 +188,7 @@ type fixed struct {
 	Moment
 	err      error
 	sessions int
+	began    time.Time // when the first one arrived
 	left     time.Time // when the last one did
 }
 
@@ -198,6 +199,10 @@ const (
 
 // find tells what a target means. release ends the session that asked.
 func (f *moments) find(user, target, zone string, kept func(Moment) bool, resolve func() (Moment, error)) (m Moment, release func(), err error) {
+	if strings.EqualFold(strings.TrimSpace(target), "latest") { // unlike "now", it is never shared
+		m, err = resolve()
+		return m, func() {}, err
+	}
 	key := [3]string{user, target, zone}
 	f.mu.Lock()
 	x := f.known[key]
@@ -206,7 +211,7 @@ func (f *moments) find(user, target, zone string, kept func(Moment) bool, resolv
 		if f.known == nil || len(f.known) >= maxMoments {
 			f.known = map[[3]string]*fixed{}
 		}
-		x = &fixed{found: make(chan struct{})}
+		x = &fixed{found: make(chan struct{}), began: time.Now()}
 		f.known[key] = x
 	}
 	x.sessions++
@@ -225,5 +230,9 @@ func (f *moments) find(user, target, zone string, kept func(Moment) bool, resolv
 		close(x.found)
 	}
 	<-x.found
-	return x.Moment, release, x.err
+	if m = x.Moment; m.Latest && !first {
+		m.Note = strings.TrimSuffix(fmt.Sprintf(`warning: an earlier session fixed %q %s ago, so later commits are missing; the target "latest" has them; %s`,
+			target, time.Since(x.began).Round(time.Second), m.Note), "; ")
+	}
+	return m, release, x.err
 }

@@ -17,9 +17,9 @@ const (
 	leaseAttempts = 3
 )
 
-// WithSpan resolves a span, and calls read while garbage collection cannot reach it. What read has found is complete
-// only if WithSpan returns nil.
-func (r *Resolver) WithSpan(ctx context.Context, s SpanSpec, read func(rowout.Span) error) error {
+// WithSpan resolves a span, and calls read while garbage collection cannot reach it. Once it is certain that read saw
+// the whole span, WithSpan calls report, if that is not nil. The span stays readable until report returns.
+func (r *Resolver) WithSpan(ctx context.Context, s SpanSpec, read func(rowout.Span) error, report func() error) error {
 	for attempt := 1; ; attempt++ {
 		span, err := r.resolveSpan(ctx, s)
 		if err != nil {
@@ -28,7 +28,7 @@ func (r *Resolver) WithSpan(ctx context.Context, s SpanSpec, read func(rowout.Sp
 		h, err := r.acquire(ctx, span)
 		switch {
 		case err == nil:
-			return h.run(ctx, func() error { return read(span) })
+			return h.run(ctx, func() error { return read(span) }, report)
 		case pageapi.CodeOf(err) != pageapi.OutOfWindow:
 			return err
 		case s.From != "" || attempt == leaseAttempts:
@@ -43,7 +43,7 @@ func (r *Resolver) WithRange(ctx context.Context, from pg.LSN, to pageapi.Positi
 	if err != nil {
 		return err
 	}
-	return h.run(ctx, read)
+	return h.run(ctx, read, nil)
 }
 
 // WithHistory is WithSpan for all retained history up to a position.
@@ -60,7 +60,7 @@ func (r *Resolver) WithHistory(ctx context.Context, to pageapi.Position, read fu
 		}
 		h, err := r.acquire(ctx, rowout.Span{Branch: to.Branch, From: from, To: to.LSN})
 		if err == nil {
-			return h.run(ctx, read)
+			return h.run(ctx, read, nil)
 		}
 		if pageapi.CodeOf(err) != pageapi.OutOfWindow || attempt == leaseAttempts {
 			return err
@@ -88,6 +88,9 @@ func (r *Resolver) acquire(ctx context.Context, span rowout.Span) (*heldSpan, er
 		return nil, notKept(span.From, oldest)
 	}
 	h := &heldSpan{resolver: r, span: span}
+	if r.NoLeases {
+		return h, nil
+	}
 	for _, b := range lineage {
 		first := pageapi.Position{Branch: span.Branch, LSN: max(span.From, pg.LSN(b.ForkLsn)+1)}
 		if first.LSN > span.To {
@@ -112,7 +115,7 @@ func (r *Resolver) acquire(ctx context.Context, span rowout.Span) (*heldSpan, er
 	return h, nil
 }
 
-func (h *heldSpan) run(ctx context.Context, read func() error) error {
+func (h *heldSpan) run(ctx context.Context, read, report func() error) error {
 	defer h.release()
 	if err := read(); err != nil {
 		return err
@@ -120,7 +123,10 @@ func (h *heldSpan) run(ctx context.Context, read func() error) error {
 	if err := h.confirm(ctx); err != nil {
 		return fmt.Errorf("garbage collection may have deleted history while it was read: %w; run the command again", err)
 	}
-	return nil
+	if report == nil {
+		return nil
+	}
+	return report()
 }
 
 // confirm fails unless the leases have lasted until now or, without any, no deletion has been announced.

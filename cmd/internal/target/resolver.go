@@ -10,7 +10,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"everpage/cmd/values"
@@ -26,6 +28,10 @@ type Resolver struct {
 	Zones    Zones
 	Messages io.Writer // receives warnings and notes
 	Quiet    bool      // omit the notes, except for an assumed time zone
+	// NoLeases is for a result that is only a hint. A span is still confirmed.
+	NoLeases bool
+
+	latest *Point // of main, once a node has waited for the primary
 }
 
 // Point is a resolved target.
@@ -33,6 +39,9 @@ type Point struct {
 	pageapi.Resolution
 	Reading Reading // of the target's time, if it has one
 	Warning string
+	AtEnd   bool // the target is the latest state, or a time after the last commit
+
+	anywhere bool // a transaction or a name was searched on all branches
 }
 
 // Position returns the branch and the LSN.
@@ -50,7 +59,15 @@ func (p Point) LastCommit() (at time.Time) {
 
 // Resolve resolves a target and prints its warning. The caller shows the note.
 func (r *Resolver) Resolve(ctx context.Context, s Spec) (Point, error) {
-	p, err := r.lookUp(ctx, s)
+	if r.Zones.Primary == nil { // a target may be looked up twice
+		defer func() { r.Zones.Primary = nil }()
+		r.Zones.Primary = sync.OnceValues(func() (PrimaryZones, error) {
+			ctx, cancel := context.WithTimeout(ctx, r.Timeout)
+			defer cancel()
+			return AskPrimaryZones(ctx, r.Client)
+		})
+	}
+	p, err := r.lookUpCurrent(ctx, s)
 	if err == nil && p.Warning != "" {
 		fmt.Fprintln(r.Messages, "warning:", p.Warning)
 	}
@@ -114,6 +131,13 @@ func (r *Resolver) lookUp(ctx context.Context, s Spec) (p Point, err error) {
 	}
 	p.Resolution, p.Warning = *found, p.Reading.Warning
 	p.Branch, p.Note = cmp.Or(p.Branch, t.Branch), JoinNotes(p.Reading.Echo, p.Note)
+	if t.XID != nil || t.Name != "" {
+		p.anywhere = t.Anywhere
+	} else if t.LSN == 0 {
+		p.AtEnd = t.Time == nil || !slices.ContainsFunc(p.Around, func(e pageapi.CommitEntry) bool {
+			return e.End > p.LSN && e.Time >= *t.Time
+		})
+	}
 	return p, nil
 }
 

@@ -2,6 +2,7 @@ package target
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -75,7 +76,8 @@ func (r *Resolver) lookUpText(ctx context.Context, s Spec) (Point, error) {
 	return p, err
 }
 
-// noSuchRestorePoint tells an unknown name from the other errors with its code, such as a name on several branches.
+// noSuchRestorePoint tells an unknown name from one that is on several branches.
 func noSuchRestorePoint(err error) bool {
-	return pageapi.CodeOf(err) == pageapi.NotFound && strings.Contains(err.Error(), "no restore point is named")
+	_, ambiguous := errors.AsType[pageapi.AmbiguousTargetError](err)
+	return pageapi.CodeOf(err) == pageapi.NotFound && !ambiguous
 }

@@ -54,7 +54,8 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 	for _, x := range found {
 		names = append(names, fmt.Sprintf("--branch %d (%s)", x.Branch, x.LSN))
 	}
-	return nil, pageapi.Errorf(pageapi.NotFound, "the target is not on main, but is on several other branches; specify %s", strings.Join(names, " or "))
+	message := "the target is not on main, but is on several other branches; specify " + strings.Join(names, " or ")
+	return nil, &pageapi.Error{Code: pageapi.NotFound, Err: pageapi.AmbiguousTargetError(message)}
 }
 
 // ownFrom is the LSN beyond which a branch has what main and its own parent don't have.

@@ -2052,8 +2052,10 @@ func (x *ConfigFile) GetContent() []byte {
 }
 
 type ResolveTargetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Target        *Target                `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Target *Target                `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
+	// First wait up to this long until main has every commit that has returned on its server.
+	CatchUpMs     uint32 `protobuf:"varint,2,opt,name=catch_up_ms,json=catchUpMs,proto3" json:"catch_up_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2095,13 +2097,58 @@ func (x *ResolveTargetRequest) GetTarget() *Target {
 	return nil
 }
 
+func (x *ResolveTargetRequest) GetCatchUpMs() uint32 {
+	if x != nil {
+		return x.CatchUpMs
+	}
+	return 0
+}
+
+// AmbiguousTarget is a detail of ResolveTarget's NOT_FOUND: the target is not on main, but on several other branches.
+type AmbiguousTarget struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AmbiguousTarget) Reset() {
+	*x = AmbiguousTarget{}
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AmbiguousTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AmbiguousTarget) ProtoMessage() {}
+
+func (x *AmbiguousTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AmbiguousTarget.ProtoReflect.Descriptor instead.
+func (*AmbiguousTarget) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
+}
+
 type ResolveTargetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	Note          string                 `protobuf:"bytes,2,opt,name=note,proto3" json:"note,omitempty"` // told to the user: that the target was clamped, for example
 	Around        []*CommitEntry         `protobuf:"bytes,3,rep,name=around,proto3" json:"around,omitempty"`
-	Branch        uint32                 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"` // that the LSN is of: main's number, where main was asked for
-	Major         uint32                 `protobuf:"varint,5,opt,name=major,proto3" json:"major,omitempty"`   // of PostgreSQL on that branch; 0: the node does not tell
+	Branch        uint32                 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`    // that the LSN is of: main's number, where main was asked for
+	Major         uint32                 `protobuf:"varint,5,opt,name=major,proto3" json:"major,omitempty"`      // of PostgreSQL on that branch; 0: the node does not tell
+	Stale         *string                `protobuf:"bytes,6,opt,name=stale,proto3,oneof" json:"stale,omitempty"` // only with catch_up_ms: why commits may be missing, or empty if none is
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2109,7 +2156,7 @@ type ResolveTargetResponse struct {
 
 func (x *ResolveTargetResponse) Reset() {
 	*x = ResolveTargetResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2168,7 @@ func (x *ResolveTargetResponse) String() string {
 func (*ResolveTargetResponse) ProtoMessage() {}
 
 func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[30]
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2181,7 @@ func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTargetResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTargetResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResolveTargetResponse) GetLsn() uint64 {
@@ -2172,6 +2219,13 @@ func (x *ResolveTargetResponse) GetMajor() uint32 {
 	return 0
 }
 
+func (x *ResolveTargetResponse) GetStale() string {
+	if x != nil && x.Stale != nil {
+		return *x.Stale
+	}
+	return ""
+}
+
 func (x *ResolveTargetResponse) GetChecksum() uint64 {
 	if x != nil {
 		return x.Checksum
@@ -2193,7 +2247,7 @@ type CommitEntry struct {
 
 func (x *CommitEntry) Reset() {
 	*x = CommitEntry{}
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2259,7 @@ func (x *CommitEntry) String() string {
 func (*CommitEntry) ProtoMessage() {}
 
 func (x *CommitEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2272,7 @@ func (x *CommitEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitEntry.ProtoReflect.Descriptor instead.
 func (*CommitEntry) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CommitEntry) GetStartLsn() uint64 {
@@ -2277,7 +2331,7 @@ type LeaseLsnRequest struct {
 
 func (x *LeaseLsnRequest) Reset() {
 	*x = LeaseLsnRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2343,7 @@ func (x *LeaseLsnRequest) String() string {
 func (*LeaseLsnRequest) ProtoMessage() {}
 
 func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2356,7 @@ func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnRequest.ProtoReflect.Descriptor instead.
 func (*LeaseLsnRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LeaseLsnRequest) GetBranch() uint32 {
@@ -2359,7 +2413,7 @@ type LeaseLsnResponse struct {
 
 func (x *LeaseLsnResponse) Reset() {
 	*x = LeaseLsnResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2425,7 @@ func (x *LeaseLsnResponse) String() string {
 func (*LeaseLsnResponse) ProtoMessage() {}
 
 func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2438,7 @@ func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnResponse.ProtoReflect.Descriptor instead.
 func (*LeaseLsnResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LeaseLsnResponse) GetLease() uint64 {
@@ -2425,7 +2479,7 @@ type GetFingerprintRequest struct {
 
 func (x *GetFingerprintRequest) Reset() {
 	*x = GetFingerprintRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2491,7 @@ func (x *GetFingerprintRequest) String() string {
 func (*GetFingerprintRequest) ProtoMessage() {}
 
 func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2504,7 @@ func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintRequest.ProtoReflect.Descriptor instead.
 func (*GetFingerprintRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetFingerprintRequest) GetAt() *Position {
@@ -2482,7 +2536,7 @@ type GetFingerprintResponse struct {
 
 func (x *GetFingerprintResponse) Reset() {
 	*x = GetFingerprintResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2548,7 @@ func (x *GetFingerprintResponse) String() string {
 func (*GetFingerprintResponse) ProtoMessage() {}
 
 func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2561,7 @@ func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintResponse.ProtoReflect.Descriptor instead.
 func (*GetFingerprintResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetFingerprintResponse) GetCluster() string {
@@ -2567,7 +2621,7 @@ type GetShardMapRequest struct {
 
 func (x *GetShardMapRequest) Reset() {
 	*x = GetShardMapRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[36]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2633,7 @@ func (x *GetShardMapRequest) String() string {
 func (*GetShardMapRequest) ProtoMessage() {}
 
 func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[36]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2646,7 @@ func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapRequest.ProtoReflect.Descriptor instead.
 func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{37}
 }
 
 type GetShardMapResponse struct {
@@ -2616,7 +2670,7 @@ type GetShardMapResponse struct {
 
 func (x *GetShardMapResponse) Reset() {
 	*x = GetShardMapResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[37]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2682,7 @@ func (x *GetShardMapResponse) String() string {
 func (*GetShardMapResponse) ProtoMessage() {}
 
 func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[37]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2695,7 @@ func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapResponse.ProtoReflect.Descriptor instead.
 func (*GetShardMapResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetShardMapResponse) GetEpoch() uint64 {
@@ -2746,7 +2800,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_everpage_v1_page_proto_msgTypes[38]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2758,7 +2812,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[38]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2771,7 +2825,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Node) GetName() string {
@@ -2804,7 +2858,7 @@ type ShardReplicas struct {
 
 func (x *ShardReplicas) Reset() {
 	*x = ShardReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[39]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2816,7 +2870,7 @@ func (x *ShardReplicas) String() string {
 func (*ShardReplicas) ProtoMessage() {}
 
 func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[39]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2829,7 +2883,7 @@ func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplicas.ProtoReflect.Descriptor instead.
 func (*ShardReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ShardReplicas) GetNodes() []uint32 {
@@ -2851,7 +2905,7 @@ type ChunkReplicas struct {
 
 func (x *ChunkReplicas) Reset() {
 	*x = ChunkReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[40]
+	mi := &file_everpage_v1_page_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2863,7 +2917,7 @@ func (x *ChunkReplicas) String() string {
 func (*ChunkReplicas) ProtoMessage() {}
 
 func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[40]
+	mi := &file_everpage_v1_page_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2876,7 +2930,7 @@ func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkReplicas.ProtoReflect.Descriptor instead.
 func (*ChunkReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ChunkReplicas) GetRel() *RelFork {
@@ -3062,16 +3116,20 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"ConfigFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
-	"\acontent\x18\x03 \x01(\fR\acontent\"C\n" +
+	"\acontent\x18\x03 \x01(\fR\acontent\"c\n" +
 	"\x14ResolveTargetRequest\x12+\n" +
-	"\x06target\x18\x01 \x01(\v2\x13.everpage.v1.TargetR\x06target\"\xb9\x01\n" +
+	"\x06target\x18\x01 \x01(\v2\x13.everpage.v1.TargetR\x06target\x12\x1e\n" +
+	"\vcatch_up_ms\x18\x02 \x01(\rR\tcatchUpMs\"\x11\n" +
+	"\x0fAmbiguousTarget\"\xde\x01\n" +
 	"\x15ResolveTargetResponse\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x120\n" +
 	"\x06around\x18\x03 \x03(\v2\x18.everpage.v1.CommitEntryR\x06around\x12\x16\n" +
 	"\x06branch\x18\x04 \x01(\rR\x06branch\x12\x14\n" +
-	"\x05major\x18\x05 \x01(\rR\x05major\x12\x1a\n" +
-	"\bchecksum\x18\x0f \x01(\x04R\bchecksum\"\x96\x01\n" +
+	"\x05major\x18\x05 \x01(\rR\x05major\x12\x19\n" +
+	"\x05stale\x18\x06 \x01(\tH\x00R\x05stale\x88\x01\x01\x12\x1a\n" +
+	"\bchecksum\x18\x0f \x01(\x04R\bchecksumB\b\n" +
+	"\x06_stale\"\x96\x01\n" +
 	"\vCommitEntry\x12\x1b\n" +
 	"\tstart_lsn\x18\x01 \x01(\x04R\bstartLsn\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12\x12\n" +
@@ -3165,7 +3223,7 @@ func file_everpage_v1_page_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_page_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_everpage_v1_page_proto_goTypes = []any{
 	(Absence)(0),                      // 0: everpage.v1.Absence
 	(*GetPagesRequest)(nil),           // 1: everpage.v1.GetPagesRequest
@@ -3198,46 +3256,47 @@ var file_everpage_v1_page_proto_goTypes = []any{
 	(*Origin)(nil),                    // 28: everpage.v1.Origin
 	(*ConfigFile)(nil),                // 29: everpage.v1.ConfigFile
 	(*ResolveTargetRequest)(nil),      // 30: everpage.v1.ResolveTargetRequest
-	(*ResolveTargetResponse)(nil),     // 31: everpage.v1.ResolveTargetResponse
-	(*CommitEntry)(nil),               // 32: everpage.v1.CommitEntry
-	(*LeaseLsnRequest)(nil),           // 33: everpage.v1.LeaseLsnRequest
-	(*LeaseLsnResponse)(nil),          // 34: everpage.v1.LeaseLsnResponse
-	(*GetFingerprintRequest)(nil),     // 35: everpage.v1.GetFingerprintRequest
-	(*GetFingerprintResponse)(nil),    // 36: everpage.v1.GetFingerprintResponse
-	(*GetShardMapRequest)(nil),        // 37: everpage.v1.GetShardMapRequest
-	(*GetShardMapResponse)(nil),       // 38: everpage.v1.GetShardMapResponse
-	(*Node)(nil),                      // 39: everpage.v1.Node
-	(*ShardReplicas)(nil),             // 40: everpage.v1.ShardReplicas
-	(*ChunkReplicas)(nil),             // 41: everpage.v1.ChunkReplicas
-	(*Position)(nil),                  // 42: everpage.v1.Position
-	(*RelFork)(nil),                   // 43: everpage.v1.RelFork
-	(*Status)(nil),                    // 44: everpage.v1.Status
-	(*Target)(nil),                    // 45: everpage.v1.Target
+	(*AmbiguousTarget)(nil),           // 31: everpage.v1.AmbiguousTarget
+	(*ResolveTargetResponse)(nil),     // 32: everpage.v1.ResolveTargetResponse
+	(*CommitEntry)(nil),               // 33: everpage.v1.CommitEntry
+	(*LeaseLsnRequest)(nil),           // 34: everpage.v1.LeaseLsnRequest
+	(*LeaseLsnResponse)(nil),          // 35: everpage.v1.LeaseLsnResponse
+	(*GetFingerprintRequest)(nil),     // 36: everpage.v1.GetFingerprintRequest
+	(*GetFingerprintResponse)(nil),    // 37: everpage.v1.GetFingerprintResponse
+	(*GetShardMapRequest)(nil),        // 38: everpage.v1.GetShardMapRequest
+	(*GetShardMapResponse)(nil),       // 39: everpage.v1.GetShardMapResponse
+	(*Node)(nil),                      // 40: everpage.v1.Node
+	(*ShardReplicas)(nil),             // 41: everpage.v1.ShardReplicas
+	(*ChunkReplicas)(nil),             // 42: everpage.v1.ChunkReplicas
+	(*Position)(nil),                  // 43: everpage.v1.Position
+	(*RelFork)(nil),                   // 44: everpage.v1.RelFork
+	(*Status)(nil),                    // 45: everpage.v1.Status
+	(*Target)(nil),                    // 46: everpage.v1.Target
 }
 var file_everpage_v1_page_proto_depIdxs = []int32{
-	42, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
-	43, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
-	44, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
-	43, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
-	38, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
-	42, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
-	43, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
-	42, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
+	43, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
+	44, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
+	45, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
+	44, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
+	39, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
+	43, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
+	44, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
+	43, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
 	7,  // 8: everpage.v1.ListRelationsResponse.relations:type_name -> everpage.v1.Relation
-	43, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
-	42, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
-	42, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
+	44, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
+	43, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
+	43, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
 	12, // 12: everpage.v1.ListSlruSegmentsResponse.segments:type_name -> everpage.v1.SlruSegment
-	42, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
-	43, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
+	43, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
+	44, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
 	15, // 15: everpage.v1.GetPageHistoryResponse.versions:type_name -> everpage.v1.PageVersion
-	42, // 16: everpage.v1.ListChangedBlocksRequest.at:type_name -> everpage.v1.Position
-	43, // 17: everpage.v1.ListChangedBlocksRequest.files:type_name -> everpage.v1.RelFork
+	43, // 16: everpage.v1.ListChangedBlocksRequest.at:type_name -> everpage.v1.Position
+	44, // 17: everpage.v1.ListChangedBlocksRequest.files:type_name -> everpage.v1.RelFork
 	17, // 18: everpage.v1.ListChangedBlocksRequest.excluded:type_name -> everpage.v1.ChunkID
 	17, // 19: everpage.v1.ListChangedBlocksRequest.chunks:type_name -> everpage.v1.ChunkID
-	43, // 20: everpage.v1.ChunkID.rel:type_name -> everpage.v1.RelFork
-	42, // 21: everpage.v1.ListCommitsRequest.at:type_name -> everpage.v1.Position
-	42, // 22: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
+	44, // 20: everpage.v1.ChunkID.rel:type_name -> everpage.v1.RelFork
+	43, // 21: everpage.v1.ListCommitsRequest.at:type_name -> everpage.v1.Position
+	43, // 22: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
 	24, // 23: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
 	25, // 24: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
 	26, // 25: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
@@ -3245,15 +3304,15 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	28, // 27: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
 	29, // 28: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
 	23, // 29: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
-	43, // 30: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
-	45, // 31: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
-	32, // 32: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
-	42, // 33: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
+	44, // 30: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
+	46, // 31: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
+	33, // 32: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
+	43, // 33: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
 	0,  // 34: everpage.v1.GetFingerprintResponse.absence:type_name -> everpage.v1.Absence
-	39, // 35: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
-	40, // 36: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
-	41, // 37: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
-	43, // 38: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
+	40, // 35: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
+	41, // 36: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
+	42, // 37: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
+	44, // 38: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
 	1,  // 39: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
 	3,  // 40: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
 	5,  // 41: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
@@ -3262,9 +3321,9 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	13, // 44: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
 	21, // 45: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
 	30, // 46: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
-	33, // 47: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
-	37, // 48: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
-	35, // 49: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
+	34, // 47: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
+	38, // 48: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
+	36, // 49: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
 	16, // 50: everpage.v1.PageService.ListChangedBlocks:input_type -> everpage.v1.ListChangedBlocksRequest
 	19, // 51: everpage.v1.PageService.ListCommits:input_type -> everpage.v1.ListCommitsRequest
 	2,  // 52: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
@@ -3274,10 +3333,10 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	11, // 56: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
 	14, // 57: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
 	22, // 58: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
-	31, // 59: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
-	34, // 60: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
-	38, // 61: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
-	36, // 62: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
+	32, // 59: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
+	35, // 60: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
+	39, // 61: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
+	37, // 62: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
 	18, // 63: everpage.v1.PageService.ListChangedBlocks:output_type -> everpage.v1.ListChangedBlocksResponse
 	20, // 64: everpage.v1.PageService.ListCommits:output_type -> everpage.v1.ListCommitsResponse
 	52, // [52:65] is the sub-list for method output_type
@@ -3293,13 +3352,14 @@ func file_everpage_v1_page_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_init()
+	file_everpage_v1_page_proto_msgTypes[31].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_page_proto_rawDesc), len(file_everpage_v1_page_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

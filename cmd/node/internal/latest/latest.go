@@ -1,0 +1,197 @@
+// Package latest waits until a node has every commit that has returned on the primary.
+//
+// The primary's flush position covers the synchronous commits. Its insert position covers all, but an idle primary can
+// leave the WAL before it unflushed for many seconds. So if the two differ, the node asks which of the transactions
+// that it sees in progress have committed, and waits only for those.
+package latest
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"log/slog"
+	"slices"
+	"time"
+
+	"everpage/chunk"
+	"everpage/cluster/fsm"
+	"everpage/wal"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+	"everpage/wal/stream"
+)
+
+const (
+	askTimeout    = 3 * time.Second // for each question to the primary
+	maxSessions   = 2               // on the primary at a time
+	maxInProgress = 10_000          // transactions in one question
+	pollInterval  = 2 * time.Millisecond
+)
+
+// The errors of Wait. Every user of the SQL endpoint may see them, so they name neither a server nor a role.
+var (
+	errDetached   = errors.New("no primary is attached")
+	errNewHistory = errors.New("the base backup of a new history is still being imported")
+	errNoAnswer   = errors.New("the primary could not be asked for its latest commit")
+	errSetBack    = errors.New("the primary has less WAL than the history")
+	errBehind     = errors.New("the node did not catch up with the primary within the timeout")
+)
+
+// Waiter waits for the primary of one source. It is safe for concurrent use.
+type Waiter struct {
+	store    *chunk.Store
+	state    func() *fsm.State
+	log      *slog.Logger
+	sessions chan struct{}
+}
+
+// New returns a Waiter. It connects to the primary only for the duration of a question.
+func New(store *chunk.Store, state func() *fsm.State, log *slog.Logger) *Waiter {
+	return &Waiter{store: store, state: state, log: log, sessions: make(chan struct{}, maxSessions)}
+}
+
+// Wait returns nil once main has every commit that returned before the call. An error says why it may not have them.
+func (w *Waiter) Wait(ctx context.Context) error {
+	p, err := w.awaitFlushed(ctx)
+	if err != nil || w.hasInserted(p) {
+		return err
+	}
+	if p.Inserted != 0 {
+		if err := w.awaitAsynchronous(ctx, p); err == nil || errors.Is(err, errBehind) {
+			return err
+		}
+	}
+	// The transactions cannot be compared, for example because other nodes have pg_xact. Rely on the WAL writer.
+	due := time.Now().Add(p.FlushDelay)
+	if err := until(ctx, func() bool { return w.hasInserted(p) || time.Now().After(due) }); err != nil || w.hasInserted(p) {
+		return err
+	}
+	_, err = w.awaitFlushed(ctx)
+	return err
+}
+
+// awaitFlushed asks the primary for its position, and waits for the WAL that it has flushed.
+func (w *Waiter) awaitFlushed(ctx context.Context) (p stream.WALEnd, err error) {
+	s := w.state()
+	switch {
+	case s.Follow.Conninfo == "":
+		return p, errDetached
+	case s.Beginning():
+		return p, errNewHistory
+	}
+	before, _ := w.store.Progress(s.Main)
+	err = w.ask(ctx, func(ctx context.Context, c *stream.Conn) (err error) {
+		p, err = stream.ReadWALEnd(ctx, c, identityOf(s))
+		return err
+	}, stream.SQL, stream.Replication)
+	if err != nil {
+		return p, err
+	}
+	if before.Timeline == p.Timeline && before.Readable > p.Flushed+wal.LongPageHeaderSize {
+		return p, errSetBack
+	}
+	return p, until(ctx, func() bool { _, lsn := w.readable(p); return lsn >= p.Flushed })
+}
+
+// awaitAsynchronous waits for the commits between the flush position and the insert position.
+func (w *Waiter) awaitAsynchronous(ctx context.Context, p stream.WALEnd) error {
+	xids, err := w.inProgress(ctx, p, func(yield func(uint64) bool) {
+		for xid := p.FirstXID; xid < p.EndXID && yield(xid); xid++ {
+		}
+	})
+	if err != nil || len(xids) == 0 {
+		return err
+	}
+	err = w.ask(ctx, func(ctx context.Context, c *stream.Conn) (err error) {
+		xids, err = stream.Committed(ctx, c, xids)
+		return err
+	}, stream.SQL)
+	for err == nil && len(xids) > 0 {
+		if retry.Sleep(ctx, pollInterval) != nil {
+			return errBehind
+		}
+		xids, err = w.inProgress(ctx, p, slices.Values(xids))
+	}
+	return err
+}
+
+// inProgress returns those of some transactions whose end this node has not ingested. It returns none once the node has
+// reached the insert position.
+func (w *Waiter) inProgress(ctx context.Context, p stream.WALEnd, xids iter.Seq[uint64]) (open []uint64, err error) {
+	branch, lsn := w.readable(p)
+	page, loaded := make([]byte, pg.BlockSize), ^uint32(0)
+	for full := range xids {
+		xid := pg.TransactionID(full)
+		if number := xid / pg.XactsPerPage; number != loaded {
+			if w.hasInserted(p) {
+				return nil, nil
+			}
+			loaded = number
+			if err := w.store.Page(ctx, branch, pg.SLRUPage(pg.Xact, number), lsn, page); errors.Is(err, chunk.ErrNotFound) {
+				clear(page) // the record that creates it is not flushed either
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		if status := heap.StatusOf(page, xid); xid >= pg.FirstNormalXID && status != heap.Committed && status != heap.Aborted {
+			if open = append(open, full); len(open) > maxInProgress {
+				return nil, errors.New("too many transactions are in progress")
+			}
+		}
+	}
+	return open, nil
+}
+
+// readable returns main and its latest LSN. Both are 0 until main has followed the primary to its timeline.
+func (w *Waiter) readable(p stream.WALEnd) (uint32, pg.LSN) {
+	main := w.state().Branch(0)
+	if main == nil || main.Timeline != p.Timeline {
+		return 0, 0
+	}
+	progress, _ := w.store.Progress(main.Number)
+	return main.Number, progress.Readable
+}
+
+func (w *Waiter) hasInserted(p stream.WALEnd) bool {
+	_, lsn := w.readable(p)
+	return p.Inserted != 0 && lsn >= p.Inserted
+}
+
+// ask calls question with a new connection of each mode in turn, until it succeeds.
+func (w *Waiter) ask(ctx context.Context, question func(context.Context, *stream.Conn) error, modes ...stream.Mode) error {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	select {
+	case w.sessions <- struct{}{}:
+		defer func() { <-w.sessions }()
+	case <-ctx.Done():
+		return errNoAnswer
+	}
+	s := w.state()
+	for _, mode := range modes {
+		c, err := stream.ConnectOne(ctx, s.Follow.Conninfo, mode, "everpage position", identityOf(s))
+		if err == nil {
+			err = question(ctx, c)
+			c.Close()
+		}
+		if err == nil {
+			return nil
+		}
+		w.log.Debug("could not ask the primary for its latest commit", "error", err)
+	}
+	return errNoAnswer
+}
+
+func identityOf(s *fsm.State) stream.ServerIdentity {
+	return stream.ServerIdentity{SystemID: s.Follow.SystemIdentifier, Timeline: s.FollowedTimeline()}
+}
+
+func until(ctx context.Context, done func() bool) error {
+	for !done() {
+		if retry.Sleep(ctx, pollInterval) != nil {
+			return errBehind
+		}
+	}
+	return nil
+}
