@@ -39,6 +39,8 @@ type pages struct {
 	// settle waits until the latest LSN of a branch can be told.
 	settle func(ctx context.Context, branch uint32) error
 	state  func() *fsm.State
+	// catchUp waits for the commits that have returned, and says why some may be missing.
+	catchUp func(ctx context.Context, t *pageapi.Target) (stale string)
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
 	files       func(branch uint32, at pg.LSN) (files []ingest.ConfigFile, known, partly bool, err error)
 	askForFiles func(ctx context.Context, branch uint32, at pg.LSN) (current bool)
@@ -421,7 +423,15 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 		return nil, pageapi.Errorf(pageapi.Denied, "%s may not look into branch %d", who, t.Branch)
 	}
 	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
-	return resolver.Resolve(ctx, t)
+	var stale string
+	if t.CatchUp > 0 {
+		stale = p.catchUp(ctx, &t)
+	}
+	r, err := resolver.Resolve(ctx, t)
+	if err == nil {
+		r.Stale = stale
+	}
+	return r, err
 }
 
 // locate is target.Resolver.Locate.

@@ -15,6 +15,7 @@ import (
 	"everpage/cmd/node/diskcache"
 	"everpage/cmd/node/follow"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/latest"
 	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/inventory"
 	"everpage/cmd/node/keys"
@@ -62,7 +63,8 @@ type Services struct {
 	objects    *objectstore.Objects
 	pages      *pages
 	pageServer *pageapi.Server
-	began      time.Time // when the node was ready to answer, which may be long after its start
+	began      time.Time      // when the node was ready to answer, which may be long after its start
+	latest     *latest.Waiter // nil in the view of a named branch
 	saver      leaseSaver
 	inspectors atomic.Int32 // see Inspect
 
@@ -74,6 +76,7 @@ type Services struct {
 // New answers nothing until it is added to the Server.
 func New(opt Options) *Services {
 	n := newServices(opt)
+	n.latest = latest.New(n.store, n.cluster.State, opt.Log)
 	n.pages.maps = new(atomic.Pointer[placement.Map])
 	n.Refresh(n.cluster.State())
 	return n
@@ -84,7 +87,7 @@ func newServices(opt Options) *Services {
 		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
 	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, settle: n.settle, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
-		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask}
+		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask, catchUp: n.catchUp}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
 	}
