@@ -16,8 +16,8 @@ func newDetach(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "detach",
 		Short: "Detach the primary and drop the replication slots",
-		Long: `Stop streaming WAL from the primary, and drop the cluster's replication slots on it. If the primary
-is unreachable, the command prints the SQL that drops them.
+		Long: `Stop streaming WAL from the primary, and drop the cluster's replication slots on it and on former
+primaries. If a server is unreachable, the command names it and prints the SQL that drops them.
 
 The history is kept, and a later "everpage attach" resumes it. To delete it, use
 "everpage history drop".`,
@@ -67,6 +67,6 @@ func printDetached(w io.Writer, resp *pb.DetachResponse) {
 		fmt.Fprintln(w, resp.Message)
 	}
 	if resp.Sql != "" {
-		fmt.Fprintf(w, "run this on the primary; otherwise the slots retain WAL until its disk is full:\n  %s\n", resp.Sql)
+		fmt.Fprintf(w, "run this on each server named above; otherwise the slots retain WAL until its disk is full:\n  %s\n", resp.Sql)
 	}
 }

@@ -83,8 +83,8 @@ names it. --undo allows it to receive shards again.
 		g.nodeAction("remove", "Remove a node from the cluster permanently", `Remove a node from the cluster permanently, and drop its replication slot. Stop the node. To let it
 join again, start it with an empty --data.
 
-The command fails if the node holds the only replica of a shard. --force removes the node anyway,
-and the history of that shard is lost.`),
+The command fails if the node holds the only replica of a shard, or if it is running and a primary
+needs it as a synchronous standby. With --force, the shard's history is lost, or the commits hang.`),
 		newSurvive(g))
 	return c
 }
@@ -111,7 +111,7 @@ func (g *globals) nodeAction(action, short, long string) *cobra.Command {
 	if action == "drain" {
 		c.Flags().BoolVar(&undo, "undo", false, "allow the node to receive shards again")
 	} else {
-		c.Flags().BoolVar(&force, "force", false, "remove the node even if it holds the only replica of a shard")
+		c.Flags().BoolVar(&force, "force", false, "remove the node even if it holds the only replica of a shard, or commits wait for it")
 	}
 	return c
 }
@@ -303,6 +303,6 @@ func newCluster(g *globals) *cobra.Command {
 				return err
 			})
 		},
-	})
+	}, newForgetServer(g))
 	return c
 }

@@ -20,7 +20,8 @@ type sourceRemovalView struct {
 	Removed      bool     `json:"removed"`
 	DeletedHours uint32   `json:"deleted_in_hours,omitempty"`
 	DroppedSlots []string `json:"dropped_slots,omitempty"`
-	SQL          string   `json:"sql,omitempty"` // that drops the slots that are left
+	SQL          string   `json:"sql,omitempty"`     // that drops the slots that are left
+	Message      string   `json:"message,omitempty"` // names their servers
 }
 
 func newSourceRemove(g *globals) *cobra.Command {
@@ -78,6 +79,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 				return err
 			}
 			v.Removed, v.DeletedHours, v.DroppedSlots, v.SQL = true, after.Hours, detached.DroppedSlots, detached.Sql
+			v.Message = detached.Message
 			return g.print(w, v, func(w io.Writer) error {
 				printDetached(w, detached)
 				_, err := fmt.Fprintf(w, "source %q is removed, and its data will be deleted in %s\nuntil then, \"everpage source rm %[1]s --undo\" restores it\n",

@@ -183,5 +183,5 @@ func (n *node) runSource(ctx context.Context, source fsm.SourceInfo, stay fsm.Ho
 	}
 	n.server.Add(s.services)
 	defer n.server.Remove(source.ID, nil)
-	return runAll(ctx, append(s.parts, s.follower.Host.Run))
+	return runAll(ctx, s.parts)
 }

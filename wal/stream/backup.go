@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -22,7 +24,14 @@ type BackupOptions struct {
 	Begin         func(BackupStart) error // called before the first file
 	Progress      func(done, total int64) // bytes; called about every MB. total is the server's estimate
 	Warn          func(warning string)    // what the server warns of, as blocks with wrong checksums
+	StallTimeout  time.Duration           // a server that sends no data for so long is given up; default 2 minutes
 }
+
+const (
+	defaultBackupStall = 2 * time.Minute
+	// backupStartTimeout allows for the checkpoint and the size estimate, during which the server is silent.
+	backupStartTimeout = 30 * time.Minute
+)
 
 // BackupStart is what is known before the first file.
 type BackupStart struct {
@@ -124,7 +133,9 @@ func (b *backup) run() error {
 	if err := b.w.query(backupCommand(major, b.o)); err != nil {
 		return err
 	}
+	b.w.stall = backupStartTimeout
 	order, err := b.header()
+	b.w.stall = cmp.Or(b.o.StallTimeout, defaultBackupStall)
 	if err != nil {
 		return err
 	}

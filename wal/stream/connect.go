@@ -17,11 +17,12 @@ import (
 
 // Conn is a connection to a server, for one goroutine at a time.
 type Conn struct {
-	pgc   *pgconn.PgConn
-	where string
-	user  string
-	mode  Mode
-	major pg.Major
+	pgc     *pgconn.PgConn
+	where   string
+	address string
+	user    string
+	mode    Mode
+	major   pg.Major
 }
 
 // Connect opens a connection for SQL or replication. The application name is what pg_stat_replication shows and synchronous_standby_names
@@ -36,11 +37,12 @@ func Connect(ctx context.Context, conninfo string, mode Mode, applicationName st
 }
 
 func connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) {
+	addressOf := traceAddress(cfg)
 	pgc, err := pgconn.ConnectConfig(ctx, cfg)
 	if err != nil {
 		return nil, explainConnect(ctx, cfg, mode, err)
 	}
-	c := &Conn{pgc: pgc, where: describe(cfg), user: cfg.User, mode: mode}
+	c := &Conn{pgc: pgc, where: describe(cfg), address: addressOf(pgc.Conn().RemoteAddr()), user: cfg.User, mode: mode}
 	if c.major, err = parseMajor(pgc.ParameterStatus("server_version")); err != nil {
 		c.Close()
 		return nil, &ConnectError{Kind: ErrUnsupported, Where: c.where, Err: err, Hint: fmt.Sprintf("use PostgreSQL %s", pg.MajorRange())}
@@ -183,11 +185,23 @@ func (c *Conn) Close() {
 
 var errClosed = errors.New("connection is closed")
 
+// commandTimeout bounds a command whose context has no deadline. TCP keepalives do not detect a backend that is stuck.
+const commandTimeout = time.Minute
+
+func withCommandTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, bounded := ctx.Deadline(); bounded {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, commandTimeout)
+}
+
 // rows runs one command by the simple protocol and returns its last result's rows as text, NULL as nil.
 func (c *Conn) rows(ctx context.Context, command string) ([][][]byte, error) {
 	if c.pgc == nil {
 		return nil, errClosed
 	}
+	ctx, cancel := withCommandTimeout(ctx)
+	defer cancel()
 	results, err := c.pgc.Exec(ctx, command).ReadAll()
 	if err != nil {
 		return nil, err

@@ -239,10 +239,13 @@ func TestPreflight(t *testing.T) {
 		n["full_page_writes"].State != stream.Advised || n["max_slot_wal_keep_size"].State != stream.Advised || n["max_replication_slots"].State != stream.Met {
 		t.Fatalf("%+v", p)
 	}
+	if fix := n["synchronous_standby_names"].Fix; fix != nil {
+		t.Fatalf("commits would wait for a node that does not stream yet: %q", fix)
+	}
 	for _, n := range p.Needs {
 		for _, fix := range n.Fix {
 			if strings.HasPrefix(fix, "ALTER SYSTEM") {
-				s.MustSQL(t, "postgres", strings.ReplaceAll(fix, `ANY 1 ("node-1")`, ""))
+				s.MustSQL(t, "postgres", fix)
 			}
 		}
 	}
@@ -257,9 +260,14 @@ func TestPreflight(t *testing.T) {
 	if r := n["role with REPLICATION and LOGIN"]; p.Ready() || r.State != stream.Missing || r.Fix[0] != `ALTER ROLE "limited" REPLICATION;` || p.DatabaseBytes != -1 || n["disk for the base backup"].State != stream.Unknown {
 		t.Fatalf("%+v", p)
 	}
+	const grants = "grants for the configuration"
+	if n[grants].State != stream.Advised {
+		t.Fatalf("missing grants are not noticed: %+v", p)
+	}
+	s.MustSQL(t, "postgres", n[grants].Fix...)
 	s.MustSQL(t, "postgres", `alter role limited replication`, `grant pg_read_all_stats to limited`)
-	p, _ = plan(strings.ReplaceAll(s.ConnString("postgres"), "user=postgres", "user=limited"))
-	if !p.Ready() || p.DatabaseBytes < 20<<20 {
+	p, n = plan(strings.ReplaceAll(s.ConnString("postgres"), "user=postgres", "user=limited"))
+	if !p.Ready() || p.DatabaseBytes < 20<<20 || n[grants].State != stream.Met {
 		t.Fatalf("%+v", p)
 	}
 	if _, err := stream.Preflight(t.Context(), stream.PlanOptions{Conninfo: "host=127.0.0.1 port=1", Cluster: "main", Node: "a"}); !errors.Is(err, stream.ErrUnreachable) {

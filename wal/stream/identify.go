@@ -36,6 +36,8 @@ type Server struct {
 
 // identity reads what every connection checks: IDENTIFY_SYSTEM, segment size, recovery and wal_level.
 func identity(ctx context.Context, c *Conn) (Server, error) {
+	ctx, cancel := withCommandTimeout(ctx)
+	defer cancel()
 	s := Server{Major: c.major, Version: c.pgc.ParameterStatus("server_version")}
 	id, err := pglogrepl.IdentifySystem(ctx, c.pgc)
 	if err != nil {
@@ -51,6 +53,9 @@ func identity(ctx context.Context, c *Conn) (Server, error) {
 	s.Timeline, s.Position = pg.TimelineID(id.Timeline), pg.LSN(id.XLogPos)
 	return s, s.readBasics(ctx, c)
 }
+
+// IdentifySystem is Identify without the settings that only attaching needs.
+func IdentifySystem(ctx context.Context, c *Conn) (Server, error) { return identity(ctx, c) }
 
 // readBasics reads segment size, recovery and wal_level, over either kind of connection.
 func (s *Server) readBasics(ctx context.Context, c *Conn) error {

@@ -112,8 +112,11 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 		return Plan{}, err
 	}
 	p.retention()
-	p.durability(o.Node)
+	p.durability()
 	if err := p.size(ctx, sql); err != nil {
+		return Plan{}, err
+	}
+	if err := p.grants(ctx, sql); err != nil {
 		return Plan{}, err
 	}
 	return *p, nil
@@ -226,13 +229,12 @@ func (p *Plan) retention() {
 	}
 }
 
-// durability: whether commits wait for this node.
-func (p *Plan) durability(node string) {
+// durability: whether commits wait for a standby.
+func (p *Plan) durability() {
 	n := Need{What: "synchronous_standby_names", State: Met, Have: p.Server.SynchronousNames}
 	if p.Server.SynchronousNames == "" {
 		n.Have, n.State, n.Why = "empty", Advised, "commits do not wait for a node, so the most recent ones are lost if the primary's disk is lost. "+
-			"With synchronous replication, commits block while the node is down"
-		n.Fix = []string{"ALTER SYSTEM SET synchronous_standby_names = " + quoteLiteral("ANY 1 ("+quoteIdent(node)+")") + ";", "SELECT pg_reload_conf();"}
+			"Name nodes in it only once several of them are streaming: commits hang while too few of the named ones are up"
 	}
 	p.add(n)
 }
@@ -241,6 +243,8 @@ func (p *Plan) durability(node string) {
 func (p *Plan) size(ctx context.Context, sql *Conn) error {
 	n := Need{What: "disk for the base backup", State: Unknown, Why: "grant pg_read_all_stats to see it", Fix: []string{"GRANT pg_read_all_stats TO " + quoteIdent(p.Role) + ";"}}
 	if sql != nil {
+		ctx, cancel := context.WithTimeout(ctx, backupStartTimeout) // the server examines every file
+		defer cancel()
 		row, err := sql.row(ctx, `SELECT count(*), bool_and(seen), sum(CASE WHEN seen THEN pg_database_size(oid) END)::bigint FROM (SELECT oid,
 			has_database_privilege(oid, 'CONNECT') OR pg_has_role('pg_read_all_stats', 'USAGE') AS seen FROM pg_database) d`, 3)
 		if err != nil {

@@ -81,7 +81,7 @@ func EnsureSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	}
 	_, err := c.rows(ctx, "CREATE_REPLICATION_SLOT "+name+" PHYSICAL RESERVE_WAL")
 	switch {
-	case sqlState(err) == codeDuplicateObject && c.major < 15:
+	case sqlState(err) == codeDuplicateObject: // on 15 and later, another node has just created it
 		return Slot{Name: name}, nil
 	case sqlState(err) == "53400":
 		return Slot{}, fmt.Errorf("%s: slot %s: %w; increase max_replication_slots and restart the server, or drop unused slots", c.where, name, serverError(err))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"strconv"
 	"sync"
 	"time"
@@ -21,6 +22,7 @@ type wire struct {
 	net   net.Conn
 	fe    *pgproto3.Frontend
 	where string
+	stall time.Duration // the longest wait for a message; 0 if the caller detects silence
 
 	mu     sync.Mutex
 	cause  error // why the connection was broken on purpose
@@ -71,7 +73,13 @@ func (w *wire) send(b []byte) error {
 // receive reads the next message, valid until the next call. An error that the server sends comes as an error.
 func (w *wire) receive() (pgproto3.BackendMessage, error) {
 	for {
+		if w.stall > 0 {
+			_ = w.net.SetReadDeadline(time.Now().Add(w.stall)) // fails only if the connection is closed
+		}
 		msg, err := w.fe.Receive()
+		if w.stall > 0 && errors.Is(err, os.ErrDeadlineExceeded) {
+			err = fmt.Errorf("%w: no message for %v", ErrSilent, w.stall)
+		}
 		if err != nil {
 			return nil, w.fail(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/hostplan"
+	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/stream"
 )
 
@@ -40,7 +41,7 @@ func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRu
 		slots = append(slots, slot)
 	}
 	opt := home.opt
-	opt.Node = s.Node(add.Hosts[0]).Name // the checks advise which node commits should wait for
+	opt.Node = s.Node(add.Hosts[0]).Name
 	checks, err := preflight(ctx, &opt, owner, conninfo, slots[:min(len(slots), home.opt.Direct)])
 	if err != nil {
 		return checks, err
@@ -72,7 +73,7 @@ func newSourceID() string {
 
 // firstHosts chooses the hosts of a new source for the primary's synchronous_standby_names.
 func firstHosts(c *cluster.Cluster, s *cluster.State, setting string) []string {
-	standbys, _ := parseStandbys(setting)
+	standbys := syncrep.Parse(setting).Standbys()
 	hosts := hostplan.First(s, standbys, func(id string) bool { alive, _ := c.Alive(id); return alive })
 	if len(hosts) == 0 {
 		return []string{c.ID()}

@@ -117,8 +117,7 @@ func (f *feed) archive(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h := &holder{conninfo: f.st.Conninfo, slot: slot, line: f.st.identity()}
-	defer h.close()
+	h := &holder{conninfo: f.st.Conninfo, slot: slot, line: f.st.identity(), keeper: f.slots.keeper}
 	hold := &holdKeeper{holder: h}
 	f.archivers.hold.Store(hold)
 	defer f.archivers.hold.CompareAndSwap(hold, nil)

@@ -47,6 +47,9 @@ func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error
 	if err != nil {
 		return err
 	}
+	if err := f.checkAttach(ctx, step, conninfo, server); err != nil {
+		return err
+	}
 	switch step {
 	case attachAnew:
 		return f.begin(ctx, to, server, "a new history was asked for")
@@ -129,6 +132,9 @@ func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []C
 	if err == nil && conninfo != s.Follow.Conninfo {
 		err = refuseShared(ctx, s, s.SourceName(), conninfo, where)
 	}
+	if err == nil {
+		err = f.checkAttach(ctx, step, conninfo, server)
+	}
 	switch {
 	case err != nil:
 		c.Level, c.Message = LevelError, err.Error()
@@ -165,7 +171,7 @@ type Detached struct {
 	Message string
 }
 
-// Detach stops following and drops the slots of all nodes. The history stays. Where commits would then hang it is refused, unless force.
+// Detach stops following and drops the slots of all nodes, on all servers. The history stays. Where commits would then hang it is refused, unless force.
 func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
 	f.deciding.Lock()
 	defer f.deciding.Unlock()
@@ -173,46 +179,32 @@ func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
 		return nil, err
 	}
 	s := f.cluster.State()
-	if s.Follow.Conninfo == "" && len(s.Left) == 0 {
+	if s.Follow.Conninfo == "" && len(f.slots.keeper.Leftovers()) == 0 {
 		return nil, StateErrorf("no primary is attached")
-	}
-	followed := f.view().identity()
-	line := func(l fsm.LeftSlot) stream.ServerIdentity {
-		if l.Conninfo == s.Follow.Conninfo {
-			return followed
-		}
-		return stream.ServerIdentity{} // left behind on another primary before
 	}
 	if s.Follow.Conninfo != "" {
 		if !force {
-			if err := refuseWaiting(ctx, s, s.Follow.Conninfo); err != nil {
-				return nil, err
+			if err := f.checkStandbys(ctx, allNodes); err != nil {
+				return nil, fmt.Errorf("%w; remove the nodes from that setting first, or use --force", err)
 			}
 		}
 		if err := f.leave(ctx); err != nil {
 			return nil, err
 		}
 	}
-	out := &Detached{}
-	if left := f.cluster.State().Left; len(left) > 0 {
-		if err := f.slots.dropHold(ctx, left[0], line(left[0])); err != nil {
-			f.Warn(err.Error())
+	var dropped, remaining, messages []string
+	for _, l := range f.slots.keeper.DropAll(ctx) {
+		dropped = append(dropped, l.Gone...)
+		if l.Err != nil {
+			remaining = append(remaining, l.Remaining()...)
+			messages = append(messages, l.Err.Error(), f.slots.keeper.Remedy(l))
 		}
 	}
-	var failed []string
-	var reasons []error
-	for _, l := range f.cluster.State().Left {
-		if err := DropSlot(ctx, l, line(l)); err != nil {
-			failed, reasons = append(failed, l.Slot), append(reasons, err)
-			continue
-		}
-		if _, err := f.cluster.Propose(ctx, &command.ForgetSlot{Slot: l.Slot}); err != nil {
-			return nil, err
-		}
-		out.Dropped = append(out.Dropped, l.Slot)
-	}
-	if len(failed) > 0 {
-		out.Message, out.SQL = "could not drop the replication slot: "+reasons[0].Error(), stream.DropSlotSQL(failed...)
+	slices.Sort(dropped)
+	slices.Sort(remaining)
+	out := &Detached{Dropped: slices.Compact(dropped), Message: strings.Join(messages, "\n")}
+	if len(remaining) > 0 {
+		out.SQL = stream.DropSlotSQL(slices.Compact(remaining)...)
 	}
 	return out, nil
 }
@@ -238,11 +230,7 @@ func (f *Follower) leave(ctx context.Context) error {
 	if err := f.store.Flush(); err != nil {
 		return err
 	}
-	slots, err := f.slots.all()
-	if err != nil {
-		return err
-	}
-	if _, err := f.cluster.Propose(ctx, &command.Detach{Slots: slots}); err != nil {
+	if _, err := f.cluster.Propose(ctx, &command.Detach{Slots: f.slots.keeper.Unrecorded(f.cluster.State())}); err != nil {
 		return err
 	}
 	return f.Refresh(f.cluster.State())

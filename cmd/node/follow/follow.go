@@ -19,6 +19,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/slotkeeper"
 	"everpage/cmd/node/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -95,6 +96,9 @@ type Follower struct {
 	log     *slog.Logger
 	slots   slots
 
+	// Removing is held from CheckRemoval until the node is removed, so that two removals do not count on each other.
+	Removing sync.Mutex
+
 	dropping sync.Mutex // one removal of history at a time
 	deciding sync.Mutex // one attach or detach at a time; taken before mu
 
@@ -128,9 +132,10 @@ type Follower struct {
 func New(opt Options) (*Follower, error) {
 	idle := make(chan struct{})
 	close(idle)
+	keeper := &slotkeeper.Keeper{Cluster: opt.Cluster, Archives: opt.Objects != nil, Grace: opt.SlotGrace, Duties: opt.Duties, Log: opt.Log}
 	f := &Follower{
 		opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, log: opt.Log,
-		slots:   slots{opt.SlotOwner, opt.Cluster, opt.Objects != nil},
+		slots:   slots{opt.SlotOwner, opt.Cluster, opt.Objects != nil, keeper},
 		current: StateDetached, changed: make(chan struct{}), idle: idle, spools: map[uint32]*wal.Spool{},
 	}
 	f.Slots, f.Host = Slots{f}, &Host{f: f}
@@ -182,6 +187,10 @@ func (f *Follower) use(branch uint32) {
 func (f *Follower) Run(ctx context.Context) error {
 	defer f.unredone.sampling.Wait()
 	f.syncState(ctx)
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
+	watchers.Go(func() { f.Host.run(ctx) })
+	watchers.Go(func() { f.slots.keeper.Run(ctx) })
 	for {
 		// Under the lock at once: whoever takes Conninfo away knows whether to wait for idle.
 		f.mu.Lock()
@@ -435,15 +444,7 @@ func (f *Follower) Status() Status {
 		ImportDone: f.imported, ImportTotal: f.importTotal, Records: f.records.Load(), Rate: f.rate.perSecond(), Warnings: slices.Clone(f.warnings),
 	}
 	s.Warnings = append(s.Warnings, f.Host.warnings(f.cluster.State())...)
-	for _, l := range f.cluster.State().Left {
-		if l.Former {
-			s.Warnings = append(s.Warnings, fmt.Sprintf("replication slot %s, from before this cluster was recovered, still retains WAL on %s; "+
-				"it is dropped after %s without use, or you can drop it there: %s",
-				l.Slot, l.Primary, f.opt.SlotGrace, stream.DropSlotSQL(l.Slot)))
-			continue
-		}
-		s.Warnings = append(s.Warnings, fmt.Sprintf(`replication slot %s still retains WAL on %s; run "everpage detach", or drop it there: %s`, l.Slot, l.Primary, stream.DropSlotSQL(l.Slot)))
-	}
+	s.Warnings = append(s.Warnings, f.slots.warnings(f.opt.SlotGrace)...)
 	branch := f.target.Branch
 	if f.target.Beginning { // what can be read of main says nothing of what is followed now
 		if branch = 0; f.using != f.target.Branch {

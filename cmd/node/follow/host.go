@@ -17,28 +17,27 @@ import (
 )
 
 const (
-	// standbysEvery is how often the lead reads synchronous_standby_names while a node could be named that does not stream.
-	standbysEvery = 5 * time.Second
-	// standbysRarely is the same while all nodes stream.
-	standbysRarely = time.Minute
 	// leaveEvery is how often a retired host tries to leave, and leavePatience how long until its status says why it cannot.
 	leaveEvery    = time.Second
 	leavePatience = time.Minute
 )
 
-// Host is a follower's part in the placement of a source other than the default one. As the lead, it records which nodes
-// the primary's commits wait for. Once it is retired, it removes its node from the hosts.
+// Host is a follower's part in the placement of a source. It watches which nodes the primary's commits wait for. Once
+// it is retired from a source other than the default one, it removes its node from the hosts.
 type Host struct {
 	f         *Follower
-	streaming atomic.Int32           // receivers that may acknowledge new WAL to the primary
-	obstacle  atomic.Pointer[string] // why the node has not left
+	streaming atomic.Int32                     // receivers that may acknowledge new WAL to the primary
+	obstacle  atomic.Pointer[string]           // why the node has not left
+	needed    atomic.Bool                      // it is retired, but streams because commits would hang otherwise
+	seen      atomic.Pointer[command.Standbys] // as this node last read them
 
-	// These belong to Run.
-	asked   time.Time // for synchronous_standby_names
-	askedOf uint64    // Follow.Epoch at that time
-	retired time.Time // since when; zero: it is not
-	ends    []walEnd  // of this node's WAL, once it had stopped streaming
-	endsOf  uint64    // MapEpoch at that time
+	// These belong to run.
+	activity stream.Activity // as of the last checkCommits
+	asked    time.Time       // for synchronous_standby_names
+	askedOf  uint64          // Follow.Epoch at that time
+	retired  time.Time       // since when; zero: it is not
+	ends     []walEnd        // of this node's WAL, once it had stopped streaming
+	endsOf   uint64          // MapEpoch at that time
 }
 
 // walEnd is the WAL that this node has of a branch.
@@ -47,62 +46,29 @@ type walEnd struct {
 	first, end pg.LSN // first is 0 if the spool has none of it
 }
 
-// Run does these duties until ctx ends.
-func (h *Host) Run(ctx context.Context) error {
+// run does these duties until ctx ends.
+func (h *Host) run(ctx context.Context) {
 	c := h.f.cluster
 	for {
 		s, changed := c.Watch()
 		wait := standbysEvery
 		if fsm.Retired(s, c.ID()) {
 			wait = leaveEvery
+			h.forgetDuties()
 			h.tryToLeave(ctx, s)
 		} else {
 			h.retired, h.endsOf = time.Time{}, 0
 			h.obstacle.Store(nil)
-			if c.IsLeader() && h.standbysDue(s) {
-				if err := h.recordStandbys(ctx, s); err != nil && ctx.Err() == nil {
-					h.f.log.Warn("could not record the primary's synchronous_standby_names", "error", err)
-				}
-			}
+			h.needed.Store(false)
+			h.watchStandbys(ctx, s)
 		}
 		select {
 		case <-ctx.Done():
-			return ctx.Err()
+			return
 		case <-changed:
 		case <-time.After(wait):
 		}
 	}
-}
-
-func (h *Host) standbysDue(s *cluster.State) bool {
-	every := standbysRarely
-	if slices.ContainsFunc(s.Whole().Nodes, func(n fsm.Node) bool {
-		return s.Node(n.ID) == nil || s.Node(n.ID).State != command.Active || !streamsDirectly(h.f, s, n.ID)
-	}) {
-		every = standbysEvery
-	}
-	return h.askedOf != s.Follow.Epoch || time.Since(h.asked) >= every
-}
-
-// recordStandbys asks the primary whom its commits wait for. If it does not answer, the last answer stands.
-func (h *Host) recordStandbys(ctx context.Context, s *cluster.State) error {
-	h.asked, h.askedOf = time.Now(), s.Follow.Epoch
-	if s.Follow.Conninfo == "" {
-		return nil
-	}
-	asking, cancel := context.WithTimeout(ctx, slotTimeout)
-	defer cancel()
-	setting, err := stream.SynchronousNames(asking, s.Follow.Conninfo, h.f.ServerIdentity())
-	if err != nil {
-		h.f.log.Debug("could not read synchronous_standby_names", "error", err)
-		return nil
-	}
-	standbys, _ := parseStandbys(setting)
-	if standbys.Equal(s.Source.Standbys) {
-		return nil
-	}
-	_, err = h.f.cluster.Propose(ctx, &command.SetStandbys{Standbys: standbys})
-	return err
 }
 
 func (h *Host) tryToLeave(ctx context.Context, s *cluster.State) {
@@ -122,9 +88,12 @@ func (h *Host) tryToLeave(ctx context.Context, s *cluster.State) {
 // could let it stream again changes the map's epoch, and the removal is then refused.
 func (h *Host) leave(ctx context.Context, s *cluster.State) (err error) {
 	if time.Since(h.asked) >= standbysEvery {
-		if err := h.recordStandbys(ctx, s); err != nil {
+		if err := h.updateNeeded(ctx, s); err != nil {
 			return err
 		}
+	}
+	if h.needed.Load() {
+		return errors.New("the primary's commits need it as a synchronous standby")
 	}
 	if h.streaming.Load() > 0 {
 		return errors.New("it still streams from the primary")
@@ -144,8 +113,26 @@ func (h *Host) leave(ctx context.Context, s *cluster.State) (err error) {
 			return err
 		}
 	}
+	if err := h.mayStopStreaming(ctx); err != nil {
+		return err
+	}
 	_, err = h.f.cluster.Propose(ctx, &command.RemoveHost{Node: h.f.cluster.ID(), Epoch: s.MapEpoch})
 	return err
+}
+
+// updateNeeded decides whether a retired host has to stream. Recording the setting changes the map's epoch before it does.
+func (h *Host) updateNeeded(ctx context.Context, s *cluster.State) error {
+	if _, known := h.readStandbys(ctx, s); !known && s.Follow.Conninfo != "" {
+		return nil
+	}
+	needed := h.mayStopStreaming(ctx) != nil
+	if seen := h.seen.Load(); s.Follow.Conninfo != "" && (needed && !h.needed.Load() || !seen.Equal(s.Source.Standbys)) {
+		if _, err := h.f.cluster.Propose(ctx, &command.SetStandbys{Standbys: *seen}); err != nil {
+			return err
+		}
+	}
+	h.needed.Store(needed && s.Follow.Conninfo != "")
+	return nil
 }
 
 func (h *Host) walEnds(s *cluster.State) (ends []walEnd, _ error) {
@@ -218,29 +205,9 @@ func (h *Host) warnings(s *cluster.State) []string {
 	if text := h.obstacle.Load(); text != nil {
 		return []string{*text}
 	}
-	if me := s.Source.Host(h.f.cluster.ID()); me != nil && me.Leaving && s.Source.Standbys.Lists(h.f.opt.Node) {
+	if me := s.Node(h.f.cluster.ID()); me != nil && me.State == command.Draining && h.standbys(s).Lists(h.f.opt.Node) {
 		return []string{fmt.Sprintf("node %s keeps receiving WAL because the primary's synchronous_standby_names names it; "+
 			"remove it from that setting before you remove the node", h.f.opt.Node)}
 	}
 	return nil
-}
-
-// streamsDirectly reports whether a node receives WAL from the primary itself. The nodes that commits may wait for do, as
-// does the importer, and then the first live nodes by name until there are Options.Direct.
-func streamsDirectly(f *Follower, s *cluster.State, id string) bool {
-	standbys := s.Source.Standbys
-	switch n := s.Node(id); {
-	case n == nil && s.Source.ID != "", fsm.Retired(s, id):
-		return false
-	case n != nil && (standbys.Any > 0 || standbys.Lists(n.Name) || s.Follow.Importer == id):
-		return true
-	}
-	ahead, passed := 0, false
-	for _, x := range s.Nodes {
-		passed = passed || x.ID == id
-		if alive, _ := f.cluster.Alive(x.ID); alive && (standbys.Lists(x.Name) || !passed && x.State == command.Active) {
-			ahead++
-		}
-	}
-	return ahead < f.opt.Direct
 }

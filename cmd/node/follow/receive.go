@@ -52,7 +52,9 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 }
 
 // direct tells whether this node receives from the primary itself.
-func (f *feed) direct() bool { return streamsDirectly(f.Follower, f.cluster.State(), f.cluster.ID()) }
+func (f *feed) direct() bool {
+	return streamsDirectly(f.Follower, f.cluster.State(), f.cluster.ID()) || f.Host.needed.Load()
+}
 
 // directAt tells the same of the node at an address.
 func (f *feed) directAt(address string) bool {
@@ -62,7 +64,7 @@ func (f *feed) directAt(address string) bool {
 	})
 }
 
-// watchDirect ends ctx when the node's way of receiving changes.
+// watchDirect ends ctx when the node's way of receiving changes. A stream that commits need is not ended.
 func (f *feed) watchDirect(ctx context.Context, direct bool) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -70,7 +72,7 @@ func (f *feed) watchDirect(ctx context.Context, direct bool) (context.Context, f
 		defer close(done)
 		tick := retry.NewTicker(exchangeEvery)
 		defer tick.Stop()
-		for f.direct() == direct {
+		for f.direct() == direct || direct && f.Host.mayStopStreaming(ctx) != nil {
 			select {
 			case <-ctx.Done():
 				return

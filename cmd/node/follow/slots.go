@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/slotkeeper"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -17,6 +19,7 @@ type slots struct {
 	owner    string
 	cluster  *cluster.Cluster
 	archived bool // there is an object store, for which one more slot holds WAL
+	keeper   *slotkeeper.Keeper
 }
 
 // all are the names of all nodes' slots.
@@ -35,26 +38,7 @@ func (s slots) all() ([]string, error) {
 // ensure makes our slot, and the one that holds WAL for the store, where they are missing. Where WAL is followed already, a slot that is gone means that WAL
 // may be, too.
 func (s slots) ensure(ctx context.Context, st target) error {
-	names, err := s.hold()
-	if err != nil {
-		return err
-	}
-	for _, slot := range append(names, st.Slot) {
-		if err := ensureSlot(ctx, st.Conninfo, slot, st.identity()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func ensureSlot(ctx context.Context, conninfo, slot string, line stream.ServerIdentity) error {
-	c, err := stream.ConnectOne(ctx, conninfo, stream.Replication, backupName, line)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	_, err = stream.EnsureSlot(ctx, c, slot)
-	return err
+	return s.keeper.Ensure(ctx, st.Conninfo, st.identity(), st.Slot)
 }
 
 // hold are the slots that the primary needs for this cluster beside the node's own.
@@ -64,18 +48,6 @@ func (s slots) hold() ([]string, error) {
 	}
 	slot, err := stream.HoldSlot(s.owner)
 	return []string{slot}, err
-}
-
-// dropHold drops the hold slot, as a detach does.
-func (s slots) dropHold(ctx context.Context, left fsm.LeftSlot, line stream.ServerIdentity) error {
-	names, err := s.hold()
-	for _, slot := range names {
-		err = errors.Join(err, DropSlot(ctx, fsm.LeftSlot{Conninfo: left.Conninfo, Slot: slot}, line))
-	}
-	if err != nil {
-		return fmt.Errorf("could not drop the replication slot that retains WAL for the archive: %w", err)
-	}
-	return nil
 }
 
 // detachTimeout bounds what is asked of the primary.
@@ -110,15 +82,8 @@ func DropSlot(ctx context.Context, l fsm.LeftSlot, line stream.ServerIdentity) e
 type holder struct {
 	conninfo, slot string
 	line           stream.ServerIdentity
-	conn           *stream.Conn
+	keeper         *slotkeeper.Keeper
 	after          time.Time // not to be tried again before
-}
-
-func (h *holder) close() {
-	if h.conn != nil {
-		h.conn.Close()
-		h.conn = nil
-	}
 }
 
 const (
@@ -135,22 +100,41 @@ func (h *holder) advance(ctx context.Context, end pg.LSN) error {
 	defer cancel()
 	err := h.move(ctx, end)
 	if err != nil {
-		h.close()
 		h.after = time.Now().Add(holdRetry)
 	}
 	return err
 }
 
-func (h *holder) move(ctx context.Context, end pg.LSN) (err error) {
-	if h.conn == nil {
-		if h.conn, err = stream.ConnectOne(ctx, h.conninfo, stream.SQL, "everpage hold", h.line); err != nil {
-			return err
-		}
+// move keeps no session open: one would block a smart shutdown, and the use of its database as a template.
+func (h *holder) move(ctx context.Context, end pg.LSN) error {
+	c, err := stream.ConnectOne(ctx, h.conninfo, stream.SQL, "everpage hold", h.line)
+	if err != nil {
+		return err
 	}
-	err = stream.AdvanceSlot(ctx, h.conn, h.slot, end)
+	err = stream.AdvanceSlot(ctx, c, h.slot, end)
+	c.Close()
 	if errors.Is(err, stream.ErrSlotMissing) || errors.Is(err, stream.ErrSlotLost) {
 		// What it would have kept is in the store or in a spool; from here on it keeps again.
-		return ensureSlot(ctx, h.conninfo, h.slot, h.line)
+		return h.keeper.Ensure(ctx, h.conninfo, h.line, h.slot)
 	}
 	return err
+}
+
+// warnings lists the slots that remain after a recovery or a detach. Others are reported once dropping them fails.
+func (s slots) warnings(grace time.Duration) (list []string) {
+	state := s.cluster.State()
+	if state.Follow.Conninfo == "" {
+		for _, l := range s.keeper.Leftovers() {
+			list = append(list, fmt.Sprintf(`replication slot %s still retains WAL on %s; run "everpage detach", or drop it there: %s`,
+				strings.Join(l.Slots, ", "), l.Address, stream.DropSlotSQL(l.Slots...)))
+		}
+		return list
+	}
+	for _, l := range state.Left {
+		if l.Former {
+			list = append(list, fmt.Sprintf("replication slot %s, from before this cluster was recovered, still retains WAL on %s; "+
+				"it is dropped after %s without use, or you can drop it there: %s", l.Slot, l.Primary, grace, stream.DropSlotSQL(l.Slot)))
+		}
+	}
+	return list
 }

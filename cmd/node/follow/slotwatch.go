@@ -6,13 +6,14 @@ import (
 	"sync"
 	"time"
 
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
 // SlotReport is what the primary says of the slots with which it keeps WAL for this node, and for the archive if this node leads.
 type SlotReport struct {
 	Slots   []stream.SlotStatus
-	Missing []string // that should be there
+	Missing []string // that could not be created
 	Err     error    // why it could not be asked
 }
 
@@ -24,6 +25,7 @@ type slotWatch struct {
 
 const (
 	slotLookEvery = 30 * time.Second
+	slotLookAgain = 3 * time.Second // while a slot is missing or lost, or the primary is down
 	slotTimeout   = 5 * time.Second
 )
 
@@ -45,14 +47,13 @@ func (s Slots) Last() SlotReport {
 
 // watchSlots looks at the slots until ctx ends.
 func (f *feed) watchSlots(ctx context.Context) error {
-	tick := time.NewTicker(slotLookEvery)
-	defer tick.Stop()
 	for {
-		f.lookAtSlots(ctx)
-		select {
-		case <-ctx.Done():
+		wait := slotLookEvery
+		if !f.lookAtSlots(ctx) {
+			wait = slotLookAgain
+		}
+		if retry.Sleep(ctx, wait) != nil {
 			return context.Cause(ctx)
-		case <-tick.C:
 		}
 	}
 }
@@ -68,14 +69,22 @@ func (f *feed) watchedSlots() (names []string) {
 	return names
 }
 
-func (f *feed) lookAtSlots(ctx context.Context) {
+// lookAtSlots updates the report. It returns false if that is likely to change soon.
+func (f *feed) lookAtSlots(ctx context.Context) (steady bool) {
 	ctx, cancel := context.WithTimeout(ctx, slotTimeout)
 	defer cancel()
 	var r SlotReport
-	if names := f.watchedSlots(); len(names) > 0 {
+	names := f.watchedSlots()
+	if len(names) > 0 {
 		if r.Slots, r.Err = askForSlots(ctx, f.st, names); r.Err == nil {
 			for _, name := range names {
-				if !slices.ContainsFunc(r.Slots, func(s stream.SlotStatus) bool { return s.Name == name }) {
+				if slices.ContainsFunc(r.Slots, func(s stream.SlotStatus) bool { return s.Name == name }) {
+					continue
+				}
+				if name != f.st.Slot && f.receiver.Status().State == stream.Streaming { // an idle archive would not create it
+					_ = f.slots.keeper.Ensure(ctx, f.st.Conninfo, f.st.identity(), name) // Refused has the outcome
+				}
+				if f.slots.keeper.Refused(name) {
 					r.Missing = append(r.Missing, name)
 				}
 			}
@@ -84,6 +93,10 @@ func (f *feed) lookAtSlots(ctx context.Context) {
 	f.slotWatch.mu.Lock()
 	defer f.slotWatch.mu.Unlock()
 	f.slotWatch.last = r
+	if r.Err != nil {
+		return !stream.Passing(r.Err)
+	}
+	return len(r.Slots) == len(names) && !slices.ContainsFunc(r.Slots, stream.SlotStatus.Lost)
 }
 
 // askForSlots keeps no connection: DROP DATABASE would wait for its end.

@@ -70,7 +70,6 @@ type leader struct {
 	asked  time.Time            // for it
 
 	notSmaller time.Time // when the source last had about its recorded size
-	left       int       // slots that were left at the last look
 
 	planned map[uint32]plannedHorizon // by branch
 	horizon time.Time                 // of the last look at where history is to begin
@@ -208,11 +207,9 @@ func (l *leader) expire(ctx context.Context, s *cluster.State) error {
 	return l.propose(ctx, &command.EndLeases{Leases: over, Before: s.Index + 1})
 }
 
-// dropSlots drops the slots of nodes that were removed, and of those that are dead for so long that the WAL kept for them may fill the primary's disk.
+// dropSlots drops the slots of a former cluster, and of nodes that are dead for so long that the WAL kept for them may fill the primary's disk.
 func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
-	more := s.Source.ID != "" && len(s.Left) > l.left // hosts leave routinely, and status warns of their slots
-	l.left = len(s.Left)
-	if s.Follow.Conninfo == "" || !more && time.Since(l.slots) < min(slotsEvery, max(leadEvery, l.opt.SlotGrace/4)) {
+	if s.Follow.Conninfo == "" || time.Since(l.slots) < min(slotsEvery, max(leadEvery, l.opt.SlotGrace/4)) {
 		return nil
 	}
 	l.slots = time.Now()
@@ -220,7 +217,7 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 	var errs []error
 	for _, left := range s.Left {
 		// What the store keeps of a conninfo, from which a cluster was recovered, has no password.
-		if stream.WithoutPassword(left.Conninfo) != stream.WithoutPassword(s.Follow.Conninfo) {
+		if !left.Former || stream.WithoutPassword(left.Conninfo) != stream.WithoutPassword(s.Follow.Conninfo) {
 			continue
 		}
 		left.Conninfo = s.Follow.Conninfo
@@ -228,18 +225,13 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 			errs = append(errs, l.propose(ctx, &command.ForgetSlot{Slot: left.Slot}))
 			continue
 		}
-		if left.Former && !l.unused(left.Slot) {
+		if !l.unused(left.Slot) {
 			continue
 		}
-		err := func() error {
-			if !left.Former {
-				return follow.DropSlot(ctx, left, line)
-			}
-			short, cancel := context.WithTimeout(ctx, formerTimeout) // not for as long as it is in use
-			defer cancel()
-			return follow.DropSlot(short, left, line)
-		}()
-		if left.Former && errors.Is(err, stream.ErrSlotActive) {
+		short, cancel := context.WithTimeout(ctx, formerTimeout) // not for as long as it is in use
+		err := follow.DropSlot(short, left, line)
+		cancel()
+		if errors.Is(err, stream.ErrSlotActive) {
 			// Its node is there, though nobody writes to the store with it any more. It may lose its connection for a moment: that is not to be the end of its slot.
 			l.active[left.Slot] = time.Now()
 			l.log.Warn("a node from before this cluster was recovered is still streaming from the primary; stop that node", "slot", left.Slot)

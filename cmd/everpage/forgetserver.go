@@ -1,0 +1,34 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func newForgetServer(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "forget-server ADDRESS",
+		Short: "Forget the replication slots on a server that is gone",
+		Long: `Stop trying to drop the cluster's replication slots on a former primary, and stop reporting them.
+Use this if the server is gone for good. ADDRESS is as "everpage doctor" prints it.`,
+		Example: "  everpage cluster forget-server db1.example:5432",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
+				resp, err := admin.ForgetServer(ctx, &pb.ForgetServerRequest{Address: args[0]})
+				if err != nil {
+					return err
+				}
+				return g.print(cmd.OutOrStdout(), resp, func(w io.Writer) error {
+					_, err := fmt.Fprintf(w, "the slots on %s are forgotten; if the server returns, run this on it:\n  %s\n", args[0], resp.Sql)
+					return err
+				})
+			})
+		},
+	}
+}

@@ -1,0 +1,135 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/syncrep"
+	"everpage/wal/stream"
+)
+
+const (
+	// standbysEvery is how often synchronous_standby_names is read while it is set, or while a node does not stream.
+	standbysEvery = 5 * time.Second
+	// standbysRarely is how often it is read otherwise.
+	standbysRarely = 20 * time.Second
+
+	recordingStandbys = "record synchronous standbys"
+)
+
+// standbys returns the last known synchronous_standby_names. The lead of a named source records it, because it decides
+// where the source is hosted. For the default source each node reads it, which requires no quorum.
+func (h *Host) standbys(s *cluster.State) command.Standbys {
+	if seen := h.seen.Load(); seen != nil && s.Source.ID == "" && s.Follow.Conninfo != "" {
+		return *seen
+	}
+	return s.Source.Standbys
+}
+
+// watchStandbys reads the setting when that is due. The lead also reports commits that hang, and without a lead all
+// hosts do.
+func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
+	c, duties := h.f.cluster, h.f.opt.Duties
+	led, _ := c.Alive(c.Leader())
+	reports := (c.IsLeader() || !led) && s.Follow.Conninfo != ""
+	if !reports {
+		h.forgetDuties()
+	}
+	if !reports && s.Source.ID != "" || !h.standbysDue(s, reports) {
+		return
+	}
+	setting, known := h.readStandbys(ctx, s)
+	if reports {
+		duties.Report(duty.Commits, "", h.checkCommits(ctx, s, setting))
+	}
+	var err error
+	if known && s.Source.ID != "" && c.IsLeader() && !h.seen.Load().Equal(s.Source.Standbys) {
+		_, err = c.Propose(ctx, &command.SetStandbys{Standbys: *h.seen.Load()})
+	}
+	duties.Report(duty.Maintain, recordingStandbys, err)
+}
+
+func (h *Host) forgetDuties() {
+	h.f.opt.Duties.Forget(duty.Commits, "")
+	h.f.opt.Duties.Forget(duty.Maintain, recordingStandbys)
+}
+
+func (h *Host) standbysDue(s *cluster.State, reports bool) bool {
+	every := standbysRarely
+	if reports && h.activity.SynchronousNames != "" || slices.ContainsFunc(s.Whole().Nodes, func(n fsm.Node) bool {
+		return s.Node(n.ID) == nil || s.Node(n.ID).State != command.Active || !streamsDirectly(h.f, s, n.ID)
+	}) {
+		every = standbysEvery
+	}
+	return h.askedOf != s.Follow.Epoch || time.Since(h.asked) >= every
+}
+
+// readStandbys updates h.seen. If the primary does not answer, the last answer stands.
+func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting string, ok bool) {
+	h.asked, h.askedOf = time.Now(), s.Follow.Epoch
+	if s.Follow.Conninfo == "" {
+		return "", false
+	}
+	setting, err := readSynchronousNames(ctx, s)
+	if err != nil {
+		h.f.log.Debug("could not read synchronous_standby_names", "error", err)
+		return "", false
+	}
+	h.seen.Store(new(syncrep.Parse(setting).Standbys()))
+	return setting, true
+}
+
+// checkCommits returns why synchronous commits hang on the primary, as far as that can be seen.
+func (h *Host) checkCommits(ctx context.Context, s *cluster.State, setting string) error {
+	before := h.activity
+	h.activity = stream.Activity{}
+	if setting == "" {
+		return nil
+	}
+	now, err := readActivity(ctx, s, s.Follow.Conninfo)
+	switch {
+	case errors.Is(err, stream.ErrTooMany):
+		return fmt.Errorf("synchronous_standby_names is '%s', and waiting commits may have used up all connections: %w", setting, err)
+	case err != nil, now.Flushed == 0: // there is no SQL connection, or the server is now a standby
+		return nil
+	}
+	h.activity = now
+	return syncrep.Blocked(before, now)
+}
+
+// mayStopStreaming fails if commits need this node although the cluster has not chosen it to stream. Other such nodes
+// are not counted on, because they may be stopping at the same time.
+func (h *Host) mayStopStreaming(ctx context.Context) error {
+	s := h.f.cluster.State()
+	if s.Node(h.f.cluster.ID()) == nil { // its removal was checked, or forced
+		return nil
+	}
+	return h.f.checkStandbys(ctx, func(n fsm.Node) bool { return !streamsDirectly(h.f, s, n.ID) })
+}
+
+// streamsDirectly reports whether a node is chosen to receive WAL from the primary itself. The nodes that commits may
+// wait for are, as is the importer, and then the first live nodes by name until there are Options.Direct.
+func streamsDirectly(f *Follower, s *cluster.State, id string) bool {
+	standbys := f.Host.standbys(s)
+	switch n := s.Node(id); {
+	case n == nil, fsm.Retired(s, id):
+		return false
+	case standbys.Any > 0 && s.Source.ID != "", standbys.Lists(n.Name), s.Follow.Importer == id:
+		return true
+	}
+	ahead, passed := 0, false
+	for _, x := range s.Nodes {
+		passed = passed || x.ID == id
+		if alive, _ := f.cluster.Alive(x.ID); alive && (standbys.Lists(x.Name) || !passed && x.State == command.Active) {
+			ahead++
+		}
+	}
+	return ahead < max(f.opt.Direct, standbys.Any)
+}
