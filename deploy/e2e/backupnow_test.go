@@ -2,11 +2,15 @@ package e2e
 
 import (
 	"context"
+	"encoding/json"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"everpage/deploy/nodetest"
+	"everpage/wal/pg"
 )
 
 // One "backup now" on a follower backs up the whole cluster, and fails if a node cannot contribute its shards.
@@ -40,6 +44,55 @@ func TestBackupNowCoversTheCluster(t *testing.T) {
 
 	other.Kill9()
 	refused(t, follower, 5, []string{"the backup may be incomplete", other.Address()}, "backup", "now")
+}
+
+// Unless a source is selected, "backup now" and "verify" cover all of them, and one that fails does not stop the rest.
+func TestBackupNowAndVerifyCoverAllSources(t *testing.T) {
+	t.Parallel()
+	objects, s := t.TempDir(), newPrimary(t)
+	n := newNode(t, "--store", "file://"+objects, "--backup-every", "1h", "--archive-every", "1h", "--shards", "4")
+	other, billing := newPrimary(t), n.Source("billing")
+	attach(t, n, s)
+	attach(t, billing, other)
+	billing.Must(t, "backup", "now")
+	other.MustSQL(t, "postgres", "create table t as select generate_series(1, 100000) i")
+	end := caughtUp(t, billing, other)
+	newest := func(b nodetest.Backups) pg.LSN { return b.Branches[0].Newest }
+	if got := newest(backupList(t, n, "backup", "now")); got != newest(backupList(t, n)) {
+		t.Errorf("the top-level fields are not those of the default source: the backup ends at %s", got)
+	}
+	if b := backupList(t, billing); newest(b) < end || b.Archive.End < end {
+		t.Errorf("the backup of billing does not reach %s: %+v, archive %+v", end, b, b.Archive)
+	}
+	if out := n.Must(t, "verify"); !strings.Contains(out, "source default\n") || !strings.Contains(out, "source billing\n") {
+		t.Errorf("verify does not name both sources:\n%s", out)
+	}
+
+	// A file in place of a directory loses the layers, and makes uploads fail.
+	breakLayers := func(pattern string) {
+		dirs, _ := filepath.Glob(filepath.Join(objects, pattern))
+		if len(dirs) != 1 || os.RemoveAll(dirs[0]) != nil || os.WriteFile(dirs[0], nil, 0o600) != nil {
+			t.Fatalf("could not replace %q", dirs)
+		}
+	}
+	breakLayers("sources/billing.*/layers")
+	r := n.Run(t.Context(), "verify", "-o", "json")
+	var v struct {
+		Objects  int
+		Problems []string
+		Sources  []struct{ Name, Error string }
+	}
+	if err := json.Unmarshal([]byte(r.Stdout), &v); err != nil || r.Code != 6 || v.Objects == 0 || len(v.Problems) > 0 ||
+		len(v.Sources) != 2 || v.Sources[0].Error != "" || v.Sources[1].Error == "" {
+		t.Errorf("verify with a damaged second source: %v, %+v", err, r)
+	}
+	other.MustSQL(t, "postgres", "delete from t")
+	caughtUp(t, billing, other)
+	refused(t, n, 1, []string{`source "billing"`}, "backup", "now")
+	n.Source("default").Must(t, "backup", "now")
+	n.Source("default").Must(t, "verify")
+	breakLayers("layers")
+	refused(t, n, 6, []string{`source "default"`, `source "billing"`}, "verify")
 }
 
 // A node that starts without a primary completes the backup of what it had received.

@@ -1,0 +1,100 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
+)
+
+// Upload brings the backup of the client's source up to date, and returns its state as the leader sees it.
+func Upload(ctx context.Context, c *pageapi.Client, timeout time.Duration, rebuild bool) (*pb.BackupsResponse, error) {
+	// One node goes first: it rebuilds the backup, and reports once what is wrong with the object store for all.
+	service, first, err := c.Backup(ctx)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := service.BackupNow(ctx, &pb.BackupNowRequest{Rebuild: rebuild})
+	if err != nil {
+		return nil, pageapi.CallError(first, err)
+	}
+	if m, err := c.Map(ctx); err != nil || len(m.Nodes) <= 1 {
+		return resp, err
+	}
+	// An election, or a node that has just started, makes a pass fail that succeeds a moment later.
+	deadline := time.Now().Add(timeout)
+	for attempt := 1; ; attempt++ {
+		resp, err := uploadOnAllNodes(ctx, c, timeout)
+		again := errors.Is(err, errBackupPending) && time.Now().Before(deadline) || pageapi.CodeOf(err) == pageapi.Unavailable && attempt == 1
+		if !again {
+			return resp, err
+		}
+		if err := retry.Sleep(ctx, time.Second); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// errBackupPending is wrapped by the failures that the cluster usually overcomes by itself within seconds.
+var errBackupPending = errors.New("the backup is not complete yet")
+
+// uploadOnAllNodes has the followers upload their shards, and then the leader. The leader must be last: the metadata
+// that it uploads makes the backup recoverable, and never goes beyond the shard that is furthest behind.
+func uploadOnAllNodes(ctx context.Context, c *pageapi.Client, timeout time.Duration) (*pb.BackupsResponse, error) {
+	short, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	admin, address, err := c.Admin(short)
+	if err != nil {
+		return nil, err
+	}
+	status, err := admin.Status(short, &pb.StatusRequest{})
+	if err != nil {
+		return nil, pageapi.CallError(address, err)
+	}
+	failures := make([]error, len(status.Nodes))
+	var followers sync.WaitGroup
+	for i, n := range status.Nodes {
+		if !n.Leader && n.FullShards > 0 {
+			followers.Go(func() { _, failures[i] = uploadOn(ctx, c, n) })
+		}
+	}
+	followers.Wait()
+	leader := slices.IndexFunc(status.Nodes, func(n *pb.NodeStatus) bool { return n.Leader })
+	if leader < 0 {
+		return nil, pageapi.Errorf(pageapi.Unavailable, `%w: the cluster has no leader; run "everpage node list" to see the nodes`, errBackupPending)
+	}
+	var resp *pb.BackupsResponse
+	resp, failures[leader] = uploadOn(ctx, c, status.Nodes[leader])
+	if err := errors.Join(failures...); err != nil {
+		return nil, fmt.Errorf("the backup may be incomplete: %w", err)
+	}
+	for _, b := range resp.Branches {
+		if b.NewestLsn == 0 {
+			return nil, pageapi.Errorf(pageapi.Unavailable, "%w: the object store has only %d shards of branch %d; try again when all nodes have caught up",
+				errBackupPending, b.Shards, b.Branch)
+		}
+	}
+	return resp, nil
+}
+
+// uploadOn has one node upload its part.
+func uploadOn(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) (*pb.BackupsResponse, error) {
+	if n.Version == "" { // it did not respond to the status request, and an upload has no timeout
+		return nil, pageapi.Errorf(pageapi.Unavailable, "%s (%s) is unreachable", n.Name, n.Address)
+	}
+	service, err := c.BackupOf(n.Address)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := service.BackupNow(ctx, &pb.BackupNowRequest{})
+	if err != nil {
+		return nil, fmt.Errorf("could not upload from %s: %w", n.Name, pageapi.CallError(n.Address, err))
+	}
+	return resp, nil
+}
