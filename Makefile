@@ -4,6 +4,8 @@ GO ?= go
 BIN := bin/everpage
 # The commit of the newest release. Programs that were written for it must keep working.
 RELEASE := 0970f4b
+# The release against which the goal for the first scan in a clone is set.
+BENCH_BASELINE := 331275f
 
 # Only what is built to be run is optimised by the profile: all its dependencies are compiled for it once more. All else is compiled quickly: without debug
 # information, and without inlining in large modules whose speed hardly counts.
@@ -46,7 +48,7 @@ install-test: ## install from a fresh clone, delete the clone, and run the demo 
 
 .PHONY: package
 package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
-package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.2.0 names a release
+package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.4.0 names a release
 	@deploy/package/build.sh $(VERSION)
 
 .PHONY: arm64-test
@@ -114,7 +116,7 @@ docs: ## regenerate docs/commands.md from the help texts
 
 .PHONY: bench
 bench: build servers ## measure everything into docs/performance.md, about 70 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
-	release=$$(deploy/package/before.sh $(RELEASE)) && $(GO) run ./deploy/bench -before "$$release" -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
+	release=$$(deploy/package/before.sh $(BENCH_BASELINE)) && $(GO) run ./deploy/bench -before "$$release" -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
 bench-growth: build servers ## measure a load at two sizes into docs/performance.md; about 20 minutes and 40 GB of disk
@@ -166,7 +168,7 @@ console-test: servers ## open the console in a headless Chromium, beside a node 
 
 .PHONY: rolling
 rolling: servers ## replace three nodes of each earlier release by this one under load, add a second source, and open the data that those releases wrote
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
+	$(GO) test -tags long,pebblegozstd -timeout 40m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
 
 .PHONY: sources
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run

@@ -9,7 +9,7 @@ import (
 )
 
 // release is the release that this is, or will be. `make package VERSION=…` sets it for one that is published.
-var release = "0.2.0-dev"
+var release = "0.4.0-dev"
 
 // Build says which build this is, and which data it can open.
 type Build struct {

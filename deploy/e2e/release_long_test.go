@@ -25,11 +25,23 @@ const longestWait = 30 * time.Second
 // and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
 // The cluster of 331275f also gets a second source.
 func TestRollingUpgrade(t *testing.T) {
-	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t), false) })
-	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f"), true) })
+	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t), mayRefuseDowngrade) })
+	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f"), addsSource) })
+	t.Run("0970f4b", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0970f4b"), allowsDowngrade) })
+	t.Run("0970f4b sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0970f4b")) })
 }
 
-func testRollingUpgrade(t *testing.T, before string, secondSource bool) {
+// upgradeEnd is what follows the upgrade of the last node.
+type upgradeEnd int
+
+const (
+	mayRefuseDowngrade upgradeEnd = iota
+	allowsDowngrade
+	addsSource // after a downgrade and another upgrade
+)
+
+func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
+	secondSource := end == addsSource
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
 		t.Fatal(err)
@@ -111,7 +123,7 @@ func testRollingUpgrade(t *testing.T, before string, secondSource bool) {
 		if secondSource {
 			later.checkRefused()
 		}
-	} else if strings.Contains(err.Error(), "newer release") && !secondSource { // a refused source must leave the way back open
+	} else if strings.Contains(err.Error(), "newer release") && end == mayRefuseDowngrade { // a refused source must leave the way back open
 		t.Logf("a node does not go back, and says so: %v", err)
 	} else {
 		t.Errorf("a node that goes back to the release before fails: %v", err)

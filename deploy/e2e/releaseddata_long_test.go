@@ -23,6 +23,10 @@ import (
 // TestDataOfEarlierReleases has the binary of each released format write a data directory, an object store and, where
 // it can, clones. This release must answer from each of them what the old one answered, and what the primary held.
 func TestDataOfEarlierReleases(t *testing.T) {
+	t.Run("0970f4b sources", func(t *testing.T) {
+		t.Parallel()
+		testReleasedSources(t, releaseBefore(t, "0970f4b"))
+	})
 	for _, c := range []struct {
 		name, commit      string
 		clones, encrypted bool
@@ -30,6 +34,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "33e339a", commit: "33e339a"},
 		{name: "331275f", commit: "331275f", clones: true},
 		{name: "331275f encrypted", commit: "331275f", encrypted: true},
+		{name: "0970f4b", commit: "0970f4b", clones: true},
+		{name: "0970f4b encrypted", commit: "0970f4b", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
