@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"everpage/backup"
+	"everpage/backup/store"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 )
@@ -78,6 +79,9 @@ func (o *Objects) ReportDuties() {
 	o.health.upload.report(board, duty.Upload, observation{advanced: up.Last, err: up.Err})
 	_, err := o.Restorer.Status()
 	board.Report(duty.Fill, "from the object store", err)
+	if s3, ok := o.Backend.guard.Store.(*store.S3); ok && !o.named() { // the caller sees an error only after all retries
+		board.Report(duty.Node, "completing a request to the object store", s3.Stalled())
+	}
 }
 
 // watchDuties calls ReportDuties until ctx ends, so that the start of a failure is known when it is first asked for.
