@@ -48,8 +48,11 @@ type Epoch struct {
 	End       pg.LSN   `json:",omitempty"` // 0 while it is open
 }
 
+// Majority is the smallest number of nodes that is more than half of n.
+func Majority(n int) int { return n/2 + 1 }
+
 // Quorum is how many acceptors must have synced a commit.
-func (e *Epoch) Quorum() int { return len(e.Acceptors)/2 + 1 }
+func (e *Epoch) Quorum() int { return Majority(len(e.Acceptors)) }
 
 // Witnesses is how many acceptors include one of every quorum.
 func (e *Epoch) Witnesses() int { return len(e.Acceptors) - e.Quorum() + 1 }

@@ -22,6 +22,9 @@ import (
 
 // draw makes a command that more often than not fits the state.
 func draw(r *rand.Rand, s *State) command.Command {
+	if s.AllKnow(NamedFormat) && s.Main != 0 && r.IntN(2) == 0 {
+		return drawNamed(r, s)
+	}
 	node := func() string { return fmt.Sprintf("id%d", r.IntN(6)) }
 	shard := placement.Shard(r.IntN(9))
 	epoch := uint64(r.IntN(4))
@@ -42,7 +45,7 @@ func draw(r *rand.Rand, s *State) command.Command {
 	switch r.IntN(28) {
 	case 0, 1, 2:
 		id := node()
-		return &command.PutNode{ID: id, Name: "name" + id, PageAddress: fmt.Sprintf("h:%d", r.IntN(9)), Format: 1}
+		return &command.PutNode{ID: id, Name: "name" + id, PageAddress: fmt.Sprintf("h:%d", r.IntN(9)), Format: max(1, s.Format)}
 	case 3:
 		return &command.PutNode{ID: node(), Name: "name" + node(), PageAddress: "h:1", Format: uint32(r.IntN(2)), ReplacesDeadNodeOfSameName: r.IntN(2) == 0}
 	case 4:
@@ -95,6 +98,9 @@ func draw(r *rand.Rand, s *State) command.Command {
 		}
 		return &command.AddReplica{Of: of, Node: node(), Replaces: node()}
 	case 25, 26:
+		if s.Named.Number(branch) != nil { // it is unsharded, so nodes report no chunks of it
+			return drawNamed(r, s)
+		}
 		var b catalog.Batch
 		for range 1 + r.IntN(4) {
 			k := placement.Chunk{Segment: uint32(r.IntN(3))}
@@ -121,6 +127,7 @@ func draw(r *rand.Rand, s *State) command.Command {
 // check holds what is true of every state.
 func check(t *testing.T, s *State) {
 	t.Helper()
+	checkEpochs(t, s)
 	names := map[string]bool{}
 	for i, n := range s.Nodes {
 		if names[n.Name] || i > 0 && s.Nodes[i-1].Name >= n.Name {
@@ -170,7 +177,7 @@ func (s *sink) Close() error                { return nil }
 func TestSnapshotAndLogAgree(t *testing.T) {
 	seed := randtest.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 1))
-	for range 60 {
+	for round := range 80 {
 		whole := New(nil)
 		entries := [][]byte{}
 		add := func(c command.Command) {
@@ -190,10 +197,10 @@ func TestSnapshotAndLogAgree(t *testing.T) {
 			}
 			check(t, whole.State())
 		}
-		add(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 8, SegmentBlocks: 131072})
+		add(&command.MakeCluster{ID: "c", Name: "main", Format: []uint32{1, NamedFormat}[round%2], Shards: 8, SegmentBlocks: 131072})
 		var middle *sink
 		at := 0
-		n := 50 + r.IntN(150)
+		n := 50 + r.IntN(150) + 200*(round%2) // named branches require an imported source first
 		for i := range n {
 			if i == n/2 {
 				p, err := whole.Snapshot()

@@ -92,7 +92,8 @@ var may = map[string][]string{
 	"cmd/rescue":        {},
 
 	"chunk/internal/notable":    {"redo", "wal", "wal/pg"},
-	"cmd/internal/branchserver": {"cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/internal/branchquorum": {"cluster/command", "wal/pg"},
+	"cmd/internal/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/changelist":   rows,
 	"cmd/internal/rowchange":    rows,
 	"cmd/internal/rowdiff":      rows,
