@@ -34,7 +34,6 @@ import (
 const (
 	storeDir = "store"
 	spoolDir = "spool"
-	namedDir = "branch-wal"
 	packDir  = "pack" // where objects are gathered that go to the object store
 )
 
@@ -103,7 +102,7 @@ func (s *source) othersDir() string {
 // assemble makes the parts of the source, each after those that it builds on.
 func (s *source) assemble(started time.Time) (err error) {
 	n, cfg := s.node, &s.node.cfg
-	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.path(namedDir), Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties}
+	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.dir, Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties}
 	if s.backend != nil {
 		branches.Objects = s.backend.Objects
 	}
@@ -206,7 +205,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	}
 	opt := objectstore.Options{
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
-		Node: cfg.Node, Archive: s.follower, HoldError: s.follower.Slots.HoldError,
+		Node: cfg.Node, Archive: s.follower, SettleBranch: s.named.Settle, HoldError: s.follower.Slots.HoldError,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace,
 	}

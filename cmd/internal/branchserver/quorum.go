@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cluster/command"
+	"everpage/cmd/internal/branchquorum"
 	"everpage/wal/pg"
 )
 
@@ -24,20 +26,7 @@ func newQuorum(acceptors int) *quorum {
 }
 
 // majority is the highest value that more than half of the acceptors have reached.
-func majority(values []pg.LSN) (most pg.LSN) {
-	for _, v := range values {
-		reached := 0
-		for _, other := range values {
-			if other >= v {
-				reached++
-			}
-		}
-		if 2*reached > len(values) {
-			most = max(most, v)
-		}
-	}
-	return most
-}
+func majority(values []pg.LSN) pg.LSN { return branchquorum.Reached(values, len(values)) }
 
 // acknowledge records what an acceptor has. It returns the committed LSN if that has advanced, and else 0.
 func (q *quorum) acknowledge(acceptor int, synced, durable pg.LSN) pg.LSN {
@@ -88,5 +77,5 @@ func (q *quorum) awaitSynced(ctx context.Context, at pg.LSN) error {
 func (q *quorum) lastHeard() time.Time {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return slices.SortedFunc(slices.Values(q.heard), time.Time.Compare)[(len(q.heard)-1)/2]
+	return slices.SortedFunc(slices.Values(q.heard), time.Time.Compare)[len(q.heard)-command.Majority(len(q.heard))]
 }

@@ -24,7 +24,7 @@ import (
 // Why a server stops.
 var (
 	errSleep    = errors.New("the branch is going to sleep")
-	errReplaced = errors.New("the branch was reset or removed, has expired, or has moved to another server")
+	errReplaced = errors.New("the branch was reset or removed, has expired, or has moved to another server or other nodes")
 	errExited   = errors.New("the branch's server has exited")
 	errNoQuorum = errors.New("a majority of the branch's nodes does not take its WAL")
 )
@@ -85,7 +85,17 @@ func (s *server) run(forget func()) {
 		helpers.Go(func() { s.feed(streaming, i) })
 	}
 	helpers.Go(s.supervise)
-	if err := s.start(s.life); err != nil {
+	sleep := &pb.SleepBranchRequest{Epoch: s.epoch}
+	admin, err := s.start(s.life)
+	if err == nil {
+		if s.granted.Branch.OpenedLsn == 0 {
+			err = s.open(s.life, admin) // its errors may quote rows, so they must not reach doctor
+		}
+		admin.Close(s.life)
+	} else if why := context.Cause(s.life); why == nil || why == errExited {
+		sleep.StartFailure = pg.Text(fmt.Sprintf("SQL endpoint %s: %v", s.host.Address, err))
+	}
+	if err != nil {
 		s.stop(err)
 	} else {
 		close(s.ready)
@@ -101,7 +111,7 @@ func (s *server) run(forget func()) {
 	if why != errReplaced && !errors.Is(why, errNoQuorum) {
 		s.briefly("could not end the branch's epoch; the cluster will", func(ctx context.Context) error {
 			_, err := call(ctx, s.client, func(c pb.BranchServiceClient) (*pb.SleepBranchResponse, error) {
-				return c.SleepBranch(ctx, &pb.SleepBranchRequest{Epoch: s.epoch})
+				return c.SleepBranch(ctx, sleep)
 			})
 			return err
 		})
@@ -140,42 +150,39 @@ func (s *server) briefly(warning string, step func(context.Context) error) {
 	}
 }
 
-func (s *server) start(ctx context.Context) (err error) {
+// start starts the server, and returns a superuser's session on it.
+func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	b := s.granted.Branch
 	at := pageapi.Position{Branch: b.Number, LSN: pg.LSN(s.granted.BaseLsn)}
 	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline); err != nil {
-		return fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
+		return nil, fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
 	}
 	if s.config, err = s.writer.Config(); err != nil {
-		return err
+		return nil, err
 	}
 	if s.serverLog, err = os.Open(s.writer.Log()); err != nil {
-		return err
+		return nil, err
 	}
 	if s.control, err = s.replicate(ctx, "everpage control"); err != nil {
-		return err
+		return nil, err
 	}
 	close(s.up)
 	conn, err := s.connect(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	defer conn.Close(ctx)
 	// Before the minor releases of May 2025, commits do not wait until the checkpointer has read the configuration.
 	const started = "SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer' AND wait_event_type IN ('Activity', 'Timeout', 'IO')"
 	for {
 		rows, err := session.Query(ctx, conn, started)
 		if err == nil && len(rows) > 0 {
-			break
+			return conn, nil
 		}
 		if err = errors.Join(err, retry.Sleep(ctx, time.Millisecond)); err != nil {
-			return err
+			conn.Close(ctx)
+			return nil, err
 		}
 	}
-	if b.OpenedLsn != 0 {
-		return nil
-	}
-	return s.open(ctx, conn)
 }
 
 // connect opens a superuser's session, if possible in the database that clients will use.

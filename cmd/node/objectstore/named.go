@@ -15,6 +15,10 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
+	"everpage/wal"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -71,10 +75,8 @@ func (o *Objects) runNamed(ctx context.Context) error {
 		var later <-chan time.Time
 		if len(s.Named) > 0 {
 			later = time.After(retry.UntilTick(time.Second))
-			if err := o.uploadNamed(ctx, false); err != nil && ctx.Err() == nil {
-				o.opt.Log.Warn("the backup of a branch is lagging", "error", err)
-			}
 		}
+		_ = o.uploadNamed(ctx, false) // it reports to the duty board
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -84,7 +86,57 @@ func (o *Objects) runNamed(ctx context.Context) error {
 	}
 }
 
-const namedRetry = 15 * time.Second
+const (
+	namedRetry = 15 * time.Second
+	// usualLag is how long an upload may wait for the archive or for ingest before that is reported.
+	usualLag = 10 * time.Second
+	// ingestWait is how long a requested upload waits for this node to ingest a branch.
+	ingestWait = 20 * time.Second
+)
+
+// ReachesFork reports whether a parent that is recovered up to end has the state at which a branch forks.
+func ReachesFork(end, fork pg.LSN) bool {
+	if end != 0 && end%pg.BlockSize == 0 { // no record ends within a page header
+		end += wal.LongPageHeaderSize
+	}
+	return end >= fork
+}
+
+var errParentBehind = errors.New("the backup of its parent has not reached the fork yet")
+
+// checkParent returns errParentBehind while recovery would leave a branch out, and hurries the WAL archive.
+func (o *Objects) checkParent(b *command.NamedBranch) error {
+	s := o.cluster.State()
+	var end pg.LSN
+	switch parent := s.Named.Number(b.Parent); {
+	case len(b.Backup) > 0: // checked before its first upload
+		return nil
+	case parent != nil:
+		end = parent.BackedUp()
+	case s.Follow.Conninfo == "" || s.Follow.Hole != "" || s.Keeper(s.Main, b.Fork) != b.Parent:
+		return nil // the parent is no longer followed, so there is no archiver to wait for
+	default:
+		end = max(o.opt.Archive.Archived(b.Parent), o.Registry.Current(b.Parent, placement.Metadata).LSN)
+	}
+	if ReachesFork(end, b.Fork) {
+		return nil
+	}
+	o.opt.Archive.HurryArchive()
+	return errParentBehind
+}
+
+// checkIngested fails if this node lacks commits of a branch, so that an upload would be incomplete.
+func (o *Objects) checkIngested(ctx context.Context, b *command.NamedBranch) error {
+	if b.Open() == nil && b.End <= b.BackedUp() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, ingestWait)
+	defer cancel()
+	if err := o.opt.SettleBranch(ctx, b.Number); err != nil {
+		return fmt.Errorf("the leader does not have its latest commits: %w", err)
+	}
+	return nil
+}
 
 // uploadNamed uploads the named branches that are due. With all, those are the ones that have anything new or lost.
 func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
@@ -94,13 +146,44 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 	behind, failed := map[uint32]time.Time{}, map[uint32]time.Time{}
 	defer func() { u.behind, u.failed = behind, failed }()
 	var errs []error
+	// A success stays on the duty board as long as this node uploads the branch, and a failure as long as it applies.
+	succeeded, reported := map[string]bool{}, map[string]bool{}
+	for _, d := range o.opt.Duties.List() {
+		if d.Kind == duty.UploadBranch {
+			succeeded[d.Subject] = d.Err == nil
+		}
+	}
+	defer o.opt.Duties.Retain(duty.UploadBranch, func(name string) bool { return reported[name] })
+	report := func(b *command.NamedBranch, err error) {
+		if o.cluster.State().Named.Number(b.Number) == nil {
+			return
+		}
+		reported[b.Name] = true
+		if o.opt.Duties.Report(duty.UploadBranch, b.Name, err); err != nil {
+			errs = append(errs, fmt.Errorf("branch %q: %w", b.Name, err))
+		}
+	}
 	s := o.cluster.State()
 	for _, b := range s.Named {
 		if !o.cluster.IsLeader() {
 			break
 		}
+		reported[b.Name] = succeeded[b.Name]
+		if behind[b.Number] = u.behind[b.Number]; behind[b.Number].IsZero() {
+			behind[b.Number] = time.Now()
+		}
+		overdue := all || time.Since(behind[b.Number]) >= usualLag
+		if err := o.checkParent(b); err != nil {
+			if overdue {
+				report(b, err)
+			}
+			continue
+		}
 		keep := len(b.Backup)
 		if all {
+			if err := o.checkIngested(ctx, b); err != nil {
+				report(b, err)
+			}
 			if keep = slices.IndexFunc(b.Backup, func(l command.BranchLayer) bool {
 				_, err := o.Store.Stat(ctx, l.Object)
 				return errors.Is(err, store.ErrNotExist)
@@ -110,22 +193,26 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 		}
 		p, _ := o.store.Progress(b.Number)
 		if p.Readable < b.BackedUp() || p.Readable == b.BackedUp() && keep == len(b.Backup) {
+			if end := max(b.End, b.Released); end <= b.BackedUp() {
+				delete(behind, b.Number)
+			} else if overdue {
+				report(b, fmt.Errorf("it extends to %s, but the leader has it only up to %s", end, p.Readable))
+			}
 			continue
-		}
-		if behind[b.Number] = u.behind[b.Number]; behind[b.Number].IsZero() {
-			behind[b.Number] = time.Now()
 		}
 		due := b.Open() == nil && p.Readable >= b.End || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) ||
 			slices.ContainsFunc(s.Named, func(c *command.NamedBranch) bool { return c.Parent == b.Number && c.Fork > b.BackedUp() })
 		if failed[b.Number] = u.failed[b.Number]; !all && (!due || time.Since(failed[b.Number]) < namedRetry) {
+			reported[b.Name] = succeeded[b.Name] || !failed[b.Number].IsZero()
 			continue
 		}
 		err := o.extendNamed(ctx, b, min(keep, unmerged(b.Backup)))
-		if err == nil || o.cluster.State().Named.Number(b.Number) == nil {
+		if report(b, err); err == nil || o.cluster.State().Named.Number(b.Number) == nil {
 			delete(behind, b.Number)
-			continue
+			delete(failed, b.Number)
+		} else {
+			failed[b.Number] = time.Now()
 		}
-		failed[b.Number], errs = time.Now(), append(errs, fmt.Errorf("branch %q: %w", b.Name, err))
 	}
 	return errors.Join(errs...)
 }
@@ -182,5 +269,9 @@ func (o *Objects) ReplaceNamed(ctx context.Context, objects []string, report fun
 
 // UploadNow uploads what is new of the source and its named branches.
 func (o *Objects) UploadNow(ctx context.Context) error {
-	return errors.Join(o.uploadNamed(ctx, true), o.Uploader.Now(ctx))
+	branches, source := o.uploadNamed(ctx, true), o.Uploader.Now(ctx)
+	if errors.Is(branches, errParentBehind) && source == nil { // the source's upload has waited for the archive
+		branches, source = o.uploadNamed(ctx, true), o.Uploader.Now(ctx)
+	}
+	return errors.Join(branches, source)
 }

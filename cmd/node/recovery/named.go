@@ -10,12 +10,16 @@ import (
 	"everpage/backup"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/wal"
+	"everpage/cmd/node/internal/named"
+	"everpage/cmd/node/objectstore"
 	"everpage/wal/pg"
 )
 
+var errParentBehind = errors.New("the backup of its parent ends before the fork")
+
 // recoverNamed records the named branches, with new passwords. The node fetches their versions afterwards. ends is how far
 // each branch of the source was recovered. A branch that forked beyond that is left out, since other WAL may follow there.
+// The node reports such a branch as a fault.
 func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[uint32]pg.LSN) error {
 	children := map[string][]*command.PutNamedBranch{} // by name, since a parent may have a higher number than its child
 	for _, r := range root.Named {
@@ -28,26 +32,23 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 	for queue := children[""]; len(queue) > 0; {
 		c := queue[0]
 		queue = append(queue[1:], children[c.Name]...)
-		end := ends[c.Parent]
-		if end%pg.BlockSize == 0 { // no record ends within a page header
-			end += wal.LongPageHeaderSize
+		reason := errParentBehind
+		if objectstore.ReachesFork(ends[c.Parent], c.Fork) {
+			if from := n.Cluster.State().Named.Name(c.From); from != nil {
+				c.FromNumber = from.Number
+			}
+			c.Password = rand.Text()
+			if _, reason = n.Cluster.Propose(ctx, c); reason == nil {
+				ends[c.Number] = c.End
+				continue
+			} else if _, refused := errors.AsType[*cluster.RejectedError](reason); !refused {
+				return reason
+			}
 		}
-		if c.Fork > end {
-			n.Log.Warn("could not recover a branch: the backup of its parent ends before the fork", "name", c.Name, "fork", c.Fork)
-			continue
-		}
-		if from := n.Cluster.State().Named.Name(c.From); from != nil {
-			c.FromNumber = from.Number
-		}
-		c.Password = rand.Text()
-		_, err := n.Cluster.Propose(ctx, c)
-		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
-			n.Log.Warn("could not recover a branch", "name", c.Name, "reason", err)
-			continue
-		} else if err != nil {
+		n.Log.Warn("could not recover a branch", "name", c.Name, "fork", c.Fork, "reason", reason)
+		if err := named.RecordUnrecovered(n.Dir, c.Name, reason); err != nil {
 			return err
 		}
-		ends[c.Number] = c.End
 	}
 	if count := len(n.Cluster.State().Named); count > 0 {
 		n.Log.Warn(`the recovered branches have new passwords; "everpage branch url" prints them`, "branches", count)

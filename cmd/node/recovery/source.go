@@ -53,7 +53,7 @@ func (n *source) from(ctx context.Context, root *backup.Root) (err error) {
 	if root.Complete() {
 		lines, err = n.recoverHistory(ctx, root)
 	} else {
-		err = n.recoverRetention(ctx, root)
+		err = errors.Join(n.recoverRetention(ctx, root), n.recoverNamed(ctx, root, nil)) // it leaves out all branches
 	}
 	if err != nil {
 		return err

@@ -82,7 +82,11 @@ func (s *branchService) SleepBranch(ctx context.Context, r *pb.SleepBranchReques
 	if err != nil {
 		return nil, err
 	}
-	return &pb.SleepBranchResponse{}, adminError(s.n.opt.Named.End(ctx, b.Number, r.Epoch))
+	err = s.n.opt.Named.End(ctx, b.Number, r.Epoch)
+	if r.StartFailure != "" {
+		s.n.opt.Named.StartFailed(b.Number, pg.Text(r.StartFailure[:min(len(r.StartFailure), maxInitFailure)]))
+	}
+	return &pb.SleepBranchResponse{}, adminError(err)
 }
 
 // AppendWAL implements pb.BranchServiceServer.

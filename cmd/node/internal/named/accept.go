@@ -1,14 +1,15 @@
 package named
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"everpage/wal/disk"
+	"everpage/cluster/command"
+	"everpage/cmd/internal/branchquorum"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -25,19 +26,8 @@ type Ack struct {
 	Durable pg.LSN // end of the last complete record; 0: there is none
 }
 
-// diskReserve is the free space below which a node takes no WAL of branches, so that they cannot stop the ingest of a source.
-const diskReserve = 1 << 30
-
-func (k *Keeper) checkSpace() error {
-	free, err := disk.Free(k.opt.Dir)
-	if err == nil && free < diskReserve {
-		err = fmt.Errorf("the node takes no WAL of branches while less than %s of its disk is free", pg.FormatSize(diskReserve))
-	}
-	return err
-}
-
-// Accept takes an epoch's WAL from its door until either side fails. ErrOver says that the epoch is fenced. receive must
-// fail once Accept has returned.
+// Accept takes an epoch's WAL from its door until either side fails. ErrOver says that the epoch is no longer writable.
+// receive must fail once Accept has returned.
 //
 // An acknowledgement is sent only if the epoch was not fenced after the fsync. Report looks at the WAL only after this
 // node has heard of the fence, so it sees all that was acknowledged.
@@ -45,30 +35,44 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 	if err := k.cluster.ReadBarrier(ctx); err != nil { // the node may have reported the fence before a restart
 		return err
 	}
-	b := k.cluster.State().Named.Name(name)
-	if e := b.Epoch(epoch); e == nil || e.Fenced {
+	s := k.cluster.State()
+	b := s.Named.Name(name)
+	e := b.Epoch(epoch)
+	if !branchquorum.Writable(e, s.WantReplicas()) {
 		return ErrOver
 	} else if !slices.Contains(e.Acceptors, k.cluster.ID()) {
 		return errors.New("this node is not an acceptor of the epoch")
 	}
-	l, err := k.log(b.Number, epoch)
-	if err != nil {
+	noted := func(err error) error { // for outcomes on this node, as opposed to those of the connection
+		k.note(b.Number, accepting, fault{err: err, epoch: epoch})
 		return err
 	}
-	spool, first, err := l.open()
-	if err = cmp.Or(err, k.checkSpace()); err != nil {
+	if err := k.checkSpace(); err != nil {
+		return noted(err)
+	}
+	if err := k.awaitPrerequisite(ctx, b, e); err != nil {
 		return err
+	}
+	l, err := k.log(b.Number, epoch)
+	if err != nil {
+		return noted(err)
+	}
+	spool, first, err := l.open()
+	if err != nil {
+		return noted(err)
 	}
 	due, failed := make(chan struct{}, 1), make(chan error, 1)
 	due <- struct{}{}
 	go func() {
-		for checked := first; ; {
+		for space := k.guard(diskReserve); ; {
 			p, err := receive()
-			if err == nil && p.At >= checked+spoolPiece {
-				checked, err = p.At, k.checkSpace()
-			}
 			if err == nil && len(p.WAL) > 0 {
-				err = spool.Append(p.At, p.WAL)
+				if err = space.admit(len(p.WAL)); err == nil {
+					err = spool.Append(p.At, p.WAL)
+				}
+				if err != nil {
+					err = noted(err)
+				}
 			}
 			if err != nil {
 				failed <- err
@@ -88,7 +92,7 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 	}()
 	for ack := (Ack{}); ; {
 		s, changed := k.cluster.Watch()
-		if e := s.Named.Number(b.Number).Epoch(epoch); e == nil || e.Fenced {
+		if !branchquorum.Writable(s.Named.Number(b.Number).Epoch(epoch), s.WantReplicas()) {
 			return ErrOver
 		}
 		if ack.Synced != 0 {
@@ -104,14 +108,35 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 			return err
 		case <-changed:
 		case <-due:
-			before := spool.Durable()
+			before, marked := spool.Durable(), l.mark.get()
 			ack.Synced = max(spool.Written(), first)
-			if ack.Durable, err = l.sync(spool); err != nil {
-				return err
+			if ack.Durable, err = l.syncAndMark(spool); err != nil {
+				return noted(err)
+			} else if ack.Durable > marked {
+				k.note(b.Number, accepting, fault{})
 			}
 			if before < l.committedLSN() { // the others were faster
 				l.advance(0)
 			}
 		}
 	}
+}
+
+// syncAndMark is sync for an LSN that is about to be acknowledged.
+func (l *epochLog) syncAndMark(spool *wal.Spool) (pg.LSN, error) {
+	durable, err := l.sync(spool)
+	if err != nil {
+		return 0, err
+	}
+	return durable, l.mark.raise(durable)
+}
+
+// awaitPrerequisite waits briefly until this node has the epochs that precede e.
+func (k *Keeper) awaitPrerequisite(ctx context.Context, b *command.NamedBranch, e *command.Epoch) error {
+	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	defer cancel()
+	if at := branchquorum.Prerequisite(b, e); at != 0 && k.store.Wait(ctx, b.Number, at) != nil {
+		return fmt.Errorf("the branch's server started at %s, but %s", at, k.Behind(b.Number))
+	}
+	return nil
 }

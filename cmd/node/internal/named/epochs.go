@@ -12,6 +12,8 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/branchquorum"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -44,8 +46,10 @@ func (k *Keeper) Report(ctx context.Context, q peer.BranchQuery) (map[uint32]pee
 	return reports, nil
 }
 
+// report leaves Epoch 0 if this node abstains. It leaves Stored 0 if the node has no room for the branch, so that the
+// other nodes retain no WAL for it.
 func (k *Keeper) report(b *command.NamedBranch) (r peer.BranchReport) {
-	if p, here := k.store.Progress(b.Number); here {
+	if p, here := k.store.Progress(b.Number); here && !errors.Is(k.failure(b.Number, updating), errNoSpace) {
 		stored, _ := k.store.Durable(b.Number)
 		r.Stored = max(stored.Resume, p.Fork)
 	}
@@ -57,11 +61,7 @@ func (k *Keeper) report(b *command.NamedBranch) (r peer.BranchReport) {
 	if err != nil {
 		return r
 	}
-	spool, _, err := l.open()
-	if err == nil {
-		r.Durable, err = l.sync(spool)
-	}
-	if err == nil {
+	if r.Durable, err = l.vote(); err == nil {
 		r.Epoch, r.Connected = e.ID, l.connected()
 	}
 	return r
@@ -77,14 +77,15 @@ func (k *Keeper) ask(ctx context.Context, node string, q peer.BranchQuery) (map[
 	return k.peers.Report(ctx, k.cluster.PageAddress(node), node, q)
 }
 
-// askHosts asks all hosts that are alive, and returns the responses by node.
-func (k *Keeper) askHosts(ctx context.Context, branches []uint32) map[string]map[uint32]peer.BranchReport {
+// askHosts asks all hosts that are alive, and returns the responses by node. They respond once they have applied the
+// cluster's log up to index.
+func (k *Keeper) askHosts(ctx context.Context, index uint64, branches []uint32) map[string]map[uint32]peer.BranchReport {
 	var mu sync.Mutex
 	var asking sync.WaitGroup
 	all := map[string]map[uint32]peer.BranchReport{}
 	for _, node := range append(k.others(nil), k.cluster.ID()) {
 		asking.Go(func() {
-			if reports, err := k.ask(ctx, node, peer.BranchQuery{Branches: branches}); err == nil {
+			if reports, err := k.ask(ctx, node, peer.BranchQuery{Branches: branches, Index: index}); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				all[node] = reports
@@ -119,13 +120,25 @@ func (k *Keeper) Start(ctx context.Context, branch uint32, epoch uint64, door st
 	return err
 }
 
-// remaining lists the acceptors of an epoch that are still hosts.
-func remaining(s *cluster.State, e *command.Epoch) []string {
-	return slices.DeleteFunc(slices.Clone(e.Acceptors), func(id string) bool { return s.Node(id) == nil })
+// votesOn extracts the votes on an epoch from the responses of askHosts.
+func votesOn(reports map[string]map[uint32]peer.BranchReport, branch uint32, e *command.Epoch) branchquorum.Votes {
+	votes := branchquorum.Votes{}
+	for node, r := range reports {
+		if r[branch].Epoch == e.ID {
+			votes[node] = r[branch].Durable
+		}
+	}
+	return votes
 }
 
-// End fences an epoch and ends it at the newest WAL of its witnesses, once they all have that. Every commit that was
-// acknowledged is then part of the branch, and no other can be.
+// ended reports whether an epoch has ended, as far as this node knows.
+func (k *Keeper) ended(branch uint32, epoch uint64) bool {
+	e := k.cluster.State().Named.Number(branch).Epoch(epoch)
+	return e == nil || e.End != 0
+}
+
+// End fences an epoch and ends it. Every commit that was acknowledged is then part of the branch, and no other can be
+// acknowledged.
 func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	if _, err := k.cluster.Propose(ctx, &command.FenceEpoch{Branch: branch, Epoch: epoch}); err != nil {
 		return err
@@ -135,14 +148,11 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	if e == nil || e.End != 0 {
 		return nil
 	}
-	nodes, needed := remaining(s, e), e.Witnesses()
-	if len(nodes) < needed { // too many were removed by force; any host may have ingested more than the remaining ones have
-		nodes, needed = nil, len(s.Nodes)
-		for _, n := range s.Nodes {
-			nodes = append(nodes, n.ID)
-		}
+	var hosts []string
+	for _, n := range s.Nodes {
+		hosts = append(hosts, n.ID)
 	}
-	end, err := k.agree(ctx, s, branch, e, nodes, needed)
+	end, err := k.agree(ctx, s, branch, e, branchquorum.NewBallot(e, hosts))
 	if errors.Is(err, ErrOver) {
 		return nil
 	} else if err != nil {
@@ -155,40 +165,32 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 // agreeWait bounds one attempt to end an epoch. The node with the newest WAL may die after its report.
 const agreeWait = 8 * time.Second
 
-// agree finds the end of a fenced epoch: the furthest WAL that any of some nodes reports, once enough of them have it. It
+// lostWALRemedy applies when the nodes that are running do not have all of a branch.
+const lostWALRemedy = `start the nodes that are down; if no node has an intact copy, "everpage branch reset" starts the branch anew`
+
+// agree collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided. It
 // returns ErrOver if another node has ended the epoch meanwhile.
-func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, nodes []string, needed int) (pg.LSN, error) {
+func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, ballot branchquorum.Ballot) (pg.LSN, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(ctx, agreeWait)
 	defer cancel()
 	var mu sync.Mutex
-	have, updated := map[string]pg.LSN{}, make(chan struct{}, 1)
-	furthest := func() (node string, end pg.LSN, holders int) {
-		for id, at := range have {
-			if at > end {
-				node, end, holders = id, at, 0
-			}
-			if at == end {
-				holders++
-			}
-		}
-		return node, end, holders
-	}
-	for _, node := range nodes {
+	have, updated := branchquorum.Votes{}, make(chan struct{}, 1)
+	for _, node := range ballot.Voters {
 		asking.Go(func() {
 			for q := (peer.BranchQuery{Branches: []uint32{branch}, Index: s.Index}); ctx.Err() == nil; {
 				reports, _ := k.ask(ctx, node, q)
 				mu.Lock()
-				before, heard := have[node]
+				before, filled := have[node], q.FillFrom != ""
 				if r := reports[branch]; r.Epoch == e.ID {
 					have[node] = r.Durable
 				}
-				from, end, _ := furthest()
+				from, end := have.Furthest()
 				if q.FillFrom = ""; have[node] < end {
 					q.FillFrom = from
 				}
-				idle := q.FillFrom == "" || reports == nil || heard && have[node] == before
+				idle := q.FillFrom == "" || reports == nil || filled && have[node] == before
 				mu.Unlock()
 				select {
 				case updated <- struct{}{}:
@@ -206,16 +208,17 @@ func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *
 		case <-ctx.Done():
 			mu.Lock()
 			defer mu.Unlock()
-			return 0, fmt.Errorf("could not find the end of the branch's WAL: %d of the %d nodes that receive it have responded, and %d must have all of it: %w",
-				len(have), len(nodes), needed, context.Cause(ctx))
+			return 0, duty.WithRemedy(fmt.Errorf("could not find the end of the branch's WAL: "+
+				"%d of the %d nodes that receive it have responded with an intact copy, and %d must agree: %w",
+				len(have), len(ballot.Voters), ballot.Needed, context.Cause(ctx)), lostWALRemedy)
 		}
-		if now := k.cluster.State().Named.Number(branch).Epoch(e.ID); now == nil || now.End != 0 {
+		if k.ended(branch, e.ID) {
 			return 0, ErrOver
 		}
 		mu.Lock()
-		_, end, holders := furthest()
+		end, decided := ballot.End(have)
 		mu.Unlock()
-		if holders >= needed {
+		if decided {
 			return end, nil
 		}
 	}
@@ -227,24 +230,15 @@ func (k *Keeper) Newest(ctx context.Context, branch uint32) (pg.LSN, error) {
 	if b == nil {
 		return 0, ErrOver
 	}
-	want := b.End
-	if e := b.Open(); e != nil {
-		reports := k.askHosts(ctx, []uint32{branch})
-		var ends []pg.LSN
-		for _, node := range e.Acceptors {
-			if r, ok := reports[node][branch]; ok && r.Epoch == e.ID {
-				ends = append(ends, r.Durable)
-			} else if ok { // the epoch has just ended
-				ends = append(ends, ^pg.LSN(0))
-			}
-		}
-		if len(ends) < e.Witnesses() {
-			return 0, fmt.Errorf("too few of the nodes that receive the WAL of branch %q respond: %w", b.Name, context.DeadlineExceeded)
-		}
-		slices.Sort(ends) // any witnesses will do, so the slowest are taken
-		return k.await(ctx, branch, e.ID, max(want, ends[e.Witnesses()-1]))
+	e := b.Open()
+	if e == nil {
+		return k.await(ctx, branch, 0, b.End)
 	}
-	return k.await(ctx, branch, 0, want)
+	bound, ok := branchquorum.Bound(e, votesOn(k.askHosts(ctx, k.cluster.State().Index, []uint32{branch}), branch, e))
+	if !ok && (k.cluster.ReadBarrier(ctx) != nil || !k.ended(branch, e.ID)) { // there are no votes on an epoch that has ended
+		return 0, fmt.Errorf("too few of the nodes that receive the WAL of branch %q respond with an intact copy: %w", b.Name, context.DeadlineExceeded)
+	}
+	return k.await(ctx, branch, e.ID, max(b.End, bound))
 }
 
 // await waits until an LSN of an epoch is readable, or all of the epoch if that ends earlier.
@@ -271,20 +265,20 @@ func (k *Keeper) CheckRedundant(ctx context.Context, node string) error {
 	s := k.cluster.State()
 	var written []uint32
 	for _, b := range s.Named {
-		if e := b.Open(); e != nil && slices.Contains(e.Acceptors, node) && len(remaining(s, e))-1 < e.Witnesses() {
-			return fmt.Errorf("it receives the WAL of branch %q, which is awake", b.Name)
-		}
-		if max(b.End, b.Released) > b.Fork {
+		if b.Open() != nil || max(b.End, b.Released) > b.Fork {
 			written = append(written, b.Number)
 		}
 	}
 	if len(written) == 0 {
 		return nil
 	}
-	reports := k.askHosts(ctx, written)
+	reports := k.askHosts(ctx, s.Index, written)
 	maps.DeleteFunc(reports, func(id string, _ map[uint32]peer.BranchReport) bool { return id == node || s.Node(id) == nil })
 	for _, number := range written {
 		b, stored := s.Named.Number(number), pg.LSN(0)
+		if e := b.Open(); e != nil && !branchquorum.Removable(e, votesOn(reports, number, e), node) {
+			return fmt.Errorf("it receives the WAL of branch %q, which is awake", b.Name)
+		}
 		for _, r := range reports {
 			stored = max(stored, r[number].Stored)
 		}

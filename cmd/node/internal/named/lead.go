@@ -8,6 +8,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
 )
@@ -33,7 +34,8 @@ type leader struct {
 	tasks tasks
 }
 
-// lead ends abandoned epochs, releases WAL and deletes expired branches while this node leads, until ctx ends.
+// lead ends the epochs that cannot go on, releases WAL and deletes expired branches while this node leads,
+// until ctx ends.
 func (k *Keeper) lead(ctx context.Context) {
 	l := &leader{Keeper: k}
 	defer l.tasks.running.Wait()
@@ -68,7 +70,7 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 		l.heard = nil
 		return
 	}
-	reports, heard := l.askHosts(ctx, active), map[uint64]time.Time{}
+	reports, heard := l.askHosts(ctx, 0, active), map[uint64]time.Time{}
 	for _, number := range active {
 		b := s.Named.Number(number)
 		if e := b.Open(); e != nil {
@@ -77,8 +79,11 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 				heard[e.ID] = now
 			}
 			leaves := func(node string) bool { return s.Node(node) == nil || s.Node(node).State != command.Active }
-			if e.Fenced || b.Expired(now.UnixMicro()) || now.Sub(heard[e.ID]) >= abandonAfter || slices.ContainsFunc(e.Acceptors, leaves) {
-				l.tasks.start(ctx, number, func(ctx context.Context) { l.warn(ctx, b, l.End(ctx, number, e.ID)) })
+			abandoned := b.Expired(now.UnixMicro()) || now.Sub(heard[e.ID]) >= abandonAfter
+			if abandoned || !branchquorum.Writable(e, s.WantReplicas()) || slices.ContainsFunc(e.Acceptors, leaves) {
+				l.tasks.start(ctx, number, func(ctx context.Context) {
+					l.note(number, ending, fault{err: l.End(ctx, number, e.ID), epoch: e.ID})
+				})
 			}
 		}
 		if c := l.release(s, b, reports); c != nil {
@@ -102,13 +107,11 @@ func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[s
 			stored, c.Bytes = append(stored, r.Stored), max(c.Bytes, r.Bytes)
 		}
 	}
-	majority := s.WantReplicas()/2 + 1
-	if len(stored) < majority {
+	safe := branchquorum.Reached(stored, s.WantReplicas())
+	if safe == 0 {
 		return nil
 	}
-	slices.Sort(stored)
-	safe := stored[len(stored)-majority]
-	c.LSN = max(stored[0], safe-min(safe, maxLag), b.Released)
+	c.LSN = max(slices.Min(stored), safe-min(safe, maxLag), b.Released)
 	first := b.Epochs[0]
 	if first.End != 0 && c.LSN >= first.End || c.LSN >= b.Released+releaseStep || c.Bytes >= b.Bytes+b.Bytes/4+sizeStep {
 		return c
@@ -118,10 +121,6 @@ func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[s
 
 func (l *leader) propose(ctx context.Context, b *command.NamedBranch, c command.Command) {
 	_, err := l.cluster.Propose(ctx, c)
-	l.warn(ctx, b, err)
-}
-
-func (l *leader) warn(ctx context.Context, b *command.NamedBranch, err error) {
 	if _, overtaken := errors.AsType[*cluster.RejectedError](err); err != nil && !overtaken && ctx.Err() == nil {
 		l.opt.Log.Warn("a leader task for a branch failed; retrying", "name", b.Name, "error", err)
 	}

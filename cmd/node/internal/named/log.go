@@ -12,6 +12,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/command"
+	"everpage/cmd/internal/branchquorum"
 	"everpage/wal"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -24,7 +25,8 @@ type epochLog struct {
 	epoch   uint64
 	begin   pg.LSN // of the epoch's WAL
 	options wal.SpoolOptions
-	store   *chunk.Store
+	stored  func() pg.LSN // up to where the branch's page versions are durable
+	mark    *ackMark
 
 	opening sync.Mutex // guards spool and closed
 	spool   *wal.Spool // nil until it is needed
@@ -70,33 +72,45 @@ func (k *Keeper) log(branch uint32, epoch uint64) (*epochLog, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(k.opt.Dir, logName(branch, epoch))
-	if err := os.Mkdir(k.opt.Dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+	dir := filepath.Join(k.opt.Dir, walDir, logName(branch, epoch))
+	if err := os.Mkdir(filepath.Dir(dir), 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil { // sweep finds a log by its directory
 		return nil, err
 	}
+	mark, err := readMark(filepath.Join(k.opt.Dir, marksDir, logName(branch, epoch)))
+	if err != nil {
+		return nil, err
+	}
 	system := s.SystemOf(branch)
 	size := wal.SegmentSize(system.WALSegmentSize)
 	k.logs[epoch] = &epochLog{
-		branch: branch, epoch: epoch, begin: size.Start(size.Number(e.Base) + 1), store: k.store,
+		branch: branch, epoch: epoch, begin: size.Start(size.Number(e.Base) + 1), mark: mark,
+		stored:  func() pg.LSN { p, _ := k.store.Durable(branch); return p.Resume },
 		options: wal.SpoolOptions{Dir: dir, SegmentSize: size, Major: system.Major, SystemID: system.SystemIdentifier, History: history, Reserve: spoolPiece},
 	}
 	return k.logs[epoch], nil
 }
 
 // open returns the spool, and where its next bytes must start. A spool that ends before the page store does is replaced
-// by an empty one: other nodes may no longer have the WAL in between.
+// by an empty one: other nodes may no longer have the WAL in between. A spool that has failed, as it does when a peer
+// has sent it damaged WAL, is recovered as after a crash.
 func (l *epochLog) open() (spool *wal.Spool, next pg.LSN, err error) {
 	l.opening.Lock()
 	defer l.opening.Unlock()
-	stored, _ := l.store.Durable(l.branch)
-	first := l.options.SegmentSize.Floor(max(stored.Resume, l.begin))
+	if l.spool != nil && l.spool.Err() != nil {
+		_ = l.closeSpool() // what was acknowledged is synced
+	}
+	stored := l.stored()
+	first := l.options.SegmentSize.Floor(max(stored, l.begin))
 	for !l.closed {
 		if l.spool == nil {
-			if l.spool, err = wal.OpenSpool(l.options); err != nil {
+			if l.spool, err = l.recoverSpool(stored); err != nil {
 				return nil, 0, err
+			}
+			if start := l.spool.First(); start > first { // it is usable again once catchUp has bridged the gap
+				return nil, 0, errors.Join(fmt.Errorf("%s lacks the WAL from %s to %s", l.options.Dir, first, start), l.closeSpool())
 			}
 			if err := disk.Sync(filepath.Dir(filepath.Dir(l.options.Dir))); err != nil {
 				return nil, 0, errors.Join(err, l.closeSpool())
@@ -110,6 +124,33 @@ func (l *epochLog) open() (spool *wal.Spool, next pg.LSN, err error) {
 		}
 	}
 	return nil, 0, ErrOver
+}
+
+// recoverSpool opens the spool. If it is damaged, it keeps the intact prefix, so that the rest can be received again.
+func (l *epochLog) recoverSpool(stored pg.LSN) (*wal.Spool, error) {
+	o, acknowledged := l.options, l.mark.get()
+	if l.begin < stored && stored < acknowledged { // damage in WAL that is ingested must not cost the WAL after it
+		o.From, o.AtLeast = stored, acknowledged
+		if spool, err := wal.OpenSpool(o); err == nil {
+			return spool, nil
+		}
+	}
+	spool, err := wal.OpenSpool(l.options)
+	damage, ok := errors.AsType[*wal.CorruptError](err)
+	if !ok || acknowledged == 0 { // without a mark, only the error keeps this node from voting
+		return spool, err
+	}
+	entries, err := os.ReadDir(o.Dir)
+	for _, entry := range entries {
+		segment, notSegment := wal.ParseSegmentName(entry.Name(), o.SegmentSize)
+		if notSegment == nil && segment.Number > o.SegmentSize.Number(damage.LSN) {
+			err = errors.Join(err, os.Remove(filepath.Join(o.Dir, entry.Name())))
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return wal.OpenSpool(l.options) // which cuts the last segment at the damage
 }
 
 func (l *epochLog) closeSpool() (err error) {
@@ -135,11 +176,28 @@ func (l *epochLog) sync(spool *wal.Spool) (pg.LSN, error) {
 	if durable <= spool.First() { // that is no record's end
 		durable = 0
 	}
-	stored, _ := l.store.Durable(l.branch)
-	if durable = max(durable, stored.Resume); durable <= l.begin {
+	if durable = max(durable, l.stored()); durable <= l.begin {
 		return 0, nil
 	}
 	return durable, nil
+}
+
+// vote returns the end of the epoch's last record on this node; 0 if there is none. It fails if the node must abstain.
+func (l *epochLog) vote() (pg.LSN, error) {
+	acknowledged := l.mark.get() // before the spool's end, since both may be advancing
+	spool, _, err := l.open()
+	if err != nil {
+		return 0, err
+	}
+	switch durable, err := l.sync(spool); {
+	case err != nil || branchquorum.MayVote(durable, acknowledged):
+		return durable, err
+	case acknowledged == unknownMark:
+		return 0, fmt.Errorf("cannot tell whether the spool is complete: %s is corrupt", l.mark.path)
+	default:
+		return 0, fmt.Errorf("the spool in %s is damaged: it ends at %s, but this node has acknowledged WAL up to %s",
+			l.options.Dir, max(durable, l.begin), acknowledged)
+	}
 }
 
 // advance raises the committed LSN, and wakes those who wait for that or for more WAL.
@@ -160,10 +218,7 @@ func (l *epochLog) watch(e *command.Epoch) (committed pg.LSN, changed <-chan str
 	if l.changed == nil {
 		l.changed = make(chan struct{})
 	}
-	if e != nil && e.End != 0 {
-		return e.End, l.changed
-	}
-	return l.committed, l.changed
+	return branchquorum.IngestLimit(e, l.committed), l.changed
 }
 
 // silence is how long a door may send nothing and still count as connected. It sends a message every second.
@@ -222,7 +277,9 @@ func (k *Keeper) pull(ctx context.Context, l *epochLog, node string) (got bool, 
 	known, _ := l.watch(nil)
 	b, committed, err := k.peers.Poll(ctx, k.cluster.PageAddress(node), l.branch, l.epoch, next, known)
 	if err == nil && len(b) > 0 {
-		err = spool.Append(next, b)
+		if err = k.checkSpace(); err == nil {
+			err = spool.Append(next, b)
+		}
 	}
 	if err == nil {
 		_, err = spool.Sync()

@@ -1,5 +1,15 @@
 // Package named is a node's part in the named branches of one source. It takes the WAL of their servers as an acceptor,
 // turns what a quorum has into page versions, and ends epochs. A sleeping branch has no goroutine and no WAL here.
+//
+// Package branchquorum makes the protocol's decisions. They hold as long as this package maintains the following:
+//
+//   - An acceptor syncs its spool, raises its ackMark, checks for a fence and acknowledges, in that order.
+//   - A node votes on an epoch's end only after it has applied the fence, and only if it has all that it acknowledged.
+//   - Only WAL that is both committed and in the local spool is ingested.
+//   - WAL is deleted only below NamedBranch.Released, where a majority of the replicas has the page versions.
+//
+// Lock order: Keeper.mu, then epochLog.opening, then the locks of the spool and the page store. No other lock is taken
+// under epochLog.mu or ackMark.writing, and none is held during a call to another node.
 package named
 
 import (
@@ -22,13 +32,20 @@ import (
 	"everpage/wal/retry"
 )
 
+// The directories within Options.Dir.
+const (
+	walDir         = "branch-wal"           // a spool for each epoch
+	marksDir       = "branch-acks"          // an ackMark for each epoch
+	unrecoveredDir = "unrecovered-branches" // a note for each branch that recovery has left out
+)
+
 // Options say what a Keeper works with.
 type Options struct {
 	Cluster *cluster.Cluster
 	Store   *chunk.Store
 	Peers   *peer.Peers
 	Objects store.Store   // nil: there is no object store
-	Dir     string        // with a directory of WAL for each epoch
+	Dir     string        // of the source
 	Grace   time.Duration // after which an expired branch is deleted
 	Log     *slog.Logger
 	Duties  *duty.Board
@@ -44,14 +61,14 @@ type Keeper struct {
 
 	mu     sync.Mutex
 	logs   map[uint64]*epochLog // by epoch; nil once the Keeper has stopped
-	stalls map[uint32]error     // why a branch is behind
+	faults map[faultKey]fault
 }
 
 // New keeps nothing until it runs.
 func New(opt Options) *Keeper {
 	return &Keeper{
 		opt: opt, cluster: opt.Cluster, store: opt.Store, peers: peer.Branches{Peers: opt.Peers}, imports: make(chan struct{}, 2),
-		logs: map[uint64]*epochLog{}, stalls: map[uint32]error{},
+		logs: map[uint64]*epochLog{}, faults: map[faultKey]fault{},
 	}
 }
 
@@ -91,6 +108,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	defer workers.running.Wait()
 	workers.running.Go(func() { k.lead(ctx) })
 	workers.running.Go(func() { k.watch(ctx, k.sweep) })
+	workers.running.Go(func() { k.watch(ctx, k.publish) })
 	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
 		workers.cancelGone(s)
 		for _, b := range s.Named {
@@ -164,8 +182,9 @@ func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
 // stale lists the local branches and directories of WAL that a state does not have.
 func (k *Keeper) stale(s *cluster.State) (branches []uint32, dirs []string) {
 	branches = slices.DeleteFunc(chunk.Unsharded(k.store), func(b uint32) bool { return s.Named.Number(b) != nil })
-	entries, _ := os.ReadDir(k.opt.Dir) // it exists from the first epoch on
-	for _, entry := range entries {
+	spools, _ := os.ReadDir(filepath.Join(k.opt.Dir, walDir)) // they exist from the first epoch on
+	marks, _ := os.ReadDir(filepath.Join(k.opt.Dir, marksDir))
+	for _, entry := range slices.Concat(spools, marks) {
 		if branch, epoch, ok := parseLogName(entry.Name()); ok && s.Named.Number(branch).Epoch(epoch) == nil {
 			dirs = append(dirs, entry.Name())
 		}
@@ -182,7 +201,7 @@ func (k *Keeper) removeLog(name string) error {
 	if l != nil {
 		l.close()
 	}
-	return os.RemoveAll(filepath.Join(k.opt.Dir, name))
+	return errors.Join(os.RemoveAll(filepath.Join(k.opt.Dir, walDir, name)), os.RemoveAll(filepath.Join(k.opt.Dir, marksDir, name)))
 }
 
 func (k *Keeper) closeLogs() {
@@ -194,24 +213,11 @@ func (k *Keeper) closeLogs() {
 	k.logs = nil
 }
 
-// Behind says why an LSN of a branch is not readable yet.
-func (k *Keeper) Behind(branch uint32) string {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	p, _ := k.store.Progress(branch)
-	if err := k.stalls[branch]; err != nil {
-		return fmt.Sprintf("this node has the branch only up to %s: %v", p.Readable, err)
-	}
-	return fmt.Sprintf("this node has the branch up to %s", p.Readable)
-}
-
 // Warnings name the branches that this node cannot bring up to date.
 func (k *Keeper) Warnings() (list []string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, b := range k.cluster.State().Named {
-		if err := k.stalls[b.Number]; err != nil && len(list) < 10 {
-			list = append(list, fmt.Sprintf("could not update branch %q on this node: %v", b.Name, err))
+	for _, d := range k.opt.Duties.List() {
+		if d.Kind == duty.Branch && d.Err != nil && len(list) < 10 {
+			list = append(list, fmt.Sprintf("could not update branch %q on this node: %v", d.Subject, d.Err))
 		}
 	}
 	return list

@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -21,37 +22,22 @@ import (
 
 var workBackoff = retry.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
-// quietFailures is how often a branch may fail to advance before that is reported.
-const quietFailures = 5
-
 // work brings this node's copy of a branch forward until it is current.
 func (k *Keeper) work(ctx context.Context, branch uint32) {
-	defer k.noteStall(branch, nil)
+	defer k.note(branch, updating, fault{})
 	for failures := 0; ctx.Err() == nil; {
 		b := k.cluster.State().Named.Number(branch)
 		if b == nil || k.current(b) {
 			return
 		}
 		err := k.step(ctx, b)
+		k.note(branch, updating, fault{err: err})
 		if err == nil || ctx.Err() != nil {
 			failures = 0
 			continue
 		}
-		if failures++; failures == quietFailures {
-			k.opt.Log.Warn("could not update a branch; retrying", "name", b.Name, "error", err)
-		}
-		if failures >= quietFailures {
-			k.noteStall(branch, err)
-		}
+		failures++
 		_ = retry.Sleep(ctx, workBackoff.After(failures)) // the loop ends with ctx
-	}
-}
-
-func (k *Keeper) noteStall(branch uint32, err error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.stalls[branch] = err; err == nil {
-		delete(k.stalls, branch)
 	}
 }
 
@@ -59,10 +45,7 @@ func (k *Keeper) noteStall(branch uint32, err error) {
 func (k *Keeper) step(ctx context.Context, b *command.NamedBranch) error {
 	p, here := k.store.Progress(b.Number)
 	if !here {
-		if err := k.store.Wait(ctx, b.Parent, b.Fork); err != nil {
-			return err
-		}
-		return chunk.ForkUnsharded(k.store, b.Parent, b.Number, b.Fork)
+		return k.fork(ctx, b)
 	}
 	i := slices.IndexFunc(b.Epochs, func(e command.Epoch) bool { return e.End == 0 || e.End > p.Readable })
 	switch durable, _ := k.store.Durable(b.Number); {
@@ -75,10 +58,31 @@ func (k *Keeper) step(ctx context.Context, b *command.NamedBranch) error {
 	if err == nil || errors.Is(err, ErrOver) || ctx.Err() != nil {
 		return nil
 	}
+	if errors.Is(err, errNoSpace) {
+		return err
+	}
 	if copyErr := k.catchUp(ctx, b); copyErr != nil {
 		return fmt.Errorf("%w; %w", err, copyErr)
 	}
 	return nil
+}
+
+// forkWait is how long a parent may stand still before the fork until that counts as a failure.
+const forkWait = 10 * time.Second
+
+// fork creates a branch in the page store if its parent reaches the fork within forkWait.
+func (k *Keeper) fork(ctx context.Context, b *command.NamedBranch) error {
+	ctx, cancel := context.WithTimeout(ctx, forkWait)
+	defer cancel()
+	before, here := k.store.Progress(b.Parent)
+	err := k.store.Wait(ctx, b.Parent, b.Fork)
+	if err == nil {
+		return chunk.ForkUnsharded(k.store, b.Parent, b.Number, b.Fork)
+	}
+	if now, _ := k.store.Progress(b.Parent); ctx.Err() != nil && (!here || now.Readable > before.Readable) {
+		return nil // the node is joining or catching up
+	}
+	return fmt.Errorf("the parent has not reached the fork: %w", err)
 }
 
 // follow ingests an epoch. It returns ErrOver once all of it is readable, or the cluster has forgotten it.
@@ -96,14 +100,19 @@ func (k *Keeper) follow(ctx context.Context, branch uint32, epoch uint64) error 
 // committedWAL shows a spool up to an LSN only.
 type committedWAL struct {
 	wal.Source
-	end pg.LSN
+	end   pg.LSN
+	space *spaceGuard
 }
 
 func (c *committedWAL) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	if at >= c.end {
 		return 0, wal.ErrMore
 	}
-	return c.Source.ReadWAL(p[:min(pg.LSN(len(p)), c.end-at)], at)
+	p = p[:min(pg.LSN(len(p)), c.end-at)]
+	if err := c.space.admit(len(p)); err != nil {
+		return 0, err
+	}
+	return c.Source.ReadWAL(p, at)
 }
 
 // ingest turns the committed WAL of an epoch into page versions, and trims what is released.
@@ -118,7 +127,7 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 		return err
 	}
 	defer p.Close()
-	src := &committedWAL{Source: spool.DurableWAL()}
+	src := &committedWAL{Source: spool.DurableWAL(), space: k.guard(ingestReserve)}
 	r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: o.SegmentSize, Major: o.Major, SystemID: o.SystemID, History: &o.History, Growing: true})
 	if err != nil {
 		return err
@@ -137,13 +146,12 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 			if err := p.Drain(ctx, r); err != nil {
 				return err
 			}
-			k.noteStall(l.branch, nil)
+			k.note(l.branch, updating, fault{})
 		}
 		if e.End != 0 && p.Progress().Readable >= e.End {
 			return ErrOver
 		}
-		stored, _ := k.store.Durable(l.branch)
-		if _, err := spool.Trim(min(b.Released, stored.Resume)); err != nil {
+		if _, err := spool.Trim(min(b.Released, l.stored())); err != nil {
 			return err
 		}
 		select {
@@ -158,7 +166,8 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 // fillEvery is how often a node looks whether it needs WAL from other nodes.
 const fillEvery = 200 * time.Millisecond
 
-// fill takes an epoch's WAL from other nodes whenever its door does not supply it. It fails if that WAL is gone.
+// fill takes an epoch's WAL from other nodes whenever its door does not supply it. It fails if that WAL is gone
+// or does not fit, but only after ingest, which its failure would cancel, has used up the spool.
 func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
 	var wanted pg.LSN // what was committed at the last look
 	for {
@@ -168,29 +177,58 @@ func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
 		if e == nil {
 			return ErrOver
 		}
-		spool, next, err := l.open()
+		spool, _, err := l.open()
 		if err != nil {
 			return err
 		}
 		progressed := false
 		if !l.connected() || e.Fenced || spool.Durable() < wanted {
-			for _, node := range k.others(e.Acceptors) {
-				got, err := k.pull(ctx, l, node)
-				if progressed = got; got || err == nil && e.End == 0 && !e.Fenced && spool.Durable() >= l.committedLSN() {
-					break
-				}
-			}
-			if !progressed && next < max(b.Released, b.BackedUp(), e.End) {
-				return cmp.Or(spool.Err(), fmt.Errorf("no other node has the WAL from %s on", next))
-			}
+			progressed, err = k.pullAny(ctx, l, b, e)
 		}
-		if wanted = l.committedLSN(); !progressed {
-			l.advance(0) // the spool may have grown since the last commit was announced
-			if err := retry.Sleep(ctx, fillEvery); err != nil {
-				return err
-			}
+		if wanted = l.committedLSN(); progressed {
+			continue
+		}
+		l.advance(0) // the spool may have grown since the last commit was announced
+		limit, _ := l.watch(e)
+		p, _ := k.store.Progress(l.branch)
+		drained := min(limit, spool.Durable()) <= max(p.Readable, spool.First())
+		if err != nil && drained || spool.Err() != nil {
+			return cmp.Or(err, spool.Err())
+		}
+		if err := retry.Sleep(ctx, fillEvery); err != nil {
+			return err
+		}
+		if drained && p.Readable >= limit {
+			k.note(l.branch, updating, fault{})
 		}
 	}
+}
+
+// pullAny takes some WAL from the first node that has any. If there is none, it fails if this node is known to lack WAL.
+func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranch, e *command.Epoch) (got bool, err error) {
+	spool, next, err := l.open()
+	if err != nil {
+		return false, err
+	}
+	for _, node := range k.others(e.Acceptors) {
+		got, err := k.pull(ctx, l, node)
+		if got || errors.Is(err, errNoSpace) {
+			return got, err
+		}
+		if err == nil && !e.Fenced && spool.Durable() >= max(l.committedLSN(), l.mark.get()) {
+			break
+		}
+	}
+	if e.End == 0 {
+		_, err = l.vote()
+	}
+	if err == nil && next < max(b.Released, b.BackedUp(), e.End) {
+		err = fmt.Errorf("no other node has the WAL from %s on", next)
+	}
+	if err != nil && e.End == 0 && len(k.cluster.State().Nodes) == 1 { // with other nodes, one may have ingested more
+		return false, duty.WithRemedy(err, "to go on without the lost commits, stop the node, delete "+l.mark.path+" and start it again")
+	}
+	return false, duty.WithRemedy(err, lostWALRemedy)
 }
 
 func (l *epochLog) committedLSN() pg.LSN {
@@ -221,6 +259,9 @@ func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+	if err := k.checkSpace(); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	p, _ := k.store.Progress(b.Number)
@@ -228,7 +269,7 @@ func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 	for _, node := range k.others(nil) {
 		r, err := k.peers.Fetch(ctx, k.cluster.PageAddress(node), b.Number, p.Readable)
 		if err == nil {
-			err = chunk.ImportUnsharded(ctx, k.store, b.Number, r)
+			err = chunk.ImportUnsharded(ctx, k.store, b.Number, guardedReader{r, k.guard(diskReserve)})
 		}
 		if err == nil {
 			return nil
@@ -239,7 +280,7 @@ func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 		l := b.Backup[i]
 		r := backup.ReadLayer(ctx, k.opt.Objects, backup.Layer{Object: l.Object, Length: l.Length, CRC: l.CRC})
 		defer r.Close()
-		return chunk.ImportUnsharded(ctx, k.store, b.Number, r)
+		return chunk.ImportUnsharded(ctx, k.store, b.Number, guardedReader{r, k.guard(diskReserve)})
 	}
 	return errors.Join(errs...)
 }
@@ -248,7 +289,7 @@ func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 const settleWait = 150 * time.Millisecond
 
 // Settle waits until the latest LSN of a branch on this node includes all ended epochs, and briefly for what the node has
-// of the open one.
+// of the open one. A node that has lost WAL or is failing to update the branch waits for all acknowledged commits.
 func (k *Keeper) Settle(ctx context.Context, branch uint32) error {
 	b := k.cluster.State().Named.Number(branch)
 	if b == nil {
@@ -257,7 +298,10 @@ func (k *Keeper) Settle(ctx context.Context, branch uint32) error {
 	if err := k.store.Wait(ctx, branch, b.End); err != nil {
 		return err
 	}
-	if r := k.report(b); r.Durable != 0 {
+	if r := k.report(b); b.Open() != nil && (r.Epoch == 0 || k.failure(branch, updating) != nil) {
+		_, err := k.Newest(ctx, branch)
+		return err
+	} else if r.Durable != 0 {
 		ctx, cancel := context.WithTimeout(ctx, settleWait)
 		defer cancel()
 		_ = k.store.Wait(ctx, branch, r.Durable)

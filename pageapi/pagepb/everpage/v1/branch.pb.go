@@ -853,6 +853,7 @@ func (*OpenBranchResponse) Descriptor() ([]byte, []int) {
 type SleepBranchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"fixed64,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	StartFailure  string                 `protobuf:"bytes,2,opt,name=start_failure,json=startFailure,proto3" json:"start_failure,omitempty"` // why its server could not start, if that is the reason
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -892,6 +893,13 @@ func (x *SleepBranchRequest) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *SleepBranchRequest) GetStartFailure() string {
+	if x != nil {
+		return x.StartFailure
+	}
+	return ""
 }
 
 type SleepBranchResponse struct {
@@ -1549,9 +1557,10 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x18\n" +
 	"\afailure\x18\x03 \x01(\tR\afailure\"\x14\n" +
-	"\x12OpenBranchResponse\"*\n" +
+	"\x12OpenBranchResponse\"O\n" +
 	"\x12SleepBranchRequest\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\"\x15\n" +
+	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12#\n" +
+	"\rstart_failure\x18\x02 \x01(\tR\fstartFailure\"\x15\n" +
 	"\x13SleepBranchResponse\"|\n" +
 	"\x10AppendWALRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x12\n" +
