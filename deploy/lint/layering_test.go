@@ -108,7 +108,7 @@ var may = map[string][]string{
 
 	// The rooms of a node, from the ground up.
 	"cmd/node/peer":              engine("pageapi", "pageapi/pagepb"),
-	"cmd/node/internal/duty":     {},
+	"cmd/node/internal/duty":     {"wal/disk"},
 	"cmd/node/internal/target":   engine("pageapi"),
 	"cmd/node/internal/hostplan": engine(),
 	"cmd/node/internal/hostdir":  engine(),
