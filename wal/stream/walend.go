@@ -14,11 +14,12 @@ import (
 // WALEnd is the end of a primary's WAL.
 type WALEnd struct {
 	Timeline pg.TimelineID
-	Flushed  pg.LSN // includes every synchronous commit that has returned
+	Flushed  pg.LSN // includes every synchronous commit that has returned; it can lie within a record
 	// Inserted also includes the asynchronous commits. It is 0 if it is not known.
 	Inserted pg.LSN
-	// A commit that has returned and is not within Flushed has a 64-bit transaction ID in [FirstXID, EndXID). They are
-	// known if Inserted is.
+	// A commit that has returned and follows the record at Checkpoint has a 64-bit transaction ID in [FirstXID, EndXID).
+	// All three are 0 over a replication connection.
+	Checkpoint       pg.LSN
 	FirstXID, EndXID uint64
 	// FlushDelay is the time within which PostgreSQL promises to flush an asynchronous commit.
 	FlushDelay time.Duration
@@ -27,10 +28,10 @@ type WALEnd struct {
 // flushDelays is WALEnd.FlushDelay in units of wal_writer_delay.
 const flushDelays = 3
 
-// A transaction that was not active at the last checkpoint ended before that checkpoint was flushed. A shutdown
+// A transaction that was not active at the last checkpoint ended before that checkpoint's record. A shutdown
 // checkpoint has no active transaction.
 const walEndQuery = `SET search_path = pg_catalog;
-SELECT pg_current_wal_flush_lsn(), pg_current_wal_insert_lsn(), concat_ws(' ',
+SELECT pg_current_wal_flush_lsn(), pg_current_wal_insert_lsn(), checkpoint_lsn, concat_ws(' ',
 	system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8), pg_snapshot_xmax(pg_current_snapshot()),
 	coalesce(nullif(oldest_active_xid::text, '0'), split_part(next_xid, ':', 2)), current_setting('wal_writer_delay'))
 FROM pg_control_system(), pg_control_checkpoint()`
@@ -43,18 +44,19 @@ func ReadWALEnd(ctx context.Context, c *Conn, want ServerIdentity) (p WALEnd, er
 	if c.mode == Replication {
 		return readFlushed(ctx, c, want)
 	}
-	row, err := c.row(ctx, walEndQuery, 3)
+	row, err := c.row(ctx, walEndQuery, 4)
 	if err != nil {
 		return p, err
 	}
 	var systemID int64
 	var oldest uint32
 	var delay string
-	var errs [4]error
+	var errs [5]error
 	p.Flushed, errs[0] = pg.ParseLSN(string(row[0]))
 	p.Inserted, errs[1] = pg.ParseLSN(string(row[1]))
-	_, errs[2] = fmt.Sscanf(string(row[2]), "%d %x %d %d %s", &systemID, &p.Timeline, &p.EndXID, &oldest, &delay)
-	p.FlushDelay, errs[3] = time.ParseDuration(delay)
+	p.Checkpoint, errs[2] = pg.ParseLSN(string(row[2]))
+	_, errs[3] = fmt.Sscanf(string(row[3]), "%d %x %d %d %s", &systemID, &p.Timeline, &p.EndXID, &oldest, &delay)
+	p.FlushDelay, errs[4] = time.ParseDuration(delay)
 	if err := errors.Join(errs[:]...); err != nil {
 		return p, err
 	}

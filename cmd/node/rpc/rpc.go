@@ -76,7 +76,7 @@ type Services struct {
 // New answers nothing until it is added to the Server.
 func New(opt Options) *Services {
 	n := newServices(opt)
-	n.latest = latest.New(n.store, n.cluster.State, opt.Log)
+	n.latest = latest.New(n.store, n.cluster.State, n.follow.RecordEnd, opt.Log)
 	n.pages.maps = new(atomic.Pointer[placement.Map])
 	n.Refresh(n.cluster.State())
 	return n

@@ -23,10 +23,11 @@ import (
 )
 
 const (
-	askTimeout    = 3 * time.Second // for each question to the primary
-	maxSessions   = 2               // on the primary at a time
-	maxInProgress = 10_000          // transactions in one question
-	pollInterval  = 2 * time.Millisecond
+	askTimeout      = 3 * time.Second // for each question to the primary
+	maxSessions     = 2               // on the primary at a time
+	maxInProgress   = 10_000          // transactions in one question
+	compareInterval = 250 * time.Millisecond
+	pollInterval    = 2 * time.Millisecond
 )
 
 // The errors of Wait. Every user of the SQL endpoint may see them, so they name neither a server nor a role.
@@ -38,27 +39,31 @@ var (
 	errBehind     = errors.New("the node did not catch up with the primary within the timeout")
 )
 
+// RecordEnd lowers an LSN that the node has received, but that lies within an incomplete record, to the record's start.
+type RecordEnd func(branch uint32, lsn pg.LSN) pg.LSN
+
 // Waiter waits for the primary of one source. It is safe for concurrent use.
 type Waiter struct {
-	store    *chunk.Store
-	state    func() *fsm.State
-	log      *slog.Logger
-	sessions chan struct{}
+	store     *chunk.Store
+	state     func() *fsm.State
+	recordEnd RecordEnd
+	log       *slog.Logger
+	sessions  chan struct{}
 }
 
 // New returns a Waiter. It connects to the primary only for the duration of a question.
-func New(store *chunk.Store, state func() *fsm.State, log *slog.Logger) *Waiter {
-	return &Waiter{store: store, state: state, log: log, sessions: make(chan struct{}, maxSessions)}
+func New(store *chunk.Store, state func() *fsm.State, recordEnd RecordEnd, log *slog.Logger) *Waiter {
+	return &Waiter{store: store, state: state, recordEnd: recordEnd, log: log, sessions: make(chan struct{}, maxSessions)}
 }
 
 // Wait returns nil once main has every commit that returned before the call. An error says why it may not have them.
 func (w *Waiter) Wait(ctx context.Context) error {
 	p, err := w.awaitFlushed(ctx)
-	if err != nil || w.hasInserted(p) {
+	if err != nil || p.Inserted == p.Flushed || w.hasInserted(p) {
 		return err
 	}
 	if p.Inserted != 0 {
-		if err := w.awaitAsynchronous(ctx, p); err == nil || errors.Is(err, errBehind) {
+		if err := w.awaitTransactions(ctx, p); err == nil || errors.Is(err, errBehind) {
 			return err
 		}
 	}
@@ -91,11 +96,25 @@ func (w *Waiter) awaitFlushed(ctx context.Context) (p stream.WALEnd, err error) 
 	if before.Timeline == p.Timeline && before.Readable > p.Flushed+wal.LongPageHeaderSize {
 		return p, errSetBack
 	}
-	return p, until(ctx, func() bool { _, lsn := w.readable(p); return lsn >= p.Flushed })
+	compared := time.Now()
+	return p, until(ctx, func() bool {
+		branch, lsn := w.readable(p)
+		if lsn >= w.recordEnd(branch, p.Flushed) {
+			return true
+		}
+		// The WAL writer stops at a page boundary, usually within a record. A node that gets its WAL from other nodes
+		// does not receive that record until it is complete.
+		if p.Flushed%pg.BlockSize != 0 || p.Checkpoint == 0 || lsn <= p.Checkpoint || time.Since(compared) < compareInterval {
+			return false
+		}
+		err := w.awaitTransactions(ctx, p)
+		compared = time.Now()
+		return err == nil
+	})
 }
 
-// awaitAsynchronous waits for the commits between the flush position and the insert position.
-func (w *Waiter) awaitAsynchronous(ctx context.Context, p stream.WALEnd) error {
+// awaitTransactions waits for the commits that follow the primary's last checkpoint, which the node must have.
+func (w *Waiter) awaitTransactions(ctx context.Context, p stream.WALEnd) error {
 	xids, err := w.inProgress(ctx, p, func(yield func(uint64) bool) {
 		for xid := p.FirstXID; xid < p.EndXID && yield(xid); xid++ {
 		}
