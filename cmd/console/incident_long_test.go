@@ -147,7 +147,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	}
 	b.picture("incident-rows")
 	b.do(chromedp.Click(`.rows p button`))
-	b.shows(".rows", "first 1,000 of 1,200 rows", "everpage changes --xid "+in.update+" -o csv"+server)
+	b.shows(".rows", "first 1,000 of 1,200 rows", "everpage changes --xid "+in.update+" -o csv --protect-formulas"+server)
 	b.do(chromedp.Reload())
 	b.shows(".rows", "first 50 of")
 

@@ -178,7 +178,7 @@ func (f *changesFlags) printList(cmd *cobra.Command, g *globals, client *pageapi
 		list.Limit(20)
 	}
 	if g.output == "csv" {
-		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas)
+		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas, cmd.ErrOrStderr())
 		list.PrintRemarks(cmd.ErrOrStderr())
 	} else {
 		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what, f.afterList(cmd, client, list)) })

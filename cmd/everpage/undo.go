@@ -240,6 +240,7 @@ func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Input, 
 	}
 	defer conn.Close(ctx)
 	defer showElapsed(g, "applying")()
+	u.Wait = g.timeout
 	program, err := input.Prepare(ctx, conn, u.Options)
 	if err != nil {
 		return err
@@ -274,7 +275,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 		return v.PrintJSON(w, v.Mode, v.XIDs)
 	case "csv":
 		defer v.PrintWarning(cmd.ErrOrStderr())
-		if err := v.PrintCSV(w, u.rows.protectFormulas); err != nil {
+		if err := v.PrintCSV(w, u.rows.protectFormulas, cmd.ErrOrStderr()); err != nil {
 			return err
 		}
 		for _, note := range v.Notes {

@@ -100,7 +100,8 @@ var may = map[string][]string{
 	"cmd/internal/rowhistory":   rows,
 	"cmd/internal/rowout":       rows,
 	"cmd/internal/target":       {"cmd/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg"},
-	"cmd/internal/undo":         rows,
+	"cmd/internal/undo":         append([]string{"wal", "wal/retry"}, rows...),
+	"cmd/internal/hba":          {"pageapi/datadir", "wal/disk", "wal/pg"},
 
 	"cmd/sqlproxy": {"pageapi/datadir", "wal/pg"},
 	"cmd/values":   {"wal/pg"},

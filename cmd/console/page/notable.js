@@ -120,7 +120,7 @@ function summary(found, branch) {
     h('p', { class: 'quiet' }, `Searched ${branch ? `branch ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. ',
       (total > 0 || !partial(found)) && `${total ? count(total, 'transaction') : 'No transaction'} ran DDL or wrote at least ${manyRows} rows.`,
       found.omitted > 0 && ` ${found.transactions.length} of the latest and largest are listed. To list all:`),
-    found.omitted > 0 && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv`),
+    found.omitted > 0 && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv --protect-formulas`),
     missing(found),
   ];
 }

@@ -46,7 +46,7 @@ export default async function transaction(root, { signal, report, fields }) {
       h('section', {}, h('h2', {}, 'Undo it'), h('p', { class: 'quiet' }, 'The script keeps later work. The console never runs it.'), script.form)),
     script.outcome, rows);
 
-  const terminal = () => command(`everpage changes ${target} -o csv`);
+  const terminal = () => command(`everpage changes ${target} -o csv --protect-formulas`);
   const read = async (limit, status) => {
     const mine = new AbortController();
     const stop = AbortSignal.any([signal, mine.signal]);

@@ -97,9 +97,9 @@ func (l *List) PrintRemarks(w io.Writer) {
 }
 
 // WriteCSV writes a line for each event and each table of a transaction.
-func (l *List) WriteCSV(w io.Writer, protectFormulas bool) error {
+func (l *List) WriteCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
 	out := bufio.NewWriter(w)
-	csv := rowout.NewCSV(out, protectFormulas)
+	csv := rowout.NewCSV(out, protectFormulas, warnings)
 	err := csv.Strings("time", "xid", "commit_lsn", "before_lsn", "partial", "kind", "database", "table", "inserted", "updated", "deleted")
 	for _, t := range l.Transactions {
 		write := func(fields ...string) {

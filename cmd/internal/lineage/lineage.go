@@ -59,6 +59,7 @@ func (f Fork) Anonymous() bool { return f.Reason == branched }
 // BranchReason identifies a named branch. A reset changes its number, and a recovery the cluster's ID; after either,
 // the branch can lack commits that it had.
 func BranchReason(clusterID string, number uint32) string {
+	clusterID, _, _ = strings.Cut(clusterID, "/") // clients see it followed by the source and the branch
 	sum := sha256.Sum256([]byte(clusterID))
 	return fmt.Sprintf("%s as %x/%d", branched, sum[:8], number)
 }

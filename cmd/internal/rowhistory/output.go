@@ -106,7 +106,7 @@ func (r *report) printCSV(w io.Writer, o rowout.Options) error {
 			}
 		}
 	}
-	csv := rowout.NewCSV(w, o.ProtectFormulas)
+	csv := rowout.NewCSV(w, o.ProtectFormulas, o.Messages)
 	if err := csv.Strings(header...); err != nil {
 		return err
 	}

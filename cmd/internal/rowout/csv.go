@@ -13,15 +13,16 @@ import (
 // CSVWriter writes CSV as COPY does: NULL is an empty field, and the empty string is "". encoding/csv cannot tell
 // the two apart.
 type CSVWriter struct {
-	out     io.Writer
-	protect bool
-	line    []byte
+	out      io.Writer
+	protect  bool
+	warnings io.Writer // nil once it has warned
+	line     []byte
 }
 
 // NewCSV returns a CSVWriter that writes each line to w at once. With protectFormulas, a value that a spreadsheet would
-// evaluate gets a leading apostrophe.
-func NewCSV(w io.Writer, protectFormulas bool) *CSVWriter {
-	return &CSVWriter{out: w, protect: protectFormulas}
+// evaluate gets a leading apostrophe. Otherwise the first such value is reported to warnings, if that is not nil.
+func NewCSV(w io.Writer, protectFormulas bool, warnings io.Writer) *CSVWriter {
+	return &CSVWriter{out: w, protect: protectFormulas, warnings: warnings}
 }
 
 // Strings writes a line without NULLs.
@@ -42,6 +43,9 @@ func (c *CSVWriter) Write(fields ...[]byte) error {
 		}
 		if c.protect && isFormula(f) {
 			f = append([]byte{'\''}, f...)
+		} else if !c.protect && c.warnings != nil && isFormula(f) {
+			fmt.Fprintln(c.warnings, "warning: a spreadsheet would evaluate some of these values as formulas; use --protect-formulas for a file that people open")
+			c.warnings = nil
 		}
 		// Some spreadsheets also split at semicolons and tabs.
 		if f == nil || len(f) > 0 && !bytes.ContainsAny(f, "\",;\t\r\n") && string(f) != `\.` {

@@ -151,7 +151,7 @@ func NewWriter(w io.Writer, o Options) *Writer {
 	case JSON:
 		r.format = &jsonFormat{out: r.out, head: o.Head}
 	case CSV:
-		r.format = &csvFormat{out: NewCSV(r.out, o.ProtectFormulas), wide: o.OneTable, messages: o.Messages}
+		r.format = &csvFormat{out: NewCSV(r.out, o.ProtectFormulas, o.Messages), wide: o.OneTable, messages: o.Messages}
 	default:
 		r.format = &terminalFormat{out: r.out, title: o.Title}
 		if o.Limit == DefaultLimit {

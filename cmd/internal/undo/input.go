@@ -41,7 +41,7 @@ const (
 type Input struct {
 	source       *rowchange.Source
 	now          pageapi.Position
-	systemID     uint64
+	guard        *guard
 	transactions []*rowchange.Transaction // newest first
 	batches      []*batch                 // in the order of transactions
 	notes        []string
@@ -192,12 +192,12 @@ func (in *Input) find(ctx context.Context, xids []pg.TransactionID) error {
 	}
 	slices.SortFunc(in.transactions, func(a, b *rowchange.Transaction) int { return cmp.Compare(b.End, a.End) })
 	in.transactions = slices.CompactFunc(in.transactions, func(a, b *rowchange.Transaction) bool { return a.End == b.End })
-	cluster, err := in.source.Pages.Past(in.now.Branch).Cluster(ctx, in.now.LSN)
+	state, err := in.source.Pages.State(ctx, in.now)
 	if err != nil {
 		return err
 	}
-	in.systemID = cluster.Control.SystemID
-	return nil
+	in.guard, err = newGuard(state, in.transactions)
+	return err
 }
 
 // XIDs lists the transactions in the order of their commits.

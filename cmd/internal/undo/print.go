@@ -131,9 +131,9 @@ func (r *Report) PrintJSON(w io.Writer, mode string, xids []pg.TransactionID) er
 }
 
 // PrintCSV writes a line for each listed row. Its key is a JSON object.
-func (r *Report) PrintCSV(w io.Writer, protectFormulas bool) error {
+func (r *Report) PrintCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
 	b := bufio.NewWriter(w)
-	out := rowout.NewCSV(b, protectFormulas)
+	out := rowout.NewCSV(b, protectFormulas, warnings)
 	if err := out.Strings("status", "table", "key", "reason", "xid"); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -40,12 +41,15 @@ type Options struct {
 	Merge         bool   // in rows that were updated since, revert the columns that still hold the transaction's values
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
 	Limit         int    // how many conflicts and merged rows a report lists; negative for all
+
+	Wait time.Duration // how long Apply waits for the cluster to receive a commit of the server
 }
 
 // Program is the SQL that undoes an Input. Its texts are in the database's encoding.
 type Program struct {
 	Options
 	input    *Input
+	probe    probe
 	database string
 	encoding string
 	steps    []*step
@@ -66,7 +70,7 @@ func (in *Input) Prepare(ctx context.Context, conn *pgconn.PgConn, o Options) (p
 	if p.Where, err = session.Encode(ctx, conn, o.Where); err != nil {
 		return nil, err
 	}
-	if err := session.Exec(ctx, conn, p.begin()+"; COMMIT"); err != nil { // fails on the wrong server
+	if p.probe, err = p.sendProbe(ctx, conn); err != nil {
 		return nil, err
 	}
 	// One snapshot serves each definition and its digest.
@@ -124,16 +128,9 @@ END IF;
 IF (SELECT oid FROM pg_database WHERE datname = current_database()) <> '%d'::oid THEN
     %s
 END IF;
-`, int64(p.input.systemID), raise("this server has another system identifier than the one that ran the transaction", `Use "everpage rescue" to copy rows to another server.`),
+`, int64(p.input.guard.systemID), raise("this server has another system identifier than the one that ran the transaction", `Use "everpage rescue" to copy rows to another server.`),
 		first.DatabaseOID, raise("the transaction did not run in this database", "Connect to database "+first.Database+"."))
-	for _, t := range p.input.transactions {
-		checks += fmt.Sprintf(`everpage_count := pg_current_xact_id()::text::bigint;
-everpage_count := everpage_count - ((everpage_count - %d) & 4294967295);
-IF everpage_count < 0 OR pg_xact_status(greatest(everpage_count, 3)::text::xid8) <> 'committed' THEN
-    %s
-END IF;
-`, t.XID, raise(fmt.Sprintf("transaction %d did not commit on this server", t.XID), "The server may have been restored to an earlier time."))
-	}
+	checks += p.input.guard.sql()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
     SET LOCAL client_connection_check_interval = '1s';
@@ -185,9 +182,9 @@ func (p *Program) checkTypes() string {
 	return sql
 }
 
-// load begins the transaction, stages the rows, and locks the tables.
-func (p *Program) load(to sink) error {
-	sql := p.begin() + ";\n" +
+// load starts the transaction with the statements of begin, stages the rows, and locks the tables.
+func (p *Program) load(to sink, begin string) error {
+	sql := begin + ";\n" +
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + restoredTable + " (rel oid, tid tid, writer xid, PRIMARY KEY (tid, rel)) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" +
@@ -294,7 +291,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if len(p.steps) == 0 {
 		return s.w.Flush()
 	}
-	if err := p.load(s); err != nil {
+	if err := p.load(s, p.begin()+";\n"+block(p.input.guard.requireEvidence())); err != nil {
 		return err
 	}
 	const details = `Run "everpage undo" again for all details.`

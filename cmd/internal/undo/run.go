@@ -58,6 +58,9 @@ func (p *Program) Rehearse(ctx context.Context, conn *pgconn.PgConn) (*Report, e
 
 // Apply runs the program, and commits unless the report is Blocked. After an error the caller must close conn.
 func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*Report, error) {
+	if err := p.confirmServer(ctx, p.Wait); err != nil {
+		return nil, err
+	}
 	return p.run(ctx, conn, true)
 }
 
@@ -91,7 +94,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
 func (p *Program) execute(db database, r *Report) (err error) {
-	if err := p.load(db); err != nil {
+	if err := p.load(db, p.begin()); err != nil {
 		return err
 	}
 	check, write := p.rounds(p.Merge)
