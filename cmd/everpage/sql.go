@@ -3,16 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
@@ -203,25 +197,15 @@ func (s *sqlFlags) certificate() (tls.Certificate, error) {
 		if s.cert == "" {
 			return tls.Certificate{}, errors.New("--tls-key requires --tls-cert")
 		}
-		cert, err := os.ReadFile(s.cert)
+		cert, err := disk.ReadInput(s.cert)
 		if err != nil {
 			return tls.Certificate{}, err
 		}
-		key, err := os.ReadFile(cmp.Or(s.key, s.cert))
+		key, err := disk.ReadInput(cmp.Or(s.key, s.cert))
 		if err != nil {
 			return tls.Certificate{}, err
 		}
 		return tls.X509KeyPair(disk.Text(cert), disk.Text(key))
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return tls.Certificate{}, err
-	}
-	const day = 24 * time.Hour
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: "everpage"}, DNSNames: []string{"localhost"},
-		NotBefore: time.Now().Add(-day), NotAfter: time.Now().Add(3650 * day), ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
+	return sqlproxy.SelfSigned()
 }

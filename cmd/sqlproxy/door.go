@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/xdg-go/scram"
 )
 
 // doorWait is how long another door may take for its first byte until it counts as gone.
@@ -34,7 +35,14 @@ func dialDoor(ctx context.Context, address string, b *Branch, parameters map[str
 	delete(config.RuntimeParams, "database")
 	config.RuntimeParams[sourceSetting], config.RuntimeParams[forwardedSetting] = b.Name, "on"
 	// Doors need not share an authority. SCRAM proves that the other one knows the password, and is bound to its certificate.
-	config.TLSConfig, config.ChannelBinding = &tls.Config{InsecureSkipVerify: true}, "require"
+	config.TLSConfig, config.ChannelBinding = &tls.Config{InsecureSkipVerify: true, ServerName: doorServerName}, "require"
+	config.TLSConfig.VerifyConnection = func(state tls.ConnectionState) error {
+		if _, err := scram.NewTLSServerEndpointBinding(&state); err != nil { // an earlier release, which is not gone
+			return &refusal{codeNotSupported, fmt.Sprintf("branch %q is served at %s, whose certificate allows no channel binding", b.Name, address),
+				"Connect to that address, or upgrade Everpage there."}
+		}
+		return nil
+	}
 	config.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: doorWait}).DialContext(ctx, "tcp", address)
@@ -44,6 +52,9 @@ func dialDoor(ctx context.Context, address string, b *Branch, parameters map[str
 		return &probing{Conn: conn}, conn.SetReadDeadline(time.Now().Add(doorWait))
 	}
 	conn, err := pgconn.ConnectConfig(ctx, config)
+	if r, ok := errors.AsType[*refusal](err); ok {
+		return nil, greeting, r
+	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code != codeElsewhere && e.Code != codePassword {
 		return nil, greeting, &refusal{e.Code, e.Message, e.Hint}
 	} else if err != nil {

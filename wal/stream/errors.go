@@ -144,6 +144,9 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	case codeInvalidPassword:
 		e.Kind, e.Hint = ErrPassword, `specify the role's password in the connection string, or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
 			`the environment of "everpage attach" is not used, nor is the node's if attach ran on another machine`
+		if cfg.Password == "" {
+			e.Hint += "; no password was found, and a .pgpass must be in UTF-8 without a byte order mark"
+		}
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":

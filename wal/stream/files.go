@@ -19,6 +19,8 @@ type ServerFiles struct {
 	Loaded pg.Timestamp      // when the server read them last
 	Files  map[string][]byte // by path below the data directory. One that lies elsewhere has its usual name there; nil: it is gone
 	Partly bool              // only settings are known, or not all files
+
+	RejectedHBA bool // pg_hba.conf is invalid and so not in force; Files omits it
 }
 
 const (
@@ -37,7 +39,13 @@ const maxConfFile = 1 << 20
 // ReadFiles reads the configuration files over an SQL connection. known are those that there were, without which a role that may not read files is not told what they say.
 // Passwords are left out.
 func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFiles, error) {
-	r := fileReader{c: c, known: known, out: ServerFiles{Files: map[string][]byte{}}}
+	return ReadCheckedFiles(ctx, c, known, nil)
+}
+
+// ReadCheckedFiles is ReadFiles with a check for the lines of pg_hba.conf, which is used if the role cannot ask the
+// server whether they are valid.
+func ReadCheckedFiles(ctx context.Context, c *Conn, known map[string][]byte, checkHBA func(pg.HBALine, pg.Major) error) (ServerFiles, error) {
+	r := fileReader{c: c, known: known, checkHBA: checkHBA, out: ServerFiles{Files: map[string][]byte{}}}
 	// Paths and values are bytes: in this encoding the server sends them as they are. ALTER DATABASE SET role must not
 	// take away the privileges of the role that logged in.
 	if _, err := c.rows(ctx, "SET client_encoding = 'SQL_ASCII'; SET role = none"); err != nil {
@@ -60,6 +68,9 @@ type fileReader struct {
 	report pg.Report
 	data   string // the server's data directory
 	timed  bool   // the role may ask when a file was changed
+
+	hba      *serverHBA
+	checkHBA func(pg.HBALine, pg.Major) error
 }
 
 func (r *fileReader) all(ctx context.Context) error {
@@ -166,7 +177,7 @@ func (r *fileReader) files(ctx context.Context, settings *serverSettings) error 
 			}
 		}
 	}
-	return nil
+	return r.dropRejectedHBA(ctx)
 }
 
 // below is a path as seen from the data directory, where it lies in there.

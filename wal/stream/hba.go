@@ -21,6 +21,7 @@ func (r *fileReader) expandedHBA(ctx context.Context, hbaFile string) error {
 	if files.failed != nil {
 		return files.failed
 	}
+	r.hba, files.invalid = files, err == nil && (len(lines) == 0 || slices.ContainsFunc(lines, files.invalidLine))
 	name, inside := r.below(hbaFile)
 	previous, known := r.known[pg.ExpandedHBA]
 	switch {
@@ -67,6 +68,10 @@ type serverHBA struct {
 	asked   int   // files and directories
 	changed bool  // one was modified after the server loaded its configuration
 	failed  error // of the connection
+
+	inside  []string // the files in the data directory, relative to it
+	absent  []string // the files that do not exist
+	invalid bool     // the server is certain to reject the files
 }
 
 func (s *serverHBA) query(sql string) ([][][]byte, error) {
@@ -79,6 +84,9 @@ func (s *serverHBA) query(sql string) ([][][]byte, error) {
 
 func (s *serverHBA) ReadFile(name string) ([]byte, error) {
 	s.asked++
+	if relative, ok := s.r.below(name); ok {
+		s.inside = append(s.inside, relative)
+	}
 	changed := "false"
 	if s.r.timed {
 		changed = fmt.Sprintf("(pg_stat_file(%s, true)).modification > pg_conf_load_time()", quoteLiteral(name))
@@ -90,6 +98,7 @@ func (s *serverHBA) ReadFile(name string) ([]byte, error) {
 	case len(rows) != 1 || len(rows[0]) != 2 || len(rows[0][0]) > 2*maxConfFile:
 		return nil, errors.New("the file is too large")
 	case rows[0][0] == nil:
+		s.absent = append(s.absent, name)
 		return nil, fs.ErrNotExist
 	}
 	s.changed = s.changed || string(rows[0][1]) == "t"

@@ -1,7 +1,6 @@
 package hba
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +9,7 @@ import (
 	"strings"
 
 	"everpage/pageapi/datadir"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
@@ -29,8 +29,8 @@ func FromFile(name string) (*Rules, error) {
 type localFiles struct{}
 
 func (localFiles) ReadFile(name string) ([]byte, error) {
-	b, err := os.ReadFile(name)
-	return bytes.TrimPrefix(b, []byte("\uFEFF")), err // a byte order mark
+	b, err := disk.ReadInput(name)
+	return disk.Text(b), err
 }
 
 func (localFiles) List(dir string) (names []string, err error) {

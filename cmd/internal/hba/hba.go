@@ -59,6 +59,7 @@ var (
 	connectionTypes = []string{"local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"}
 	passwordMethods = []string{"trust", "password", "md5", "scram-sha-256"}
 	otherMethods    = []string{"reject", "ident", "peer", "gss", "sspi", "pam", "bsd", "ldap", "cert", "radius", "oauth"}
+	tlsOptions      = []string{"clientcert=verify-ca", "clientcert=verify-full", "clientname=CN", "clientname=DN"}
 )
 
 // Read reads the rules of a server of the given major version. As in PostgreSQL, one invalid line invalidates the file.
@@ -132,9 +133,6 @@ func parseRule(line pg.HBALine, major pg.Major) (r rule, err error) {
 	if r.connection = connection.Text; !slices.Contains(connectionTypes, r.connection) {
 		return r, fmt.Errorf("invalid connection type %q", r.connection)
 	}
-	if r.connection == "local" { // never matches a TCP client
-		return r, nil
-	}
 	databases, err := f.list("database")
 	if err != nil {
 		return r, err
@@ -144,8 +142,10 @@ func parseRule(line pg.HBALine, major pg.Major) (r rule, err error) {
 		return r, err
 	}
 	r.databases, r.roles = parseNames(databases, major), parseNames(roles, major)
-	if r.address, err = parseAddress(&f); err != nil {
-		return r, err
+	if r.connection != "local" {
+		if r.address, err = parseAddress(&f); err != nil {
+			return r, err
+		}
 	}
 	method, err := f.single("authentication method")
 	if err != nil {
@@ -154,14 +154,38 @@ func parseRule(line pg.HBALine, major pg.Major) (r rule, err error) {
 	if r.method = method.Text; !slices.Contains(passwordMethods, r.method) && !slices.Contains(otherMethods, r.method) {
 		return r, fmt.Errorf("invalid authentication method %q", r.method)
 	}
+	if local := r.connection == "local"; r.method == "peer" && !local || r.method == "gss" && local ||
+		r.method == "cert" && r.connection != "hostssl" {
+		return r, fmt.Errorf("%s authentication is not supported on %s connections", r.method, r.connection)
+	}
 	for _, option := range slices.Concat(f...) {
-		// Removing a secret may have broken the options of another method, which refuses anyway.
-		if !strings.Contains(option.Text, "=") && slices.Contains(passwordMethods, r.method) {
-			return r, errors.New("authentication option not in name=value format")
+		if err := r.checkOption(option.Text); err != nil {
+			return r, err
 		}
 		r.clientCert = r.clientCert || strings.HasPrefix(option.Text, "clientcert=")
 	}
 	return r, nil
+}
+
+// checkOption validates the options of the methods that have no secrets. Removing a secret may have broken those of
+// another method, which refuses anyway.
+func (r *rule) checkOption(option string) error {
+	mapped := slices.Contains([]string{"ident", "peer", "cert"}, r.method)
+	switch name, _, ok := strings.Cut(option, "="); {
+	case !mapped && r.method != "reject" && !slices.Contains(passwordMethods, r.method):
+	case !ok:
+		return errors.New("authentication option not in name=value format")
+	case mapped && name == "map":
+	case r.connection != "hostssl" || !slices.Contains(tlsOptions, option):
+		return fmt.Errorf("invalid authentication option %q for %s on %s connections", name, r.method, r.connection)
+	}
+	return nil
+}
+
+// CheckLine returns an error for a line that PostgreSQL rejects. It does not find every such line.
+func CheckLine(line pg.HBALine, major pg.Major) error {
+	_, err := parseRule(line, major)
+	return err
 }
 
 // verdict is the result of a comparison. The order makes min a logical AND, and max a logical OR.

@@ -16,6 +16,7 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/hba"
 	"everpage/cmd/node/internal/duty"
 	"everpage/redo"
 	"everpage/wal/pg"
@@ -153,11 +154,14 @@ func (c *Config) ask(ctx context.Context, all bool) (err error) {
 			return err
 		}
 	}
-	now, err := stream.ReadFiles(ctx, conn, have)
+	now, err := stream.ReadCheckedFiles(ctx, conn, have, hba.CheckLine)
 	if err != nil {
 		return err
 	}
 	seen := loadedFiles{st.Branch, st.Conninfo, now.Loaded}
+	if now.RejectedHBA && seen != c.seen {
+		f.log.Warn("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")
+	}
 	v := command.FilesVersion{Branch: st.Branch, Partly: now.Partly}
 	for _, path := range slices.Sorted(maps.Keys(now.Files)) {
 		content, before := now.Files[path], stream.WithoutSecrets(have[path])
