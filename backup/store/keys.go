@@ -44,7 +44,7 @@ func ReadKeys(path string) (Keys, error) {
 	if err := checkMode(info); err != nil {
 		return Keys{}, fmt.Errorf("%s: %w", path, err)
 	}
-	b, err := os.ReadFile(path)
+	b, err := disk.ReadInput(path)
 	if err != nil {
 		return Keys{}, err
 	}

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -185,7 +184,7 @@ func newClient(ca string) (*awshttp.BuildableClient, error) {
 
 // readCA reads certificates to trust, beside the system's own.
 func readCA(path string) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(path)
+	pem, err := disk.ReadInput(path)
 	if err != nil {
 		return nil, fmt.Errorf("store: certificates: %w", err)
 	}

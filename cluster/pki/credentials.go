@@ -7,10 +7,11 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"everpage/wal/disk"
 )
 
 // Credentials are what one end of a connection shows, and whom it trusts. They may change while they are in use.
@@ -128,7 +129,7 @@ func (f Files) complete() Files {
 func (f Files) load() (own *tls.Certificate, trusted []*x509.Certificate, err error) {
 	f = f.complete()
 	read := func(path string) ([]*x509.Certificate, any, error) {
-		b, err := os.ReadFile(path)
+		b, err := disk.ReadInput(path)
 		if err != nil {
 			return nil, nil, err
 		}

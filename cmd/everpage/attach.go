@@ -17,6 +17,7 @@ import (
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -53,6 +54,9 @@ history can be resumed, and fails if attaching would fail.`,
   everpage attach 'host=db.example user=replicator' --new-history`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := awaitNode(cmd.Context(), g); err != nil {
+				return err
+			}
 			client, err := g.client()
 			if err != nil {
 				return err
@@ -95,6 +99,22 @@ history can be resumed, and fails if attaching would fail.`,
 	c.Flags().BoolVar(&anew, "new-history", false, "start a new history from a base backup even if the current one could be resumed; the current one is kept")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only check the requirements and print the results")
 	return c
+}
+
+// awaitNode waits up to --timeout for a node that was started a moment ago. It leaves all other failures to the caller.
+func awaitNode(ctx context.Context, g *globals) error {
+	for deadline := time.Now().Add(g.timeout); ; {
+		_, err := g.sources(ctx)
+		switch {
+		case pageapi.CodeOf(err) != pageapi.Unavailable:
+			return nil
+		case time.Now().After(deadline):
+			return err
+		}
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return err
+		}
+	}
 }
 
 // attach attaches a primary to the client's source, which it creates if --source names one that does not exist.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -113,6 +112,16 @@ func (f *branchFlags) printURL(w io.Writer, b *pb.Branch) error {
 	})
 }
 
+// noteMissingDoor says so if nothing listens at the address of the connection string.
+func (f *branchFlags) noteMissingDoor(ctx context.Context, w io.Writer) {
+	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", f.door)
+	if err == nil {
+		conn.Close()
+	} else if !f.quiet {
+		fmt.Fprintf(w, "note: nothing answers at %s; to connect, start \"everpage sql\" there, or specify its address with --door\n", f.door)
+	}
+}
+
 // open connects to a branch that has a script, so that the script runs now.
 func (f *branchFlags) open(ctx context.Context, b *pb.Branch) error {
 	if !b.HasInit {
@@ -188,6 +197,7 @@ views and statistics are computed again, so the script can mask data for develop
 				}
 				return fmt.Errorf("%w\nbranch %q was not created", err, b.Name)
 			}
+			f.noteMissingDoor(ctx, cmd.ErrOrStderr())
 			return f.printURL(cmd.OutOrStdout(), b)
 		},
 	}
@@ -204,12 +214,7 @@ func readScript(path string) (string, error) {
 	if path == "" {
 		return "", nil
 	}
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, 4*command.MaxInit))
+	b, err := disk.ReadInput(path)
 	script := string(disk.Text(b))
 	switch {
 	case err != nil:

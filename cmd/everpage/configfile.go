@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
+	"regexp"
 
 	"gopkg.in/yaml.v3"
 
@@ -17,14 +17,14 @@ func readConfig(path string) (map[string]fileValue, error) {
 	if path == "" {
 		return nil, nil
 	}
-	b, err := os.ReadFile(path)
+	b, err := disk.ReadInput(path)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the configuration file: %w", err)
 	}
 	values := map[string]fileValue{}
 	decoder := yaml.NewDecoder(bytes.NewReader(disk.Text(b)))
 	if err := decoder.Decode(&values); err != nil && !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", path, explainSyntax(disk.Text(b), err))
 	}
 	var more map[string]fileValue
 	if err := decoder.Decode(&more); len(more) > 0 || err != nil && !errors.Is(err, io.EOF) {
@@ -39,6 +39,19 @@ func readConfig(path string) (map[string]fileValue, error) {
 		}
 	}
 	return values, nil
+}
+
+// notYAML matches a setting that is written as in postgresql.conf, in a shell or on a command line.
+var notYAML = regexp.MustCompile(`(?m)^(?:--)?([A-Za-z][\w-]*)(?:[ \t]*=|:\S|[ \t]+[^:\s])`)
+
+// explainSyntax replaces the parser's error if a line has a common mistake. It quotes no value, which may be a secret.
+func explainSyntax(text []byte, err error) error {
+	m := notYAML.FindSubmatchIndex(text)
+	if m == nil {
+		return err
+	}
+	return fmt.Errorf(`line %d: the file is YAML, so write "%s: VALUE", with a colon and a space`,
+		1+bytes.Count(text[:m[0]], []byte("\n")), text[m[2]:m[3]])
 }
 
 // fileValue is a flag's value, or its list of values, as written in the file: YAML itself would take a time without a

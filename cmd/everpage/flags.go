@@ -101,6 +101,14 @@ func guardFlags(c *cobra.Command) {
 	}
 }
 
+// unguarded returns the value that guardFlags has wrapped.
+func unguarded(v pflag.Value) pflag.Value {
+	if single, ok := v.(*singleValue); ok {
+		return single.Value
+	}
+	return v
+}
+
 // checkRepeated refuses a flag that was given different values. Global flags and the settings of a node are often
 // preset by an alias or a unit file and then overridden, so there the last value counts, with a warning. Values are
 // not quoted: they may hold passwords.

@@ -20,6 +20,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/link"
+	"everpage/cmd/everpage/internal/pathflag"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/node"
 	"everpage/cmd/values"
@@ -85,6 +86,10 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	if v, ok := os.LookupEnv("EVERPAGE_CONFIG"); ok && !cmd.Flags().Changed("config") {
 		g.config = v
 	}
+	var err error
+	if g.config, err = pathflag.Expand(g.config, cmd.ErrOrStderr()); err != nil {
+		return usageError{err}
+	}
 	file, err := readConfig(g.config)
 	if err != nil {
 		return usageError{err}
@@ -94,7 +99,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		source, err := g.fill(cmd.Flags(), f, file)
 		if err == nil {
-			err = checkEmpty(f)
+			err = errors.Join(checkEmpty(f), pathflag.ExpandFlag(f, unguarded(f.Value), cmd.ErrOrStderr()))
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", source, err))

@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"everpage/wal/disk"
@@ -17,7 +16,7 @@ func gossipKey(text, file string) ([]byte, error) {
 		return nil, errors.New("--gossip-key and --gossip-key-file cannot be used together")
 	}
 	if file != "" {
-		b, err := os.ReadFile(file)
+		b, err := disk.ReadInput(file)
 		if err != nil {
 			return nil, fmt.Errorf("--gossip-key-file: %w", err)
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/everpage/internal/login"
 	"everpage/cmd/internal/rowout"
 	"everpage/cmd/rescue"
 	"everpage/pageapi"
@@ -303,7 +304,7 @@ func connectInto(ctx context.Context, conninfo string, stderr io.Writer) (*pgcon
 			fmt.Fprintln(stderr, "warning:", rowout.Escape(n.Message))
 		}
 	}
-	return pgconn.ConnectConfig(ctx, config)
+	return login.Connect(ctx, config, os.Stdin, stderr)
 }
 
 // writeNewFile creates a file that only its owner can read. It gets its name only when it is complete and durable.

@@ -19,6 +19,7 @@ import (
 	"everpage/cmd/node/keys"
 	"everpage/cmd/node/peer"
 	"everpage/pageapi"
+	"everpage/wal/disk"
 )
 
 // keysDir is below Config.Data.
@@ -132,7 +133,7 @@ func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool)
 
 // readToken reads a token from a file, or from standard input for "-".
 func readToken(file string) (pki.Token, error) {
-	read := func() ([]byte, error) { return os.ReadFile(file) }
+	read := func() ([]byte, error) { return disk.ReadInput(file) }
 	if file == "-" {
 		read = func() ([]byte, error) { return io.ReadAll(io.LimitReader(os.Stdin, 4096)) }
 	}

@@ -114,6 +114,7 @@ type reader struct {
 	examples examples
 	exports  map[string]string // the export commands so far, by prompt
 	attached bool              // node1 follows the primary
+	pasted   bool              // each command follows the previous one at once
 }
 
 func (r *reader) follow(path string) {
@@ -211,6 +212,8 @@ func (r *reader) execute(c command) (out string, err error) {
 	case strings.HasPrefix(text, "export "):
 		r.exports[c.prompt] = script + "\n"
 		err = try()
+	case r.pasted && strings.HasPrefix(text, "everpage serve"): // the next command always finds the node still starting
+		r.background(c.prompt, "sleep 1; "+inBackground.ReplaceAllString(script, ""))
 	case inBackground.MatchString(text):
 		output := r.background(c.prompt, inBackground.ReplaceAllString(script, ""))
 		err = eventually(r.t.Context(), func() error {
@@ -219,7 +222,7 @@ func (r *reader) execute(c command) (out string, err error) {
 			}
 			return r.compare(c, out)
 		})
-	case report.MatchString(text):
+	case report.MatchString(text) && !r.pasted:
 		err = eventually(r.t.Context(), try)
 	default:
 		err = try()
@@ -287,7 +290,7 @@ func TestGuides(t *testing.T) {
 		t.Parallel()
 		r := newReader(t, bin, "db", "node1")
 		r.preparePrimary() // the README leaves that to the first guide
-		r.attached = true  // before the README first writes to the primary
+		r.pasted = true
 		r.follow("README.md")
 	})
 

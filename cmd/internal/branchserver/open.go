@@ -111,6 +111,9 @@ func runScript(ctx context.Context, config *pgconn.Config, script string, after 
 			if failure = pgconn.ErrorResponseToPgError(m); m.Position > 0 {
 				before := []rune(script)
 				failure = fmt.Errorf("line %d: %w", 1+strings.Count(string(before[:min(int(m.Position)-1, len(before))]), "\n"), failure)
+				if int(m.Position) <= len(before) && before[m.Position-1] == '\\' {
+					failure = fmt.Errorf("%w; the script must be plain SQL, without psql's backslash commands", failure)
+				}
 			}
 		case *pgproto3.ReadyForQuery:
 			ready = true
