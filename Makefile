@@ -141,6 +141,7 @@ ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients|TestBranchesFollowTheirSource' ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestDataOfEarlierReleases ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run '^TestPrimary(Commits|Faults)' ./deploy/e2e -primary-steps 25
 
 .PHONY: standbys
 standbys: servers ## stock standbys, recoveries and pg_receivewal follow random clones, failovers, restores in place and kills; EVERPAGE_SEED=N repeats a run
@@ -173,6 +174,10 @@ rolling: servers ## replace three nodes of each earlier release by this one unde
 .PHONY: sources
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
 	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
+
+.PHONY: primary
+primary: servers ## synchronous commits and slots while nodes come and go at random; EVERPAGE_SEED=N repeats a run
+	$(GO) test -tags long,pebblegozstd -count=1 -timeout 30m -run '^TestPrimary(Commits|Faults)' -v ./deploy/e2e
 
 .PHONY: branches
 branches: servers ## named branches on all majors, and under 100 random faults; as root, about 15 minutes
