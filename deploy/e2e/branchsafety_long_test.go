@@ -95,7 +95,8 @@ func TestBranchesSpareASmallNode(t *testing.T) {
 	smallDisk(t, dir, 512<<20)
 	n := newCluster(t, 2)[0]
 	shopPrimary(t, n)
-	small := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(dir, "node"), Args: []string{"--node", "small", "--join", n.Address()}})
+	small := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(dir, "node"),
+		Args: []string{"--segment-blocks", "16", "--node", "small", "--join", n.Address()}})
 	settled(t, n, map[string]int{"node2": 8, "small": 8})
 	uri, before := newDoor(t, n, "--branch-idle", "1s").branch(n, "create", "dev"), disk.Used(dir)
 	mustQuery(t, uri, "insert into orders select g, (select string_agg(md5(random()::text || g || i), '') from generate_series(1, 30) i) from generate_series(1, 30000) g")

@@ -15,7 +15,6 @@ package named
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -211,14 +210,4 @@ func (k *Keeper) closeLogs() {
 		l.close()
 	}
 	k.logs = nil
-}
-
-// Warnings name the branches that this node cannot bring up to date.
-func (k *Keeper) Warnings() (list []string) {
-	for _, d := range k.opt.Duties.List() {
-		if d.Kind == duty.Branch && d.Err != nil && len(list) < 10 {
-			list = append(list, fmt.Sprintf("could not update branch %q on this node: %v", d.Subject, d.Err))
-		}
-	}
-	return list
 }
