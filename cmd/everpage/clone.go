@@ -91,7 +91,7 @@ func newCloneCreate(g *globals, home homeFunc) *cobra.Command {
 		Use:   "create NAME [--lsn L | --time T | --xid X | --name N]",
 		Short: "Create a clone and start it",
 		Long: `Create a clone at a recovery target, start it, and print how to connect. Without a target, the
-clone is created at the latest readable LSN.
+clone is created as of the latest commit.
 
 The primary's major version of PostgreSQL must be installed on this machine. If root creates the
 clone, its server runs as postgres, or as the account that --user specifies. The account of a node

@@ -63,7 +63,7 @@ func newKeepAdd(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "add NAME [TARGET | --lsn L | --time T | --xid X | --name N]",
 		Short: "Keep a point in time until it is removed",
-		Long: `Keep the state at a target, by default the latest readable LSN, until "everpage keep rm" removes it.
+		Long: `Keep the state at a target, by default the latest commit, until "everpage keep rm" removes it.
 The target must be in the retained history, or be a kept point itself.
 
 NAME starts with a letter, and has up to 63 letters, digits, underscores, hyphens and periods.

@@ -32,8 +32,9 @@ yet visible at that LSN.
 TARGET is interpreted as in "everpage sql" and the console: the name of a restore point takes
 precedence over a time.
 
-Without a target, the command prints the latest readable LSN. It does the same, with a note, if T is
-later than the last commit. A time in the future is an error.
+Without a target, the command waits up to --timeout for the primary's latest commit, and prints the
+latest readable LSN. It does the same, with a note, if T is later than the last commit. A time in
+the future is an error.
 
 A time without a zone is read in the zone of PGTZ, of TZ, or of this machine. The output shows which
 zone was used, with a warning if the primary's zone differs.`,

@@ -26,7 +26,7 @@ func newRestore(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore DIR [--lsn L | --time T | --xid X | --name N]",
 		Short: "Write a data directory as of any point in time",
-		Long: `Write a data directory as of a recovery target, by default the latest readable LSN. An unmodified
+		Long: `Write a data directory as of a recovery target, by default the latest commit. An unmodified
 PostgreSQL of the same major version starts on it immediately, without recovery. Transactions that
 were in progress at the target count as rolled back. Prepared transactions are preserved and can be
 committed.

@@ -18,7 +18,7 @@ type targetFlags struct{ target.Spec }
 
 // readFlags are the target flags of reads: an LSN or a time.
 func (t *targetFlags) readFlags(f *pflag.FlagSet) {
-	f.StringVar(&t.LSN, "lsn", "", "target `LSN`; includes every record that ends at or before it (default: the latest readable LSN)")
+	f.StringVar(&t.LSN, "lsn", "", "target `LSN`; includes every record that ends at or before it (default: the latest commit)")
 	f.StringVar(&t.Time, "time", "", "target `time`, such as '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'; stops just before the first later commit")
 	f.StringVar(&t.Branch, "branch", "main", "branch `number`, or main")
 }
