@@ -145,6 +145,7 @@ func (r *reader) follow(path string) {
 			} else if testing.Verbose() {
 				fmt.Printf("%s %s\n%s", c.prompt, r.examples.replace(c.text), out)
 			}
+			r.checkHealth(path, c)
 			if r.attached && c.mayWrite() {
 				r.catchUp()
 			}
