@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"io"
 
 	"github.com/spf13/cobra"
@@ -31,14 +32,11 @@ unmounted directory or a wrong URL. If the backup is really lost, restart all no
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			implied, all, err := eachBackup(cmd.Context(), g, func(c *pageapi.Client, s *pb.SourceStatus) (*backups.State, error) {
-				resp, err := backups.Upload(cmd.Context(), c, g.timeout, rebuild)
-				if err != nil {
-					return nil, err
+				state, err := backups.Upload(cmd.Context(), c, fsm.Phase(s.Phase), g.timeout, rebuild)
+				if err == nil && state.Warning != "" {
+					fmt.Fprintf(cmd.ErrOrStderr(), "warning: source %q: %s\n", s.Name, state.Warning)
 				}
-				if fsm.Phase(s.Phase) == fsm.Importing && len(resp.Branches) == 0 {
-					return nil, pageapi.Errorf(pageapi.OutOfWindow, "nothing can be uploaded until the base backup is complete")
-				}
-				return backups.StateOf(resp), nil
+				return state, err
 			})
 			if !all.HasResult() {
 				return err

@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"everpage/deploy/nodetest"
-	"everpage/wal/pg"
 )
 
 // One "backup now" on a follower backs up the whole cluster, and fails if a node cannot contribute its shards.
@@ -56,12 +55,12 @@ func TestBackupNowAndVerifyCoverAllSources(t *testing.T) {
 	attach(t, billing, other)
 	billing.Must(t, "backup", "now")
 	other.MustSQL(t, "postgres", "create table t as select generate_series(1, 100000) i")
-	end := caughtUp(t, billing, other)
-	newest := func(b nodetest.Backups) pg.LSN { return b.Branches[0].Newest }
-	if got := newest(backupList(t, n, "backup", "now")); got != newest(backupList(t, n)) {
-		t.Errorf("the top-level fields are not those of the default source: the backup ends at %s", got)
+	end := parseLSN(t, other.MustSQL(t, "postgres", "select pg_current_wal_flush_lsn()")[0][0])
+	var top struct{ Store string }
+	if err := n.JSON(t.Context(), &top, "backup", "now"); err != nil || top.Store != "file://"+objects {
+		t.Errorf("the top-level fields are not those of the default source: %+v, %v", top, err)
 	}
-	if b := backupList(t, billing); newest(b) < end || b.Archive.End < end {
+	if b := backupList(t, billing); b.Branches[0].Newest < end || b.Archive.End < end {
 		t.Errorf("the backup of billing does not reach %s: %+v, archive %+v", end, b, b.Archive)
 	}
 	if out := n.Must(t, "verify"); !strings.Contains(out, "source default\n") || !strings.Contains(out, "source billing\n") {
@@ -89,7 +88,10 @@ func TestBackupNowAndVerifyCoverAllSources(t *testing.T) {
 	other.MustSQL(t, "postgres", "delete from t")
 	caughtUp(t, billing, other)
 	refused(t, n, 1, []string{`source "billing"`}, "backup", "now")
-	n.Source("default").Must(t, "backup", "now")
+	s.Close()
+	if r := n.Source("default").Run(t.Context(), "backup", "now"); r.Code != 0 || !strings.Contains(r.Stderr, "may lack the latest commits") {
+		t.Errorf("the intact source, without its primary: %+v", r)
+	}
 	n.Source("default").Must(t, "verify")
 	breakLayers("layers")
 	refused(t, n, 6, []string{`source "default"`, `source "billing"`}, "verify")

@@ -18,6 +18,7 @@ type State struct {
 	Bytes         uint64             `json:"bytes"` // of layers in the store
 	LastUpload    string             `json:"last_upload,omitempty"`
 	Error         string             `json:"error,omitempty"`
+	Warning       string             `json:"warning,omitempty"` // of Upload
 	Archive       *archiveView       `json:"archive,omitempty"`
 	Branches      []branchBackupView `json:"branches"`
 	ToRestore     uint32             `json:"shards_to_restore"`

@@ -8,13 +8,49 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/retry"
 )
 
-// Upload brings the backup of the client's source up to date, and returns its state as the leader sees it.
-func Upload(ctx context.Context, c *pageapi.Client, timeout time.Duration, rebuild bool) (*pb.BackupsResponse, error) {
+// Upload brings the backup of the client's source up to the primary's latest commit, and returns its state as the
+// leader sees it. If the nodes do not get that commit within the timeout, it uploads what they have and sets a warning.
+func Upload(ctx context.Context, c *pageapi.Client, phase fsm.Phase, timeout time.Duration, rebuild bool) (*State, error) {
+	var latest pageapi.Resolution
+	if phase == fsm.Following || phase == fsm.Reimporting {
+		waiting, cancel := context.WithTimeout(ctx, 2*timeout) // the second half is for the node's answer
+		defer cancel()
+		if found, err := c.Resolve(waiting, pageapi.Target{CatchUp: timeout}); err != nil {
+			latest.Stale = err.Error()
+		} else {
+			latest = *found
+		}
+	}
+	resp, err := uploadTo(ctx, c, latest, timeout, rebuild)
+	switch {
+	case err != nil:
+		return nil, err
+	case phase == fsm.Importing && len(resp.Branches) == 0:
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "nothing can be uploaded until the base backup is complete")
+	case endsBefore(resp, latest):
+		latest.Stale = fmt.Sprintf("not all nodes reached %s within the timeout", latest.LSN)
+	}
+	state := StateOf(resp)
+	if latest.Stale != "" {
+		state.Warning = "the backup may lack the latest commits: " + latest.Stale
+	}
+	return state, nil
+}
+
+// endsBefore reports whether neither the uploaded pages nor the archived WAL reach a position on main.
+func endsBefore(resp *pb.BackupsResponse, at pageapi.Resolution) bool {
+	return slices.ContainsFunc(resp.Branches, func(b *pb.BranchBackup) bool {
+		return b.Branch == at.Branch && max(b.NewestLsn, resp.GetArchive().GetEndLsn()) < uint64(at.LSN)
+	})
+}
+
+func uploadTo(ctx context.Context, c *pageapi.Client, latest pageapi.Resolution, timeout time.Duration, rebuild bool) (*pb.BackupsResponse, error) {
 	// One node goes first: it rebuilds the backup, and reports once what is wrong with the object store for all.
 	service, first, err := c.Backup(ctx)
 	if err != nil {
@@ -31,7 +67,8 @@ func Upload(ctx context.Context, c *pageapi.Client, timeout time.Duration, rebui
 	deadline := time.Now().Add(timeout)
 	for attempt := 1; ; attempt++ {
 		resp, err := uploadOnAllNodes(ctx, c, timeout)
-		again := errors.Is(err, errBackupPending) && time.Now().Before(deadline) || pageapi.CodeOf(err) == pageapi.Unavailable && attempt == 1
+		pending := errors.Is(err, errBackupPending) || err == nil && endsBefore(resp, latest)
+		again := pending && time.Now().Before(deadline) || pageapi.CodeOf(err) == pageapi.Unavailable && attempt == 1
 		if !again {
 			return resp, err
 		}
