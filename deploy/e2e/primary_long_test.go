@@ -5,9 +5,12 @@ package e2e
 import (
 	"flag"
 	"fmt"
+	"io"
 	"maps"
+	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -104,6 +107,7 @@ func TestPrimaryCommitsAtRandom(t *testing.T) {
 
 // doctor names commits that hang and the slots of a removed source, and falls silent after each repair.
 func TestPrimaryFaultsAreDiagnosed(t *testing.T) {
+	t.Parallel()
 	args := []string{"--shards", "2", "--slot-grace", "10m", "--store", "file://" + t.TempDir()}
 	s, gone, n := newPrimary(t, map[string]string{"wal_sender_timeout": "0"}), newPrimary(t), newNode(t, args...)
 	attachUnprivileged(t, n, s)
@@ -119,6 +123,7 @@ func TestPrimaryFaultsAreDiagnosed(t *testing.T) {
 	n.Must(t, strings.Fields(strings.ReplaceAll(cure, "'", ""))...)
 	second := newNode(t, append(args, "--node", "node2", "--join", n.Address())...)
 	n.Must(t, "backup", "now")
+	n.Must(t, "verify")
 	healthy(t, n, "once the standby streams and the server is forgotten")
 
 	// A paused standby stays connected, and the cluster has no leader.
@@ -134,4 +139,44 @@ func TestPrimaryFaultsAreDiagnosed(t *testing.T) {
 		t.Fatal(err)
 	}
 	healthy(t, n, "once the standby goes on")
+}
+
+// Behind a proxy the old primary cannot be reached. Its slots are reported, and those of the new one are left alone.
+func TestPrimaryFaultsBehindProxy(t *testing.T) {
+	t.Parallel()
+	p, n := newPair(t, 15, nil), newNode(t, "--slot-grace", "2s")
+	var backend atomic.Pointer[pgtest.Server]
+	backend.Store(p.primary)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		relay := func(to, from net.Conn) { _, _ = io.Copy(to, from); to.Close() }
+		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
+			if server, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", backend.Load().Port())); err != nil {
+				client.Close()
+			} else {
+				go relay(client, server)
+				go relay(server, client)
+			}
+		}
+	}()
+	n.Must(t, "attach", "postgres://postgres@"+l.Addr().String()+"/postgres", "--source", "shop", "--wait", "--quiet")
+	caughtUp(t, n, p.primary)
+	if err := p.primary.Stop(t.Context(), pgtest.Fast); err != nil {
+		t.Fatal(err)
+	}
+	p.promote()
+	backend.Store(p.primary)
+	if f := diagnosed(t, n, "slots", "no longer needed"); !strings.Contains(f.Cause, fmt.Sprint("port ", p.standby.Port())) {
+		t.Errorf("the old primary is not named: %+v", f)
+	}
+	want(t, p.primary.URI("postgres"), slotNames, "everpage_main_shop_node1")
+	n.Must(t, "source", "rm", "shop", "--yes")
+	want(t, p.primary.URI("postgres"), slotNames, "")
+	attach(t, n.Source("other"), p.primary)
+	diagnosed(t, n, "slots", "of source shop") // although the default source is not in use
+	n.Must(t, "cluster", "forget-server", l.Addr().String())
 }

@@ -61,6 +61,9 @@ func (k *Keeper) Ensure(ctx context.Context, conninfo string, id stream.ServerId
 	if hold := holdSlot(s, r.Source); k.Archives && slot != hold {
 		r.Slots = append(r.Slots, hold)
 	}
+	if len(k.records().Find(r.SlotServer).Slots) == 0 {
+		r.Backend = backendOf(ctx, r)
+	}
 	k.record(ctx, r)
 	for _, slot := range r.Slots {
 		_, err := stream.EnsureSlot(ctx, c, slot)
@@ -100,6 +103,18 @@ func recordOf(s *fsm.State, conninfo string, c *stream.Conn, server stream.Serve
 	return command.ServerSlots{Conninfo: conninfo, SlotServer: command.SlotServer{
 		Source: s.SourceName(), Address: c.Address(), SystemIdentifier: server.SystemID, Timeline: server.Timeline,
 	}}
+}
+
+// backendOf asks a server for its own address. It returns "" if there is no SQL connection.
+func backendOf(ctx context.Context, r command.ServerSlots) string {
+	conninfo, err := stream.AtAddress(r.Conninfo, r.Address)
+	if err != nil {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	activity, _ := stream.ReadActivity(ctx, conninfo, stream.ServerIdentity{})
+	return activity.Backend
 }
 
 func (k *Keeper) record(ctx context.Context, r command.ServerSlots) {
@@ -162,8 +177,7 @@ func (k *Keeper) adopt(ctx context.Context, s *fsm.State) error {
 	if server.InRecovery || !isPrimary(s, r) {
 		return stream.ErrTimeline
 	}
-	activity, _ := stream.ReadActivity(ctx, r.Conninfo, identity(s)) // the SQL connection is optional
-	r.Backend, r.Slots = activity.Backend, k.made(s)
+	r.Backend, r.Slots = backendOf(ctx, r), k.made(s)
 	k.record(ctx, r)
 	return nil
 }
