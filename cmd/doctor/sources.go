@@ -21,6 +21,8 @@ type Source struct {
 // cluster's report it uses only the nodes, the certificates, the release and the times.
 func RunSources(cluster *Report, sources []Source) (results []Result) {
 	cluster = withAllBytes(cluster, sources)
+	unused := cluster.Status.GetFollow().GetState() == "detached" &&
+		!slices.ContainsFunc(sources, func(s Source) bool { return s.Status.Name == "default" })
 	for _, c := range checks(cluster) {
 		result, applies := Result{Name: c.name, What: c.what}, false
 		if c.scope != ofSource && (c.applies == nil || c.applies(cluster)) {
@@ -28,6 +30,10 @@ func RunSources(cluster *Report, sources []Source) (results []Result) {
 		}
 		if c.scope == ofBoth { // the default source has its turn below
 			result.Faults = slices.DeleteFunc(result.Faults, func(f Fault) bool { return f.shared == "" })
+		}
+		if unused && c.scope == ofSource && c.applies == nil {
+			// The default source also has the duties of the whole node and of removed sources, even if it is not in use.
+			result, applies = check{name: c.name, what: c.what, find: func(*Report) []Fault { return nil }}.run(cluster), true
 		}
 		if c.scope != ofCluster {
 			applies = c.runEach(sources, &result) || applies
