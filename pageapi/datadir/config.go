@@ -142,8 +142,8 @@ func (r *confReader) passwords() {
 
 func (b *builder) configFiles(files iter.Seq[ConfigFile]) error {
 	for f := range files {
-		if f.Path == autoConf && b.ownHistory != nil {
-			f.Content = withLineage(f.Content, b.o.Timeline, b.ownHistory)
+		if b.ownHistory != nil {
+			f.Content = withLineage(f, b.o.Timeline, b.ownHistory)
 		}
 		mode := f.Mode.Perm() & 0o700
 		if err := b.file(f.Path, mode|fileMode, int64(len(f.Content)), static(f.Content)); err != nil {

@@ -3,6 +3,7 @@ package datadir
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"everpage/wal/pg"
@@ -14,8 +15,15 @@ const LineageSetting = "everpage.lineage"
 
 var inheritedLineage = regexp.MustCompile(`(?m)^everpage\.lineage\b.*\n?`)
 
-// withLineage returns a configuration file with the LineageSetting of a new server.
-func withLineage(conf []byte, timeline pg.TimelineID, history []byte) []byte {
+// withLineage returns the content of a configuration file of a new server. Its LineageSetting goes into
+// postgresql.conf, and replaces that of a source which is itself a copy.
+func withLineage(f ConfigFile, timeline pg.TimelineID, history []byte) []byte {
+	if inheritedLineage.Match(f.Content) {
+		f.Content = inheritedLineage.ReplaceAll(f.Content, nil)
+	}
+	if f.Path != mainConf {
+		return f.Content
+	}
 	value := strings.Map(func(r rune) rune {
 		switch {
 		case r == '\n':
@@ -25,5 +33,5 @@ func withLineage(conf []byte, timeline pg.TimelineID, history []byte) []byte {
 		}
 		return r
 	}, fmt.Sprintf("%d\n%s", timeline, history))
-	return append(endLine(inheritedLineage.ReplaceAll(conf, nil)), pg.SettingLine(LineageSetting, value)...)
+	return append(endLine(slices.Clip(f.Content)), pg.SettingLine(LineageSetting, value)...)
 }
