@@ -34,6 +34,17 @@ func pauseBackend(t *testing.T, s *pgtest.Server, backendType string) (resume fu
 	return resume
 }
 
+func flushPartOfARecord(t *testing.T, s *pgtest.Server) {
+	t.Helper()
+	// The WAL writer flushes full pages only, so it stops within this record of an open transaction.
+	if err := connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; select pg_logical_emit_message(true, '', repeat('x', 20000))").Close(); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the full pages are flushed", func() (bool, string) {
+		return mustQuery(t, s.URI("postgres"), "select pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn() < 8192") == "t", ""
+	})
+}
+
 // mustBeCurrent checks that a command succeeds without a warning, and prints a text.
 func mustBeCurrent(t *testing.T, n *nodetest.Node, text string, args ...string) {
 	t.Helper()
@@ -81,14 +92,8 @@ func TestLatestHasEveryCommit(t *testing.T) {
 		mustBeCurrent(t, n, "", "lsn")
 	})
 	t.Run("unflushed WAL", func(t *testing.T) {
-		// The WAL writer flushes full pages only, so it stops within this record of an open transaction.
-		if err := connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; select pg_logical_emit_message(true, '', repeat('x', 20000))").Close(); err != nil {
-			t.Fatal(err)
-		}
-		eventually(t, "the full pages are flushed", func() (bool, string) {
-			return mustQuery(t, s.URI("postgres"), "select pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn() < 8192") == "t", ""
-		})
 		pauseBackend(t, s, "background writer")
+		flushPartOfARecord(t, s)
 		resume := pauseBackend(t, s, "walwriter")
 		s.MustSQL(t, "postgres", "begin", "insert into t values (0)", "rollback")
 		mustBeCurrent(t, n, "", "lsn")
