@@ -32,12 +32,14 @@ func TestJoinUnderDiskBudget(t *testing.T) {
 	s.MustSQL(t, "postgres", randomTable("t", 350000))
 	start := func(store string, args ...string) *nodetest.Node {
 		return nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"),
-			Args: slices.Concat(smallBudget, []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1s"}, args)})
+			Args: slices.Concat(smallBudget, []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1h"}, args)})
 	}
 	store := "file://" + t.TempDir()
 	first := start(store)
 	attach(t, first, s)
 	eventually(t, "the table is evicted", func() (bool, string) { return diskOf(t, first).Budget.Evictions > 0, "" })
+	s.MustSQL(t, "postgres", "insert into t values (0)") // the join must not wait for the next regular upload
+	caughtUp(t, first, s)
 
 	second := start(store, "--node", "node2", "--join", first.Address())
 	settled(t, first, map[string]int{"node1": 4, "node2": 4})

@@ -98,7 +98,7 @@ var Table = map[string]Rule{
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
 	"BackupService/Backups":        {Roles: status},
-	"BackupService/BackupNow":      {Roles: admin, Changes: true, PerHost: true},
+	"BackupService/BackupNow":      {Roles: forwarded, Changes: true, PerHost: true}, // a node that joins under a disk budget calls it
 	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},
 	"BackupService/CollectGarbage": {Roles: forwarded, Changes: true},
 	"BackupService/VerifyBackup":   {Roles: admin, PerHost: true},

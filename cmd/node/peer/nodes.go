@@ -144,6 +144,15 @@ func (p *Peers) Usage(ctx context.Context, c *cluster.Cluster) (out []map[placem
 	return out
 }
 
+// Upload has a node upload the new pages of its shards now.
+func (p *Peers) Upload(ctx context.Context, address string) error {
+	c, err := p.Backup(address)
+	if err == nil {
+		_, err = c.BackupNow(ctx, &pb.BackupNowRequest{})
+	}
+	return err
+}
+
 // ProbeStore asks a node whether it reaches the object store and may write there. It answers up to where that node can read main.
 func (p *Peers) ProbeStore(ctx context.Context, address string) (readable pg.LSN, err error) {
 	c, err := p.conn(address)

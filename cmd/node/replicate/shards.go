@@ -252,16 +252,19 @@ func (n *Replicas) fetch(ctx context.Context, branch uint32, p placement.Place) 
 	if have.Complete {
 		return nil
 	}
-	if !n.evictable(branch, p) || !n.opt.Full() {
+	if n.opt.Full == nil || !n.opt.Full() {
 		err = n.pull(ctx, branch, p, have.From)
 		if errors.Is(err, errCollected) { // start again at the current LSN, which the other replica's copy reaches
 			if have.From, err = n.ownAnew(branch, p); err == nil {
 				err = n.pull(ctx, branch, p, have.From)
 			}
 		}
-		if !errors.Is(err, errFromStore) || !n.evictable(branch, p) {
+		if !errors.Is(err, errFromStore) || n.opt.Full == nil {
 			return err
 		}
+	}
+	if err := n.awaitBackup(ctx, branch, p); err != nil {
+		return err
 	}
 	// The node that this one replaces will delete its copy.
 	pins, err := n.opt.Verify(ctx, branch, p.Shard, 0, have.From)
@@ -269,6 +272,21 @@ func (n *Replicas) fetch(ctx context.Context, branch uint32, p placement.Place) 
 		err = fmt.Errorf("the object store lacks the pages as of %s, which a clone, branch or kept point needs", pins[0])
 	}
 	return err
+}
+
+// awaitBackup has the other replicas upload a shard until it is evictable here. Only a few shards move at a time, so a
+// join would otherwise wait for many regular uploads.
+func (n *Replicas) awaitBackup(ctx context.Context, branch uint32, p placement.Place) error {
+	var errs []error
+	for _, address := range peer.Replicas(n.cluster, placement.Place{Shard: p.Shard}) {
+		if !n.evictable(branch, p) {
+			errs = append(errs, n.peers.Upload(ctx, address), n.cluster.ReadBarrier(ctx))
+		}
+	}
+	if n.evictable(branch, p) {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("its backup does not reach %s yet", n.coverage(branch, p).From), errors.Join(errs...))
 }
 
 // ownAnew gives up what there is of a shard or chunk and keeps what WAL brings from here on.
