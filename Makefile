@@ -141,7 +141,7 @@ ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients|TestBranchesFollowTheirSource' ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestDataOfEarlierReleases ./deploy/e2e
 	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run '^TestPrimary(Commits|Faults)' ./deploy/e2e -primary-steps 25
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run '^TestPrimary(Commits|Faults)|TestDutiesFailInTurn' ./deploy/e2e -primary-steps 25
 
 .PHONY: standbys
 standbys: servers ## stock standbys, recoveries and pg_receivewal follow random clones, failovers, restores in place and kills; EVERPAGE_SEED=N repeats a run

@@ -112,7 +112,8 @@ func testUndoServers(t *testing.T, major int) {
 	s.check(s.primary.Stop(ctx, pgtest.Fast))
 	s.check(s.primary.CopyCold(dir))
 	s.check(s.primary.StartAgain(ctx))
-	snapshot := s.server(pgtest.Open(ctx, dir, s.config)).URI("postgres")
+	copied := s.server(pgtest.Open(ctx, dir, s.config))
+	snapshot := copied.URI("postgres")
 	stray := s.server(s.primary.Standby(ctx, "stray", s.config)).URI("postgres")
 	mustQuery(t, stray, "select pg_promote()")
 	standby := s.server(s.primary.Standby(ctx, "standby", s.config))
@@ -129,6 +130,9 @@ func testUndoServers(t *testing.T, major int) {
 	}
 	refused(t, n, 1, []string{"not in the same history"}, s.undo(d, "--apply", "--into", snapshot, "--timeout", "5s")...)
 	want(t, snapshot, "select count(*) from log", "9")
+	successor := s.server(copied.Standby(ctx, "successor", s.config)).URI("postgres")
+	mustQuery(t, successor, "select pg_promote()") // it leaves the commit's timeline after the commit's LSN
+	refused(t, n, 1, []string{"not in the same history"}, s.undo(d, "--apply", "--into", successor, "--timeout", "2s")...)
 	s.script("the primary", d, primary, true)
 
 	// Copies that end just before a commit are refused, and those that end with it are not.

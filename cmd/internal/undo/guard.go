@@ -20,8 +20,8 @@ type evidence string
 
 const (
 	inWAL       evidence = "wal"       // the server's pg_wal has the commit record
-	descendant  evidence = "descended" // the server forked from the commit's history after the commit
-	sameLineage evidence = "same"      // it has the lineage of the commit, but could have been set back
+	descendant  evidence = "descended" // the server forked after the commit, at a fork that Everpage made or followed
+	sameLineage evidence = "same"      // it has the lineage of the commit, but could be a copy or have been set back
 	noEvidence  evidence = "none"      // the role cannot read the lineage
 )
 
@@ -36,6 +36,7 @@ type guard struct {
 	newest      *rowchange.Transaction // a history that contains it contains the others
 	timeline    pg.TimelineID          // of newest
 	forks       []lineage.Fork         // before newest
+	nextFork    pg.LSN                 // at which the branch left that timeline; 0 if it has not
 	followed    pg.TimelineID          // of the branch's primary; 0 for a named branch
 }
 
@@ -54,7 +55,7 @@ func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) 
 		g.followed = g.timeline
 	}
 	if i := slices.IndexFunc(forks, func(f lineage.Fork) bool { return f.LSN >= g.newest.End }); i >= 0 {
-		g.timeline, g.forks = forks[i].Timeline, forks[:i]
+		g.timeline, g.forks, g.nextFork = forks[i].Timeline, forks[:i], forks[i].LSN
 	}
 	next := control.Copy.NextXID
 	for _, t := range transactions {
@@ -83,6 +84,7 @@ END IF;
 	return sql + strings.NewReplacer(
 		"{end}", "'"+g.newest.End.String()+"'",
 		"{timeline}", fmt.Sprint(g.timeline),
+		"{next fork}", "'"+g.nextFork.String()+"'",
 		"{followed}", fmt.Sprint(g.followed),
 		"{record}", g.readRecord(),
 		"{time}", fmt.Sprintf("decode('%x', 'hex')", binary.LittleEndian.AppendUint64(nil, uint64(g.newest.Time))),
@@ -106,6 +108,7 @@ const historyCheck = `DECLARE
     commit_record bytea;
     forks text[];
     left_at pg_lsn;
+    known_fork boolean;
 BEGIN
     IF pg_current_wal_insert_lsn() < {end} THEN
         {too short}
@@ -113,25 +116,26 @@ BEGIN
     history := CASE WHEN timeline = 1 THEN '' WHEN starts_with(history, timeline || ';') THEN history END;
     BEGIN
         history := coalesce(encode(pg_read_binary_file('pg_wal/' || timeline_name || '.history', 0, 1 << 24, true), 'escape'), history);
-        IF timeline = {timeline} THEN
-            commit_record := {record};
-        END IF;
+        commit_record := {record};
     EXCEPTION WHEN insufficient_privilege THEN NULL;
     END;
-    IF position({time} IN commit_record) = 0 THEN
-        {other record}
-    ELSIF commit_record IS NOT NULL THEN
+    IF timeline = {timeline} AND commit_record IS NOT NULL THEN
         evidence := '` + string(inWAL) + `';
     ELSIF history IS NOT NULL AND {identified} THEN
         SELECT coalesce(array_agg(concat(m[1], ' ', m[2]::pg_lsn - '0/0'::pg_lsn, ' ', m[3]) ORDER BY n) FILTER (WHERE n <= {depth}), '{}'),
-            coalesce(min(m[1]::bigint) FILTER (WHERE n > {depth}), timeline), min(m[2]::pg_lsn) FILTER (WHERE n > {depth})
-        INTO forks, timeline, left_at FROM regexp_matches(history, {pattern}, 'g') WITH ORDINALITY f (m, n);
+            coalesce(min(m[1]::bigint) FILTER (WHERE n > {depth}), timeline), min(m[2]::pg_lsn) FILTER (WHERE n > {depth}),
+            bool_or(m[3] IS NOT NULL OR m[2]::pg_lsn = {next fork}) FILTER (WHERE n = {depth} + 1)
+        INTO forks, timeline, left_at, known_fork FROM regexp_matches(history, {pattern}, 'g') WITH ORDINALITY f (m, n);
         IF forks <> {forks} OR timeline <> {timeline} OR left_at < {end} THEN
             {other lineage}
         END IF;
-        evidence := CASE WHEN left_at IS NULL THEN '` + string(sameLineage) + `' ELSE '` + string(descendant) + `' END;
+        evidence := CASE WHEN known_fork THEN '` + string(descendant) + `' WHEN commit_record IS NOT NULL THEN '` + string(inWAL) + `'
+            ELSE '` + string(sameLineage) + `' END;
     ELSIF timeline = {followed} AND EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_name ~ '^everpage_.+_') THEN
         evidence := '` + string(sameLineage) + `';
+    END IF;
+    IF evidence = '` + string(inWAL) + `' AND position({time} IN commit_record) = 0 THEN
+        {other record}
     END IF;
     PERFORM set_config('` + evidenceSetting + `', evidence, true);
 END;

@@ -27,6 +27,8 @@ import (
 
 // Config is the configuration of the server that a follower follows.
 type Config struct {
+	rejectedHBA atomic.Bool // the primary's pg_hba.conf was invalid when it was last read
+
 	f      *Follower
 	asking chan struct{} // full while the primary is asked for them
 	seen   loadedFiles   // belongs to who asks
@@ -159,9 +161,7 @@ func (c *Config) ask(ctx context.Context, all bool) (err error) {
 		return err
 	}
 	seen := loadedFiles{st.Branch, st.Conninfo, now.Loaded}
-	if now.RejectedHBA && seen != c.seen {
-		f.log.Warn("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")
-	}
+	c.rejectedHBA.Store(now.RejectedHBA)
 	v := command.FilesVersion{Branch: st.Branch, Partly: now.Partly}
 	for _, path := range slices.Sorted(maps.Keys(now.Files)) {
 		content, before := now.Files[path], stream.WithoutSecrets(have[path])
@@ -236,7 +236,11 @@ func (c *Config) watch(ctx context.Context, receiver *stream.Receiver) error {
 	defer c.f.opt.Duties.Forget(duty.Housekeeping, task)
 	for {
 		if receiver.Status().State == stream.Streaming && c.f.cluster.IsLeader() {
-			c.f.opt.Duties.Report(duty.Housekeeping, task, c.ask(ctx, true))
+			err := c.ask(ctx, true)
+			if err == nil && c.rejectedHBA.Load() {
+				err = errors.New("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")
+			}
+			c.f.opt.Duties.Report(duty.Housekeeping, task, err)
 		} else {
 			c.f.opt.Duties.Forget(duty.Housekeeping, task)
 		}
