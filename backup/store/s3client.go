@@ -27,9 +27,10 @@ import (
 
 // connection is an SDK client that is replaced when the bucket is in another region or the access keys are rotated.
 type connection struct {
-	opt      S3Options
-	provider Provider
-	stalled  atomic.Int32 // see operation
+	opt       S3Options
+	provider  Provider
+	stalled   atomic.Int32 // unfinished operations that have stalled
+	slowUntil atomic.Int64 // Unix time; see slowMemory
 
 	mu     sync.Mutex
 	client *s3.Client

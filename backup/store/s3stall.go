@@ -27,11 +27,14 @@ type stallClient struct {
 }
 
 // operation is a request with all its attempts. The first is given a quarter of the limit until its response begins,
-// because a new connection usually helps. Each stall doubles that, so that a slow service succeeds in the end.
+// because a new connection usually helps. That does not apply while the service is known to be slow.
 type operation struct {
-	stalls  int
-	stalled *atomic.Int32 // counts the unfinished operations that have stalled
+	stalls int
+	conn   *connection
 }
+
+// slowMemory is how long a service counts as slow after a request that succeeded despite a long wait.
+const slowMemory = time.Hour
 
 type operationKey struct{}
 
@@ -40,7 +43,7 @@ func (c *connection) trackOperation(stack *middleware.Stack) error {
 	track := func(ctx context.Context, in middleware.InitializeInput, next middleware.InitializeHandler) (
 		middleware.InitializeOutput, middleware.Metadata, error,
 	) {
-		op := &operation{stalled: &c.stalled}
+		op := &operation{conn: c}
 		defer func() { c.stalled.Add(-int32(min(op.stalls, 1))) }()
 		return next.HandleInitialize(context.WithValue(ctx, operationKey{}, op), in)
 	}
@@ -60,10 +63,10 @@ type inDoubtKey struct{}
 
 // Do implements s3.HTTPClient.
 func (c stallClient) Do(r *http.Request) (*http.Response, error) {
-	x := &exchange{limit: c.limit}
+	x := &exchange{limit: c.limit, waitingSince: time.Now()}
 	op, tracked := r.Context().Value(operationKey{}).(*operation)
-	if tracked {
-		x.limit >>= max(0, 2-op.stalls)
+	if tracked && op.stalls == 0 && time.Now().Unix() >= op.conn.slowUntil.Load() {
+		x.limit /= 4
 	}
 	x.ctx, x.cancel = context.WithCancelCause(r.Context())
 	x.sending = time.AfterFunc(x.limit, x.abort)
@@ -74,6 +77,7 @@ func (c stallClient) Do(r *http.Request) (*http.Response, error) {
 	resp, err := c.HTTPClient.Do(r)
 	x.mu.Lock()
 	x.answered = true
+	slow := max(x.longestWait, time.Since(x.waitingSince)) > c.limit/8
 	x.sending.Stop()
 	x.mu.Unlock()
 	writes := r.Method == http.MethodPut || r.Method == http.MethodPost
@@ -84,10 +88,13 @@ func (c stallClient) Do(r *http.Request) (*http.Response, error) {
 		defer x.cancel(nil)
 		if err = x.explain(err); tracked && errors.Is(err, errStalled) {
 			if op.stalls++; op.stalls == 1 {
-				op.stalled.Add(1)
+				op.conn.stalled.Add(1)
 			}
 		}
 		return nil, err
+	}
+	if tracked && slow {
+		op.conn.slowUntil.Store(time.Now().Add(slowMemory).Unix())
 	}
 	x.limit = c.limit
 	resp.Body = responseBody{resp.Body, x}
@@ -101,9 +108,11 @@ type exchange struct {
 	cancel  context.CancelCauseFunc
 	sending *time.Timer // runs until the response begins
 
-	mu       sync.Mutex
-	conn     net.Conn
-	answered bool // the transport may read the request's body even afterwards
+	mu           sync.Mutex
+	conn         net.Conn
+	answered     bool // the transport may read the request's body even afterwards
+	waitingSince time.Time
+	longestWait  time.Duration
 }
 
 func (x *exchange) gotConn(i httptrace.GotConnInfo) {
@@ -143,10 +152,12 @@ type requestBody struct {
 
 func (b requestBody) Read(p []byte) (int, error) {
 	b.x.sending.Stop()
+	progressed := time.Now()
 	n, err := b.ReadCloser.Read(p)
 	b.x.mu.Lock()
 	defer b.x.mu.Unlock()
 	if !b.x.answered {
+		b.x.longestWait, b.x.waitingSince = max(b.x.longestWait, progressed.Sub(b.x.waitingSince)), time.Now()
 		b.x.sending.Reset(b.x.limit)
 	}
 	return n, err

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"strings"
@@ -10,6 +11,8 @@ import (
 	"time"
 
 	smithyhttp "github.com/aws/smithy-go/transport/http"
+
+	"everpage/wal/retry"
 )
 
 type slowReader struct {
@@ -38,6 +41,30 @@ func TestSlownessIsNoStall(t *testing.T) {
 		b, err := io.ReadAll(slowReader{resp.Body, caller})
 		if aborted := resp.Request.Context().Err(); string(b) != "body" || err != nil || aborted != nil {
 			t.Errorf("got %q, %v; aborted: %v", b, err, aborted)
+		}
+	})
+}
+
+func TestSlowServiceIsRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := stallClient{limit: time.Minute, HTTPClient: smithyhttp.ClientDoFunc(func(r *http.Request) (*http.Response, error) {
+			return &http.Response{Body: http.NoBody}, retry.Sleep(r.Context(), 35*time.Second)
+		})}
+		conn := &connection{}
+		for i, step := range []struct {
+			idle   time.Duration
+			stalls int
+		}{{0, 1}, {slowMemory / 2, 0}, {slowMemory * 3 / 4, 0}, {slowMemory, 1}} {
+			<-time.After(step.idle)
+			op := &operation{conn: conn}
+			r := new(http.Request).WithContext(context.WithValue(t.Context(), operationKey{}, op))
+			_, err := c.Do(r)
+			if err != nil {
+				_, err = c.Do(r)
+			}
+			if err != nil || op.stalls != step.stalls {
+				t.Errorf("request %d: %d stalls, want %d: %v", i, op.stalls, step.stalls, err)
+			}
 		}
 	})
 }
