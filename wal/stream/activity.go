@@ -13,6 +13,7 @@ type Activity struct {
 	Started          string // when the postmaster started, which tells two servers apart
 	Flushed          pg.LSN // 0 on a standby
 	SynchronousNames string
+	CommitsWait      bool // false if the server turns synchronous_commit down, and no session is seen waiting
 	Standbys         []Standby
 }
 
@@ -38,11 +39,14 @@ func ReadActivity(ctx context.Context, conninfo string, id ServerIdentity) (a Ac
 	defer c.Close()
 	row, err := c.row(ctx, `SELECT host(inet_server_addr()) || ' port ' || inet_server_port(),
 		extract(epoch FROM pg_postmaster_start_time()), current_setting('synchronous_standby_names'),
-		CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_flush_lsn() END`, 4)
+		CASE WHEN pg_is_in_recovery() THEN '0/0' ELSE pg_current_wal_flush_lsn() END,
+		EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep') OR NOT EXISTS (SELECT FROM pg_settings
+			WHERE name = 'synchronous_commit' AND setting IN ('off', 'local') AND source IN ('configuration file', 'command line'))`, 5)
 	if err != nil {
 		return a, fmt.Errorf("%s: %w", c.where, err)
 	}
 	a.Backend, a.Started, a.SynchronousNames = string(row[0]), string(row[1]), string(row[2])
+	a.CommitsWait = string(row[4]) == "t"
 	if a.Flushed, err = pg.ParseLSN(string(row[3])); err != nil {
 		return a, err
 	}

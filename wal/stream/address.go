@@ -13,14 +13,15 @@ import (
 // Address is the host and port, among those of the connection string, that the connection was made to.
 func (c *Conn) Address() string { return c.address }
 
-// AtAddress restricts a connection string to the server at a Conn.Address, even if that is now a standby.
-func AtAddress(conninfo, address string) (string, error) {
+// AtAddress restricts a connection string to a Conn.Address. strict keeps target_session_attrs, which chooses among
+// the servers of one DNS name; lenient also accepts a standby.
+func AtAddress(conninfo, address string) (strict, lenient string, _ error) {
 	s, err := parseSettings(conninfo)
 	if err != nil {
-		return "", malformedConninfo(err)
+		return "", "", malformedConninfo(err)
 	}
 	s["host"], s["port"], err = net.SplitHostPort(address)
-	return s.with("target_session_attrs", "any"), err
+	return s.conninfo(), s.with("target_session_attrs", "any"), err
 }
 
 // traceAddress returns a function that maps the peer of a connection made with cfg back to one of cfg's hosts. The

@@ -28,7 +28,7 @@ type Host struct {
 	f         *Follower
 	streaming atomic.Int32                     // receivers that may acknowledge new WAL to the primary
 	obstacle  atomic.Pointer[string]           // why the node has not left
-	needed    atomic.Bool                      // it is retired, but streams because commits would hang otherwise
+	needed    atomic.Bool                      // it is not chosen, but streams because commits would hang otherwise
 	seen      atomic.Pointer[command.Standbys] // as this node last read them
 
 	// These belong to run.
@@ -59,7 +59,9 @@ func (h *Host) run(ctx context.Context) {
 		} else {
 			h.retired, h.endsOf = time.Time{}, 0
 			h.obstacle.Store(nil)
-			h.needed.Store(false)
+			if s.Source.ID != "" { // with an asterisk, all hosts that are not retired stream
+				h.needed.Store(false)
+			}
 			h.watchStandbys(ctx, s)
 		}
 		select {

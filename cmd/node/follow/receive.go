@@ -11,6 +11,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -22,7 +23,7 @@ const (
 	// exchangeEvery is how often nodes ask each other for WAL while the primary sends none.
 	exchangeEvery = time.Second
 	// slotsEvery is how often a node tries to drop the slot that it does not need.
-	slotsEvery = 30 * time.Second
+	slotsEvery = 5 * time.Second
 )
 
 // receiveOrFetch fills the spool: from the primary, or, where enough nodes do that already, from one of them. While the primary is away nodes exchange what
@@ -148,12 +149,14 @@ func (f *feed) fetchWhile(ctx context.Context) error {
 
 // giveUpSlot drops this node's slot, which nobody moves on while the node gets its WAL from others: the primary would keep all behind it.
 func (f *feed) giveUpSlot(ctx context.Context) {
+	subject := "drop the unneeded slot " + f.st.Slot
+	defer f.opt.Duties.Forget(duty.Maintain, subject)
 	for {
 		err := DropSlot(ctx, fsm.LeftSlot{Slot: f.st.Slot, Conninfo: f.st.Conninfo}, f.st.identity())
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		f.log.Info("could not drop an unneeded replication slot; retrying", "slot", f.st.Slot, "error", err)
+		f.opt.Duties.Report(duty.Maintain, subject, err)
 		select {
 		case <-ctx.Done():
 			return

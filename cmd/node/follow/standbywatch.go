@@ -22,6 +22,7 @@ const (
 	standbysRarely = 20 * time.Second
 
 	recordingStandbys = "record synchronous standbys"
+	optionalCommits   = "acknowledge commits that ask for a synchronous standby"
 )
 
 // standbys returns the last known synchronous_standby_names. The lead of a named source records it, because it decides
@@ -47,7 +48,17 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	}
 	setting, known := h.readStandbys(ctx, s)
 	if reports {
-		duties.Report(duty.Commits, "", h.checkCommits(ctx, s, setting))
+		var certain, possible error
+		if err := h.checkCommits(ctx, s, setting); h.activity.CommitsWait {
+			certain = err
+		} else {
+			possible = err
+		}
+		duties.Report(duty.Commits, "", certain)
+		duties.Report(duty.Housekeeping, optionalCommits, possible)
+	}
+	if known && s.Source.ID == "" { // stand in for a chosen node that does not stream
+		h.needed.Store(h.standbys(s).Any > 0 && !streamsDirectly(h.f, s, c.ID()) && h.mayStopStreaming(ctx) != nil)
 	}
 	var err error
 	if known && s.Source.ID != "" && c.IsLeader() && !h.seen.Load().Equal(s.Source.Standbys) {
@@ -58,6 +69,7 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 
 func (h *Host) forgetDuties() {
 	h.f.opt.Duties.Forget(duty.Commits, "")
+	h.f.opt.Duties.Forget(duty.Housekeeping, optionalCommits)
 	h.f.opt.Duties.Forget(duty.Maintain, recordingStandbys)
 }
 

@@ -10,11 +10,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cluster"
+	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
+
+// maxStandbyLag is how far behind a standby may be and still be counted on.
+const maxStandbyLag = 64 << 20
 
 // errNotAsked means that it is unknown which standbys the primary needs.
 var errNotAsked = errors.New("could not read synchronous_standby_names")
@@ -42,6 +46,9 @@ func checkStandbys(ctx context.Context, c *cluster.Cluster, leaves func(fsm.Node
 			activity.Standbys = append(activity.Standbys, stream.Standby{Name: n.Name, Slot: nodeSlot(s, n.Name)})
 		}
 	}
+	activity.Standbys = slices.DeleteFunc(activity.Standbys, func(x stream.Standby) bool {
+		return x.Flushed != 0 && x.Flushed+maxStandbyLag < activity.Flushed
+	})
 	var leaving, staying []string
 	for _, x := range activity.Standbys {
 		// A removed node may still be streaming, but is about to be stopped.
@@ -52,7 +59,7 @@ func checkStandbys(ctx context.Context, c *cluster.Cluster, leaves func(fsm.Node
 	for _, n := range s.Whole().Nodes {
 		if alive, _ := c.Alive(n.ID); leaves(n) {
 			leaving = append(leaving, n.Name)
-		} else if alive && isStreaming(s, activity, n) {
+		} else if alive && n.State == command.Active && isStreaming(s, activity, n) { // a drained one may be being removed
 			staying = append(staying, n.Name)
 		}
 	}
@@ -102,7 +109,12 @@ func (f *Follower) checkStandbys(ctx context.Context, leaves func(fsm.Node) bool
 	}
 	s := f.cluster.State()
 	last := f.Host.standbys(s)
-	if f.Status().State != StateStreaming ||
+	f.mu.Lock()
+	feed, state := f.feeding, f.current
+	f.mu.Unlock()
+	// A node that gets its WAL from another one is in StateStreaming even while the primary is down.
+	up := feed != nil && feed.receiver.Status().State == stream.Streaming || state == StateStreaming && !stream.Passing(err)
+	if !up ||
 		!slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool { return leaves(n) && (last.Any > 0 || last.Lists(n.Name)) }) {
 		return nil
 	}

@@ -107,7 +107,7 @@ func recordOf(s *fsm.State, conninfo string, c *stream.Conn, server stream.Serve
 
 // backendOf asks a server for its own address. It returns "" if there is no SQL connection.
 func backendOf(ctx context.Context, r command.ServerSlots) string {
-	conninfo, err := stream.AtAddress(r.Conninfo, r.Address)
+	conninfo, _, err := stream.AtAddress(r.Conninfo, r.Address)
 	if err != nil {
 		return ""
 	}
@@ -220,6 +220,11 @@ func (k *Keeper) Run(ctx context.Context) {
 	for retry.Sleep(ctx, retry.UntilTick(time.Second)) == nil {
 		k.save(ctx)
 		if !k.Cluster.IsLeader() {
+			if s := k.Cluster.State(); s.Format < fsm.SlotsFormat && s.Follow.Conninfo == "" {
+				for _, r := range k.unsaved() { // detaching has listed these in s.Left, and this node would not see them go
+					k.removeUnsaved(r.SlotServer, r.Slots)
+				}
+			}
 			visits = k.visitDue(ctx, nil, nil)
 			continue
 		}

@@ -17,17 +17,21 @@ import (
 func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration) error {
 	asking, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	conninfo, id, err := l.target(k.Cluster.State())
+	conninfo, lenient, id, err := l.target(k.Cluster.State())
 	if err != nil {
 		return err
 	}
 	c, server, err := connect(asking, conninfo, id)
+	if err != nil && lenient != "" && asking.Err() == nil {
+		conninfo = lenient
+		c, server, err = connect(asking, conninfo, id)
+	}
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	activity, _ := stream.ReadActivity(asking, conninfo, id) // the SQL connection is optional
-	if l.rerouted(server, activity) {
+	if l.rerouted(asking, conninfo, server, activity) {
 		return fmt.Errorf("that address now leads to the server at %s, but the slots are on %s", activity.Backend, l.Backend)
 	}
 	if !l.unplaced() && server.SystemID != l.SystemIdentifier { // the data directory was replaced
@@ -42,7 +46,8 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 	}
 	if l.Source == s.SourceName() && mayBePrimary(asking, s, l, server, activity) {
 		slots = without(slots, k.needed(s))
-		if l.unplaced() || !isPrimary(s, l.ServerSlots) && k.adopt(asking, s) == nil { // the primary's record has the others
+		// The others belong in the primary's record, which adopting may show to be this very one.
+		if l.unplaced() || !isPrimary(s, l.ServerSlots) && k.adopt(asking, s) == nil && !isPrimary(s, k.records().Find(l.SlotServer)) {
 			if err := k.release(ctx, l, without(l.Slots, slots)); err != nil {
 				return err
 			}
@@ -63,23 +68,34 @@ func (k *Keeper) visit(ctx context.Context, l *Leftover, patience time.Duration)
 }
 
 // target returns how to connect to the server of a leftover.
-func (l *Leftover) target(s *fsm.State) (conninfo string, id stream.ServerIdentity, err error) {
+func (l *Leftover) target(s *fsm.State) (conninfo, lenient string, id stream.ServerIdentity, err error) {
 	if conninfo = l.Conninfo; isAttached(s, conninfo) {
 		conninfo = s.Follow.Conninfo // has the current password
 	}
 	if !l.unplaced() {
-		conninfo, err = stream.AtAddress(conninfo, l.Address)
+		conninfo, lenient, err = stream.AtAddress(conninfo, l.Address)
 	} else if l.Address == s.Follow.Primary {
 		id = identity(s)
 	}
-	return conninfo, id, err
+	return conninfo, lenient, id, err
 }
 
-// rerouted reports whether a proxy or a DNS name now leads to another primary. A new backend address alone may be the
-// same server after a restart.
-func (l *Leftover) rerouted(server stream.Server, activity stream.Activity) bool {
-	return l.Backend != "" && activity.Backend != "" && l.Backend != activity.Backend && !server.InRecovery &&
-		(server.SystemID != l.SystemIdentifier || server.Timeline != l.Timeline)
+// rerouted reports whether a proxy or a DNS name now leads to another server. A new backend address alone may be the
+// same server after a restart: a primary is then recognized by its timeline, and a standby by the slots.
+func (l *Leftover) rerouted(ctx context.Context, conninfo string, server stream.Server, activity stream.Activity) bool {
+	switch {
+	case l.Backend == "", activity.Backend == "", l.Backend == activity.Backend:
+		return false
+	case !server.InRecovery:
+		return server.SystemID != l.SystemIdentifier || server.Timeline != l.Timeline
+	}
+	c, err := stream.Connect(ctx, conninfo, stream.SQL, "everpage slots")
+	if err != nil {
+		return true
+	}
+	defer c.Close()
+	found, err := stream.Slots(ctx, c, l.Slots...)
+	return err != nil || len(found) == 0
 }
 
 // mayBePrimary reports whether a server may be the attached primary, possibly under another name or on a later
