@@ -88,6 +88,29 @@ func TestBranchesKeepCommitsThroughGrowthAndDamage(t *testing.T) {
 	branchFault(t, first, "", false)
 }
 
+// The remedy for a corrupt mark keeps the branch's commits.
+func TestBranchesSurviveACorruptMark(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	shopPrimary(t, n)
+	d := newDoor(t, n)
+	uri := d.branch(n, "create", "dev")
+	mustQuery(t, uri, "insert into orders values (1)")
+	d.stop(syscall.SIGKILL)
+	n.Kill9()
+	marks, _ := filepath.Glob(filepath.Join(n.Data(), "branch-acks", "*"))
+	if err := errors.Join(os.Truncate(marks[0], 5), n.StartAgain(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	branchFault(t, n, "delete "+marks[0], true)
+	n.Kill9()
+	if err := errors.Join(os.Remove(marks[0]), n.StartAgain(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	d.start()
+	wantOrders(t, uri, "1")
+}
+
 // A node that is short of disk space takes a branch neither from its door nor from other nodes.
 func TestBranchesSpareASmallNode(t *testing.T) {
 	t.Parallel()

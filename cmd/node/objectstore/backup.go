@@ -39,8 +39,8 @@ type Options struct {
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
-	// SettleBranch waits until this node has ingested what it knows of a named branch.
-	SettleBranch func(ctx context.Context, branch uint32) error
+	// Newest waits until this node has ingested all acknowledged commits of a named branch.
+	Newest func(ctx context.Context, branch uint32) (pg.LSN, error)
 
 	Pack         string                 // directory in which objects are gathered
 	PackBytes    int64                  // that they may take there; 0: what they need

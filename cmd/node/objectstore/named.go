@@ -90,8 +90,9 @@ const (
 	namedRetry = 15 * time.Second
 	// usualLag is how long an upload may wait for the archive or for ingest before that is reported.
 	usualLag = 10 * time.Second
-	// ingestWait is how long a requested upload waits for this node to ingest a branch.
-	ingestWait = 20 * time.Second
+	// ingestWait is how long a requested upload waits for this node to ingest a branch. That may include ending an
+	// abandoned epoch.
+	ingestWait = 45 * time.Second
 )
 
 // ReachesFork reports whether a parent that is recovered up to end has the state at which a branch forks.
@@ -132,7 +133,7 @@ func (o *Objects) checkIngested(ctx context.Context, b *command.NamedBranch) err
 	}
 	ctx, cancel := context.WithTimeout(ctx, ingestWait)
 	defer cancel()
-	if err := o.opt.SettleBranch(ctx, b.Number); err != nil {
+	if _, err := o.opt.Newest(ctx, b.Number); err != nil {
 		return fmt.Errorf("the leader does not have its latest commits: %w", err)
 	}
 	return nil

@@ -11,7 +11,11 @@ func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string
 	ctx, cancel := context.WithTimeout(ctx, t.CatchUp)
 	defer cancel()
 	if b := n.cluster.State().Named.Number(n.pages.branch(t.Branch)); b != nil {
-		if _, err := n.opt.Named.Newest(ctx, b.Number); err != nil {
+		err := n.cluster.ReadBarrier(ctx) // this node may not know the latest epoch yet
+		if err == nil {
+			_, err = n.opt.Named.Newest(ctx, b.Number)
+		}
+		if err != nil {
 			return "the latest commits of the branch could not be confirmed within the timeout"
 		}
 		return ""

@@ -165,8 +165,8 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 // agreeWait bounds one attempt to end an epoch. The node with the newest WAL may die after its report.
 const agreeWait = 8 * time.Second
 
-// lostWALRemedy applies when the nodes that are running do not have all of a branch.
-const lostWALRemedy = `start the nodes that are down; if no node has an intact copy, "everpage branch reset" starts the branch anew`
+// allNodesRemedy applies when the nodes that are running do not have all of a branch.
+const allNodesRemedy = `start the nodes that are down, and remove those that are lost for good with "everpage node remove NAME --force"`
 
 // agree collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided. It
 // returns ErrOver if another node has ended the epoch meanwhile.
@@ -210,7 +210,7 @@ func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *
 			defer mu.Unlock()
 			return 0, duty.WithRemedy(fmt.Errorf("could not find the end of the branch's WAL: "+
 				"%d of the %d nodes that receive it have responded with an intact copy, and %d must agree: %w",
-				len(have), len(ballot.Voters), ballot.Needed, context.Cause(ctx)), lostWALRemedy)
+				len(have), len(ballot.Voters), ballot.Needed, context.Cause(ctx)), allNodesRemedy)
 		}
 		if k.ended(branch, e.ID) {
 			return 0, ErrOver

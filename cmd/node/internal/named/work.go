@@ -219,16 +219,16 @@ func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranc
 			break
 		}
 	}
-	if e.End == 0 {
-		_, err = l.vote()
+	if _, err := l.vote(); err != nil && e.End == 0 {
+		if len(k.others(nil))+1 < len(k.cluster.State().Nodes) { // an absent node may have ingested more
+			return false, duty.WithRemedy(err, allNodesRemedy)
+		}
+		return false, duty.WithRemedy(err, "to go on with the commits that still exist, stop the node, delete "+l.mark.path+" and start it again")
 	}
-	if err == nil && next < max(b.Released, b.BackedUp(), e.End) {
-		err = fmt.Errorf("no other node has the WAL from %s on", next)
+	if next < max(b.Released, b.BackedUp(), e.End) {
+		return false, duty.WithRemedy(fmt.Errorf("no other node has the WAL from %s on", next), allNodesRemedy)
 	}
-	if err != nil && e.End == 0 && len(k.cluster.State().Nodes) == 1 { // with other nodes, one may have ingested more
-		return false, duty.WithRemedy(err, "to go on without the lost commits, stop the node, delete "+l.mark.path+" and start it again")
-	}
-	return false, duty.WithRemedy(err, lostWALRemedy)
+	return false, nil
 }
 
 func (l *epochLog) committedLSN() pg.LSN {
