@@ -3,12 +3,14 @@ package named
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cmd/internal/branchquorum"
+	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/peer"
 	"everpage/wal/pg"
 )
@@ -28,10 +30,11 @@ const (
 // leader does the duties for the branches of a source.
 type leader struct {
 	*Keeper
-	since time.Time            // of leading
-	asked time.Time            // for reports
-	heard map[uint64]time.Time // from the door of each open epoch
-	tasks tasks
+	since  time.Time            // of leading
+	asked  time.Time            // for reports
+	heard  map[uint64]time.Time // from the door of each open epoch
+	tasks  tasks
+	failed error // a proposal of the current round
 }
 
 // lead ends the epochs that cannot go on, releases WAL and deletes expired branches while this node leads,
@@ -42,15 +45,16 @@ func (k *Keeper) lead(ctx context.Context) {
 	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
 		switch {
 		case !k.cluster.IsLeader():
-			l.since, l.heard = time.Time{}, nil
+			l.since, l.heard, l.failed = time.Time{}, nil, nil
 		case l.since.IsZero():
 			l.since = time.Now()
 			fallthrough
 		case time.Since(l.asked) >= time.Second/2:
-			l.asked = time.Now()
+			l.asked, l.failed = time.Now(), nil
 			l.duties(ctx, s)
 		}
-		return len(s.Named) > 0
+		k.opt.Duties.Report(duty.Maintain, "expiring branches and releasing their WAL", l.failed)
+		return len(s.Named) > 0 || l.failed != nil
 	})
 }
 
@@ -122,6 +126,6 @@ func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[s
 func (l *leader) propose(ctx context.Context, b *command.NamedBranch, c command.Command) {
 	_, err := l.cluster.Propose(ctx, c)
 	if _, overtaken := errors.AsType[*cluster.RejectedError](err); err != nil && !overtaken && ctx.Err() == nil {
-		l.opt.Log.Warn("a leader task for a branch failed; retrying", "name", b.Name, "error", err)
+		l.failed = fmt.Errorf("branch %q: %w", b.Name, err)
 	}
 }

@@ -146,8 +146,10 @@ func (k *Keeper) current(b *command.NamedBranch) bool {
 
 // sweep deletes the branches and the WAL that the cluster no longer has.
 func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
+	const task = "deleting the remains of branches"
 	branches, dirs := k.stale(s)
 	if len(branches)+len(dirs) == 0 {
+		k.opt.Duties.Forget(duty.Maintain, task)
 		return false
 	}
 	if k.cluster.ReadBarrier(ctx) != nil { // after a restart the state may be older than the disk
@@ -169,8 +171,9 @@ func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
 			errs = append(errs, err)
 		}
 	}
-	if err := errors.Join(errs...); err != nil && ctx.Err() == nil {
-		k.opt.Log.Warn("could not delete the remains of a branch; retrying", "error", err)
+	err := errors.Join(errs...)
+	k.opt.Duties.Report(duty.Maintain, task, err)
+	if err != nil {
 		again = retry.Sleep(ctx, 10*time.Second) == nil
 	} else if again {
 		_ = retry.Sleep(ctx, 100*time.Millisecond) // the barrier has changed the state, so the next turn would come at once
