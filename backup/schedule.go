@@ -133,9 +133,9 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 			return s.mergePending
 		})
 		s.mergedAt, s.mergeFailed = time.Now(), err != nil
-		u.opt.Report("merging layers", err) // the backup is complete all the same
+		u.report("merging layers", err) // the backup is complete all the same
 	}
-	u.opt.Report("uploading image layers", u.renewImages(ctx))
+	u.report("uploading image layers", u.renewImages(ctx))
 	return errors.Join(failed, u.writeRoot(ctx))
 }
 

@@ -104,13 +104,6 @@ func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
 	}
-	if opt.Report == nil {
-		opt.Report = func(task string, err error) {
-			if err != nil && !errors.Is(err, context.Canceled) {
-				opt.Log.Warn("a background task is failing: "+task, "error", err)
-			}
-		}
-	}
 	if opt.Shared == nil {
 		opt.Shared = NewShared(nil)
 	}
@@ -123,6 +116,15 @@ func New(opt Options) *Uploader {
 	u.schedule = schedule{opt: &u.opt, seen: map[uint32][]pg.LSN{}}
 	u.merges = merges{u: u, avoided: map[layerKey]time.Time{}}
 	return u
+}
+
+// report passes the outcome of an optional task to Options.Report.
+func (u *Uploader) report(task string, err error) {
+	if u.opt.Report != nil {
+		u.opt.Report(task, err)
+	} else if err != nil && !errors.Is(err, context.Canceled) {
+		u.opt.Log.Warn("a background task is failing: "+task, "error", err)
+	}
 }
 
 // Status is how uploading goes now.
