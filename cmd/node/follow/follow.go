@@ -147,6 +147,9 @@ func New(opt Options) (*Follower, error) {
 	if err := f.Refresh(f.cluster.State()); err != nil { // a release before this one let it in
 		f.Warn("could not apply the cluster state: " + err.Error())
 	}
+	if f.target.Conninfo != "" { // Run first waits for the cluster, and the node is not detached meanwhile
+		f.current = stateConnecting
+	}
 	return f, nil
 }
 
