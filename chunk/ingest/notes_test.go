@@ -116,6 +116,10 @@ func TestNotesDependOnlyOnTheWAL(t *testing.T) {
 	if err := w.Commit(progress); err != nil {
 		t.Fatal(err)
 	}
+	// An export takes the durable progress, and flushes only if that does not reach the end of its range.
+	if err := whole.Flush(); err != nil {
+		t.Fatal(err)
+	}
 	if _, gap := notes(t, whole, branch, progress.Readable); gap != progress.Resume {
 		t.Errorf("after an older release, the gap ends at %s, want %s", gap, progress.Resume)
 	}
