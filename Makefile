@@ -165,7 +165,7 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
 	@deploy/console/tools.sh
 	@mkdir -p out/console
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestConsole ./cmd/console -pictures $(abspath out/console)
+	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestConsole ./cmd/internal/console -pictures $(abspath out/console)
 
 .PHONY: rolling
 rolling: servers ## replace three nodes of each earlier release by this one under load, add a second source, and open the data that those releases wrote

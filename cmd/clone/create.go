@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cluster/link"
-	"everpage/cmd/internal/lineage"
+	"everpage/cmd/internal/ancestry"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -186,13 +186,13 @@ func (c *Clone) make(ctx context.Context, client *pageapi.Client, src *pageapi.S
 // plan describes the clone's directory.
 func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.Snapshot, home Home, r Request) (*datadir.Tree, error) {
 	o := c.options(ctx, src, home, r)
-	o.Reason = lineage.CloneReason(c.LSN)
+	o.Reason = ancestry.CloneReason(c.LSN)
 	if c.Writer && !o.Continue { // later servers of the branch get this reason from the nodes
 		fingerprint, err := client.Fingerprint(ctx, r.At)
 		if err != nil {
 			return nil, err
 		}
-		o.Reason = lineage.BranchReason(fingerprint.Cluster, r.At.Branch)
+		o.Reason = ancestry.BranchReason(fingerprint.Cluster, r.At.Branch)
 	}
 	tree, err := client.PlanDirectory(ctx, src, o, 0)
 	if err != nil || !c.Mounted {

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cmd/everpage/internal/backups"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

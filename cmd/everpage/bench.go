@@ -17,7 +17,7 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/chunk/offline"
 	"everpage/cluster/placement"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

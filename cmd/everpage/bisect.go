@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/bisect"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/rows/bisect"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

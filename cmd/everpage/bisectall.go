@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/bisect"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/rows/bisect"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/wal/pg"

@@ -19,7 +19,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cmd/everpage/internal/branchlist"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"

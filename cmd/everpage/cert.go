@@ -19,7 +19,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 )

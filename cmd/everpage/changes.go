@@ -15,11 +15,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/changelist"
-	"everpage/cmd/internal/rowchange"
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/changelist"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"

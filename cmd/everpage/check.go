@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

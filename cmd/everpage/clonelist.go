@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

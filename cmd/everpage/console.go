@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/console"
+	"everpage/cmd/internal/console"
 	"everpage/pageapi"
 )
 

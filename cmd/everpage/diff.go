@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/rowchange"
-	"everpage/cmd/internal/rowdiff"
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowdiff"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

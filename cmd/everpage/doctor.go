@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/sourcelist"
+	"everpage/cmd/internal/doctor"
 	"everpage/cmd/node"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"

@@ -22,8 +22,8 @@ import (
 	"everpage/cluster/link"
 	"everpage/cmd/everpage/internal/pathflag"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
-	"everpage/cmd/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -10,7 +10,7 @@ import (
 
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

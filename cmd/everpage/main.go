@@ -14,8 +14,8 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/node"
-	"everpage/cmd/rescue"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

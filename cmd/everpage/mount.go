@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"

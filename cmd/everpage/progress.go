@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 )
 
 // progress tells on a terminal, in one line that is overwritten, how far a long command is; elsewhere it writes a line every ten seconds.

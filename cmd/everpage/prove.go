@@ -16,10 +16,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/prove"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/prove"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

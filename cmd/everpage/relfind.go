@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/target"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"

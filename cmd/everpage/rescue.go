@@ -18,8 +18,8 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/login"
-	"everpage/cmd/internal/rowout"
-	"everpage/cmd/rescue"
+	"everpage/cmd/internal/rows/rescue"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/internal/rowchange"
-	"everpage/cmd/internal/rowhistory"
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowhistory"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

@@ -13,8 +13,8 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cluster/link"
+	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
-	"everpage/cmd/values"
 )
 
 func newServe(g *globals) *cobra.Command {

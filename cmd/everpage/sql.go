@@ -17,11 +17,11 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/branchserver"
+	"everpage/cmd/internal/endpoint/branchserver"
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
-	"everpage/cmd/sqlproxy"
-	"everpage/cmd/values"
 	"everpage/wal/disk"
 )
 

@@ -8,9 +8,9 @@ import (
 	"os"
 
 	"everpage/cluster/command"
-	"everpage/cmd/internal/branchserver"
+	"everpage/cmd/internal/endpoint/branchserver"
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
-	"everpage/cmd/sqlproxy"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
-	"everpage/cmd/sqlproxy"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/sqlproxy"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 )
 
 // resolve finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows

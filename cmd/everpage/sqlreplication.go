@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/sqlproxy"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal"

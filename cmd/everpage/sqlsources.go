@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/rights"
-	"everpage/cmd/sqlproxy"
+	"everpage/cmd/internal/endpoint/rights"
+	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/sourcelist"
+	"everpage/cmd/internal/doctor"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/internal/rowchange"
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/target"
-	"everpage/cmd/internal/undo"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )

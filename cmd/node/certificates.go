@@ -16,8 +16,8 @@ import (
 	"everpage/cluster/link"
 	"everpage/cluster/pki"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/keys"
-	"everpage/cmd/node/peer"
+	"everpage/cmd/node/internal/keys"
+	"everpage/cmd/node/internal/peer"
 	"everpage/pageapi"
 	"everpage/wal/disk"
 )

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"everpage/cluster/pki"
-	"everpage/cmd/node/rpc"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
+	"everpage/cmd/node/internal/rpc"
 )
 
 // Running is a node that answers.

@@ -13,8 +13,8 @@ import (
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/hostdir"
-	"everpage/cmd/node/lead"
-	"everpage/cmd/node/objectstore"
+	"everpage/cmd/node/internal/lead"
+	"everpage/cmd/node/internal/objectstore"
 	"everpage/wal/retry"
 )
 

@@ -16,11 +16,11 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/keys"
-	"everpage/cmd/node/metrics"
-	"everpage/cmd/node/objectstore"
-	"everpage/cmd/node/peer"
-	"everpage/cmd/node/rpc"
+	"everpage/cmd/node/internal/keys"
+	"everpage/cmd/node/internal/metrics"
+	"everpage/cmd/node/internal/objectstore"
+	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/rpc"
 	"everpage/wal/disk"
 )
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"everpage/cmd/node/recovery"
+	"everpage/cmd/node/internal/recovery"
 )
 
 // beginRecovery reads what the data directory is to be made of, before anything of it is opened; plan is nil where it is whole.

@@ -5,7 +5,7 @@ import (
 
 	"everpage/backup"
 	"everpage/chunk"
-	"everpage/cmd/node/diskcache"
+	"everpage/cmd/node/internal/diskcache"
 )
 
 // shared has the limits that hold for all sources of a node together.

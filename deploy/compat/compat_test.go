@@ -20,10 +20,10 @@ func Read(b []byte) Record { return Record{len(b)} }
 import "everpage/wal"
 func Apply(wal.Record) {}
 `,
-	"wal/internal/crc/crc.go": "package crc\nfunc Sum() {}\n",
-	"cmd/clone/clone.go":      "package clone\nfunc Create() {}\n",
-	"cmd/node/node.go":        "package node\nfunc Run() {}\n",
-	"cmd/node/metrics/m.go":   "package metrics\nvar _ = \"everpage_leader\"\n",
+	"wal/internal/crc/crc.go":        "package crc\nfunc Sum() {}\n",
+	"cmd/clone/clone.go":             "package clone\nfunc Create() {}\n",
+	"cmd/node/node.go":               "package node\nfunc Run() {}\n",
+	"cmd/node/internal/metrics/m.go": "package metrics\nvar _ = \"everpage_leader\"\n",
 	"cmd/everpage/main.go": `package main
 const exitUsage = 2
 func main() { _ = struct{ LSN string 'json:"lsn"'; Pages int 'json:"pages"' }{} }
@@ -90,7 +90,7 @@ func TestCompare(t *testing.T) {
 		{"JSON value of another type", edit("cmd/everpage/main.go", "LSN string", "LSN uint64"), "lsn: changed from string to number"},
 		{"JSON key became optional", edit("cmd/everpage/main.go", `"pages"`, `"pages,omitempty"`), "pages is always present: removed"},
 		{"exit code", edit("cmd/everpage/main.go", "= 2", "= 64"), "exitUsage: changed from 2 to 64"},
-		{"metric renamed", edit("cmd/node/metrics/m.go", "leader", "is_leader"), "metric everpage_leader: removed"},
+		{"metric renamed", edit("cmd/node/internal/metrics/m.go", "leader", "is_leader"), "metric everpage_leader: removed"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			files := maps.Clone(released)

@@ -22,7 +22,7 @@ func constants(pkgs []*packages.Package) declarations {
 					d["exit code "+name] = c.Val().String()
 				}
 			}
-		case module + "/cmd/node/metrics":
+		case module + "/cmd/node/internal/metrics", module + "/cmd/node/metrics": // the latter up to 0.3
 			for _, expr := range p.TypesInfo.Types {
 				if v := expr.Value; v != nil && v.Kind() == constant.String && metricName.MatchString(constant.StringVal(v)) {
 					d["metric "+constant.StringVal(v)] = "exported"

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/rescue"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/postgres"
 )
@@ -143,7 +142,7 @@ func (d *definitionScene) command(args ...string) []string {
 }
 
 // connect rescues into shop.
-func (d *definitionScene) connect(t *testing.T, args ...string) (v rescue.Result) {
+func (d *definitionScene) connect(t *testing.T, args ...string) (v rescueResult) {
 	t.Helper()
 	if err := d.node.JSON(t.Context(), &v, d.command(append(args, d.into...)...)...); err != nil {
 		t.Fatal(err)
@@ -371,4 +370,19 @@ func (d *definitionScene) testEncoding(t *testing.T) {
 		t.Errorf("%+v", v)
 	}
 	d.want(t, "insert into maße.größen default values returning größe > 1 and ß = 'ä'", "t")
+}
+
+// rescueResult is the JSON output of everpage rescue.
+type rescueResult struct {
+	Table, As                string
+	Rows, Present            int64
+	Lacks, Created, Existing []string
+	Tables                   []rescueResult
+	AddedSince               *unmatchedRows `json:"added_since"`
+	DeletedSince             *unmatchedRows `json:"deleted_since"`
+}
+
+type unmatchedRows struct {
+	Rows int64    `json:"rows"`
+	Keys []string `json:"keys"` // of the first ten, such as (id)=(7)
 }

@@ -12,8 +12,8 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-// lineageScene has a primary with a table whose deleted rows an undo would insert on any server.
-type lineageScene struct {
+// ancestryScene has a primary with a table whose deleted rows an undo would insert on any server.
+type ancestryScene struct {
 	*testing.T
 	primary *pgtest.Server
 	config  pgtest.Config
@@ -27,25 +27,25 @@ type deletion struct {
 	xid, lsn, script string
 }
 
-func (s lineageScene) check(err error) {
+func (s ancestryScene) check(err error) {
 	s.Helper()
 	if err != nil {
 		s.Fatal(err)
 	}
 }
 
-func (s lineageScene) server(server *pgtest.Server, err error) *pgtest.Server {
+func (s ancestryScene) server(server *pgtest.Server, err error) *pgtest.Server {
 	s.Helper()
 	s.check(err)
 	pgtest.CloseWith(s, server)
 	return server
 }
 
-func (s lineageScene) undo(d deletion, more ...string) []string {
+func (s ancestryScene) undo(d deletion, more ...string) []string {
 	return append([]string{"undo", "--xid", d.xid, "--clones", s.door.home.Dir, "--pg-bin", s.bin}, more...)
 }
 
-func (s lineageScene) delete(of *nodetest.Node, uri string) deletion {
+func (s ancestryScene) delete(of *nodetest.Node, uri string) deletion {
 	s.Helper()
 	d := deletion{of: of, script: filepath.Join(s.TempDir(), "undo.sql")}
 	d.xid = mustQuery(s.T, uri, "with d as (delete from log where ctid = (select min(ctid) from log)) select pg_current_xact_id()::xid")
@@ -56,7 +56,7 @@ func (s lineageScene) delete(of *nodetest.Node, uri string) deletion {
 }
 
 // overtake makes a server commit another transaction with the ID of a deletion, and pass its LSN.
-func (s lineageScene) overtake(uri string, d deletion) string {
+func (s ancestryScene) overtake(uri string, d deletion) string {
 	s.Helper()
 	mustQuery(s.T, uri, fmt.Sprintf(`do $$ begin
 		while pg_current_xact_id()::xid::text::bigint <= %s or pg_current_wal_insert_lsn() <= '%s' loop
@@ -66,7 +66,7 @@ func (s lineageScene) overtake(uri string, d deletion) string {
 }
 
 // script runs a script as a superuser and as an ordinary role, and checks whether the row returns.
-func (s lineageScene) script(what string, d deletion, uri string, allowed bool) {
+func (s ancestryScene) script(what string, d deletion, uri string, allowed bool) {
 	s.Helper()
 	for _, role := range []string{"none", "clerk"} {
 		if role == "clerk" && s.config.Major < 15 { // it has no GRANT SET
@@ -88,7 +88,7 @@ func TestUndoOnlyWhereItCommitted(t *testing.T) {
 
 func testUndoServers(t *testing.T, major int) {
 	ctx, n := t.Context(), newNode(t)
-	s := lineageScene{T: t, config: pgtest.Config{Major: major, Settings: primarySettings()}}
+	s := ancestryScene{T: t, config: pgtest.Config{Major: major, Settings: primarySettings()}}
 	s.primary = s.server(pgtest.Init(ctx, s.config))
 	var err error
 	s.bin, err = pgtest.Fetch(ctx, major)

@@ -143,7 +143,7 @@ func (r *confReader) passwords() {
 func (b *builder) configFiles(files iter.Seq[ConfigFile]) error {
 	for f := range files {
 		if b.ownHistory != nil {
-			f.Content = withLineage(f, b.o.Timeline, b.ownHistory)
+			f.Content = withAncestry(f, b.o.Timeline, b.ownHistory)
 		}
 		mode := f.Mode.Perm() & 0o700
 		if err := b.file(f.Path, mode|fileMode, int64(len(f.Content)), static(f.Content)); err != nil {

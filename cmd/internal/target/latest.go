@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/internal/rowout"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/pageapi"

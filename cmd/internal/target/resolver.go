@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

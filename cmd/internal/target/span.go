@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
-	"everpage/cmd/internal/rowout"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

@@ -3,7 +3,7 @@ package target
 import (
 	"strconv"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"strings"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 )
 
 // A time without a zone is echoed with the zone that was used, and compared with the primary's.

@@ -3,7 +3,7 @@ package backups
 import (
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

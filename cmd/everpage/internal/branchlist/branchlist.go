@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"everpage/cluster/command"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/command"
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

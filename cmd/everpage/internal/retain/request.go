@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

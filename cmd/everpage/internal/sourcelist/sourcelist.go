@@ -4,7 +4,7 @@ package sourcelist
 import (
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

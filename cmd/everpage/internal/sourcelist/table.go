@@ -8,7 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"everpage/cmd/values"
+	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )

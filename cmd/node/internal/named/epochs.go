@@ -14,7 +14,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/peer"
+	"everpage/cmd/node/internal/peer"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )

@@ -11,7 +11,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/peer"
+	"everpage/cmd/node/internal/peer"
 	"everpage/wal/pg"
 )
 

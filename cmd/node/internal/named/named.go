@@ -27,7 +27,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/peer"
+	"everpage/cmd/node/internal/peer"
 	"everpage/wal/retry"
 )
 

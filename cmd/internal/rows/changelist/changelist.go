@@ -1,0 +1,223 @@
+// Package changelist lists transactions with what they did: the ones that stand out, or those that changed a table.
+// It reads the nodes' notes and the system catalogs, and needs no clone.
+package changelist
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// MinRows is the smallest number of rows for which nodes take a note of a transaction without DDL.
+const MinRows = 100
+
+// List is the transactions of a span. Names are in the encodings of their databases.
+type List struct {
+	rowout.Span
+	Transactions []Transaction       `json:"transactions"`      // in commit order
+	Omitted      int                 `json:"omitted,omitempty"` // by Limit
+	Gaps         []Gap               `json:"gaps,omitempty"`
+	Notes        []string            `json:"notes"`
+	Unreadable   []rowout.Unreadable `json:"unreadable"`
+}
+
+// Transaction is a committed transaction.
+type Transaction struct {
+	XID     pg.TransactionID `json:"xid"`
+	Time    time.Time        `json:"time"`
+	Commit  pg.LSN           `json:"commit_lsn"`
+	Before  pg.LSN           `json:"before_lsn"`
+	Events  []Event          `json:"events"`
+	Tables  []rowout.Total   `json:"tables"`
+	Partial bool             `json:"partial,omitempty"` // it may have done more
+
+	droppedSchemas, droppedTables []string // see Dropped
+	damage                        error    // of a catalog that it needs
+}
+
+// Event is a change that is not one of rows.
+type Event struct {
+	rowout.Event
+	Object string `json:"object,omitempty"` // such as table, index, view or database
+}
+
+// Gap is a part of the span that could not be searched.
+type Gap struct {
+	From pg.LSN `json:"from_lsn"`
+	To   pg.LSN `json:"to_lsn"`
+}
+
+func newList(span rowout.Span) *List {
+	return &List{Span: span, Transactions: []Transaction{}, Notes: []string{}, Unreadable: []rowout.Unreadable{}}
+}
+
+func newTransaction(xid pg.TransactionID, at pg.Timestamp, start, end pg.LSN) Transaction {
+	return Transaction{XID: xid, Time: at.Time().UTC(), Commit: end, Before: start, Events: []Event{}, Tables: []rowout.Total{}}
+}
+
+// Notable lists the transactions that ran DDL or wrote at least minRows rows of tables. It calls progress as it
+// resolves their names, one call at a time.
+func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows int64, progress func(done, total int)) (*List, error) {
+	notes, err := c.Notable(ctx, pageapi.Position{Branch: span.Branch, LSN: span.To}, span.From, minRows)
+	if err != nil {
+		return nil, err
+	}
+	l := newList(span)
+	for _, g := range notes.Gaps {
+		l.Gaps = append(l.Gaps, Gap{g.After, g.At})
+		l.Notes = append(l.Notes, fmt.Sprintf("the history from %s to %s may lack transactions: an older release ingested or backed up part of it", g.After, g.At))
+	}
+	described, err := describeAll(ctx, c, span.Branch, notes, progress)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range described {
+		if t.damage != nil {
+			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, t.damage)})
+		}
+		if inserted, modified := t.rows(); t.Partial || len(t.Events) > 0 || inserted+modified >= minRows {
+			l.Transactions = append(l.Transactions, t)
+		}
+	}
+	if slices.ContainsFunc(l.Transactions, func(t Transaction) bool { return t.Partial }) {
+		l.Notes = append(l.Notes, `a transaction marked as partial may have done more than is listed; "everpage changes --xid" shows all of it`)
+	}
+	l.Notes = append(l.Notes, "WAL does not record who ran a transaction, nor the rows of unlogged tables and other access methods")
+	return l, nil
+}
+
+// OfTable lists the transactions that changed a table.
+func OfTable(span rowout.Span, h *rowchange.TableHistory, decoder *rowout.Decoder) (_ *List, err error) {
+	decode := func(encoding, name string) string {
+		if err == nil {
+			name, err = decoder.Text(encoding, name)
+		}
+		return name
+	}
+	l := newList(span)
+	for _, a := range h.Transactions {
+		t := newTransaction(a.XID, a.Time, a.Start, a.End)
+		for _, e := range a.Events {
+			t.Events = append(t.Events, Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: decode(e.Encoding, e.Table)}})
+		}
+		for _, c := range a.Tables {
+			t.Tables = append(t.Tables, rowout.Total{
+				Database: c.Table.Database, Table: decode(c.Table.Encoding, c.Table.String()),
+				Inserted: c.Inserted, Updated: c.Updated, Deleted: c.Deleted,
+			})
+		}
+		l.Transactions = append(l.Transactions, t)
+	}
+	for _, u := range h.Unreadable {
+		l.Unreadable = append(l.Unreadable, rowout.Unreadable{Database: u.Database, Table: decode(u.Encoding, u.Table), Reason: u.Reason})
+	}
+	l.Notes = append(l.Notes, h.Notes...)
+	return l, err
+}
+
+// Incomplete returns an error if the list lacks something that was asked for.
+func (l *List) Incomplete() error {
+	if len(l.Gaps) == 0 {
+		return rowout.Incomplete(l.Unreadable)
+	}
+	return fmt.Errorf("the list is incomplete: an older release, which takes no notes, ingested or backed up part of the span; "+
+		"use --from %s to search the history after it, or \"everpage changes TABLE\", which needs no notes", l.Gaps[len(l.Gaps)-1].To)
+}
+
+// rows counts the inserted rows, and the updated and deleted ones.
+func (t *Transaction) rows() (inserted, modified int64) {
+	for _, c := range t.Tables {
+		inserted, modified = inserted+c.Inserted, modified+c.Updated+c.Deleted
+	}
+	return inserted, modified
+}
+
+// Loss returns the first event by which a transaction removed a table or a database, or all rows of a table.
+func (t *Transaction) Loss() (Event, bool) {
+	for _, e := range t.Events {
+		if removes(e) && (e.Object == "" || e.Object == "database" || isTable(e.Object)) {
+			return e, true
+		}
+	}
+	return Event{}, false
+}
+
+// Dropped returns the qualified names by which rescue brings back the tables that a transaction dropped: the schemas that
+// went with them, and the tables of other schemas, without their partitions. If the transaction's note does not tell, the
+// tables are those of its events.
+func (t *Transaction) Dropped(ctx context.Context, c *pageapi.Client, branch uint32) (schemas, tables []string) {
+	l, err := Notable(ctx, c, rowout.Span{Branch: branch, From: t.Before, To: t.Commit}, MinRows, func(int, int) {})
+	if err == nil && len(l.Transactions) == 1 {
+		if noted := l.Transactions[0]; len(noted.droppedSchemas)+len(noted.droppedTables) > 0 {
+			return noted.droppedSchemas, noted.droppedTables
+		}
+	}
+	for _, e := range t.Events {
+		if e.Kind == string(rowchange.Dropped) && (e.Object == "" || isTable(e.Object)) {
+			tables = append(tables, FullName(e.Database, e.Table))
+		}
+	}
+	return nil, tables
+}
+
+func removes(e Event) bool {
+	return e.Kind == string(rowchange.Dropped) || e.Kind == string(rowchange.Truncated)
+}
+
+// Limit keeps n transactions. So that a frequent job cannot hide an accident of another kind, it takes them in turn from
+// the latest losses, those that modified the most rows, the latest DDL, and the latest of all.
+func (l *List) Limit(n int) {
+	if len(l.Transactions) <= n {
+		return
+	}
+	var losses, largest, ddl, latest []int
+	modified := make([]int64, len(l.Transactions))
+	for i, t := range slices.Backward(l.Transactions) {
+		latest = append(latest, i)
+		if _, ok := t.Loss(); ok {
+			losses = append(losses, i)
+		} else if len(t.Events) > 0 {
+			ddl = append(ddl, i)
+		}
+		if _, modified[i] = t.rows(); modified[i] >= MinRows {
+			largest = append(largest, i)
+		}
+	}
+	slices.SortStableFunc(largest, func(a, b int) int { return cmp.Compare(modified[b], modified[a]) })
+	keep := map[int]bool{}
+	for rank := 0; len(keep) < n; rank++ {
+		for _, ranking := range [][]int{losses, largest, ddl, latest} {
+			if rank < len(ranking) && len(keep) < n {
+				keep[ranking[rank]] = true
+			}
+		}
+	}
+	kept := make([]Transaction, 0, n)
+	for i, t := range l.Transactions {
+		if keep[i] {
+			kept = append(kept, t)
+		}
+	}
+	l.Transactions, l.Omitted = kept, l.Omitted+len(l.Transactions)-n
+}
+
+// Suspect returns the transaction that is most likely an accident, or nil if the list is empty, and says how it was chosen.
+func (l *List) Suspect() (_ *Transaction, which string) {
+	for i, t := range slices.Backward(l.Transactions) {
+		_, lost := t.Loss()
+		if _, modified := t.rows(); lost || modified >= MinRows {
+			return &l.Transactions[i], "the latest transaction that removed a table or changed many rows"
+		}
+	}
+	if len(l.Transactions) == 0 {
+		return nil, ""
+	}
+	return &l.Transactions[len(l.Transactions)-1], "the latest transaction"
+}

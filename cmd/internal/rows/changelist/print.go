@@ -1,0 +1,128 @@
+package changelist
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/values"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// linesShown is the number of events and tables that a terminal shows of one transaction.
+const linesShown = 6
+
+// FullName qualifies the name of a relation with its database. Either may be empty.
+func FullName(database, table string) string {
+	if database == "" {
+		return table
+	}
+	return strings.TrimSuffix(pgcatalog.RelName{Relation: database}.String()+"."+table, ".")
+}
+
+func (t *Transaction) lines() (lines []string) {
+	for _, e := range t.Events {
+		what := strings.TrimSpace(e.Kind + " " + e.Object)
+		if e.Object == "catalog" {
+			what = "DDL in"
+		}
+		lines = append(lines, what+" "+FullName(e.Database, e.Table))
+	}
+	for _, c := range t.Tables {
+		var counts []string
+		for i, n := range []int64{c.Inserted, c.Updated, c.Deleted} {
+			if n > 0 {
+				counts = append(counts, fmt.Sprint(n, " ", []string{"inserted", "updated", "deleted"}[i]))
+			}
+		}
+		lines = append(lines, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
+	}
+	if len(lines) > linesShown {
+		lines = append(lines[:linesShown-1], fmt.Sprintf("and %d more", len(lines)-linesShown+1))
+	}
+	if t.Partial {
+		lines = append(lines, "(partial)")
+	}
+	return lines
+}
+
+// Print writes the list for a terminal. what describes the transactions, and next are commands to paste.
+func (l *List) Print(w io.Writer, what string, next []string) error {
+	out := bufio.NewWriter(w)
+	fmt.Fprintf(out, "Transactions %s, %s: %d\n", rowout.Escape(what), l.Span, len(l.Transactions)+l.Omitted)
+	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	if len(l.Transactions) > 0 {
+		fmt.Fprintln(table, "\nTIME\tXID\tCHANGES")
+	}
+	for _, t := range l.Transactions {
+		head := fmt.Sprintf("%s\t%d", values.Time(pg.TimestampOf(t.Time.Truncate(time.Second))), t.XID)
+		for _, line := range t.lines() {
+			fmt.Fprintf(table, "%s\t%s\n", head, rowout.Escape(line))
+			head = "\t"
+		}
+	}
+	err := table.Flush()
+	if l.Omitted > 0 {
+		fmt.Fprintf(out, "(%d not shown in favor of later and larger ones; use --limit, --from and --to, -o csv or -o json)\n", l.Omitted)
+	}
+	if len(l.Notes)+len(l.Unreadable) > 0 {
+		fmt.Fprintln(out)
+	}
+	l.PrintRemarks(out)
+	if _, which := l.Suspect(); len(next) > 0 && len(l.Transactions) > 1 {
+		fmt.Fprintf(out, "\nNext, for %s:\n", which)
+	} else if len(next) > 0 {
+		fmt.Fprintln(out, "\nNext:")
+	}
+	for _, command := range next {
+		fmt.Fprintln(out, " ", rowout.Escape(command))
+	}
+	return errors.Join(err, out.Flush())
+}
+
+// PrintRemarks writes the unreadable tables and the notes.
+func (l *List) PrintRemarks(w io.Writer) {
+	for _, u := range l.Unreadable {
+		fmt.Fprintln(w, rowout.Escape("unreadable: "+FullName(u.Database, u.Table)+": "+u.Reason))
+	}
+	for _, note := range l.Notes {
+		fmt.Fprintln(w, "note:", rowout.Escape(note))
+	}
+}
+
+// WriteCSV writes a line for each event and each table of a transaction.
+func (l *List) WriteCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
+	out := bufio.NewWriter(w)
+	csv := rowout.NewCSV(out, protectFormulas, warnings)
+	err := csv.Strings("time", "xid", "commit_lsn", "before_lsn", "partial", "kind", "database", "table", "inserted", "updated", "deleted")
+	for _, t := range l.Transactions {
+		write := func(fields ...string) {
+			line := make([][]byte, 11)
+			head := []string{t.Time.Format(time.RFC3339Nano), fmt.Sprint(t.XID), t.Commit.String(), t.Before.String(), fmt.Sprint(t.Partial)}
+			for i, field := range append(head, fields...) {
+				if field != "" {
+					line[i] = []byte(pg.Text(field))
+				}
+			}
+			if err == nil {
+				err = csv.Write(line...)
+			}
+		}
+		for _, e := range t.Events {
+			write(e.Kind, e.Database, e.Table)
+		}
+		for _, c := range t.Tables {
+			write("rows", c.Database, c.Table, fmt.Sprint(c.Inserted), fmt.Sprint(c.Updated), fmt.Sprint(c.Deleted))
+		}
+		if len(t.Events)+len(t.Tables) == 0 {
+			write()
+		}
+	}
+	return errors.Join(err, out.Flush())
+}

@@ -1,0 +1,147 @@
+package rescue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/rows/sqlscript"
+	"everpage/cmd/internal/session"
+)
+
+// Batch is all that one transaction brings back from one database. Names are in UTF-8, and quoted as in SQL where needed.
+type Batch struct {
+	Tables []Request
+
+	// Definitions, if it is set, brings the tables and schemas back under their own names, with their definitions and
+	// with the objects that DROP ... CASCADE removes with them. Of a Request, only Table is used.
+	Definitions   *Dumper
+	Schemas       []string
+	EmptyUnlogged bool // create unlogged tables without rows, instead of failing
+	AllowPartial  bool // leave out the objects that cannot be restored, instead of failing
+	SkipConflicts bool // keep large objects that differ, and add violated foreign keys as NOT VALID, instead of failing
+
+	// Columns are added to the one table of the batch, instead of copying that table.
+	Columns []string
+}
+
+// method is one of the ways to rescue a batch.
+type method interface {
+	// prepare examines the source, and writes nothing.
+	prepare(ctx context.Context, from *source, encoding string) error
+	// load runs inside the sink's transaction. The texts of its result are in the sessions' encoding.
+	load(ctx context.Context) (*Result, error)
+}
+
+func (b *Batch) method(to sink) (method, error) {
+	switch {
+	case len(b.Columns) > 0 && (len(b.Tables) != 1 || b.Definitions != nil || len(b.Schemas) > 0):
+		return nil, errors.New("columns are rescued from exactly one table, and without definitions")
+	case len(b.Columns) > 0:
+		return &columnRestorer{job: &job{Request: b.Tables[0], sink: to}, typed: b.Columns}, nil
+	case len(b.Tables)+len(b.Schemas) == 0:
+		return nil, errors.New("there is nothing to rescue")
+	case b.Definitions != nil:
+		return &restorer{Batch: b, sink: to}, nil
+	case len(b.Schemas) > 0:
+		return nil, errors.New("schemas are rescued only with their definitions")
+	}
+	return &copier{requests: b.Tables, sink: to}, nil
+}
+
+func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, to sink) (_ *Result, err error) {
+	from := &source{conn}
+	defer func() { err = sqlscript.DisplayError(ctx, conn, err) }()
+	m, err := b.method(to)
+	if err != nil {
+		return nil, err
+	}
+	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(encoding)); err != nil {
+		return nil, err
+	}
+	if err := m.prepare(ctx, from, encoding); err != nil {
+		return nil, err
+	}
+	if err := to.exec(ctx, sqlscript.Begin(encoding)); err != nil {
+		return nil, err
+	}
+	result, err := m.load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := to.exec(ctx, "COMMIT"); err != nil {
+		return nil, err
+	}
+	result.convert(func(text string) string { return session.Display(ctx, conn, text) })
+	return result, nil
+}
+
+// copier copies the rows of tables, without their definitions.
+type copier struct {
+	requests []Request
+	sink     sink
+	jobs     []*job
+}
+
+func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error) {
+	for _, r := range c.requests {
+		j := &job{Request: r, source: from, sink: c.sink}
+		if j.table, err = from.describe(ctx, r.Table); err != nil {
+			return err
+		}
+		if err := j.chooseName(ctx); err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(c.jobs, func(other *job) bool { return other.target() == j.target() }); i >= 0 {
+			return fmt.Errorf("both %s and %s would be copied into %s: name each table once, or choose other names with --as", c.jobs[i].table.quoted(), j.table.quoted(), j.target())
+		}
+		j.defaultName = r.As == ""
+		c.jobs = append(c.jobs, j)
+	}
+	return c.sortByForeignKeys(ctx, from)
+}
+
+// sortByForeignKeys moves referenced tables before those that refer to them, as far as cycles permit.
+func (c *copier) sortByForeignKeys(ctx context.Context, from *source) error {
+	var sorted []*job
+	seen := map[*job]bool{}
+	var visit func(*job) error
+	visit = func(j *job) error {
+		if seen[j] {
+			return nil
+		}
+		seen[j] = true
+		referenced, err := firsts(session.Query(ctx, from.conn, "SELECT confrelid FROM pg_constraint WHERE conrelid = $1::oid", j.table.oid))
+		for _, other := range c.jobs {
+			if err == nil && slices.Contains(referenced, other.table.oid) {
+				err = visit(other)
+			}
+		}
+		sorted = append(sorted, j)
+		return err
+	}
+	for _, j := range c.jobs {
+		if err := visit(j); err != nil {
+			return err
+		}
+	}
+	c.jobs = sorted
+	return nil
+}
+
+func (c *copier) load(ctx context.Context) (*Result, error) {
+	var all Result
+	for _, j := range c.jobs {
+		if err := j.load(ctx, func() error { return c.sink.fill(ctx, j) }); err != nil {
+			return nil, err
+		}
+		all.add(j.report())
+	}
+	if len(all.Tables) == 1 {
+		return &all.Tables[0], nil
+	}
+	return &all, nil
+}

@@ -1,0 +1,218 @@
+package rescue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/cmd/internal/rows/sqlscript"
+	"everpage/cmd/internal/session"
+)
+
+// Unmatched counts rows that have no counterpart with the same key.
+type Unmatched struct {
+	Rows int64    `json:"rows"`
+	Keys []string `json:"keys"` // of the first ten, such as (id)=(7)
+}
+
+// columnRestorer adds dropped columns to a table, and gives each row the values of the source's row with the same key.
+type columnRestorer struct {
+	*job
+	typed        []string // the columns, as the user named them
+	key, dropped []column
+}
+
+func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (err error) {
+	c.source = from
+	if c.table, err = from.describe(ctx, c.Table); err != nil {
+		return err
+	}
+	t := c.table
+	if c.As == "" {
+		c.As = t.name
+	} else if err := c.chooseName(ctx); err != nil {
+		return err
+	}
+	if len(t.children) > 0 {
+		return fmt.Errorf("no key identifies the rows of %s.%s and of the tables that inherit from it: rescue them into new tables and merge manually", t.schema, t.name)
+	}
+	t.needs, t.lacks, t.usedBy = nil, nil, nil
+	for _, typed := range c.typed {
+		if err := c.addColumn(ctx, typed); err != nil {
+			return err
+		}
+	}
+	var dropped []string
+	for _, d := range c.dropped {
+		dropped = append(dropped, d.name)
+	}
+	key, err := firsts(session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, literals(dropped)), t.oid))
+	if err != nil {
+		return err
+	}
+	if len(key) == 0 {
+		return fmt.Errorf("table %s.%s had no primary key, and no unique key of NOT NULL columns, apart from the rescued columns: rescue it into a new table and merge manually", t.schema, t.name)
+	}
+	for _, name := range key {
+		c.key = append(c.key, t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == name })])
+	}
+	t.columns = c.dropped // only their large objects are copied
+	return nil
+}
+
+// addColumn looks up a column, whose name is quoted as in SQL where needed.
+func (c *columnRestorer) addColumn(ctx context.Context, typed string) error {
+	t := c.table
+	name, err := session.Encode(ctx, c.source.conn, typed)
+	if err != nil {
+		return err
+	}
+	rows, err := session.Query(ctx, c.source.conn, `SELECT attname, attnum, CASE WHEN attcollation <> typcollation THEN ' COLLATE ' || attcollation::regcollation END
+		FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = $1::oid AND attnum > 0 AND NOT attisdropped AND ARRAY[attname::text] = parse_ident($2)`, t.oid, name)
+	if err != nil {
+		return err
+	}
+	if len(rows) == 0 {
+		return &absentError{"column " + typed + " of table " + c.Table}
+	}
+	found := t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == rows[0][0] })]
+	if !found.builtin {
+		t.needs = append(t.needs, "type "+found.typ)
+	}
+	if found.typ += rows[0][2]; !slices.Contains(c.dropped, found) {
+		c.dropped = append(c.dropped, found)
+	}
+	lacks, err := firsts(session.Query(ctx, c.source.conn, columnLacksQuery, t.oid, rows[0][1]))
+	t.lacks = append(t.lacks, lacks...)
+	return err
+}
+
+func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
+	if err := c.job.load(ctx, func() error { return c.update(ctx) }); err != nil {
+		return nil, err
+	}
+	result := c.report()
+	for _, d := range c.dropped {
+		result.Columns = append(result.Columns, d.name)
+	}
+	return &result, nil
+}
+
+func (c *columnRestorer) update(ctx context.Context) (err error) {
+	copied := slices.Concat(c.key, c.dropped)
+	if err := c.sink.exec(ctx, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s\n) ON COMMIT DROP", staged, definitions(copied))); err != nil {
+		return err
+	}
+	if c.result.Rows, err = c.copyRows(ctx, staged, copied); err != nil {
+		return err
+	}
+	var add, set, same, key []string
+	for _, d := range c.dropped {
+		add, set = append(add, "ADD COLUMN "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
+	}
+	for _, k := range c.key {
+		same, key = append(same, "t."+k.quoted()+" = s."+k.quoted()), append(key, k.name)
+	}
+	match, keyColumns := strings.Join(same, " AND "), strings.Join(names(c.key), ", ")
+	// The table is locked from here on.
+	err = c.sink.exec(ctx, fmt.Sprintf("ANALYZE %s;\nALTER TABLE %s %s;\nSET CONSTRAINTS ALL IMMEDIATE", staged, c.target(), strings.Join(add, ", ")))
+	if sqlscript.State(err) == duplicateColumn {
+		return fmt.Errorf("%w: rename or drop that column first", err)
+	} else if err != nil {
+		return err
+	}
+	if err := c.sink.exec(ctx, checkColumns(c.target(), c.key, "it is a part of the key, so rescue into a new table and merge manually")); err != nil {
+		return err
+	}
+	unmatched := func(kind, from, other string) string {
+		return fmt.Sprintf(unmatchedQuery, kind, session.Literal("("+strings.Join(key, ", ")+")="), keyColumns, from, other, match)
+	}
+	return c.onRows(ctx, func() error {
+		err := c.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(updateColumns, literals([]string{
+			c.target(),
+			fmt.Sprintf("SELECT ROW(%[1]s)::pg_catalog.text FROM %[2]s t WHERE EXISTS (SELECT FROM %[3]s s WHERE %[4]s) GROUP BY %[1]s HAVING pg_catalog.count(*) > 1 LIMIT 1",
+				keyColumns, c.target(), staged, match),
+			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
+			fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match),
+		}))))
+		if err != nil {
+			return err
+		}
+		rows, err := c.sink.query(ctx, unmatched("added since", c.target()+" t", staged+" s")+"\nUNION ALL\n"+unmatched("deleted since", staged+" s", c.target()+" t"))
+		if err != nil || !c.sink.connected() {
+			return err
+		}
+		added, deleted := &Unmatched{Keys: []string{}}, &Unmatched{Keys: []string{}}
+		for _, r := range rows {
+			u := map[string]*Unmatched{"added since": added, "deleted since": deleted}[r[0]]
+			if u.Rows, err = strconv.ParseInt(r[1], 10, 64); err != nil {
+				return err
+			}
+			u.Keys = append(u.Keys, r[2])
+		}
+		c.result.Rows, c.result.AddedSince, c.result.DeletedSince = c.result.Rows-deleted.Rows, added, deleted
+		return nil
+	})
+}
+
+const (
+	// keyQuery returns the columns of the primary key, or else of another key that identifies every row. It takes the
+	// names of the columns that the key must not have.
+	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns FROM pg_index
+			WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
+		SELECT attname FROM unnest((SELECT columns FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
+				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT attnotnull OR attname = ANY (ARRAY[%s]::name[])))
+			ORDER BY indisprimary DESC, indexrelid LIMIT 1)) WITH ORDINALITY k (attnum, n)
+		JOIN pg_attribute USING (attnum) WHERE attrelid = $1::oid GROUP BY attname ORDER BY min(n)`
+
+	columnLacksQuery = `SELECT CASE classid
+			WHEN 'pg_attrdef'::regclass THEN (SELECT pg_describe_object(classid, objid, 0) || ': ' || pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE oid = objid)
+			WHEN 'pg_constraint'::regclass THEN pg_describe_object(classid, objid, 0) || ': ' || pg_get_constraintdef(objid)
+			WHEN 'pg_class'::regclass THEN coalesce('index: ' || pg_get_indexdef(objid), pg_describe_object(classid, objid, objsubid))
+			ELSE pg_describe_object(classid, objid, objsubid) END
+		FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = $1::oid AND refobjsubid = $2::int
+		UNION SELECT format('%s of %I', what, attname) FROM pg_attribute,
+			LATERAL (VALUES ('NOT NULL', attnotnull), ('the privileges', attacl IS NOT NULL), ('the comment', col_description(attrelid, attnum) IS NOT NULL)) v (what, had)
+			WHERE attrelid = $1::oid AND attnum = $2::int AND had
+		ORDER BY 1`
+
+	unmatchedQuery = `(SELECT '%s' AS without_counterpart, pg_catalog.count(*) OVER () AS total, %s || ROW(%[3]s)::pg_catalog.text AS key
+    FROM %[4]s WHERE NOT EXISTS (SELECT FROM %[5]s WHERE %[6]s) ORDER BY ROW(%[3]s) LIMIT 10)`
+
+	// updateColumns updates the rows while the table's triggers and rules are disabled, as appender.disabling does. It takes
+	// the table, queries for a key that several current or several rescued rows have, and the UPDATE.
+	updateColumns = `DECLARE
+    given text[] := ARRAY[%s];
+    target regclass := given[1];
+    duplicate text;
+    ambiguous bigint;
+    o record;
+    enable text := '';
+BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhparent = target AND NOT relispartition) THEN
+        RAISE 'other tables inherit from %% now, so no key identifies its rows: rescue into a new table and merge manually', target;
+    END IF;
+    EXECUTE given[2] INTO duplicate;
+    IF duplicate IS NOT NULL THEN
+        RAISE 'several rows of %% have the key %% now: rescue into a new table and merge manually', target, duplicate;
+    END IF;
+    EXECUTE given[3];
+    GET DIAGNOSTICS ambiguous = ROW_COUNT;
+    IF ambiguous > 0 THEN
+        RAISE 'several rescued rows match one row of %%: rescue into a new table and merge manually', target;
+    END IF;
+    FOR o IN SELECT tgrelid::regclass AS relation, 'TRIGGER' AS kind, tgname AS name, tgenabled AS mode FROM pg_catalog.pg_trigger
+            WHERE (tgrelid = target OR tgrelid IN (SELECT relid FROM pg_catalog.pg_partition_tree(target))) AND tgtype & 16 <> 0 AND tgenabled IN ` + firing + `
+                AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> 0)
+        UNION ALL SELECT ev_class::regclass, 'RULE', rulename, ev_enabled FROM pg_catalog.pg_rewrite WHERE ev_class = target AND ev_type = '2' AND ev_enabled IN ` + firing + `
+    LOOP
+        EXECUTE pg_catalog.concat('ALTER TABLE ONLY ', o.relation, ' DISABLE ', o.kind, ' ', pg_catalog.quote_ident(o.name::text));
+        enable := pg_catalog.concat(enable, 'ALTER TABLE ONLY ', o.relation, ' ENABLE ', CASE o.mode WHEN 'A' THEN 'ALWAYS ' WHEN 'R' THEN 'REPLICA ' END,
+            o.kind, ' ', pg_catalog.quote_ident(o.name::text), ';');
+    END LOOP;
+    EXECUTE given[4];
+    EXECUTE enable;
+END`
+)

@@ -1,0 +1,281 @@
+package undo
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/session"
+	"everpage/wal/pg"
+)
+
+// table is the current definition of a table or partition tree. Its texts are SQL, except where noted.
+type table struct {
+	oid         string
+	name        string
+	schema      string // not quoted
+	relation    string // not quoted
+	from        string // the FROM item for its rows, without those of inheritance children
+	columns     []column
+	constraints []*constraint // its unique indexes and exclusion constraints, and the foreign keys from and to it
+	triggers    []string      // descriptions of the triggers and rules that fire in a replica session
+	sequences   []sequence
+	typeCheck   string // a condition under which the parts of its columns are unchanged; empty if there are none
+}
+
+// partitioned tables are the only ones that are read without ONLY.
+func (t *table) partitioned() bool { return t.from == t.name }
+
+type column struct {
+	number    int
+	name      string // not quoted
+	typ       string
+	base      string // its type without domains and modifiers, which accepts NULL and has the operators
+	collate   string
+	generated bool
+	always    bool // GENERATED ALWAYS AS IDENTITY
+	typeOID   string
+	userType  bool // its type is not built in
+	parts     []part
+}
+
+func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
+
+// typed converts a text expression to the column's type.
+func (c column) typed(text string) string { return "(" + text + ")::" + c.base + c.collate }
+
+// sequence is a sequence that a column owns.
+type sequence struct{ name, column, increment, minimum, maximum string }
+
+// constraint compares the keys of two sets of rows. For an index both sides are the same.
+type constraint struct {
+	name          string
+	foreign       bool
+	child, parent side
+	operators     []string // parent's key to child's
+	parentEquals  []string // parent's key to parent's
+	collations    []string
+	nullsCompare  bool // MATCH FULL or NULLS NOT DISTINCT
+	deferrable    bool
+	temporal      bool // a foreign key with PERIOD
+	identifies    bool // it is unique on plain columns that are NOT NULL, over the whole table
+}
+
+// side is the rows that one end of a constraint applies to.
+type side struct {
+	root      string // OID of the table or the root of its partition tree
+	from      string
+	bound     string // the partition constraint, if it is a partition
+	predicate string
+	keys      []string // expressions
+	columns   []int    // numbers, in root, of the columns in keys and predicate
+}
+
+// catalog reads definitions, and remembers what it read so that the program can check that they still hold.
+type catalog struct {
+	conn   *pgconn.PgConn
+	checks []string // conditions
+}
+
+func (c *catalog) query(ctx context.Context, sql string) ([][]string, error) {
+	digest := `(SELECT sha256(convert_to(coalesce(string_agg(q::text, '' ORDER BY q::text COLLATE "C"), ''), getdatabaseencoding()))
+		FROM (` + sql + `) q)`
+	sum, err := session.Query(ctx, c.conn, "SELECT "+digest)
+	if err != nil {
+		return nil, err
+	}
+	c.checks = append(c.checks, digest+" = "+session.Literal(sum[0][0]))
+	return session.Query(ctx, c.conn, sql)
+}
+
+// describe reads the definition of a batch's table, and fails if the batch's rows no longer fit it.
+func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
+	if b.table.Materialized {
+		return nil, fmt.Errorf("cannot undo transaction %d: %s is a materialized view; select the tables with --table, and refresh it afterwards",
+			b.transaction.XID, b.table)
+	}
+	t := &table{oid: formatOID(b.table.OID)}
+	var leaves []string
+	for _, oid := range slices.Sorted(maps.Keys(b.leaves)) {
+		leaves = append(leaves, formatOID(oid))
+	}
+	found, err := c.query(ctx, fmt.Sprintf(tableQuery, t.oid, strings.Join(leaves, ",")))
+	switch {
+	case err != nil:
+		return nil, err
+	case len(found) == 0:
+		return nil, Refusal{fmt.Errorf("%w --definition", b.refuse("table %s has been dropped since", b.table))}
+	case found[0][3] != strconv.Itoa(len(leaves)):
+		return nil, b.refuse("table %s or one of its partitions has been attached, detached or dropped since", b.table)
+	}
+	t.name, t.relation, t.from, t.schema = found[0][0], found[0][1], found[0][2], found[0][4]
+
+	for _, read := range []struct {
+		sql string
+		add func(row []string)
+	}{
+		{columnsQuery, t.addColumn}, {indexesQuery, t.addIndexKey}, {foreignKeysQuery, t.addForeignKey},
+		{triggersQuery, func(r []string) { t.triggers = append(t.triggers, r[0]) }},
+		{sequencesQuery, func(r []string) { t.sequences = append(t.sequences, sequence{r[0], r[1], r[2], r[3], r[4]}) }},
+	} {
+		rows, err := c.query(ctx, strings.ReplaceAll(read.sql, "$1", "'"+t.oid+"'::oid"))
+		if err != nil {
+			return nil, err
+		}
+		for _, row := range rows {
+			read.add(row)
+		}
+	}
+
+	parts, err := c.query(ctx, strings.ReplaceAll(partsQuery, "$1", "'"+t.oid+"'::oid"))
+	if err != nil {
+		return nil, err
+	}
+	for _, row := range parts {
+		t.addPart(row)
+		t.typeCheck = c.checks[len(c.checks)-1]
+	}
+
+	for _, now := range t.columns {
+		i := slices.IndexFunc(b.table.Columns, func(c rowchange.Column) bool { return c.Number == now.number })
+		switch {
+		case i < 0:
+		case b.table.Columns[i].Type != now.typ:
+			return nil, b.refuse("column %s of table %s was of type %s, and is of type %s now", now.quoted(), t.name, b.table.Columns[i].Type, now.typ)
+		case now.generated && !b.table.Columns[i].Generated:
+			return nil, b.refuse("column %s of table %s is generated now", now.quoted(), t.name)
+		}
+	}
+	return t, nil
+}
+
+func formatOID(oid pg.Oid) string { return strconv.FormatUint(uint64(oid), 10) }
+
+func numbers(text string) (list []int) {
+	for field := range strings.FieldsSeq(text) {
+		n, _ := strconv.Atoi(field) // the server printed an int2
+		list = append(list, n)
+	}
+	return list
+}
+
+func (t *table) addColumn(r []string) {
+	t.columns = append(t.columns, column{
+		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
+		typeOID: r[7], userType: integer([]byte(r[7])) >= uint64(pg.FirstNormalOid),
+	})
+}
+
+// addIndexKey adds a row of indexesQuery.
+func (t *table) addIndexKey(r []string) {
+	if r[0] == "1" {
+		t.constraints = append(t.constraints, &constraint{
+			name: r[1], nullsCompare: r[2] == "t", deferrable: r[3] == "t", identifies: true,
+			child: side{root: t.oid, from: r[4], bound: r[5], predicate: r[6], columns: numbers(r[7])},
+		})
+	}
+	c := t.constraints[len(t.constraints)-1]
+	c.child.keys, c.operators, c.collations = append(c.child.keys, r[8]), append(c.operators, r[9]), append(c.collations, r[10])
+	c.identifies = c.identifies && r[11] == "t"
+	c.parent = c.child
+}
+
+// addForeignKey adds a row of foreignKeysQuery.
+func (t *table) addForeignKey(r []string) {
+	if r[0] == "1" {
+		t.constraints = append(t.constraints, &constraint{
+			name: r[1], foreign: true, nullsCompare: r[2] == "t", temporal: r[3] == "t",
+			child: side{root: r[4], from: r[5], bound: r[6]}, parent: side{root: r[9], from: r[10], bound: r[11]},
+		})
+	}
+	c := t.constraints[len(t.constraints)-1]
+	c.child.keys, c.child.columns = append(c.child.keys, r[7]), append(c.child.columns, numbers(r[8])...)
+	c.parent.keys, c.parent.columns = append(c.parent.keys, r[12]), append(c.parent.columns, numbers(r[13])...)
+	c.operators, c.parentEquals, c.collations = append(c.operators, r[14]), append(c.parentEquals, r[15]), append(c.collations, r[16])
+}
+
+// Fragments of the catalog queries.
+
+func fromItem(oid string) string {
+	return "(SELECT CASE x.relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || x.oid::regclass::text FROM pg_class x WHERE x.oid = " + oid + ")"
+}
+
+func rootOf(oid string) string { return "coalesce(pg_partition_root(" + oid + ")::oid, " + oid + ")" }
+
+func collateClause(oid string) string {
+	return "(SELECT format(' COLLATE %s.%I', collnamespace::regnamespace, collname) FROM pg_collation x WHERE x.oid = " + oid + ")"
+}
+
+func operatorName(oid string) string {
+	return "(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator x WHERE x.oid = " + oid + ")"
+}
+
+// foreignKeySide selects what a side needs to know about one column of a table.
+func foreignKeySide(oid, attribute string) string {
+	return fmt.Sprintf(`%[2]s, %[3]s, pg_get_partition_constraintdef(%[1]s), quote_ident(%[4]s.attname),
+		(SELECT attnum FROM pg_attribute WHERE attrelid = %[2]s AND attname = %[4]s.attname)`, oid, rootOf(oid), fromItem(oid), attribute)
+}
+
+// family is the OIDs of table $1 and its partitions.
+const family = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
+
+var (
+	tableQuery = `SELECT c.oid::regclass, relname, ` + fromItem("c.oid") + `,
+			(SELECT count(*) FROM pg_class l WHERE l.oid = ANY ('{%[2]s}'::oid[]) AND ` + rootOf("l.oid") + ` = c.oid), nspname
+		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = '%[1]s'::oid AND relkind IN ('r', 'p')`
+
+	columnsQuery = `SELECT attnum, attname, format_type(atttypid, atttypmod),
+			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
+				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
+			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid
+		FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`
+
+	// indexesQuery has a row for each key column of the unique and exclusion indexes, the primary key first.
+	indexesQuery = `SELECT k, quote_ident(c.relname), to_jsonb(i) ->> 'indnullsnotdistinct' = 'true', NOT indimmediate,
+			` + fromItem("indrelid") + `, pg_get_partition_constraintdef(indrelid), pg_get_expr(indpred, indrelid),
+			(SELECT string_agg(r.attnum::text, ' ' ORDER BY r.attnum) FROM pg_attribute u JOIN pg_attribute r ON r.attrelid = $1 AND r.attname = u.attname
+				WHERE u.attrelid = indrelid AND (u.attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR (indexprs IS NOT NULL OR indpred IS NOT NULL)
+					AND u.attnum IN (SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid))),
+			pg_get_indexdef(indexrelid, k, false),
+			` + operatorName(`coalesce(e.conexclop[k], (SELECT amopopr FROM pg_opclass o JOIN pg_amop ON amopfamily = opcfamily
+				WHERE o.oid = indclass[k - 1] AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3))`) + `,
+			` + collateClause("indcollation[k - 1]") + `,
+			indrelid = $1 AND NOT indisexclusion AND indpred IS NULL AND a.attnotnull AND a.attcollation = indcollation[k - 1]
+		FROM pg_index i JOIN pg_class c ON c.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) k
+			LEFT JOIN pg_constraint e ON e.conindid = indexrelid AND e.conexclop IS NOT NULL
+			LEFT JOIN pg_attribute a ON a.attrelid = indrelid AND a.attnum = indkey[k - 1]
+		WHERE indrelid IN ` + family + ` AND (indisunique OR indisexclusion) AND indisvalid
+			AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_index p ON p.indexrelid = inhparent AND p.indisvalid WHERE inhrelid = i.indexrelid)
+		ORDER BY NOT indisprimary, indexrelid, k`
+
+	// foreignKeysQuery has a row for each column of the foreign keys from and to the table.
+	foreignKeysQuery = `SELECT k, format('%I of table %s', conname, conrelid::regclass), confmatchtype = 'f', to_jsonb(c) ->> 'conperiod' = 'true',
+			` + foreignKeySide("conrelid", "f") + `, ` + foreignKeySide("confrelid", "p") + `,
+			` + operatorName("conpfeqop[k]") + `, ` + operatorName("conppeqop[k]") + `, ` + collateClause("p.attcollation") + `
+		FROM pg_constraint c CROSS JOIN generate_subscripts(conkey, 1) k
+			JOIN pg_attribute f ON f.attrelid = conrelid AND f.attnum = conkey[k] JOIN pg_attribute p ON p.attrelid = confrelid AND p.attnum = confkey[k]
+		WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + family + ` OR confrelid IN ` + family + `)
+			AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
+		ORDER BY c.oid, k`
+
+	triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) FROM pg_trigger WHERE tgrelid IN ` + family + ` AND tgenabled IN ('A', 'R')
+		UNION SELECT 'rule ' || quote_ident(rulename) FROM pg_rewrite WHERE ev_class = $1 AND ev_enabled IN ('A', 'R') ORDER BY 1`
+
+	sequencesQuery = `SELECT seqrelid::regclass, quote_ident(attname), seqincrement, seqmin, seqmax
+		FROM pg_depend JOIN pg_sequence ON seqrelid = objid JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid) JOIN pg_type t ON t.oid = atttypid
+		WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1 AND typcategory = 'N' ORDER BY seqrelid`
+)
+
+// userCodeQuery tells whether writing rows can run functions that depend on the database's search path.
+const userCodeQuery = `SELECT EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON refclassid = 'pg_proc'::regclass AND p.oid = refobjid
+	JOIN pg_language l ON l.oid = prolang
+	WHERE lanname NOT IN ('internal', 'c') AND pronamespace NOT IN ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)
+		AND (classid IN ('pg_class'::regclass, 'pg_constraint'::regclass, 'pg_attrdef'::regclass)
+			OR classid = 'pg_trigger'::regclass AND objid IN (SELECT oid FROM pg_trigger WHERE tgenabled IN ('A', 'R'))))`

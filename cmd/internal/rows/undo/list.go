@@ -1,0 +1,139 @@
+package undo
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/wal/pg"
+)
+
+// conflict is a row that later work affects.
+type conflict struct {
+	Table  string           `json:"table"`
+	Key    rowout.Object    `json:"key"` // the whole row, if the table has no key
+	Reason string           `json:"reason"`
+	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
+}
+
+// list is a sequence of conflicts in a temporary file. The zero value is empty.
+type list struct {
+	file   *os.File
+	w      *bufio.Writer
+	length int
+
+	// What NameTransactions looks up and what it finds. It has at most maxSearches of each.
+	gone     []origin
+	xids     []pg.TransactionID
+	deleters map[int]pg.TransactionID // by position
+	parents  map[pg.TransactionID]pg.TransactionID
+}
+
+// temporaryFile creates a file without a name, so that no rows stay behind if the process is killed.
+func temporaryFile() (*os.File, error) {
+	f, err := os.CreateTemp("", "everpage-undo-")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(f.Name()); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// add appends a conflict, as the number of its fields and the length and bytes of each. NULL has length -1.
+func (l *list) add(c conflict) (err error) {
+	if l.file == nil {
+		if l.file, err = temporaryFile(); err != nil {
+			return err
+		}
+		l.w = bufio.NewWriterSize(l.file, 1<<16)
+	}
+	if c.XID != 0 && len(l.xids) < maxSearches && !slices.Contains(l.xids, c.XID) {
+		l.xids = append(l.xids, c.XID)
+	}
+	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10)}
+	for i, name := range c.Key.Names {
+		fields = append(fields, []byte(name), c.Key.Values[i])
+	}
+	record := binary.AppendVarint(l.w.AvailableBuffer(), int64(len(fields)))
+	for _, f := range fields {
+		if f == nil {
+			record = binary.AppendVarint(record, -1)
+		} else {
+			record = append(binary.AppendVarint(record, int64(len(f))), f...)
+		}
+	}
+	l.length++
+	_, err = l.w.Write(record)
+	return err
+}
+
+// flush must precede each.
+func (l *list) flush() error {
+	if l.file == nil {
+		return nil
+	}
+	return l.w.Flush()
+}
+
+func (l *list) each(fn func(conflict) error) error {
+	in := bufio.NewReaderSize(io.NewSectionReader(l.file, 0, math.MaxInt64), 1<<16)
+	for i := range l.length {
+		fields, err := readFields(in)
+		if err != nil {
+			return fmt.Errorf("could not read a temporary file: %w", err)
+		}
+		c := conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2]))}
+		for pair := range slices.Chunk(fields[3:], 2) {
+			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
+		}
+		if xid, ok := l.deleters[i]; ok {
+			c.XID = xid
+		}
+		if xid, ok := l.parents[c.XID]; ok {
+			c.XID = xid
+		}
+		if err := fn(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func readFields(in *bufio.Reader) ([][]byte, error) {
+	n, err := binary.ReadVarint(in)
+	if err != nil {
+		return nil, err
+	}
+	fields := make([][]byte, n)
+	for i := range fields {
+		if n, err = binary.ReadVarint(in); err == nil && n >= 0 {
+			fields[i] = make([]byte, n)
+			_, err = io.ReadFull(in, fields[i])
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return fields, nil
+}
+
+// integer parses a number that the server or this package has printed.
+func integer(text []byte) uint64 {
+	n, _ := strconv.ParseUint(string(text), 10, 64)
+	return n
+}
+
+func (l *list) close() {
+	if l.file != nil {
+		l.file.Close()
+	}
+}

@@ -1,0 +1,160 @@
+package undo
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/wal/pg"
+)
+
+// Describe names some transactions: "transaction 750", or "transactions 750, 752".
+func Describe(xids []pg.TransactionID) string {
+	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(xids), "[]"), " ", ", ")
+	if len(xids) == 1 {
+		return "transaction " + list
+	}
+	return "transactions " + list
+}
+
+// Rows counts the rows that are written.
+func (r *Report) Rows() (n int64) {
+	for _, t := range r.Tables {
+		n += t.Inserted + t.Updated + t.Deleted
+	}
+	return n
+}
+
+// Print writes the totals, the listed rows and the notes for a terminal.
+func (r *Report) Print(w io.Writer) error {
+	b := bufio.NewWriter(w)
+	if len(r.Tables) > 0 && !r.Blocked() {
+		t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(t, "\nTABLE\tINSERTED\tUPDATED\tDELETED")
+		for _, total := range r.Tables {
+			fmt.Fprintf(t, "%s\t%d\t%d\t%d\n", rowout.Escape(total.Table), total.Inserted, total.Updated, total.Deleted)
+		}
+		if err := t.Flush(); err != nil {
+			return err
+		}
+	}
+	title := "Rows in conflict that are left alone"
+	if r.Blocked() {
+		title = "Rows in conflict with later changes"
+	}
+	if err := r.conflicts.print(b, title, r.ConflictCount); err != nil {
+		return err
+	}
+	if err := r.merged.print(b, "Rows that are merged with later changes", r.MergedCount); err != nil {
+		return err
+	}
+	for i, note := range r.Notes {
+		if i == 0 {
+			fmt.Fprintln(b)
+		}
+		fmt.Fprintln(b, "note:", rowout.Escape(note))
+	}
+	return b.Flush()
+}
+
+// PrintWarning says so if the undo may be incomplete.
+func (r *Report) PrintWarning(w io.Writer) {
+	if len(r.Unreadable) > 0 {
+		fmt.Fprintf(w, "WARNING: %s\nHINT: %s\n", rowout.Escape(incomplete(r.Unreadable)), incompleteHint)
+	}
+}
+
+func (l *list) print(w io.Writer, title string, total int64) error {
+	if total == 0 {
+		return nil
+	}
+	fmt.Fprintf(w, "\n%s: %d\n", title, total)
+	err := l.each(func(c conflict) error {
+		key := make([]string, len(c.Key.Names))
+		for i, name := range c.Key.Names {
+			key[i] = rowout.Escape(name) + "=" + rowout.Value(c.Key.Values[i])
+		}
+		fmt.Fprintf(w, "  %s %s: %s", rowout.Escape(c.Table), strings.Join(key, " "), rowout.Escape(c.Reason))
+		if c.XID != 0 {
+			fmt.Fprintf(w, " (transaction %d)", c.XID)
+		}
+		_, err := fmt.Fprintln(w)
+		return err
+	})
+	if more := total - int64(l.length); more > 0 {
+		fmt.Fprintf(w, "  and %d more; -o json and -o csv list all\n", more)
+	}
+	return err
+}
+
+// PrintJSON writes one object, with a line for each listed row.
+func (r *Report) PrintJSON(w io.Writer, mode string, xids []pg.TransactionID) error {
+	head, err := json.MarshalIndent(struct {
+		Mode string             `json:"mode"`
+		XIDs []pg.TransactionID `json:"xids"`
+		*Report
+	}{mode, xids, r}, "", "  ")
+	if err != nil {
+		return err
+	}
+	b := bufio.NewWriterSize(w, 1<<16) // it keeps its first error
+	b.Write(bytes.TrimSuffix(head, []byte("\n}")))
+	write := func(name string, l *list) error {
+		fmt.Fprintf(b, ",\n  %q: [", name)
+		separator, end := "\n    ", "]"
+		err := l.each(func(c conflict) error {
+			line, err := json.Marshal(c)
+			if err == nil {
+				b.WriteString(separator)
+				_, err = b.Write(line)
+			}
+			separator, end = ",\n    ", "\n  ]"
+			return err
+		})
+		b.WriteString(end)
+		return err
+	}
+	if err := write("conflicts", &r.conflicts); err != nil {
+		return err
+	}
+	if err := write("merged", &r.merged); err != nil {
+		return err
+	}
+	b.WriteString("\n}\n")
+	return b.Flush()
+}
+
+// PrintCSV writes a line for each listed row. Its key is a JSON object.
+func (r *Report) PrintCSV(w io.Writer, protectFormulas bool, warnings io.Writer) error {
+	b := bufio.NewWriter(w)
+	out := rowout.NewCSV(b, protectFormulas, warnings)
+	if err := out.Strings("status", "table", "key", "reason", "xid"); err != nil {
+		return err
+	}
+	write := func(status string, l *list) error {
+		return l.each(func(c conflict) error {
+			key, err := c.Key.MarshalJSON()
+			if err != nil {
+				return err
+			}
+			var xid []byte
+			if c.XID != 0 {
+				xid = strconv.AppendUint(nil, uint64(c.XID), 10)
+			}
+			return out.Write([]byte(status), []byte(c.Table), key, []byte(c.Reason), xid)
+		})
+	}
+	if err := write("conflict", &r.conflicts); err != nil {
+		return err
+	}
+	if err := write("merged", &r.merged); err != nil {
+		return err
+	}
+	return b.Flush()
+}

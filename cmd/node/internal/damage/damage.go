@@ -1,0 +1,237 @@
+// Package damage knows which relations can't be read whole, and has WAL read again once this release can redo what an older one could not.
+package damage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/link"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/peer"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/redo"
+	"everpage/wal/pg"
+)
+
+// Options say what an inspector works with.
+type Options struct {
+	Cluster  *cluster.Cluster
+	Store    *chunk.Store
+	Peers    *peer.Peers
+	Follower *follow.Follower
+	Address  string       // of this node's page service, which is asked for the names of relations
+	Dialer   *link.Dialer // connects to it, and to the others
+	Log      *slog.Logger
+	Duties   *duty.Board
+}
+
+// Relation is a relation fork that can't be read whole. Pages of SLRUs stand as one of tablespace 0.
+type Relation struct {
+	pg.RelFork
+	Path   string // below PGDATA
+	Name   string // as datadir.Named describes it, "" if the catalog doesn't tell
+	Pages  int    // that can't be read, of the shards that this node keeps
+	Since  pg.LSN // of the oldest damage that still counts
+	Reason string
+}
+
+// String names the relation as administrators know it.
+func (r Relation) String() string {
+	name := r.Path
+	if r.Name != "" {
+		name = r.Name + " (" + r.Path + ")"
+	}
+	return fmt.Sprintf("%s: %d pages cannot be read since %s: %s", name, r.Pages, r.Since, r.Reason)
+}
+
+// Inspector looks for damage from time to time.
+type Inspector struct {
+	opt Options
+
+	mu    sync.Mutex
+	found []Relation
+}
+
+// New looks at nothing until it runs.
+func New(opt Options) *Inspector { return &Inspector{opt: opt} }
+
+const (
+	lookEvery = 30 * time.Second
+	// lookShare bounds the part of its time that looking takes.
+	lookShare = 20
+	// maxRelations bounds the relations that are told.
+	maxRelations = 200
+	nameWait     = 10 * time.Second
+)
+
+// Run looks for damage, tells of what is new, and has WAL read again where that helps, until ctx ends.
+func (i *Inspector) Run(ctx context.Context) error {
+	told := map[pg.RelFork]pg.LSN{}
+	wait := time.Second // soon after a start: a new release may repair what an older one left
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(wait):
+		}
+		began := time.Now()
+		var err error
+		if i.opt.Cluster.IsLeader() {
+			_, err = i.Repair(ctx, false)
+		}
+		list, lookErr := i.Look(ctx)
+		i.opt.Duties.Report(duty.Housekeeping, "finding and repairing unreadable pages", errors.Join(err, lookErr))
+		for _, r := range list {
+			if told[r.RelFork] != r.Since {
+				told[r.RelFork] = r.Since
+				i.opt.Log.Warn("some pages of a relation cannot be read", "relation", r.Path, "name", r.Name, "pages", r.Pages, "since", r.Since, "reason", r.Reason)
+			}
+		}
+		wait = max(lookEvery, lookShare*time.Since(began))
+	}
+}
+
+// Found is what the last look found.
+func (i *Inspector) Found() []Relation {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return slices.Clone(i.found)
+}
+
+// Name is what the last look found out about a relation, "" if that is nothing. It asks nobody.
+func (i *Inspector) Name(fork pg.RelFork) string {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if k := slices.IndexFunc(i.found, func(r Relation) bool { return r.RelFork == fork }); k >= 0 {
+		return i.found[k].Name
+	}
+	return ""
+}
+
+var errEnough = errors.New("enough")
+
+// Look lists the relations that can't be read whole at main's newest LSN.
+func (i *Inspector) Look(ctx context.Context) ([]Relation, error) {
+	branch := i.opt.Cluster.State().MainBranch()
+	p, ok := i.opt.Store.Progress(branch)
+	if !ok || p.Consistent == 0 {
+		return nil, nil
+	}
+	byFork := map[pg.RelFork]*Relation{}
+	err := i.opt.Store.DamagedPages(ctx, branch, p.Readable, func(e *chunk.DamagedError) error {
+		r := byFork[e.Key.RelFork]
+		if r == nil {
+			if len(byFork) == maxRelations {
+				return errEnough
+			}
+			r = &Relation{RelFork: e.Key.RelFork, Since: e.LSN, Reason: e.Reason}
+			byFork[e.Key.RelFork] = r
+		}
+		r.Pages++
+		if e.LSN < r.Since {
+			r.Since, r.Reason = e.LSN, e.Reason
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		err = nil
+	}
+	var list []Relation
+	for _, r := range byFork {
+		list = append(list, *r)
+	}
+	slices.SortFunc(list, func(a, b Relation) int {
+		return pg.PageKey{RelFork: a.RelFork}.Compare(pg.PageKey{RelFork: b.RelFork})
+	})
+	i.name(ctx, pageapi.Position{Branch: branch, LSN: p.Readable}, list)
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.found = list
+	return slices.Clone(list), err
+}
+
+// name fills in paths and names. Where the catalog can't be read the paths must do.
+func (i *Inspector) name(ctx context.Context, at pageapi.Position, list []Relation) {
+	if len(list) == 0 {
+		return
+	}
+	major := i.opt.Cluster.State().SystemOf(0).Major
+	for k := range list {
+		r := &list[k]
+		if s, ok := (pg.PageKey{RelFork: r.RelFork}).SLRU(); ok {
+			r.Path = s.Dir()
+			continue
+		}
+		r.Path = major.RelationPath(r.RelFork, 0)
+	}
+	ctx, cancel := context.WithTimeout(ctx, nameWait)
+	defer cancel()
+	client, err := pageapi.NewClientWith([]string{i.opt.Address}, i.opt.Dialer)
+	if err == nil {
+		client.UseSource(i.opt.Cluster.State().SourceName())
+	}
+	if err != nil {
+		return
+	}
+	defer client.Close()
+	catalogs, at, err := client.Catalogs(ctx, at)
+	if err != nil {
+		return
+	}
+	names, err := datadir.OpenNames(ctx, catalogs, at.LSN)
+	if err != nil {
+		return
+	}
+	for k := range list {
+		if named, ok, err := names.Of(ctx, list[k].RelFileLocator); ok && err == nil {
+			list[k].Name = named.Describe()
+		}
+	}
+}
+
+// Repair has main's WAL read again from the first record on whose effects beside pages a node of an older release could not tell, if all nodes run this one: from is that LSN, 0 if
+// there is nothing to repair. Pages need no repair: they are made of the records that they keep, as soon as a release knows those.
+func (i *Inspector) Repair(ctx context.Context, dryRun bool) (from pg.LSN, err error) {
+	s := i.opt.Cluster.State()
+	branch := s.MainBranch()
+	p, ok := i.opt.Store.Progress(branch)
+	if !ok || p.Consistent == 0 || s.Beginning() {
+		return 0, nil
+	}
+	if start, held := p.RereadFrom(); held && p.Unredone.Version < redo.Version {
+		from = start
+	}
+	others := i.opt.Peers.Progress(ctx, i.opt.Cluster)
+	var waiting []string
+	for _, x := range s.Nodes {
+		if x.ID == i.opt.Cluster.ID() {
+			continue
+		}
+		o := others[x.ID]
+		if o == nil || o.RedoVersion < redo.Version {
+			waiting = append(waiting, x.Name)
+		}
+		for _, b := range o.GetBranches() {
+			if b.Branch == branch && b.UnredoneStart != 0 && b.UnredoneVersion < redo.Version && (from == 0 || pg.LSN(b.UnredoneStart) < from) {
+				from = pg.LSN(b.UnredoneStart)
+			}
+		}
+	}
+	if from == 0 || dryRun {
+		return from, nil
+	}
+	if len(waiting) > 0 {
+		return from, follow.StateErrorf("records from %s on can now be redone, but node %s is unreachable or runs an older release; "+
+			"start all nodes with this release", from, waiting[0])
+	}
+	return from, i.opt.Follower.Reread(ctx, from)
+}

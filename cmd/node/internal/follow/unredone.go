@@ -1,0 +1,218 @@
+package follow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"everpage/backup/archive"
+	"everpage/chunk"
+	"everpage/chunk/ingest"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cmd/node/internal/peer"
+	"everpage/redo"
+	"everpage/wal"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+)
+
+// A record that redo can't handle stops nothing. Its pages keep it (redo.Contain), so that a release that knows it makes them again by being started. What it
+// changed beside pages is found out by reading WAL again from there on: a branch forks off just before the record, and takes main's place.
+
+// UnredoneType counts the records of one type that could not be redone since the node was started.
+type UnredoneType struct {
+	Name   string // as pg_waldump prints it
+	Count  uint64
+	First  pg.LSN
+	Reason string // of the first one
+	Custom bool   // of an extension's resource manager: no release will know them
+}
+
+// unredone counts records by type.
+type unredone struct {
+	mu    sync.Mutex
+	types map[string]*UnredoneType
+	warn  func(text string)
+
+	sampling sync.WaitGroup // reads that try new types of record
+}
+
+func (u *unredone) add(rec *wal.Record, ch *redo.Changes) {
+	u.told(UnredoneType{
+		Name: rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info), First: rec.Start, Reason: ch.Unredone.Error(), Custom: rec.Rmgr >= wal.FirstCustomRmgr,
+	})
+}
+
+func (u *unredone) told(first UnredoneType) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.types == nil {
+		u.types = map[string]*UnredoneType{}
+	}
+	t := u.types[first.Name]
+	if t == nil {
+		t = &first
+		u.types[t.Name] = t
+		u.warn(t.String())
+	}
+	t.Count++
+}
+
+// String says what it means, and what to do.
+func (t *UnredoneType) String() string {
+	if t.Custom {
+		return fmt.Sprintf("records of type %s belong to an extension; the first is at %s. "+
+			"Pages that they changed cannot be read until another record replaces them; other pages are not affected", t.Name, t.First)
+	}
+	return fmt.Sprintf("records of type %s cannot be redone; the first is at %s: %s. "+
+		"Data that they changed cannot be read until a newer release of Everpage repairs it; other data is not affected", t.Name, t.First, t.Reason)
+}
+
+// Unredone lists the types of record that could not be redone since the node was started.
+func (f *Follower) Unredone() []UnredoneType { return f.unredone.list() }
+
+func (u *unredone) list() (list []UnredoneType) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(u.types)) {
+		list = append(list, *u.types[name])
+	}
+	return list
+}
+
+// unredoneWarnings tell what can't be read of main because of such records, those of before the start included.
+func (u *unredone) warnings(p *chunk.Progress) (list []string) {
+	if p.Unproven != 0 {
+		list = append(list, fmt.Sprintf("history cannot be read from %s on: %s", p.Unproven, p.UnprovenReason))
+	}
+	for _, t := range u.list() {
+		list = append(list, t.String())
+	}
+	first := p.Unredone
+	if first == nil {
+		return list
+	}
+	text := fmt.Sprintf("changes to data other than pages are unknown from %s on, so history cannot be restored from there on: %s", first.Metadata, first.Reason)
+	if first.Metadata == 0 {
+		text = fmt.Sprintf("the sizes of some relations are unknown from %s on: %s", first.Start, first.Reason)
+	}
+	if _, held := p.RereadFrom(); held {
+		return append(list, text+". A newer release of Everpage can repair this; WAL and history from that LSN on are retained until then")
+	}
+	return append(list, text+". The record is too old to be repaired: "+
+		`run "everpage attach CONNINFO --new-history" to start a new history with a base backup; the current history is kept`)
+}
+
+// sample reads a few pages of each new type of record, beside ingestion: that redo fails on them shows only when they are made.
+func (u *unredone) sample(ctx context.Context, store *chunk.Store, branch uint32) func([]ingest.Sample) {
+	return func(list []ingest.Sample) {
+		u.sampling.Go(func() {
+			page := make(pg.Page, pg.BlockSize)
+			for _, s := range list {
+				var damage *chunk.DamagedError
+				if err := store.Page(ctx, branch, s.Key, s.LSN, page); errors.As(err, &damage) && damage.Err != nil && damage.LSN == s.LSN {
+					u.told(UnredoneType{Name: s.Record, First: damage.LSN, Reason: damage.Err.Error()})
+				}
+			}
+		})
+	}
+}
+
+// Reread has the cluster read main's WAL again from an LSN on, where a record starts that an older release could not redo.
+func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
+	s := f.cluster.State()
+	main := s.Branch(0)
+	if main == nil {
+		return StateErrorf("the cluster has no history")
+	}
+	st, err := f.view().of(s, main)
+	if err != nil {
+		return err
+	}
+	st.Fork = from
+	if err := (&feed{Follower: f, st: st}).fetchSegments(ctx); err != nil {
+		return fmt.Errorf("could not replay WAL from %s on: %w", from, err)
+	}
+	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{Parent: main.Number, Fork: from, Timeline: main.Timeline, History: main.History})
+	if err != nil {
+		return err
+	}
+	f.log.Info("replaying WAL: this release can redo records that were skipped", "from", from, "branch", number)
+	return f.Refresh(f.cluster.State())
+}
+
+// fetched ends the names of segments that are not part of the spool yet.
+const fetched = ".fetched"
+
+// fetchSegments makes sure that the spool has the WAL of a branch from where it forks off: what it lacks comes from the object store, or from another node.
+func (f *feed) fetchSegments(ctx context.Context) error {
+	st := f.st
+	size := wal.SegmentSize(st.WALSegmentSize)
+	have, _, err := wal.ListDir(st.spool(f.opt.Spool), size)
+	if err != nil {
+		return err
+	}
+	have = slices.DeleteFunc(have, func(g wal.Segment) bool { return g.Timeline != st.Timeline || g.Partial })
+	if len(have) == 0 {
+		return errors.New("the WAL spool is empty")
+	}
+	from := size.Number(st.Fork)
+	end := slices.MinFunc(have, func(a, b wal.Segment) int { return int(int64(a.Number) - int64(b.Number)) }).Number
+	if from >= end {
+		return nil
+	}
+	path := func(n uint64) string {
+		return filepath.Join(st.spool(f.opt.Spool), wal.Segment{Timeline: st.Timeline, Number: n}.Name(size))
+	}
+	src, done, err := f.oldWAL(ctx, size.Start(from), size.Start(end))
+	if err != nil {
+		return err
+	}
+	defer done()
+	buf := make([]byte, size)
+	for n := from; n < end; n++ {
+		for at := 0; at < len(buf); {
+			m, err := src.ReadWAL(buf[at:], size.Start(n)+pg.LSN(at))
+			if err != nil {
+				return fmt.Errorf("segment %s: %w", wal.Segment{Timeline: st.Timeline, Number: n}.Name(size), err)
+			}
+			at += m
+		}
+		if err := disk.Replace(path(n)+fetched, buf); err != nil {
+			return err
+		}
+	}
+	for n := end; n > from; n-- { // the newest first: the spool's segments join at every moment
+		if err := errors.Join(os.Rename(path(n-1)+fetched, path(n-1)), disk.Sync(st.spool(f.opt.Spool))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// oldWAL reads WAL that the spool no longer has.
+func (f *feed) oldWAL(ctx context.Context, from, to pg.LSN) (wal.Source, func(), error) {
+	var errs []error
+	if f.opt.Objects != nil {
+		inv, err := archive.List(ctx, f.opt.Objects, f.st.archiveID())
+		if err == nil && inv.End(f.st.History, from) >= to {
+			src := archive.NewSource(ctx, f.opt.Objects, inv, f.st.History, f.opt.Pack)
+			return src, src.Close, nil
+		}
+		errs = append(errs, err, errors.New("the copy in the object store is incomplete"))
+	}
+	for _, address := range peer.Others(f.cluster) {
+		src, done, err := f.peerWAL(ctx, address, from, to)
+		if err == nil {
+			return src, done, nil
+		}
+		errs = append(errs, err)
+	}
+	return nil, nil, errors.Join(append(errs, errors.New("no other node has it"))...)
+}

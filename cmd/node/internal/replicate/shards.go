@@ -1,0 +1,349 @@
+// Package replicate makes a node have the shards and chunks that the cluster gave it: it takes them from other replicas, gives up what is elsewhere now, and takes anew what is
+// corrupt on disk.
+package replicate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/inventory"
+	"everpage/cmd/node/internal/peer"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+)
+
+const (
+	// moves bounds the shards that a node takes in at once.
+	moves = 2
+	// moveEvery is how often a node looks whether it has what it is to have, beside being told.
+	moveEvery = 2 * time.Second
+	// dropAfter is how long a node keeps what it no longer owns: readers with an older map are still answered, rightly.
+	dropAfter = 30 * time.Second
+)
+
+// Options say what a Replicas works with.
+type Options struct {
+	Cluster *cluster.Cluster
+	Store   *chunk.Store
+	Peers   *peer.Peers
+	Log     *slog.Logger
+	Duties  *duty.Board
+
+	// Objects has the versions of pages that the object store has; nil: there is none.
+	Objects chunk.PagesSource
+	// Took is told how long it took to get a page's versions from another node, or from the object store.
+	Took func(objectStore bool, d time.Duration)
+	// Full tells whether no more shards fit on the disk than are here; nil: the node may take what it needs.
+	Full func() bool
+	// Verify fails unless the object store answers the reads of a shard between two LSNs, and returns the pins that it
+	// lacks. It is set together with Full.
+	Verify func(ctx context.Context, branch uint32, shard placement.Shard, after, to pg.LSN) ([]pg.LSN, error)
+	// Start is the LSN from which on a branch's history is wanted here; 0 or nil: all of it is.
+	Start func(branch uint32) pg.LSN
+}
+
+// Replicas are the shards and chunks that a node keeps.
+type Replicas struct {
+	opt     Options
+	cluster *cluster.Cluster
+	store   *chunk.Store
+	peers   *peer.Peers
+	log     *slog.Logger
+}
+
+// New changes nothing until it runs.
+func New(opt Options) *Replicas {
+	return &Replicas{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, log: opt.Log}
+}
+
+// Run makes this node's store have the shards that the cluster gave it.
+func (n *Replicas) Run(ctx context.Context) error {
+	var locating sync.WaitGroup
+	defer locating.Wait()
+	locating.Go(func() { n.locateCorruption(ctx) })
+	unwanted := map[placement.Place]time.Time{}
+	tick := retry.NewTicker(moveEvery)
+	defer tick.Stop()
+	for {
+		s, changed := n.cluster.Watch()
+		n.opt.Duties.Report(duty.Fill, "", n.matchShards(ctx, s, unwanted))
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-changed:
+		case <-tick.C:
+		}
+	}
+}
+
+func (n *Replicas) matchShards(ctx context.Context, s *cluster.State, unwanted map[placement.Place]time.Time) error {
+	branches := inventory.Here(s, n.store)
+	if len(branches) == 0 || s.Node(n.cluster.ID()) == nil {
+		return nil
+	}
+	owned := s.Owned(n.cluster.ID())
+	for _, branch := range branches {
+		if _, err := n.store.Own(branch, owned...); err != nil {
+			return err
+		}
+	}
+	apart := s.OwnedChunks(n.cluster.ID())
+	for _, branch := range branches {
+		for _, o := range apart {
+			if _, err := n.store.OwnChunk(branch, o.Chunk); err != nil {
+				return err
+			}
+		}
+	}
+	n.repairShards(ctx, s, branches)
+	n.opt.Duties.Report(duty.Maintain, "removing shards that have moved", n.giveUp(ctx, branches, owned, apart, unwanted))
+	if len(branches) < len(s.Branches) {
+		return nil // the rest is still on its way
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(moves)
+	for _, i := range rand.Perm(len(owned)) { // a failure ends the pass, so no shard must always come first
+		shard := owned[i]
+		g.Go(func() error { return n.take(ctx, s, branches, placement.Place{Shard: shard}, s.Map[shard]) })
+	}
+	for _, o := range apart {
+		g.Go(func() error { return n.take(ctx, s, branches, s.ChunkPlace(o.Chunk), o.Assignment) })
+	}
+	return g.Wait()
+}
+
+// coverage is what the store has of a shard or chunk.
+func (n *Replicas) coverage(branch uint32, p placement.Place) chunk.Coverage {
+	if p.Chunk != (placement.Chunk{}) {
+		return n.store.ChunkCoverage(branch, p.Chunk)
+	}
+	return n.store.Coverage(branch, p.Shard)
+}
+
+// giveUp forgets shards and chunks that were taken from this node, after a while.
+func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placement.Shard, apart []fsm.Override, unwanted map[placement.Place]time.Time) (failed error) {
+	keeps := func(p placement.Place) bool {
+		if p.Chunk != (placement.Chunk{}) {
+			return slices.ContainsFunc(apart, func(o fsm.Override) bool { return o.Chunk == p.Chunk })
+		}
+		// A shard goes as a whole: not while a chunk of it is to stay.
+		return slices.Contains(owned, p.Shard) ||
+			slices.ContainsFunc(apart, func(o fsm.Override) bool { return placement.ShardOf(o.Chunk, n.store.Shards()) == p.Shard })
+	}
+	for _, branch := range branches {
+		places := make([]placement.Place, 0, n.store.Shards())
+		for shard := range placement.Shard(n.store.Shards()) {
+			places = append(places, placement.Place{Shard: shard})
+		}
+		for _, c := range n.store.OwnedChunks(branch) {
+			places = append(places, placement.Place{Shard: placement.ShardOf(c, n.store.Shards()), Chunk: c})
+		}
+		for _, p := range places {
+			if keeps(p) || !n.coverage(branch, p).Owned {
+				if keeps(p) {
+					delete(unwanted, p)
+				}
+				continue
+			}
+			since, known := unwanted[p]
+			if !known {
+				unwanted[p] = time.Now()
+				continue
+			}
+			if time.Since(since) < dropAfter {
+				continue
+			}
+			// What this node knows may be old: it was cut off, or has just come back. It may have the only copy by now, so the cluster is asked first.
+			if owns, err := n.ownsNow(ctx, p); err != nil || owns {
+				return failed
+			}
+			if err := n.drop(branch, p); err != nil {
+				failed = fmt.Errorf("%s of branch %d: %w", p, branch, err)
+				continue
+			}
+			n.log.Info("removed local copy after move", "what", p, "branch", branch)
+		}
+	}
+	return failed
+}
+
+// drop removes a shard or chunk from the store.
+func (n *Replicas) drop(branch uint32, p placement.Place) error {
+	if p.Chunk != (placement.Chunk{}) {
+		return n.store.DropChunk(branch, p.Chunk)
+	}
+	if err := n.store.Disown(branch, p.Shard); err != nil {
+		return err
+	}
+	return n.store.DropShard(branch, p.Shard)
+}
+
+// ownsNow tells whether the cluster gave this node a shard or chunk, by all that was agreed on before the call. Without a majority it is an error, soon.
+func (n *Replicas) ownsNow(ctx context.Context, p placement.Place) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, moveEvery)
+	defer cancel()
+	if err := n.cluster.ReadBarrier(ctx); err != nil {
+		return false, err
+	}
+	a := n.cluster.State().Layout().Assignment(p)
+	return a != nil && a.Replica(n.cluster.ID()) != nil, nil
+}
+
+// take brings a shard or chunk here, if it isn't, and says so to the cluster.
+func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32, p placement.Place, a placement.Assignment) error {
+	r, of := a.Replica(n.cluster.ID()), command.OfPlace(p)
+	missing := false
+	for _, branch := range branches {
+		missing = missing || !n.coverage(branch, p).Complete && !n.evictable(branch, p)
+	}
+	if missing && r.Role != placement.Joining && len(a.Serving()) > 1 {
+		// The map says that this node has it: its disk must have lost it. Others may have the rest; until then reads ask them.
+		var refused *cluster.RejectedError
+		_, err := n.cluster.Propose(ctx, &command.LoseReplica{Of: of, Node: n.cluster.ID()})
+		if err != nil && !errors.As(err, &refused) {
+			return err
+		}
+	}
+	if !missing && r.Role != placement.Joining {
+		return nil
+	}
+	for _, branch := range branches {
+		err := n.fetch(ctx, branch, p)
+		if errors.Is(err, errFromStore) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("%s of branch %d: %w", p, branch, err)
+		}
+	}
+	if r.Role != placement.Joining {
+		return nil
+	}
+	if err := n.store.Flush(); err != nil { // what is told must outlive a crash
+		return err
+	}
+	_, err := n.cluster.Propose(ctx, &command.ReplicaReady{Of: of, Node: n.cluster.ID(), Since: r.Since})
+	var refused *cluster.RejectedError
+	if errors.As(err, &refused) {
+		return nil // it is wanted elsewhere now
+	}
+	return err
+}
+
+// fetch makes one branch of a shard or chunk readable on this node. Under a disk budget, what does not fit or is on no
+// other node's disk stays in the object store, as if this node had evicted it.
+func (n *Replicas) fetch(ctx context.Context, branch uint32, p placement.Place) (err error) {
+	have := n.coverage(branch, p)
+	if have.Complete {
+		return nil
+	}
+	if n.opt.Full == nil || !n.opt.Full() {
+		err = n.pull(ctx, branch, p, have.From)
+		if errors.Is(err, errCollected) { // start again at the current LSN, which the other replica's copy reaches
+			if have.From, err = n.ownAnew(branch, p); err == nil {
+				err = n.pull(ctx, branch, p, have.From)
+			}
+		}
+		if !errors.Is(err, errFromStore) || n.opt.Full == nil {
+			return err
+		}
+	}
+	if err := n.awaitBackup(ctx, branch, p); err != nil {
+		return err
+	}
+	// The node that this one replaces will delete its copy.
+	pins, err := n.opt.Verify(ctx, branch, p.Shard, 0, have.From)
+	if err == nil && len(pins) > 0 {
+		err = fmt.Errorf("the object store lacks the pages as of %s, which a clone, branch or kept point needs", pins[0])
+	}
+	return err
+}
+
+// awaitBackup has the other replicas upload a shard until it is evictable here. Only a few shards move at a time, so a
+// join would otherwise wait for many regular uploads.
+func (n *Replicas) awaitBackup(ctx context.Context, branch uint32, p placement.Place) error {
+	var errs []error
+	for _, address := range peer.Replicas(n.cluster, placement.Place{Shard: p.Shard}) {
+		if !n.evictable(branch, p) {
+			errs = append(errs, n.peers.Upload(ctx, address), n.cluster.ReadBarrier(ctx))
+		}
+	}
+	if n.evictable(branch, p) {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("its backup does not reach %s yet", n.coverage(branch, p).From), errors.Join(errs...))
+}
+
+// ownAnew gives up what there is of a shard or chunk and keeps what WAL brings from here on.
+func (n *Replicas) ownAnew(branch uint32, p placement.Place) (pg.LSN, error) {
+	if err := n.drop(branch, p); err != nil {
+		return 0, err
+	}
+	if p.Chunk != (placement.Chunk{}) {
+		return n.store.OwnChunk(branch, p.Chunk)
+	}
+	return n.store.Own(branch, p.Shard)
+}
+
+// errCollected says that a replica has a shard from a later LSN on only than this node has what WAL brought.
+var errCollected = errors.New("the intervening versions were garbage-collected")
+
+// errFromStore says that nobody but the backup has a shard, which is brought from there by itself.
+var errFromStore = errors.New("the shard comes from the backup")
+
+// pull takes a layer of a shard or chunk that reaches from from on from another replica.
+func (n *Replicas) pull(ctx context.Context, branch uint32, p placement.Place, from pg.LSN) error {
+	errs := []error{}
+	start := pg.LSN(0)
+	if n.opt.Start != nil {
+		start = min(n.opt.Start(branch), from)
+	}
+	for _, address := range peer.Replicas(n.cluster, p) {
+		r, err := n.peers.Layer(ctx, address, branch, p, start, from)
+		if err == nil {
+			began := time.Now()
+			layer, err := n.store.ImportLayer(ctx, r)
+			if err == nil {
+				n.log.Info("fetched a replica", "what", p, "branch", branch, "of", address, "from", layer.Lo, "to", layer.Hi, "in", time.Since(began).Round(time.Millisecond))
+				return nil
+			}
+			if errors.Is(err, chunk.ErrNotHere) && layer.Lo > from {
+				err = errors.Join(err, errCollected)
+			}
+			errs = append(errs, err)
+			continue
+		}
+		errs = append(errs, err)
+	}
+	// Others that keep it may have evicted some of it.
+	nowhere := !slices.ContainsFunc(errs, func(err error) bool { return pageapi.CodeOf(err) != pageapi.NotFound })
+	if nowhere && n.opt.Objects != nil && (p.Chunk == (placement.Chunk{}) || n.opt.Full != nil) {
+		return errFromStore
+	}
+	if len(errs) == 0 {
+		return errors.New("no other node has a complete replica")
+	}
+	return errors.Join(errs...)
+}
+
+// evictable reports whether the node has a disk budget, and the backup reaches the versions that the node has itself.
+func (n *Replicas) evictable(branch uint32, p placement.Place) bool {
+	have := n.coverage(branch, p)
+	m, ok := n.cluster.State().Manifest(branch, p.Shard)
+	return n.opt.Full != nil && have.Owned && ok && have.From <= m.LSN
+}

@@ -1,0 +1,52 @@
+package replicate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/peer"
+	"everpage/wal/pg"
+)
+
+// Versions implements chunk.LayerSource: it gets the versions of pages that this node owns but doesn't have yet from other replicas, or from the object store.
+func (n *Replicas) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]chunk.PageVersion, error) {
+	lists, err := n.VersionsFrom(ctx, branch, key, 1, at)
+	if err != nil {
+		return nil, err
+	}
+	return lists[0], nil
+}
+
+// VersionsFrom implements chunk.PagesSource. Other replicas tell the versions of one page.
+func (n *Replicas) VersionsFrom(ctx context.Context, branch uint32, key pg.PageKey, pages int, at pg.LSN) ([][]chunk.PageVersion, error) {
+	began := time.Now()
+	of := n.cluster.State().ChunkPlace(placement.ChunkOf(key, n.store.SegmentBlocks()))
+	var errs []error
+	for _, address := range peer.Replicas(n.cluster, of) {
+		list, here, err := n.peers.Versions(ctx, address, branch, key, at)
+		if err == nil && !here {
+			err = fmt.Errorf("node %s: %w", address, chunk.ErrNotHere)
+		}
+		if err == nil {
+			n.opt.Took(false, time.Since(began))
+			return [][]chunk.PageVersion{list}, nil
+		}
+		errs = append(errs, err)
+	}
+	if n.opt.Objects != nil {
+		lists, err := n.opt.Objects.VersionsFrom(ctx, branch, key, pages, at)
+		if err == nil {
+			n.opt.Took(true, time.Since(began))
+			return lists, nil
+		}
+		errs = append(errs, err)
+	}
+	if len(errs) == 0 {
+		return nil, fmt.Errorf("no other node has %s: %w", of, chunk.ErrNotHere)
+	}
+	return nil, errors.Join(errs...)
+}

@@ -1,0 +1,320 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cluster/pki"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/damage"
+	"everpage/cmd/node/internal/follow"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal"
+	"everpage/wal/pg"
+	"everpage/wal/stream"
+)
+
+// admin is the management service.
+type admin struct {
+	pb.UnimplementedAdminServiceServer
+	n *Services
+}
+
+func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachResponse, error) {
+	resp := &pb.AttachResponse{}
+	switch {
+	case req.DryRun && req.Followed:
+		if req.Conninfo = a.n.cluster.State().Follow.Conninfo; req.Conninfo == "" {
+			return nil, status.Error(codes.FailedPrecondition, "no primary is attached")
+		}
+	case pageapi.Caller(ctx).Role != pki.Owner:
+		var err error
+		if req.Conninfo, err = stream.FromElsewhere(req.Conninfo); err != nil {
+			return nil, adminError(err)
+		}
+	}
+	if req.SourceImplied && a.n.source.ID != "" {
+		if err := follow.RefuseOtherSystem(ctx, a.n.follow, req.Conninfo); err != nil {
+			return nil, adminError(err)
+		}
+	}
+	checks, err := a.n.follow.Preflight(ctx, req.Conninfo)
+	resp.Checks = checksToWire(checks)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	if req.DryRun {
+		if !req.Followed {
+			resp.Checks = append(resp.Checks, checksToWire(follow.DryAttach(ctx, a.n.follow, req.Conninfo, req.NewHistory))...)
+		}
+		return resp, nil
+	}
+	if err := a.n.follow.Attach(ctx, req.Conninfo, req.NewHistory); err != nil {
+		return nil, adminError(withMissing(err, checks))
+	}
+	resp.Recorded = true
+	return resp, nil
+}
+
+// withMissing adds what the preflight found missing: a server with wal_level = minimal, say, refuses us for want of walsenders.
+func withMissing(err error, checks []follow.Check) error {
+	for _, c := range checks {
+		if c.Level == follow.LevelError {
+			err = fmt.Errorf("%w\n%s: %s", err, c.Name, c.Message)
+		}
+	}
+	return err
+}
+
+func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachResponse, error) {
+	d, err := a.n.follow.Detach(ctx, req.Force)
+	if d == nil {
+		return nil, adminError(err)
+	}
+	return &pb.DetachResponse{DroppedSlots: d.Dropped, Sql: d.SQL, Message: d.Message}, adminError(err)
+}
+
+// DropHistory marks history as deleted, or takes that back.
+func (a *admin) DropHistory(ctx context.Context, r *pb.DropHistoryRequest) (*pb.DropHistoryResponse, error) {
+	if !a.n.cluster.State().AllKnow(fsm.SeveralFormat) {
+		return nil, status.Error(codes.FailedPrecondition, "cannot delete history until all nodes run a release that supports it")
+	}
+	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo})
+	return &pb.DropHistoryResponse{}, adminError(err)
+}
+
+// adminError gives the errors of following a primary their codes, from which the command line makes its exit codes.
+func adminError(err error) error {
+	if err == nil {
+		return nil
+	}
+	code := codes.Internal
+	var refused *cluster.RejectedError
+	switch {
+	case errors.Is(err, stream.ErrConninfo):
+		code = codes.InvalidArgument
+	case errors.Is(err, stream.ErrUnreachable), errors.Is(err, stream.ErrStarting), errors.Is(err, context.DeadlineExceeded):
+		code = codes.Unavailable
+	case errors.Is(err, cluster.ErrNoLeader):
+		code = codes.Unavailable
+	case errors.Is(err, follow.ErrState), errors.As(err, &refused):
+		code = codes.FailedPrecondition
+	}
+	return status.Error(code, err.Error())
+}
+
+func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
+	resp := a.n.clusterStatus(ctx)
+	addLeases(resp, a.n.cluster.State(), time.Now())
+	return resp, nil
+}
+
+func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, error) {
+	resp := &pb.InfoResponse{Cluster: a.n.opt.ClusterName, Notes: a.n.walNotes(ctx), Retention: a.n.cluster.State().Kept().String(), Proof: proofToWire(a.n.cluster.State())}
+	for _, b := range a.n.shownBranches() {
+		info, err := a.n.branchInfo(ctx, b)
+		if err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
+		}
+		a.n.backupInfo(ctx, b, info)
+		resp.Branches = append(resp.Branches, info)
+	}
+	return resp, nil
+}
+
+func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, error) {
+	p, _ := n.store.Progress(b)
+	info := &pb.BranchInfo{Number: b, Timeline: p.Timeline, OldestLsn: uint64(n.store.Oldest(b)), NewestLsn: uint64(p.Readable)}
+	h := n.cluster.State().Horizon(b)
+	info.PlannedLsn, info.HorizonLsn = uint64(h.Planned), uint64(h.Applied)
+	if b == n.cluster.State().MainBranch() {
+		info.Alias = "main"
+	}
+	info.Parent, info.ForkLsn = p.Parent, uint64(p.Fork)
+	if at, left := n.cluster.State().MainLeft(b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) { // they have gone with the history that is no longer kept
+		info.LeftLsn = uint64(at)
+	} else if left {
+		list, count, err := lost(ctx, n.store, b, at)
+		if err != nil {
+			return nil, err
+		}
+		info.LeftLsn, info.LostCount = uint64(at), uint64(count)
+		for _, c := range list {
+			info.Lost = append(info.Lost, &pb.LostCommit{Xid: c.XID, TimeUs: int64(c.Time), Lsn: uint64(c.End)})
+		}
+	}
+	if info.Alias != "" && !n.isBranch {
+		info.Damaged = damagedToWire(n.opt.Damage.Found())
+	}
+	if u := p.Unredone; u != nil && u.Metadata != 0 {
+		info.Unproven = append(info.Unproven, "cannot be restored from "+u.Metadata.String()+" on: "+u.Reason)
+	}
+	if p.Unproven != 0 {
+		info.Unproven = append(info.Unproven, "from "+p.Unproven.String()+" on: "+p.UnprovenReason)
+	}
+	if x := n.cluster.State().Branch(b); b != 0 && x != nil {
+		if x.Hole != "" {
+			info.Holes = append(info.Holes, x.Hole)
+		}
+		if x.Dropped > 0 {
+			info.DroppedHours = uint32(max(1, command.DroppedHours+1-x.Dropped))
+		}
+	}
+	if hole := n.cluster.State().Follow.Hole; hole != "" && info.Alias != "" {
+		info.Holes = append(info.Holes, hole)
+	}
+	note, err := n.pages.note(b)
+	if err != nil {
+		return info, nil // an import is under way
+	}
+	info.Major, info.SystemIdentifier = uint32(note.Major), note.SystemIdentifier
+	if info.RestorePoints, err = restorePoints(n.store, b); err != nil {
+		return nil, err
+	}
+	_, first, err := n.store.Neighbours(b, pg.LSN(info.OldestLsn))
+	if err != nil {
+		return nil, err
+	}
+	last, _, err := n.store.Neighbours(b, p.Readable)
+	if err != nil {
+		return nil, err
+	}
+	if first != nil {
+		t := int64(first.Time)
+		info.OldestTimeUs = &t
+	}
+	if last != nil {
+		t := int64(last.Time)
+		info.NewestTimeUs = &t
+	}
+	return info, nil
+}
+
+// Repair has WAL read again, and tells what can't be read.
+func (a *admin) Repair(ctx context.Context, r *pb.RepairRequest) (*pb.RepairResponse, error) {
+	from, err := a.n.opt.Damage.Repair(ctx, r.DryRun)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	list, err := a.n.opt.Damage.Look(ctx)
+	if err != nil {
+		return nil, adminError(err)
+	}
+	return &pb.RepairResponse{FromLsn: uint64(from), Relations: damagedToWire(list), Unredone: a.n.follow.Status().Unredone}, nil
+}
+
+func damagedToWire(list []damage.Relation) (out []*pb.DamagedRelation) {
+	for _, r := range list {
+		out = append(out, &pb.DamagedRelation{Path: r.Path, Name: pg.Text(r.Name), Pages: uint64(r.Pages), SinceLsn: uint64(r.Since), Reason: r.Reason})
+	}
+	return out
+}
+
+const (
+	tailPiece = 64 << 10 // of WAL that one message of ReadTail has
+	walMemory = 1 << 20  // that a call takes which reads WAL files
+)
+
+func (a *admin) ReadTail(req *pb.ReadTailRequest, s pb.AdminService_ReadTailServer) error {
+	if err := a.n.refuseWAL(req.Branch); err != nil {
+		return err
+	}
+	tail, err := a.n.follow.Tail(s.Context(), req.Branch, pg.LSN(req.Lsn))
+	if err != nil {
+		return status.Error(codes.NotFound, err.Error())
+	}
+	if err := s.Send(&pb.ReadTailResponse{LastLsn: uint64(tail.Last), EndLsn: uint64(tail.End)}); err != nil {
+		return err
+	}
+	for piece := range slices.Chunk(tail.Data, tailPiece) {
+		if err := s.Send(&pb.ReadTailResponse{Data: piece}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWALFileServer) error {
+	fail := func(err error) error {
+		switch {
+		case err == nil || status.Code(err) != codes.Unknown:
+			return err
+		case errors.Is(err, follow.ErrNoWAL):
+			return status.Error(codes.NotFound, err.Error())
+		case errors.Is(err, follow.ErrNotHeard):
+			return status.Error(codes.OutOfRange, err.Error())
+		case errors.Is(err, follow.ErrNotHere):
+			return status.Error(codes.Unavailable, err.Error())
+		}
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
+	if err := a.n.refuseWAL(req.Branch); err != nil { // not NotFound, which would end a recovery early
+		return status.Error(codes.FailedPrecondition, status.Convert(err).Message())
+	}
+	files := follow.Files{Follower: a.n.follow}
+	if tli, err := wal.ParseHistoryName(req.Name); err == nil {
+		b, err := files.History(req.Branch, tli)
+		if err != nil {
+			return fail(err)
+		}
+		return s.Send(&pb.ReadWALFileResponse{Data: b})
+	}
+	release, err := pageapi.Hold(s.Context(), walMemory)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if req.FromLsn != 0 {
+		return fail(files.Part(s.Context(), req.Branch, req.Name, pg.LSN(req.FromLsn), func(at pg.LSN, piece []byte) error {
+			return s.Send(&pb.ReadWALFileResponse{AtLsn: uint64(at), Data: piece})
+		}))
+	}
+	var abandoned uint32
+	if req.Branch == 0 {
+		abandoned = files.Abandoned(req.Name)
+	}
+	return fail(files.Segment(s.Context(), req.Branch, req.Name, func(end pg.LSN, piece []byte) error {
+		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned})
+	}))
+}
+
+func (a *admin) Check(_ *pb.CheckRequest, s pb.AdminService_CheckServer) error {
+	var sendErr error
+	broken := false
+	walked, err := a.n.store.Check(s.Context(), func(v chunk.Violation) {
+		if broken = true; sendErr == nil {
+			sendErr = s.Send(&pb.CheckResponse{Violation: v.Key + " at " + v.LSN.String() + ": " + v.Text})
+		}
+	})
+	if err := errors.Join(err, sendErr); err != nil {
+		return status.Error(codes.Internal, err.Error())
+	}
+	if broken {
+		// What of it is corrupt pages is looked for shard by shard, so that it is repaired.
+		for _, branch := range a.n.store.Branches() {
+			if err := a.n.store.Scrub(s.Context(), branch, func(shard placement.Shard, err error) {
+				if sendErr == nil {
+					sendErr = s.Send(&pb.CheckResponse{Violation: fmt.Sprintf("shard %d of branch %d is corrupt: %v; "+
+						"it will be fetched again from another replica or the object store, if one of them has it", shard, branch, err)})
+				}
+			}); err != nil {
+				return status.Error(codes.Internal, err.Error())
+			}
+		}
+		if sendErr != nil {
+			return status.Error(codes.Internal, sendErr.Error())
+		}
+	}
+	return s.Send(&pb.CheckResponse{Done: true, Keys: walked.Keys, Bytes: walked.Bytes})
+}

@@ -1,0 +1,264 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/objectstore"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// backupService answers what the commands around the store ask.
+type backupService struct {
+	pb.UnimplementedBackupServiceServer
+	n *Services
+}
+
+func (s *backupService) objects() (*objectstore.Objects, error) {
+	if s.n.objects == nil {
+		return nil, status.Error(codes.FailedPrecondition, "this node has no object store; start it with --store")
+	}
+	return s.n.objects, nil
+}
+
+// storeStatus gives the errors of a store their codes.
+func storeStatus(err error) error {
+	code := codes.Internal
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, store.ErrUnavailable), errors.Is(err, store.ErrThrottled):
+		code = codes.Unavailable
+	case errors.Is(err, store.ErrAuth):
+		code = codes.PermissionDenied
+	case errors.Is(err, backup.ErrNotLeader), errors.Is(err, backup.ErrTaken), errors.Is(err, store.ErrKey), errors.Is(err, store.ErrUnsupported), errors.Is(err, store.ErrArchived):
+		code = codes.FailedPrecondition
+	}
+	return status.Error(code, err.Error())
+}
+
+func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.BackupsResponse, error) {
+	b, err := s.objects()
+	if err != nil {
+		return nil, err
+	}
+	resp := &pb.BackupsResponse{Store: b.Store.String()}
+	if st, ok := s.n.follow.Archive(); ok {
+		resp.Archive = &pb.WalArchive{BeginLsn: uint64(st.Begin), EndLsn: uint64(st.End), LagBytes: st.Lag()}
+		for _, g := range st.Gaps {
+			resp.Archive.Gaps = append(resp.Archive.Gaps, g.String())
+		}
+		if st.Err != nil {
+			resp.Archive.Error = st.Err.Error()
+		}
+	}
+	up := b.Uploader.Status()
+	if up.Err != nil {
+		resp.Error = up.Err.Error()
+	}
+	if !up.Last.IsZero() {
+		resp.LastUploadUs = up.Last.UnixMicro()
+	}
+	var at pg.LSN
+	if resp.LagBytes, at = b.Lag(); resp.LagBytes > 0 {
+		resp.LagSeconds = s.n.lagSeconds(s.n.cluster.State().MainBranch(), at)
+	}
+	resp.Retention, resp.LocalBytes = s.n.cluster.State().Kept().String(), s.n.store.Stats().DiskBytes
+	if a := resp.Archive; a != nil && a.LagBytes > 0 {
+		a.LagSeconds = s.n.lagSeconds(s.n.cluster.State().MainBranch(), pg.LSN(a.EndLsn))
+	}
+	left, ferr := b.Restorer.Status()
+	if resp.ShardsToRestore = uint32(left); ferr != nil {
+		resp.RestoreError = ferr.Error()
+	}
+	u := b.Store.Usage()
+	resp.Usage = &pb.StoreUsage{
+		Puts: u.Puts, Gets: u.Gets, Stats: u.Stats, Deletes: u.Deletes, Lists: u.Lists, Failures: u.Failures, UploadedBytes: u.Uploaded, DownloadedBytes: u.Downloaded,
+	}
+	// How far behind the store is must be told above all when the store is away.
+	listCtx, cancel := context.WithTimeout(ctx, manifestsWait)
+	defer cancel()
+	list, err := b.Source.Manifests(listCtx, b.Branches(), s.n.store.Shards())
+	if err != nil {
+		resp.Error = joinText(resp.Error, "could not list the object store: "+err.Error())
+	}
+	for _, m := range backup.Summarize(list) {
+		resp.ObjectBytes += uint64(m.Bytes)
+		m.Oldest = max(m.Oldest, s.n.store.Oldest(m.Branch))
+		resp.Branches = append(resp.Branches, &pb.BranchBackup{
+			Branch: m.Branch, OldestLsn: uint64(m.Oldest), NewestLsn: uint64(m.Newest), Shards: uint32(m.Shards), Layers: uint64(m.Layers), Bytes: uint64(m.Bytes),
+		})
+	}
+	return resp, nil
+}
+
+// manifestsWait bounds how long a status waits for manifests that aren't known here.
+const manifestsWait = 5 * time.Second
+
+func joinText(a, b string) string {
+	if a == "" {
+		return b
+	}
+	return a + "; " + b
+}
+
+func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest) (*pb.BackupsResponse, error) {
+	b, err := s.objects()
+	if err != nil {
+		return nil, err
+	}
+	if err := b.Backend.CheckPresent(ctx); errors.Is(err, backup.ErrEmptyStore) {
+		if !req.Rebuild {
+			return nil, storeStatus(err)
+		}
+		for _, n := range s.n.clusterStatus(ctx).Nodes {
+			if h := n.GetHealth().GetStore(); n.Alive && (h == nil || h.BackupSeen) {
+				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still rely on the lost backup; restart it with this release and the same --store, then try again", n.Name)
+			}
+		}
+	}
+	upload := b.UploadNow
+	if req.Rebuild {
+		upload = b.Rebuild
+	}
+	if err := upload(ctx); err != nil {
+		if st, _ := s.n.follow.Archive(); st.Err != nil && !errors.As(err, new(*store.Error)) {
+			err = fmt.Errorf("%w: WAL is not being archived: %v", err, st.Err)
+		}
+		return nil, storeStatus(err)
+	}
+	return s.Backups(ctx, nil)
+}
+
+// collectStore deletes in the store, or tells what would go. The node must lead.
+func (s *backupService) collectStore(ctx context.Context, dryRun bool) (*pb.CollectGarbageResponse, error) {
+	b, err := s.objects()
+	if err != nil {
+		return nil, err
+	}
+	removed, err := b.Collector().Collect(ctx, dryRun)
+	resp := &pb.CollectGarbageResponse{Done: err == nil, Store: true}
+	for _, i := range removed {
+		resp.Objects = append(resp.Objects, i.Name)
+		resp.Bytes += uint64(i.Size)
+	}
+	return resp, storeStatus(err)
+}
+
+func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupService_VerifyBackupServer) error {
+	b, err := s.objects()
+	if err != nil {
+		return err
+	}
+	ctx := out.Context()
+	var sendErr, saveErr error
+	problems := 0
+	report := func(problem string) {
+		if problems++; problems == 1 { // recorded at once, in case the run is interrupted
+			saveErr = duty.SaveVerification(s.n.opt.Data, problem)
+		}
+		if sendErr == nil {
+			sendErr = out.Send(&pb.VerifyBackupResponse{Problem: problem})
+		}
+	}
+	note := func(text string) {
+		if sendErr == nil {
+			sendErr = out.Send(&pb.VerifyBackupResponse{Note: text})
+		}
+	}
+	scrub := &backup.Scrub{
+		Store: b.Store, Registry: b.Registry, Branches: b.Branches(), Shards: s.n.store.Shards(), ID: b.MainWAL(), Grace: s.n.opt.Grace, Report: report, Note: note,
+	}
+	for _, w := range b.WAL() {
+		if w.ID != scrub.ID {
+			scrub.Others = append(scrub.Others, w.ID)
+		}
+	}
+	root, err := backup.ReadRoot(ctx, b.Store)
+	switch {
+	case err == nil && len(root.Branches) == 0:
+		report("root: the object store has no backup of this source yet")
+	case err == nil:
+		scrub.Root = root
+	case store.Temporary(err) && !errors.Is(err, backup.ErrNoRoot):
+		return storeStatus(err)
+	default:
+		report("root: " + err.Error())
+	}
+	if err := errors.Join(scrub.Run(ctx), sendErr); err != nil {
+		return storeStatus(err)
+	}
+	for _, branch := range s.n.store.Branches() {
+		if err := s.n.store.Scrub(ctx, branch, func(shard placement.Shard, err error) {
+			report(fmt.Sprintf("corrupt: shard %d of branch %d on the disk of node %s: %v; "+
+				"it will be fetched again from another replica or the object store", shard, branch, s.n.opt.Node, err))
+		}); err != nil {
+			return storeStatus(err)
+		}
+	}
+	if err := chunk.ScrubUnsharded(ctx, s.n.store, func(branch uint32, err error) {
+		if named := s.n.cluster.State().Named.Number(branch); named != nil {
+			report(fmt.Sprintf("corrupt: branch %q on the disk of node %s: %v; "+
+				"reset or remove the branch, or start the node on an empty data directory, with --recover if it is the only node", named.Name, s.n.opt.Node, err))
+		}
+	}); err != nil {
+		return storeStatus(err)
+	}
+	b.ReplaceNamed(ctx, scrub.Corrupt, func(name string, err error) {
+		if err != nil {
+			report(fmt.Sprintf("could not upload branch %q again: %v", name, err))
+		} else {
+			note(fmt.Sprintf("branch %q was uploaded again", name))
+		}
+	})
+	pages, err := b.CompareSample(ctx, report)
+	if err := errors.Join(err, sendErr); err != nil {
+		return storeStatus(err)
+	}
+	if problems == 0 {
+		saveErr = duty.SaveVerification(s.n.opt.Data, "")
+	}
+	if saveErr != nil {
+		return storeStatus(fmt.Errorf("could not record the result: %w", saveErr))
+	}
+	return out.Send(&pb.VerifyBackupResponse{Done: true, Objects: uint64(scrub.Objects), Bytes: uint64(scrub.Bytes), Layers: uint64(scrub.Layers), Pages: uint64(pages)})
+}
+
+// ProbeStore tells whether this node reaches the store, and may write there.
+func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreRequest) (*pb.ProbeStoreResponse, error) {
+	b, err := s.objects()
+	if err != nil {
+		return nil, err
+	}
+	p, _ := s.n.store.Progress(s.n.cluster.State().MainBranch())
+	resp := &pb.ProbeStoreResponse{ReadableLsn: uint64(p.Readable), Examined: req.Examine}
+	if req.Examine {
+		problems, err := b.Backend.Examine(ctx)
+		if err != nil {
+			return nil, storeStatus(err)
+		}
+		resp.Problems = problemsToWire(problems)
+		if slices.ContainsFunc(problems, func(p store.Problem) bool { return !p.Warning }) {
+			return resp, nil // an error below would hide them
+		}
+	}
+	if err := b.Owner.Check(ctx); err != nil {
+		return nil, storeStatus(err)
+	}
+	if _, err := backup.Probe(ctx, b.Store, s.n.cluster.ID()); err != nil {
+		return nil, storeStatus(err)
+	}
+	return resp, nil
+}

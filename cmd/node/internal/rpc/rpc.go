@@ -1,0 +1,116 @@
+// Package rpc answers clients, administrators and other nodes over gRPC, from the parts of a node. Protobuf messages are made and read here, and in package peer, which asks.
+package rpc
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"everpage/chunk"
+	"everpage/cluster"
+	"everpage/cluster/fsm"
+	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/damage"
+	"everpage/cmd/node/internal/diskcache"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/inventory"
+	"everpage/cmd/node/internal/keys"
+	"everpage/cmd/node/internal/latest"
+	"everpage/cmd/node/internal/named"
+	"everpage/cmd/node/internal/objectstore"
+	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/retention"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// Options are the parts of one source on a node.
+type Options struct {
+	Node, ClusterName, Version string
+	Started                    time.Time
+	Data, Spool                string        // directories
+	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
+	Grace                      time.Duration // how old an object of the object store must be that is garbage
+
+	Server    *Server
+	Cluster   *cluster.Cluster
+	Store     *chunk.Store
+	Peers     *peer.Peers
+	Follower  *follow.Follower
+	Named     *named.Keeper
+	Retention *retention.Retention
+	Usage     *inventory.Usage
+	Damage    *damage.Inspector
+	Objects   *objectstore.Objects // nil: there is no object store
+	Cache     *diskcache.Cache     // nil: the node may take what it needs on disk
+	Trimmer   *diskcache.Trimmer   // nil: there is no object store
+	Keys      *keys.Keys
+	Log       *slog.Logger
+	Duties    *duty.Board
+}
+
+// Services answer the calls about one source. Those of the default source also answer the calls about the whole cluster.
+type Services struct {
+	opt        Options
+	source     fsm.SourceInfo // only its name and ID are current
+	cluster    *cluster.Cluster
+	store      *chunk.Store
+	peers      *peer.Peers
+	follow     *follow.Follower
+	retention  *retention.Retention
+	objects    *objectstore.Objects
+	pages      *pages
+	pageServer *pageapi.Server
+	began      time.Time      // when the node was ready to answer, which may be long after its start
+	latest     *latest.Waiter // nil in the view of a named branch
+	saver      leaseSaver
+	inspectors atomic.Int32 // see Inspect
+
+	isBranch bool      // they are the view of a named branch, whose name source has
+	parent   *Services // of such a view
+	views    branchViews
+}
+
+// New answers nothing until it is added to the Server.
+func New(opt Options) *Services {
+	n := newServices(opt)
+	n.latest = latest.New(n.store, n.cluster.State, n.follow.RecordEnd, opt.Log)
+	n.pages.maps = new(atomic.Pointer[placement.Map])
+	n.Refresh(n.cluster.State())
+	return n
+}
+
+func newServices(opt Options) *Services {
+	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
+		source: opt.Cluster.State().Source, began: time.Now()}
+	b := branches{n.cluster}
+	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, settle: n.settle, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
+		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask, catchUp: n.catchUp}
+	if opt.Objects != nil {
+		n.pages.backup = opt.Objects.Source
+	}
+	n.pages.read = func(key pg.PageKey, at pg.LSN) {
+		opt.Usage.Read(key)
+		if opt.Cache != nil {
+			opt.Cache.Read(key, at)
+		}
+	}
+	n.pageServer = pageapi.NewServer(n.pages).WithLeases(leases{n}).WithCluster(fingerprints{n})
+	return n
+}
+
+// Refresh tells clients what the cluster agreed on.
+func (n *Services) Refresh(s *cluster.State) { n.pages.maps.Store(s.ClientMap()) }
+
+// Parts are the parts that the Services answer from.
+func (n *Services) Parts() Options { return n.opt }
+
+// Run records new leases in the object store until ctx ends.
+func (n *Services) Run(ctx context.Context) error {
+	if n.objects != nil {
+		n.saver.run(ctx, n.cluster, n.objects, n.opt.Duties)
+	}
+	return nil
+}

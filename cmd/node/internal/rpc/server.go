@@ -1,0 +1,80 @@
+package rpc
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"everpage/cluster"
+	"everpage/cluster/link"
+	"everpage/cmd/node/internal/peer"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/pageapi/quota"
+)
+
+// Server accepts a node's connections, and routes each call to the Services of its source.
+type Server struct {
+	cluster   *cluster.Cluster
+	door      *link.Door
+	log       *slog.Logger
+	strangers *slog.Logger // for what anybody can cause
+	clients   *quota.Quota
+	hosted    hosted
+	// forwarding has connections of its own, because a node closes one on which responses remain unread.
+	forwarding *peer.Peers
+}
+
+// NewServer answers nothing until it is served. The Services of the default source must be added before that.
+func NewServer(c *cluster.Cluster, door *link.Door, log *slog.Logger) *Server {
+	return &Server{cluster: c, door: door, log: log, strangers: quota.Log(log), clients: quota.New(pageapi.DefaultLimits())}
+}
+
+// Clients tells what clients have in use.
+func (s *Server) Clients() quota.Usage { return s.clients.Usage() }
+
+// services are the gRPC services of a node, each with its implementation for one source.
+var services = []struct {
+	desc *grpc.ServiceDesc
+	of   func(*Services) any
+}{
+	{&pb.PageService_ServiceDesc, func(n *Services) any { return n.pageServer }},
+	{&pb.AdminService_ServiceDesc, func(n *Services) any { return &admin{n: n} }},
+	{&pb.BackupService_ServiceDesc, func(n *Services) any { return &backupService{n: n} }},
+	{&pb.BranchService_ServiceDesc, func(n *Services) any { return &branchService{n: n} }},
+	{&pb.NodeService_ServiceDesc, func(n *Services) any { return &nodeService{n: n} }},
+}
+
+// stopWait is how long requests under way may take when the node stops.
+const stopWait = 2 * time.Second
+
+// Serve answers on all listeners until ctx ends.
+func (s *Server) Serve(ctx context.Context, listeners []net.Listener) error {
+	home := s.hosted.get("").services
+	s.forwarding = home.peers.Separate()
+	defer s.forwarding.Close()
+	options := pageapi.ServerOptionsWith(ctx, home.pageServer.WithSources(s.routePages), s.clients, s.door, s.audit)
+	g := grpc.NewServer(append(options, grpc.ChainUnaryInterceptor(s.routeUnary), grpc.ChainStreamInterceptor(s.routeStream))...)
+	for _, service := range services {
+		g.RegisterService(service.desc, service.of(home))
+	}
+	served := make(chan error, len(listeners))
+	for _, l := range listeners {
+		go func() { served <- g.Serve(l) }()
+	}
+	select {
+	case err := <-served:
+		return err
+	case <-ctx.Done():
+	}
+	hard := time.AfterFunc(stopWait, g.Stop)
+	defer hard.Stop()
+	g.GracefulStop()
+	for range listeners {
+		<-served
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,33 @@
+package rpc
+
+import (
+	"context"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"everpage/cluster/command"
+	"everpage/cluster/pki"
+	"everpage/cmd/node/internal/follow"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/stream"
+)
+
+// AddSource implements pb.AdminServiceServer.
+func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.AttachResponse, error) {
+	err := command.CheckSourceName(req.Name)
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	if pageapi.Caller(ctx).Role != pki.Owner {
+		if req.Conninfo, err = stream.FromElsewhere(req.Conninfo); err != nil {
+			return nil, adminError(err)
+		}
+	}
+	checks, err := follow.AddSource(ctx, a.n.follow, req.Name, req.Conninfo, req.DryRun)
+	if err != nil {
+		return nil, adminError(withMissing(err, checks))
+	}
+	return &pb.AttachResponse{Checks: checksToWire(checks), Recorded: !req.DryRun}, nil
+}
