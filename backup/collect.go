@@ -74,7 +74,7 @@ func takeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 			}
 			m, err := ReadManifest(ctx, s, c.Ref)
 			if err != nil {
-				return nil, fmt.Errorf("manifest of shard %d of branch %d: %w", shard, b, err)
+				return nil, fmt.Errorf("manifest of shard %d of lineage %d: %w", shard, b, err)
 			}
 			inv.Lists = append(inv.Lists, m)
 			inv.read[c.Ref] = true
@@ -153,7 +153,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 			inv.Needed[ref.Object] = true
 			m, err := ReadManifest(ctx, s, have.Ref)
 			if err != nil {
-				return fmt.Errorf("manifest of shard %d of branch %d in the newest root: %w", have.Shard, b.Branch, err)
+				return fmt.Errorf("manifest of shard %d of lineage %d in the newest root: %w", have.Shard, b.Branch, err)
 			}
 			inv.Rooted = append(inv.Rooted, m)
 			for _, l := range m.all() {

@@ -62,7 +62,7 @@ func (u *Uploader) renewImages(ctx context.Context) (failed error) {
 		}
 		for _, shard := range u.tended(branch) {
 			if err := u.renewImage(ctx, shardKey{branch, shard}, at); err != nil && ctx.Err() == nil {
-				failed = fmt.Errorf("shard %d of branch %d: %w", shard, branch, err)
+				failed = fmt.Errorf("shard %d of lineage %d: %w", shard, branch, err)
 			}
 		}
 	}

@@ -62,7 +62,7 @@ func (x *merges) mergeOnce(ctx context.Context, branch uint32, shards []placemen
 		}
 		c, fewer, err := x.mergeShard(ctx, g, shardKey{branch, shard})
 		if err != nil {
-			failed = fmt.Errorf("shard %d of branch %d: %w", shard, branch, err)
+			failed = fmt.Errorf("shard %d of lineage %d: %w", shard, branch, err)
 			if ctx.Err() != nil || isUnavailable(err) {
 				return nil, failed
 			}

@@ -125,7 +125,7 @@ func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (
 		}
 		for _, shard := range b.Manifests {
 			if shard.LSN < m.Hi {
-				return nil, fmt.Errorf("the backup of branch %d is incomplete: shard %d ends at %s, but the metadata ends at %s", b.Branch, shard.Shard, shard.LSN, m.Hi)
+				return nil, fmt.Errorf("the backup of lineage %d is incomplete: shard %d ends at %s, but the metadata ends at %s", b.Branch, shard.Shard, shard.LSN, m.Hi)
 			}
 		}
 		var parts []io.Reader

@@ -118,7 +118,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	var errs []error
 	for _, b := range u.opt.History.Branches() {
 		if err := u.branch(ctx, b); err != nil {
-			errs = append(errs, fmt.Errorf("branch %d: %w", b, err))
+			errs = append(errs, fmt.Errorf("lineage %d: %w", b, err))
 		}
 	}
 	failed := errors.Join(errs...)
@@ -259,7 +259,7 @@ func (s *schedule) awaitArchive(ctx context.Context) error {
 		s.opt.Hurry()
 		for b, at := range want {
 			if time.Now().After(end) {
-				return fmt.Errorf("the archived WAL of branch %d ends at %s; a backup up to %s is waiting for more WAL", b, s.opt.Archived(b), at)
+				return fmt.Errorf("the archived WAL of lineage %d ends at %s; a backup up to %s is waiting for more WAL", b, s.opt.Archived(b), at)
 			}
 		}
 		select {

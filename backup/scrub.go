@@ -68,7 +68,7 @@ func (s *Scrub) Run(ctx context.Context) error {
 	}
 	for _, m := range inv.Lists {
 		if m.Hi < resume[m.Branch] {
-			s.Report(fmt.Sprintf("hole: shard %d of branch %d ends at %s, but the metadata ends at %s", m.Shard, m.Branch, m.Hi, resume[m.Branch]))
+			s.Report(fmt.Sprintf("hole: shard %d of lineage %d ends at %s, but the metadata ends at %s", m.Shard, m.Branch, m.Hi, resume[m.Branch]))
 		}
 	}
 	// The WAL is held against what is there now: what lay before was collected since.
@@ -163,7 +163,7 @@ func (s *Scrub) layer(ctx context.Context, l Layer) error {
 
 func (s *Scrub) corrupt(m *Manifest, l Layer, err error) {
 	s.Corrupt = append(s.Corrupt, l.Object)
-	s.Report(fmt.Sprintf("corrupt: layer of shard %d of branch %d from %s to %s in %s at %d: %v", m.Shard, m.Branch, l.Lo, l.Hi, l.Object, l.Offset, err))
+	s.Report(fmt.Sprintf("corrupt: layer of shard %d of lineage %d from %s to %s in %s at %d: %v", m.Shard, m.Branch, l.Lo, l.Hi, l.Object, l.Offset, err))
 }
 
 func (s *Scrub) wal(ctx context.Context, resume map[uint32]pg.LSN) error {
@@ -190,7 +190,7 @@ func (s *Scrub) wal(ctx context.Context, resume map[uint32]pg.LSN) error {
 		}
 		for b, at := range resume {
 			if end := inv.End(root.History, s.ID.SegmentSize.Floor(at)); end < at {
-				s.Report(fmt.Sprintf("hole: the WAL of branch %d ends at %s, but a recovery starts replay at %s", b, end, at))
+				s.Report(fmt.Sprintf("hole: the WAL of lineage %d ends at %s, but a recovery starts replay at %s", b, end, at))
 			}
 		}
 	}

@@ -95,7 +95,7 @@ func TestScrubAfterFailover(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		check("hole: the WAL of branch 2 ends at 0/100000, but a recovery starts replay at " + at.String())
+		check("hole: the WAL of lineage 2 ends at 0/100000, but a recovery starts replay at " + at.String())
 	})
 }
 

@@ -115,7 +115,7 @@ func (s *Source) firstScan() bool {
 func (s *Source) manifest(ctx context.Context, key shardKey) (*Manifest, error) {
 	current := s.registry.Current(key.branch, key.shard)
 	if current.Ref == "" {
-		return nil, fmt.Errorf("shard %d of branch %d was never backed up", key.shard, key.branch)
+		return nil, fmt.Errorf("shard %d of lineage %d was never backed up", key.shard, key.branch)
 	}
 	s.mu.Lock()
 	m, ref := s.manifests[key], s.refs[key]
@@ -128,7 +128,7 @@ func (s *Source) manifest(ctx context.Context, key shardKey) (*Manifest, error) 
 		return nil, err
 	}
 	if m.Branch != key.branch || m.Shard != key.shard {
-		return nil, &store.Error{Op: "get", Name: current.Ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of branch %d", m.Shard, m.Branch)}
+		return nil, &store.Error{Op: "get", Name: current.Ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of lineage %d", m.Shard, m.Branch)}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -196,7 +196,7 @@ func (u *Uploader) manifest(ctx context.Context, key shardKey, ref string) (*Man
 		return nil, err
 	}
 	if m.Branch != key.branch || m.Shard != key.shard {
-		return nil, &store.Error{Op: "get", Name: ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of branch %d", m.Shard, m.Branch)}
+		return nil, &store.Error{Op: "get", Name: ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of lineage %d", m.Shard, m.Branch)}
 	}
 	u.known[key], u.refs[key] = m, ref
 	return m, nil

@@ -47,7 +47,7 @@ func (v *Verifier) Verify(ctx context.Context, branch uint32, shard placement.Sh
 	key := shardKey{branch, shard}
 	ref := v.Source.registry.Current(branch, shard).Ref
 	if ref == "" {
-		return nil, fmt.Errorf("shard %d of branch %d was never backed up", shard, branch)
+		return nil, fmt.Errorf("shard %d of lineage %d was never backed up", shard, branch)
 	}
 	m, err := ReadManifest(ctx, v.Store, ref) // not from memory: the object store may have lost everything since
 	if err != nil {
@@ -55,7 +55,7 @@ func (v *Verifier) Verify(ctx context.Context, branch uint32, shard placement.Sh
 	}
 	oldest := max(needs.After, needs.Horizon)
 	if m.Branch != branch || m.Shard != shard || len(m.Layers) == 0 || m.Lo() > oldest || m.Hi < needs.To {
-		return nil, fmt.Errorf("the backup of shard %d of branch %d covers %s to %s, which does not include %s to %s",
+		return nil, fmt.Errorf("the backup of shard %d of lineage %d covers %s to %s, which does not include %s to %s",
 			shard, branch, m.Lo(), m.Hi, oldest, needs.To)
 	}
 	if err := v.readBack(ctx, key, m, needs); err != nil {
@@ -95,7 +95,7 @@ func (v *Verifier) readBack(ctx context.Context, key shardKey, m *Manifest, need
 		r := newLayerReader(ctx, v.Store, l)
 		_, err := io.Copy(io.Discard, r)
 		if r.close(); err != nil {
-			err = fmt.Errorf("layer of shard %d of branch %d from %s to %s: %w", m.Shard, m.Branch, l.Lo, l.Hi, err)
+			err = fmt.Errorf("layer of shard %d of lineage %d from %s to %s: %w", m.Shard, m.Branch, l.Lo, l.Hi, err)
 			if errors.Is(err, store.ErrCorrupt) {
 				known.corrupt, known.err, known.at = l, err, time.Now()
 			}

@@ -152,7 +152,7 @@ func (s *Store) Wait(ctx context.Context, branch uint32, lsn pg.LSN) error {
 		if p := b.current(); p != nil {
 			at = p.Readable
 		}
-		return fmt.Errorf("waiting for %s on branch %d, which has reached %s: %w", lsn, branch, at, ctx.Err())
+		return fmt.Errorf("waiting for %s on lineage %d, which has reached %s: %w", lsn, branch, at, ctx.Err())
 	}
 }
 
@@ -303,12 +303,12 @@ func (s *Store) sweep() error {
 	err = it.Error()
 	done()
 	if err != nil {
-		s.log.Warn("could not scan for leftover branches", "err", err) // reads and Check will tell
+		s.log.Warn("could not scan for leftover lineages", "err", err) // reads and Check will tell
 		return nil
 	}
 	for _, b := range orphans {
 		if err := s.dropBranch(b); err != nil {
-			return fmt.Errorf("could not remove the remains of branch %d: %w", b, err)
+			return fmt.Errorf("could not remove the remains of lineage %d: %w", b, err)
 		}
 		s.branches.Delete(b)
 	}
@@ -325,12 +325,12 @@ func (s *Store) DropBranch(branch uint32) error {
 	}
 	if b.writing || b.dropped {
 		s.mu.Unlock()
-		return fmt.Errorf("could not drop branch %d: it is %w", branch, ErrBusy)
+		return fmt.Errorf("could not drop lineage %d: it is %w", branch, ErrBusy)
 	}
 	for _, f := range s.lines() {
 		if f.parent == branch {
 			s.mu.Unlock()
-			return fmt.Errorf("could not drop branch %d: %w: a branch forked from it at %s", branch, ErrBusy, f.at)
+			return fmt.Errorf("could not drop lineage %d: %w: a lineage forked from it at %s", branch, ErrBusy, f.at)
 		}
 	}
 	b.dropped = true // no writer, no reader from here on
@@ -345,7 +345,7 @@ func (s *Store) DropBranch(branch uint32) error {
 	if err != nil {
 		b.dropped = false
 		b.progress.Store(old)
-		return fmt.Errorf("could not drop branch %d: %w", branch, err)
+		return fmt.Errorf("could not drop lineage %d: %w", branch, err)
 	}
 	s.branches.Delete(branch)
 	s.relate(0, nil)

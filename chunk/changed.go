@@ -68,14 +68,14 @@ func (s *Store) ChangedBlocks(ctx context.Context, q ChangeQuery, fn func(file p
 func (s *Store) checkRange(branch uint32, after, at pg.LSN) error {
 	for p := s.branch(branch).current(); p != nil; p = s.branch(p.Parent).current() {
 		if after < p.Consistent || at > p.Fork && max(after, p.Fork) < p.Horizon {
-			return fmt.Errorf("branch %d from %s: %w: the oldest readable LSN is %s", branch, after, ErrBelowHorizon, max(p.Consistent, p.Horizon))
+			return fmt.Errorf("lineage %d from %s: %w: the oldest readable LSN is %s", branch, after, ErrBelowHorizon, max(p.Consistent, p.Horizon))
 		}
 		if after >= p.Fork {
 			return nil
 		}
 		at = min(at, p.Fork)
 	}
-	return fmt.Errorf("branch %d, or the branch that it forked from: %w", branch, ErrNoBranch)
+	return fmt.Errorf("lineage %d, or the lineage that it forked from: %w", branch, ErrNoBranch)
 }
 
 // changeSearch is one call of Store.ChangedBlocks.

@@ -159,11 +159,11 @@ func (c *checker) visit(it iterator) {
 	c.walked.Bytes += uint64(len(key) + len(v))
 	high, known := c.high[p.Branch()]
 	if !known {
-		c.violation(lsn, "belongs to a branch that has no progress record")
+		c.violation(lsn, "belongs to a lineage that has no progress record")
 		return
 	}
 	if p.Class() < format.ClassProgress && lsn > high {
-		c.violation(lsn, "is beyond the last LSN of its branch, %s", high)
+		c.violation(lsn, "is beyond the last LSN of its lineage, %s", high)
 	}
 	o := &openPack{}
 	n := 0
@@ -363,7 +363,7 @@ func (c *checker) endSize() {
 	if f, ok := c.r.lines[c.p.Branch()]; ok {
 		var err error
 		if older, err = c.r.sizeAt(c.p.Branch(), c.p.PageKey().RelFork, f.at); err != nil {
-			c.violation(f.at, "could not read its fork's size at the start of the branch: %v", err)
+			c.violation(f.at, "could not read its fork's size at the start of the lineage: %v", err)
 		}
 		shrink = older.lastShrink()
 	}

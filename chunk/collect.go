@@ -51,7 +51,7 @@ const (
 func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 	b := s.branch(branch)
 	fail := func(err error) error {
-		return fmt.Errorf("could not advance the horizon of branch %d to %s: %w", branch, horizon, err)
+		return fmt.Errorf("could not advance the horizon of lineage %d to %s: %w", branch, horizon, err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +103,7 @@ func newCollector(ctx context.Context, s *Store, branch uint32, opt CollectOptio
 	// Another one may have moved it since.
 	p, ok := s.Durable(branch)
 	if _, here := s.Progress(branch); !ok || !here {
-		return nil, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
+		return nil, fmt.Errorf("garbage collection of lineage %d: %w", branch, ErrNoBranch)
 	}
 	return &collector{s: s, ctx: ctx, b: b, horizon: p.Horizon, pins: p.Pins, durable: cover, opt: opt, write: true}, nil
 }
@@ -114,7 +114,7 @@ func (s *Store) CollectDry(ctx context.Context, branch uint32, horizon pg.LSN, p
 		return Collected{}, err
 	}
 	if _, ok := s.Progress(branch); !ok {
-		return Collected{}, fmt.Errorf("garbage collection of branch %d: %w", branch, ErrNoBranch)
+		return Collected{}, fmt.Errorf("garbage collection of lineage %d: %w", branch, ErrNoBranch)
 	}
 	c := &collector{s: s, ctx: ctx, b: s.branch(branch), horizon: horizon, pins: pins}
 	return c.run()
@@ -165,7 +165,7 @@ func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 		}
 		lo, hi := format.ShardRange(c.b.num, i)
 		if err := c.ranges(lo, hi); err != nil {
-			return fmt.Errorf("garbage collection of branch %d, shard %d: %w", c.b.num, i, err)
+			return fmt.Errorf("garbage collection of lineage %d, shard %d: %w", c.b.num, i, err)
 		}
 	}
 	for _, k := range c.s.OwnedChunks(c.b.num) {
@@ -174,7 +174,7 @@ func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 		}
 		lo, hi := c.s.chunkRange(c.b.num, k)
 		if err := c.ranges(lo, hi); err != nil {
-			return fmt.Errorf("garbage collection of branch %d, chunk %s: %w", c.b.num, k, err)
+			return fmt.Errorf("garbage collection of lineage %d, chunk %s: %w", c.b.num, k, err)
 		}
 	}
 	return nil
@@ -191,7 +191,7 @@ func (c *collector) run() (Collected, error) {
 	for class := uint8(format.ClassSize); class < format.ClassCopy; class++ {
 		lo, hi := branchRange(class, c.b.num)
 		if err := c.ranges(lo, hi); err != nil {
-			return c.total, fmt.Errorf("garbage collection of branch %d: %w", c.b.num, err)
+			return c.total, fmt.Errorf("garbage collection of lineage %d: %w", c.b.num, err)
 		}
 	}
 	return c.total, nil

@@ -82,7 +82,7 @@ func restorePrefix(branch uint32, name string) format.Prefix {
 func (s *Store) readable(branch uint32) (pg.LSN, error) {
 	p := s.branch(branch).current()
 	if p == nil {
-		return 0, fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return 0, fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	return p.Readable, nil
 }

@@ -51,7 +51,7 @@ func TestCommitOfXID(t *testing.T) {
 		for branch, from := range map[uint32]int{testBranch: horizon, child: min(horizon, fork)} {
 			for i := from + 1; i < n; i++ {
 				if c, ok, err := s.CommitOfXID(branch, xids[i]); err != nil || !ok || c.End != lsnOf(i) {
-					t.Fatalf("horizon %d, branch %d: commit %d is found at %s: %t, %v", horizon, branch, i, c.End, ok, err)
+					t.Fatalf("horizon %d, lineage %d: commit %d is found at %s: %t, %v", horizon, branch, i, c.End, ok, err)
 				}
 			}
 		}

@@ -84,7 +84,7 @@ func (s *Store) around(branch uint32, shard placement.Shard) (ShardSpan, error) 
 		case edge.After && uint32(span.Last)+1 < s.opt.Shards:
 			span.Last++
 		default:
-			return span, fmt.Errorf("cannot repair shard %d of branch %d: a corrupt block also holds data other than the branch's pages; "+
+			return span, fmt.Errorf("cannot repair shard %d of lineage %d: a corrupt block also holds data other than the lineage's pages; "+
 				"start the node with an empty data directory: %w", shard, branch, err)
 		}
 	}

@@ -110,7 +110,7 @@ func (e *NotHereError) Error() string {
 	case e.Have.Owned:
 		what = fmt.Sprintf("this node has only its changes after %s so far", e.Have.From)
 	}
-	return fmt.Sprintf("branch %d at %s: %s of shard %d: %v: %s", e.Branch, e.At, e.Key, e.Shard, ErrNotHere, what)
+	return fmt.Sprintf("lineage %d at %s: %s of shard %d: %v: %s", e.Branch, e.At, e.Key, e.Shard, ErrNotHere, what)
 }
 
 // Is makes it an ErrNotHere.
@@ -169,7 +169,7 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 	case s.closing:
 		return 0, ErrClosed
 	case p == nil || b.dropped:
-		return 0, fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return 0, fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	old := b.cover.Load()
 	var fresh []format.CoverKey
@@ -184,7 +184,7 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 			continue
 		}
 		if s.dropping[shardOf{branch, shard}] {
-			return 0, fmt.Errorf("branch %d: shard %d, or a chunk of it, is being dropped: %w", branch, shard, ErrBusy)
+			return 0, fmt.Errorf("lineage %d: shard %d, or a chunk of it, is being dropped: %w", branch, shard, ErrBusy)
 		}
 		fresh = append(fresh, k)
 	}
@@ -235,7 +235,7 @@ func (s *Store) Disown(branch uint32, shards ...placement.Shard) error {
 		return ErrClosed
 	}
 	if b.current() == nil || b.dropped {
-		return fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	n := b.cover.Load().clone(s.opt.Shards)
 	for _, k := range shards {
@@ -270,15 +270,15 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 		return ErrClosed
 	case s.dropping[id]:
 		s.mu.Unlock()
-		return fmt.Errorf("could not drop shard %d of branch %d: it is already being dropped: %w", shard, branch, ErrBusy)
+		return fmt.Errorf("could not drop shard %d of lineage %d: it is already being dropped: %w", shard, branch, ErrBusy)
 	case b.current() != nil && b.cover.Load().shard(shard).Owned:
 		s.mu.Unlock()
-		return fmt.Errorf("cannot drop shard %d of branch %d: this node owns it; disown it first", shard, branch)
+		return fmt.Errorf("cannot drop shard %d of lineage %d: this node owns it; disown it first", shard, branch)
 	}
 	if b.current() != nil {
 		if k, any := b.cover.Load().ownsOther(shard, s.opt.Shards); any {
 			s.mu.Unlock()
-			return fmt.Errorf("cannot drop shard %d of branch %d: this node owns its chunk %s; drop that first", shard, branch, k)
+			return fmt.Errorf("cannot drop shard %d of lineage %d: this node owns its chunk %s; drop that first", shard, branch, k)
 		}
 	}
 	s.dropping[id] = true
@@ -294,7 +294,7 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 	}
 	lo, hi := format.ShardRange(branch, shard)
 	if err := s.excise(lo, hi); err != nil {
-		return fmt.Errorf("could not drop shard %d of branch %d: %w", shard, branch, err)
+		return fmt.Errorf("could not drop shard %d of lineage %d: %w", shard, branch, err)
 	}
 	return nil
 }

@@ -58,7 +58,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 	}
 	err := begin()
 	if err != nil {
-		return fmt.Errorf("could not drop chunk %s of branch %d: %w", chunk, branch, err)
+		return fmt.Errorf("could not drop chunk %s of lineage %d: %w", chunk, branch, err)
 	}
 	defer func() {
 		s.mu.Lock()
@@ -70,7 +70,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 		return err
 	}
 	if err := s.excise(s.chunkRange(branch, chunk)); err != nil {
-		return fmt.Errorf("could not drop chunk %s of branch %d: %w", chunk, branch, err)
+		return fmt.Errorf("could not drop chunk %s of lineage %d: %w", chunk, branch, err)
 	}
 	return nil
 }

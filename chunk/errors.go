@@ -12,7 +12,7 @@ import (
 // What a read may be refused for. Errors that the page store returns wrap these with the page, the LSN and the limit.
 var (
 	ErrNotFound      = errors.New("not found")                         // no such relation, block, segment or object at that LSN
-	ErrNoBranch      = errors.New("no such branch")                    // nothing was ever committed for that branch
+	ErrNoBranch      = errors.New("no such lineage")                    // nothing was ever committed for that branch
 	ErrBelowHorizon  = errors.New("below the horizon")                 // before the first LSN that the branch answers
 	ErrNotYet        = errors.New("not yet received")                  // beyond the last LSN that the branch answers
 	ErrNotConsistent = errors.New("not yet consistent")                // the base import has not reached its end LSN
@@ -36,7 +36,7 @@ type CorruptError struct {
 
 // Error names key, LSN and cause.
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("branch %d: %s: stored version %s is corrupt: %v", e.Branch, e.Key, e.LSN, e.Err)
+	return fmt.Sprintf("lineage %d: %s: stored version %s is corrupt: %v", e.Branch, e.Key, e.LSN, e.Err)
 }
 
 // Unwrap gives the cause.
@@ -54,7 +54,7 @@ type DamagedError struct {
 
 // Error names page, LSN and cause.
 func (e *DamagedError) Error() string {
-	return fmt.Sprintf("branch %d: %s is damaged since %s: %s", e.Branch, e.Key, e.LSN, e.Reason)
+	return fmt.Sprintf("lineage %d: %s is damaged since %s: %s", e.Branch, e.Key, e.LSN, e.Reason)
 }
 
 // Unwrap gives Redoer's error.

@@ -47,7 +47,7 @@ func (s *Store) Evict(ctx context.Context, branch uint32, list ...Eviction) erro
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("evict chunks of branch %d: %w", branch, err)
+		return fmt.Errorf("evict chunks of lineage %d: %w", branch, err)
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func (s *Store) Evict(ctx context.Context, branch uint32, list ...Eviction) erro
 func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.Shard, upTo []pg.LSN) error {
 	last := first + placement.Shard(len(upTo)) - 1
 	fail := func(err error) error {
-		return fmt.Errorf("evict shards %d to %d of branch %d: %w", first, last, branch, err)
+		return fmt.Errorf("evict shards %d to %d of lineage %d: %w", first, last, branch, err)
 	}
 	if len(upTo) == 0 {
 		return nil
@@ -432,7 +432,7 @@ func (s *Store) Usage(ctx context.Context, branch uint32, fn func(u ChunkUsage) 
 	for ok := it.SeekGE(lo[:]); ok; {
 		p, _, known := format.SplitKey(it.Key())
 		if !known {
-			return fmt.Errorf("usage of branch %d: %w: key %x", branch, format.ErrShape, it.Key())
+			return fmt.Errorf("usage of lineage %d: %w: key %x", branch, format.ErrShape, it.Key())
 		}
 		if p.Compare(&hi) >= 0 {
 			break

@@ -608,7 +608,7 @@ func TestDropBranch(t *testing.T) {
 		t.Helper()
 		got := make(pg.Page, pg.BlockSize)
 		if err := s.Page(context.Background(), branch, k, 200, got); err != nil || !bytes.Equal(got, want) {
-			t.Errorf("branch %d: page differs: %v", branch, err)
+			t.Errorf("lineage %d: page differs: %v", branch, err)
 		}
 	}
 	one, two := fill(1), fill(2)

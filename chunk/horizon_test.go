@@ -125,7 +125,7 @@ func (h *handmade) reads(branch uint32, key pg.PageKey, at, want pg.LSN) error {
 		return err
 	}
 	if !bytes.Equal(got, image(want)) {
-		h.t.Errorf("%s of branch %d at %s is not the version of %s", key, branch, at, want)
+		h.t.Errorf("%s of lineage %d at %s is not the version of %s", key, branch, at, want)
 	}
 	return nil
 }

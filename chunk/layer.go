@@ -151,13 +151,13 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 func (l *Layer) what() string {
 	switch {
 	case l.Unsharded:
-		return fmt.Sprintf("branch %d", l.Branch)
+		return fmt.Sprintf("lineage %d", l.Branch)
 	case l.Metadata:
-		return fmt.Sprintf("the metadata of branch %d", l.Branch)
+		return fmt.Sprintf("the metadata of lineage %d", l.Branch)
 	case l.Chunk != nil:
-		return fmt.Sprintf("chunk %s of branch %d", l.Chunk, l.Branch)
+		return fmt.Sprintf("chunk %s of lineage %d", l.Chunk, l.Branch)
 	}
-	return fmt.Sprintf("shard %d of branch %d", l.Shard, l.Branch)
+	return fmt.Sprintf("shard %d of lineage %d", l.Shard, l.Branch)
 }
 
 // chunkRange is where the pages of a chunk lie.
@@ -231,12 +231,12 @@ func (s *Store) export(ctx context.Context, branch uint32, to, after pg.LSN) (*e
 	}
 	p, ok := s.Durable(branch)
 	if !ok {
-		return nil, fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return nil, fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	hi := p.Readable
 	if to != 0 {
 		if to > hi {
-			return nil, fmt.Errorf("branch %d at %s: %w: the last durable LSN is %s", branch, to, ErrNotYet, hi)
+			return nil, fmt.Errorf("lineage %d at %s: %w: the last durable LSN is %s", branch, to, ErrNotYet, hi)
 		}
 		hi = to
 	}

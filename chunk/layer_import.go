@@ -124,7 +124,7 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 	case s.closing:
 		err = ErrClosed
 	case im.b.current() != nil:
-		err = fmt.Errorf("import of %s: the branch already exists", im.l.what())
+		err = fmt.Errorf("import of %s: the lineage already exists", im.l.what())
 	case im.b.writing || im.b.dropped:
 		err = fmt.Errorf("import of %s: it is %w", im.l.what(), ErrBusy)
 	default:
@@ -268,7 +268,7 @@ func (im *Import) accept(l Layer) error {
 	case im.parts > 0 && (!l.Delta || l.Lo > im.l.Hi):
 		return fmt.Errorf("a layer that starts at %s cannot follow one that ends at %s", l.Lo, im.l.Hi)
 	case l.Metadata && l.Progress == nil:
-		return errors.New("the layer has no progress record for the branch")
+		return errors.New("the layer has no progress record for the lineage")
 	}
 	if im.parts == 0 {
 		im.l.Lo, im.l.Pins = l.Lo, l.Pins
@@ -673,7 +673,7 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 	if !im.l.Metadata {
 		for _, at := range s.lines().children(im.l.Branch) {
 			if at < im.l.Lo && !slices.Contains(im.l.Pins, at) {
-				return fmt.Errorf("%w: the layer lacks versions required by the branch that forked at %s", ErrNotHere, at)
+				return fmt.Errorf("%w: the layer lacks versions required by the lineage that forked at %s", ErrNotHere, at)
 			}
 		}
 		if !im.have(old).Owned || b.shrunk[im.l.Shard] != im.shrunk || b.current() == nil {
@@ -737,7 +737,7 @@ func (im *Import) finishMetadata() error {
 	}
 	if p := im.progress; p.Fork != 0 {
 		if parent := s.branch(p.Parent).current(); parent == nil || parent.Readable < p.Fork {
-			return fmt.Errorf("%w: its parent, branch %d, must reach %s first", ErrNoBranch, p.Parent, p.Fork)
+			return fmt.Errorf("%w: its parent, lineage %d, must reach %s first", ErrNoBranch, p.Parent, p.Fork)
 		}
 	}
 	p := *im.progress

@@ -55,7 +55,7 @@ func (s *Store) lines() lineage { return *s.lineage.Load() }
 
 // Fork makes a branch that is its parent up to an LSN, where a record ends, and goes on from there. It is durable when the call returns.
 func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
-	fail := func(err error) error { return fmt.Errorf("fork of branch %d at %s: %w", parent, at, err) }
+	fail := func(err error) error { return fmt.Errorf("fork of lineage %d at %s: %w", parent, at, err) }
 	s.covering.Lock()
 	defer s.covering.Unlock()
 	pb, b := s.branch(parent), s.branch(child)
@@ -106,9 +106,9 @@ func checkFork(s *Store, parent, child *branchState, at pg.LSN) error {
 	case p == nil:
 		return ErrNoBranch
 	case child.current() != nil:
-		return fmt.Errorf("branch %d already exists", child.num)
+		return fmt.Errorf("lineage %d already exists", child.num)
 	case child.writing || child.dropped || parent == child:
-		return fmt.Errorf("branch %d is %w", child.num, ErrBusy)
+		return fmt.Errorf("lineage %d is %w", child.num, ErrBusy)
 	case at > p.Readable:
 		return fmt.Errorf("%w: it is readable only up to %s", ErrNotYet, p.Readable)
 	}

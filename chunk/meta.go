@@ -40,13 +40,13 @@ func (s *Store) openMeta(branch uint32, at pg.LSN) error {
 	p := s.branch(branch).current()
 	switch {
 	case p == nil:
-		return fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	case at < p.Start:
-		return fmt.Errorf("branch %d at %s: %w: the import starts at %s", branch, at, ErrBelowHorizon, p.Start)
+		return fmt.Errorf("lineage %d at %s: %w: the import starts at %s", branch, at, ErrBelowHorizon, p.Start)
 	case !s.isRetained(p, at):
 		return s.belowHorizon(branch, p, at)
 	case at > p.Readable:
-		return fmt.Errorf("branch %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
+		return fmt.Errorf("lineage %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
 	}
 	return nil
 }

@@ -29,12 +29,12 @@ func (s *Store) Notes(ctx context.Context, branch uint32, after, at pg.LSN, fn f
 		return 0, err
 	}
 	if oldest := s.Oldest(branch); after < oldest {
-		return 0, fmt.Errorf("branch %d at %s: %w, which is %s", branch, after, ErrBelowHorizon, oldest)
+		return 0, fmt.Errorf("lineage %d at %s: %w, which is %s", branch, after, ErrBelowHorizon, oldest)
 	}
 	for _, line := range append([]ancestor{{b: s.branch(branch), at: at}}, s.ancestors(r.lines, branch)...) {
 		p := line.b.current()
 		if p == nil {
-			return 0, fmt.Errorf("branch %d: %w", line.b.num, ErrNoBranch)
+			return 0, fmt.Errorf("lineage %d: %w", line.b.num, ErrNoBranch)
 		}
 		gap = max(gap, min(p.NotedAfter(), line.at, at))
 	}

@@ -18,15 +18,15 @@ func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) 
 	p := b.current()
 	switch {
 	case p == nil:
-		return nil, nil, fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return nil, nil, fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	case p.Consistent == 0:
-		return nil, nil, fmt.Errorf("branch %d at %s: %w: the initial import has not reached its end LSN", branch, at, ErrNotConsistent)
+		return nil, nil, fmt.Errorf("lineage %d at %s: %w: the initial import has not reached its end LSN", branch, at, ErrNotConsistent)
 	case at < p.Consistent:
-		return nil, nil, fmt.Errorf("branch %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, p.Consistent)
+		return nil, nil, fmt.Errorf("lineage %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, p.Consistent)
 	case !s.isRetained(p, at):
 		return nil, nil, s.belowHorizon(branch, p, at)
 	case at > p.Readable:
-		return nil, nil, fmt.Errorf("branch %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
+		return nil, nil, fmt.Errorf("lineage %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, p.Readable)
 	}
 	return b, p, nil
 }
@@ -87,7 +87,7 @@ func (s *Store) belowHorizon(branch uint32, p *Progress, at pg.LSN) error {
 			p = up
 		}
 	}
-	return fmt.Errorf("branch %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, max(p.Horizon, p.Consistent))
+	return fmt.Errorf("lineage %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, max(p.Horizon, p.Consistent))
 }
 
 // Page reads a page as it is at an LSN into dst, which holds pg.BlockSize bytes.
@@ -134,7 +134,7 @@ func (s *Store) openFork(branch uint32, key pg.PageKey, at pg.LSN) (b *branchSta
 		return nil, false, err
 	}
 	if p.DataChecksums && s.opt.Checksum == nil {
-		return nil, false, fmt.Errorf("branch %d has data checksums, but the page store was opened without Options.Checksum", branch)
+		return nil, false, fmt.Errorf("lineage %d has data checksums, but the page store was opened without Options.Checksum", branch)
 	}
 	if u := p.Unredone; key.Spc == 0 && u != nil && u.Metadata != 0 && at >= u.Metadata {
 		return nil, false, &DamagedError{Branch: branch, Key: key, LSN: u.Metadata, Reason: u.Reason}
@@ -258,14 +258,14 @@ func (r *reader) absent(b *branchState, key pg.PageKey, fork pg.RelFork, block u
 	}
 	if slru, ok := key.SLRU(); ok {
 		if size.exists {
-			return fmt.Errorf("branch %d at %s: %s: %w: segment %s ends before it", b.num, at, key, ErrNotFound, pg.SLRUSegmentName(key.Block/pg.SLRUPagesPerSegment))
+			return fmt.Errorf("lineage %d at %s: %s: %w: segment %s ends before it", b.num, at, key, ErrNotFound, pg.SLRUSegmentName(key.Block/pg.SLRUPagesPerSegment))
 		}
-		return fmt.Errorf("branch %d at %s: %s: %w: segment %s of %s does not exist", b.num, at, key, ErrNotFound, pg.SLRUSegmentName(key.Block/pg.SLRUPagesPerSegment), slru)
+		return fmt.Errorf("lineage %d at %s: %s: %w: segment %s of %s does not exist", b.num, at, key, ErrNotFound, pg.SLRUSegmentName(key.Block/pg.SLRUPagesPerSegment), slru)
 	}
 	if size.exists {
-		return fmt.Errorf("branch %d at %s: %s: %w: the fork has %d blocks", b.num, at, key, ErrNotFound, size.blocks)
+		return fmt.Errorf("lineage %d at %s: %s: %w: the fork has %d blocks", b.num, at, key, ErrNotFound, size.blocks)
 	}
-	return fmt.Errorf("branch %d at %s: %s: %w: the relation fork does not exist", b.num, at, key, ErrNotFound)
+	return fmt.Errorf("lineage %d at %s: %s: %w: the relation fork does not exist", b.num, at, key, ErrNotFound)
 }
 
 const missingReason = "WAL refers to the page there, but it does not exist"

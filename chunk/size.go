@@ -204,7 +204,7 @@ func (s *Store) Sizes(ctx context.Context, branch uint32, fork pg.RelFork, fn fu
 	b := s.branch(branch)
 	pr := b.current()
 	if pr == nil {
-		return fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	r, err := s.reader()
 	if err != nil {

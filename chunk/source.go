@@ -124,10 +124,10 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	b := s.branch(branch)
 	pr := b.current()
 	if pr == nil {
-		return nil, fmt.Errorf("branch %d: %w", branch, ErrNoBranch)
+		return nil, fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
 	}
 	if at > pr.Readable {
-		return nil, fmt.Errorf("branch %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, pr.Readable)
+		return nil, fmt.Errorf("lineage %d at %s: %w: the latest readable LSN is %s", branch, at, ErrNotYet, pr.Readable)
 	}
 	r, v, err := s.view(ctx, b)
 	if err != nil {

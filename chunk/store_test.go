@@ -220,7 +220,7 @@ func check(t testing.TB, s *Store, known func(v Violation) bool) {
 			return
 		}
 		if bad++; bad < 20 {
-			t.Errorf("check: branch %d: %s at %s: %s", v.Branch, v.Key, v.LSN, v.Text)
+			t.Errorf("check: lineage %d: %s at %s: %s", v.Branch, v.Key, v.LSN, v.Text)
 		}
 	}); err != nil {
 		t.Errorf("check: %v", err)

@@ -24,7 +24,7 @@ type Trimming struct {
 // those. Shards and chunks that are incomplete stay as they are. Writers and readers go on meanwhile.
 func (s *Store) Trim(ctx context.Context, branch uint32, t Trimming, opt CollectOptions) (Collected, error) {
 	if err := raiseCoverage(s, branch, t); err != nil {
-		return Collected{}, fmt.Errorf("could not trim branch %d to %s: %w", branch, t.From, err)
+		return Collected{}, fmt.Errorf("could not trim lineage %d to %s: %w", branch, t.From, err)
 	}
 	c, err := newCollector(ctx, s, branch, opt)
 	if err != nil {

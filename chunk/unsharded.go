@@ -32,7 +32,7 @@ func ForkUnsharded(s *Store, parent, child uint32, at pg.LSN) error {
 		err = ErrBelowHorizon
 	}
 	if err != nil {
-		return fmt.Errorf("fork of branch %d at %s: %w", parent, at, err)
+		return fmt.Errorf("fork of lineage %d at %s: %w", parent, at, err)
 	}
 	n := p.forked(parent, at)
 	n.Unsharded, n.Tracker = true, nil
@@ -96,7 +96,7 @@ func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) 
 	}
 	im := &Import{s: s, b: s.branch(branch), l: l}
 	if err := beginUnsharded(im); err != nil {
-		return fmt.Errorf("import of branch %d: %w", branch, err)
+		return fmt.Errorf("import of lineage %d: %w", branch, err)
 	}
 	defer func() {
 		s.mu.Lock()
@@ -110,7 +110,7 @@ func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) 
 		return err
 	}
 	if err := im.tables(ctx, l, in); err != nil {
-		return fmt.Errorf("import of branch %d: %w", branch, err)
+		return fmt.Errorf("import of lineage %d: %w", branch, err)
 	}
 	finishUnsharded(im)
 	return s.flush(true)

@@ -69,7 +69,7 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 		return nil, ErrClosed
 	}
 	if b.writing || b.dropped {
-		return nil, fmt.Errorf("branch %d is %w", branch, ErrBusy)
+		return nil, fmt.Errorf("lineage %d is %w", branch, ErrBusy)
 	}
 	b.writing = true
 	s.early = earlyMemtables
@@ -114,10 +114,10 @@ func (w *Writer) at(lsn pg.LSN) error {
 		return nil
 	}
 	if p := w.b.current(); p != nil && p.Fork != 0 && lsn <= p.Fork {
-		return w.fail(fmt.Errorf("branch %d: change at %s precedes its fork from branch %d at %s", w.b.num, lsn, p.Parent, p.Fork))
+		return w.fail(fmt.Errorf("lineage %d: change at %s precedes its fork from lineage %d at %s", w.b.num, lsn, p.Parent, p.Fork))
 	}
 	if lsn < w.lsn || lsn == 0 {
-		return w.fail(fmt.Errorf("branch %d: change at %s follows one at %s: changes must be written in WAL order", w.b.num, lsn, w.lsn))
+		return w.fail(fmt.Errorf("lineage %d: change at %s follows one at %s: changes must be written in WAL order", w.b.num, lsn, w.lsn))
 	}
 	if err := w.flushStaged(); err != nil {
 		return err
@@ -205,7 +205,7 @@ func (w *Writer) flushStaged() error {
 // put stores one version; fill writes its content.
 func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill func(b []byte)) error {
 	if n > memtable.MaxValue-format.ValueOver {
-		return w.fail(fmt.Errorf("branch %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
+		return w.fail(fmt.Errorf("lineage %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
 	}
 	if _, content := w.batch().add(p, kind, origin, w.lsn, n); fill != nil {
 		fill(content)
@@ -283,10 +283,10 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 
 func (w *Writer) checkKey(key pg.PageKey) error {
 	if key.Block == pg.InvalidBlock {
-		return w.fail(fmt.Errorf("branch %d: change of %s at %s: invalid block number", w.b.num, key, w.lsn))
+		return w.fail(fmt.Errorf("lineage %d: change of %s at %s: invalid block number", w.b.num, key, w.lsn))
 	}
 	if key.Spc == 0 && (key.Rel != 0 || key.Fork != 0) {
-		return w.fail(fmt.Errorf("branch %d: change of %s at %s: invalid tablespace 0", w.b.num, key, w.lsn))
+		return w.fail(fmt.Errorf("lineage %d: change of %s at %s: invalid tablespace 0", w.b.num, key, w.lsn))
 	}
 	return nil
 }
@@ -297,7 +297,7 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 		return err
 	}
 	if w.chunkOf(&key).kept && len(page) != pg.BlockSize {
-		return w.fail(fmt.Errorf("branch %d: image of %s at %s has %d bytes, expected %d", w.b.num, key, lsn, len(page), pg.BlockSize))
+		return w.fail(fmt.Errorf("lineage %d: image of %s at %s has %d bytes, expected %d", w.b.num, key, lsn, len(page), pg.BlockSize))
 	}
 	if err := w.checkKey(key); err != nil {
 		return err
@@ -386,7 +386,7 @@ func (w *Writer) Meta(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte
 		k = metaGone
 	}
 	if len(value) > memtable.MaxValue-format.ValueOver {
-		return w.fail(fmt.Errorf("branch %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p, lsn, len(value)))
+		return w.fail(fmt.Errorf("lineage %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p, lsn, len(value)))
 	}
 	copy(w.stage(&p, k, len(value)), value)
 	return nil

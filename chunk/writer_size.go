@@ -105,7 +105,7 @@ func (w *Writer) raise(fork pg.RelFork, blocks uint32) error {
 		return nil
 	}
 	if cur.lsn == w.lsn && cur.shrinks() {
-		return w.fail(fmt.Errorf("branch %d: %s is extended to %d blocks by the record at %s that truncated it", w.b.num, fork, blocks, w.lsn))
+		return w.fail(fmt.Errorf("lineage %d: %s is extended to %d blocks by the record at %s that truncated it", w.b.num, fork, blocks, w.lsn))
 	}
 	op := uint8(sizeGrow)
 	if blocks == 0 {
@@ -229,7 +229,7 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 		return err
 	}
 	if from == to || from.Spc == 0 || to.Spc == 0 {
-		return w.fail(fmt.Errorf("branch %d: invalid copy of database %d/%d to %d/%d at %s", w.b.num, from.Spc, from.DB, to.Spc, to.DB, lsn))
+		return w.fail(fmt.Errorf("lineage %d: invalid copy of database %d/%d to %d/%d at %s", w.b.num, from.Spc, from.DB, to.Spc, to.DB, lsn))
 	}
 	type fork struct {
 		pg.RelFork

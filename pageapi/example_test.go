@@ -62,7 +62,7 @@ func ExampleClient_Resolve() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Printf("%d blocks at %s of branch %d\n", blocks, at.LSN, at.Branch)
+	fmt.Printf("%d blocks at %s of lineage %d\n", blocks, at.LSN, at.Branch)
 	// Output: 2 blocks at 0/3000180 of branch 1
 }
 

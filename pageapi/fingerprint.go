@@ -91,7 +91,7 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 	case s.cluster == nil:
 		return s.UnimplementedPageServiceServer.GetFingerprint(ctx, req)
 	case at.Branch == 0 || at.LSN == 0:
-		return nil, toGRPC(Errorf(Invalid, "a fingerprint requires a branch number and an LSN"))
+		return nil, toGRPC(Errorf(Invalid, "a fingerprint requires a lineage number and an LSN"))
 	}
 	f, err := s.cluster.Fingerprint(ctx, at, waitOf(req.TimeoutMs))
 	resp := &pb.GetFingerprintResponse{Cluster: s.cluster.Identity().Cluster, SystemId: f.SystemID, State: f.State, Wal: f.WAL}
@@ -161,11 +161,11 @@ func (b *binding) judge(r *pb.GetFingerprintResponse) error {
 	recovered := r.Cluster != b.want.Cluster
 	switch {
 	case r.SystemId != 0 && r.SystemId != b.want.SystemID:
-		return lost("branch %d now holds the history of another database system (%d, not %d)", b.at.Branch, r.SystemId, b.want.SystemID)
+		return lost("lineage %d now holds the history of another database system (%d, not %d)", b.at.Branch, r.SystemId, b.want.SystemID)
 	case r.Absence == AbsentDeleted:
-		return lost("the history at %s of branch %d was deleted: %s", b.at.LSN, b.at.Branch, r.Reason)
+		return lost("the history at %s of lineage %d was deleted: %s", b.at.LSN, b.at.Branch, r.Reason)
 	case r.Absence == AbsentEnded && recovered:
-		return lost("the cluster was recovered without the WAL up to %s of branch %d; only a primary that still has this WAL can bring it back (%s)", b.at.LSN, b.at.Branch, r.Reason)
+		return lost("the cluster was recovered without the WAL up to %s of lineage %d; only a primary that still has this WAL can bring it back (%s)", b.at.LSN, b.at.Branch, r.Reason)
 	case r.Absence != pb.Absence_ABSENCE_NONE:
 		return &laggingError{Errorf(Unavailable, "%s", r.Reason)}
 	}
@@ -173,7 +173,7 @@ func (b *binding) judge(r *pb.GetFingerprintResponse) error {
 	if r.State == b.want.State && !otherWAL {
 		return nil
 	}
-	err := lost("the cluster was recovered without the WAL up to %s of branch %d, and has since received other WAL at that position", b.at.LSN, b.at.Branch)
+	err := lost("the cluster was recovered without the WAL up to %s of lineage %d, and has since received other WAL at that position", b.at.LSN, b.at.Branch)
 	err.OtherWAL = r.State == b.want.State
 	return err
 }

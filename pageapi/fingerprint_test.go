@@ -147,11 +147,11 @@ func TestMainGoesBack(t *testing.T) {
 		}
 		return binary.LittleEndian.Uint32(page[300:])
 	}
-	until(t, "branch 2 is read", func() bool { return branch(500) == 2 })
+	until(t, "lineage 2 is read", func() bool { return branch(500) == 2 })
 	for i := range 2 {
 		clusters[i].id.Store(&Identity{Cluster: "c", Main: 1, MainEpoch: 6})
 		nodes[i].main.Store(1)
 	}
-	until(t, "branch 1 is read at an LSN", func() bool { return branch(500) == 1 })
-	until(t, "branch 1 is read at the newest LSN", func() bool { return branch(0) == 1 })
+	until(t, "lineage 1 is read at an LSN", func() bool { return branch(500) == 1 })
+	until(t, "lineage 1 is read at the newest LSN", func() bool { return branch(0) == 1 })
 }

@@ -75,7 +75,7 @@ func (f *fakePages) Position(ctx context.Context, at Position, wait time.Duratio
 	case at.Branch == 0:
 		at.Branch = main
 	case at.Main && main > at.Branch:
-		return at, Errorf(MainMoved, "main is branch %d by now, not %d", main, at.Branch)
+		return at, Errorf(MainMoved, "main is lineage %d by now, not %d", main, at.Branch)
 	case at.Main && main < at.Branch:
 		t := time.NewTimer(wait)
 		defer t.Stop()
@@ -83,7 +83,7 @@ func (f *fakePages) Position(ctx context.Context, at Position, wait time.Duratio
 		case <-ctx.Done():
 		case <-t.C:
 		}
-		return at, Errorf(Unavailable, "this node has not heard of branch %d yet", at.Branch)
+		return at, Errorf(Unavailable, "this node has not heard of lineage %d yet", at.Branch)
 	}
 	switch {
 	case at.LSN == 0:

@@ -353,15 +353,15 @@ func TestMainAtAnLSNIsOfTheNewestBranch(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := binary.LittleEndian.Uint32(page[300:]); got != want {
-				t.Fatalf("block %d is of branch %d, main is %d", block, got, want)
+				t.Fatalf("block %d is of lineage %d, main is %d", block, got, want)
 			}
 		}
 		st, err := c.State(t.Context(), Position{LSN: 500})
 		if err != nil || st.Branch != want {
-			t.Fatalf("the state is of branch %d: %v; want %d", st.Branch, err, want)
+			t.Fatalf("the state is of lineage %d: %v; want %d", st.Branch, err, want)
 		}
 		if s, err := c.Snapshot(t.Context(), Position{LSN: 500}); err != nil || s.pos.Branch != want || s.pos.Main {
-			t.Fatalf("the snapshot is of %+v: %v; want branch %d", s.pos, err, want)
+			t.Fatalf("the snapshot is of %+v: %v; want lineage %d", s.pos, err, want)
 		}
 	}
 	read(c, 1)

@@ -55,7 +55,7 @@ var importOrigin = chunk.Origin{Rmgr: ingest.ImportOrigin}
 // New starts an import. The branch must be empty: one that an interrupted import left is dropped first (chunk.Store.DropBranch).
 func New(store *chunk.Store, opts Options) (*Importer, error) {
 	if _, ok := store.Progress(opts.Branch); ok {
-		return nil, fmt.Errorf("branch %d already contains data", opts.Branch)
+		return nil, fmt.Errorf("lineage %d already contains data", opts.Branch)
 	}
 	if opts.Start == 0 {
 		return nil, errors.New("cannot import a base backup without a start LSN")

@@ -89,18 +89,18 @@ func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
 	}
 	progress, ok := store.Progress(opts.Branch)
 	if !ok {
-		return nil, fmt.Errorf("branch %d was never imported", opts.Branch)
+		return nil, fmt.Errorf("lineage %d was never imported", opts.Branch)
 	}
 	if opts.From == 0 {
 		opts.From = progress.Resume
 	}
 	if opts.From < progress.Start || opts.From > progress.Resume {
-		return nil, fmt.Errorf("cannot ingest branch %d from %s: its import starts at %s, and its WAL was read up to %s", opts.Branch, opts.From,
+		return nil, fmt.Errorf("cannot ingest lineage %d from %s: its import starts at %s, and its WAL was read up to %s", opts.Branch, opts.From,
 			progress.Start, progress.Resume)
 	}
 	n, err := decodeNote(progress.Note)
 	if err != nil {
-		return nil, fmt.Errorf("branch %d: %w", opts.Branch, err)
+		return nil, fmt.Errorf("lineage %d: %w", opts.Branch, err)
 	}
 	w, err := store.Writer(opts.Branch)
 	if err != nil {
@@ -132,7 +132,7 @@ func (p *Pipeline) load(store *chunk.Store) error {
 	p.tracker = notable.Resume(p.progress.Tracker, p.progress.Resume, pg.TransactionID(state.NextXID), p.w.Meta)
 	return store.MetaAll(p.opts.Branch, redo.MetaOrigin, at, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		if len(value) != 8 {
-			return fmt.Errorf("branch %d: replication origin %d: value of %d bytes", p.opts.Branch, id[0], len(value))
+			return fmt.Errorf("lineage %d: replication origin %d: value of %d bytes", p.opts.Branch, id[0], len(value))
 		}
 		p.origins[id[0]] = binary.LittleEndian.Uint64(value)
 		return nil
@@ -148,10 +148,10 @@ func LoadState(store *chunk.Store, branch uint32, at pg.LSN) (*redo.ControlState
 			return nil, err
 		}
 		if !ok {
-			return nil, fmt.Errorf("branch %d has no control state at %s", branch, at)
+			return nil, fmt.Errorf("lineage %d has no control state at %s", branch, at)
 		}
 		if err := state.DecodeGroup(g, value); err != nil {
-			return nil, fmt.Errorf("branch %d: control state at %s: %w", branch, at, err)
+			return nil, fmt.Errorf("lineage %d: control state at %s: %w", branch, at, err)
 		}
 	}
 	return state, nil
@@ -232,7 +232,7 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 func (p *Pipeline) Record(rec *wal.Record) error {
 	p.Records++
 	if rec.Major != p.opts.Major {
-		return fmt.Errorf("record at %s is from PostgreSQL %d, but this branch is PostgreSQL %d", rec.Start, rec.Major, p.opts.Major)
+		return fmt.Errorf("record at %s is from PostgreSQL %d, but this lineage is PostgreSQL %d", rec.Start, rec.Major, p.opts.Major)
 	}
 	p.end = rec.End
 	if err := p.tracker.Record(rec); err != nil {

@@ -143,7 +143,7 @@ func TestNotesDependOnlyOnTheWAL(t *testing.T) {
 	}
 	for b, at := range map[uint32]pg.LSN{branch: progress.Readable, child: older[0].End} {
 		if _, gap := notes(t, mixed, b, at); gap != hi {
-			t.Errorf("branch %d of a mixed backup: the gap ends at %s, want %s", b, gap, hi)
+			t.Errorf("lineage %d of a mixed backup: the gap ends at %s, want %s", b, gap, hi)
 		}
 	}
 }

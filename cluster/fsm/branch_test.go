@@ -52,10 +52,10 @@ func followed(t *testing.T) *line {
 func TestForkBranch(t *testing.T) {
 	l := followed(t)
 	fork := command.ForkBranch{Parent: 1, Fork: 500, Timeline: 2, History: []byte("1\t0/1F4\tx\n")}
-	l.refused(&fork, "base backup of branch 1 is not complete")
+	l.refused(&fork, "base backup of lineage 1 is not complete")
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
-	l.refused(&command.ForkBranch{Parent: 7, Fork: 500, Timeline: 2, History: fork.History}, "branch 7 does not exist")
-	l.refused(&command.ForkBranch{Parent: 1, Fork: 99, Timeline: 2, History: fork.History}, "before branch 1 starts")
+	l.refused(&command.ForkBranch{Parent: 7, Fork: 500, Timeline: 2, History: fork.History}, "lineage 7 does not exist")
+	l.refused(&command.ForkBranch{Parent: 1, Fork: 99, Timeline: 2, History: fork.History}, "before lineage 1 starts")
 	l.refused(&command.ForkBranch{Parent: 1, Fork: 500, Timeline: 1, History: fork.History}, "does not follow timeline 1")
 	l.refused(&command.ForkBranch{Parent: 1, Fork: 500, Timeline: 2}, "no history")
 	l.must(&command.PlanHorizon{Branch: 1, LSN: 300})
@@ -66,12 +66,12 @@ func TestForkBranch(t *testing.T) {
 	if n := l.must(&fork); n != uint32(2) || len(l.s.Branches) != 2 { // by another node
 		t.Fatalf("branch %v of %+v", n, l.s.Branches)
 	}
-	l.refused(&command.ForkBranch{Parent: 1, Fork: 510, Timeline: 3, History: fork.History}, "main is now branch 2")
+	l.refused(&command.ForkBranch{Parent: 1, Fork: 510, Timeline: 3, History: fork.History}, "main is now lineage 2")
 	b := l.s.Branch(0)
 	if b.Number != 2 || b.Parent != 1 || b.Fork != 500 || b.Start != 100 || !b.Imported || string(b.History) != string(fork.History) {
 		t.Fatalf("main is %+v", b)
 	}
-	l.refused(&command.ForkBranch{Parent: 2, Fork: 499, Timeline: 3, History: fork.History}, "before branch 2 starts")
+	l.refused(&command.ForkBranch{Parent: 2, Fork: 499, Timeline: 3, History: fork.History}, "before lineage 2 starts")
 	if n := l.must(&command.ForkBranch{Parent: 2, Fork: 900, Timeline: 4, History: fork.History}); n != uint32(3) {
 		t.Fatalf("branch %v", n)
 	}
@@ -88,7 +88,7 @@ func TestHoleIsImportedAnew(t *testing.T) {
 	l.refused(&hole, "not complete")
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
 	l.refused(&command.SetHole{Branch: 1, Importer: "b"}, "reason")
-	l.refused(&command.SetHole{Hole: "x", Branch: 2, Importer: "b"}, "main is no longer branch 2")
+	l.refused(&command.SetHole{Hole: "x", Branch: 2, Importer: "b"}, "main is no longer lineage 2")
 	l.refused(&command.SetHole{Hole: "x", Branch: 1, Importer: "z"}, "not a member")
 	l.must(&hole)
 	l.refused(&hole, "already in progress")
@@ -102,10 +102,10 @@ func TestHoleIsImportedAnew(t *testing.T) {
 	}
 	l.must(&command.SetBranch{Timeline: 2, Start: 900, Importer: "b"})
 	if l.s.Main != 1 {
-		t.Fatalf("main is branch %d while branch 2 is imported", l.s.Main)
+		t.Fatalf("main is lineage %d while lineage 2 is imported", l.s.Main)
 	}
 	l.must(&command.SetBranch{Number: 2, Timeline: 2, Start: 900, Importer: "b", Imported: true, Main: true})
-	if l.s.Main != 2 || l.s.Follow.Hole != "" || l.s.Follow.Importer != "" || !strings.Contains(l.s.Branch(1).Hole, "WAL is missing; branch 2 begins") {
+	if l.s.Main != 2 || l.s.Follow.Hole != "" || l.s.Follow.Importer != "" || !strings.Contains(l.s.Branch(1).Hole, "WAL is missing; lineage 2 begins") {
 		t.Fatalf("main %d, follow %+v, old branch %+v", l.s.Main, l.s.Follow, l.s.Branch(1))
 	}
 }

@@ -38,7 +38,7 @@ func TestSameOnMain(t *testing.T) {
 		want   bool
 	}{{4, 0, true}, {4, 999, true}, {2, 200, true}, {2, 201, false}, {2, 0, false}, {1, 100, true}, {1, 101, false}, {3, 1, false}, {9, 1, false}} {
 		if got := s.SameOnMain(c.branch, c.at); got != c.want {
-			t.Errorf("branch %d at %s: %v, want %v", c.branch, c.at, got, c.want)
+			t.Errorf("lineage %d at %s: %v, want %v", c.branch, c.at, got, c.want)
 		}
 	}
 }

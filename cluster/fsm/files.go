@@ -24,11 +24,11 @@ func (s *State) keepFiles(c *command.KeepFiles) error {
 	b := s.Branch(c.Branch)
 	switch {
 	case c.Branch == 0 || c.LSN == 0:
-		return never("configuration files need a branch and an LSN")
+		return never("configuration files need a lineage and an LSN")
 	case filesBytes(c.Files) > MaxFilesVersion:
 		return never("configuration files of %d bytes, %d are allowed", filesBytes(c.Files), MaxFilesVersion)
 	case b == nil:
-		return refuse("branch %d does not exist", c.Branch)
+		return refuse("lineage %d does not exist", c.Branch)
 	}
 	for _, f := range c.Files {
 		if !filepath.IsLocal(string(f.Path)) {

@@ -46,7 +46,7 @@ func TestFilesAt(t *testing.T) {
 		a, b   string
 	}{{1, 99, "", ""}, {1, 100, "a1", ""}, {1, 299, "a1", "b1"}, {1, 300, "a2", "b1"}, {2, 249, "a1", "b1"}, {2, 400, "a3", "b1"}} {
 		if a, b := content(x.branch, x.at, "a"), content(x.branch, x.at, "b"); a != x.a || b != x.b {
-			t.Errorf("branch %d at %d: %q and %q, want %q and %q", x.branch, x.at, a, b, x.a, x.b)
+			t.Errorf("lineage %d at %d: %q and %q, want %q and %q", x.branch, x.at, a, b, x.a, x.b)
 		}
 	}
 

@@ -93,7 +93,7 @@ func (s *State) beginHistory(c *command.BeginHistory) error {
 	case c.Reason == "":
 		return refuse("a new history requires a reason")
 	case c.Epoch != s.Follow.Epoch:
-		return refuse("the attached primary or branch was changed concurrently")
+		return refuse("the attached primary or lineage was changed concurrently")
 	case c.Importer == "" && s.AllKnow(ReturnFormat):
 		return s.returnTo(c)
 	case s.Node(c.Importer) == nil:
@@ -160,7 +160,7 @@ func (s *State) endBeginning() {
 func (s *State) dropHistory(c *command.DropHistory) error {
 	b := s.Branch(c.Branch)
 	if c.Branch == 0 || b == nil || s.Named.Number(c.Branch) != nil {
-		return refuse("branch %d does not exist", c.Branch)
+		return refuse("lineage %d does not exist", c.Branch)
 	}
 	marked := s.Offspring(c.Branch)
 	if c.Undo { // with what it forked off: it is nothing without that
@@ -168,9 +168,9 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 			marked = append(marked, x.Number)
 		}
 	} else if s.Follow.Conninfo != "" && slices.Contains(marked, s.Main) {
-		return refuse(`branch %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
+		return refuse(`lineage %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
 	} else if err := refuseNeeded(s, func(b uint32) bool { return slices.Contains(marked, b) }); err != nil {
-		return refuse("cannot drop branch %d, because %v", c.Branch, err)
+		return refuse("cannot drop lineage %d, because %v", c.Branch, err)
 	}
 	s.several()
 	for i := range s.Branches {

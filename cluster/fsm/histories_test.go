@@ -41,7 +41,7 @@ func TestSeveralHistories(t *testing.T) {
 	}
 	l.s = given
 	l.must(&command.SetBranch{Number: 2, Timeline: 1, Start: 50, Importer: "b", Imported: true, Main: true})
-	if l.s.Main != 2 || l.s.Beginning() || l.s.SystemOf(0) != second || l.s.SystemOf(1) != first || !strings.Contains(l.s.Branch(1).Hole, "WAL is missing; branch 2 begins") {
+	if l.s.Main != 2 || l.s.Beginning() || l.s.SystemOf(0) != second || l.s.SystemOf(1) != first || !strings.Contains(l.s.Branch(1).Hole, "WAL is missing; lineage 2 begins") {
 		t.Fatalf("main %d, follow %+v, branches %+v", l.s.Main, l.s.Follow, l.s.Branches)
 	}
 	if l.s.SameHistory(1, 2) || !l.s.SameHistory(0, 2) {

@@ -26,7 +26,7 @@ func (s *State) attach(c *command.Attach) error {
 	case f.Major != 0 && f.Major != c.Major:
 		return refuse("this cluster holds the history of PostgreSQL %d, but the server is PostgreSQL %d", f.Major, c.Major)
 	case s.Branch(0) != nil && s.Branch(0).Dropped > 0:
-		return refuse(`branch %d was dropped; run "everpage history undrop %d" to restore it`, s.Main, s.Main)
+		return refuse(`lineage %d was dropped; run "everpage history undrop %d" to restore it`, s.Main, s.Main)
 	case f.Conninfo == c.Conninfo:
 		return nil // the same words may be said twice
 	}
@@ -96,7 +96,7 @@ func (s *State) setHole(c *command.SetHole) error {
 	case c.Hole == "":
 		return refuse("a new import requires a reason")
 	case main == nil || main.Number != c.Branch || !main.Imported:
-		return refuse("main is no longer branch %d, or its base backup is not complete", c.Branch)
+		return refuse("main is no longer lineage %d, or its base backup is not complete", c.Branch)
 	case s.Follow.Importer != "":
 		return refuse("a base backup is already in progress")
 	case s.Node(c.Importer) == nil:
@@ -111,7 +111,7 @@ func (s *State) setHole(c *command.SetHole) error {
 // setBranch answers the branch's number.
 func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	if c.Timeline == 0 {
-		return nil, refuse("a branch requires a timeline")
+		return nil, refuse("a lineage requires a timeline")
 	}
 	number := c.Number
 	if number == 0 {
@@ -124,7 +124,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 			return nil, err
 		}
 		if c.Parent != 0 && s.Branch(c.Parent) == nil {
-			return nil, refuse("the parent of branch %d, branch %d, does not exist", c.Number, c.Parent)
+			return nil, refuse("the parent of lineage %d, lineage %d, does not exist", c.Number, c.Parent)
 		}
 		if err := s.forkable(c.Parent, c.Fork); err != nil {
 			return nil, err
@@ -133,7 +133,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 		s.NextBranch = max(s.NextBranch, number+1, c.NextBranch)
 		i = len(s.Branches) - 1
 	} else if s.Branches[i].Parent != c.Parent || s.Branches[i].Fork != c.Fork {
-		return nil, refuse("branch %d already exists with a different parent or fork point", number)
+		return nil, refuse("lineage %d already exists with a different parent or fork point", number)
 	}
 	if err := parses(c.Timeline, c.History); err != nil {
 		return nil, err
@@ -148,7 +148,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	s.raiseTimeline(c.Timeline)
 	s.NextTimeline = max(s.NextTimeline, c.NextTimeline)
 	if old := s.Branch(0); c.Main && c.Imported && old != nil && old.Number != number && old.Imported && s.Follow.Hole != "" {
-		old.Hole = fmt.Sprintf("%s; branch %d begins with a base backup at %s", s.Follow.Hole, number, c.Start)
+		old.Hole = fmt.Sprintf("%s; lineage %d begins with a base backup at %s", s.Follow.Hole, number, c.Start)
 	}
 	if c.Main {
 		s.Main = number
@@ -164,17 +164,17 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 func checkNewBranch(s *State, c *command.SetBranch, number uint32) error {
 	switch {
 	case number == math.MaxUint32:
-		return refuse("branch numbers are exhausted")
+		return refuse("lineage numbers are exhausted")
 	case number == s.NextBranch, c.Imported && number > s.NextBranch: // history that is recovered keeps its numbers
 		return nil
 	case !c.Imported || number >= c.NextBranch:
-		return refuse("invalid branch number %d: the next number is %d", number, s.NextBranch)
+		return refuse("invalid lineage number %d: the next number is %d", number, s.NextBranch)
 	case len(s.Branches) > 0 && s.Branches[len(s.Branches)-1].Number > number:
-		return refuse("invalid branch number %d: the branches of a source must be recovered in order", number)
+		return refuse("invalid lineage number %d: the lineages of a source must be recovered in order", number)
 	}
 	for _, other := range s.Views() {
 		if other.Branch(number) != nil {
-			return refuse("branch %d belongs to source %q", number, other.SourceName())
+			return refuse("lineage %d belongs to source %q", number, other.SourceName())
 		}
 	}
 	return nil
@@ -185,7 +185,7 @@ func checkNewBranch(s *State, c *command.SetBranch, number uint32) error {
 func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	parent := s.Branch(c.Parent)
 	if c.Parent == 0 || parent == nil {
-		return nil, refuse("branch %d does not exist", c.Parent)
+		return nil, refuse("lineage %d does not exist", c.Parent)
 	}
 	for _, b := range s.Branches {
 		if b.Parent == c.Parent && b.Fork == c.Fork && b.Timeline == c.Timeline {
@@ -195,22 +195,22 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	restored, isCopy := s.Copy(c.Timeline, c.Parent, c.Fork)
 	switch {
 	case s.Main != c.Parent && s.Keeper(s.Main, c.Fork) != c.Parent && !isCopy:
-		return nil, refuse("main is now branch %d, not %d", s.Main, c.Parent)
+		return nil, refuse("main is now lineage %d, not %d", s.Main, c.Parent)
 	case isCopy && restored.Changed:
 		return nil, refuse("the server was restored with relations left out, so it requires a new base backup")
 	case !parent.Imported:
-		return nil, refuse("the base backup of branch %d is not complete", c.Parent)
+		return nil, refuse("the base backup of lineage %d is not complete", c.Parent)
 	case c.Timeline < parent.Timeline || c.Timeline == parent.Timeline && !slices.Equal(c.History, parent.History):
-		return nil, refuse("timeline %d does not follow timeline %d of branch %d", c.Timeline, parent.Timeline, c.Parent)
+		return nil, refuse("timeline %d does not follow timeline %d of lineage %d", c.Timeline, parent.Timeline, c.Parent)
 	case c.Fork < parent.Start || c.Fork < parent.Fork:
-		return nil, refuse("timeline %d ended at %s, before branch %d starts at %s", parent.Timeline, c.Fork, c.Parent, max(parent.Start, parent.Fork))
+		return nil, refuse("timeline %d ended at %s, before lineage %d starts at %s", parent.Timeline, c.Fork, c.Parent, max(parent.Start, parent.Fork))
 	case s.NextBranch == math.MaxUint32:
-		return nil, refuse("branch numbers are exhausted")
+		return nil, refuse("lineage numbers are exhausted")
 	case len(c.History) == 0 && c.Timeline > parent.Timeline:
 		return nil, refuse("timeline %d has no history", c.Timeline)
 	}
 	if h := s.Horizon(c.Parent); c.Fork < h.Planned {
-		return nil, refuse("timeline %d ended at %s, below the horizon of branch %d, which is planned at %s; "+
+		return nil, refuse("timeline %d ended at %s, below the horizon of lineage %d, which is planned at %s; "+
 			`run "everpage attach CONNINFO --new-history" to start a new history and keep the current one`, parent.Timeline, c.Fork, c.Parent, h.Planned)
 	}
 	if err := parses(c.Timeline, c.History); err != nil {
@@ -267,7 +267,7 @@ func (s *State) dropBranches() error {
 
 func (s *State) setManifest(c *command.SetManifest) error {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return refuse("branch %d does not exist", c.Branch)
+		return refuse("lineage %d does not exist", c.Branch)
 	}
 	if int(c.Shard) < len(s.Map) {
 		if have := s.Map[c.Shard].Epoch; have != c.Epoch {

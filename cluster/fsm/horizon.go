@@ -55,7 +55,7 @@ func (s *State) forkable(parent uint32, at pg.LSN) error {
 		return nil
 	}
 	if h := s.Horizon(s.Keeper(parent, at)); at < h.Planned {
-		return refuse("cannot fork branch %d at %s: its horizon is planned at %s", parent, at, h.Planned)
+		return refuse("cannot fork lineage %d at %s: its horizon is planned at %s", parent, at, h.Planned)
 	}
 	return nil
 }
@@ -89,16 +89,16 @@ func (s *State) setHorizon(branch uint32, change func(*Horizon)) {
 
 func (s *State) planHorizon(c *command.PlanHorizon) error {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return refuse("branch %d does not exist", c.Branch)
+		return refuse("lineage %d does not exist", c.Branch)
 	}
 	if c.For != nil && *c.For != *s.Kept() {
-		return refuse("the retention policy has changed since the horizon of branch %d was computed", c.Branch)
+		return refuse("the retention policy has changed since the horizon of lineage %d was computed", c.Branch)
 	}
 	if have := s.Horizon(c.Branch).Planned; c.LSN < have {
-		return refuse("the horizon of branch %d is already planned at %s", c.Branch, have)
+		return refuse("the horizon of lineage %d is already planned at %s", c.Branch, have)
 	}
 	if at := s.OldestFork(c.Branch); at != 0 && c.LSN > at {
-		return refuse("a branch forked from branch %d at %s", c.Branch, at)
+		return refuse("a lineage forked from lineage %d at %s", c.Branch, at)
 	}
 	s.setHorizon(c.Branch, func(h *Horizon) { h.Planned = c.LSN })
 	return nil
@@ -107,13 +107,13 @@ func (s *State) planHorizon(c *command.PlanHorizon) error {
 func (s *State) applyHorizon(c *command.ApplyHorizon) error {
 	h := s.Horizon(c.Branch)
 	if c.LSN > h.Planned {
-		return refuse("the horizon of branch %d is planned at %s, not %s", c.Branch, h.Planned, c.LSN)
+		return refuse("the horizon of lineage %d is planned at %s, not %s", c.Branch, h.Planned, c.LSN)
 	}
 	if c.LSN < h.Applied {
-		return refuse("the horizon of branch %d is already at %s", c.Branch, h.Applied)
+		return refuse("the horizon of lineage %d is already at %s", c.Branch, h.Applied)
 	}
 	if pin := s.OldestLease(c.Branch); pin != 0 && c.LSN > pin {
-		return refuse("a lease pins %s of branch %d", pin, c.Branch)
+		return refuse("a lease pins %s of lineage %d", pin, c.Branch)
 	}
 	s.setHorizon(c.Branch, func(h *Horizon) { h.Applied = c.LSN })
 	s.forgetDropped(c.Branch)
@@ -186,10 +186,10 @@ func (s *State) lease(c *command.Lease) (any, error) {
 		return nil, refuse("lease %d has expired or was released", c.Renew)
 	}
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
-		return nil, refuse("branch %d does not exist", c.Branch)
+		return nil, refuse("lineage %d does not exist", c.Branch)
 	}
 	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned && !(c.Moment && s.IsPoint(c.Branch, c.LSN)) {
-		return nil, refuse("%s is below the horizon of branch %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
+		return nil, refuse("%s is below the horizon of lineage %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
 	if s.Lease(c.Number) != nil {
 		return nil, refuse("lease %d already exists", c.Number)

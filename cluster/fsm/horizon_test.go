@@ -16,7 +16,7 @@ func TestLeaseOfOneMoment(t *testing.T) {
 	pins := func(branch uint32, want ...pg.LSN) {
 		t.Helper()
 		if got := l.s.Pins(branch); !slices.Equal(got, want) {
-			t.Fatalf("branch %d has the pins %v, want %v", branch, got, want)
+			t.Fatalf("lineage %d has the pins %v, want %v", branch, got, want)
 		}
 	}
 	old := l.must(&command.Lease{Branch: 1, LSN: 1500, Seconds: 9}).(uint64)

@@ -57,7 +57,7 @@ func (s *told) report(branch, n uint32, born pg.LSN, last catalog.Event) {
 func (s *told) there(branch uint32) (here, gone []uint32) {
 	for e := range s.s.ChunksOf(branch, placement.Chunk{}) {
 		if one, ok := s.s.Chunk(branch, e.Chunk); !ok || one.Last != e.Last || one.Born != e.Born {
-			s.t.Errorf("branch %d: %+v in the list, %+v by itself", branch, e, one)
+			s.t.Errorf("lineage %d: %+v in the list, %+v by itself", branch, e, one)
 		}
 		if e.Last.Dropped() {
 			gone = append(gone, e.Rel)
@@ -71,7 +71,7 @@ func (s *told) there(branch uint32) (here, gone []uint32) {
 func (s *told) want(branch uint32, here, gone []uint32) {
 	s.t.Helper()
 	if h, g := s.there(branch); !slices.Equal(h, here) || !slices.Equal(g, gone) {
-		s.t.Errorf("branch %d: there are %v, dropped %v; want %v and %v", branch, h, g, here, gone)
+		s.t.Errorf("lineage %d: there are %v, dropped %v; want %v and %v", branch, h, g, here, gone)
 	}
 }
 

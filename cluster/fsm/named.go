@@ -180,7 +180,7 @@ func checkNamedPlace(s *State, c *command.PutNamedBranch) error {
 	case isSource:
 		return refuse("%q is the name of a source; choose another name", c.Name)
 	case c.Number != 0 && s.Branch(c.Number) != nil:
-		return refuse("branch number %d is in use", c.Number)
+		return refuse("lineage number %d is in use", c.Number)
 	case c.Number == 0 && c.Restricted && owned >= c.Quota:
 		return refuse(`%s has reached the quota of %d branches; remove one with "everpage branch rm"`, c.Owner, c.Quota)
 	case len(s.Named) >= MaxNamed:
@@ -199,14 +199,14 @@ func checkNamedParent(s *State, c *command.PutNamedBranch) error {
 	case c.From != "" && (from == nil || from.Number != c.FromNumber):
 		return refuse("branch %q was removed or reset concurrently", c.From)
 	case parent == nil || !parent.Imported:
-		return refuse("branch %d does not exist", c.Parent)
+		return refuse("lineage %d does not exist", c.Parent)
 	case parent.Dropped > 0:
-		return refuse(`branch %d was dropped; run "everpage history undrop %[1]d" to restore it`, c.Parent)
+		return refuse(`lineage %d was dropped; run "everpage history undrop %[1]d" to restore it`, c.Parent)
 	case s.Keeper(c.Parent, c.Fork) != c.Parent:
-		return refuse("branch %d starts after %s", c.Parent, c.Fork)
+		return refuse("lineage %d starts after %s", c.Parent, c.Fork)
 	}
 	if h := s.Horizon(c.Parent); c.Fork < h.Planned && !slices.Contains(s.Pins(c.Parent), c.Fork) {
-		return refuse("%s is below the horizon of branch %d, which is planned at %s", c.Fork, c.Parent, h.Planned)
+		return refuse("%s is below the horizon of lineage %d, which is planned at %s", c.Fork, c.Parent, h.Planned)
 	}
 	return nil
 }

@@ -72,7 +72,7 @@ func (s *State) addPoint(p command.Point) error {
 	i, exists := s.Points.search(p.Name)
 	switch b := s.Branch(p.Branch); {
 	case p.Name == "" || p.Branch == 0 || p.LSN == 0:
-		return never("a point requires a name, a branch and an LSN")
+		return never("a point requires a name, a lineage and an LSN")
 	case s.Format < PointsFormat:
 		return refuse("kept points require cluster format %d", PointsFormat)
 	case exists && s.Points[i].Branch == p.Branch && s.Points[i].LSN == p.LSN:
@@ -80,14 +80,14 @@ func (s *State) addPoint(p command.Point) error {
 	case exists:
 		return refuse("a point named %q is already kept, at %s", p.Name, s.Points[i].LSN)
 	case b == nil, s.Named.Number(p.Branch) != nil:
-		return refuse("branch %d does not exist", p.Branch)
+		return refuse("lineage %d does not exist", p.Branch)
 	case b.Dropped > 0:
-		return refuse(`branch %d was dropped; run "everpage history undrop %[1]d" to restore it`, p.Branch)
+		return refuse(`lineage %d was dropped; run "everpage history undrop %[1]d" to restore it`, p.Branch)
 	case p.Kind() == command.Named && len(s.Points.OfKind(command.Named)) >= command.MaxPoints:
 		return refuse("at most %d named points can be kept", command.MaxPoints)
 	}
 	if h := s.Horizon(p.Branch); p.LSN < h.Planned && !s.IsPoint(p.Branch, p.LSN) {
-		return refuse("%s is below the horizon of branch %d, which is planned at %s", p.LSN, p.Branch, h.Planned)
+		return refuse("%s is below the horizon of lineage %d, which is planned at %s", p.LSN, p.Branch, h.Planned)
 	}
 	s.Points = slices.Insert(slices.Clone(s.Points), i, p).prune(s.Keep)
 	return nil

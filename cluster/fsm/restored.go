@@ -19,7 +19,7 @@ func (s *State) reserveTimeline(c *command.ReserveTimeline) (any, error) {
 	r := Restored{Branch: s.Keeper(c.Branch, c.Fork), Fork: c.Fork, Begin: c.Begin, Changed: c.Changed}
 	if c.Branch != 0 {
 		if s.Branch(c.Branch) == nil {
-			return nil, refuse("branch %d does not exist", c.Branch)
+			return nil, refuse("lineage %d does not exist", c.Branch)
 		}
 	}
 	if c.Branch != 0 && c.Seconds != 0 {

@@ -138,7 +138,7 @@ func TestSourcesAreIndependent(t *testing.T) {
 	}
 	after := *l.s
 	if after.NextBranch != 5 || after.NextLease != 2 {
-		t.Errorf("next branch %d, next lease %d", after.NextBranch, after.NextLease)
+		t.Errorf("next lineage %d, next lease %d", after.NextBranch, after.NextLease)
 	}
 	after.Index, after.NextBranch, after.NextLease, after.Sources = before.Index, before.NextBranch, before.NextLease, before.Sources
 	if !reflect.DeepEqual(before, after) {
@@ -147,8 +147,8 @@ func TestSourcesAreIndependent(t *testing.T) {
 	if v := before.View(billingID); v.Main != 2 || v.Retention != 0 || v.Phase() != Following {
 		t.Errorf("a published state changed: %+v", v)
 	}
-	l.refused(&command.DropHistory{Branch: 2}, "branch 2 does not exist")
-	l.refused(inSource(t, billingID, &command.Lease{Branch: 1, LSN: 400, Seconds: 5}), "branch 1 does not exist")
+	l.refused(&command.DropHistory{Branch: 2}, "lineage 2 does not exist")
+	l.refused(inSource(t, billingID, &command.Lease{Branch: 1, LSN: 400, Seconds: 5}), "lineage 1 does not exist")
 	l.refused(inSource(t, billingID, &command.SetBranch{Number: 1, Timeline: 1, Imported: true}), "invalid branch number")
 	l.refused(inSource(t, "ff", &command.Detach{}), "no longer exists")
 }

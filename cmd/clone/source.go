@@ -59,7 +59,7 @@ func (s Source) reload(dir string) (Source, error) {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
 	if stored.position() != s.position() {
-		return s, fmt.Errorf("%s describes %s of branch %d, but the clone is at %s of branch %d", path, stored.LSN, stored.Branch, s.LSN, s.Branch)
+		return s, fmt.Errorf("%s describes %s of lineage %d, but the clone is at %s of lineage %d", path, stored.LSN, stored.Branch, s.LSN, s.Branch)
 	}
 	stored.Name = cmp.Or(stored.Name, s.Name)
 	return stored, nil

@@ -95,7 +95,7 @@ func writeBackups(v *backups.State, w io.Writer) error {
 		}
 	}
 	for _, b := range v.Branches {
-		add(fmt.Sprintf("branch %d", b.Branch), fmt.Sprintf("%s to %s, %d layers of %d shards, %s", b.Oldest, b.Newest, b.Layers, b.Shards, values.Size(b.Bytes)))
+		add(fmt.Sprintf("lineage %d", b.Branch), fmt.Sprintf("%s to %s, %d layers of %d shards, %s", b.Oldest, b.Newest, b.Layers, b.Shards, values.Size(b.Bytes)))
 	}
 	if len(v.Branches) == 0 {
 		add("branches", "none uploaded yet")

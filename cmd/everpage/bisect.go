@@ -139,7 +139,7 @@ func ends(ctx context.Context, targets *target.Resolver, from, to string) (first
 	}
 	switch {
 	case first.Branch != last.Branch:
-		err = usageError{fmt.Errorf("--from is on branch %d, but --to is on branch %d; specify two targets on the same branch", first.Branch, last.Branch)}
+		err = usageError{fmt.Errorf("--from is on lineage %d, but --to is on lineage %d; specify two targets on the same branch", first.Branch, last.Branch)}
 	case first.LSN >= last.LSN:
 		err = usageError{fmt.Errorf("--from (%s) must be earlier than --to (%s)", first.LSN, last.LSN)}
 	}

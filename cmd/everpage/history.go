@@ -187,7 +187,7 @@ and "everpage history undrop" cancels the deletion.`,
 			}
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 				for _, b := range v {
-					fmt.Fprintf(w, "branch %d%s is deleted: %s, %s to %s, %s on this node\n", b.Branch, g.ofSource(), b.Server, b.Oldest, b.Newest, values.Size(b.LocalBytes))
+					fmt.Fprintf(w, "lineage %d%s is deleted: %s, %s to %s, %s on this node\n", b.Branch, g.ofSource(), b.Server, b.Oldest, b.Newest, values.Size(b.LocalBytes))
 				}
 				_, err := fmt.Fprintf(w, g.hint("the data will be removed in 24 hours; until then, \"everpage history undrop %d\" cancels the deletion\n"), branch)
 				return err
@@ -233,7 +233,7 @@ func newHistoryUndrop(g *globals) *cobra.Command {
 }
 
 func noHistory(branch uint32) error {
-	return pageapi.Errorf(pageapi.NotFound, `branch %d does not exist; run "everpage history list" to see the branches`, branch)
+	return pageapi.Errorf(pageapi.NotFound, `lineage %d does not exist; run "everpage history list" to see the branches`, branch)
 }
 
 func historyBranch(s string) (uint32, error) {

@@ -187,7 +187,7 @@ func printInfo(w io.Writer, v infoView) error {
 			rows = append(rows, []string{"horizon", text})
 		}
 		if b.Parent != 0 {
-			rows = append(rows, []string{"forked from", fmt.Sprintf("branch %d at %s", b.Parent, b.Fork)})
+			rows = append(rows, []string{"forked from", fmt.Sprintf("lineage %d at %s", b.Parent, b.Fork)})
 		}
 		if b.Left != 0 {
 			rows = append(rows, []string{"diverged from main", fmt.Sprintf("at %s; %d later commits exist only on this branch", b.Left, *b.LostCount)})

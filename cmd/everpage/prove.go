@@ -171,7 +171,7 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 			return p.targets(client, "prove").Readable(ctx, p.at.Spec)
 		}
 		if from == 0 || from > to {
-			return pos, fmt.Errorf(`branch %d is not recoverable yet; run "everpage status" to see the progress of the import`, b.Number)
+			return pos, fmt.Errorf(`lineage %d is not recoverable yet; run "everpage status" to see the progress of the import`, b.Number)
 		}
 		at := target.Spec{LSN: prove.Moment(random, pg.LSN(from), pg.LSN(to)).String(), Branch: fmt.Sprint(b.Number)}
 		return p.targets(client, "prove").Readable(ctx, at)
@@ -260,7 +260,7 @@ func printProved(w io.Writer, v proved) error {
 	for _, f := range v.Failures {
 		fmt.Fprintln(w, "FAILED:", f)
 	}
-	_, err := fmt.Fprintf(w, "branch %d as of %s  %s (seed %d): %d relations, %s checked, %s, %.1f s\n",
+	_, err := fmt.Fprintf(w, "lineage %d as of %s  %s (seed %d): %d relations, %s checked, %s, %.1f s\n",
 		v.Branch, v.LSN, v.Time, v.Seed, v.Relations, values.Size(v.Bytes), count(len(v.Failures), "problem"), v.Seconds)
 	return err
 }
@@ -289,6 +289,6 @@ func (p *proofView) String() string {
 	if p.Failure != "" {
 		found = "FAILED: " + strings.ReplaceAll(p.Failure, "\n", "; ")
 	}
-	return fmt.Sprintf("last proof: %s, by %s, branch %d as of %s, %d relations, %s, %.1f s: %s",
+	return fmt.Sprintf("last proof: %s, by %s, lineage %d as of %s, %d relations, %s, %.1f s: %s",
 		values.Time(pg.Timestamp(p.Began)), p.By, p.Branch, p.LSN, p.Relations, values.Size(p.Bytes), p.Seconds, found)
 }

@@ -119,7 +119,7 @@ func leaseKeeps(moment bool) string {
 }
 
 func leaseText(l leaseView) string {
-	text := fmt.Sprintf("at %s of branch %d, keeps %s", l.LSN, l.Branch, leaseKeeps(l.Moment))
+	text := fmt.Sprintf("at %s of lineage %d, keeps %s", l.LSN, l.Branch, leaseKeeps(l.Moment))
 	if !l.Expires.IsZero() {
 		text += ", until " + l.Expires.Local().Format("2006-01-02 15:04")
 	}
@@ -271,7 +271,7 @@ func collectingText(c *pb.Collecting) string {
 	case c.GetError() != "":
 		return "could not run garbage collection: " + c.Error
 	case c.GetRunning():
-		return fmt.Sprintf("is running garbage collection on branch %d below %s: %s scanned, %s removed", c.Branch, at, values.Size(c.SeenBytes), values.Size(c.GoneBytes))
+		return fmt.Sprintf("is running garbage collection on lineage %d below %s: %s scanned, %s removed", c.Branch, at, values.Size(c.SeenBytes), values.Size(c.GoneBytes))
 	case c.GetPasses() > 0:
 		return fmt.Sprintf("completed garbage collection below %s: %s removed, %s in %d passes since startup", at, values.Size(c.GoneBytes), values.Size(c.TotalGoneBytes), c.Passes)
 	}

@@ -98,7 +98,7 @@ func missing(ctx context.Context, c *pageapi.Client, acks pg.RelFileLocator, wan
 	for _, b := range branches {
 		there, err := rows(ctx, c, acks, b)
 		if err != nil {
-			return len(want), fmt.Errorf("branch %d: %w", b, err)
+			return len(want), fmt.Errorf("lineage %d: %w", b, err)
 		}
 		var still []int
 		for _, id := range want {

@@ -85,7 +85,7 @@ func (r *run) onNewBranch(ctx context.Context) error {
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("main stays branch %d after a promotion: %+v, error %v", was, info, err)
+				return fmt.Errorf("main stays lineage %d after a promotion: %+v, error %v", was, info, err)
 			case <-time.After(100 * time.Millisecond):
 			}
 		}

@@ -118,7 +118,7 @@ func (r *readers) judge(what pageAt, page pg.Page, absent bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil && !absent {
-		r.errors = append(r.errors, fmt.Sprintf("%s at %s of branch %d: %v", what.key, what.at.LSN, what.at.Branch, err))
+		r.errors = append(r.errors, fmt.Sprintf("%s at %s of lineage %d: %v", what.key, what.at.LSN, what.at.Branch, err))
 		return
 	}
 	sum := sha256.Sum256(page)
@@ -129,7 +129,7 @@ func (r *readers) judge(what pageAt, page pg.Page, absent bool, err error) {
 	if have, ok := r.known[what]; ok {
 		r.compared++
 		if have != sum {
-			r.wrong = append(r.wrong, fmt.Sprintf("%s at %s of branch %d is not what it was", what.key, what.at.LSN, what.at.Branch))
+			r.wrong = append(r.wrong, fmt.Sprintf("%s at %s of lineage %d is not what it was", what.key, what.at.LSN, what.at.Branch))
 		}
 		return
 	}

@@ -36,7 +36,7 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 		{3, []string{"block 5000"}, []string{"page", "get", rel, "5000"}},
 		{3, []string{"999999999"}, []string{"lsn", "--xid", "999999999"}},
 		{3, []string{"no restore point", "nowhere"}, []string{"lsn", "--name", "nowhere"}},
-		{3, []string{"branch 9"}, []string{"page", "get", rel, "0", "--branch", "9", "--lsn", at.String()}},
+		{3, []string{"lineage 9"}, []string{"page", "get", rel, "0", "--branch", "9", "--lsn", at.String()}},
 		{2, []string{"bogus"}, []string{"page", "get", rel, "0", "--lsn", "bogus"}},
 		{2, []string{"sideways"}, []string{"page", "get", rel, "0", "--fork", "sideways"}},
 		{2, []string{"block"}, []string{"page", "get", rel, "minus"}},

@@ -290,14 +290,14 @@ func TestDiffAcrossFailover(t *testing.T) {
 	sub := p.primary.MustSQL(t, "postgres", "begin; savepoint s; insert into log values (-1), (-1); commit", "select xmin from log where i = -1")[0][0]
 	d := newDiffScene(t, n, first, caughtUp(t, n, p.primary))
 	if r := d.check(t, "orders", "+0 ~1 -2"); !wholeTableNote(r) || r.Branch != 2 {
-		t.Errorf("branch %d, notes %q", r.Branch, r.Notes)
+		t.Errorf("lineage %d, notes %q", r.Branch, r.Notes)
 	}
-	for xid, want := range map[string]string{sub: "branch 2: +2 ~0 -0, 0 notes", lost: "branch 1: +1 ~0 -0, 1 notes"} {
+	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 0 notes", lost: "lineage 1: +1 ~0 -0, 1 notes"} {
 		var r diffResult
 		if err := n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...); err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprintf("branch %d: %s, %d notes", r.Branch, r.summary(), len(r.Notes)); got != want {
+		if got := fmt.Sprintf("lineage %d: %s, %d notes", r.Branch, r.summary(), len(r.Notes)); got != want {
 			t.Errorf("transaction %s: got %s, want %s", xid, got, want)
 		}
 	}

@@ -104,8 +104,8 @@ func TestADeletedHistoryGoes(t *testing.T) {
 		list := histories()
 		return len(list) == 1 && list[0].Branch == 2, fmt.Sprintf("%+v", list)
 	})
-	refused(t, n, 3, []string{"branch 1 does not exist"}, "history", "undrop", "1")
-	refused(t, n, 3, []string{"branch 1"}, "page", "get", rel, "0", "--branch", "1")
+	refused(t, n, 3, []string{"lineage 1 does not exist"}, "history", "undrop", "1")
+	refused(t, n, 3, []string{"lineage 1"}, "page", "get", rel, "0", "--branch", "1")
 	eventually(t, "its disk space is free", func() (bool, string) {
 		now := disk.Used(n.Data())
 		return now < before-int64(old.Bytes)/2, fmt.Sprintf("%d bytes are taken, %d were, %d of them by it", now, before, old.Bytes)

@@ -111,7 +111,7 @@ type branches struct {
 // onBranch waits until main is a branch, here, of a timeline.
 func onBranch(t *testing.T, n *nodetest.Node, branch, timeline uint32) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("main is branch %d of timeline %d", branch, timeline), func() (bool, string) {
+	eventually(t, fmt.Sprintf("main is lineage %d of timeline %d", branch, timeline), func() (bool, string) {
 		var v branches
 		err := n.JSON(t.Context(), &v, "info")
 		for _, b := range v.Branches {
@@ -126,7 +126,7 @@ func onBranch(t *testing.T, n *nodetest.Node, branch, timeline uint32) {
 // lostAre waits until a node has a whole list of what was lost, and compares it with what the client knows.
 func lostAre(t *testing.T, n *nodetest.Node, branch uint32, want []string) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("branch %d lost %d commits", branch, len(want)), func() (bool, string) {
+	eventually(t, fmt.Sprintf("lineage %d lost %d commits", branch, len(want)), func() (bool, string) {
 		var v branches
 		err := n.JSON(t.Context(), &v, "info")
 		for _, b := range v.Branches {
@@ -161,10 +161,10 @@ func compareBranch(t *testing.T, n *nodetest.Node, branch uint32, s *pgtest.Serv
 		t.Fatal(err)
 	}
 	if !r.OK() || r.Final.Pages == 0 {
-		t.Errorf("branch %d differs from its server: %d mismatches, %d damaged pages of %d: %+v", branch, r.Mismatches, r.Damaged, r.Final.Pages, r.Found)
+		t.Errorf("lineage %d differs from its server: %d mismatches, %d damaged pages of %d: %+v", branch, r.Mismatches, r.Damaged, r.Final.Pages, r.Found)
 		return
 	}
-	t.Logf("branch %d compared at %s: %d pages, %d identical, tolerated %v", branch, r.End, r.Final.Pages, r.Final.Identical, r.Final.Tolerated)
+	t.Logf("lineage %d compared at %s: %d pages, %d identical, tolerated %v", branch, r.End, r.Final.Pages, r.Final.Identical, r.Final.Tolerated)
 }
 
 // TestFailover: a primary stops while its standby is cut off, the standby is promoted, then a standby of that one. Every branch is what its server's files are.
@@ -345,7 +345,7 @@ func TestFailoverOfACluster(t *testing.T) {
 			if i == 0 {
 				first = page
 			} else if page != first {
-				t.Errorf("%s block 1 of branch 1 at %s: node %d answers another page than node 1", path, onOld, i+1)
+				t.Errorf("%s block 1 of lineage 1 at %s: node %d answers another page than node 1", path, onOld, i+1)
 			}
 		}
 	}
@@ -389,7 +389,7 @@ func branchEnd(t *testing.T, n *nodetest.Node, branch uint32) pg.LSN {
 			return b.Newest
 		}
 	}
-	t.Fatalf("branch %d is not in %+v", branch, v)
+	t.Fatalf("lineage %d is not in %+v", branch, v)
 	return 0
 }
 

@@ -17,7 +17,7 @@ func TestTwoMajorsSideBySide(t *testing.T) {
 	store := "file://" + filepath.Join(t.TempDir(), "store")
 	args := []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1s"}
 	n := newNode(t, args...)
-	refused(t, n, 3, []string{"branch 1 does not exist"}, "history", "drop", "1", "--yes")
+	refused(t, n, 3, []string{"lineage 1 does not exist"}, "history", "drop", "1", "--yes")
 	var servers []*pgtest.Server
 	for i, major := range []int{17, 18} {
 		s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(map[string]string{"autovacuum": "off"})})
@@ -43,7 +43,7 @@ func TestTwoMajorsSideBySide(t *testing.T) {
 	n.Must(t, "check", "--quiet")
 
 	// What only one history has is found there.
-	if out := n.Must(t, "restore", filepath.Join(t.TempDir(), "old"), "--name", "of 17"); !strings.Contains(out, "restored PostgreSQL 17") || !strings.Contains(out, "on branch 1") {
+	if out := n.Must(t, "restore", filepath.Join(t.TempDir(), "old"), "--name", "of 17"); !strings.Contains(out, "restored PostgreSQL 17") || !strings.Contains(out, "on lineage 1") {
 		t.Errorf("restore of the old history: %s", out)
 	}
 
@@ -153,7 +153,7 @@ func TestAnUpgradeIsTakenBack(t *testing.T) {
 	settled(t, nodes[0], map[string]int{"node1": 8, "node2": 8, "node3": 8})
 	same(t, nodes, paths, at.String())
 	if st, err := client.State(t.Context(), pageapi.Position{LSN: at}); err != nil || st.Branch != 1 {
-		t.Errorf("a client that knew the upgraded server cannot read main as branch 1: %v", err)
+		t.Errorf("a client that knew the upgraded server cannot read main as lineage 1: %v", err)
 	}
 	compareStopped(t, nodes[2], old)
 	compareBranch(t, nodes[0], 2, upgraded)

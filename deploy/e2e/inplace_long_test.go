@@ -72,7 +72,7 @@ func TestTenRestoresInPlace(t *testing.T) {
 		n.Must(t, "restore", dir, "--branch", fmt.Sprint(b.Number), "--quiet")
 		copied := restoredServer(t, dir)
 		if newest := newestID(t, copied); newest < acked[b.Number] {
-			t.Errorf("branch %d ends with row %d, %d was acknowledged", b.Number, newest, acked[b.Number])
+			t.Errorf("lineage %d ends with row %d, %d was acknowledged", b.Number, newest, acked[b.Number])
 		}
 		if err := copied.Close(); err != nil {
 			t.Error(err)

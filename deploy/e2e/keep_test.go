@@ -214,7 +214,7 @@ func TestKeptPoints(t *testing.T) {
 		{2, "reserved", []string{"keep", "add", "daily-x"}},
 		{2, "invalid name", []string{"keep", "add", "yesterday"}},
 		{3, "no kept point", []string{"keep", "rm", "never"}},
-		{3, "is on branch 1", []string{"lsn", "--name", "lost", "--branch", "main"}},
+		{3, "is on lineage 1", []string{"lsn", "--name", "lost", "--branch", "main"}},
 		{4, "no longer kept", []string{"changes", "--from", "audit"}},
 		{4, "no longer kept", []string{"diff", "log", "--from", "audit", "--to", "now"}},
 		{2, "unknown time zone", []string{"retention", "set", "--timezone", "Mars/Olympus"}},

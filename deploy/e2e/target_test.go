@@ -317,7 +317,7 @@ func TestTargets(t *testing.T) {
 		{2, []string{`invalid --xid "-1"`}, []string{"--xid", "-1"}},
 		{3, []string{"4000000"}, []string{"--xid", "4000000"}},
 		{3, []string{`"nowhere"`}, []string{"--name", "nowhere"}},
-		{3, []string{"branch 9"}, []string{"--branch", "9", "--lsn", end.String()}},
+		{3, []string{"lineage 9"}, []string{"--branch", "9", "--lsn", end.String()}},
 		{4, []string{"oldest readable"}, []string{"--lsn", first.String()}},
 		{4, []string{"before the base backup"}, []string{"--time", "2001-01-01 00:00:00+00"}},
 		{5, []string{"not readable yet"}, []string{"--lsn", (end + 1<<40).String(), "--timeout", "3s"}},

@@ -220,7 +220,7 @@ func archive(r *Report) (list []Fault) {
 	for _, b := range r.Info.GetBranches() {
 		for _, h := range b.Holes {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("branch %d has a gap: %s", b.Number, h),
+				Fault: fmt.Sprintf("lineage %d has a gap: %s", b.Number, h),
 				Cause: "the primary removed WAL before any node had received it",
 				Cure: "that period cannot be recovered. To prevent another gap, check max_slot_wal_keep_size: " +
 					"everpage attach CONNINFO --dry-run",
@@ -273,7 +273,7 @@ func damage(r *Report) (list []Fault) {
 		}
 		for _, u := range b.Unproven {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("part of branch %d cannot be restored: %s", b.Number, u),
+				Fault: fmt.Sprintf("part of lineage %d cannot be restored: %s", b.Number, u),
 				Cause: "this release could not redo a WAL record",
 				Cure:  "install a newer release on all nodes, then run: everpage repair",
 			})
@@ -288,7 +288,7 @@ func leases(r *Report) (list []Fault) {
 		begins := max(b.PlannedLsn, b.AppliedLsn)
 		if b.OldestLeaseLsn != 0 && b.OldestLeaseLsn < begins {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("history of branch %d before %s is due for garbage collection, but a lease requires it from %s on", b.Branch, pg.LSN(begins), pg.LSN(b.OldestLeaseLsn)),
+				Fault: fmt.Sprintf("history of lineage %d before %s is due for garbage collection, but a lease requires it from %s on", b.Branch, pg.LSN(begins), pg.LSN(b.OldestLeaseLsn)),
 				Cause: "the lease was acquired while the horizon was advancing. Its pages are retained until it ends",
 				Cure:  "find its holder: everpage retention show",
 			})
@@ -320,7 +320,7 @@ func proof(r *Report) (list []Fault) {
 	switch age := r.Ended.Sub(at); {
 	case p.Failure != "":
 		list = append(list, Fault{
-			Fault: fmt.Sprintf("everpage prove failed at %s on branch %d", pg.LSN(p.Lsn), p.Branch),
+			Fault: fmt.Sprintf("everpage prove failed at %s on lineage %d", pg.LSN(p.Lsn), p.Branch),
 			Cause: strings.ReplaceAll(p.Failure, "\n", "; "),
 			Cure: fmt.Sprintf("use pg_amcheck to check whether the primary has the same problem. Then check that target again: "+
 				"everpage prove --lsn %s --branch %d", pg.LSN(p.Lsn), p.Branch),

@@ -166,7 +166,7 @@ func lineageOf(ctx context.Context, c *pageapi.Client, branch uint32) (lineage [
 		byNumber[b.Number] = b
 	}
 	if byNumber[branch].GetOldestLsn() == 0 {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "branch %d has no readable history yet", branch)
+		return nil, pageapi.Errorf(pageapi.OutOfWindow, "lineage %d has no readable history yet", branch)
 	}
 	for b := byNumber[branch]; b != nil && len(lineage) < len(branches); b = byNumber[b.Parent] {
 		lineage = append(lineage, b)

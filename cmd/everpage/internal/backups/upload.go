@@ -113,7 +113,7 @@ func uploadOnAllNodes(ctx context.Context, c *pageapi.Client, timeout time.Durat
 	}
 	for _, b := range resp.Branches {
 		if b.NewestLsn == 0 {
-			return nil, pageapi.Errorf(pageapi.Unavailable, "%w: the object store has only %d shards of branch %d; try again when all nodes have caught up",
+			return nil, pageapi.Errorf(pageapi.Unavailable, "%w: the object store has only %d shards of lineage %d; try again when all nodes have caught up",
 				errBackupPending, b.Shards, b.Branch)
 		}
 	}

@@ -31,7 +31,7 @@ func (p Point) lastCommit() string {
 }
 
 func (p Point) String() string {
-	return fmt.Sprintf("%s (%s of branch %d, last commit: %s)", p.Name, p.LSN, p.Branch, cmp.Or(p.lastCommit(), "none"))
+	return fmt.Sprintf("%s (%s of lineage %d, last commit: %s)", p.Name, p.LSN, p.Branch, cmp.Or(p.lastCommit(), "none"))
 }
 
 // PointRows is a table of points, with its heading.

@@ -30,7 +30,7 @@ func (f *Follower) lineage(st target) ([]target, error) {
 		line = append(line, x)
 	}
 	if len(line) == 0 {
-		return nil, fmt.Errorf("branch %d does not exist", st.Branch)
+		return nil, fmt.Errorf("lineage %d does not exist", st.Branch)
 	}
 	return line, nil
 }
@@ -128,7 +128,7 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	if err != nil {
 		return err
 	}
-	f.Warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is branch %[4]d; that branch is now main", st.Timeline, end.Switch, end.Next, number))
+	f.Warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is lineage %[4]d; that lineage is now main", st.Timeline, end.Switch, end.Next, number))
 	return f.Refresh(f.cluster.State())
 }
 
@@ -156,7 +156,7 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 		if err != nil {
 			return errors.Join(elsewhere, err)
 		}
-		f.Warn(fmt.Sprintf("the primary was restored to %s of branch %d; it continues as branch %d, which is now main", h.Parents[i].Switch, parent, number))
+		f.Warn(fmt.Sprintf("the primary was restored to %s of lineage %d; it continues as lineage %d, which is now main", h.Parents[i].Switch, parent, number))
 		if next < f.st.Timeline {
 			f.Warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
 				"a recovery from your own archive requires recovery_target_timeline = %[1]d, "+
@@ -176,7 +176,7 @@ func checkTimelineFree(s *cluster.State, parent uint32, h wal.History) error {
 			continue
 		}
 		if have, err := HistoryOf(b); err == nil && !slices.EqualFunc(have.Parents, h.Parents, sameSwitch) {
-			return fmt.Errorf("the server is on timeline %d, which branch %d has already used for other WAL: if the server is a restored copy, restore it again to get a new timeline; "+
+			return fmt.Errorf("the server is on timeline %d, which lineage %d has already used for other WAL: if the server is a restored copy, restore it again to get a new timeline; "+
 				"otherwise run everpage attach CONNINFO --new-history, which keeps the present history", h.Timeline, b.Number)
 		}
 	}

@@ -35,7 +35,7 @@ func TestTimelineNumberUsedTwice(t *testing.T) {
 	w.grow(early, 200_000)
 	w.eventually("the copy is refused", says(StateStopped, "already used"))
 	if s := w.cluster.State(); s.Main != branch+1 {
-		t.Errorf("main is branch %d, want %d", s.Main, branch+1)
+		t.Errorf("main is lineage %d, want %d", s.Main, branch+1)
 	}
 }
 

@@ -476,7 +476,7 @@ func (f *Follower) Status() Status {
 // Behind says which link keeps an LSN from being readable; lsn 0 asks about the consistency point.
 func (f *Follower) Behind(branch uint32, lsn pg.LSN) string {
 	if at, left := f.cluster.State().MainLeft(branch); left {
-		return fmt.Sprintf("the primary left branch %d at %s, and the branch's WAL was received only up to %s", branch, at, f.applied(branch))
+		return fmt.Sprintf("the primary left lineage %d at %s, and the lineage's WAL was received only up to %s", branch, at, f.applied(branch))
 	}
 	s := f.Status()
 	primary, received, readable := s.PrimaryEnd, s.Received, s.Readable

@@ -40,7 +40,7 @@ func (f *Follower) reportOldArchivers() {
 	running := map[string]bool{}
 	for branch, a := range archivers {
 		if branch != f.inUse() && f.cluster.IsLeader() {
-			subject := fmt.Sprint("branch ", branch)
+			subject := fmt.Sprint("lineage ", branch)
 			running[subject] = true
 			f.opt.Duties.Report(duty.ArchiveOld, subject, a.Status().Err)
 		}

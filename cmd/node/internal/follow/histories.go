@@ -59,7 +59,7 @@ func returns(ctx context.Context, f *Follower, conninfo string, server stream.Se
 		return false, nil
 	}
 	if have := f.applied(b.Number); server.Position < have {
-		f.Warn(fmt.Sprintf("starting a new history: the server is at %s, but its previous branch %d extends to %s", server.Position, b.Number, have))
+		f.Warn(fmt.Sprintf("starting a new history: the server is at %s, but its previous lineage %d extends to %s", server.Position, b.Number, have))
 		return false, nil
 	}
 	st, err := (target{Conninfo: conninfo, Newest: b.Timeline}).of(s, b)

@@ -154,7 +154,7 @@ func (h *Host) walEnds(s *cluster.State) (ends []walEnd, _ error) {
 		if spool != nil {
 			e.first, e.end = spool.First(), max(e.end, spool.Durable())
 		} else if !tried && slices.ContainsFunc(spooled, func(t tail) bool { return t.Branch == b.Number }) {
-			return nil, fmt.Errorf("its WAL of branch %d is not open, so it cannot be compared with that of the other hosts", b.Number)
+			return nil, fmt.Errorf("its WAL of lineage %d is not open, so it cannot be compared with that of the other hosts", b.Number)
 		}
 		ends = append(ends, e)
 	}
@@ -179,7 +179,7 @@ func (h *Host) checkHandedOver(ctx context.Context, s *cluster.State) error {
 			}
 		}
 		if len(have) == 0 || e.branch == s.Main && len(have) < s.WantReplicas() {
-			return fmt.Errorf("too few other hosts have the WAL of branch %d up to %s", e.branch, e.end)
+			return fmt.Errorf("too few other hosts have the WAL of lineage %d up to %s", e.branch, e.end)
 		}
 		backup, _ := s.Manifest(e.branch, placement.Metadata)
 		from := max(e.first, backup.LSN)
@@ -196,7 +196,7 @@ func (h *Host) checkHandedOver(ctx context.Context, s *cluster.State) error {
 			}
 			return err == nil
 		}) {
-			return fmt.Errorf("neither the object store nor another host is known to have the WAL of branch %d from %s on", e.branch, from)
+			return fmt.Errorf("neither the object store nor another host is known to have the WAL of lineage %d from %s on", e.branch, from)
 		}
 	}
 	return nil

@@ -56,7 +56,7 @@ func (f *Follower) copyBranch(ctx context.Context, st target) error {
 		if err == nil {
 			p, err := f.store.ImportMetadata(ctx, st.Branch, r)
 			if err == nil {
-				f.log.Info("copied the branch's metadata; its pages are copied next", "branch", st.Branch, "of", address, "readable", p.Readable)
+				f.log.Info("copied the lineage's metadata; its pages are copied next", "branch", st.Branch, "of", address, "readable", p.Readable)
 				return nil
 			}
 			errs = append(errs, err)
@@ -64,7 +64,7 @@ func (f *Follower) copyBranch(ctx context.Context, st target) error {
 		}
 		errs = append(errs, err)
 	}
-	return fmt.Errorf("could not copy branch %d from any other node: %w", st.Branch, errors.Join(errs...))
+	return fmt.Errorf("could not copy lineage %d from any other node: %w", st.Branch, errors.Join(errs...))
 }
 
 // fill takes WAL into the spool from other nodes, from its end, or from first where it is empty, up to the furthest that any of them has. It never goes back:

@@ -15,7 +15,7 @@ import (
 // histories, those that main left behind, and all of them while no primary is attached. A node takes no shard until it
 // has every branch. It returns when none is missing, or ctx ends.
 func copyOtherBranches(ctx context.Context, f *Follower) {
-	const task = "copying old branches from other nodes"
+	const task = "copying old lineages from other nodes"
 	defer f.opt.Duties.Forget(duty.Maintain, task)
 	for {
 		var failed error
@@ -33,7 +33,7 @@ func copyOtherBranches(ctx context.Context, f *Follower) {
 				continue
 			}
 			if err := copyFromFurthest(ctx, f, b.Number); err != nil {
-				failed = fmt.Errorf("branch %d: %w", b.Number, err)
+				failed = fmt.Errorf("lineage %d: %w", b.Number, err)
 			}
 		}
 		f.opt.Duties.Report(duty.Maintain, task, failed)
@@ -67,6 +67,6 @@ func copyFromFurthest(ctx context.Context, f *Follower, branch uint32) error {
 	if err != nil {
 		return fmt.Errorf("node %s: %w", address, err)
 	}
-	f.log.Info("copied the branch's metadata; its pages are copied next", "branch", branch, "of", address, "readable", p.Readable)
+	f.log.Info("copied the lineage's metadata; its pages are copied next", "branch", branch, "of", address, "readable", p.Readable)
 	return nil
 }

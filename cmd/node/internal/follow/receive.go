@@ -263,7 +263,7 @@ func (f *feed) slotGone(ctx context.Context, reason error) (again bool, err erro
 }
 
 // errCopyInstead says that a branch can't be forked here, for want of WAL, but that another node has it.
-var errCopyInstead = errors.New("the branch is copied from another node")
+var errCopyInstead = errors.New("the lineage is copied from another node")
 
 // walGone looks elsewhere for WAL that the primary no longer has. Where nobody has it there is a hole: the leader begins a new history, and what was received before
 // stays as it is.

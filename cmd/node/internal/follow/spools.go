@@ -93,7 +93,7 @@ func (f *feed) seed() error {
 	}
 	b := f.cluster.State().Branch(f.st.Parent)
 	if b == nil {
-		return fmt.Errorf("branch %d does not exist", f.st.Parent)
+		return fmt.Errorf("lineage %d does not exist", f.st.Parent)
 	}
 	history, err := HistoryOf(b)
 	if err != nil {

@@ -15,7 +15,7 @@ func (f *Follower) Tail(ctx context.Context, branch uint32, at pg.LSN) (*wal.Tai
 	s := f.cluster.State()
 	b := s.Branch(branch)
 	if b == nil {
-		return nil, fmt.Errorf("branch %d does not exist", branch)
+		return nil, fmt.Errorf("lineage %d does not exist", branch)
 	}
 	history, err := HistoryOf(b)
 	if err != nil {

@@ -92,7 +92,7 @@ func HistoryOf(b *fsm.Branch) (wal.History, error) {
 	}
 	h, err := wal.ParseHistory(b.Timeline, b.History)
 	if err != nil {
-		return h, fmt.Errorf("branch %d: %w", b.Number, err)
+		return h, fmt.Errorf("lineage %d: %w", b.Number, err)
 	}
 	return h, nil
 }

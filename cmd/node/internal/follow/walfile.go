@@ -168,7 +168,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	case here && c.start >= progress.Readable:
 		return fmt.Errorf("%w: it ends at %s", ErrNotHeard, progress.Readable)
 	case !here && c.start >= b.Fork && !wasLeft:
-		return fmt.Errorf("%w: it does not have branch %d", ErrNotHere, b.Number)
+		return fmt.Errorf("%w: it does not have lineage %d", ErrNotHere, b.Number)
 	case wasLeft && !here && c.start >= left:
 		return fmt.Errorf("%w: timeline %d ended at %s", ErrNotHeard, g.Timeline, left)
 	}

@@ -25,7 +25,7 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 	for _, r := range root.Named {
 		c := &command.PutNamedBranch{}
 		if err := json.Unmarshal(r.Record, &c.NamedBranch); err != nil {
-			return fmt.Errorf("branch %d in the object store: %w", r.Branch, err)
+			return fmt.Errorf("lineage %d in the object store: %w", r.Branch, err)
 		}
 		children[c.From] = append(children[c.From], c)
 	}

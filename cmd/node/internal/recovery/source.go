@@ -135,7 +135,7 @@ func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []
 		}
 		p, ok := resume[main]
 		if !ok {
-			return nil, 0, errors.New("the object store has no complete backup of any branch")
+			return nil, 0, errors.New("the object store has no complete backup of any lineage")
 		}
 		l := backup.BranchRecord{Branch: main, Timeline: root.History.Timeline, Start: p.Start}
 		if len(root.History.Parents) > 0 {
@@ -154,7 +154,7 @@ func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []
 		}
 	}
 	if main == 0 {
-		return nil, 0, errors.New("the object store has no complete backup of any branch")
+		return nil, 0, errors.New("the object store has no complete backup of any lineage")
 	}
 	return lines, main, nil
 }
@@ -270,7 +270,7 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 	}
 	for _, p := range root.Points {
 		if n.Cluster.State().Branch(p.Branch) == nil {
-			n.Log.Warn("could not recover a kept point: the object store has no complete backup of its branch", "name", p.Name, "branch", p.Branch)
+			n.Log.Warn("could not recover a kept point: the object store has no complete backup of its lineage", "name", p.Name, "branch", p.Branch)
 		} else if _, err := n.Cluster.Propose(ctx, &command.AddPoint{Point: command.Point(p)}); err != nil {
 			return fmt.Errorf("kept point %s: %w", p.Name, err)
 		}
@@ -290,7 +290,7 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 			_, err = n.Cluster.Propose(ctx, &command.ApplyHorizon{Branch: b.Number, LSN: h})
 		}
 		if _, refused := errors.AsType[*cluster.RejectedError](err); refused && b.Number != main {
-			n.Log.Warn("could not recover the horizon of a branch", "branch", b.Number, "reason", err)
+			n.Log.Warn("could not recover the horizon of a lineage", "branch", b.Number, "reason", err)
 		} else if err != nil {
 			return err
 		}

@@ -83,7 +83,7 @@ func (n *Replicas) recoverableUpTo(ctx context.Context, s *cluster.State, branch
 			}
 		}
 		if at == 0 || at < from {
-			return nil, fmt.Errorf("shard %d of branch %d has corrupt versions, and no complete copy of it exists elsewhere", shard, branch)
+			return nil, fmt.Errorf("shard %d of lineage %d has corrupt versions, and no complete copy of it exists elsewhere", shard, branch)
 		}
 		upTo = append(upTo, at)
 	}

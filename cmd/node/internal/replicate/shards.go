@@ -173,7 +173,7 @@ func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placem
 				return failed
 			}
 			if err := n.drop(branch, p); err != nil {
-				failed = fmt.Errorf("%s of branch %d: %w", p, branch, err)
+				failed = fmt.Errorf("%s of lineage %d: %w", p, branch, err)
 				continue
 			}
 			n.log.Info("removed local copy after move", "what", p, "branch", branch)
@@ -228,7 +228,7 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("%s of branch %d: %w", p, branch, err)
+			return fmt.Errorf("%s of lineage %d: %w", p, branch, err)
 		}
 	}
 	if r.Role != placement.Joining {

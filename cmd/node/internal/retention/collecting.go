@@ -78,8 +78,8 @@ const (
 
 // The subjects of duty.Collect, each followed by a branch number.
 const (
-	horizonSubject = "advancing the horizon of branch "
-	passSubject    = "removing old versions of branch "
+	horizonSubject = "advancing the horizon of lineage "
+	passSubject    = "removing old versions of lineage "
 )
 
 // Run takes over the horizons that the cluster agrees on, and collects what lies below them in the background.
@@ -201,7 +201,7 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 	case errors.Is(err, chunk.ErrClosed), ctx.Err() != nil:
 	case err != nil:
 		r.fail = time.Now()
-		r.last.Err = fmt.Sprintf("branch %d up to %s: %v", branch, p.Horizon, err)
+		r.last.Err = fmt.Sprintf("lineage %d up to %s: %v", branch, p.Horizon, err)
 	default:
 		r.last.Passes++
 		r.done[branch] = p

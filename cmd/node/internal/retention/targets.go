@@ -119,7 +119,7 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 		}
 	}
 	if fork := s.OldestFork(b.Number); fork != 0 {
-		lower(fork, "a branch that forked at "+fork.String())
+		lower(fork, "a lineage that forked at "+fork.String())
 	}
 	for _, x := range s.Nodes {
 		durable, answered := stored[x.ID]

@@ -305,7 +305,7 @@ func (a *admin) Check(_ *pb.CheckRequest, s pb.AdminService_CheckServer) error {
 		for _, branch := range a.n.store.Branches() {
 			if err := a.n.store.Scrub(s.Context(), branch, func(shard placement.Shard, err error) {
 				if sendErr == nil {
-					sendErr = s.Send(&pb.CheckResponse{Violation: fmt.Sprintf("shard %d of branch %d is corrupt: %v; "+
+					sendErr = s.Send(&pb.CheckResponse{Violation: fmt.Sprintf("shard %d of lineage %d is corrupt: %v; "+
 						"it will be fetched again from another replica or the object store, if one of them has it", shard, branch, err)})
 				}
 			}); err != nil {

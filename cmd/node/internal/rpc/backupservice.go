@@ -202,7 +202,7 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	}
 	for _, branch := range s.n.store.Branches() {
 		if err := s.n.store.Scrub(ctx, branch, func(shard placement.Shard, err error) {
-			report(fmt.Sprintf("corrupt: shard %d of branch %d on the disk of node %s: %v; "+
+			report(fmt.Sprintf("corrupt: shard %d of lineage %d on the disk of node %s: %v; "+
 				"it will be fetched again from another replica or the object store", shard, branch, s.n.opt.Node, err))
 		}); err != nil {
 			return storeStatus(err)

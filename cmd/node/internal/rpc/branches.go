@@ -78,13 +78,13 @@ func (x branches) isMain(ctx context.Context, branch uint32, at pg.LSN, wait tim
 		defer cancel()
 		var err error
 		if s, err = x.cluster.Until(ctx, heard); err != nil {
-			return pageapi.Errorf(pageapi.Unavailable, "this node has not yet learned that main is branch %d: in its cluster state, main is branch %d (%w)", branch, s.Main, err)
+			return pageapi.Errorf(pageapi.Unavailable, "this node has not yet learned that main is lineage %d: in its cluster state, main is lineage %d (%w)", branch, s.Main, err)
 		}
 	}
 	if s.Main == 0 || s.SameOnMain(branch, at) {
 		return nil
 	}
-	return pageapi.Errorf(pageapi.MainMoved, "main is now branch %d, not %d, and the two differ at %s", s.Main, branch, at)
+	return pageapi.Errorf(pageapi.MainMoved, "main is now lineage %d, not %d, and the two differ at %s", s.Main, branch, at)
 }
 
 // maxLost bounds the lost commits that info lists of a branch.

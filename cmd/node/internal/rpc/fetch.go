@@ -43,7 +43,7 @@ func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_Fet
 	ctx := out.Context()
 	if p, _ := s.n.store.Progress(r.Branch); r.Branch != s.n.cluster.State().MainBranch() && p.Readable < pg.LSN(r.Hi) {
 		// What main left grows no more, but for what other nodes have.
-		return status.Error(codes.NotFound, fmt.Sprintf("node %s has branch %d only up to %s", s.n.opt.Node, r.Branch, p.Readable))
+		return status.Error(codes.NotFound, fmt.Sprintf("node %s has lineage %d only up to %s", s.n.opt.Node, r.Branch, p.Readable))
 	}
 	// Not for ever: another replica may be further, and main may leave the branch meanwhile.
 	wait, cancel := context.WithTimeout(ctx, fetchWait)
@@ -73,7 +73,7 @@ func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_Fet
 func (s *nodeService) FetchSmall(r *pb.FetchSmallRequest, out pb.NodeService_FetchSmallServer) error {
 	p, ok := s.n.store.Progress(r.Branch)
 	if !ok || p.Consistent == 0 {
-		return status.Error(codes.NotFound, fmt.Sprintf("node %s has not reached a consistent state on branch %d", s.n.opt.Node, r.Branch))
+		return status.Error(codes.NotFound, fmt.Sprintf("node %s has not reached a consistent state on lineage %d", s.n.opt.Node, r.Branch))
 	}
 	release, err := pageapi.Hold(out.Context(), exportMemory)
 	if err != nil {

@@ -88,7 +88,7 @@ func noData(branch uint32) error {
 	if branch == 0 {
 		return pageapi.Errorf(pageapi.NotFound, "the cluster has no data; run \"everpage attach CONNINFO\" to attach a primary")
 	}
-	return pageapi.Errorf(pageapi.NotFound, "branch %d has no data; run \"everpage attach CONNINFO\" to attach a primary", branch)
+	return pageapi.Errorf(pageapi.NotFound, "lineage %d has no data; run \"everpage attach CONNINFO\" to attach a primary", branch)
 }
 
 // Position waits until the LSN is readable.
@@ -144,7 +144,7 @@ func (p *pages) ReadablePosition(at pageapi.Position) (pageapi.Position, bool) {
 func (p *pages) positionOn(ctx context.Context, at pageapi.Position, progress chunk.Progress, wait time.Duration) (pageapi.Position, error) {
 	switch {
 	case at.LSN == 0 && progress.Consistent == 0:
-		return at, pageapi.Errorf(pageapi.OutOfWindow, "branch %d is not consistent yet: %s", at.Branch, p.behind(at.Branch, 0))
+		return at, pageapi.Errorf(pageapi.OutOfWindow, "lineage %d is not consistent yet: %s", at.Branch, p.behind(at.Branch, 0))
 	case at.LSN == 0:
 		at.LSN = progress.Readable
 	case progress.Consistent != 0 && at.LSN < p.store.Oldest(at.Branch) && !p.leased(at):
@@ -157,10 +157,10 @@ func (p *pages) positionOn(ctx context.Context, at pageapi.Position, progress ch
 		progress, _ = p.store.Progress(at.Branch)
 	}
 	if progress.Consistent == 0 || at.LSN < progress.Consistent {
-		return at, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the oldest readable LSN of branch %d: %s", at.LSN, at.Branch, p.behind(at.Branch, 0))
+		return at, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the oldest readable LSN of lineage %d: %s", at.LSN, at.Branch, p.behind(at.Branch, 0))
 	}
 	if progress.Unproven != 0 && at.LSN >= progress.Unproven {
-		return at, pageapi.Errorf(pageapi.Corrupt, "branch %d is unproven from %s on: %s; earlier LSNs can still be read", at.Branch, progress.Unproven, progress.UnprovenReason)
+		return at, pageapi.Errorf(pageapi.Corrupt, "lineage %d is unproven from %s on: %s; earlier LSNs can still be read", at.Branch, progress.Unproven, progress.UnprovenReason)
 	}
 	return at, nil
 }
@@ -178,7 +178,7 @@ func (p *pages) reached(ctx context.Context, at pageapi.Position, wait time.Dura
 
 // tooOld refuses what lies below the horizon.
 func tooOld(at pageapi.Position, oldest pg.LSN) error {
-	return pageapi.Errorf(pageapi.OutOfWindow, "%s is before the oldest readable LSN of branch %d, which is %s", at.LSN, at.Branch, oldest)
+	return pageapi.Errorf(pageapi.OutOfWindow, "%s is before the oldest readable LSN of lineage %d, which is %s", at.LSN, at.Branch, oldest)
 }
 
 // forked waits until a branch is here that forks off another one.
@@ -190,7 +190,7 @@ func (p *pages) forked(ctx context.Context, branch uint32, fork pg.LSN, wait tim
 		return pageapi.Errorf(pageapi.Unavailable, "branch %q is not available on this node yet: it needs its parent up to %s", b.Name, fork)
 	}
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return pageapi.Errorf(pageapi.Unavailable, "branch %d is not available yet: the primary switched to it at %s, and the old timeline is still being ingested up to there; earlier LSNs can be read", branch, fork)
+		return pageapi.Errorf(pageapi.Unavailable, "lineage %d is not available yet: the primary switched to it at %s, and the old timeline is still being ingested up to there; earlier LSNs can be read", branch, fork)
 	}
 	return coded(err)
 }
@@ -310,11 +310,11 @@ func (p *pages) Readable(branch uint32) pg.LSN {
 func (p *pages) note(branch uint32) (ingest.Note, error) {
 	progress, ok := p.store.Progress(branch)
 	if !ok {
-		return ingest.Note{}, pageapi.Errorf(pageapi.NotFound, "branch %d has no data", branch)
+		return ingest.Note{}, pageapi.Errorf(pageapi.NotFound, "lineage %d has no data", branch)
 	}
 	n, err := ingest.NoteOf(progress.Note)
 	if err != nil {
-		return n, pageapi.Errorf(pageapi.Internal, "branch %d: %w", branch, err)
+		return n, pageapi.Errorf(pageapi.Internal, "lineage %d: %w", branch, err)
 	}
 	return n, nil
 }
@@ -330,7 +330,7 @@ func (p *pages) State(ctx context.Context, at pageapi.Position, files bool) (*pa
 	}
 	file, err := pg.ReadControl(note.ControlFile)
 	if err != nil {
-		return nil, pageapi.Errorf(pageapi.Corrupt, "branch %d: pg_control of the import: %w", at.Branch, err)
+		return nil, pageapi.Errorf(pageapi.Corrupt, "lineage %d: pg_control of the import: %w", at.Branch, err)
 	}
 	control.Fill(&file)
 	st := &pageapi.ClusterState{LSN: at.LSN, Cluster: datadir.Cluster{Control: file}}
@@ -420,7 +420,7 @@ const resolveWait = 5 * time.Second
 // Resolve turns a target into an LSN.
 func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolution, error) {
 	if who, named := pageapi.Caller(ctx), p.state().Named; who.Role == pki.Developer && named.Number(p.branch(t.Branch)) != named.Number(p.main()) {
-		return nil, pageapi.Errorf(pageapi.Denied, "%s may not look into branch %d", who, t.Branch)
+		return nil, pageapi.Errorf(pageapi.Denied, "%s may not look into lineage %d", who, t.Branch)
 	}
 	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
 	var stale string
@@ -456,7 +456,7 @@ func (p *pages) locate(ctx context.Context, t pageapi.Target) (uint32, chunk.Pro
 		progress, _ = p.store.Progress(branch)
 	}
 	if progress.Consistent == 0 {
-		return 0, progress, pageapi.Errorf(pageapi.OutOfWindow, "branch %d cannot be read yet: %s", branch, p.behind(branch, 0))
+		return 0, progress, pageapi.Errorf(pageapi.OutOfWindow, "lineage %d cannot be read yet: %s", branch, p.behind(branch, 0))
 	}
 	return branch, progress, nil
 }

@@ -43,9 +43,9 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 		return r, err
 	case 1:
 		x := found[0]
-		note := fmt.Sprintf("the target is on branch %d, not on main", x.Branch)
+		note := fmt.Sprintf("the target is on lineage %d, not on main", x.Branch)
 		if _, left := s.MainLeft(x.Branch); left && t.Time != nil {
-			note = fmt.Sprintf("the primary was on branch %d at that time; use --branch main for the state that it was restored to", x.Branch)
+			note = fmt.Sprintf("the primary was on lineage %d at that time; use --branch main for the state that it was restored to", x.Branch)
 		}
 		x.Note = strings.TrimSuffix(note+"; "+x.Note, "; ")
 		return x, nil
@@ -54,7 +54,7 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 	for _, x := range found {
 		names = append(names, fmt.Sprintf("--branch %d (%s)", x.Branch, x.LSN))
 	}
-	message := "the target is not on main, but is on several other branches; specify " + strings.Join(names, " or ")
+	message := "the target is not on main, but is on several other lineages; specify " + strings.Join(names, " or ")
 	return nil, &pageapi.Error{Code: pageapi.NotFound, Err: pageapi.AmbiguousTargetError(message)}
 }
 

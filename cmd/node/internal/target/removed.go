@@ -28,7 +28,7 @@ func (rs *Resolver) underWay(branch uint32, progress chunk.Progress, at pg.LSN) 
 		r, ok := redo.DecodeRemoval(value)
 		switch {
 		case !ok:
-			return fmt.Errorf("could not decode removal record %v of branch %d", id, branch)
+			return fmt.Errorf("could not decode removal record %v of lineage %d", id, branch)
 		case id[0] == redo.RemovalMarked: // comes before the others
 			marked[id[1]] = r
 			return nil

@@ -39,7 +39,7 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 		case t.Anywhere:
 			r, err := rs.Resolve(ctx, pageapi.Target{Branch: p.Branch, LSN: p.LSN})
 			if err == nil {
-				r.Note = strings.TrimSuffix(fmt.Sprintf("the target is on branch %d, not on main; %s", p.Branch, r.Note), "; ")
+				r.Note = strings.TrimSuffix(fmt.Sprintf("the target is on lineage %d, not on main; %s", p.Branch, r.Note), "; ")
 			}
 			return r, err
 		}
@@ -133,7 +133,7 @@ func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Tar
 			if p, kept := rs.State().Points.Named(t.Name); kept && t.Before {
 				hint = "; --before does not apply to the kept point of that name"
 			} else if kept {
-				hint = fmt.Sprintf("; the kept point of that name is on branch %d", p.Branch)
+				hint = fmt.Sprintf("; the kept point of that name is on lineage %d", p.Branch)
 			}
 			return nil, pageapi.Errorf(pageapi.NotFound, "no restore point is named %q%s", t.Name, hint)
 		}
