@@ -168,7 +168,7 @@ func TestCheckFinds(t *testing.T) {
 		"a class of another release":    {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[0] = 77; return []stored{e} }), "is not a valid page store key"},
 		"damage that is none":           {one(0, of(format.ClassDamage), func(e stored) []stored { e.lsn--; return []stored{e} }), "has no version there"},
 		"damage that is not told":       {one(0, of(format.ClassDamage), gone), "is damaged, but has no damage marker"},
-		"a branch that is none":         {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[4]++; return []stored{e} }), "belongs to a branch that has no progress record"},
+		"a branch that is none":         {one(3, of(format.ClassMeta), func(e stored) []stored { e.p[4]++; return []stored{e} }), "belongs to a lineage that has no progress record"},
 		"a bit": {func(t *testing.T, s *Store) {
 			var key, value []byte
 			it, err := database(s).NewIter(nil)

@@ -341,9 +341,9 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 	refused(&command.SetRetention{Retention: time.Hour, Bytes: 1}, "positive")
 	must(&command.SetRetention{Bytes: 1 << 30})
 	must(&command.PlanHorizon{Branch: 1, LSN: 100})
-	refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "cannot fork branch")
+	refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "cannot fork lineage")
 	must(&command.SetBranch{Number: 2, Parent: 1, Fork: 150, Timeline: 2, Imported: true, Main: true})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "a branch forked from")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "a lineage forked from")
 	// What the second branch has at 120 is the first one's.
 	refused(&command.Lease{Branch: 2, LSN: 99, Seconds: 9}, "below the horizon")
 	must(&command.Lease{Branch: 2, LSN: 120, Seconds: 9})
@@ -352,7 +352,7 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 	must(&command.ApplyHorizon{Branch: 1, LSN: 120})
 	must(&command.PlanHorizon{Branch: 2, LSN: 300})
 	must(&command.ApplyHorizon{Branch: 2, LSN: 300})
-	refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "cannot fork branch")
+	refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "cannot fork lineage")
 	must(&command.SetBranch{Number: 3, Parent: 2, Fork: 150, Timeline: 3, Imported: true})
 	if at := s.OldestFork(1); at != 150 {
 		t.Fatalf("oldest fork %s", at)
@@ -361,9 +361,9 @@ func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
 		t.Fatalf("oldest fork %s", at)
 	}
 	// Once the history of all that forked off begins later, what the first branch got beyond goes, too.
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a branch forked from")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
 	must(&command.PlanHorizon{Branch: 3, LSN: 200})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a branch forked from")
+	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
 	must(&command.ApplyHorizon{Branch: 3, LSN: 200})
 	// A retention that is set withdraws what is not yet final, and what was worked out for the one before comes too late.
 	must(&command.PlanHorizon{Branch: 1, LSN: 400, For: s.Kept()})

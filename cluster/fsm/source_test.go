@@ -149,7 +149,7 @@ func TestSourcesAreIndependent(t *testing.T) {
 	}
 	l.refused(&command.DropHistory{Branch: 2}, "lineage 2 does not exist")
 	l.refused(inSource(t, billingID, &command.Lease{Branch: 1, LSN: 400, Seconds: 5}), "lineage 1 does not exist")
-	l.refused(inSource(t, billingID, &command.SetBranch{Number: 1, Timeline: 1, Imported: true}), "invalid branch number")
+	l.refused(inSource(t, billingID, &command.SetBranch{Number: 1, Timeline: 1, Imported: true}), "invalid lineage number")
 	l.refused(inSource(t, "ff", &command.Detach{}), "no longer exists")
 }
 
