@@ -104,8 +104,8 @@ func pgbench(t *testing.T, s *pgtest.Server, args ...string) {
 	}
 }
 
-// TestRecoverFromTheStoreAlone loses the data directory, with the primary alive and then without.
-func TestRecoverFromTheStoreAlone(t *testing.T) {
+// TestRecoverFromTheStoreAlone_Slow loses the data directory, with the primary alive and then without.
+func TestRecoverFromTheStoreAlone_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s, b := newPrimary(t), newBackedUp(t, "--slot-grace", "15s")
@@ -174,8 +174,8 @@ func TestRecoverFromTheStoreAlone(t *testing.T) {
 	compareDigests(t, again, want)
 }
 
-// TestStoreAway: while the store is gone, reads and commits go on, the primary and the spool keep what the store lacks, and afterwards nothing is missing.
-func TestStoreAway(t *testing.T) {
+// TestStoreAway_Slow: while the store is gone, reads and commits go on, the primary and the spool keep what the store lacks, and afterwards nothing is missing.
+func TestStoreAway_Slow(t *testing.T) {
 	t.Parallel()
 	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
 	pgbench(t, s, "-i", "-s", "1")

@@ -13,7 +13,7 @@ import (
 )
 
 // One "backup now" on a follower backs up the whole cluster, and fails if a node cannot contribute its shards.
-func TestBackupNowCoversTheCluster(t *testing.T) {
+func TestBackupNowCoversTheCluster_Slow(t *testing.T) {
 	t.Parallel()
 	store := []string{"--store", "file://" + t.TempDir()}
 	// Nothing is uploaded in the background, and no node takes over the shards of another.

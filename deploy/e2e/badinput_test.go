@@ -152,8 +152,8 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 	}
 }
 
-// TestAnotherServerOnTheAddress: whatever takes the primary's place is refused, loudly, while reads go on; the right one is followed again.
-func TestAnotherServerOnTheAddress(t *testing.T) {
+// TestAnotherServerOnTheAddress_Slow: whatever takes the primary's place is refused, loudly, while reads go on; the right one is followed again.
+func TestAnotherServerOnTheAddress_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
@@ -210,8 +210,8 @@ func TestAnotherServerOnTheAddress(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// TestSlotThatVanished: WAL may be missing, so nothing is streamed until someone has decided; reads go on.
-func TestSlotThatVanished(t *testing.T) {
+// TestSlotThatVanished_Slow: WAL may be missing, so nothing is streamed until someone has decided; reads go on.
+func TestSlotThatVanished_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
@@ -259,8 +259,8 @@ func TestSlotThatVanished(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// TestDatabaseCopiedDuringImport: CREATE DATABASE … STRATEGY file_copy writes no page to the WAL, so a base backup that it falls into is taken again.
-func TestDatabaseCopiedDuringImport(t *testing.T) {
+// TestDatabaseCopiedDuringImport_Slow: CREATE DATABASE … STRATEGY file_copy writes no page to the WAL, so a base backup that it falls into is taken again.
+func TestDatabaseCopiedDuringImport_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
 	n := newNode(t)

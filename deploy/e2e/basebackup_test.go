@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// TestBaseBackupThatKeepsFailing: the server can't read one of its files, so that each base backup fails. That is told once, by attach --wait too, and the next attempt comes
+// TestBaseBackupThatKeepsFailing_Slow: the server can't read one of its files, so that each base backup fails. That is told once, by attach --wait too, and the next attempt comes
 // when somebody asks for it.
-func TestBaseBackupThatKeepsFailing(t *testing.T) {
+func TestBaseBackupThatKeepsFailing_Slow(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Skip("only root makes files that the server can't read")

@@ -14,8 +14,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestRecoverAtASegmentBoundary: layers and WAL end where a segment does, as after pg_switch_wal on an idle server, and nothing but the store is left.
-func TestRecoverAtASegmentBoundary(t *testing.T) {
+// TestRecoverAtASegmentBoundary_Slow: layers and WAL end where a segment does, as after pg_switch_wal on an idle server, and nothing but the store is left.
+func TestRecoverAtASegmentBoundary_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s, b := newPrimary(t), newBackedUp(t)

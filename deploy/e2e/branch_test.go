@@ -301,7 +301,7 @@ func TestBranchLifecycle(t *testing.T) {
 }
 
 // On three nodes and with two doors, a branch has one writer, and only what a majority has is acknowledged.
-func TestBranchHasOneWriter(t *testing.T) {
+func TestBranchHasOneWriter_Slow(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3, "--dead-after", "1h")
 	n := nodes[0]
@@ -401,7 +401,7 @@ func TestBranchHasOneWriter(t *testing.T) {
 }
 
 // A branch outlives the history of its parent at the fork, its own old history, and all nodes.
-func TestBranchAfterCollectionAndRecovery(t *testing.T) {
+func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 	t.Parallel()
 	b := newBackedUp(t)
 	n := b.node

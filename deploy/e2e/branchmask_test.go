@@ -21,7 +21,7 @@ import (
 )
 
 // A developer looks for values that the example script has masked, in every way that the role has.
-func TestDeveloperCannotFindWhatWasMasked(t *testing.T) {
+func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 	t.Parallel()
 	const secret = "planted"
 	n, s := newNode(t), newPrimary(t)

@@ -110,7 +110,7 @@ func (w blockWindow) then(later blockWindow) blockWindow {
 }
 
 // No node has all shards. The answers stay exact while shards and a chunk move, across a failover, and without a node.
-func TestChangedBlocksOfACluster(t *testing.T) {
+func TestChangedBlocksOfACluster_Slow(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, pgtest.DefaultMajor, nil)
 	p.primary.MustSQL(t, "postgres", "create table log (i int)")
@@ -178,7 +178,7 @@ func TestChangedBlocksOfACluster(t *testing.T) {
 }
 
 // A node that has only the object store gives the same answers, and a copied database has changed in every block.
-func TestChangedBlocksAfterRecovery(t *testing.T) {
+func TestChangedBlocksAfterRecovery_Slow(t *testing.T) {
 	t.Parallel()
 	s, b := newPrimary(t, map[string]string{"autovacuum": "off"}), newBackedUp(t)
 	attach(t, b.node, s)

@@ -11,8 +11,8 @@ type chunkView struct {
 	Replicas []struct{ Node, Role string }
 }
 
-// TestChunkMoves: a chunk is read from a node that does not have its shard, with what is written after the move; it goes home, and is the same there.
-func TestChunkMoves(t *testing.T) {
+// TestChunkMoves_Slow: a chunk is read from a node that does not have its shard, with what is written after the move; it goes home, and is the same there.
+func TestChunkMoves_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	paths := fillTables(t, s, 3000)

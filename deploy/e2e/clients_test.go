@@ -285,7 +285,7 @@ func reads(t *testing.T, n *nodetest.Node, rel pg.RelFork, times int) time.Durat
 }
 
 // Clients that die, stand still or want too much cost the others nothing, and the node no more memory than it may have.
-func TestBadClients(t *testing.T) {
+func TestBadClients_Slow(t *testing.T) {
 	t.Parallel()
 	n, http, rel := clientsNode(t)
 	allFree := func(conns float64) {

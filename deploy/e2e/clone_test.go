@@ -480,7 +480,7 @@ func TestRescueAndBisect(t *testing.T) {
 }
 
 // Hint bits change no answer, and spare the server to write what it has only read.
-func TestCloneHintBits(t *testing.T) {
+func TestCloneHintBits_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--data-checksums"}, Settings: primarySettings()})

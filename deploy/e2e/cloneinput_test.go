@@ -23,8 +23,8 @@ import (
 	"everpage/pageapi/overlay"
 )
 
-// TestClonesThatCannotBe: each says why, and leaves nothing. A clone that loses the page server waits or fails.
-func TestClonesThatCannotBe(t *testing.T) {
+// TestClonesThatCannotBe_Slow: each says why, and leaves nothing. A clone that loses the page server waits or fails.
+func TestClonesThatCannotBe_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := shopPrimary(t, n)

@@ -27,8 +27,8 @@ func awaitCloneState(t *testing.T, h cloneHome, name, state, problem string) {
 	})
 }
 
-// TestClonesOutliveNodesAndRecoveries: each step reads a table that the clone has never read, so the pages come from a node.
-func TestClonesOutliveNodesAndRecoveries(t *testing.T) {
+// TestClonesOutliveNodesAndRecoveries_Slow: each step reads a table that the clone has never read, so the pages come from a node.
+func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	must := func(err error) {

@@ -20,7 +20,7 @@ import (
 )
 
 // No process outlives a clone that is never finished, and a slow cluster only delays it.
-func TestCloneIsInterrupted(t *testing.T) {
+func TestCloneIsInterrupted_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	at := caughtUp(t, n, shopPrimary(t, n))
@@ -126,7 +126,7 @@ func naming(text string) (list []string) {
 }
 
 // Only the postmaster's search for temporary files is spared the relations.
-func TestMountDuringThePostmastersSweep(t *testing.T) {
+func TestMountDuringThePostmastersSweep_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	tree, from := planned(t, n, caughtUp(t, n, shopPrimary(t, n)))

@@ -12,7 +12,7 @@ import (
 
 // A database that was replaced by its own snapshots again and again is restored, and so is a cluster that lost a tablespace whose last file a crash had left:
 // somebody removed that file, of which no record tells.
-func TestSnapshotsByTemplateAndADroppedTablespace(t *testing.T) {
+func TestSnapshotsByTemplateAndADroppedTablespace_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})

@@ -264,7 +264,7 @@ japan,public.words,insert,,,4,'=A1
 }
 
 // The span begins at the start of the history, in the middle of a transaction, and crosses a failover that lost a commit.
-func TestDiffAcrossFailover(t *testing.T) {
+func TestDiffAcrossFailover_Slow(t *testing.T) {
 	t.Parallel()
 	p, n := newPair(t, pgtest.DefaultMajor, nil), newNode(t)
 	p.primary.MustSQL(t, "postgres", "create table log (i int)",

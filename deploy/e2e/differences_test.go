@@ -17,7 +17,7 @@ import (
 )
 
 // Every kind of copy has its source's settings or prints the difference. The long run covers the other major versions.
-func TestCopiesPrintEveryDifference(t *testing.T) {
+func TestCopiesPrintEveryDifference_Slow(t *testing.T) {
 	t.Parallel()
 	t.Run("15 with Debian's layout", func(t *testing.T) { checkDifferences(t, 15, true) })
 	t.Run("19", func(t *testing.T) { checkDifferences(t, 19, false) })
@@ -243,7 +243,7 @@ func checkDifferences(t *testing.T, major int, outside bool) {
 }
 
 // Neither a restored copy nor a clone that has the network drops the slot that the source's subscription uses.
-func TestCopiesLeaveThePublisherAlone(t *testing.T) {
+func TestCopiesLeaveThePublisherAlone_Slow(t *testing.T) {
 	t.Parallel()
 	checkPublisherLeftAlone(t, pgtest.DefaultMajor)
 }
@@ -287,7 +287,7 @@ func checkPublisherLeftAlone(t *testing.T, major int) {
 }
 
 // pg_checksums writes no WAL. A copy of each moment has checksums if the source had them then, and they are valid.
-func TestCopiesFollowPgChecksums(t *testing.T) {
+func TestCopiesFollowPgChecksums_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	n := newNode(t)
@@ -317,7 +317,7 @@ func TestCopiesFollowPgChecksums(t *testing.T) {
 }
 
 // A database whose locale this machine lacks blocks only itself.
-func TestCopiesWithoutALocale(t *testing.T) {
+func TestCopiesWithoutALocale_Slow(t *testing.T) {
 	t.Parallel()
 	checkWithoutALocale(t, pgtest.DefaultMajor)
 }

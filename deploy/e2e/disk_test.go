@@ -79,8 +79,8 @@ func stopsSoon(t *testing.T, s *pgtest.Server) {
 	}
 }
 
-// TestFullDiskOfTheSpool: the node disconnects, so that the primary can stop; what it has is served; it goes on when there is space.
-func TestFullDiskOfTheSpool(t *testing.T) {
+// TestFullDiskOfTheSpool_Slow: the node disconnects, so that the primary can stop; what it has is served; it goes on when there is space.
+func TestFullDiskOfTheSpool_Slow(t *testing.T) {
 	t.Parallel()
 	data := filepath.Join(t.TempDir(), "node")
 	smallDisk(t, data, 160<<20)
@@ -121,8 +121,8 @@ func TestFullDiskOfTheSpool(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// TestFullDiskOfTheStore: WAL is still received and acknowledged, what is stored is served, and the rest follows when there is space.
-func TestFullDiskOfTheStore(t *testing.T) {
+// TestFullDiskOfTheStore_Slow: WAL is still received and acknowledged, what is stored is served, and the rest follows when there is space.
+func TestFullDiskOfTheStore_Slow(t *testing.T) {
 	t.Parallel()
 	data := filepath.Join(t.TempDir(), "node")
 	store := filepath.Join(data, "store")
@@ -182,8 +182,8 @@ func flip(t *testing.T, path string, offset int64, bit uint8) {
 	}
 }
 
-// TestFlippedBitsInTheSpool: WAL that was acknowledged and isn't what it was any more is never ingested.
-func TestFlippedBitsInTheSpool(t *testing.T) {
+// TestFlippedBitsInTheSpool_Slow: WAL that was acknowledged and isn't what it was any more is never ingested.
+func TestFlippedBitsInTheSpool_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
 	n := newNode(t)

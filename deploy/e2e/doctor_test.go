@@ -62,8 +62,8 @@ func diagnosed(t *testing.T, n *nodetest.Node, check, text string) (found fault)
 	return found
 }
 
-// TestDoctor breaks a deployment in one way after the other. Each fault is found, and gone once its cure was taken.
-func TestDoctor(t *testing.T) {
+// TestDoctor_Slow breaks a deployment in one way after the other. Each fault is found, and gone once its cure was taken.
+func TestDoctor_Slow(t *testing.T) {
 	t.Parallel()
 	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
 	if f := diagnosed(t, b.node, "primary", "no primary is attached"); !strings.Contains(f.Cure, "everpage attach") {
@@ -139,8 +139,8 @@ func TestDoctor(t *testing.T) {
 	}
 }
 
-// TestDoctorFindsMissingWAL: a segment of the archive is deleted that the node does not have any more.
-func TestDoctorFindsMissingWAL(t *testing.T) {
+// TestDoctorFindsMissingWAL_Slow: a segment of the archive is deleted that the node does not have any more.
+func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	t.Parallel()
 	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
 	attach(t, b.node, s)

@@ -12,7 +12,7 @@ import (
 
 // Whoever restores to before a DROP DATABASE or DROP TABLESPACE finds the files, though they went before the commit. What others committed meanwhile is not left out
 // without a word.
-func TestRestoreToBeforeADrop(t *testing.T) {
+func TestRestoreToBeforeADrop_Slow(t *testing.T) {
 	t.Parallel()
 	for _, major := range []int{14, 15, 19} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {

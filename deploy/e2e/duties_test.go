@@ -26,7 +26,7 @@ func randomTable(name string, rows int) string {
 }
 
 // A node whose disk budget is smaller than the database joins, and replaces the first node.
-func TestJoinUnderDiskBudget(t *testing.T) {
+func TestJoinUnderDiskBudget_Slow(t *testing.T) {
 	t.Parallel()
 	s := newSmallSegmentPrimary(t)
 	s.MustSQL(t, "postgres", randomTable("t", 350000))

@@ -14,8 +14,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestEncryptedStore: nothing of the database can be read in the bucket, all of it comes back with the key, and without the key nothing is begun.
-func TestEncryptedStore(t *testing.T) {
+// TestEncryptedStore_Slow: nothing of the database can be read in the bucket, all of it comes back with the key, and without the key nothing is begun.
+func TestEncryptedStore_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	keyFile := filepath.Join(t.TempDir(), "keys")
@@ -96,8 +96,8 @@ func objectsWith(t *testing.T, s store.Store, text string) (names []string) {
 	return names
 }
 
-// TestEncryptionSwitchedOn: a history that began without a key goes on with one, and then with another. All of it comes back.
-func TestEncryptionSwitchedOn(t *testing.T) {
+// TestEncryptionSwitchedOn_Slow: a history that began without a key goes on with one, and then with another. All of it comes back.
+func TestEncryptionSwitchedOn_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s, b := newPrimary(t), newBackedUp(t)

@@ -277,9 +277,9 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// TestFailoverOfACluster: three nodes under synchronous replication, the primary killed, a node away during the switch, one that joins behind it. The old primary
+// TestFailoverOfACluster_Slow: three nodes under synchronous replication, the primary killed, a node away during the switch, one that joins behind it. The old primary
 // comes back on its address and is passed over. Directories are restored from the tail of the old branch and from the new one.
-func TestFailoverOfACluster(t *testing.T) {
+func TestFailoverOfACluster_Slow(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 16, map[string]string{"synchronous_standby_names": "ANY 2 (node1, node2, node3, standby)", "synchronous_commit": "local"})
 	p.primary.MustSQL(t, "postgres", "create table log (i int)")
@@ -393,8 +393,8 @@ func branchEnd(t *testing.T, n *nodetest.Node, branch uint32) pg.LSN {
 	return 0
 }
 
-// TestFailoverIsBackedUp: a data directory that is lost after a failover comes back from the store with both branches, and is followed on.
-func TestFailoverIsBackedUp(t *testing.T) {
+// TestFailoverIsBackedUp_Slow: a data directory that is lost after a failover comes back from the store with both branches, and is followed on.
+func TestFailoverIsBackedUp_Slow(t *testing.T) {
 	t.Parallel()
 	store := "file://" + filepath.Join(t.TempDir(), "store")
 	args := []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1s", "--run", "2000000"}
@@ -440,9 +440,9 @@ func TestFailoverIsBackedUp(t *testing.T) {
 	compareStopped(t, again, p.primary)
 }
 
-// TestFailoverWithAHole: a node is away while the standby is promoted and removes the WAL that the node lacks. That is said, a new base backup is taken, and what was
+// TestFailoverWithAHole_Slow: a node is away while the standby is promoted and removes the WAL that the node lacks. That is said, a new base backup is taken, and what was
 // before the hole stays.
-func TestFailoverWithAHole(t *testing.T) {
+func TestFailoverWithAHole_Slow(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 17, nil, map[string]string{"wal_keep_size": "0", "min_wal_size": "32MB", "max_wal_size": "32MB"})
 	p.primary.MustSQL(t, "postgres", "create table log (i int)")

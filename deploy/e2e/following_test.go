@@ -301,8 +301,8 @@ func TestDetach(t *testing.T) {
 	}
 }
 
-// TestFollowsSmallWALSegments: initdb --wal-segsize=1.
-func TestFollowsSmallWALSegments(t *testing.T) {
+// TestFollowsSmallWALSegments_Slow: initdb --wal-segsize=1.
+func TestFollowsSmallWALSegments_Slow(t *testing.T) {
 	t.Parallel()
 	s := pgtest.New(t, pgtest.Config{Settings: primarySettings(map[string]string{"min_wal_size": "5MB"}), InitdbArgs: []string{"--wal-segsize=1"}})
 	n := newNode(t, "--spool-keep", strconv.Itoa(4<<20))

@@ -11,8 +11,8 @@ import (
 	"everpage/pageapi"
 )
 
-// TestClusterLogOnAFullDisk: a node grants leases from the space that it has reserved, and then names the disk.
-func TestClusterLogOnAFullDisk(t *testing.T) {
+// TestClusterLogOnAFullDisk_Slow: a node grants leases from the space that it has reserved, and then names the disk.
+func TestClusterLogOnAFullDisk_Slow(t *testing.T) {
 	t.Parallel()
 	data := filepath.Join(t.TempDir(), "node")
 	dir := filepath.Join(data, "cluster")

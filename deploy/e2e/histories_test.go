@@ -10,9 +10,9 @@ import (
 	"everpage/pageapi"
 )
 
-// TestTwoMajorsSideBySide: a server of 17 and then one of 18, both on timeline 1 with the same LSNs and file numbers. Every page of both is right: while the second one is
+// TestTwoMajorsSideBySide_Slow: a server of 17 and then one of 18, both on timeline 1 with the same LSNs and file numbers. Every page of both is right: while the second one is
 // followed, after a crash, and in a cluster that is made of the object store alone.
-func TestTwoMajorsSideBySide(t *testing.T) {
+func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	t.Parallel()
 	store := "file://" + filepath.Join(t.TempDir(), "store")
 	args := []string{"--store", store, "--archive-every", "300ms", "--backup-every", "1s"}
@@ -67,9 +67,9 @@ func TestTwoMajorsSideBySide(t *testing.T) {
 	compareBranch(t, again, 1, servers[0])
 }
 
-// TestHistoryEndsForACluster: three nodes are away while the primary removes WAL that they need. One takes a new base backup, the others get it from there, and each node still has
+// TestHistoryEndsForACluster_Slow: three nodes are away while the primary removes WAL that they need. One takes a new base backup, the others get it from there, and each node still has
 // the old history, with what only one of them had received of it.
-func TestHistoryEndsForACluster(t *testing.T) {
+func TestHistoryEndsForACluster_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "max_slot_wal_keep_size": "32MB", "min_wal_size": "32MB", "max_wal_size": "32MB"})
 	paths := fillTables(t, s, 3000)
@@ -118,8 +118,8 @@ func TestHistoryEndsForACluster(t *testing.T) {
 	compareStopped(t, nodes[1], s)
 }
 
-// TestAnUpgradeIsTakenBack: the old server is started at its address again, and attached. Each node of a cluster goes on with the history that it had.
-func TestAnUpgradeIsTakenBack(t *testing.T) {
+// TestAnUpgradeIsTakenBack_Slow: the old server is started at its address again, and attached. Each node of a cluster goes on with the history that it had.
+func TestAnUpgradeIsTakenBack_Slow(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3)
 	config := pgtest.Config{Major: 17, Settings: primarySettings(map[string]string{"autovacuum": "off"})}

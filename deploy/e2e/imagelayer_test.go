@@ -10,9 +10,9 @@ import (
 	"everpage/deploy/nodetest"
 )
 
-// TestImageLayer: a table whose pages change again and again gets an image layer. A node that has only the object store answers the primary's pages through it, also
+// TestImageLayer_Slow: a table whose pages change again and again gets an image layer. A node that has only the object store answers the primary's pages through it, also
 // those that were cut off and written again since.
-func TestImageLayer(t *testing.T) {
+func TestImageLayer_Slow(t *testing.T) {
 	t.Parallel()
 	objects := t.TempDir()
 	start := func(args ...string) *nodetest.Node {

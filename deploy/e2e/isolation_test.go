@@ -198,7 +198,7 @@ func primaryProbes(t *testing.T, s *pgtest.Server) probes {
 }
 
 // A clone's server sees only itself, although it has the account of the primary and of other clones.
-func TestCloneSeesOnlyItself(t *testing.T) {
+func TestCloneSeesOnlyItself_Slow(t *testing.T) {
 	t.Parallel()
 	if out, err := exec.CommandContext(t.Context(), "./fuse.sh").CombinedOutput(); err != nil {
 		t.Fatalf("fuse.sh: %v: %s", err, out)
@@ -337,7 +337,7 @@ func standbyInSandbox(t *testing.T, o *cloneOwner, s *pgtest.Server, all probes)
 }
 
 // PostgreSQL may be installed anywhere, also around a data directory.
-func TestCloneOfAnInstallationElsewhere(t *testing.T) {
+func TestCloneOfAnInstallationElsewhere_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := pgtest.New(t, pgtest.Config{Major: 14, Settings: primarySettings()})
@@ -357,7 +357,7 @@ func TestCloneOfAnInstallationElsewhere(t *testing.T) {
 }
 
 // The first client that gets into a new clone, by socket or port, finds it durable and its collations checked.
-func TestCloneOpensWhenReady(t *testing.T) {
+func TestCloneOpensWhenReady_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := shopPrimary(t, n)
@@ -398,7 +398,7 @@ func TestCloneOpensWhenReady(t *testing.T) {
 }
 
 // A clone that fills the disk with WAL is stopped. Its neighbour goes on, and so does the clone when there is room again.
-func TestCloneFillsTheDisk(t *testing.T) {
+func TestCloneFillsTheDisk_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	shopPrimary(t, n)

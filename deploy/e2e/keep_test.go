@@ -182,7 +182,7 @@ func (k *keeping) fill(n *nodetest.Node) {
 }
 
 // Kept points and kept WAL survive a failover, collection and the loss of the node.
-func TestKeptPoints(t *testing.T) {
+func TestKeptPoints_Slow(t *testing.T) {
 	t.Parallel()
 	k := newKeeping(t)
 	n := k.node("--shards", "4")

@@ -8,8 +8,8 @@ import (
 	"everpage/deploy/randtest"
 )
 
-// TestKills: chunks of 16 blocks and small tables in the store, so that kills hit every stage of writing.
-func TestKills(t *testing.T) {
+// TestKills_Slow: chunks of 16 blocks and small tables in the store, so that kills hit every stage of writing.
+func TestKills_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	r, err := killtest.Run(t.Context(), killtest.Options{

@@ -54,7 +54,7 @@ func mustBeCurrent(t *testing.T, n *nodetest.Node, text string, args ...string) 
 	}
 }
 
-func TestLatestHasEveryCommit(t *testing.T) {
+func TestLatestHasEveryCommit_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), newNode(t)
 	s.MustSQL(t, "postgres", "create table t (i int)", "create role reader superuser login password 'secret'")
@@ -138,7 +138,7 @@ func TestLatestHasEveryCommit(t *testing.T) {
 	})
 }
 
-func TestTargetsUnderRetention(t *testing.T) {
+func TestTargetsUnderRetention_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t), newNode(t, "--gc-grace", "1s")
 	attach(t, n, s)
@@ -157,7 +157,7 @@ func TestTargetsUnderRetention(t *testing.T) {
 	n.Must(t, "lsn", early)
 }
 
-func TestAnswersNameTheirSource(t *testing.T) {
+func TestAnswersNameTheirSource_Slow(t *testing.T) {
 	t.Parallel()
 	n, billing := newNode(t), newPrimary(t)
 	attach(t, n, newPrimary(t))

@@ -12,8 +12,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestLeaseOfOneMoment: the horizon passes a clone's lease. Its LSN reads as before after collection, a crash, and a move of all shards to a new node.
-func TestLeaseOfOneMoment(t *testing.T) {
+// TestLeaseOfOneMoment_Slow: the horizon passes a clone's lease. Its LSN reads as before after collection, a crash, and a move of all shards to a new node.
+func TestLeaseOfOneMoment_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	must := func(err error) {
@@ -113,8 +113,8 @@ func TestLeaseOfOneMoment(t *testing.T) {
 	second.Must(t, "check")
 }
 
-// TestCloneBelowTheHorizon: a server reads its moment's rows for the first time after the horizon has passed, and collection has run.
-func TestCloneBelowTheHorizon(t *testing.T) {
+// TestCloneBelowTheHorizon_Slow: a server reads its moment's rows for the first time after the horizon has passed, and collection has run.
+func TestCloneBelowTheHorizon_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := shopPrimary(t, n)

@@ -212,7 +212,7 @@ func limitedCertificate(t *testing.T, n *nodetest.Node, name string, sources ...
 }
 
 // Each named source has one host, so that one of the two nodes forwards its calls.
-func TestLimitedCertificates(t *testing.T) {
+func TestLimitedCertificates_Slow(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 2, "--replicas", "1")
 	n := nodes[0]

@@ -74,7 +74,7 @@ func diskOf(t *testing.T, n *nodetest.Node) nodeDisk {
 }
 
 // Old moments are what PostgreSQL had after the node's disk has shrunk, and on a recovered node that never had them.
-func TestLocalHistory(t *testing.T) {
+func TestLocalHistory_Slow(t *testing.T) {
 	t.Parallel()
 	c, b := newChurned(t), newBackedUp(t, "--shards", "4")
 	n := b.node

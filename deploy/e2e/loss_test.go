@@ -9,8 +9,8 @@ import (
 	"everpage/deploy/randtest"
 )
 
-// TestNodesAreLost is the short form of `make loss`.
-func TestNodesAreLost(t *testing.T) {
+// TestNodesAreLost_Slow is the short form of `make loss`.
+func TestNodesAreLost_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	r, err := losstest.Run(t.Context(), losstest.Options{

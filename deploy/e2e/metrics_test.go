@@ -13,7 +13,7 @@ import (
 )
 
 // A node that follows tells how it is doing, by all the names that alert rules and the dashboard go by.
-func TestMetrics(t *testing.T) {
+func TestMetrics_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"max_slot_wal_keep_size": "1GB"})
 	http := fmt.Sprintf("127.0.0.1:%d", freePort(t))
@@ -42,7 +42,7 @@ func TestMetrics(t *testing.T) {
 		}
 		wanted = append(wanted, regexp.MustCompile(`\b(everpage|process)_[a-z_]+`).FindAllString(string(b), -1)...)
 	}
-	// Only named sources have these; see TestViewsOfTwoSources.
+	// Only named sources have these; see TestViewsOfTwoSources_Slow.
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })
 	eventually(t, "every metric of the alert rules and the dashboard is there", func() (bool, string) {
 		text := ask(t, http, "/metrics", 200, "everpage_following 1")

@@ -62,7 +62,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) 
 }
 
 // What people type means what they meant, or is refused with the cause.
-func TestWhatPeopleType(t *testing.T) {
+func TestWhatPeopleType_Slow(t *testing.T) {
 	t.Parallel()
 	const primaryZone = "Asia/Kolkata" // its abbreviation, IST, is ambiguous
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "timezone": primaryZone, "log_timezone": primaryZone, "log_line_prefix": "%m "})

@@ -28,7 +28,7 @@ import (
 
 // A stock server runs on a mounted directory whose pages are fetched when they are read. What it writes survives the loss of the mounting process, the server and
 // a node. A full disk and a cluster that is away fail statements, no more. In the end the overlay is a data directory of its own.
-func TestServerOnAMount(t *testing.T) {
+func TestServerOnAMount_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	primary := pgtest.New(t, pgtest.Config{Settings: primarySettings(), InitdbArgs: []string{"--data-checksums"}})

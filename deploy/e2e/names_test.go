@@ -35,7 +35,7 @@ func (f foundName) String() string {
 }
 
 // `rel find` lists whatever had a name, though VACUUM and new files of pg_class took the rows away since. At the LSN that it tells, the relation is there under that name.
-func TestRelFind(t *testing.T) {
+func TestRelFind_Slow(t *testing.T) {
 	for _, major := range []pg.Major{pg.Majors()[0], 17, pg.Majors()[len(pg.Majors())-1]} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) { t.Parallel(); testRelFind(t, int(major)) })
 	}
@@ -129,7 +129,7 @@ func testRelFind(t *testing.T, major int) {
 }
 
 // What was dropped before a failover is found on the new branch, too.
-func TestRelFindAcrossAFailover(t *testing.T) {
+func TestRelFindAcrossAFailover_Slow(t *testing.T) {
 	t.Parallel()
 	p, n := newPair(t, pgtest.DefaultMajor, nil), newNode(t)
 	p.primary.MustSQL(t, "postgres", "create table log (i int)")

@@ -9,9 +9,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestNewestMajor: the newest major is followed under load while a logical slot comes and goes, restored with a prepared transaction and multixacts, and
+// TestNewestMajor_Slow: the newest major is followed under load while a logical slot comes and goes, restored with a prepared transaction and multixacts, and
 // equal to what the node has when it stops.
-func TestNewestMajor(t *testing.T) {
+func TestNewestMajor_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	s := pgtest.New(t, pgtest.Config{Major: int(pg.MajorLast), Settings: primarySettings(map[string]string{"max_prepared_transactions": "5", "max_replication_slots": "5"})})

@@ -110,7 +110,7 @@ func TestReadAtThePositionOfAnIdlePrimary(t *testing.T) {
 }
 
 // A slot that could not be dropped is not forgotten.
-func TestASlotThatIsLeftBehindIsToldAndDroppedLater(t *testing.T) {
+func TestASlotThatIsLeftBehindIsToldAndDroppedLater_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t), newNode(t)
 	attach(t, n, s)

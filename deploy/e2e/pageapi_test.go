@@ -65,7 +65,7 @@ func writeForeignCertificate(t *testing.T, cert, ca string) {
 
 // The Go program of docs/page-api.md and the Python client read the primary's pages over TLS. Each of three nodes stores
 // a part of them, so the clients must route.
-func TestPageAPIClients(t *testing.T) {
+func TestPageAPIClients_Slow(t *testing.T) {
 	t.Parallel()
 	s, nodes := newPrimary(t, map[string]string{"autovacuum": "off"}), newCluster(t, 3, "--replicas", "1")
 	n := nodes[0]

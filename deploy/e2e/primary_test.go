@@ -71,7 +71,7 @@ func TestSynchronousStandbyStays(t *testing.T) {
 }
 
 // The hold slot needs no idle session, and is dropped once there is no object store.
-func TestHoldSlotIsNotInTheWay(t *testing.T) {
+func TestHoldSlotIsNotInTheWay_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t), newNode(t, "--shards", "2", "--store", "file://"+t.TempDir(), "--archive-every", "1s")
 	attach(t, n, s)
@@ -88,7 +88,7 @@ func TestHoldSlotIsNotInTheWay(t *testing.T) {
 }
 
 // The slots on the old primary are remembered over a restart, and dropped when that server returns as a standby.
-func TestSlotsAfterSwitchover(t *testing.T) {
+func TestSlotsAfterSwitchover_Slow(t *testing.T) {
 	t.Parallel()
 	p, n := newPair(t, 15, nil), newNode(t, "--slot-grace", "2s")
 	n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")

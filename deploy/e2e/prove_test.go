@@ -12,7 +12,7 @@ import (
 
 // A server of the past is started and found right. An index that lacks a row is found, and so is an answer that the user did not expect. All who ask for the last proof
 // hear of it.
-func TestProve(t *testing.T) {
+func TestProve_Slow(t *testing.T) {
 	t.Parallel()
 	http := fmt.Sprintf("127.0.0.1:%d", freePort(t))
 	n := newNode(t, "--http", http)
@@ -99,7 +99,7 @@ func TestProve(t *testing.T) {
 }
 
 // The oldest and the newest major can be checked, too. So can a table that a prepared transaction has locked.
-func TestProveOtherMajors(t *testing.T) {
+func TestProveOtherMajors_Slow(t *testing.T) {
 	t.Parallel()
 	for _, major := range []pg.Major{pg.MajorFirst, pg.MajorLast} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {

@@ -59,8 +59,8 @@ func repaired(t *testing.T, n *nodetest.Node, want map[pg.LSN]uint64, whole func
 	t.Logf("right in %d rounds", rounds)
 }
 
-// TestRepairFromAnotherNode: bits rot on one node of three. All is read rightly all the time, and the node gets what is corrupt from the others.
-func TestRepairFromAnotherNode(t *testing.T) {
+// TestRepairFromAnotherNode_Slow: bits rot on one node of three. All is read rightly all the time, and the node gets what is corrupt from the others.
+func TestRepairFromAnotherNode_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
@@ -102,8 +102,8 @@ func TestRepairFromAnotherNode(t *testing.T) {
 	compareDigests(t, bad, want)
 }
 
-// TestRepairFromTheStore: bits rot on the only node. What is corrupt is read from the store, and comes from there again.
-func TestRepairFromTheStore(t *testing.T) {
+// TestRepairFromTheStore_Slow: bits rot on the only node. What is corrupt is read from the store, and comes from there again.
+func TestRepairFromTheStore_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s, b := newPrimary(t, map[string]string{"autovacuum": "off"}), newBackedUp(t, "--run", "500000")

@@ -155,7 +155,7 @@ func newRescueScene(t *testing.T, major pg.Major) *rescueScene {
 
 // rescue brings exactly the rows that were there, or fails, and never duplicates or changes rows of the target.
 // The default major runs every case; the oldest and the newest run those in which versions differ.
-func TestRescueIsExact(t *testing.T) {
+func TestRescueIsExact_Slow(t *testing.T) {
 	t.Parallel()
 	for major, only := range map[pg.Major][]string{pgtest.DefaultMajor: nil, pg.MajorFirst: {"append"}, pg.MajorLast: {"checks"}} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {

@@ -166,7 +166,7 @@ func (d *definitionScene) sql(t *testing.T, sql ...string) {
 }
 
 // After an accident and its rescue, pg_dump writes what it wrote before.
-func TestRescueDefinitions(t *testing.T) {
+func TestRescueDefinitions_Slow(t *testing.T) {
 	t.Parallel()
 	testRescueDefinitions(t, pgtest.Config{Major: pgtest.DefaultMajor})
 }

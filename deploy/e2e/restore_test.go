@@ -21,7 +21,7 @@ import (
 )
 
 // Directories at random LSNs of the mixed workload are held against stock servers recovered to the same ones. The long run does this at many more.
-func TestRestoreAtRandomLSNs(t *testing.T) {
+func TestRestoreAtRandomLSNs_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	h, err := restoretest.Make(t.Context(), t.TempDir(), restoretest.Options{
@@ -50,7 +50,7 @@ func TestRestoreAtRandomLSNs(t *testing.T) {
 }
 
 // Clones of every major are held against stock servers at random LSNs, written to, restarted and killed. The long run makes thirty of each major.
-func TestClonesOfEachMajor(t *testing.T) {
+func TestClonesOfEachMajor_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	for _, major := range pg.Majors() {
@@ -107,7 +107,7 @@ type restoreResult struct {
 }
 
 // A cluster with checksums, tablespaces and unlogged tables is restored while it is being written to.
-func TestRestoreWhileIngesting(t *testing.T) {
+func TestRestoreWhileIngesting_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	s := pgtest.New(t, pgtest.Config{Settings: primarySettings(), InitdbArgs: []string{"--data-checksums"}})
@@ -258,7 +258,7 @@ func beginRestore(t *testing.T, n *nodetest.Node, dir string) *restoreCommand {
 }
 
 // An interrupted restore leaves what no server starts on, and says so. One whose node is killed and comes back goes on.
-func TestRestoreInterrupted(t *testing.T) {
+func TestRestoreInterrupted_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	n := newNode(t)

@@ -43,8 +43,8 @@ func outside(t *testing.T, n *nodetest.Node, random *rand.Rand, rel string, from
 	}
 }
 
-// TestRetention: what retention keeps reads as before, what it doesn't is refused, leases hold it, and the node's disk space comes back.
-func TestRetention(t *testing.T) {
+// TestRetention_Slow: what retention keeps reads as before, what it doesn't is refused, leases hold it, and the node's disk space comes back.
+func TestRetention_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s := newPrimary(t)
@@ -142,8 +142,8 @@ func held(t *testing.T, n *nodetest.Node) (w window) {
 	return w
 }
 
-// TestGarbage: gc tells what would go, does it, and a node made of nothing but the store after that gives right pages inside the window and none outside.
-func TestGarbage(t *testing.T) {
+// TestGarbage_Slow: gc tells what would go, does it, and a node made of nothing but the store after that gives right pages inside the window and none outside.
+func TestGarbage_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s, b := newPrimary(t), newBackedUp(t)

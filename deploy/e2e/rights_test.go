@@ -229,7 +229,7 @@ const shuffledRights = `with r as (select 'r' || i as r from generate_series(0, 
 	union all select concat_ws(' ', a.r, b.r, p) from r a, r b, unnest('{member,usage}'::text[]) p where pg_has_role(a.r, b.r, p)`
 
 // Through everpage sql a role gets exactly what the primary gave it then and still gives it today.
-func TestRightsOfToday(t *testing.T) {
+func TestRightsOfToday_Slow(t *testing.T) {
 	t.Parallel()
 	for _, major := range []int{15, 18} {
 		t.Run(fmt.Sprint(major), func(t *testing.T) { testRightsOfToday(t, major) })

@@ -34,9 +34,9 @@ func (s rowchangeSummary) String() string {
 	return strings.NewReplacer("public.", "", "pg_catalog.", "").Replace(strings.Join(parts, ", "))
 }
 
-// TestChangesFollowCatalogs covers what the row oracles do not: which catalog changes are events, and tables whose
+// TestChangesFollowCatalogs_Slow covers what the row oracles do not: which catalog changes are events, and tables whose
 // files, partitions, catalogs and database come and go.
-func TestChangesFollowCatalogs(t *testing.T) {
+func TestChangesFollowCatalogs_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), newNode(t)
 	attach(t, n, s)

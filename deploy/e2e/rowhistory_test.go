@@ -17,7 +17,7 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-func TestRowHistory(t *testing.T) {
+func TestRowHistory_Slow(t *testing.T) {
 	t.Parallel()
 	checkRowHistory(t, pgtest.DefaultMajor)
 }

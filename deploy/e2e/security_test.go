@@ -184,8 +184,8 @@ func TestStrangersAreRefused(t *testing.T) {
 	nowhere(t, n.Data(), "Unspeakable")
 }
 
-// TestRefusedCallsDoNotFillTheDisk: anybody who reaches the port can be refused as often as he likes.
-func TestRefusedCallsDoNotFillTheDisk(t *testing.T) {
+// TestRefusedCallsDoNotFillTheDisk_Slow: anybody who reaches the port can be refused as often as he likes.
+func TestRefusedCallsDoNotFillTheDisk_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	conn := connectAs(t, n.Address(), pki.Pinned(strings.TrimSpace(strings.Split(n.Must(t, "node", "token"), ".")[1])))
@@ -263,8 +263,8 @@ func nowhere(t *testing.T, dir, text string) {
 	}
 }
 
-// TestPasswordGetsANewKey: the primary's password is encrypted anew after the keys were changed, and nodes go on connecting with it.
-func TestPasswordGetsANewKey(t *testing.T) {
+// TestPasswordGetsANewKey_Slow: the primary's password is encrypted anew after the keys were changed, and nodes go on connecting with it.
+func TestPasswordGetsANewKey_Slow(t *testing.T) {
 	t.Parallel()
 	s := pgtest.New(t, pgtest.Config{HBA: []string{"host all,replication follower 127.0.0.1/32 scram-sha-256"}})
 	s.MustSQL(t, "postgres", "create role follower superuser replication login password 'Unspeakable-4'")
@@ -328,8 +328,8 @@ func TestTokensLetOneNodeIn(t *testing.T) {
 	}
 }
 
-// TestOpenClusterGetsCertificates: three nodes that let everybody in get certificates one after the other, while they are read from. No read fails.
-func TestOpenClusterGetsCertificates(t *testing.T) {
+// TestOpenClusterGetsCertificates_Slow: three nodes that let everybody in get certificates one after the other, while they are read from. No read fails.
+func TestOpenClusterGetsCertificates_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	paths := fillTables(t, s, 3000)

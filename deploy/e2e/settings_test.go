@@ -9,8 +9,8 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-// TestSettingsOfTheMoment: settings change after the base backup, by ALTER SYSTEM, in a file, with and without a restart. A copy of each moment has those of that moment.
-func TestSettingsOfTheMoment(t *testing.T) {
+// TestSettingsOfTheMoment_Slow: settings change after the base backup, by ALTER SYSTEM, in a file, with and without a restart. A copy of each moment has those of that moment.
+func TestSettingsOfTheMoment_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	n := newNode(t)
@@ -94,8 +94,8 @@ func appendTo(t *testing.T, path, text string) {
 	}
 }
 
-// TestTablespacesWhereTheyWere: the primary's machine is lost, and all is restored to where it was, the tablespaces in their own, now empty directories.
-func TestTablespacesWhereTheyWere(t *testing.T) {
+// TestTablespacesWhereTheyWere_Slow: the primary's machine is lost, and all is restored to where it was, the tablespaces in their own, now empty directories.
+func TestTablespacesWhereTheyWere_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	space := filepath.Join(t.TempDir(), "fast")
@@ -130,7 +130,7 @@ func TestTablespacesWhereTheyWere(t *testing.T) {
 
 // A role that may read neither files nor pg_file_settings still learns the current values of the custom settings that the
 // base backup names, and restore says what may be missing and what it has pinned.
-func TestSettingsOfAnUnprivilegedRole(t *testing.T) {
+func TestSettingsOfAnUnprivilegedRole_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"app.tenant": "old"})
 	s.MustSQL(t, "postgres", "create role follower replication login")

@@ -10,9 +10,9 @@ import (
 	"everpage/wal/disk"
 )
 
-// TestBucketShrinks: a shorter retention frees the object store although no node has the old history, and the rest reads as
+// TestBucketShrinks_Slow: a shorter retention frees the object store although no node has the old history, and the rest reads as
 // before, also after a recovery.
-func TestBucketShrinks(t *testing.T) {
+func TestBucketShrinks_Slow(t *testing.T) {
 	t.Parallel()
 	random, objects := randtest.New(t), t.TempDir()
 	start := func(args ...string) *nodetest.Node {

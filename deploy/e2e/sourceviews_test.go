@@ -27,7 +27,7 @@ func shows(t *testing.T, n *nodetest.Node, code int, command string, patterns ..
 }
 
 // Of two sources, one loses its primary and then cannot start. Every view tells which, and the node stays in service.
-func TestViewsOfTwoSources(t *testing.T) {
+func TestViewsOfTwoSources_Slow(t *testing.T) {
 	t.Parallel()
 	http := fmt.Sprintf("127.0.0.1:%d", freePort(t))
 	n := newNode(t, "--node", "node1", "--http", http, "--store", "file://"+t.TempDir())

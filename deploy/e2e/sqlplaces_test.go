@@ -17,7 +17,7 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-func TestSQLLimitsAndClients(t *testing.T) {
+func TestSQLLimitsAndClients_Slow(t *testing.T) {
 	t.Parallel()
 	const maxServers = 4
 	n := newNode(t)

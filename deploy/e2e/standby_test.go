@@ -12,7 +12,7 @@ import (
 )
 
 // pg_basebackup makes a standby of a primary that it never talks to, and the standby goes on with the WAL that the nodes have.
-func TestBaseBackupOfNow(t *testing.T) {
+func TestBaseBackupOfNow_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	n := newNode(t)
@@ -43,7 +43,7 @@ func TestBaseBackupOfNow(t *testing.T) {
 }
 
 // A new standby comes from the nodes, without a base backup, and follows its primary by streaming, or by what the nodes have.
-func TestNewStandby(t *testing.T) {
+func TestNewStandby_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	primary := shopPrimary(t, n)

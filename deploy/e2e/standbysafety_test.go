@@ -94,7 +94,7 @@ func TestStandbyOutlivesPrimaryAndNode(t *testing.T) {
 
 // Clones take no timeline, and the number that a plain copy takes is no obstacle: after two restores in place, recoveries
 // and standbys from before arrive on the new primary's timeline.
-func TestTimelinesAfterRestoresInPlace(t *testing.T) {
+func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	n := newNode(t)
@@ -206,7 +206,7 @@ func TestTimelinesAfterRestoresInPlace(t *testing.T) {
 }
 
 // A standby that could not start is not written, and one that has to wait says why.
-func TestNewStandbyNeedsItsWAL(t *testing.T) {
+func TestNewStandbyNeedsItsWAL_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	n := newNode(t, "--wal-keep-size", "2MB", "--store", "file://"+t.TempDir(), "--gc-grace", "1s", "--archive-every", "1s")
@@ -262,7 +262,7 @@ func TestNewStandbyNeedsItsWAL(t *testing.T) {
 }
 
 // A standby and pg_receivewal stream from everpage sql through failovers, without an error.
-func TestStreamingFromSQLOverFailovers(t *testing.T) {
+func TestStreamingFromSQLOverFailovers_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	n := newNode(t)
@@ -309,7 +309,7 @@ func TestStreamingFromSQLOverFailovers(t *testing.T) {
 
 // Two timelines leave the first one in the same segment, the newer one earlier. A base backup from everpage sql gets none
 // of the WAL between the two forks.
-func TestStreamingFromSQLAfterTwoForks(t *testing.T) {
+func TestStreamingFromSQLAfterTwoForks_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	n := newNode(t)

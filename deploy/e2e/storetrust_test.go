@@ -26,8 +26,8 @@ func statusWarns(t *testing.T, n *nodetest.Node, text string, want bool) {
 	})
 }
 
-// TestStoreIsTestedBeforeUse refuses an unfit store for a new cluster, and only warns once the cluster has written there.
-func TestStoreIsTestedBeforeUse(t *testing.T) {
+// TestStoreIsTestedBeforeUse_Slow refuses an unfit store for a new cluster, and only warns once the cluster has written there.
+func TestStoreIsTestedBeforeUse_Slow(t *testing.T) {
 	t.Parallel()
 	bucket := s3test.NewFake(t, nil)
 	config := func(args ...string) nodetest.Config {
@@ -197,8 +197,8 @@ func TestDirectoryStore(t *testing.T) {
 	})
 }
 
-// TestRebuildLostBackup gives two nodes an empty store in place of their lost one, and recovers from it.
-func TestRebuildLostBackup(t *testing.T) {
+// TestRebuildLostBackup_Slow gives two nodes an empty store in place of their lost one, and recovers from it.
+func TestRebuildLostBackup_Slow(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "store")
 	args := []string{"--store", "file://" + dir, "--shards", "4", "--archive-every", "200ms", "--backup-every", "1s", "--replicas", "1"}

@@ -105,7 +105,7 @@ func (x *xactEnd) setTime(t *testing.T, dir string, at time.Time) {
 
 // Commits whose times run backwards are resolved in WAL order, as a stock server's recovery_target_time does. The times are those that a clock
 // that was set back would have made: they are written into a stopped primary's WAL before the node reads it.
-func TestTargetsWithTimesRunningBackwards(t *testing.T) {
+func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "wal_keep_size": "1GB"})

@@ -137,7 +137,7 @@ func (s undoScene) wantConflicts(list []undoConflict, want ...string) {
 }
 
 // The default major runs every case; the oldest and the newest run the one with all kinds of tables.
-func TestUndo(t *testing.T) {
+func TestUndo_Slow(t *testing.T) {
 	t.Parallel()
 	cases := map[string]func(undoScene){
 		"exact": undoScene.testExact, "later": undoScene.testLaterWork, "constraints": undoScene.testConstraints, "several": undoScene.testSeveral,

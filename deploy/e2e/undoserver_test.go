@@ -81,7 +81,7 @@ func (s ancestryScene) script(what string, d deletion, uri string, allowed bool)
 	}
 }
 
-func TestUndoOnlyWhereItCommitted(t *testing.T) {
+func TestUndoOnlyWhereItCommitted_Slow(t *testing.T) {
 	t.Parallel()
 	testUndoServers(t, pgtest.DefaultMajor)
 }

@@ -128,9 +128,9 @@ func (r *reading) end(t *testing.T, what string) {
 	t.Logf("%d batches of 6 pages read while %s, the longest gap %s", r.reads, what, r.longest.Round(time.Millisecond))
 }
 
-// TestFourNodesInThreeZones: three receive from the primary, the fourth from them, without a slot. Shards lie in all zones. A shard is moved while it is read. A
+// TestFourNodesInThreeZones_Slow: three receive from the primary, the fourth from them, without a slot. Shards lie in all zones. A shard is moved while it is read. A
 // receiver that is alone in its zone is killed: the fourth takes its place, its shards go where there is room, its slot goes, loudly. It comes back at another address.
-func TestFourNodesInThreeZones(t *testing.T) {
+func TestFourNodesInThreeZones_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	paths := fillTables(t, s, 3000)
