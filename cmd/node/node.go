@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -57,6 +58,7 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 		return err
 	}
 	n := &node{cfg: cfg, reads: metrics.NewReads(), duties: duty.Board{Log: cfg.Logger}}
+	n.duties.Speedup, _ = strconv.Atoi(os.Getenv("EVERPAGE_TEST_SPEEDUP")) // 0, the real timers, unless a test sets it
 	if err := n.openKeys(ctx); err != nil {
 		return err
 	}

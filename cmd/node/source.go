@@ -67,7 +67,7 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	s := &source{node: n, name: state.SourceName(), dir: n.sourceDir(state.Source), log: n.sourceLog(state.Source), cluster: c, backend: backend}
 	s.peers, s.redoers.state = n.peers.For(s.name), c.State
 	if s.duties = &n.duties; id != "" {
-		s.duties = &duty.Board{Log: s.log}
+		s.duties = &duty.Board{Log: s.log, Speedup: n.duties.Speedup}
 	}
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{

@@ -96,7 +96,7 @@ func (i *Inspector) Run(ctx context.Context) error {
 				i.opt.Log.Warn("some pages of a relation cannot be read", "relation", r.Path, "name", r.Name, "pages", r.Pages, "since", r.Since, "reason", r.Reason)
 			}
 		}
-		wait = max(lookEvery, lookShare*time.Since(began))
+		wait = max(i.opt.Duties.Scale(lookEvery), lookShare*time.Since(began))
 	}
 }
 

@@ -23,6 +23,8 @@ type State struct {
 	LastSuccess time.Time     // zero if there was none since the node started
 	Err         error         // of the last attempt
 	FailingFor  time.Duration // since the first of the consecutive failures
+
+	grace time.Duration // replaces Grace unless it is zero
 }
 
 // Fault reports whether the duty's failure needs the operator's attention. Any other failure is only a warning.
@@ -33,7 +35,7 @@ func (s State) Fault() bool {
 	case Verify, Prove:
 		return s.Err != nil
 	}
-	return s.Err != nil && s.FailingFor >= Grace
+	return s.Err != nil && s.FailingFor >= cmp.Or(s.grace, Grace)
 }
 
 // Effect says what is wrong while the duty fails.
@@ -80,7 +82,8 @@ func (e *remedyError) Unwrap() error { return e.error }
 // Board holds the state of the duties of one source on one node. It is safe for concurrent use, and may be called with
 // any lock held. The zero value is empty, and a nil Board discards reports.
 type Board struct {
-	Log *slog.Logger // receives each duty's failures, at most one in logEvery; may be nil
+	Log     *slog.Logger // receives each duty's failures, at most one in logEvery; may be nil
+	Speedup int          // divides the timers that go through Scale; only tests set it
 
 	mu      sync.Mutex
 	entries map[key]entry
@@ -98,6 +101,15 @@ type entry struct {
 	err          error
 	failingSince time.Time
 	logged       time.Time
+}
+
+// Scale returns the period or delay d, shortened by Speedup. It is only for timers on which correctness does not
+// depend, and not for timeouts, which would expire on a busy machine.
+func (b *Board) Scale(d time.Duration) time.Duration {
+	if b == nil {
+		return d
+	}
+	return d / time.Duration(min(max(b.Speedup, 1), 100))
 }
 
 // Report records the outcome of an attempt. A failure stands until the next success or until Forget. A canceled attempt
@@ -163,7 +175,7 @@ func (b *Board) List() (list []State) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for k, e := range b.entries {
-		s := State{Kind: k.kind, Subject: k.subject, LastSuccess: e.succeeded, Err: e.err}
+		s := State{Kind: k.kind, Subject: k.subject, LastSuccess: e.succeeded, Err: e.err, grace: b.Scale(Grace)}
 		if e.err != nil {
 			s.FailingFor = time.Since(e.failingSince)
 		}

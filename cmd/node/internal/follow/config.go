@@ -230,7 +230,7 @@ func (c *Config) want() {
 
 // watch asks for the configuration files regularly, and whenever the primary is back: some settings only change while it is away.
 func (c *Config) watch(ctx context.Context, receiver *stream.Receiver) error {
-	tick := time.NewTicker(filesEvery)
+	tick := time.NewTicker(c.f.opt.Duties.Scale(filesEvery))
 	defer tick.Stop()
 	const task = "capturing the primary's configuration files for restores"
 	defer c.f.opt.Duties.Forget(duty.Housekeeping, task)

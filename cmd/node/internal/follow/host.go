@@ -51,7 +51,7 @@ func (h *Host) run(ctx context.Context) {
 	c := h.f.cluster
 	for {
 		s, changed := c.Watch()
-		wait := standbysEvery
+		wait := h.f.opt.Duties.Scale(standbysEvery)
 		if fsm.Retired(s, c.ID()) {
 			wait = leaveEvery
 			h.forgetDuties()

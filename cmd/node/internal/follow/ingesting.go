@@ -94,7 +94,7 @@ const flushEvery = 10 * time.Second
 // flushAndTrim makes the store durable while nothing is written, since a run in memory leaves it by itself only when it is full, and removes WAL that the store has
 // made durable from the spool, but for its part of Options.SpoolKeep.
 func (f *feed) flushAndTrim(ctx context.Context) error {
-	tick := time.NewTicker(flushEvery)
+	tick := time.NewTicker(f.opt.Duties.Scale(flushEvery))
 	defer tick.Stop()
 	var seen pg.LSN
 	for {

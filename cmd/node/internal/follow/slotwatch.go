@@ -48,7 +48,7 @@ func (s Slots) Last() SlotReport {
 // watchSlots looks at the slots until ctx ends.
 func (f *feed) watchSlots(ctx context.Context) error {
 	for {
-		wait := slotLookEvery
+		wait := f.opt.Duties.Scale(slotLookEvery)
 		if !f.lookAtSlots(ctx) {
 			wait = slotLookAgain
 		}

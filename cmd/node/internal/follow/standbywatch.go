@@ -80,7 +80,7 @@ func (h *Host) standbysDue(s *cluster.State, reports bool) bool {
 	}) {
 		every = standbysEvery
 	}
-	return h.askedOf != s.Follow.Epoch || time.Since(h.asked) >= every
+	return h.askedOf != s.Follow.Epoch || time.Since(h.asked) >= h.f.opt.Duties.Scale(every)
 }
 
 // readStandbys updates h.seen. If the primary does not answer, the last answer stands.

@@ -104,7 +104,7 @@ func (u *Usage) look(now time.Time) {
 
 // Measure looks at what is on disk and read, again and again, until ctx ends.
 func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
-	wait := UsageEvery / 10
+	wait := duties.Scale(UsageEvery) / 10
 	var measured time.Time
 	var size uint64 // of the store then
 	for {
@@ -116,7 +116,7 @@ func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 		began := time.Now()
 		u.look(began)
 		now := u.store.Stats().DiskBytes
-		if wait = UsageEvery; max(now, size)-min(now, size) < leastChange && began.Sub(measured) < measureAnew {
+		if wait = duties.Scale(UsageEvery); max(now, size)-min(now, size) < leastChange && began.Sub(measured) < measureAnew {
 			continue
 		}
 		measured, size = began, now
@@ -138,7 +138,7 @@ func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 		u.mu.Lock()
 		u.bytes, u.huge = bytes, huge[:min(len(huge), reportedChunks)]
 		u.mu.Unlock()
-		wait = max(UsageEvery, usageShare*time.Since(began))
+		wait = max(duties.Scale(UsageEvery), usageShare*time.Since(began))
 	}
 }
 

@@ -46,14 +46,14 @@ func (l *leader) moveHorizons(ctx context.Context, s *cluster.State) error {
 			}
 		}
 	}
-	every := horizonEvery
+	every := l.opt.Duties.Scale(horizonEvery)
 	if s.Retention != 0 {
 		every = min(every, max(s.Retention/20, leadEvery))
 	}
 	if *s.Kept() == (command.SetRetention{}) || time.Since(l.horizon) < every {
 		return nil
 	}
-	if l.opt.Recovered && time.Since(l.since) < recoveryGrace {
+	if l.opt.Recovered && time.Since(l.since) < l.opt.Duties.Scale(recoveryGrace) {
 		return nil
 	}
 	l.horizon = time.Now()

@@ -209,7 +209,7 @@ func (l *leader) expire(ctx context.Context, s *cluster.State) error {
 
 // dropSlots drops the slots of a former cluster, and of nodes that are dead for so long that the WAL kept for them may fill the primary's disk.
 func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
-	if s.Follow.Conninfo == "" || time.Since(l.slots) < min(slotsEvery, max(leadEvery, l.opt.SlotGrace/4)) {
+	if s.Follow.Conninfo == "" || time.Since(l.slots) < min(l.opt.Duties.Scale(slotsEvery), max(leadEvery, l.opt.SlotGrace/4)) {
 		return nil
 	}
 	l.slots = time.Now()

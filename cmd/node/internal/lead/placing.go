@@ -33,7 +33,7 @@ func (l *leader) plan(ctx context.Context, s *cluster.State) error {
 	if s.Follow.Importer != "" || b != nil && !b.Imported {
 		return nil
 	}
-	if time.Since(l.asked) > inventory.UsageEvery {
+	if time.Since(l.asked) > l.opt.Duties.Scale(inventory.UsageEvery) {
 		l.asked = time.Now()
 		l.usage = usageOf(s, append(l.opt.Peers.Usage(ctx, l.cluster), l.opt.Usage.Report()))
 	}

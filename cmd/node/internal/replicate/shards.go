@@ -165,7 +165,7 @@ func (n *Replicas) giveUp(ctx context.Context, branches []uint32, owned []placem
 				unwanted[p] = time.Now()
 				continue
 			}
-			if time.Since(since) < dropAfter {
+			if time.Since(since) < n.opt.Duties.Scale(dropAfter) {
 				continue
 			}
 			// What this node knows may be old: it was cut off, or has just come back. It may have the only copy by now, so the cluster is asked first.
