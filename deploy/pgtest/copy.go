@@ -1,6 +1,7 @@
 package pgtest
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -137,8 +138,30 @@ func copyFile(src, dst string) error {
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(out, in)
+	if isSegment(filepath.Base(src)) {
+		err = copySparse(out, in)
+	} else {
+		_, err = io.Copy(out, in)
+	}
 	return errors.Join(err, out.Close())
+}
+
+// copySparse copies a file and leaves holes for runs of zeros, such as the unused part of a WAL segment.
+func copySparse(out, in *os.File) error {
+	block, zeros := make([]byte, 128<<10), make([]byte, 128<<10)
+	for offset := int64(0); ; {
+		n, err := in.Read(block)
+		if errors.Is(err, io.EOF) {
+			return out.Truncate(offset)
+		}
+		if err == nil && !bytes.Equal(block[:n], zeros[:n]) {
+			_, err = out.WriteAt(block[:n], offset)
+		}
+		if err != nil {
+			return err
+		}
+		offset += int64(n)
+	}
 }
 
 // KeepWAL copies every segment and history file of the server's pg_wal that dst does not hold yet to dst, and the newest

@@ -12,8 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-
-	"everpage/deploy/postgres"
 )
 
 // initdb makes the data directory. What PostgreSQL's initdb made is kept in the cache directory, and copied for the next server of the same release and arguments.
@@ -22,16 +20,8 @@ func (s *Server) initdb(ctx context.Context) error {
 		return fmt.Errorf("%s is not empty: use Open for an existing data directory", s.data)
 	}
 	args := append([]string{"-U", "postgres", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"}, s.cfg.InitdbArgs...)
-	release, err := postgres.Release(ctx, s.bin)
-	if err != nil {
-		return err
-	}
-	cache, err := postgres.CacheDir(ctx)
-	if err != nil {
-		return err
-	}
 	hash := sha256.Sum256([]byte(strings.Join(args, "\n")))
-	kept := filepath.Join(cache, "initdb", fmt.Sprintf("%s-%x", release, hash[:8]))
+	kept := fmt.Sprintf("%s-%x", s.templates, hash[:8])
 	if _, err := os.Stat(kept); errors.Is(err, fs.ErrNotExist) {
 		if out, err := s.serverCommand(ctx, filepath.Join(s.bin, "initdb"), append(args, "-D", s.data)...).CombinedOutput(); err != nil {
 			return fmt.Errorf("initdb %s: %w: %s", strings.Join(args, " "), err, out)
@@ -68,10 +58,34 @@ func keep(src, dst string) error {
 	if err := copyTree(src, copied, false); err != nil {
 		return err
 	}
+	if err := linkDuplicates(copied); err != nil {
+		return err
+	}
 	if err := os.Rename(copied, dst); !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return nil
+}
+
+// linkDuplicates replaces identical files of a read-only data directory with hard links. The three databases that
+// initdb creates are nearly the same.
+func linkDuplicates(data string) error {
+	first := map[[sha256.Size]byte]string{}
+	return filepath.WalkDir(filepath.Join(data, "base"), func(path string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() {
+			return err
+		}
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		sum := sha256.Sum256(content)
+		if original, ok := first[sum]; ok {
+			return errors.Join(os.Remove(path), os.Link(original, path))
+		}
+		first[sum] = path
+		return nil
+	})
 }
 
 // identify gives a copied data directory a system identifier of its own, by which servers and nodes tell clusters apart: in pg_control and in its WAL.

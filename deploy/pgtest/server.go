@@ -1,6 +1,7 @@
 package pgtest
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -12,12 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"everpage/deploy/postgres"
 )
-
-// Fetch returns the bin directory of a major's server, installing it first when it is absent.
-func Fetch(ctx context.Context, major int) (string, error) { return postgres.Fetch(ctx, major) }
 
 // Mode is how a server is asked to stop.
 type Mode int
@@ -43,8 +39,8 @@ func (m Mode) signal() syscall.Signal {
 // Server is one PostgreSQL server and its data directory. Its methods may be called by one goroutine at a time, those
 // that only read (SQL, Conn, URI, …) by several while nobody stops or starts it.
 type Server struct {
+	installation
 	cfg     Config
-	bin     string // of the server's release
 	clients string // of DefaultMajor
 	dir     string
 	data    string
@@ -113,7 +109,7 @@ func Open(ctx context.Context, data string, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, cfg Config) (*Server, error) {
 	s := &Server{cfg: cfg.withDefaults(), port: cfg.Port}
 	var err error
-	if s.bin, err = postgres.FetchRelease(ctx, s.cfg.Major, cfg.Release); err != nil {
+	if s.installation, err = install(ctx, s.cfg.Major, cfg.Release); err != nil {
 		return nil, err
 	}
 	if s.clients, err = Fetch(ctx, DefaultMajor); err != nil {
@@ -209,6 +205,10 @@ func (s *Server) waitReady(ctx context.Context) error {
 		if !s.proc.running() {
 			return false, fmt.Errorf("server ended: %v", s.proc.err)
 		}
+		// Each refused connection would cost the server a fork.
+		if b, _ := os.ReadFile(filepath.Join(s.data, "postmaster.pid")); bytes.Contains(b, []byte("\nstarting")) {
+			return false, nil
+		}
 		conn, err := pgconn.Connect(ctx, s.ConnString("postgres"))
 		if err != nil {
 			last = err
@@ -255,11 +255,11 @@ func (s *Server) Upgrade(ctx context.Context, release string) error {
 	if s.Running() {
 		return fmt.Errorf("server on port %d runs: stop it first", s.port)
 	}
-	bin, err := postgres.FetchRelease(ctx, s.cfg.Major, release)
+	found, err := install(ctx, s.cfg.Major, release)
 	if err != nil {
 		return err
 	}
-	s.bin, s.cfg.Release = bin, release
+	s.installation, s.cfg.Release = found, release
 	return nil
 }
 
