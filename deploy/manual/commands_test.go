@@ -2,83 +2,77 @@ package manual
 
 import (
 	"fmt"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
-
-	"everpage/deploy/pgtest"
 )
 
 var (
 	// invocation finds the arguments of an everpage command, up to the next operator of the shell.
-	invocation = regexp.MustCompile(`(?:^|[;&|(] *|sudo |-- )(?:\S*bin/)?everpage ([^;&|)>#]*)`)
-	quoted     = regexp.MustCompile(`'[^']*'|"[^"]*"`)
-	subcommand = regexp.MustCompile(`^[a-z][a-z-]*$`)
-	longFlag   = regexp.MustCompile(`^--[a-z][a-z0-9-]*`)
-	flagLine   = regexp.MustCompile(`(?m)^ +(?:-\w, )?(--[a-z0-9-]+)`)
+	invocation   = regexp.MustCompile(`(?:^|[;&|(] *|sudo |-- )(?:\S*bin/)?everpage ([^;&|)>#]*)`)
+	quoted       = regexp.MustCompile(`'[^']*'|"[^"]*"`)
+	subcommand   = regexp.MustCompile(`^[a-z][a-z-]*$`)
+	longFlag     = regexp.MustCompile(`^--[a-z][a-z0-9-]*`)
+	flagRow      = regexp.MustCompile("(?m)^\\| `(?:-\\w, )?(--[a-z0-9-]+)")
+	sectionStart = regexp.MustCompile(`(?m)^##+ `)
 )
 
-// helpTree reads the commands and flags of a binary from its help.
-type helpTree struct {
-	t      *testing.T
-	binary string
-	texts  map[string]string
-}
+// commandTree maps each heading of the command reference, such as "everpage clone list", to its section. A test in
+// cmd/everpage keeps the reference equal to the help.
+type commandTree map[string]string
 
-// help returns the help of a command, or "" if the command does not exist.
-func (h helpTree) help(words []string) string {
-	name := strings.Join(append([]string{"everpage"}, words...), " ")
-	text, ok := h.texts[name]
-	if !ok {
-		// An unknown subcommand fails, or prints the help of its parent.
-		out, err := exec.CommandContext(h.t.Context(), h.binary, append(slices.Clone(words), "--help")...).Output()
-		if err == nil && regexp.MustCompile(`Usage:\n +`+name+`\s`).Match(out) {
-			text = string(out)
-		}
-		h.texts[name] = text
+func newCommandTree(reference string) commandTree {
+	// The reference omits these commands.
+	tree := commandTree{"everpage mount": "hidden", "everpage help": "built in", "everpage completion": "built in"}
+	for _, section := range sectionStart.Split(reference, -1) {
+		title, text, _ := strings.Cut(section, "\n")
+		tree[title] = text
 	}
-	return text
+	return tree
 }
 
 // check verifies the subcommands and long flags among the arguments of a command.
-func (h helpTree) check(arguments []string) error {
-	var words []string
-	for _, word := range arguments {
-		if !subcommand.MatchString(word) || !strings.Contains(h.help(words), "[command]") {
+func (h commandTree) check(arguments []string) error {
+	name := "everpage"
+	for i, word := range arguments {
+		if !subcommand.MatchString(word) || i > 0 && !strings.Contains(h[name], "| Subcommand |") {
 			break
 		}
-		if words = append(words, word); h.help(words) == "" {
-			return fmt.Errorf("the command %q does not exist", strings.Join(words, " "))
+		if name += " " + word; h[name] == "" {
+			return fmt.Errorf("the command %q does not exist", name)
 		}
 	}
-	flags := flagLine.FindAllStringSubmatch(h.help(words), -1)
+	flags := []string{"--help"}
+	for _, m := range flagRow.FindAllStringSubmatch(h[name]+h["Global flags"], -1) {
+		flags = append(flags, m[1])
+	}
 	for _, word := range arguments {
-		name := longFlag.FindString(word)
-		if name != "" && !slices.ContainsFunc(flags, func(m []string) bool { return m[1] == name }) {
-			return fmt.Errorf("the command %q has no flag %s", strings.Join(words, " "), name)
+		if flag := longFlag.FindString(word); flag != "" && !slices.Contains(flags, flag) {
+			return fmt.Errorf("the command %q has no flag %s", name, flag)
 		}
 	}
 	return nil
 }
 
-// TestCommandsExist covers what TestGuides does not run: commands in the text, marked blocks, and the other pages.
+// TestCommandsExist also covers what is not run: commands in the text, exempt blocks, and the other pages.
 func TestCommandsExist(t *testing.T) {
-	pgtest.NeedsServer(t) // it needs the binary, which takes too long to build for -short
-	h := helpTree{t, binary(t), map[string]string{}}
+	reference := readFile(t, "docs/commands.md")
+	h := newCommandTree(reference)
 	for _, wrong := range []string{"nothing", "clone nothing", "clone list --nothing", "clone create x --time-zone=UTC"} {
 		if h.check(strings.Fields(wrong)) == nil {
 			t.Errorf("everpage %s was accepted", wrong)
 		}
 	}
-	reference := readFile(t, "docs/commands.md")
 	for _, p := range allPages(t) {
-		isGuide := slices.Contains(guides, strings.TrimSuffix(strings.TrimPrefix(p.path, "docs/"), ".md"))
+		isGuide := slices.Contains(slices.Concat(guides, separateGuides), strings.TrimSuffix(strings.TrimPrefix(p.path, "docs/"), ".md"))
 		for _, code := range p.code() {
+			if p.path == "docs/upgrading.md" && code == "--door" { // a former name, which the help omits
+				continue
+			}
 			code = quoted.ReplaceAllString(code, "STRING")
 			// The guides often leave out the program, as in "clone create --copy", or the whole command.
-			if first, _, _ := strings.Cut(code, " "); isGuide && strings.Contains(h.help(nil), "\n  "+first+"  ") {
+			if first, _, _ := strings.Cut(code, " "); isGuide && h["everpage "+first] != "" {
 				code = "everpage " + code
 			} else if name := longFlag.FindString(code); isGuide && name != "" && !regexp.MustCompile(name+`[^a-z-]`).MatchString(reference) {
 				t.Errorf("%s: no command has the flag %s", p.path, name)

@@ -1,10 +1,10 @@
 // Package manual tests the documentation.
 //
-// TestGuides runs the shell blocks of the README and of the guides in docs/ as they are written, on the machines that
-// the guides name. A machine is a set of Linux namespaces with its own address, processes, /etc and /var/lib (see
-// testdata/machine.sh), so the test needs root and touches nothing outside of its temporary directory. The guides run
-// in the order of the list "guides", each on the state that the previous one left. With -v the test prints every
-// command and its output, and -last-guide stops it early.
+// TestREADME and TestGuides_Slow run the shell blocks of the README and of the guides in docs/ as they are written, on
+// the machines that they name. A machine is a set of Linux namespaces with its own address, processes, /etc and
+// /var/lib (see testdata/machine.sh), so the tests need root. The guides run in the order of the list "guides", each on
+// the state that the previous one left. With -v the tests print every command and its output, and -last-guide stops
+// the guides early.
 //
 // Two kinds of fenced block are run:
 //
@@ -20,8 +20,9 @@
 // The test departs from the text in three ways: the values in "examples" are replaced, testdata/systemctl stands in
 // for systemd, and scp copies between the machines without SSH.
 //
-// A block that cannot run must begin with "# Not run by the manual's test: REASON". TestCommandsExist still checks its
-// everpage commands and flags, as it does those in the text and on all other pages.
+// A block that cannot run must be listed in "notRun". TestCommandsExist still checks its everpage commands and flags,
+// as it does those in the text and on all other pages.
 //
-// The remaining tests need no server. They check links, file names, make targets and the length of pages.
+// The remaining tests need no server. They check links, file names, make targets, quoted messages and the length of
+// pages.
 package manual

@@ -26,7 +26,7 @@ var trueFaults = map[string][]string{
 	"restores":        {notStreaming},
 	"failover":        {notStreaming, "no longer needed"},
 	"upgrading":       {nodeDown, notStreaming, "no longer needed"},
-	"failures":        {nodeDown, notStreaming, "no longer needed", newBackup},
+	"troubleshooting": {nodeDown, notStreaming, "no longer needed", newBackup},
 }
 
 // checkHealth runs doctor right after a command of a guide. It must report no fault that the guide has not caused.

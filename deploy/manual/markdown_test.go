@@ -46,7 +46,6 @@ var (
 	notInSlug = regexp.MustCompile(`[^\pL\pN _-]`)
 	prompt    = regexp.MustCompile(`^([a-z][a-z0-9]*[#$]) (.*)`)
 	heredoc   = regexp.MustCompile(`<<'?([A-Z]+)'?`)
-	notRun    = regexp.MustCompile(`^# Not run by the manual's test: \S`)
 	codeSpan  = regexp.MustCompile("`([^`]+)`")
 )
 
@@ -87,7 +86,15 @@ func parsePage(path, source string) (page, error) {
 
 func (b block) isShell() bool { return b.language == "sh" || b.language == "console" }
 
-func (b block) markedNotRun() bool { return len(b.lines) > 0 && notRun.MatchString(b.lines[0]) }
+// exemption returns the entry of notRun that applies to the block, or "".
+func (b block) exemption() string {
+	for _, prefix := range notRun {
+		if len(b.lines) > 0 && strings.HasPrefix(b.lines[0], prefix) {
+			return prefix
+		}
+	}
+	return ""
+}
 
 // commands splits a shell block. Comments that have a line of their own are dropped.
 func (b block) commands() ([]command, error) {

@@ -1,5 +1,5 @@
 #!/bin/bash
-# machine.sh NAME DIR BIN: process 1 of a machine, in namespaces that TestGuides has created.
+# machine.sh NAME DIR BIN: process 1 of a machine, in namespaces that the test has created.
 # The machine's writable directories are below DIR, and BIN becomes /usr/local/bin. It prints "up" when it is ready,
 # and ends with all its processes when its standard input is closed.
 set -euo pipefail

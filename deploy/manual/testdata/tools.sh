@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs, on Debian, the programs that TestGuides and the guides use besides PostgreSQL.
+# Installs, on Debian, the programs that the tests and the guides use besides PostgreSQL.
 set -euo pipefail
 missing=()
 command -v ip >/dev/null || missing+=(iproute2)
