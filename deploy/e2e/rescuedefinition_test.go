@@ -142,7 +142,7 @@ func (d *definitionScene) command(args ...string) []string {
 }
 
 // connect rescues into shop.
-func (d *definitionScene) connect(t *testing.T, args ...string) (v rescueResult) {
+func (d *definitionScene) connect(t *testing.T, args ...string) (v rescuedObjects) {
 	t.Helper()
 	if err := d.node.JSON(t.Context(), &v, d.command(append(args, d.into...)...)...); err != nil {
 		t.Fatal(err)
@@ -372,12 +372,12 @@ func (d *definitionScene) testEncoding(t *testing.T) {
 	d.want(t, "insert into maße.größen default values returning größe > 1 and ß = 'ä'", "t")
 }
 
-// rescueResult is the JSON output of everpage rescue.
-type rescueResult struct {
+// rescuedObjects is the JSON output of everpage rescue.
+type rescuedObjects struct {
 	Table, As                string
 	Rows, Present            int64
 	Lacks, Created, Existing []string
-	Tables                   []rescueResult
+	Tables                   []rescuedObjects
 	AddedSince               *unmatchedRows `json:"added_since"`
 	DeletedSince             *unmatchedRows `json:"deleted_since"`
 }
