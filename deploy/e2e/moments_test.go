@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
 )
 
 // inZone makes an everpage command for a caller in a time zone.
