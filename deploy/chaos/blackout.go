@@ -7,33 +7,9 @@ import (
 	"time"
 
 	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
-
-// flushes notes what nodes tell the primary that they have on disk: bytes that may stand for commits which returned.
-func (l *load) flushes(ctx context.Context, s *pgtest.Server) {
-	for ctx.Err() == nil {
-		conn, err := s.Conn(ctx, "postgres")
-		for err == nil && ctx.Err() == nil {
-			var text string
-			bounded, cancel := context.WithTimeout(ctx, 5*time.Second)
-			err = conn.QueryRow(bounded, "select coalesce(max(flush_lsn), '0/0')::text from pg_stat_replication where application_name ~ '^node'").Scan(&text)
-			cancel()
-			if at, perr := pg.ParseLSN(text); err == nil && perr == nil {
-				l.mu.Lock()
-				l.flushed = max(l.flushed, at)
-				l.mu.Unlock()
-			}
-			breathe(ctx)
-		}
-		if conn != nil {
-			conn.Close(context.WithoutCancel(ctx))
-		}
-		breathe(ctx)
-	}
-}
 
 // blackout kills the primary and every node, and starts the nodes without the primary: every byte below any flush LSN that one of them ever sent is to be
 // readable again, from whichever node is asked.
@@ -52,9 +28,7 @@ func (r *run) blackout(ctx context.Context) error {
 			return err
 		}
 	}
-	r.load.mu.Lock()
-	flushed := r.load.flushed
-	r.load.mu.Unlock()
+	flushed := pg.LSN(r.load.flushed.Load())
 	if err := r.pause(ctx, r.between(0, 1000)); err != nil {
 		return err
 	}
@@ -74,10 +48,7 @@ func (r *run) told(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for {
-		r.load.mu.Lock()
-		flushed := r.load.flushed
-		r.load.mu.Unlock()
-		if flushed != 0 {
+		if r.load.flushed.Load() != 0 {
 			return nil
 		}
 		if ctx.Err() != nil {

@@ -10,8 +10,8 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-// TestChaos injects a few faults of the kinds that are over quickly. `make chaos` does all of them, many times.
-func TestChaos(t *testing.T) {
+// TestChaos_Slow injects a few faults of the kinds that are over quickly. `make chaos` does all of them, many times.
+func TestChaos_Slow(t *testing.T) {
 	needMachines(t)
 	binary, err := nodetest.Build(t.Context(), t.TempDir())
 	if err != nil {

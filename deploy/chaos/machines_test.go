@@ -11,9 +11,9 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-// TestOpenClusterGetsCertificatesAcrossMachines: each node has a network of its own, so no socket of the machine helps. An open cluster gets certificates by tokens, one
+// TestOpenClusterGetsCertificatesAcrossMachines_Slow: each node has a network of its own, so no socket of the machine helps. An open cluster gets certificates by tokens, one
 // node after the other, while it follows and is read from. Then nobody gets in without one.
-func TestOpenClusterGetsCertificatesAcrossMachines(t *testing.T) {
+func TestOpenClusterGetsCertificatesAcrossMachines_Slow(t *testing.T) {
 	r := newMachines(t, nodeCount+1)
 	ctx := t.Context()
 	t.Setenv("EVERPAGE_INSECURE", "true") // for commands; nodes are told by their arguments

@@ -34,14 +34,7 @@ func (r *run) promote(ctx context.Context) (err error) {
 	if err := old.Kill9(ctx); err != nil {
 		return err
 	}
-	before := r.load
-	before.stop()
-	acked, longest := before.acknowledged()
-	before.longest = longest // it is taken over below
-	r.acked = append(r.acked, acked...)
-	if n := len(acked); n > 0 {
-		r.number = acked[n-1] + 10
-	}
+	r.load.Stop()
 	if err := r.pause(ctx, r.between(0, 2000)); err != nil {
 		return err
 	}
@@ -49,8 +42,7 @@ func (r *run) promote(ctx context.Context) (err error) {
 		return err
 	}
 	r.primary = standby
-	r.load = startLoad(ctx, r.primary, r.number)
-	r.load.follows(before)
+	r.startLoad(ctx)
 	if err := r.onNewBranch(ctx); err != nil {
 		return err
 	}

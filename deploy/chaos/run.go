@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/pageapi"
@@ -71,8 +72,7 @@ type run struct {
 	watch   *history
 	load    *load
 	acks    pg.RelFileLocator
-	acked   []int
-	number  int    // of the next commit's row
+	ledger  ledger.Ledger
 	branch  uint32 // that main is, and those that it was before
 	left    []uint32
 	moves   int // promotions
@@ -126,7 +126,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if _, err := r.primary.Pgbench(ctx, "-i", "-q", "-s", "1"); err != nil {
 		return err
 	}
-	rows, err := r.primary.SQL(ctx, "postgres", "create table acks (id int, mark text)", "select pg_relation_filepath('acks')")
+	rows, err := r.primary.SQL(ctx, "postgres", ledger.CreateTable, ledger.SelectPath)
 	if err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if r.watch, err = startHistory(ctx, addresses); err != nil {
 		return err
 	}
-	r.load = startLoad(ctx, r.primary, 0)
+	r.startLoad(ctx)
 	return nil
 }
 
@@ -234,7 +234,7 @@ func (r *run) relations(ctx context.Context) error {
 func (r *run) close() error {
 	errs := []error{os.Unsetenv(certificateEnv)}
 	if r.load != nil {
-		r.load.stop()
+		r.load.Stop()
 	}
 	if r.watch != nil {
 		errs = append(errs, r.watch.stop())
@@ -269,7 +269,7 @@ func (r *run) one(ctx context.Context, kind string) (out outcome) {
 	began := time.Now()
 	out = outcome{Kind: kind, Replicas: r.o.replicas, Seed: r.o.seed, Shards: r.o.shards, Day: time.Now().UTC().Format(time.DateOnly), Commit: r.o.commit, Cores: runtime.NumCPU()}
 	r.readers.tally()
-	r.load.acknowledged()
+	r.ledger.ResetGap()
 	inject := faults[kind]
 	for range r.o.injections {
 		err := r.pause(ctx, r.between(300, 1500))
@@ -287,7 +287,7 @@ func (r *run) one(ctx context.Context, kind string) (out outcome) {
 	}
 	t := r.readers.tally()
 	out.Read, out.Compared, out.Wrong, out.Errors, out.Gap = t.read, t.compared, t.wrong, t.errors, t.longest
-	_, out.CommitGap = r.load.acknowledged()
+	out.CommitGap = r.ledger.ResetGap()
 	if out.Failed == "" {
 		if err := r.compare(ctx, &out); err != nil {
 			out.Failed = fmt.Sprintf("after all injections: %v%s", err, r.logs())
@@ -370,22 +370,17 @@ func (r *run) settled(ctx context.Context) error {
 
 // compare ends the load, looks for every commit that returned, stops the primary cleanly, compares every page with its files, and goes on.
 func (r *run) compare(ctx context.Context, out *outcome) error {
-	r.load.stop()
-	acked, _ := r.load.acknowledged()
-	r.acked = append(r.acked, acked...)
-	if n := len(r.acked); n > 0 {
-		r.number = r.acked[n-1] + 10
-	}
+	r.load.Stop()
 	if err := r.settled(ctx); err != nil {
 		return err
 	}
 	bounded, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	lost, err := missing(bounded, r.readers.client, r.acks, r.acked, append([]uint32{0}, r.left...)...)
+	lost, err := r.lostCommits(bounded)
 	if err != nil {
 		return fmt.Errorf("look for commits: %w", err)
 	}
-	out.Commits, out.Lost = len(r.acked), lost
+	out.Commits, out.Lost = r.ledger.Len(), lost
 	if err := r.invariant(bounded); err != nil {
 		return err
 	}
@@ -403,7 +398,7 @@ func (r *run) compare(ctx context.Context, out *outcome) error {
 	if err := r.primary.StartAgain(ctx); err != nil {
 		return err
 	}
-	r.load = startLoad(ctx, r.primary, r.number)
+	r.startLoad(ctx)
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 )
@@ -48,6 +49,7 @@ type run struct {
 	uri    string
 	facts  string // digest of what nobody changes
 	load   *load
+	ledger ledger.Ledger
 	result Result
 }
 
@@ -115,7 +117,7 @@ func (r *run) makeNode(ctx context.Context) error {
 		if _, err := primary.Pgbench(ctx, "-i", "-q", "-s", "2", "postgres"); err != nil {
 			return err
 		}
-		if _, err := primary.SQL(ctx, "postgres", "create table facts as select i, md5(i::text) v from generate_series(1, 100000) i", "create table written (i int primary key)"); err != nil {
+		if _, err := primary.SQL(ctx, "postgres", "create table facts as select i, md5(i::text) v from generate_series(1, 100000) i", ledger.CreateTable); err != nil {
 			return err
 		}
 		if r.facts, err = primary.Value(ctx, "postgres", factsQuery); err != nil {
@@ -151,14 +153,14 @@ func (r *run) underLoad(ctx context.Context) error {
 	}
 	for i := range r.Faults {
 		fault := order[i%len(order)]
-		r.load = startLoad(ctx, r.uri, r.result.Commits, r.random.Uint64())
+		r.load = startLoad(ctx, r.uri, &r.ledger, r.random.Uint64())
 		time.Sleep(time.Duration(r.random.IntN(1500)) * time.Millisecond) // the fault comes at a random moment
 		began := time.Now()
 		if err := faults[fault](r, ctx); err != nil {
 			return errors.Join(fmt.Errorf("fault %s: %w", fault, err), r.load.end())
 		}
 		err := errors.Join(r.answers(ctx), r.load.end())
-		r.result.Commits, r.result.Longest = r.load.commits, max(r.result.Longest, r.load.longest)
+		r.result.Commits, r.result.Longest = r.ledger.Len(), max(r.result.Longest, r.load.longest)
 		if err := errors.Join(err, r.check(ctx)); err != nil {
 			return fmt.Errorf("after fault %d, %s: %w", i+1, fault, err)
 		}
@@ -180,7 +182,6 @@ func (r *run) answers(ctx context.Context) error {
 func (r *run) check(ctx context.Context) error {
 	for _, c := range []struct{ sql, want string }{
 		{factsQuery, r.facts},
-		{fmt.Sprintf("select count(*) from written where i <= %d", r.result.Commits), fmt.Sprint(r.result.Commits)},
 		{`select (select sum(abalance) from pgbench_accounts) = (select sum(tbalance) from pgbench_tellers) and
 			(select sum(tbalance) from pgbench_tellers) = (select sum(bbalance) from pgbench_branches) and
 			(select sum(bbalance) from pgbench_branches) = (select coalesce(sum(delta), 0) from pgbench_history)`, "t"},
@@ -193,6 +194,18 @@ func (r *run) check(ctx context.Context) error {
 		if err != nil || got != c.want {
 			return fmt.Errorf("%s: %q, want %q; error: %v", c.sql, got, c.want, err)
 		}
+	}
+	var rows ledger.Rows
+	if err := eventually("the clone answers", func() (err error) {
+		ctx, cancel := context.WithTimeout(ctx, 2*endsWithin)
+		defer cancel()
+		rows, err = ledger.Read(ctx, r.uri, ledger.SelectRows)
+		return err
+	}); err != nil {
+		return err
+	}
+	if lost := rows.Missing(r.ledger.Commits()); len(lost) > 0 {
+		return fmt.Errorf("%d of %d acknowledged commits are lost; the first: %+v", len(lost), r.ledger.Len(), lost[0])
 	}
 	return nil
 }

@@ -11,77 +11,47 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/pgtest"
 )
 
-// load is two clients that write until it ends. One counts in a table of its own, the other does what pgbench does. They connect again after each error.
+// load is two clients whose connections and statements are timed. One writes to the ledger, and the other runs
+// pgbench's transaction.
 type load struct {
-	cancel  context.CancelFunc
-	clients sync.WaitGroup
+	clients *ledger.Clients
 
 	mu      sync.Mutex
-	commits int           // numbers that were written and acknowledged
 	longest time.Duration // of any statement
 	hung    error
 }
 
-func startLoad(ctx context.Context, uri string, commits int, seed uint64) *load {
-	ctx, cancel := context.WithCancel(ctx)
-	l := &load{cancel: cancel, commits: commits}
-	l.clients.Go(func() {
-		l.client(ctx, uri, func(c *pgx.Conn) error {
-			// The number before may have been committed, though nobody heard of it.
-			next := l.commits + 1
-			if err := l.exec(ctx, c, fmt.Sprintf("insert into written values (%d) on conflict do nothing", next)); err != nil {
-				return err
-			}
-			l.mu.Lock()
-			l.commits = next
-			l.mu.Unlock()
-			return nil
-		})
-	})
-	random := rand.New(rand.NewPCG(seed, 0))
-	l.clients.Go(func() {
-		l.client(ctx, uri, func(c *pgx.Conn) error {
-			account, teller, branch, delta := 1+random.IntN(200_000), 1+random.IntN(20), 1+random.IntN(2), random.IntN(10_000)-5000
-			return l.exec(ctx, c, fmt.Sprintf(`begin;
-				update pgbench_accounts set abalance = abalance + %[4]d where aid = %[1]d; update pgbench_tellers set tbalance = tbalance + %[4]d where tid = %[2]d;
-				update pgbench_branches set bbalance = bbalance + %[4]d where bid = %[3]d;
-				insert into pgbench_history values (%[2]d, %[3]d, %[1]d, %[4]d, now()); commit`, account, teller, branch, delta))
-		})
+func startLoad(ctx context.Context, uri string, acked *ledger.Ledger, seed uint64) *load {
+	l, random := &load{clients: ledger.NewClients(ctx)}, rand.New(rand.NewPCG(seed, 0))
+	l.start(uri, "insert", acked.Record(ledger.Insert))
+	l.start(uri, "pgbench's transaction", func(ctx context.Context, conn *pgx.Conn) error {
+		account, teller, branch, delta := 1+random.IntN(200_000), 1+random.IntN(20), 1+random.IntN(2), random.IntN(10_000)-5000
+		_, err := conn.Exec(ctx, fmt.Sprintf(`begin;
+			update pgbench_accounts set abalance = abalance + %[4]d where aid = %[1]d; update pgbench_tellers set tbalance = tbalance + %[4]d where tid = %[2]d;
+			update pgbench_branches set bbalance = bbalance + %[4]d where bid = %[3]d;
+			insert into pgbench_history values (%[2]d, %[3]d, %[1]d, %[4]d, now()); commit`, account, teller, branch, delta))
+		return err
 	})
 	return l
 }
 
-// client repeats do on a connection, and on another one after each error.
-func (l *load) client(ctx context.Context, uri string, do func(*pgx.Conn) error) {
-	for ctx.Err() == nil {
-		began := time.Now()
-		connecting, cancel := context.WithTimeout(ctx, 2*endsWithin)
-		c, err := pgx.Connect(connecting, uri)
-		cancel()
-		l.took("connect", began)
-		for err == nil && ctx.Err() == nil {
-			err = do(c)
-		}
-		if c != nil {
-			_ = c.Close(ctx) // whatever was wrong with it
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(10 * time.Millisecond): // a server that is down refuses at once
-		}
+func (l *load) start(uri, what string, step ledger.Step) {
+	dial := func(ctx context.Context) (*pgx.Conn, error) {
+		defer l.took("connect", time.Now())
+		ctx, cancel := context.WithTimeout(ctx, 2*endsWithin)
+		defer cancel()
+		return pgx.Connect(ctx, uri)
 	}
-}
-
-func (l *load) exec(ctx context.Context, c *pgx.Conn, sql string) error {
-	began := time.Now()
-	limited, cancel := context.WithTimeout(ctx, 2*endsWithin)
-	defer cancel()
-	_, err := c.PgConn().Exec(limited, sql).ReadAll()
-	l.took(sql, began)
-	return err
+	l.clients.Go(dial, 0, func(ctx context.Context, conn *pgx.Conn) error {
+		defer l.took(what, time.Now())
+		ctx, cancel := context.WithTimeout(ctx, 2*endsWithin)
+		defer cancel()
+		return step(ctx, conn)
+	})
 }
 
 // took takes note of how long something took.
@@ -97,8 +67,7 @@ func (l *load) took(what string, began time.Time) {
 
 // end ends the clients. It returns an error if a statement hung.
 func (l *load) end() error {
-	l.cancel()
-	l.clients.Wait()
+	l.clients.Stop()
 	return l.hung
 }
 

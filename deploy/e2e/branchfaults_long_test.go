@@ -15,13 +15,13 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/randtest"
@@ -40,51 +40,22 @@ func asGroup(gid int) []string {
 	return []string{"setpriv", "--keep-groups", "--pdeathsig", "keep", "--regid", fmt.Sprint(gid)}
 }
 
-// receipts are what clients were told. Each commit takes the next number, so two servers that both acknowledge would give
-// one number to two commits.
-type receipts struct {
-	mu      sync.Mutex
-	numbers map[string]string // the ID of the commit that got each
-	next    atomic.Int64
-}
-
-func (l *receipts) size() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.numbers)
-}
-
-// write commits at one door until ctx ends. It keeps a session for as long as that lives, and cancels slow commits.
-func (l *receipts) write(ctx context.Context, t *testing.T, uri string) {
-	for retry.Sleep(ctx, 50*time.Millisecond) == nil {
-		conn, err := pgconn.Connect(ctx, uri+"?connect_timeout=15&client_min_messages=error")
-		for err == nil {
-			id := fmt.Sprint(l.next.Add(1))
-			canceled := make(chan struct{})
-			slow := time.AfterFunc(2*time.Second, func() {
-				defer close(canceled)
-				ctx, cancel := context.WithTimeout(ctx, time.Second)
-				defer cancel()
-				_ = conn.CancelRequest(ctx)
-			})
-			r := conn.ExecParams(ctx, `with taken as (update counter set n = n + 1 returning n), moved as (update filler set id = id, pad = md5(pad) where id = $1::int % 5000)
-				insert into ledger select n, $1::int, repeat(md5(n::text), 8) from taken returning n`, [][]byte{[]byte(id)}, nil, nil, nil).Read()
-			if !slow.Stop() {
-				<-canceled
-			}
-			if err = r.Err; err != nil {
-				conn.Conn().Close()
-				break
-			}
-			l.mu.Lock()
-			if other, taken := l.numbers[string(r.Rows[0][0])]; taken {
-				t.Errorf("commits %s and %s were both acknowledged as number %s", other, id, r.Rows[0][0])
-			}
-			l.numbers[string(r.Rows[0][0])] = id
-			l.mu.Unlock()
-			err = retry.Sleep(ctx, 5*time.Millisecond)
-		}
+// takeNumber is a transaction whose receipt is the next value of a counter. Two servers that both acknowledge would give
+// one number to two commits, of which the table can hold only one. It sends a cancel request if the commit is slow.
+func takeNumber(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
+	canceled := make(chan struct{})
+	slow := time.AfterFunc(2*time.Second, func() {
+		defer close(canceled)
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_ = conn.PgConn().CancelRequest(ctx)
+	})
+	err := conn.QueryRow(ctx, `with taken as (update counter set n = n + 1 returning n), moved as (update filler set id = id, pad = md5(pad) where id = $1::int % 5000)
+		insert into ledger select n, $1::int, repeat(md5(n::text), 8) from taken returning n::text`, c.ID).Scan(&c.Receipt)
+	if !slow.Stop() {
+		<-canceled
 	}
+	return err
 }
 
 // branchChaos is three nodes and two doors.
@@ -93,7 +64,7 @@ type branchChaos struct {
 	random *rand.Rand
 	nodes  []*nodetest.Node
 	doors  []*door
-	ledger receipts
+	ledger ledger.Ledger
 }
 
 func (c *branchChaos) must(err error) {
@@ -233,7 +204,7 @@ func TestBranchesUnderFaults(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
-	c := &branchChaos{t: t, random: rand.New(rand.NewPCG(randtest.Seed(t), 0)), ledger: receipts{numbers: map[string]string{}}}
+	c := &branchChaos{t: t, random: rand.New(rand.NewPCG(randtest.Seed(t), 0))}
 	for i := range 3 {
 		args := []string{"--node", fmt.Sprint("node", i+1), "--shards", "8", "--dead-after", "1h"}
 		if i > 0 {
@@ -259,17 +230,16 @@ func TestBranchesUnderFaults(t *testing.T) {
 		c.doors = append(c.doors, d)
 	}
 	uri := c.doors[0].branch(n, "create", "dev")
-	ctx, stop := context.WithCancel(t.Context())
-	var clients sync.WaitGroup
-	defer clients.Wait()
-	defer stop()
+	clients := ledger.NewClients(t.Context())
+	defer clients.Stop()
 	for i := range 4 {
-		clients.Go(func() { c.ledger.write(ctx, t, c.doors[i%2].through(uri)) })
+		dial := ledger.Dial(c.doors[i%2].through(uri) + "?connect_timeout=15&client_min_messages=error")
+		clients.Go(dial, 5*time.Millisecond, c.ledger.Record(takeNumber))
 	}
 	progress := func() {
 		t.Helper()
-		before := c.ledger.size()
-		eventually(t, "commits return", func() (bool, string) { return c.ledger.size() > before+20, "" })
+		before := c.ledger.Len()
+		eventually(t, "commits return", func() (bool, string) { return c.ledger.Len() > before+20, "" })
 	}
 	for round := 0; round < *branchFaults && !t.Failed(); round++ {
 		progress()
@@ -281,15 +251,14 @@ func TestBranchesUnderFaults(t *testing.T) {
 			names, heals = append(names, name), append(heals, heal)
 		}
 		length := time.Duration(c.random.IntN(6000)) * time.Millisecond
-		t.Logf("%s %d, after %d commits: %s for %s", time.Now().Format(time.TimeOnly), round, c.ledger.size(), strings.Join(names, " and "), length)
-		c.must(retry.Sleep(ctx, length))
+		t.Logf("%s %d, after %d commits: %s for %s", time.Now().Format(time.TimeOnly), round, c.ledger.Len(), strings.Join(names, " and "), length)
+		c.must(retry.Sleep(t.Context(), length))
 		for _, heal := range heals {
 			heal()
 		}
 	}
 	progress()
-	stop()
-	clients.Wait()
+	clients.Stop()
 
 	for _, d := range c.doors { // what is checked comes from the nodes
 		d.stop(syscall.SIGTERM)
@@ -298,13 +267,14 @@ func TestBranchesUnderFaults(t *testing.T) {
 	branch := c.doors[0].branchServer(pgtest.DefaultMajor, "dev", uri, "")
 	rows := branch.MustSQL(t, "postgres", "select n, id, pad = repeat(md5(n::text), 8) from ledger order by n")
 	for i, row := range rows {
-		if id, acknowledged := c.ledger.numbers[row[0]]; row[0] != strconv.Itoa(i+1) || acknowledged && id != row[1] || row[2] != "t" {
-			t.Fatalf("row %d is %v; commit %q was acknowledged with that number", i+1, row, id)
+		if row[0] != strconv.Itoa(i+1) || row[2] != "t" {
+			t.Fatalf("row %d is %v", i+1, row)
 		}
-		delete(c.ledger.numbers, row[0])
 	}
-	if len(c.ledger.numbers) > 0 {
-		t.Errorf("%d acknowledged commits are lost", len(c.ledger.numbers))
+	numbers, err := ledger.Read(t.Context(), branch.ConnString("postgres"), "select id, n from ledger")
+	c.must(err)
+	if lost := numbers.Missing(c.ledger.Commits()); len(lost) > 0 {
+		t.Errorf("%d acknowledged commits are lost or have another number; the first: %+v", len(lost), lost[0])
 	}
 	want(t, uri, "select n || ' ' || (select count(*) from filler) from counter", fmt.Sprint(len(rows), " 5000"))
 	if _, err := branch.Amcheck(t.Context()); err != nil {

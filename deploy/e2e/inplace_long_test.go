@@ -3,12 +3,15 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/pgtest"
 )
 
@@ -22,22 +25,29 @@ func TestTenRestoresInPlace(t *testing.T) {
 	attach(t, n, s)
 
 	const rounds = 10
-	var acked [rounds + 2]int64 // the newest id that was acknowledged on each branch
-	next := int64(1)
+	var acked [rounds + 2]int // the newest id that was acknowledged on each branch
+	newest := 0
 	for round := uint32(1); round <= rounds; round++ {
-		load := commitRows(t, s, next)
-		eventually(t, "the load is under way", func() (bool, string) { return load.acked.Load() > next+200, "" })
+		var commits ledger.Ledger
+		base, dial, ended := newest, ledger.Dial(s.ConnString("postgres")), make(chan error, 1)
+		insert := commits.Record(func(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
+			_, err := conn.Exec(ctx, "insert into log values ($1, repeat('x', 500))", base+c.ID)
+			return err
+		})
+		go func() { ended <- ledger.Session(ctx, dial, 0, insert) }() // until the server stops
+		eventually(t, "the load is under way", func() (bool, string) { return commits.Len() > 200, "" })
 		// All that is acknowledged now, and nothing of what the load adds later, is in the copy: the LSN lies between.
-		before := load.acked.Load()
+		before := base + commits.Len()
 		at := flushed(t, s)
-		eventually(t, "the load goes on", func() (bool, string) { return load.acked.Load() > before+200, "" })
+		eventually(t, "the load goes on", func() (bool, string) { return base+commits.Len() > before+200, "" })
 		waitReadable(t, n, at)
 		dir := filepath.Join(t.TempDir(), fmt.Sprint("copy", round))
 		n.Must(t, "restore", dir, "--in-place", "--lsn", at.String(), "--quiet")
 		if err := s.Stop(ctx, pgtest.Fast); err != nil { // sends what it has
 			t.Fatal(err)
 		}
-		acked[round] = load.end()
+		<-ended
+		acked[round] = base + commits.Len()
 		s = inPlace(t, s, dir)
 		began := time.Now()
 		end := flushed(t, s)
@@ -46,11 +56,10 @@ func TestTenRestoresInPlace(t *testing.T) {
 		if took := time.Since(began); took > 20*time.Second {
 			t.Errorf("copy %d was followed after %s", round, took)
 		}
-		newest := newestID(t, s)
+		newest = newestID(t, s)
 		if newest < before {
 			t.Errorf("copy %d ends with row %d, %d was acknowledged before its LSN", round, newest, before)
 		}
-		next = newest + 1
 		t.Logf("copy %d: %s, row %d of %d, followed after %s", round, at, newest, acked[round], time.Since(began))
 	}
 
@@ -82,45 +91,12 @@ func TestTenRestoresInPlace(t *testing.T) {
 }
 
 // newestID is the last row, of which all before must be there.
-func newestID(t *testing.T, s *pgtest.Server) int64 {
+func newestID(t *testing.T, s *pgtest.Server) int {
 	t.Helper()
-	var newest, count int64
+	var newest, count int
 	row := s.MustSQL(t, "postgres", "select coalesce(max(id), 0), count(*) from log")[0]
 	if _, err := fmt.Sscan(row[0]+" "+row[1], &newest, &count); err != nil || newest != count {
 		t.Errorf("%d rows up to %d: %v", count, newest, err)
 	}
 	return newest
-}
-
-// rowLoad commits one row after the other until its server is gone.
-type rowLoad struct {
-	acked atomic.Int64
-	done  chan struct{}
-}
-
-func commitRows(t *testing.T, s *pgtest.Server, from int64) *rowLoad {
-	t.Helper()
-	c, err := s.Conn(t.Context(), "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
-	l := &rowLoad{done: make(chan struct{})}
-	l.acked.Store(from - 1)
-	go func() {
-		defer close(l.done)
-		defer c.Close(t.Context())
-		for id := from; ; id++ {
-			if _, err := c.Exec(t.Context(), "insert into log values ($1, repeat('x', 500))", id); err != nil {
-				return
-			}
-			l.acked.Store(id)
-		}
-	}()
-	return l
-}
-
-// end waits for the last commit, whose id it returns.
-func (l *rowLoad) end() int64 {
-	<-l.done
-	return l.acked.Load()
 }

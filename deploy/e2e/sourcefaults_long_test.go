@@ -227,7 +227,8 @@ func (f *fleet) killPrimary(s *fleetSource) {
 	f.kill(f.random.IntN(3))
 	f.must(s.primary.Kill9(f.t.Context()))
 	_ = f.stopWriter(s) // it may have noticed
-	m := fleetMoment{target: []string{"--branch", fmt.Sprint(branch), "--xid", s.acked[len(s.acked)-1].xid}, acked: s.acked}
+	acked := s.ledger.Commits()
+	m := fleetMoment{target: []string{"--branch", fmt.Sprint(branch), "--xid", acked[len(acked)-1].Receipt}, acked: acked}
 	f.checkRestore(s, m)
 	s.moments = append(s.moments, m)
 	f.proceed()
@@ -245,11 +246,11 @@ func (f *fleet) failover(s *fleetSource) {
 
 	p.promote()
 	s.primary = p.primary
-	lost := fleetMissing(f.t, s.primary, s.acked)
+	lost := f.missing(s.primary, s.ledger.Commits())
 	if len(lost) == 0 {
 		f.t.Fatal("the standby has all commits, although it was cut off")
 	}
-	s.acked = s.acked[:len(s.acked)-len(lost)]
+	s.ledger.DropLast(len(lost))
 	f.startWriter(s)
 	f.proceed()
 }
@@ -310,7 +311,7 @@ func (f *fleet) finish() {
 		n.Must(f.t, "backup", "now", "--quiet")
 		n.Must(f.t, "verify", "--quiet")
 		n.Must(f.t, "check", "--quiet")
-		f.t.Logf("source %s: %d acknowledged commits, %d moments", s.name, len(s.acked), len(s.moments))
+		f.t.Logf("source %s: %d acknowledged commits, %d moments", s.name, s.ledger.Len(), len(s.moments))
 	}
 }
 

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -11,14 +12,17 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/randtest"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // fleet is a cluster of three nodes with an object store, and the primaries that it follows as separate sources.
@@ -35,22 +39,15 @@ type fleet struct {
 type fleetSource struct {
 	name    string
 	primary *pgtest.Server
-	writer  *fleetWriter // nil: nothing is written
-	next    int          // the next row to insert
-	acked   []fleetCommit
+	writer  *fleetWriter  // nil: nothing is written
+	ledger  ledger.Ledger // two nodes had each of these commits on disk
 	moments []fleetMoment
-}
-
-// fleetCommit is a commit that returned to its client, so that two nodes had it on disk.
-type fleetCommit struct {
-	row int
-	xid string
 }
 
 // fleetMoment is a recovery target, and what a restore to it must contain.
 type fleetMoment struct {
 	target []string
-	acked  []fleetCommit
+	acked  []ledger.Commit
 
 	// These are missing at the last commit of a primary that was killed.
 	lsn   pg.LSN
@@ -201,14 +198,12 @@ func (f *fleet) proceed() {
 	const commits = 10
 	goal, end := map[*fleetSource]int{}, map[*fleetSource]pg.LSN{}
 	for _, s := range f.busy() {
-		acked, _ := s.writer.result()
-		goal[s] = len(acked) + commits
+		goal[s] = s.ledger.Len() + commits
 	}
 	for _, s := range f.busy() {
 		eventually(f.t, "source "+s.name+" acknowledges commits", func() (bool, string) {
-			acked, err := s.writer.result()
-			f.must(err)
-			return len(acked) >= goal[s], fmt.Sprintf("%d of %d", len(acked), goal[s])
+			f.must(context.Cause(s.writer.ended))
+			return s.ledger.Len() >= goal[s], fmt.Sprintf("%d of %d", s.ledger.Len(), goal[s])
 		})
 		end[s] = position(f.t, s.primary)
 	}
@@ -271,7 +266,7 @@ func (f *fleet) mark(sources ...*fleetSource) {
 	f.t.Helper()
 	for _, s := range sources {
 		f.must(f.stopWriter(s))
-		m := fleetMoment{acked: s.acked, rows: s.primary.MustSQL(f.t, "postgres", fleetDigest)[0][0], lsn: position(f.t, s.primary)}
+		m := fleetMoment{acked: s.ledger.Commits(), rows: s.primary.MustSQL(f.t, "postgres", fleetDigest)[0][0], lsn: position(f.t, s.primary)}
 		m.target = []string{"--lsn", m.lsn.String()}
 		f.startWriter(s)
 		f.waitReadable(s, m.lsn)
@@ -331,7 +326,7 @@ func (f *fleet) checkRestore(s *fleetSource, m fleetMoment) {
 	if value("select (select sum(balance) from accounts) = (select sum(amount) from transfers)") != "t" {
 		t.Errorf("%s: the balances disagree with the transfers", what)
 	}
-	if lost := fleetMissing(t, server, m.acked); len(lost) > 0 {
+	if lost := f.missing(server, m.acked); len(lost) > 0 {
 		t.Errorf("%s: %d of %d acknowledged commits are lost: %v", what, len(lost), len(m.acked), lost)
 	}
 	if out, err := server.Client(t.Context(), "pg_amcheck", "--install-missing", "--heapallindexed", "--schema", "public"); err != nil {
@@ -341,83 +336,53 @@ func (f *fleet) checkRestore(s *fleetSource, m fleetMoment) {
 	f.must(os.RemoveAll(dir))
 }
 
-// fleetMissing lists the commits that a server lacks.
-func fleetMissing(t *testing.T, s *pgtest.Server, commits []fleetCommit) []fleetCommit {
-	t.Helper()
-	have := map[string]string{}
-	for _, row := range s.MustSQL(t, "postgres", "select id, xmin from transfers") {
-		have[row[0]] = row[1]
-	}
-	return slices.DeleteFunc(slices.Clone(commits), func(c fleetCommit) bool { return have[strconv.Itoa(c.row)] == c.xid })
+// missing lists the commits that a server lacks.
+func (f *fleet) missing(s *pgtest.Server, commits []ledger.Commit) []ledger.Commit {
+	f.t.Helper()
+	rows, err := ledger.Read(f.t.Context(), s.ConnString("postgres"), "select id, xmin from transfers")
+	f.must(err)
+	return rows.Missing(commits)
 }
 
 // fleetWriter commits one transfer after the other, each of which waits for two nodes. It ends at its first error.
 type fleetWriter struct {
-	quit, done chan struct{}
-
-	mu    sync.Mutex
-	acked []fleetCommit
-	err   error
+	quit  func()
+	ended context.Context // its cause is that error, or context.Canceled after quit
 }
 
 func (f *fleet) startWriter(s *fleetSource) {
-	w := &fleetWriter{quit: make(chan struct{}), done: make(chan struct{})}
-	s.writer = w
-	primary, first, random := s.primary, s.next, rand.New(rand.NewPCG(f.random.Uint64(), 0))
+	running, quit := context.WithCancel(f.t.Context())
+	ended, end := context.WithCancelCause(context.Background())
+	s.writer = &fleetWriter{quit: quit, ended: ended}
+	dial, random := ledger.Dial(s.primary.ConnString("postgres")+" synchronous_commit=on"), rand.New(rand.NewPCG(f.random.Uint64(), 0))
+	transfer := s.ledger.Record(func(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
+		return conn.QueryRow(ctx, fleetTransfer, c.ID, s.name, random.IntN(2000)-1000, random.IntN(1000)).Scan(&c.Receipt)
+	})
 	go func() {
-		defer close(w.done)
-		if err := w.run(f.t.Context(), primary, s.name, first, random); err != nil {
-			w.mu.Lock()
-			defer w.mu.Unlock()
-			w.err = fmt.Errorf("the client of source %s: %w", s.name, err)
-		}
+		err := ledger.Session(f.t.Context(), dial, 0, func(ctx context.Context, conn *pgx.Conn) error {
+			if err := transfer(ctx, conn); err != nil {
+				return err
+			}
+			return retry.Sleep(running, time.Duration(random.IntN(120))*time.Millisecond)
+		})
+		end(fmt.Errorf("the client of source %s: %w", s.name, err))
 	}()
-	f.t.Cleanup(func() { <-w.done })
-}
-
-func (w *fleetWriter) run(ctx context.Context, primary *pgtest.Server, source string, row int, random *rand.Rand) error {
-	conn, err := primary.Conn(ctx, "postgres")
-	if err != nil {
-		return err
-	}
-	defer conn.Close(context.WithoutCancel(ctx))
-	if _, err := conn.Exec(ctx, "set synchronous_commit = on"); err != nil {
-		return err
-	}
-	for ; ; row++ {
-		c := fleetCommit{row: row}
-		// Scan returns when the server is ready for the next query, which is after the commit.
-		if err := conn.QueryRow(ctx, fleetTransfer, row, source, random.IntN(2000)-1000, random.IntN(1000)).Scan(&c.xid); err != nil {
-			return err
-		}
-		w.mu.Lock()
-		w.acked = append(w.acked, c)
-		w.mu.Unlock()
-		select {
-		case <-w.quit:
-			return nil
-		case <-time.After(time.Duration(random.IntN(120)) * time.Millisecond):
-		}
-	}
-}
-
-func (w *fleetWriter) result() ([]fleetCommit, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.acked, w.err
+	f.t.Cleanup(func() { <-ended.Done() })
 }
 
 // stopWriter ends the load of a source after its current commit, and returns the error that had ended it before.
 func (f *fleet) stopWriter(s *fleetSource) error {
 	f.t.Helper()
-	close(s.writer.quit)
+	s.writer.quit()
 	select {
-	case <-s.writer.done:
+	case <-s.writer.ended.Done():
 	case <-time.After(patience):
 		f.t.Fatalf("a commit of source %s is not acknowledged within %s", s.name, patience)
 	}
-	acked, err := s.writer.result()
-	s.writer, s.acked = nil, slices.Concat(s.acked, acked)
-	s.next += len(acked) + 1 // a commit that did not return may have taken a row
+	err := context.Cause(s.writer.ended)
+	s.writer = nil
+	if errors.Is(err, context.Canceled) {
+		return nil
+	}
 	return err
 }

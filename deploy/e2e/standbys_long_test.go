@@ -80,7 +80,7 @@ type standbyWorld struct {
 	primary *pgtest.Server
 	spare   int // the port of the standby that can be promoted
 	history wal.History
-	rows    ledger
+	rows    logTotals
 	lastRow int
 	marks   []moment
 
@@ -90,10 +90,10 @@ type standbyWorld struct {
 	outcomes map[string]int
 }
 
-// ledger is the model of the table log.
-type ledger struct{ count, sum int }
+// logTotals is the model of the table log.
+type logTotals struct{ count, sum int }
 
-func (l ledger) String() string { return fmt.Sprintf("%d rows, sum %d", l.count, l.sum) }
+func (l logTotals) String() string { return fmt.Sprintf("%d rows, sum %d", l.count, l.sum) }
 
 // walPoint is a position on a timeline.
 type walPoint struct {
@@ -104,7 +104,7 @@ type walPoint struct {
 // moment is a target for clones and restores.
 type moment struct {
 	walPoint
-	rows ledger
+	rows logTotals
 }
 
 // excuses are the reasons for which a consumer may fail.
@@ -274,7 +274,7 @@ func (w *standbyWorld) insert(s *pgtest.Server, synchronous string) {
 func (w *standbyWorld) write() {
 	for range 1 + w.rand.IntN(3) {
 		w.insert(w.primary, "on")
-		w.rows = ledger{w.rows.count + 1, w.rows.sum + w.lastRow}
+		w.rows = logTotals{w.rows.count + 1, w.rows.sum + w.lastRow}
 	}
 	switch w.rand.IntN(8) {
 	case 0:
@@ -422,7 +422,7 @@ func (w *standbyWorld) failover() {
 	}
 	for range 1 + w.rand.IntN(3) {
 		w.insert(w.primary, "on")
-		w.rows = ledger{w.rows.count + 1, w.rows.sum + w.lastRow}
+		w.rows = logTotals{w.rows.count + 1, w.rows.sum + w.lastRow}
 	}
 	if kind == "the old primary goes on" {
 		promote()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"everpage/chunk/verify"
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/wal/pg"
@@ -37,7 +38,6 @@ type Options struct {
 // Report is what was done.
 type Report struct {
 	NodeKills, PrimaryKills, BothKills int
-	Imports                            int // base backups that were begun
 	Commits                            int // acknowledged ones that were looked for
 	Final                              *verify.Report
 }
@@ -94,7 +94,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err := prepare(ctx, r.primary); err != nil {
 		return err
 	}
-	path, err := r.primary.Value(ctx, "postgres", "select pg_relation_filepath('acks')")
+	path, err := r.primary.Value(ctx, "postgres", ledger.SelectPath)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (r *run) start(ctx context.Context) (err error) {
 func (r *run) close() error {
 	var errs []error
 	if r.load != nil {
-		r.load.stop()
+		r.load.Stop()
 	}
 	if r.node != nil {
 		r.node.Kill9()
@@ -334,7 +334,7 @@ func (r *run) sound(ctx context.Context) error {
 
 // compare ends the load, stops the primary cleanly and compares everything.
 func (r *run) compare(ctx context.Context) error {
-	r.load.stop()
+	r.load.Stop()
 	if err := r.sound(ctx); err != nil {
 		return err
 	}

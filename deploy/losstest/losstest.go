@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"everpage/deploy/internal/ledger"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/pgtest"
 	"everpage/deploy/restoretest"
@@ -34,16 +35,15 @@ type Options struct {
 
 // Report tells what was seen.
 type Report struct {
-	LSNs, Stock   int
-	Pages         int           // compared, over all steps
-	Commits       int           // that clients saw
-	Up            time.Duration // of the node made of the store alone, until it could be read at the WAL's end there
-	Fetched       uint64        // bytes, until then
-	Lost          uint64        // bytes of WAL, with the primary dead
-	LostCommits   int
-	Lag           uint64 // that was shown before
-	StoreBytes    uint64
-	Uploaded, WAL uint64
+	LSNs, Stock int
+	Pages       int           // compared, over all steps
+	Commits     int           // that clients saw
+	Up          time.Duration // of the node made of the store alone, until it could be read at the WAL's end there
+	Fetched     uint64        // bytes, until then
+	Lost        uint64        // bytes of WAL, with the primary dead
+	LostCommits int
+	Lag         uint64 // that was shown before
+	StoreBytes  uint64
 }
 
 // run is one run's state.
@@ -55,7 +55,8 @@ type run struct {
 	primary *pgtest.Server
 	cluster *nodetest.Cluster
 	archive *independent
-	load    *load
+	load    *ledger.Clients
+	ledger  ledger.Ledger
 	digests map[pg.LSN]uint64
 	args    []string
 }
@@ -96,7 +97,7 @@ func Run(ctx context.Context, o Options) (_ *Report, err error) {
 
 func (x *run) close() error {
 	if x.load != nil {
-		x.load.stop()
+		x.load.Stop()
 	}
 	if x.archive != nil {
 		x.archive.stop()
@@ -153,8 +154,7 @@ func (x *run) setUp(ctx context.Context) (err error) {
 	if x.archive, err = startArchive(ctx, x.primary, x.o.Dir); err != nil {
 		return err
 	}
-	x.load, err = startLoad(ctx, x.primary)
-	return err
+	return x.startLoad(ctx)
 }
 
 // Small chunks and few shards: small relations lie in several.
@@ -401,7 +401,7 @@ func (x *run) loseEverything(ctx context.Context) error {
 	if err := x.cutOff(ctx); err != nil {
 		return err
 	}
-	x.load.stop()
+	x.load.Stop()
 	if _, err := x.caughtUp(ctx); err != nil {
 		return err
 	}

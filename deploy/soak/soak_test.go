@@ -10,8 +10,8 @@ import (
 	"everpage/deploy/randtest"
 )
 
-// TestSoak is the short form: two minutes, with a retention of twelve seconds.
-func TestSoak(t *testing.T) {
+// TestSoak_Slow is the short form: two minutes, with a retention of twelve seconds.
+func TestSoak_Slow(t *testing.T) {
 	pgtest.NeedsServer(t)
 	binary, err := nodetest.Build(t.Context(), t.TempDir())
 	if err != nil {
