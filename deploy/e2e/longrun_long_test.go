@@ -27,7 +27,7 @@ import (
 var (
 	longRunRounds   = flag.Int("longrun-rounds", 0, "rounds of each TestLongRun test, each with a new primary; 0 means a few minutes' worth")
 	longRunMajor    = flag.Int("longrun-major", pgtest.DefaultMajor, "PostgreSQL `major` of the TestLongRun tests, except TestLongRunLoss")
-	longRunWorkload = flag.String("longrun-workload", "", "the only workload of TestLongRunPages; by default they take turns")
+	longRunWorkload = flag.String("longrun-workload", "", "the only workload of TestLongRunPages; large, which needs 6 GB of disk, runs only if named")
 	longRunCopies   = flag.Int("longrun-copies", 8, "copies in a round of TestLongRunRestores and TestLongRunClones")
 	longRunFaults   = flag.Int("longrun-faults", 25, "faults in a round of TestLongRunCloneFaults")
 	lossLSNs        = flag.Int("loss-lsns", 10, "LSNs at which TestLongRunLoss compares all pages; every tenth also with a stock recovery")
@@ -80,7 +80,12 @@ const hotBackup workload.Which = "hot"
 func TestLongRunPages(t *testing.T) {
 	turns := []workload.Which{workload.Mixed, workload.Indexes, workload.TPCB, hotBackup, workload.Concurrent, workload.Mixed, workload.Mixed}
 	longRun(t, 3, func(r longRound) {
-		o := r.makeCorpus(cmp.Or(workload.Which(*longRunWorkload), turns[r.turn%len(turns)]))
+		which := cmp.Or(workload.Which(*longRunWorkload), turns[r.turn%len(turns)])
+		o := r.makeCorpus(which)
+		if which == workload.Large { // comparing digests would take ten times as long
+			r.verifyCorpus(o)
+			return
+		}
 		o.Digest, o.SegmentBlocks, o.MemtableBytes = true, 16*r.random.Uint32N(2), r.random.Int64N(2)<<20
 		report := r.verifyCorpus(o)
 
@@ -92,11 +97,6 @@ func TestLongRunPages(t *testing.T) {
 			r.Errorf("the digest is %s without consistency-check images, and %s with them", stripped.Digest, report.Digest)
 		}
 	})
-}
-
-// Redo is right in relations larger than 1 GB. This needs 6 GB of disk. Comparing digests would take ten times as long.
-func TestLongRunLargeRelations(t *testing.T) {
-	longRun(t, 1, func(r longRound) { r.verifyCorpus(r.makeCorpus(workload.Large)) })
 }
 
 // makeCorpus runs a workload on a server with random settings.
