@@ -28,6 +28,7 @@ var (
 	longRunRounds   = flag.Int("longrun-rounds", 0, "rounds of each TestLongRun test, each with a new primary; 0 means a few minutes' worth")
 	longRunMajor    = flag.Int("longrun-major", pgtest.DefaultMajor, "PostgreSQL `major` of the TestLongRun tests, except TestLongRunLoss")
 	longRunWorkload = flag.String("longrun-workload", "", "the only workload of TestLongRunPages; large, which needs 6 GB of disk, runs only if named")
+	longRunKills    = flag.Int("longrun-kills", 20, "approximate number of kills in a round of TestLongRunKills")
 	longRunCopies   = flag.Int("longrun-copies", 8, "copies in a round of TestLongRunRestores and TestLongRunClones")
 	longRunFaults   = flag.Int("longrun-faults", 25, "faults in a round of TestLongRunCloneFaults")
 	lossLSNs        = flag.Int("loss-lsns", 10, "LSNs at which TestLongRunLoss compares all pages; every tenth also with a stock recovery")
@@ -139,8 +140,8 @@ func (r longRound) verifyCorpus(o verify.Options) *verify.Report {
 	return v
 }
 
-// A node and its primary are killed about 20 times a round, with chunks, memtables and spools of random sizes. In every
-// second round the node also uploads, merges and trims continuously.
+// A node and its primary are killed under load, with chunks, memtables and spools of random sizes. In every second round
+// the node also uploads, merges and trims continuously.
 func TestLongRunKills(t *testing.T) {
 	longRun(t, 2, func(r longRound) {
 		args := []string{"--segment-blocks", r.pick("16", "16", "131072"), "--run", r.pick("300000", "1000000", "5000000", "25000000"),
@@ -150,9 +151,10 @@ func TestLongRunKills(t *testing.T) {
 				"--backup-every", "1s", "--gc-grace", "1s", "--local-history", "2s")
 		}
 		r.Log(args)
+		kills := func(least, spread int) int { return max(1, (least+r.random.IntN(spread))*(*longRunKills)/20) }
 		res, err := killtest.Run(r.Context(), killtest.Options{
 			Binary: everpage, Major: *longRunMajor, Dir: r.dir, Seed: r.random.Uint64(), Args: args, Logf: r.Logf,
-			NodeKills: 8 + r.random.IntN(8), PrimaryKills: 2 + r.random.IntN(3), BothKills: 1 + r.random.IntN(3),
+			NodeKills: max(4, kills(8, 8)), PrimaryKills: kills(2, 3), BothKills: kills(1, 3),
 		})
 		r.must(err)
 		r.Logf("%d kills, %d commits, %d pages compared", res.NodeKills+res.PrimaryKills+2*res.BothKills, res.Commits, res.Final.Final.Pages)
