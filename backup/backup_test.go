@@ -342,13 +342,21 @@ func scrubbed(t *testing.T, objects store.Store, dir string, want int) {
 
 // TestUploadFaults lets each call of an upload fail in each way, and has another node recover from what is there at each moment.
 func TestUploadFaults(t *testing.T) {
-	faults := map[string]store.Fault{
-		"refused":     {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}},
-		"denied":      {Err: &store.Error{Kind: store.ErrAuth, Err: store.ErrInjected}},
+	testUploadFaults(t, map[string]store.Fault{
 		"answer lost": {After: &store.Error{Kind: store.ErrUnavailable, Err: store.ErrInjected}},
-		"cut":         {Truncate: true},
-		"flipped":     {Flip: true},
-	}
+	})
+}
+
+func TestUploadFaults_Slow(t *testing.T) {
+	testUploadFaults(t, map[string]store.Fault{
+		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}},
+		"denied":  {Err: &store.Error{Kind: store.ErrAuth, Err: store.ErrInjected}},
+		"cut":     {Truncate: true},
+		"flipped": {Flip: true},
+	})
+}
+
+func testUploadFaults(t *testing.T, faults map[string]store.Fault) {
 	for name, fault := range faults {
 		t.Run(strings.ReplaceAll(name, " ", "_"), func(t *testing.T) {
 			t.Parallel()

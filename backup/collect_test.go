@@ -37,9 +37,9 @@ func (w *world) whole(objects store.Store, r Registry) {
 	}
 }
 
-// TestCollectBesideUploads has garbage of any age collected before each single call to the store that an upload makes. Nothing goes that a manifest or a root needs
+// TestCollectBesideUploads_Slow has garbage of any age collected before each single call to the store that an upload makes. Nothing goes that a manifest or a root needs
 // then or later, and the upload comes to its end.
-func TestCollectBesideUploads(t *testing.T) {
+func TestCollectBesideUploads_Slow(t *testing.T) {
 	refused := 0
 	randtest.EachCall(t, func(at int) bool {
 		reached, again := collectBeside(t, at)

@@ -184,7 +184,7 @@ func TestMergeMeetsDamage(t *testing.T) {
 
 // Whichever request of a merge fails or is the last before the node dies, the backup stays whole, and another start
 // completes the merge.
-func TestMergeFaults(t *testing.T) {
+func TestMergeFaults_Slow(t *testing.T) {
 	seed := randtest.Seed(t)
 	all, w, before, registry := newWorld(t, seed), newWorld(t, seed), store.NewMemory(), t.TempDir()
 	u, _ := w.uploader(before, registry)

@@ -34,7 +34,7 @@ func (x *world) every(most int) (lsns int) {
 }
 
 // Whatever is written and read meanwhile, after a collection every LSN from the horizon on reads as before, on a branch with and without a parent.
-func TestCollectWhileWriting(t *testing.T) {
+func TestCollectWhileWriting_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 17))
 	ctx := context.Background()
 	lsns := 0
@@ -204,7 +204,7 @@ func (x *fleet) below() (refused int) {
 }
 
 // Stores with horizons of their own exchange layers, versions on demand and what is small, join, crash and go on: every answer is right, or refused.
-func TestCollectedFleet(t *testing.T) {
+func TestCollectedFleet_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 18))
 	rounds := 8
 	if testing.Short() {

@@ -395,7 +395,7 @@ func (x *fleet) join(w *world) {
 }
 
 // Shards move at random moments between stores that are fed at their own pace, crash and come back: every page that one of them answers is right.
-func TestFleet(t *testing.T) {
+func TestFleet_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 11))
 	x := newFleet(t, rng, 3)
 	for round, rounds := 0, randtest.Rounds(12); round < rounds || x.layers == 0 && round < 100; round++ { // a short history may move no layer

@@ -62,9 +62,13 @@ func forked(t testing.TB, rng *rand.Rand) *world {
 }
 
 // A branch that forked off another one is that one up to the fork, and its own beyond, whatever happens to either; also in a store that got both by layers.
-func TestFork(t *testing.T) {
+func TestFork(t *testing.T) { testFork(t, 1) }
+
+func TestFork_Slow(t *testing.T) { testFork(t, randtest.Rounds(3)) }
+
+func testFork(t *testing.T, rounds int) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 14))
-	for range randtest.Rounds(3) {
+	for range rounds {
 		x := forked(t, rng)
 		fork := x.high
 		x.compareAt(x.high)

@@ -110,7 +110,7 @@ func TestImagesBehindATruncation(t *testing.T) {
 }
 
 // An image that goes on from the one before is the page that a read makes of all versions, whatever happened to the page, its fork and its database in between.
-func TestImagesGoOn(t *testing.T) {
+func TestImagesGoOn_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 0))
 	var made, wrong atomic.Int64
 	for round := 0; round < randtest.Rounds(8) || made.Load() < 100 && round < 8; round++ {

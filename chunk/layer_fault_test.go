@@ -19,7 +19,7 @@ import (
 
 // An import that is killed or that finds the disk full, at any call to the file system: what is covered afterwards is right, all else is refused, and the
 // import made once more completes it.
-func TestImportKilled(t *testing.T) {
+func TestImportKilled_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 13))
 	x := newFleet(t, rng, 1)
 	first := x.nodes[0]

@@ -101,7 +101,7 @@ func restoredFrom(x *world, stacks []*layerStack) *world {
 
 // However layers are merged while the horizon moves and pins come and go, they answer as the model does: with
 // truncations, copies of databases, and on a branch whose parent has lost the history around the fork.
-func TestMergeLayers(t *testing.T) {
+func TestMergeLayers_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 31))
 	for round := range 2 * randtest.Rounds(1) {
 		var x *world

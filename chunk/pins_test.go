@@ -50,7 +50,7 @@ func (x *world) leased(at pg.LSN, lasts bool) {
 }
 
 // Leases begin and end, and each store hears of that when it likes. Meanwhile shards move, chunks are evicted and stores crash.
-func TestPinnedFleet(t *testing.T) {
+func TestPinnedFleet_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 31))
 	x := newFleet(t, rng, 3)
 	x.wholeLayers = true

@@ -440,13 +440,17 @@ func (x *world) dump(k pg.PageKey) {
 }
 
 // TestModel memtables random records against the store and a naive model, with flushes, clean closes, crashes and old WAL fed again in between.
-func TestModel(t *testing.T) {
+func TestModel(t *testing.T) { testModel(t, 1, 25) }
+
+func TestModel_Slow(t *testing.T) { testModel(t, randtest.Rounds(4), 60) }
+
+func testModel(t *testing.T, rounds, batches int) {
 	seed := randtest.Seed(t)
-	for round := range randtest.Rounds(4) {
+	for round := range rounds {
 		t.Run(strconv.Itoa(round), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, uint64(round)))
 			x := newWorld(t, rng)
-			for range 60 {
+			for range batches {
 				for range rng.IntN(30) {
 					x.step()
 					if rng.IntN(4) == 0 {
@@ -482,15 +486,21 @@ func TestModel(t *testing.T) {
 }
 
 // TestReplayLeavesContentUnchanged feeds every kind of suffix over the finished state and compares the store's whole content, version by version.
-func TestReplayLeavesContentUnchanged(t *testing.T) {
+func TestReplayLeavesContentUnchanged(t *testing.T) { testReplay(t, 125, 2) }
+
+func TestReplayLeavesContentUnchanged_Slow(t *testing.T) {
+	testReplay(t, randtest.Rounds(500), randtest.Rounds(5))
+}
+
+func testReplay(t *testing.T, records, replays int) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 1))
 	x := newWorld(t, rng)
-	for range randtest.Rounds(500) {
+	for range records {
 		x.step()
 	}
 	x.commit()
 	want := x.content()
-	for range randtest.Rounds(5) {
+	for range replays {
 		x.from(x.committed() - 1)
 		n := len(x.m.recs) - x.fed
 		if rng.IntN(2) == 0 {

@@ -139,7 +139,7 @@ func (x *trimmedPair) compareHistories(at pg.LSN) {
 
 // Whatever is trimmed, collected, fetched again or lost in a crash, every LSN reads as in the model: from the store
 // alone where its coverage says so, and with the source elsewhere.
-func TestTrim(t *testing.T) {
+func TestTrim_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 41))
 	x, refused := newTrimmedPair(t, rng), 0
 	for round, rounds := 0, randtest.Rounds(6); round < rounds || refused == 0 && round < 50; round++ {

@@ -12,7 +12,7 @@ import (
 )
 
 // Faults of the other index managers are found too. Their pages have nothing to do with each other, so one run bears one fault of each.
-func TestOracleFindsFaultsTogether(t *testing.T) {
+func TestOracleFindsFaultsTogether_Slow(t *testing.T) {
 	f := indexCorpus(t, pgtest.DefaultMajor, nil)
 	for i, faults := range []map[wal.Rmgr]func(c *redo.PageChange){
 		{

@@ -3,7 +3,6 @@ package redo_test
 import (
 	"encoding/binary"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -108,7 +107,7 @@ func (r *replayer) failOnMismatches() {
 
 // What redo makes of index pages equals what the server had after each record, and at the end. Without full-page writes records change pages
 // that an image would replace else, as the overflow pages that a squeeze frees.
-func TestOracleIndexes(t *testing.T) {
+func TestOracleIndexes_Slow(t *testing.T) {
 	pgtest.NeedsServer(t)
 	// Over all runs: whether an insert finds items that a scan could mark dead depends on what else the server was doing.
 	compared := map[string]int{}
@@ -136,6 +135,9 @@ func TestOracleIndexes(t *testing.T) {
 func indexCorpus(t *testing.T, major pg.Major, settings map[string]string) *workload.Files {
 	t.Helper()
 	o := small
+	if major == pgtest.DefaultMajor && settings == nil {
+		o = workload.Options{} // the corpus that other packages use
+	}
 	o.Seed = 1
 	return workload.New(t, int(major), settings, workload.Indexes, o)
 }
@@ -151,7 +153,7 @@ func spoil(rm wal.Rmgr, op, part uint8, at int) func(c *redo.PageChange) {
 }
 
 // A redo that is wrong in one way for one index manager is found out.
-func TestOracleFindsIndexFaults(t *testing.T) {
+func TestOracleFindsIndexFaults_Slow(t *testing.T) {
 	f := indexCorpus(t, pgtest.DefaultMajor, nil)
 	for name, fault := range map[string]func(c *redo.PageChange){
 		"B-tree split point":      spoil(wal.RmBtree, 0x40, 0, 4),
@@ -202,29 +204,11 @@ insert into c select generate_series(1, 24500);`
 
 // What the workloads leave out: these need a table of their own kind, or a server that does nothing else.
 func TestOracleRareHash(t *testing.T) {
-	pgtest.NeedsServer(t)
-	ctx, dir := t.Context(), t.TempDir()
-	s, err := pgtest.Init(ctx, pgtest.Config{Settings: pgtest.Merge(pgtest.OracleSettings(pgtest.DefaultMajor),
-		map[string]string{"autovacuum": "off", "wal_consistency_checking": "hash"})})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	base, log, final := filepath.Join(dir, "base"), filepath.Join(dir, "wal"), filepath.Join(dir, "final")
-	for _, step := range []func() error{
-		func() error { return s.CopyCold(base) },
-		func() error { return s.StartAgain(ctx) },
-		func() error { _, err := s.Psql(ctx, "postgres", rareHash, nil); return err },
-		func() error { return s.Stop(ctx, pgtest.Fast) },
-		func() error { return s.MoveWAL(log) },
-		func() error { return s.CopyCold(final) },
-	} {
-		if err := step(); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	r := newReplayer(t, pgtest.DefaultMajor, base)
+	f := recordWAL(t, pgtest.DefaultMajor, "hash", func(s *pgtest.Server) error {
+		_, err := s.Psql(t.Context(), "postgres", rareHash, nil)
+		return err
+	})
+	r := newReplayer(t, pgtest.DefaultMajor, f.Base)
 	born, grown, dead := 0, 0, 0
 	r.fault = func(c *redo.PageChange) { // spoils nothing
 		d := &c.Delta
@@ -248,9 +232,9 @@ func TestOracleRareHash(t *testing.T) {
 			}
 		}
 	}
-	r.replay(log)
+	r.replay(f.WAL)
 	r.finish()
-	t.Logf("%d pages of indexes compared at the end", r.compareIndexes(final, wal.RmHash))
+	t.Logf("%d pages of indexes compared at the end", r.compareIndexes(f.Final, wal.RmHash))
 	r.report()
 	r.failOnMismatches()
 	if born == 0 || grown == 0 || dead == 0 {

@@ -186,6 +186,7 @@ func (r *replayer) record(rec *wal.Record) {
 func (r *replayer) drop(match func(pg.RelFork) bool) {
 	for f := range r.sizes {
 		if match(f) {
+			r.truncate(f, 0)
 			delete(r.sizes, f)
 		}
 	}
@@ -193,9 +194,17 @@ func (r *replayer) drop(match func(pg.RelFork) bool) {
 	r.forget(gone)
 }
 
+// truncate removes the pages of a fork from block n on.
+func (r *replayer) truncate(f pg.RelFork, n pg.BlockNumber) {
+	for key := (pg.PageKey{RelFork: f, Block: n}); key.Block < r.sizes[f]; key.Block++ {
+		delete(r.pages, key)
+		delete(r.owner, key)
+	}
+	r.sizes[f] = n
+}
+
+// forget discards the open findings about pages that no longer exist.
 func (r *replayer) forget(gone func(pg.PageKey) bool) {
-	maps.DeleteFunc(r.pages, func(k pg.PageKey, _ pg.Page) bool { return gone(k) })
-	maps.DeleteFunc(r.owner, func(k pg.PageKey, _ wal.Rmgr) bool { return gone(k) })
 	maps.DeleteFunc(r.damaged, func(k pg.PageKey, _ error) bool { return gone(k) })
 	maps.DeleteFunc(r.invalid, func(k pg.PageKey, _ string) bool { return gone(k) })
 	maps.DeleteFunc(r.extra, func(b vmBit, _ string) bool {
@@ -233,7 +242,7 @@ func (r *replayer) resize(s redo.SizeChange) {
 		r.drop(func(f pg.RelFork) bool { return f == s.Fork })
 	case redo.SizeTruncate:
 		if n, ok := r.sizes[s.Fork]; ok && n > s.Blocks {
-			r.sizes[s.Fork] = s.Blocks
+			r.truncate(s.Fork, s.Blocks)
 		}
 		r.forget(func(k pg.PageKey) bool { return k.RelFork == s.Fork && k.Block >= s.Blocks })
 	}
@@ -252,7 +261,7 @@ func (r *replayer) change(c *redo.PageChange, made map[pg.PageKey]bool) {
 	missing := c.Key.Block >= r.sizes[c.Key.RelFork]
 	if c.Kind == redo.KindImage {
 		r.grow(c.Key)
-		r.pages[c.Key] = slices.Clone(pg.Page(c.Image))
+		r.pages[c.Key] = append(r.pages[c.Key][:0], c.Image...)
 		delete(r.damaged, c.Key)
 		delete(r.owner, c.Key)
 		return
@@ -414,7 +423,7 @@ func corpus(t *testing.T, major pg.Major, settings map[string]string, o workload
 var small = workload.Options{Rows: 100, Transactions: 20, Burn: 1000}
 
 // What redo makes of a real server's WAL equals what the server itself had after each record, and at the end.
-func TestOracle(t *testing.T) {
+func TestOracle_Slow(t *testing.T) {
 	for _, major := range pg.Majors() {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			testOracle(t, corpus(t, major, nil, workload.Options{}))
@@ -445,30 +454,30 @@ func testOracle(t *testing.T, f *workload.Files) {
 	r.secondOpinion(f.Final)
 	requireCompared(t, r.compared, wal.RmBtree)
 	r.report()
-	for i, m := range r.mismatches {
-		if i == 20 {
-			t.Errorf("… %d mismatches in all", len(r.mismatches))
-			break
-		}
-		t.Error(m)
-	}
+	r.requireHeapCompared()
+	r.failOnMismatches()
+}
+
+// requireHeapCompared fails if a common record type was never compared with an after-image.
+func (r *replayer) requireHeapCompared() {
+	r.t.Helper()
 	names := []string{"Heap/INSERT", "Heap/INSERT+INIT", "Heap/DELETE", "Heap/UPDATE", "Heap/HOT_UPDATE", "Heap/LOCK", "Heap/INPLACE", "Heap/HEAP_CONFIRM",
 		"Heap2/MULTI_INSERT", "Heap2/MULTI_INSERT+INIT", "Heap2/LOCK_UPDATED", "Sequence/LOG", "Btree/INSERT_LEAF", "Btree/SPLIT_R"}
-	if f.Major < 19 { // later records that prune do its work
+	if r.major < 19 { // later records that prune do its work
 		names = append(names, "Heap2/VISIBLE")
 	}
 	for op := uint8(0x10); op <= 0x30; op += 0x10 {
-		names = append(names, "Heap2/"+redo.RecordName(pg.Major(f.Major), wal.RmHeap2, op))
+		names = append(names, "Heap2/"+redo.RecordName(r.major, wal.RmHeap2, op))
 	}
 	for _, name := range names {
 		if r.compared[name] == 0 {
-			t.Errorf("no page of %s was compared", name)
+			r.t.Errorf("no page of %s was compared", name)
 		}
 	}
 }
 
 // A redo that is wrong in one way for one manager is found out.
-func TestOracleFindsFaults(t *testing.T) {
+func TestOracleFindsFaults_Slow(t *testing.T) {
 	f := corpus(t, pgtest.DefaultMajor, nil, workload.Options{})
 	for name, fault := range map[string]func(c *redo.PageChange){
 		"Heap": func(c *redo.PageChange) {

@@ -358,8 +358,8 @@ func (c *clusterState) compareSLRUs(want map[pg.PageKey]pg.Page) {
 	c.t.Logf("compared SLRU pages: %v of segments %v", pages, segments(want))
 }
 
-// TestStateOfStoppedPrimary replays the mixed workload and holds all that is no relation page against the primary's files.
-func TestStateOfStoppedPrimary(t *testing.T) {
+// TestStateOfStoppedPrimary_Slow replays the mixed workload and holds all that is no relation page against the primary's files.
+func TestStateOfStoppedPrimary_Slow(t *testing.T) {
 	for _, major := range pg.Majors() {
 		t.Run(strconv.Itoa(int(major)), func(t *testing.T) {
 			f := workload.New(t, int(major), nil, workload.Mixed, workload.Options{Seed: 1})

@@ -50,7 +50,7 @@ func inMemory(t testing.TB, dir string) (*waltest.Source, wal.SegmentSize) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	src := &waltest.Source{Base: size.Start(segments[0].Number)}
+	src := &waltest.Source{Base: size.Start(segments[0].Number), Data: make([]byte, 0, len(segments)*int(size))}
 	for _, g := range segments {
 		b, err := os.ReadFile(filepath.Join(dir, g.Name(size)))
 		if err != nil {
@@ -62,8 +62,12 @@ func inMemory(t testing.TB, dir string) (*waltest.Source, wal.SegmentSize) {
 	return src, size
 }
 
-func TestRealImages(t *testing.T) {
-	for _, c := range []corpus{unpacked, withZstd, withLZ4, withPGLZ14, withPGLZ18} {
+func TestRealImages(t *testing.T) { testRealImages(t, withZstd, withLZ4, withPGLZ14) }
+
+func TestRealImages_Slow(t *testing.T) { testRealImages(t, unpacked, withPGLZ18) }
+
+func testRealImages(t *testing.T, corpora ...corpus) {
+	for _, c := range corpora {
 		t.Run(fmt.Sprintf("%d %s packed %d", c.major, c.which, c.packed), func(t *testing.T) {
 			src, size := c.load(t)
 			r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})

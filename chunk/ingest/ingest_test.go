@@ -88,7 +88,7 @@ func check(t *testing.T, store *chunk.Store) {
 
 // Any suffix of the WAL, ingested once more over all that came of it, leaves the store as it was: also where records depend on sizes, objects, counters
 // and whole databases that have changed since.
-func TestIngestedAgainLeavesTheStoreAsItIs(t *testing.T) {
+func TestIngestedAgainLeavesTheStoreAsItIs_Slow(t *testing.T) {
 	r := randtest.New(t)
 	src := corpus(t, workload.Mixed)
 	store := open(t, t.TempDir(), src.Control.Major)

@@ -32,7 +32,7 @@ func notes(t *testing.T, store *chunk.Store, branch uint32, at pg.LSN) (list []n
 
 // Notes are the same after interruptions, in a copy of the metadata, and on a fork. The history that an older release
 // ingested or exported is a gap.
-func TestNotesDependOnlyOnTheWAL(t *testing.T) {
+func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	r := randtest.New(t)
 	src := corpus(t, workload.Mixed)
 	whole := open(t, t.TempDir(), src.Control.Major)

@@ -18,7 +18,7 @@ import (
 )
 
 // Hot base backups of servers with settings that WAL looks different under; every two of the values meet somewhere.
-func TestHotBaseBackups(t *testing.T) {
+func TestHotBaseBackups_Slow(t *testing.T) {
 	pgtest.NeedsServer(t)
 	for _, c := range []struct {
 		settings map[string]string

@@ -15,8 +15,12 @@ import (
 
 // From 16 on no record has the metapage in the init fork of an unlogged table's bloom index: WAL doesn't define it, and nothing can be held against it. Before,
 // and wherever a record has made the page, it counts as every other page does.
-func TestUnloggedBloomIndex(t *testing.T) {
-	for _, major := range []pg.Major{15, 16, 18, 19} {
+func TestUnloggedBloomIndex(t *testing.T) { testUnloggedBloomIndex(t, 16) }
+
+func TestUnloggedBloomIndex_Slow(t *testing.T) { testUnloggedBloomIndex(t, 15, 18, 19) }
+
+func testUnloggedBloomIndex(t *testing.T, majors ...pg.Major) {
+	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			base, wal, final, fork := unloggedBloom(t, major)
 			o := verify.Options{Base: base, WAL: wal, Final: final}

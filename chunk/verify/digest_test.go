@@ -10,7 +10,7 @@ import (
 )
 
 // However a corpus is kept, and whether or not its records bore check images, every reader sees the same.
-func TestDigestDependsOnTheWALOnly(t *testing.T) {
+func TestDigestDependsOnTheWALOnly_Slow(t *testing.T) {
 	files := corpus(t, 15, workload.Mixed)
 	options := verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final, Digest: true}
 	digests := map[string]string{}

@@ -60,7 +60,7 @@ func expect(t *testing.T, found map[string]int, wants ...string) {
 }
 
 // A fault of a manager's redo is found by the after-images of its records. Faults of Heap and Heap2 show on each other's pages, so each has a run.
-func TestFaultsOfPages(t *testing.T) {
+func TestFaultsOfPages_Slow(t *testing.T) {
 	files := corpus(t, 15, workload.Mixed)
 	t.Run("Heap2, Btree, Sequence, visibility map", func(t *testing.T) {
 		found := caught(t, verify.Options{Base: files.Base, WAL: files.WAL, Fault: func(d *redo.Delta) {
@@ -89,7 +89,7 @@ func TestFaultsOfPages(t *testing.T) {
 }
 
 // The same for the other index methods, whose pages have nothing to do with each other.
-func TestFaultsOfIndexPages(t *testing.T) {
+func TestFaultsOfIndexPages_Slow(t *testing.T) {
 	files := corpus(t, 15, workload.Indexes)
 	main := func(d *redo.Delta, op, part uint8, at int) {
 		if d.Info&0x70 == op && d.Part == part {
@@ -118,7 +118,7 @@ func TestFaultsOfIndexPages(t *testing.T) {
 }
 
 // What no after-image tells of shows in the data directory that was stopped at the end.
-func TestFaultsBeyondPages(t *testing.T) {
+func TestFaultsBeyondPages_Slow(t *testing.T) {
 	files := corpus(t, 15, workload.Mixed)
 	found := caught(t, verify.Options{
 		Base: files.Base, WAL: files.WAL, Final: files.Final, Strip: true,
@@ -180,7 +180,7 @@ func TestFaultsBeyondPages(t *testing.T) {
 }
 
 // Drops and truncations that are forgotten leave more than the primary has. A page of the commit log that is begun where another one is leaves less.
-func TestForgottenDrops(t *testing.T) {
+func TestForgottenDrops_Slow(t *testing.T) {
 	files := corpus(t, 15, workload.Mixed)
 	var dropped string
 	found := caught(t, verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final, Strip: true,

@@ -207,9 +207,17 @@ func newSimulation(tb testing.TB, seed uint64, nodes, zones, shards, replicas in
 
 // TestSimulation plans for up to a thousand nodes: how long a plan takes, what moves beside the least that must, and whether a rule is broken.
 func TestSimulation(t *testing.T) {
-	for _, c := range []struct{ nodes, zones, shards, replicas int }{
-		{1000, 5, 131072, 3}, {1000, 1, 16384, 3}, {300, 3, 65536, 2}, {10, 2, 512, 3}, {4, 1, 64, 3},
-	} {
+	testSimulation(t, []clusterSize{{1000, 1, 16384, 3}, {10, 2, 512, 3}, {4, 1, 64, 3}})
+}
+
+func TestSimulation_Slow(t *testing.T) {
+	testSimulation(t, []clusterSize{{1000, 5, 131072, 3}, {300, 3, 65536, 2}})
+}
+
+type clusterSize struct{ nodes, zones, shards, replicas int }
+
+func testSimulation(t *testing.T, sizes []clusterSize) {
+	for _, c := range sizes {
 		if testing.Short() && c.nodes > 10 {
 			continue
 		}

@@ -17,7 +17,7 @@ import (
 	"everpage/deploy/postgres"
 )
 
-func TestEveryMajorStartsAndStops(t *testing.T) {
+func TestEveryMajorStartsAndStops_Slow(t *testing.T) {
 	for major := postgres.Oldest; major <= postgres.Newest; major++ {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			s := pgtest.New(t, pgtest.Config{Major: major, Dir: t.TempDir(), Settings: pgtest.OracleSettings(major), InitdbArgs: []string{"--data-checksums", "--wal-segsize=1"}})

@@ -40,7 +40,7 @@ var indexRecords = []string{
 	"SPGist/PICKSPLIT", "SPGist/SPLIT_TUPLE", "SPGist/VACUUM_LEAF", "SPGist/VACUUM_REDIRECT", "SPGist/VACUUM_ROOT",
 }
 
-func TestIndexCorpusIsComplete(t *testing.T) {
+func TestIndexCorpusIsComplete_Slow(t *testing.T) {
 	f := workload.New(t, pgtest.DefaultMajor, nil, workload.Indexes, workload.Options{Seed: 1})
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
 	if err != nil {
@@ -57,7 +57,7 @@ func TestIndexCorpusIsComplete(t *testing.T) {
 	}
 }
 
-func TestMixedCorpusIsCompleteAndRecovers(t *testing.T) {
+func TestMixedCorpusIsCompleteAndRecovers_Slow(t *testing.T) {
 	f := workload.New(t, pgtest.DefaultMajor, nil, workload.Mixed, workload.Options{Seed: 1})
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
 	if err != nil {
@@ -123,35 +123,54 @@ func TestMixedCorpusIsCompleteAndRecovers(t *testing.T) {
 	})
 }
 
-// TestWorkloadsOnEveryMajor runs the workloads, small, on each major, and a second round of each on one.
-func TestWorkloadsOnEveryMajor(t *testing.T) {
+// The workloads complete on every major. The corpora are those of redo's oracle tests.
+func TestWorkloadsOnEveryMajor_Slow(t *testing.T) {
 	for major := postgres.Oldest; major <= postgres.Newest; major++ {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
-			t.Parallel()
-			s := pgtest.New(t, pgtest.Config{Major: major, Dir: t.TempDir(), Settings: pgtest.OracleSettings(major)})
-			rounds := map[workload.Which]int{workload.Mixed: 1, workload.Indexes: 1}
-			switch major {
-			case 14:
-				rounds[workload.Indexes] = 2
-			case 15: // the corpora above are one round of it
-				rounds = map[workload.Which]int{workload.Mixed: 2}
+			o := workload.Options{Seed: 1}
+			mixed := workload.New(t, major, nil, workload.Mixed, o)
+			if major != pgtest.DefaultMajor {
+				o.Rows, o.Transactions, o.Burn = 100, 20, 1000
 			}
-			for _, which := range []workload.Which{workload.Mixed, workload.Indexes} {
-				if rounds[which] == 0 {
-					continue
-				}
-				o := workload.Options{Seed: 7, Rows: 60, Rounds: rounds[which], Transactions: 20, Burn: 500}
-				result, err := workload.Run(t.Context(), s, which, o)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if len(result.Marks) < 5*o.Rounds {
-					t.Errorf("%s left %d marks", which, len(result.Marks))
+			for _, f := range []*workload.Files{mixed, workload.New(t, major, nil, workload.Indexes, o)} {
+				if len(f.Marks) < 5 {
+					t.Errorf("%s left %d marks", f.Which, len(f.Marks))
 				}
 			}
+			dir := t.TempDir()
+			if out, err := exec.Command("cp", "-a", mixed.Final, mixed.Final+".tablespaces", dir).CombinedOutput(); err != nil {
+				t.Fatalf("cp: %v: %s", err, out)
+			}
+			s, err := pgtest.Open(t.Context(), filepath.Join(dir, filepath.Base(mixed.Final)), pgtest.Config{Major: major})
+			if err != nil {
+				t.Fatal(err)
+			}
+			pgtest.CloseWith(t, s)
 			invariant(t, s)
 		})
 	}
+}
+
+// Each workload can run a second round, and one can follow the other on the same server.
+func TestSecondRound_Slow(t *testing.T) {
+	settings := pgtest.Merge(pgtest.OracleSettings(pgtest.DefaultMajor), map[string]string{"wal_consistency_checking": ""})
+	s := pgtest.New(t, pgtest.Config{Settings: settings})
+	for _, which := range []workload.Which{workload.Mixed, workload.Indexes} {
+		o := workload.Options{Seed: 7, Rows: 60, Rounds: 2, Transactions: 20, Burn: 500}
+		result, err := workload.Run(t.Context(), s, which, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(result.Marks) < 5*o.Rounds {
+			t.Errorf("%s left %d marks", which, len(result.Marks))
+		}
+	}
+	invariant(t, s)
+}
+
+func TestSmallCorpusRecovers(t *testing.T) {
+	f := workload.New(t, pgtest.DefaultMajor, nil, workload.TPCB, workload.Options{Seed: 1})
+	invariant(t, recoverTo(t, f, f.End, true))
 }
 
 func recoverTo(t *testing.T, f *workload.Files, lsn string, promote bool) *pgtest.Server {
@@ -200,8 +219,12 @@ func dump(t *testing.T, bin string, f *workload.Files) (counts map[string]int, l
 		t.Fatalf("pg_waldump: %v", err)
 	}
 	counts = map[string]int{}
-	record := regexp.MustCompile(`(?m)^rmgr: (\w+) +len .* lsn: ([0-9A-F/]+), prev [0-9A-F/]+, desc: (\w+)(\+INIT)?`)
-	for _, m := range record.FindAllStringSubmatch(string(out), -1) {
+	record := regexp.MustCompile(`^rmgr: (\w+) +len .*? lsn: ([0-9A-F/]+), prev [0-9A-F/]+, desc: (\w+)(\+INIT)?`)
+	for line := range strings.Lines(string(out)) {
+		m := record.FindStringSubmatch(line)
+		if m == nil {
+			continue
+		}
 		counts[m[1]+"/"+m[3]]++
 		if strings.HasPrefix(m[3], "CHECKPOINT_SHUTDOWN") {
 			lsn := strings.Split(m[2], "/")

@@ -14,8 +14,12 @@ import (
 )
 
 // TestMissingIndex leaves a damaged index out, and nothing else.
-func TestMissingIndex(t *testing.T) {
-	for _, major := range []pg.Major{14, 15, 18, 19} {
+func TestMissingIndex(t *testing.T) { missingIndexOn(t, 19) }
+
+func TestMissingIndex_Slow(t *testing.T) { missingIndexOn(t, 14, 15, 18) }
+
+func missingIndexOn(t *testing.T, majors ...pg.Major) {
+	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) { testMissingIndex(t, major) })
 	}
 }

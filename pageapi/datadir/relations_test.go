@@ -120,8 +120,12 @@ const namedRelations = `select n.nspname, c.relname, c.relkind, pg_relation_file
 	where pg_relation_filepath(c.oid) is not null order by c.oid`
 
 // TestNamesAreTheServers holds names, both ways, against those of a real server.
-func TestNamesAreTheServers(t *testing.T) {
-	for _, major := range pg.Majors() {
+func TestNamesAreTheServers(t *testing.T) { namesOn(t, pg.Majors()[0]) }
+
+func TestNamesAreTheServers_Slow(t *testing.T) { namesOn(t, pg.Majors()[1:]...) }
+
+func namesOn(t *testing.T, majors ...pg.Major) {
+	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) { t.Parallel(); testNames(t, major) })
 	}
 }

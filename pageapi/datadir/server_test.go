@@ -17,8 +17,12 @@ import (
 )
 
 // TestServerStarts renders a cleanly stopped server's directory at its last LSN and runs a stock server on it.
-func TestServerStarts(t *testing.T) {
-	for _, major := range []pg.Major{15, 14, 16, 17, 18, 19} {
+func TestServerStarts(t *testing.T) { serverStartsOn(t, 15) }
+
+func TestServerStarts_Slow(t *testing.T) { serverStartsOn(t, 14, 16, 17, 18, 19) }
+
+func serverStartsOn(t *testing.T, majors ...pg.Major) {
+	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) { testServerStarts(t, major) })
 	}
 }

@@ -37,8 +37,12 @@ func setup(t *testing.T, s *pgtest.Server, slot string) (stream.Server, *memoryS
 func isStreaming(s stream.Status) bool { return s.State == stream.Streaming }
 
 // TestMajors runs against one server of each major: starting one takes longer than most tests.
-func TestMajors(t *testing.T) {
-	for _, major := range []int{14, 15, 17, 18, 19} {
+func TestMajors(t *testing.T) { testMajors(t, 14, 19) }
+
+func TestMajors_Slow(t *testing.T) { testMajors(t, 15, 17, 18) }
+
+func testMajors(t *testing.T, majors ...int) {
+	for _, major := range majors {
 		t.Run(name(major), func(t *testing.T) {
 			t.Parallel()
 			s := startServer(t, major, keepWAL, "--data-checksums")

@@ -48,8 +48,12 @@ func readNames(t *testing.T, dir string, end pg.LSN) map[string]int {
 
 // A server that crashes while a long record is half on disk abandons it and marks the page behind; a promotion goes on in another timeline's files.
 // Both are read through, with records across segments and switches between.
-func TestWALOfCrashesAndPromotions(t *testing.T) {
-	for _, major := range []int{14, 15, 18, 19} {
+func TestWALOfCrashesAndPromotions(t *testing.T) { testCrashesAndPromotions(t, 15) }
+
+func TestWALOfCrashesAndPromotions_Slow(t *testing.T) { testCrashesAndPromotions(t, 14, 18, 19) }
+
+func testCrashesAndPromotions(t *testing.T, majors ...int) {
+	for _, major := range majors {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			s := pgtest.New(t, pgtest.Config{Major: major, InitdbArgs: []string{"--wal-segsize=1"}, Settings: map[string]string{
 				"wal_keep_size": "1GB", "max_wal_size": "10GB", "checkpoint_timeout": "1d", "autovacuum": "off",

@@ -3,7 +3,6 @@ package waldump_test
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"encoding/json"
 	"os"
 	"os/exec"
@@ -12,7 +11,6 @@ import (
 	"testing"
 
 	"everpage/deploy/pgtest"
-	"everpage/deploy/postgres"
 	"everpage/deploy/workload"
 	"everpage/redo"
 	"everpage/wal"
@@ -23,30 +21,28 @@ import (
 
 // Every record of real WAL of 15 is printed as pg_waldump 15 prints it, the text of a record's contents apart.
 func TestEqualsPgWaldump(t *testing.T) {
-	pgtest.NeedsServer(t)
-	ctx := context.Background()
-	bin, err := postgres.Fetch(ctx, 15)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, c := range []struct {
-		which    workload.Which
-		settings map[string]string
-		initdb   []string
-	}{
-		{workload.Mixed, nil, nil},
-		{workload.Indexes, nil, nil},
-		{workload.TPCB, map[string]string{"wal_compression": "zstd", "wal_consistency_checking": ""}, []string{"--wal-segsize=1"}},
-		{workload.Concurrent, map[string]string{"wal_compression": "lz4", "wal_level": "logical"}, nil},
-	} {
-		t.Run(string(c.which), func(t *testing.T) {
-			corpus := workload.New(t, 15, c.settings, c.which, workload.Options{Seed: 1}, c.initdb...)
-			records, images := compare(t, filepath.Join(bin, "pg_waldump"), corpus.WAL)
-			if records < 10_000 || images < 1000 {
-				t.Fatalf("%d records with %d images are too few to prove anything", records, images)
-			}
-		})
-	}
+	settings := map[string]string{"wal_compression": "zstd", "wal_consistency_checking": ""}
+	equalsPgWaldump(t, workload.TPCB, settings, "--wal-segsize=1")
+	equalsPgWaldump(t, workload.Concurrent, map[string]string{"wal_compression": "lz4", "wal_level": "logical"})
+}
+
+func TestEqualsPgWaldump_Slow(t *testing.T) {
+	equalsPgWaldump(t, workload.Mixed, nil)
+	equalsPgWaldump(t, workload.Indexes, nil)
+}
+
+func equalsPgWaldump(t *testing.T, which workload.Which, settings map[string]string, initdb ...string) {
+	t.Run(string(which), func(t *testing.T) {
+		corpus := workload.New(t, 15, settings, which, workload.Options{Seed: 1}, initdb...)
+		bin, err := pgtest.Fetch(t.Context(), 15)
+		if err != nil {
+			t.Fatal(err)
+		}
+		records, images := compare(t, filepath.Join(bin, "pg_waldump"), corpus.WAL)
+		if records < 10_000 || images < 1000 {
+			t.Fatalf("%d records with %d images are too few to prove anything", records, images)
+		}
+	})
 }
 
 // compare holds a directory's records against what pg_waldump says of them, from the first to where both end.
