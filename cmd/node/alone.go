@@ -8,10 +8,11 @@ import (
 	"everpage/wal/stream"
 )
 
-// MakeAlone makes the node of a data directory, which must not run, its cluster's only one. It returns the names of the nodes that are given up.
+// MakeAlone makes the node in cfg.Data the only member of its cluster, for use after the permanent loss of a quorum.
+// The node must be stopped. It returns the names of the nodes that were removed.
 func MakeAlone(cfg Config) (lost []string, err error) { return MakeAloneWithout(cfg, nil) }
 
-// MakeAloneWithout is MakeAlone for a node that lacks some sources. The new cluster does not have them.
+// MakeAloneWithout is like [MakeAlone], but also removes the given sources, which the node does not host.
 func MakeAloneWithout(cfg Config, sources []string) (lost []string, err error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

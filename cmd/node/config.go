@@ -1,4 +1,9 @@
-// Package node puts the parts of Everpage together into one running node.
+// Package node runs an Everpage node in the calling process, as "everpage serve" does.
+//
+// Start with [Defaults], set [Config.Data], and call [Run]. Use package everpage/pageapi to talk to the running node.
+//
+// In this package and its internal packages, a Branch number identifies a lineage: a numbered line of history, such as
+// a failover forks. The branches of "everpage branch" are called Named in identifiers.
 package node
 
 import (
@@ -14,63 +19,64 @@ import (
 	"everpage/wal/pg"
 )
 
-// Config is all that a node is told. Only Data must be given.
+// Config configures a node. Only Data is required. A zero field takes its value from [Defaults], except for HTTP and
+// LocalRoles.
 type Config struct {
-	Data     string // directory of this node's store, spool and state
+	Data     string // directory of the page store, the WAL spool and the cluster state
 	Listen   string // host:port of the page and admin services
-	HTTP     string // host:port of metrics and health; "" for none
-	Profiles bool   // it answers /debug/pprof, too
-	Node     string // name, unique in the cluster; the application_name that the primary sees
-	Cluster  string // name, part of the slot's name; fixed when the data directory is made
-	Zone     string
+	HTTP     string // host:port for metrics and health checks; empty disables them
+	Profiles bool   // also serve /debug/pprof on HTTP
+	Node     string // unique name of the node, and its application_name on the primary
+	Cluster  string // cluster name, used in slot names; fixed when Data is created
+	Zone     string // failure domain; replicas are spread across zones
 
-	Raft      string   // host:port on which the nodes agree
-	Gossip    string   // host:port on which they find each other
-	Advertise string   // host at which the others reach this node, where it isn't the one that it listens on
-	Join      []string // page addresses of members
-	GossipKey []byte   // encrypts gossip, and is asked of who joins; nil: the cluster's own key does
+	Raft      string   // host:port for Raft; derived from Listen if empty
+	Gossip    string   // host:port for gossip; derived from Listen if empty
+	Advertise string   // host at which other nodes reach this one, if it differs from that of Listen
+	Join      []string // Listen addresses of existing members
+	GossipKey []byte   // 16, 24 or 32 bytes that encrypt gossip and are required to join; nil uses the cluster's key
 
-	Insecure   bool                // take connections without TLS from everywhere
-	TokenFile  string              // by which a new node gets its certificate; later it is not read
-	TLS        pki.Files           // an organisation's own certificates for clients
-	TLSRoles   map[string]pki.Role // of clients with certificates of that organisation, by common name
-	LocalRoles map[string]pki.Role // of accounts on this machine
+	Insecure   bool                // accept connections without TLS from any address
+	TokenFile  string              // file with the join token; read only until the node has a certificate
+	TLS        pki.Files           // externally issued certificates for client connections
+	TLSRoles   map[string]pki.Role // roles of clients with such certificates, by common name
+	LocalRoles map[string]pki.Role // roles of local operating system accounts, by name
 
-	Direct    int           // nodes that receive WAL from the primary itself; the others get it from them. 0: 3
-	Shards    uint32        // fixed when the cluster is made
-	DeadAfter time.Duration // after which the shards of a node that is gone are given to others
-	SlotGrace time.Duration // after which the slot of a node that is gone is dropped
-	Replicas  int           // of each shard, when the cluster is made; 0: as many as there are nodes, at most 3
+	Direct    int           // number of nodes that stream from the primary; the others stream from them
+	Shards    uint32        // number of shards; fixed when the cluster is created
+	DeadAfter time.Duration // delay before the shards of an unreachable node are reassigned
+	SlotGrace time.Duration // delay before the replication slot of an unreachable node is dropped
+	Replicas  int           // initial replicas of each shard; 0 means one for each node, up to 3
 
-	CacheBytes int64         // block cache of the store
-	RunBytes   int64         // versions gathered in memory before they become a table
-	SpoolKeep  uint64        // bytes of WAL kept in the spool behind what the store has made durable
-	Wait       time.Duration // longest that a read waits for an LSN
+	CacheBytes int64         // size of the page store's block cache
+	RunBytes   int64         // size of the memtable
+	SpoolKeep  uint64        // bytes of WAL to retain before the page store's durable LSN
+	Wait       time.Duration // maximum time that a read waits for its LSN
 
-	CollectRate  int64         // bytes a second that collecting old versions reads at most
-	HorizonGrace time.Duration // between announcing that history is about to begin later and it doing so
+	CollectRate  int64         // read limit of garbage collection, in bytes per second
+	HorizonGrace time.Duration // delay between announcing a new horizon and applying it
 
-	Store         string        // URL of the store that keeps the backup; "" for none
-	StoreKeys     store.Keys    // encrypt what goes there
-	DiskBudget    uint64        // bytes that Data may take; what the store has is evicted beyond that. 0: no limit
-	LocalHistory  time.Duration // how long versions stay in Data once the store has them. 0: as long as they are retained
-	Recover       bool          // an empty Data is made out of the store
+	Store         string        // URL of the object store; empty disables backups
+	StoreKeys     store.Keys    // encryption keys for the object store
+	DiskBudget    uint64        // size limit of Data, enforced by eviction; 0 means none. Requires Store
+	LocalHistory  time.Duration // length of history to keep in Data; 0 means all. Requires Store
+	Recover       bool          // rebuild an empty Data from the object store
 	RecoverSkip   []string      // sources that Recover leaves out
-	ArchiveEvery  time.Duration // how long the newest WAL may be missing in the store
-	BackupEvery   time.Duration // at most between two uploads of pages
-	TakeoverAfter time.Duration // for which the leader may fail to archive until a node that reaches the store takes the lead; 0: a minute, below: never
-	GCGrace       time.Duration // how old an object of the store must be that is deleted
-	BackupRate    int64         // bytes a second of these uploads; 0: no limit
-	RestoreRate   int64         // bytes a second of shards that are filled from the store; 0: no limit. What is read meanwhile isn't limited
+	ArchiveEvery  time.Duration // maximum delay before new WAL is archived
+	BackupEvery   time.Duration // maximum interval between uploads of page versions
+	TakeoverAfter time.Duration // how long a leader may fail to archive before it is replaced; negative means forever
+	GCGrace       time.Duration // minimum age of an object before garbage collection deletes it
+	BackupRate    int64         // upload limit for page versions, in bytes per second; 0 means none
+	RestoreRate   int64         // limit for filling shards (not for reads), in bytes per second; 0 means none
 
-	DroppedHour   time.Duration // for which a leader runs until a deleted history is an hour older. Anything but an hour is for tests
-	SegmentBlocks uint32        // blocks in a chunk; fixed when the data directory is made. Anything but 131072 is for tests
-	Logger        *slog.Logger
+	DroppedHour   time.Duration // for tests only: the length of an hour in the expiry of deleted histories
+	SegmentBlocks uint32        // for tests only: blocks in a chunk; fixed when Data is created
+	Logger        *slog.Logger  // nil means slog.Default()
 }
 
 var nameRE = regexp.MustCompile(`^[a-z0-9_]{1,24}$`)
 
-// Defaults are what a node goes by where it is told nothing else. Raft's and gossip's addresses follow from Listen.
+// Defaults returns the default configuration. The caller must set Data.
 func Defaults() Config {
 	return Config{
 		Listen: "127.0.0.1:5430", HTTP: "127.0.0.1:5480", Node: "node1", Cluster: "main",
@@ -90,12 +96,13 @@ func (c *Config) complete() error {
 	return nil
 }
 
-// ConfigError is a mistake in how a node is to be run.
+// ConfigError reports an invalid [Config].
 type ConfigError struct{ Err error }
 
+// Error implements the error interface.
 func (e *ConfigError) Error() string { return e.Err.Error() }
 
-// Unwrap gives the mistake.
+// Unwrap returns the underlying error.
 func (e *ConfigError) Unwrap() error { return e.Err }
 
 // fillIn is complete with plain errors.

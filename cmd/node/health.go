@@ -10,13 +10,14 @@ import (
 	"everpage/cmd/node/internal/rpc"
 )
 
-// Running is a node that answers.
+// Running is a handle to a running node. [Run] passes it to its callback.
 type Running struct {
 	home *rpc.Services // of the default source
 	own  func() *pki.Credentials
 }
 
-// Certificate is what the node shows to a client now. It is nil in a cluster without certificates.
+// Certificate returns the node's current server certificate, or nil in a cluster without certificates. It can be used
+// as [tls.Config.GetCertificate].
 func (r Running) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	own := r.own()
 	if own == nil {
@@ -25,8 +26,9 @@ func (r Running) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, erro
 	return own.Server().GetCertificate(hello)
 }
 
-// Health says in one line how the node is. It takes the locks that reads and ingest need, so it doesn't return in a node that hangs.
-// It takes no lock of a named source: one that hangs must not get the node restarted.
+// Health returns a one-line summary of the node's state. It takes locks that reads and ingest need, so it blocks if the
+// node hangs, and can drive a watchdog. It takes only those of the default source, so that another source that hangs
+// does not get the node restarted.
 func (r Running) Health() string {
 	home := r.home.Parts()
 	text, named := defaultHealth(home), home.Server.Hosted()[1:]

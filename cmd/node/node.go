@@ -40,7 +40,11 @@ type node struct {
 	duties  duty.Board // of the default source, and of the node as a whole
 }
 
-// Run runs a node until ctx ends or it can't go on. beside, where set, runs from when the node answers until it ends.
+// Run runs a node until ctx is canceled or a fatal error occurs. It creates cfg.Data if necessary, and locks it. An
+// invalid configuration results in a [*ConfigError]. An unrecoverable failure of the page store exits the process.
+//
+// If beside is not nil, it runs in its own goroutine once the node is listening, and must return when its context ends.
+// If it returns an error, the node stops.
 func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) error) (err error) {
 	started := time.Now()
 	if err := cfg.complete(); err != nil {

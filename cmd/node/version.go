@@ -8,10 +8,10 @@ import (
 	"everpage/cluster/fsm"
 )
 
-// release is the release that this is, or will be. `make package VERSION=…` sets it for one that is published.
+// release is the version of this source tree. `make package VERSION=…` overrides it.
 var release = "0.4.0-dev"
 
-// Build says which build this is, and which data it can open.
+// Build identifies a build of Everpage and the data formats that it supports.
 type Build struct {
 	Version string  `json:"version"`
 	Commit  string  `json:"commit,omitempty"` // empty if it was not built in a checkout
@@ -19,13 +19,13 @@ type Build struct {
 	Formats Formats `json:"formats"`
 }
 
-// Formats are the newest formats that a release reads, and those that it writes. A release refuses newer ones.
+// Formats lists the newest format versions that a build reads and writes. It rejects data in newer formats.
 type Formats struct {
 	Cluster   uint32 `json:"cluster_state"`
 	PageStore int    `json:"page_store"`
 }
 
-// ThisBuild is what this process runs.
+// ThisBuild describes the running binary.
 func ThisBuild() Build {
 	b := Build{Version: release, Formats: Formats{Cluster: fsm.Format, PageStore: chunk.FormatVersion}}
 	info, ok := debug.ReadBuildInfo()
@@ -49,5 +49,5 @@ func ThisBuild() Build {
 	return b
 }
 
-// Version is the version of this build. Between releases it names the commit, too.
+// Version returns the version of the running binary. A development version includes the commit, if that is known.
 func Version() string { return ThisBuild().Version }

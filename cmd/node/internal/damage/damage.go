@@ -1,4 +1,5 @@
-// Package damage knows which relations can't be read whole, and has WAL read again once this release can redo what an older one could not.
+// Package damage tracks the relations that have unreadable pages, and starts a replay of the WAL once this release can
+// redo records that an older one could not.
 package damage
 
 import (

@@ -1,5 +1,5 @@
-// Package diskcache keeps what a node takes on disk within a length of history and a budget: the disk is then a cache of
-// the object store.
+// Package diskcache enforces a node's local history limit and disk budget by evicting versions that the object store
+// has.
 package diskcache
 
 import (

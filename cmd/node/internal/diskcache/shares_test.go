@@ -41,18 +41,18 @@ func TestTheLargerSourceShrinks(t *testing.T) {
 		rewrite(t, large, at, at)
 	}
 	backUp(t, small)
-	most := settled(small)/2 + settled(large)
+	most := steadySize(small)/2 + steadySize(large)
 	small.marks, large.marks = marks{most, most}, marks{most, most}
-	must(t, small.adjust(t.Context(), settled(small)))
+	must(t, small.adjust(t.Context(), steadySize(small)))
 	backUp(t, large)
 	for range 10 {
 		must(t, large.shrink(t.Context()))
-		must(t, small.adjust(t.Context(), settled(small)))
-		if settled(small)+settled(large) <= most {
+		must(t, small.adjust(t.Context(), steadySize(small)))
+		if steadySize(small)+steadySize(large) <= most {
 			break
 		}
 	}
-	if now := settled(small) + settled(large); now > most || small.evicted() > 0 || small.Full() {
+	if now := steadySize(small) + steadySize(large); now > most || small.evicted() > 0 || small.Full() {
 		t.Errorf("both take %d of %d bytes, and the smaller one has lost %d chunks", now, most, small.evicted())
 	}
 }
@@ -62,7 +62,7 @@ func TestStoppedSourcesCount(t *testing.T) {
 	const size = 1 << 20
 	b := newCache(t)
 	b.opt.Others = filepath.Join(b.opt.Data, "sources")
-	own, alone := settled(b), b.high()
+	own, alone := steadySize(b), b.high()
 	dir := filepath.Join(b.opt.Others, "stopped")
 	must(t, os.MkdirAll(dir, 0o700))
 	content := make([]byte, size)

@@ -39,8 +39,8 @@ func changeState(b *Cache, change func(*cluster.State)) {
 	}
 }
 
-// settled is what stays on disk once Pebble has deleted the tables that it has replaced. Until then stays may be too low.
-func settled(b *Cache) uint64 {
+// steadySize is what stays on disk once Pebble has deleted the tables that it has replaced. Until then stays may be too low.
+func steadySize(b *Cache) uint64 {
 	for poll := time.Tick(time.Millisecond); b.store.Stats().Passing > 0; {
 		<-poll
 	}
@@ -51,7 +51,7 @@ func settled(b *Cache) uint64 {
 func shrinkTo(t *testing.T, b *Cache, bytes uint64) error {
 	b.marks = marks{bytes, bytes}
 	for range 10 {
-		if err := b.shrink(t.Context()); err != nil || settled(b) <= bytes {
+		if err := b.shrink(t.Context()); err != nil || steadySize(b) <= bytes {
 			return err
 		}
 	}
@@ -68,7 +68,7 @@ func readsLocally(t *testing.T, b *Cache, at pg.LSN) bool {
 
 func TestBudgetGivesUpOldestVersionsFirst(t *testing.T) {
 	b, ends := newHistory(t)
-	must(t, shrinkTo(t, b, settled(b)-pagesBytes))
+	must(t, shrinkTo(t, b, steadySize(b)-pagesBytes))
 	if from, whole := b.store.Since(1, 0); !whole || from <= ends[0] || from >= ends[4] {
 		t.Errorf("with one version less: history from %s, complete: %t", from, whole)
 	}

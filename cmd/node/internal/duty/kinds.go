@@ -12,9 +12,9 @@ const (
 	ArchiveOld   Kind = "archive-old"   // upload the rest of a timeline that the primary has left
 	HoldSlot     Kind = "hold-slot"     // advance the slot that retains WAL for the archive
 	Upload       Kind = "upload"        // upload the source's pages
-	UploadBranch Kind = "upload-branch" // upload a named branch
-	Branch       Kind = "branch"        // accept, copy and ingest the WAL of a named branch
-	StartBranch  Kind = "start-branch"  // start the server of a named branch
+	UploadBranch Kind = "upload-branch" // upload a branch
+	Branch       Kind = "branch"        // accept, copy and ingest the WAL of a branch
+	StartBranch  Kind = "start-branch"  // start the server of a branch
 	Trim         Kind = "trim"          // remove versions that the object store has
 	Fill         Kind = "fill"          // fetch the shards that are assigned to the node
 	Budget       Kind = "budget"        // stay within the disk budget

@@ -13,24 +13,27 @@ import (
 	"everpage/wal/stream"
 )
 
-// AddSource creates a source that follows a primary, or with dryRun only checks that it could. It changes nothing if it
-// fails. home is the follower of the default source.
-func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRun bool) ([]Check, error) {
+// This file adds sources, and keeps two sources from following the same server. A source and its primary are committed
+// in one Raft command, so no lock is needed.
+
+// AddSource creates a source that follows a primary; with dryRun it only runs the checks. It changes nothing if it
+// fails. It must be called on the Attacher of the default source.
+func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, dryRun bool) ([]Check, error) {
 	if err := stream.CheckConninfo(conninfo); err != nil {
 		return nil, err
 	}
-	s := home.cluster.State()
+	s := a.cluster.State()
 	if _, taken := s.FindSource(name); taken {
 		return nil, StateErrorf("source %q already exists", name)
 	}
 	if !s.AllKnow(fsm.SourcesFormat) {
 		return nil, StateErrorf("cannot add a source until all nodes run a release that supports multiple sources")
 	}
-	if s.Node(home.cluster.ID()) == nil {
+	if s.Node(a.cluster.ID()) == nil {
 		return nil, StateErrorf("this node is no longer a member of the cluster")
 	}
-	server, where, unidentified := identify(ctx, conninfo, home.opt.Node)
-	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(home.cluster, s, server.SynchronousNames)}
+	server, where, unidentified := identify(ctx, conninfo, a.opt.Node)
+	add := &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(a.cluster, s, server.SynchronousNames)}
 	owner := fsm.SlotOwner(s.Name, name)
 	var slots []string
 	for _, id := range add.Hosts {
@@ -40,16 +43,16 @@ func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRu
 		}
 		slots = append(slots, slot)
 	}
-	opt := home.opt
+	opt := *a.opt
 	opt.Node = s.Node(add.Hosts[0]).Name
-	checks, err := preflight(ctx, &opt, owner, conninfo, slots[:min(len(slots), home.opt.Direct)])
+	checks, err := preflight(ctx, &opt, owner, conninfo, slots[:min(len(slots), a.opt.Direct)])
 	if err != nil {
 		return checks, err
 	}
 	if err = unidentified; err == nil {
 		err = server.CheckSource()
 	}
-	if err != nil && dryRun { // the checks say why
+	if err != nil && dryRun { // the checks report the cause
 		return checks, nil
 	}
 	if err == nil {
@@ -58,10 +61,8 @@ func AddSource(ctx context.Context, home *Follower, name, conninfo string, dryRu
 	if err != nil || dryRun {
 		return checks, err
 	}
-	add.Attach = &command.Attach{
-		Conninfo: conninfo, Primary: where, SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize), Importer: add.Hosts[0], Slots: slots,
-	}
-	_, err = home.cluster.Propose(ctx, add)
+	add.Attach = new(attachCommand(conninfo, where, server, add.Hosts[0], slots))
+	_, err = a.cluster.Propose(ctx, add)
 	return checks, err
 }
 
@@ -103,7 +104,7 @@ func refuseShared(ctx context.Context, s *cluster.State, name, conninfo, where s
 	if len(slots) == 0 {
 		return nil
 	}
-	found, err := askForSlots(ctx, target{Conninfo: conninfo}, slots)
+	found, err := querySlots(ctx, target{Conninfo: conninfo}, slots)
 	if err != nil {
 		return nil // following needs no SQL connection, and the preflight has reported that there is none
 	}
@@ -119,14 +120,14 @@ func errShared(where, source string) error {
 	return StateErrorf(`%s is already attached as source %q; use --source %[2]s, or run "everpage detach --source %[2]s" first`, where, source)
 }
 
-// RefuseOtherSystem keeps a server out of a source that was only implied: whoever may read the source could then read
-// that server.
-func RefuseOtherSystem(ctx context.Context, f *Follower, conninfo string) error {
+// RefuseOtherSystem rejects a different server for a source that the user did not name explicitly. Every reader of the
+// source would otherwise gain access to that server's data.
+func (a *Attacher) RefuseOtherSystem(ctx context.Context, conninfo string) error {
 	if err := stream.CheckConninfo(conninfo); err != nil {
 		return err
 	}
-	server, where, err := identify(ctx, conninfo, f.opt.Node)
-	if s := f.cluster.State(); err == nil && server.SystemID != s.Follow.SystemIdentifier {
+	server, where, err := identify(ctx, conninfo, a.opt.Node)
+	if s := a.cluster.State(); err == nil && server.SystemID != s.Follow.SystemIdentifier {
 		return StateErrorf("%s is not the server of source %q, the cluster's only source; "+
 			"use --source with a new name to add it, or --source %[2]s to start a new history there", where, s.SourceName())
 	}

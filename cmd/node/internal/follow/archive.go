@@ -3,6 +3,8 @@ package follow
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,36 +12,48 @@ import (
 	"everpage/backup/archive"
 	"everpage/cluster"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/slotkeeper"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
-// archivers are those that run, by branch.
-type archivers struct {
-	mu sync.Mutex
-	by map[uint32]*archive.Archiver
+// This file archives WAL and advances the hold slot, which makes the primary retain WAL until it is archived. Every
+// node has an archiver for each open spool, but only the leader runs them. The hold slot is never advanced beyond the
+// archive.
+//
+// Archiver.mu guards only the map. holdKeeper.mu is held during calls to the primary; the two are never held together.
 
-	hold atomic.Pointer[holdKeeper] // of the archiver that began last
+// Archiver uploads the WAL of the open spools to the object store.
+type Archiver struct {
+	env
+	inUse  func() uint32 // returns the lineage that is being followed
+	status *reporter
+	keeper *slotkeeper.Keeper
+	hold   atomic.Pointer[holdKeeper] // of the latest call of run
+
+	mu sync.Mutex
+	by map[uint32]*archive.Archiver // by lineage
 }
 
-// add makes one known until the returned function is called.
-func (x *archivers) add(branch uint32, a *archive.Archiver) (end func()) {
+// register completes opt, creates the archiver of a lineage, and lists it until unregister is called.
+func (x *Archiver) register(st target, opt archive.Options) (_ *archive.Archiver, unregister func()) {
+	opt.Store, opt.ID, opt.History = x.opt.Objects, st.archiveID(), st.History
+	opt.Every, opt.Log, opt.Dir = x.opt.ArchiveEvery, x.log, x.opt.Pack
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.by == nil {
-		x.by = map[uint32]*archive.Archiver{}
-	}
-	x.by[branch] = a
-	return func() {
+	x.by[st.Branch] = archive.New(opt)
+	return x.by[st.Branch], func() {
 		x.mu.Lock()
 		defer x.mu.Unlock()
-		delete(x.by, branch)
+		delete(x.by, st.Branch)
 	}
 }
 
-func (x *archivers) status(branch uint32) (st archive.Status, ok bool) {
+func (x *Archiver) statusOf(branch uint32) (st archive.Status, ok bool) {
 	x.mu.Lock()
 	a := x.by[branch]
 	x.mu.Unlock()
@@ -49,132 +63,241 @@ func (x *archivers) status(branch uint32) (st archive.Status, ok bool) {
 	return a.Status(), true
 }
 
-// inUse is the branch that is followed, or was last.
-func (f *Follower) inUse() uint32 {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.using
-}
-
-// Archive is how archiving goes; ok is false while nothing is archived.
-func (f *Follower) Archive() (st archive.Status, ok bool) {
-	st, ok = f.archivers.status(f.inUse())
-	if ok && !f.cluster.IsLeader() && !errors.Is(st.Err, archive.ErrDiverged) { // left over from when this node led
+// Status returns the state of archiving for the lineage that is being followed. ok is false if it has no archiver.
+func (x *Archiver) Status() (st archive.Status, ok bool) {
+	st, ok = x.statusOf(x.inUse())
+	if ok && !x.cluster.IsLeader() && !errors.Is(st.Err, archive.ErrDiverged) { // stale since this node was the leader
 		st.Durable, st.Gaps, st.Err = st.End, nil, nil
 	}
 	return st, ok
 }
 
-// Archived is where the WAL of a branch in the object store ends, as far as recovery may go on with it; 0 where that is not known. A history that ended needs none.
-func (f *Follower) Archived(branch uint32) pg.LSN {
-	if st, ok := f.archivers.status(branch); ok {
+// End returns the end of a lineage's WAL in the object store, as far as recovery can replay it, or 0 if that is
+// unknown. Without an archiver, a lineage of another history needs no more WAL, and the result is the maximum LSN.
+func (x *Archiver) End(branch uint32) pg.LSN {
+	if st, ok := x.statusOf(branch); ok {
 		return st.End
 	}
-	using := f.inUse()
-	if s := f.cluster.State(); using != 0 && s.Branch(branch) != nil && s.Branch(using) != nil && !s.SameHistory(branch, using) {
+	using := x.inUse()
+	if s := x.cluster.State(); using != 0 && s.Branch(branch) != nil && s.Branch(using) != nil && !s.SameHistory(branch, using) {
 		return ^pg.LSN(0)
 	}
-	st, _ := f.archivers.status(using)
+	st, _ := x.statusOf(using)
 	return st.End
 }
 
-// HurryArchive archives what was received now.
-func (f *Follower) HurryArchive() {
-	f.archivers.mu.Lock()
-	defer f.archivers.mu.Unlock()
-	for _, a := range f.archivers.by {
+// Hurry archives the received WAL without waiting for the next interval.
+func (x *Archiver) Hurry() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, a := range x.by {
 		a.Hurry()
 	}
 }
 
-// archived is up to where the spool may be trimmed: all of it where there is no object store. A node that doesn't archive itself keeps what recovery would need.
-func (f *feed) archived() pg.LSN {
-	if f.opt.Objects == nil {
+// trimLimit returns the LSN up to which archiving permits trimming the spool. A node that is not the leader retains the
+// WAL that a recovery would need.
+func (x *Archiver) trimLimit(branch uint32) pg.LSN {
+	if x.opt.Objects == nil {
 		return ^pg.LSN(0)
 	}
-	st, _ := f.Archive()
-	if f.cluster.IsLeader() {
+	st, _ := x.Status()
+	if x.cluster.IsLeader() {
 		return st.End
 	}
-	return max(st.End, f.smallUpTo())
+	return max(st.End, x.recoveryStart(branch))
 }
 
-// smallUpTo is up to where the object store has what is small of a branch: recovery reads the WAL behind that.
-func (f *feed) smallUpTo() pg.LSN {
-	m, _ := f.cluster.State().Manifest(f.st.Branch, placement.Metadata)
+// recoveryStart returns the LSN of a lineage's latest metadata backup, from which recovery replays WAL.
+func (x *Archiver) recoveryStart(branch uint32) pg.LSN {
+	m, _ := x.cluster.State().Manifest(branch, placement.Metadata)
 	return m.LSN
 }
 
-// leadEvery is how often it is looked whether this node leads.
+// leadEvery is the interval between checks for leadership.
 const leadEvery = time.Second
 
-// archive uploads the spool's WAL until ctx ends or the spool fails. That the store is away or holds another history ends nothing else: status tells it.
-func (f *feed) archive(ctx context.Context) error {
-	if f.opt.Objects == nil {
+// run archives a spool and advances the hold slot until ctx ends or the spool fails. An object store that is
+// unreachable or has diverged is reported in the status, and does not stop streaming.
+func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
+	if x.opt.Objects == nil {
 		return nil
 	}
-	slot, err := stream.HoldSlot(f.opt.SlotOwner)
+	slot, err := stream.HoldSlot(x.opt.SlotOwner)
 	if err != nil {
 		return err
 	}
-	h := &holder{conninfo: f.st.Conninfo, slot: slot, line: f.st.identity(), keeper: f.slots.keeper}
-	hold := &holdKeeper{holder: h}
-	f.archivers.hold.Store(hold)
-	defer f.archivers.hold.CompareAndSwap(hold, nil)
-	a := archive.New(archive.Options{
-		Store: f.opt.Objects, ID: f.st.archiveID(), History: f.st.History,
-		Every: f.opt.ArchiveEvery, Log: f.log, Advance: hold.advance, Dir: f.opt.Pack,
+	hold := &holdKeeper{conninfo: st.Conninfo, slot: slot, identity: st.identity(), keeper: x.keeper}
+	x.hold.Store(hold)
+	defer x.hold.CompareAndSwap(hold, nil)
+	a, unregister := x.register(st, archive.Options{
+		Advance: hold.advance,
 		FromPeers: func(ctx context.Context, from, to pg.LSN) (wal.Source, func(), error) {
-			return f.walFromPeers(ctx, from, to)
+			return x.walFromPeers(ctx, st, from, to)
 		},
 	})
-	defer f.archivers.add(f.st.Branch, a)()
-	err = whileLeading(ctx, f.cluster, func(ctx context.Context) error {
+	defer unregister()
+	err = whileLeading(ctx, x.cluster, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		var retrying sync.WaitGroup
 		retrying.Go(func() { hold.retry(ctx) })
 		defer retrying.Wait()
 		defer cancel()
-		return a.Run(ctx, f.spool)
+		return a.Run(ctx, spool)
 	})
 	if errors.Is(err, archive.ErrDiverged) {
-		f.Warn("no backup is being made: " + err.Error())
+		x.status.warn("no backup is being made: " + err.Error())
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}
 	return err
 }
 
-// whileLeading runs fn while this node leads the cluster, until ctx ends or fn fails: one node writes the WAL in the store.
+// whileLeading runs fn whenever this node is the leader, until ctx ends or fn returns for a reason other than lost
+// leadership.
 func whileLeading(ctx context.Context, c *cluster.Cluster, fn func(context.Context) error) error {
-	tick := retry.NewTicker(leadEvery)
-	defer tick.Stop()
-	for {
+	for ctx.Err() == nil {
 		if c.IsLeader() {
-			leading, cancel := context.WithCancel(ctx)
-			done := make(chan error, 1)
-			go func() { done <- fn(leading) }()
-			var err error
-			for running := true; running; {
-				select {
-				case err = <-done:
-					running = false
-				case <-tick.C:
-					if !c.IsLeader() {
-						cancel()
-					}
-				}
-			}
+			leading, stop := cancelUnless(ctx, leadEvery, func(context.Context) bool { return c.IsLeader() })
+			err := fn(leading)
 			lost := leading.Err() != nil && ctx.Err() == nil
-			cancel()
+			stop()
 			if !lost {
 				return err
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
+		_ = retry.Sleep(ctx, retry.UntilTick(leadEvery)) // the loop ends with ctx
+	}
+	return context.Cause(ctx)
+}
+
+// startTail archives the rest of a tail in the background, until end is called. archived returns the LSN up to which
+// its spool may be trimmed.
+func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (archived func() pg.LSN, end func()) {
+	if x.opt.Objects == nil {
+		return func() pg.LSN { return ^pg.LSN(0) }, func() {}
+	}
+	a, unregister := x.register(st, archive.Options{})
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer unregister()
+		if err := whileLeading(ctx, x.cluster, func(ctx context.Context) error { return a.Run(ctx, spool) }); err != nil && ctx.Err() == nil {
+			x.status.warn("could not archive the WAL of an old timeline: " + err.Error())
+		}
+	}()
+	archived = func() pg.LSN {
+		if x.cluster.IsLeader() {
+			return a.Status().End
+		}
+		return x.recoveryStart(st.Branch) // the next leader may lack the WAL after this
+	}
+	return archived, func() { cancel(); <-done }
+}
+
+// walFromPeers reads WAL from another node's spool. Every node retains the WAL that the object store lacks.
+func (x *Archiver) walFromPeers(ctx context.Context, st target, from, to pg.LSN) (wal.Source, func(), error) {
+	others := peer.Others(x.cluster)
+	if len(others) == 0 {
+		return nil, nil, archive.ErrNowhere
+	}
+	var errs []error
+	for _, address := range others {
+		src, done, err := x.peers.OpenWAL(ctx, address, st.Branch, st.Timeline, from, to)
+		if err == nil {
+			x.log.Info("archiving WAL received from another node", "from", from, "to", to, "of", address)
+			return src, done, nil
+		}
+		errs = append(errs, err)
+	}
+	return nil, nil, fmt.Errorf("could not fetch it from any other node: %w", errors.Join(errs...))
+}
+
+// reportTails reports the archivers of the timelines that the primary has left.
+func (x *Archiver) reportTails() {
+	x.mu.Lock()
+	archivers := maps.Clone(x.by)
+	x.mu.Unlock()
+	running := map[string]bool{}
+	for branch, a := range archivers {
+		if branch != x.inUse() && x.cluster.IsLeader() {
+			subject := fmt.Sprint("lineage ", branch)
+			running[subject] = true
+			x.opt.Duties.Report(duty.ArchiveOld, subject, a.Status().Err)
 		}
 	}
+	x.opt.Duties.Retain(duty.ArchiveOld, func(subject string) bool { return running[subject] })
+}
+
+// HoldError returns the reason why the hold slot cannot be advanced although the primary is streaming, or nil.
+func (x *Archiver) HoldError() error {
+	if k := x.hold.Load(); x.status.streaming() && k != nil {
+		if err := k.failure.Load(); err != nil {
+			return *err
+		}
+	}
+	return nil
+}
+
+const (
+	holdTimeout = 10 * time.Second
+	holdRetry   = 10 * time.Second
+)
+
+// holdKeeper advances the hold slot to the end of the archive.
+type holdKeeper struct {
+	conninfo, slot string
+	identity       stream.ServerIdentity
+	keeper         *slotkeeper.Keeper
+	failure        atomic.Pointer[error] // of the last attempt; nil if it succeeded
+
+	mu      sync.Mutex
+	end     pg.LSN // the highest position requested
+	retryAt time.Time
+}
+
+// advance lets the primary remove the WAL before end. After a failure it does not connect for holdRetry, so that an
+// unreachable primary does not delay archiving.
+func (k *holdKeeper) advance(ctx context.Context, end pg.LSN) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.end = max(k.end, end)
+	if time.Now().Before(k.retryAt) {
+		return nil // the last failure stands
+	}
+	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
+	defer cancel()
+	err := k.move(ctx, k.end)
+	if err != nil {
+		k.retryAt = time.Now().Add(holdRetry)
+		k.failure.Store(&err)
+	} else {
+		k.failure.Store(nil)
+	}
+	return err
+}
+
+// retry repeats a failed advance until ctx ends. While the primary is idle, the archiver would not call it again.
+func (k *holdKeeper) retry(ctx context.Context) {
+	for retry.Sleep(ctx, retry.UntilTick(time.Second)) == nil {
+		if k.failure.Load() != nil {
+			_ = k.advance(ctx, 0) // kept in failure
+		}
+	}
+}
+
+// move keeps no session open: one would block a smart shutdown, and the use of its database as a template.
+func (k *holdKeeper) move(ctx context.Context, end pg.LSN) error {
+	c, err := stream.ConnectOne(ctx, k.conninfo, stream.SQL, "everpage hold", k.identity)
+	if err != nil {
+		return err
+	}
+	err = stream.AdvanceSlot(ctx, c, k.slot, end)
+	c.Close()
+	if errors.Is(err, stream.ErrSlotMissing) || errors.Is(err, stream.ErrSlotLost) {
+		// The earlier WAL is in the object store or a spool, so a new slot suffices.
+		return k.keeper.Ensure(ctx, k.conninfo, k.identity, k.slot)
+	}
+	return err
 }

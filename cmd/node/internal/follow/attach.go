@@ -1,112 +1,134 @@
 package follow
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/wal/disk"
-	"everpage/wal/pg"
+	"everpage/cmd/node/internal/host"
 	"everpage/wal/stream"
 )
 
-// Attach records the primary to follow; Run does the rest. A server whose history can't go on here begins a new one beside what there is, and so does any with anew.
-// One that had a history here before another server was followed goes on with it.
-func (f *Follower) Attach(ctx context.Context, conninfo string, anew bool) error {
-	server, where, err := identify(ctx, conninfo, f.opt.Node)
+// This file attaches and detaches primaries. It changes the cluster state, and Run on each node reacts to that. Unless
+// forced, neither operation ends a stream that synchronous commits need.
+//
+// Attacher.mu is held while waiting for Run to become idle, so Run must never take it.
+
+// ErrState reports that a command is not allowed in the node's current state.
+var ErrState = errors.New("not allowed in the current state")
+
+// StateErrorf formats an error that matches ErrState without including its text.
+func StateErrorf(format string, args ...any) error { return stateError(fmt.Sprintf(format, args...)) }
+
+type stateError string
+
+func (e stateError) Error() string { return string(e) }
+func (stateError) Unwrap() error   { return ErrState }
+
+// Attacher attaches and detaches primaries.
+type Attacher struct {
+	env
+	control *control
+	status  *reporter
+	slots   *Slots
+	host    *host.Host
+	current func() Status // Follower.Status
+
+	mu sync.Mutex // serializes Attach and Detach
+}
+
+// Attach records the primary to follow, and Follower.Run acts on that. A server that cannot continue the current
+// history starts a new one, as does any server with newHistory. A server that was followed earlier resumes its own
+// history.
+func (a *Attacher) Attach(ctx context.Context, conninfo string, newHistory bool) error {
+	server, where, err := identify(ctx, conninfo, a.opt.Node)
 	if err != nil {
 		return err
 	}
 	if err := server.CheckSource(); err != nil {
 		return err
 	}
-	if s := f.cluster.State(); conninfo != s.Follow.Conninfo {
+	if s := a.cluster.State(); conninfo != s.Follow.Conninfo {
 		if err := refuseShared(ctx, s, s.SourceName(), conninfo, where); err != nil {
 			return err
 		}
 	}
-	f.deciding.Lock()
-	defer f.deciding.Unlock()
-	slots, err := f.slots.all()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	slots, err := a.slots.all()
 	if err != nil {
 		return err
 	}
-	importer := f.cluster.Leader()
-	if importer == "" {
-		importer = f.cluster.ID()
-	}
-	to := command.Attach{
-		Conninfo: conninfo, Primary: where, SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize), Importer: importer, Slots: slots,
-	}
-	st := f.view()
-	step, err := planAttach(f.cluster.State(), st, server, conninfo, where, anew)
+	to := attachCommand(conninfo, where, server, cmp.Or(a.cluster.Leader(), a.cluster.ID()), slots)
+	st := a.control.view()
+	step, err := planAttach(a.cluster.State(), st, server, conninfo, where, newHistory)
 	if err != nil {
 		return err
 	}
-	if err := f.checkAttach(ctx, step, conninfo, server); err != nil {
+	if err := a.checkAttach(ctx, step, conninfo, server); err != nil {
 		return err
 	}
 	switch step {
-	case attachAnew:
-		return f.begin(ctx, to, server, "a new history was asked for")
+	case attachNewHistory:
+		return a.begin(ctx, to, server, "a new history was asked for")
 	case attachOther:
-		if !anew {
-			goesOn, err := returns(ctx, f, conninfo, server, slots)
+		if !newHistory {
+			resumes, err := a.resumeHistory(ctx, conninfo, server, slots)
 			if err != nil {
 				return err
 			}
-			if goesOn {
+			if resumes {
 				to.Importer = ""
 			}
 		}
-		return f.begin(ctx, to, server, fmt.Sprintf("PostgreSQL %d of system %d was attached", server.Major, server.SystemID))
+		return a.begin(ctx, to, server, fmt.Sprintf("PostgreSQL %d of system %d was attached", server.Major, server.SystemID))
 	case attachAgain:
-		return tryAgain(ctx, f)
+		return a.retryImport(ctx)
 	}
 	if st.Imported {
-		// A history that was kept goes on, or a standby that was promoted is followed. Detaching has dropped the slots, and a standby never had them; whether
-		// the primary still has the WAL in between, the receivers see.
-		there := st
-		there.Conninfo = conninfo
-		for _, there.Slot = range slots {
-			if err := f.slots.ensure(ctx, there); err != nil {
-				return err
-			}
+		// The history continues after a detach, which dropped the slots, or on a promoted standby, which never had
+		// them. The receivers find out whether the server still has the intervening WAL.
+		st.Conninfo = conninfo
+		if err := a.slots.ensureAll(ctx, st, slots); err != nil {
+			return err
 		}
 	}
-	_, err = f.cluster.Propose(ctx, &to)
+	_, err = a.cluster.Propose(ctx, &to)
 	return err
 }
 
-// attachStep is what attaching a server does.
+// attachStep is the effect of attaching a server.
 type attachStep int
 
 const (
-	attachContinue attachStep = iota // the present history goes on, or the first one begins
-	attachAgain                      // it is attached already
-	attachAnew                       // a new history was asked for
-	attachOther                      // it is another server: it gets a new history, or one that it had before
+	attachContinue   attachStep = iota // continue the current history, or start the first
+	attachAgain                        // the server is already attached
+	attachNewHistory                   // the user requested a new history
+	attachOther                        // a different server starts a new history or resumes its own
 )
 
 // planAttach decides what attaching a server does, or refuses it. A dry run and the real one share it.
-func planAttach(s *cluster.State, st target, server stream.Server, conninfo, where string, anew bool) (step attachStep, err error) {
+func planAttach(s *cluster.State, st target, server stream.Server, conninfo, where string, newHistory bool) (step attachStep, err error) {
 	same := st.SystemIdentifier == server.SystemID && st.Major == server.Major && st.WALSegmentSize == uint32(server.SegmentSize)
 	switch {
 	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
 		return step, StateErrorf(`already attached to %s, and %s is another server; run "everpage detach" first, which keeps the existing history; `+
 			`to follow both servers, add --source with a new name`, st.Primary, where)
-	case anew && st.SystemIdentifier != 0:
-		step = attachAnew
+	case newHistory && st.SystemIdentifier != 0:
+		step = attachNewHistory
 	case !same && st.SystemIdentifier != 0, st.Deleted, st.Branch == 0 && len(s.Branches) > 0:
 		step = attachOther
 	case st.Conninfo == conninfo:
 		return attachAgain, nil
 	case st.Imported && server.Timeline < st.Timeline:
-		return step, nextStep(fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
+		return step, withAttachHint(fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
 			"the server is the old primary or a copy from before the last promotion", stream.ErrTimeline, server.Timeline, st.Timeline))
 	default:
 		return attachContinue, nil
@@ -119,26 +141,26 @@ func planAttach(s *cluster.State, st target, server stream.Server, conninfo, whe
 
 // DryAttach reports what Attach would do to the cluster's history, or why it would refuse. It reports nothing for a
 // server that cannot be identified: Preflight does.
-func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []Check {
-	st := f.view()
-	applied := f.applied(st.Branch) // before the server's position is read
-	server, where, err := identify(ctx, conninfo, f.opt.Node)
+func (a *Attacher) DryAttach(ctx context.Context, conninfo string, newHistory bool) []Check {
+	st := a.control.view()
+	applied := a.applied(st.Branch) // before the server's position is read
+	server, where, err := identify(ctx, conninfo, a.opt.Node)
 	if err != nil {
 		return nil
 	}
 	c := Check{Name: "history", Level: levelOK}
-	s := f.cluster.State()
-	step, err := planAttach(s, st, server, conninfo, where, anew)
+	s := a.cluster.State()
+	step, err := planAttach(s, st, server, conninfo, where, newHistory)
 	if err == nil && conninfo != s.Follow.Conninfo {
 		err = refuseShared(ctx, s, s.SourceName(), conninfo, where)
 	}
 	if err == nil {
-		err = f.checkAttach(ctx, step, conninfo, server)
+		err = a.checkAttach(ctx, step, conninfo, server)
 	}
 	switch {
 	case err != nil:
 		c.Level, c.Message = LevelError, err.Error()
-	case step == attachAnew:
+	case step == attachNewHistory:
 		c.Message = "a new history will start with a base backup; the current history is kept"
 	case step == attachOther:
 		c.Message = "this server will get a separate history; the current history is kept"
@@ -154,6 +176,13 @@ func DryAttach(ctx context.Context, f *Follower, conninfo string, anew bool) []C
 	return []Check{c}
 }
 
+func attachCommand(conninfo, where string, server stream.Server, importer string, slots []string) command.Attach {
+	return command.Attach{
+		Conninfo: conninfo, Primary: where, Importer: importer, Slots: slots,
+		SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize),
+	}
+}
+
 func identify(ctx context.Context, conninfo, node string) (server stream.Server, where string, err error) {
 	c, err := stream.Connect(ctx, conninfo, stream.Replication, node)
 	if err != nil {
@@ -164,40 +193,41 @@ func identify(ctx context.Context, conninfo, node string) (server stream.Server,
 	return server, c.Where(), err
 }
 
-// Detached is what became of the slots.
+// Detached reports what Detach did with the replication slots.
 type Detached struct {
 	Dropped []string
-	SQL     string // what is left to do by hand, where the primary could not be reached
+	SQL     string // drops the remaining slots, if a server was unreachable
 	Message string
 }
 
-// Detach stops following and drops the slots of all nodes, on all servers. The history stays. Where commits would then hang it is refused, unless force.
-func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
-	f.deciding.Lock()
-	defer f.deciding.Unlock()
-	if err := f.cluster.ReadBarrier(ctx); err != nil {
+// Detach stops following and drops the slots of all nodes on all servers. The history is kept. Unless force is set, it
+// fails if commits would then hang.
+func (a *Attacher) Detach(ctx context.Context, force bool) (*Detached, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err := a.cluster.ReadBarrier(ctx); err != nil {
 		return nil, err
 	}
-	s := f.cluster.State()
-	if s.Follow.Conninfo == "" && len(f.slots.keeper.Leftovers()) == 0 {
+	s := a.cluster.State()
+	if s.Follow.Conninfo == "" && len(a.slots.keeper.Leftovers()) == 0 {
 		return nil, StateErrorf("no primary is attached")
 	}
 	if s.Follow.Conninfo != "" {
 		if !force {
-			if err := f.checkStandbys(ctx, allNodes); err != nil {
+			if err := a.host.CheckStandbys(ctx, allNodes); err != nil {
 				return nil, fmt.Errorf("%w; remove the nodes from that setting first, or use --force", err)
 			}
 		}
-		if err := f.leave(ctx); err != nil {
+		if err := a.stopFollowing(ctx); err != nil {
 			return nil, err
 		}
 	}
 	var dropped, remaining, messages []string
-	for _, l := range f.slots.keeper.DropAll(ctx) {
+	for _, l := range a.slots.keeper.DropAll(ctx) {
 		dropped = append(dropped, l.Gone...)
 		if l.Err != nil {
 			remaining = append(remaining, l.Remaining()...)
-			messages = append(messages, l.Err.Error(), f.slots.keeper.Remedy(l))
+			messages = append(messages, l.Err.Error(), a.slots.keeper.Remedy(l))
 		}
 	}
 	slices.Sort(dropped)
@@ -209,110 +239,117 @@ func (f *Follower) Detach(ctx context.Context, force bool) (*Detached, error) {
 	return out, nil
 }
 
-// leave ends following for good, once what this node received is in the store durably: nobody may feed it again from the spool. On an error it is followed again.
-func (f *Follower) leave(ctx context.Context) error {
-	f.mu.Lock()
-	f.paused = true
-	f.wake()
-	idle := f.idle
-	f.mu.Unlock()
-	defer func() {
-		f.mu.Lock()
-		f.paused = false
-		f.wake()
-		f.mu.Unlock()
-	}()
-	select { // until the receiver has let go of the slot
+// stopFollowing pauses Run, flushes the page store and commits the detach. The flush comes first because the spool may
+// never be replayed again. After an error, following resumes.
+func (a *Attacher) stopFollowing(ctx context.Context) error {
+	idle := a.control.setPaused(true)
+	defer a.control.setPaused(false)
+	select { // wait for the receiver to release the slot
 	case <-idle:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := f.store.Flush(); err != nil {
+	if err := a.store.Flush(); err != nil {
 		return err
 	}
-	if _, err := f.cluster.Propose(ctx, &command.Detach{Slots: f.slots.keeper.Unrecorded(f.cluster.State())}); err != nil {
+	if _, err := a.cluster.Propose(ctx, &command.Detach{Slots: a.slots.keeper.Unrecorded(a.cluster.State())}); err != nil {
 		return err
 	}
-	return f.Refresh(f.cluster.State())
+	return a.control.refresh(a.cluster.State())
 }
 
-// Check is one thing that following a primary needs.
-type Check struct{ Name, Level, Message, Remedy string }
+// checkAttach fails if attaching would end the streams that the present primary's commits need: for good if the nodes
+// move to another server, or for the duration of a base backup.
+func (a *Attacher) checkAttach(ctx context.Context, step attachStep, conninfo string, server stream.Server) error {
+	s := a.cluster.State()
+	switch {
+	case step == attachAgain, s.Follow.Conninfo == "":
+		return nil
+	case step == attachContinue && host.StreamsFrom(ctx, s, conninfo, server.Timeline == s.FollowedTimeline()):
+		// It is the same server.
+		return nil
+	case !host.StreamsFrom(ctx, s, s.Follow.Conninfo, a.current().State == StateStreaming): // there is no stream to end
+		return nil
+	}
+	if err := a.host.CheckStandbys(ctx, allNodes); err != nil {
+		return fmt.Errorf(`%w; remove the nodes from that setting first, or run "everpage detach --force"`, err)
+	}
+	return nil
+}
 
-// Preflight tells what following that primary needs, and what of it is missing.
-func (f *Follower) Preflight(ctx context.Context, conninfo string) ([]Check, error) {
-	if conninfo != f.view().Conninfo { // one that an earlier release accepted stays usable
-		if err := stream.CheckConninfo(conninfo); err != nil {
-			return nil, err
+func allNodes(fsm.Node) bool { return true }
+
+// begin commits the start of a new history, or the return to an earlier one if to.Importer is empty.
+func (a *Attacher) begin(ctx context.Context, to command.Attach, server stream.Server, reason string) error {
+	s := a.cluster.State()
+	if !s.AllKnow(fsm.SeveralFormat) {
+		return StateErrorf("%s: cannot start another history until all nodes run a release that supports multiple histories", reason)
+	}
+	idle := a.control.whenIdle()
+	if _, err := a.cluster.Propose(ctx, &command.BeginHistory{Attach: to, Timeline: server.Timeline, Reason: reason, Epoch: s.Follow.Epoch}); err != nil {
+		return err
+	}
+	if err := a.control.refresh(a.cluster.State()); err != nil {
+		return err
+	}
+	select { // wait until the old round can no longer update the status
+	case <-idle:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	a.status.update(func(s *Status) {
+		if s.State == StateStopped {
+			s.State, s.Message = stateConnecting, ""
 		}
-	}
-	slots, err := f.slots.all()
-	if err != nil {
-		return nil, err
-	}
-	if !f.view().Imported && len(slots) > f.opt.Direct { // only some nodes stream from the primary
-		slots = nil
-	}
-	return preflight(ctx, &f.opt, f.opt.SlotOwner, conninfo, slots)
+	})
+	return nil
 }
 
-// preflight is Preflight for a source with these node slots.
-func preflight(ctx context.Context, opt *Options, owner, conninfo string, nodeSlots []string) ([]Check, error) {
-	hold, err := slots{owner: owner, archived: opt.Objects != nil}.hold()
+// resumeHistory reports whether a server can resume the history that it had before another server was attached, and if
+// so creates its slots. If the intervening WAL turns out to be gone, a new history starts automatically.
+func (a *Attacher) resumeHistory(ctx context.Context, conninfo string, server stream.Server, slots []string) (bool, error) {
+	s := a.cluster.State()
+	b := s.Earlier(server.SystemID, server.Major, server.Timeline)
+	if b == nil || !s.AllKnow(fsm.ReturnFormat) {
+		return false, nil
+	}
+	if have := a.applied(b.Number); server.Position < have {
+		a.status.warn(fmt.Sprintf("starting a new history: the server is at %s, but its previous lineage %d extends to %s", server.Position, b.Number, have))
+		return false, nil
+	}
+	st, err := (target{Conninfo: conninfo, Newest: b.Timeline}).of(s, b)
 	if err != nil {
-		return nil, err
+		return false, err
 	}
-	options := stream.PlanOptions{Conninfo: conninfo, Cluster: owner, Node: opt.Node, Archives: len(hold) > 0}
-	plan, err := stream.PreflightWithSlots(ctx, options, slices.Concat(nodeSlots, hold))
-	if err != nil {
-		return nil, err
-	}
-	var checks []Check
-	for _, n := range plan.Needs {
-		level := map[stream.NeedState]string{stream.Met: levelOK, stream.Missing: LevelError}[n.State]
-		if level == "" {
-			level = levelWarning
-		}
-		checks = append(checks, Check{Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n")})
-	}
-	return append(checks, diskCheck(opt, plan.DatabaseBytes)), nil
+	return true, a.slots.ensureAll(ctx, st, slots)
 }
 
-func describeNeed(n stream.Need) string {
-	text := n.Have
-	if text == "" {
-		text = string(n.State)
+// importerOf returns the node that must take the base backup, and whether it is waiting after a failure.
+func (a *Attacher) importerOf(ctx context.Context) (id string, waits bool) {
+	id = a.cluster.State().Follow.Importer
+	if id == a.cluster.ID() {
+		s := a.current()
+		return id, s.State == StateStopped || s.State == stateWaiting
 	}
-	if n.Want != "" && n.State != stream.Met {
-		text += ", requires " + n.Want
-	}
-	if n.Why != "" && n.State != stream.Met {
-		text += ": " + n.Why
-	}
-	return text
+	p := a.peers.Progress(ctx, a.cluster)[id]
+	return id, p != nil && (p.FollowState == StateStopped || p.FollowState == stateWaiting)
 }
 
-// The levels of a preflight check.
-const (
-	levelOK      = "ok"
-	levelWarning = "warning"
-	LevelError   = "error"
-)
-
-// diskCheck holds the space that is left here against the base backup and the WAL kept in the spool.
-func diskCheck(opt *Options, database int64) Check {
-	c := Check{Name: "disk", Level: levelWarning}
-	space, err := disk.Free(opt.Data)
-	if err != nil || database < 0 {
-		c.Message = "the disk space required for the import is unknown"
-		return c
+// retryImport restarts a failed base backup immediately. It waits up to beginWait for the failure to leave the status,
+// so that the client does not mistake it for a new one.
+func (a *Attacher) retryImport(ctx context.Context) error {
+	id, waits := a.importerOf(ctx)
+	if id == "" || !waits {
+		return nil
 	}
-	free, need := int64(space), database+int64(opt.SpoolKeep)
-	c.Message = fmt.Sprintf("the base backup is %s and the WAL spool holds up to %s; %s free in %s; history grows with the WAL",
-		pg.PrettySize(database), pg.PrettySize(opt.SpoolKeep), pg.PrettySize(free), opt.Data)
-	c.Level = levelOK
-	if free < need { // an estimate: pages are compressed, and WAL comes slowly or fast
-		c.Level, c.Remedy = levelWarning, fmt.Sprintf("free at least %s, or start the node with another --data directory", pg.PrettySize(need-free))
+	to := cmp.Or(a.cluster.Leader(), id)
+	if _, err := a.cluster.Propose(ctx, &command.TakeImport{Importer: to, From: id}); err != nil {
+		return err
 	}
-	return c
+	ctx, cancel := context.WithTimeout(ctx, beginWait)
+	defer cancel()
+	for waits && ctx.Err() == nil {
+		_, waits = a.importerOf(ctx)
+	}
+	return nil
 }

@@ -34,7 +34,7 @@ type world struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 	f       *Follower
-	full    atomic.Bool // the disk of the spool is
+	full    atomic.Bool // writes to the spool fail with ENOSPC
 }
 
 const branch = 1
@@ -111,7 +111,7 @@ func follow(t *testing.T) *world {
 	return w
 }
 
-// imported makes the branch what a base backup leaves that is complete at an LSN.
+// imported fills the page store as a base backup would that is consistent at an LSN.
 func (w *world) imported(at pg.LSN) {
 	w.t.Helper()
 	b, err := w.store.Writer(branch)
@@ -138,7 +138,7 @@ func (w *world) propose(c command.Command) {
 	}
 }
 
-// grow has the primary write so much more WAL, and returns its end.
+// grow writes more WAL on the primary, and returns its end.
 func (w *world) grow(b *waltest.Builder, bytes int) (end pg.LSN) {
 	w.primary.do(func() {
 		for to := b.End() + pg.LSN(bytes); b.End() < to; {
@@ -149,7 +149,7 @@ func (w *world) grow(b *waltest.Builder, bytes int) (end pg.LSN) {
 	return end
 }
 
-// eventually waits until the follower's status is as wanted.
+// eventually waits until the follower's status satisfies a condition.
 func (w *world) eventually(what string, is func(Status) bool) Status {
 	w.t.Helper()
 	tick, late := time.NewTicker(5*time.Millisecond), time.After(time.Minute)
@@ -167,7 +167,7 @@ func (w *world) eventually(what string, is func(Status) bool) Status {
 	}
 }
 
-// reads waits until all up to an LSN can be read, and sees that no more was acknowledged than there is.
+// reads waits until an LSN is readable, and checks that no WAL beyond the primary's end was acknowledged.
 func (w *world) reads(branch uint32, upTo pg.LSN) {
 	w.t.Helper()
 	w.eventually("reading up to "+upTo.String(), func(Status) bool {
@@ -185,7 +185,7 @@ func says(state, text string) func(Status) bool {
 	return func(s Status) bool { return s.State == state && strings.Contains(s.Message, text) }
 }
 
-// Two followers in one process have nothing to do with each other.
+// Two followers in one process share no state.
 func TestFollowersAreIndependent(t *testing.T) {
 	t.Parallel()
 	a, b := follow(t), follow(t)
@@ -196,7 +196,7 @@ func TestFollowersAreIndependent(t *testing.T) {
 	}
 }
 
-// A slot that vanished is made again: the server still has the WAL, or says that it hasn't.
+// A missing slot is recreated.
 func TestSlotGone(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -212,7 +212,7 @@ func TestSlotGone(t *testing.T) {
 	})
 }
 
-// WAL that the primary has removed is a gap where nobody else has it: nothing is passed over.
+// WAL that is available nowhere is never skipped.
 func TestWALGone(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -228,7 +228,7 @@ func TestWALGone(t *testing.T) {
 	}
 }
 
-// A primary that was promoted goes on as a branch of its own, which main is from then on; what was received beyond the switch stays on the old one.
+// A promotion forks a lineage, which becomes main. WAL received beyond the switch point stays on the old lineage.
 func TestAnotherTimeline(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -244,8 +244,8 @@ func TestAnotherTimeline(t *testing.T) {
 	}
 }
 
-// A copy that was restored from an earlier LSN takes the primary's place, then one of the branch that the first copy left. Both are followed, and nothing that only the
-// old timeline had is acknowledged to them. The old primary is refused when it comes back.
+// Two restored copies of the first lineage replace the primary in turn. Both are followed, and WAL of the old timeline
+// is not acknowledged to them. The old primary is rejected when it returns.
 func TestRestoredCopies(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -274,7 +274,7 @@ func TestRestoredCopies(t *testing.T) {
 	w.eventually("the old primary is refused", says(StateStopped, "old primary"))
 }
 
-// A copy whose WAL begins with the next segment, since nobody had the WAL before it any more, is followed all the same: there is nothing in between.
+// A restored copy is followed even if its WAL starts at the next segment because the preceding WAL was gone.
 func TestRestoredCopyWithoutWALBefore(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -300,7 +300,7 @@ func TestRestoredCopyWithoutWALBefore(t *testing.T) {
 	}
 }
 
-// A server that is another one than was attached is refused, and nothing of it is taken.
+// A server with another system identifier is rejected, and none of its WAL is ingested.
 func TestAnotherServer(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -315,7 +315,7 @@ func TestAnotherServer(t *testing.T) {
 	}
 }
 
-// A connection that breaks in the middle of a message costs nothing: what is missing comes again.
+// A connection that breaks within a message loses no WAL.
 func TestTornMessage(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -326,7 +326,7 @@ func TestTornMessage(t *testing.T) {
 	}
 }
 
-// A full disk of the spool stops receiving and nothing else, for as long as it is full. Nothing is acknowledged that is not there.
+// A full spool disk suspends receiving until there is space, and unwritten WAL is not acknowledged.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
 	w := follow(t)

@@ -4,102 +4,45 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
 
-// A history that can't go on stays as it is: a new one begins beside it with a base backup. Where the server is the same, as after it removed WAL that nobody else has,
-// that happens by itself; where it is another, somebody attaches it.
+// This file starts a new history automatically when the primary's WAL has a gap or a new segment size. The old history
+// is kept. Only the leader does this, and only for the same server; any other server must be attached by the user.
 
-// begin has the cluster agree on a new history of a server.
-func (f *Follower) begin(ctx context.Context, to command.Attach, server stream.Server, reason string) error {
-	s := f.cluster.State()
-	if !s.AllKnow(fsm.SeveralFormat) {
-		return StateErrorf("%s: cannot start another history until all nodes run a release that supports multiple histories", reason)
-	}
-	f.mu.Lock()
-	idle := f.idle
-	f.mu.Unlock()
-	if _, err := f.cluster.Propose(ctx, &command.BeginHistory{Attach: to, Timeline: server.Timeline, Reason: reason, Epoch: s.Follow.Epoch}); err != nil {
-		return err
-	}
-	if err := f.Refresh(f.cluster.State()); err != nil {
-		return err
-	}
-	select { // until nothing speaks of the old one any more
-	case <-idle:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.current == StateStopped {
-		f.current, f.message = stateConnecting, ""
-	}
-	return nil
+// historyThrottle limits the rate of automatic new histories. Only the receiving goroutine uses it.
+type historyThrottle struct {
+	last   time.Time
+	streak int // consecutive starts, each within an hour of the previous one
 }
 
-// returns tells whether a server goes on with the history that it had here before another one was followed. The primary then keeps WAL for it from now on.
-// Whether it still has the WAL in between, the receivers see: without that, a new history begins by itself.
-func returns(ctx context.Context, f *Follower, conninfo string, server stream.Server, slots []string) (bool, error) {
-	s := f.cluster.State()
-	b := s.Earlier(server.SystemID, server.Major, server.Timeline)
-	if b == nil || !s.AllKnow(fsm.ReturnFormat) {
-		return false, nil
-	}
-	if have := f.applied(b.Number); server.Position < have {
-		f.Warn(fmt.Sprintf("starting a new history: the server is at %s, but its previous lineage %d extends to %s", server.Position, b.Number, have))
-		return false, nil
-	}
-	st, err := (target{Conninfo: conninfo, Newest: b.Timeline}).of(s, b)
-	if err != nil {
-		return false, err
-	}
-	for _, st.Slot = range slots {
-		if err := f.slots.ensure(ctx, st); err != nil {
-			return false, err
-		}
-	}
-	return true, nil
-}
-
-// automatic is what a follower knows of the histories that it began by itself.
-type automatic struct {
-	last time.Time
-	row  int // one after the other, none an hour behind the one before
-}
-
-// wait is how long until the next one may begin: a server that removes WAL faster than it is received must not be copied over and over.
-func (a *automatic) wait(now time.Time) time.Duration {
-	if a.row == 0 || now.Sub(a.last) > time.Hour {
+// wait returns the delay before the next history may start. A server that removes WAL faster than it is received must
+// not be copied continuously.
+func (a *historyThrottle) wait(now time.Time) time.Duration {
+	if a.streak == 0 || now.Sub(a.last) > time.Hour {
 		return 0
 	}
-	return max(0, a.last.Add(restartWait(manyRestarts+a.row-1)).Sub(now))
+	return max(0, a.last.Add(restartWait(manyRestarts+a.streak-1)).Sub(now))
 }
 
-func (a *automatic) began(now time.Time) {
+func (a *historyThrottle) began(now time.Time) {
 	if now.Sub(a.last) > time.Hour {
-		a.row = 0
+		a.streak = 0
 	}
-	a.last, a.row = now, a.row+1
+	a.last, a.streak = now, a.streak+1
 }
 
-// beginAnew begins a new history of the server that is followed, without being asked. reason is the error that ends the old one; it is returned with why nothing
-// begins, where that is so.
-func (f *feed) beginAnew(ctx context.Context, hole string, reason error) error {
+// restartHistory starts a new history of the current primary. reason is the error that ended the old history, and is
+// wrapped in the result if no new one can start.
+func (f *feed) restartHistory(ctx context.Context, hole string, reason error) error {
 	st := f.st
-	if wait := f.automatic.wait(time.Now()); wait > 0 {
+	if wait := f.throttle.wait(time.Now()); wait > 0 {
 		return fmt.Errorf("%w; a new history was started recently, so the next one starts in %s: "+
 			"increase max_slot_wal_keep_size on the primary, or reduce its write load", reason, wait.Round(time.Second))
 	}
@@ -108,42 +51,40 @@ func (f *feed) beginAnew(ctx context.Context, hole string, reason error) error {
 		return errors.Join(reason, err)
 	}
 	if server.SystemID != st.SystemIdentifier || server.Major != st.Major || server.Timeline < st.Newest {
-		return nextStep(reason)
+		return withAttachHint(reason)
 	}
-	if err := f.room(ctx, st.Conninfo); err != nil {
+	if err := f.checkSpace(ctx, st.Conninfo); err != nil {
 		return fmt.Errorf("%w; could not start a new history: %w", reason, err)
 	}
 	slots, err := f.slots.all()
 	if err != nil {
 		return err
 	}
-	f.Warn(hole + "; starting a new history with a base backup and keeping the old one")
-	// Its own time: this ends the context of whoever follows the old one.
+	f.status.warn(hole + "; starting a new history with a base backup and keeping the old one")
+	// The command cancels ctx when it is applied, so it needs its own context.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
 	defer cancel()
 	_, err = f.cluster.Propose(ctx, &command.BeginHistory{
-		Attach: command.Attach{
-			Conninfo: st.Conninfo, Primary: where, SystemIdentifier: server.SystemID, Major: server.Major, WALSegmentSize: uint32(server.SegmentSize), Importer: f.cluster.ID(), Slots: slots,
-		},
+		Attach:   attachCommand(st.Conninfo, where, server, f.cluster.ID(), slots),
 		Timeline: server.Timeline, Reason: hole, Epoch: f.cluster.State().Follow.Epoch,
 	})
 	var refused *cluster.RejectedError
 	if err == nil {
-		f.automatic.began(time.Now())
+		f.throttle.began(time.Now())
 	} else if !errors.As(err, &refused) {
 		return errors.Join(reason, err)
 	}
 	return nil
 }
 
-// room refuses a base backup that does not fit beside what there is.
-func (f *feed) room(ctx context.Context, conninfo string) error {
+// checkSpace fails if another base backup would exceed the free disk space or the disk budget.
+func (f *feed) checkSpace(ctx context.Context, conninfo string) error {
 	plan, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: f.opt.SlotOwner, Node: f.opt.Node})
 	if err != nil {
 		return err
 	}
 	need := plan.DatabaseBytes
-	if need < 0 { // the role may not ask
+	if need < 0 { // the role may not read the database sizes
 		need = int64(f.store.Stats().DiskBytes)
 	}
 	free, err := disk.Free(f.opt.Data)
@@ -165,8 +106,8 @@ func (f *feed) room(ctx context.Context, conninfo string) error {
 	return err
 }
 
-// nextStep adds to the refusal of a server what can be done.
-func nextStep(err error) error {
+// withAttachHint adds the applicable attach command to the error for a rejected server.
+func withAttachHint(err error) error {
 	for _, other := range []error{stream.ErrSystem, stream.ErrMajor, stream.ErrSegment} {
 		if errors.Is(err, other) {
 			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
@@ -179,45 +120,4 @@ func nextStep(err error) error {
 		}
 	}
 	return err
-}
-
-// placePrefix begins the names of the directories in the spool that have the WAL of one history each. That of the first one is in the spool itself.
-const placePrefix = "history-"
-
-// spool is where in the spool the WAL of a state's history is.
-func (s target) spool(dir string) string { return SpoolDir(dir, s.Place) }
-
-// SpoolDir is where in a spool the WAL of a history is.
-func SpoolDir(spool string, place uint32) string {
-	if place == 0 {
-		return spool
-	}
-	return filepath.Join(spool, placePrefix+strconv.FormatUint(uint64(place), 10))
-}
-
-// dropSpools removes the WAL of histories that the cluster no longer has.
-func dropSpools(spool string, s *cluster.State) error {
-	if len(s.Branches) == 0 {
-		return os.RemoveAll(spool)
-	}
-	if !s.Follow.Several {
-		return nil
-	}
-	entries, err := os.ReadDir(spool)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	var errs []error
-	for _, e := range entries {
-		place := uint64(0)
-		if number, ok := strings.CutPrefix(e.Name(), placePrefix); ok {
-			if place, err = strconv.ParseUint(number, 10, 32); err != nil {
-				continue
-			}
-		}
-		if !slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.System != nil && b.System.Place == uint32(place) }) {
-			errs = append(errs, os.RemoveAll(filepath.Join(spool, e.Name())))
-		}
-	}
-	return errors.Join(append(errs, err)...)
 }

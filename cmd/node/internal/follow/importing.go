@@ -18,7 +18,22 @@ import (
 	"everpage/wal/stream"
 )
 
-// pendingImport is a base backup whose pages are in the store, and which waits for the checkpoint record that it began with.
+// This file imports base backups. Each attempt gets a new lineage number, so the remains of one are never mistaken for
+// another. An import is flushed before it is announced, and a stale lineage is dropped only after a read barrier.
+//
+// Run calls imports.run and dropStale sequentially and while no spool is open, so they need no lock.
+
+// imports creates lineages in the page store, from a base backup or from a peer, and drops stale ones.
+type imports struct {
+	env
+	control   *control
+	status    *reporter
+	slots     *Slots
+	announced func()       // called when a base backup has become main
+	restarts  atomic.Int32 // consecutive base backups that had to be discarded
+}
+
+// pendingImport is a base backup whose pages are stored, but whose starting checkpoint record has not been read yet.
 type pendingImport struct {
 	im         *importer.Importer
 	start, end pg.LSN
@@ -29,40 +44,38 @@ type pendingImport struct {
 func (p *pendingImport) close() {
 	if p != nil && p.closed.CompareAndSwap(false, true) {
 		p.im.Close()
-		p.im = nil // p lives as long as the branch is followed
+		p.im = nil // free its memory: p lives as long as the lineage is followed
 	}
 }
 
-// backupName is the application_name of a base backup's connections. It is not the node's: where synchronous_standby_names lists the node, a backup
-// must not count as a standby.
+// backupName is the application_name of a base backup. It differs from the node's name, so that the backup never counts
+// as a synchronous standby.
 const backupName = "everpage base backup"
 
-// errTooLate says that a base backup is of no use: it can't become consistent.
-var errTooLate = errors.New("the primary removed WAL required by the base backup before it was received")
+// errBackupWALRemoved means that a base backup can never become consistent.
+var errBackupWALRemoved = errors.New("the primary removed WAL required by the base backup before it was received")
 
-// needsImport tells whether the branch has no complete import.
+// needsImport reports whether a lineage lacks a complete import.
 func needsImport(store *chunk.Store, branch uint32) bool {
 	p, ok := store.Progress(branch)
 	return !ok || importer.Unfinished(p.Note)
 }
 
-// runImport takes one base backup into the store. What an interrupted one left is dropped first.
-func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingImport, err error) {
-	f.set(stateImporting, "")
-	f.use(0)
-	for _, b := range f.store.Branches() { // of an import that was interrupted
-		if b == st.Branch && needsImport(f.store, b) {
-			if err := f.store.DropBranch(b); err != nil {
-				return nil, err
-			}
-		}
-	}
-	if !st.Several {
-		if err := os.RemoveAll(f.opt.Spool); err != nil {
+// run imports a base backup, and points st at its new lineage. It first drops the remains of an interrupted import.
+func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, err error) {
+	m.status.set(stateImporting, "")
+	m.control.use(0)
+	if slices.Contains(m.store.Branches(), st.Branch) && needsImport(m.store, st.Branch) {
+		if err := m.store.DropBranch(st.Branch); err != nil {
 			return nil, err
 		}
 	}
-	if err := f.slots.ensure(ctx, *st); err != nil {
+	if !st.Several {
+		if err := os.RemoveAll(m.opt.Spool); err != nil {
+			return nil, err
+		}
+	}
+	if err := m.slots.ensure(ctx, *st); err != nil {
 		return nil, err
 	}
 	conn, err := stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, st.identity())
@@ -76,26 +89,24 @@ func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingI
 		}
 	}()
 	result, err := stream.Backup(ctx, conn, stream.BackupOptions{
-		Label:         "everpage " + f.opt.SlotOwner + " " + st.Node,
-		SkipChecksums: true, // the importer checks, and goes on with the pages that are right
-		Warn:          f.Warn,
+		Label:         "everpage " + m.opt.SlotOwner + " " + st.Node,
+		SkipChecksums: true, // the importer verifies them, and continues after a corrupt page
+		Warn:          m.status.warn,
 		Progress: func(done, total int64) {
-			f.mu.Lock()
-			f.imported, f.importTotal = done, total
-			f.mu.Unlock()
+			m.status.update(func(s *Status) { s.ImportDone, s.ImportTotal = done, total })
 		},
 		Begin: func(b stream.BackupStart) error {
-			if err := f.adopt(ctx, st, b); err != nil {
+			if err := m.adopt(ctx, st, b); err != nil {
 				return err
 			}
 			var err error
-			im, err = importer.New(f.store, importer.Options{
+			im, err = importer.New(m.store, importer.Options{
 				Branch: st.Branch, Major: b.Server.Major, Start: b.Start, DataChecksums: b.Server.DataChecksums,
 			})
 			if err != nil {
 				return err
 			}
-			f.log.Info("starting base backup", "start", b.Start, "timeline", b.Timeline, "bytes", b.Total)
+			m.log.Info("starting base backup", "start", b.Start, "timeline", b.Timeline, "bytes", b.Total)
 			return im.Tablespaces(b.Tablespaces)
 		},
 	}, func(file stream.BackupFile) error { return im.File(file) })
@@ -106,14 +117,14 @@ func (f *Follower) runImport(ctx context.Context, st *target) (pending *pendingI
 		return nil, err
 	}
 	for _, d := range im.Damaged {
-		f.Warn(d + ": the page has a wrong checksum on the primary; it cannot be read until WAL replaces it")
+		m.status.warn(d + ": the page has a wrong checksum on the primary; it cannot be read until WAL replaces it")
 	}
-	f.log.Info("base backup imported", "start", result.Start, "end", result.End, "files", result.Files, "bytes", result.Bytes)
+	m.log.Info("base backup imported", "start", result.Start, "end", result.End, "files", result.Files, "bytes", result.Bytes)
 	return &pendingImport{im: im, start: result.Start, end: result.End, checkpoint: result.Label.Checkpoint}, nil
 }
 
-// adopt records what the backup's server is, before anything of it is stored.
-func (f *Follower) adopt(ctx context.Context, st *target, b stream.BackupStart) error {
+// adopt verifies the backup's server and registers a lineage for it, before any page is stored.
+func (m *imports) adopt(ctx context.Context, st *target, b stream.BackupStart) error {
 	history := wal.History{Timeline: b.Timeline}
 	if b.Timeline > 1 {
 		c, err := stream.ConnectOne(ctx, st.Conninfo, stream.Replication, backupName, stream.ServerIdentity{SystemID: b.Server.SystemID, Timeline: b.Timeline})
@@ -131,13 +142,12 @@ func (f *Follower) adopt(ctx context.Context, st *target, b stream.BackupStart) 
 	if st.Major != b.Server.Major || st.WALSegmentSize != uint32(b.Server.SegmentSize) {
 		return fmt.Errorf("%w: it is PostgreSQL %d with %d-byte WAL segments, but PostgreSQL %d with %d-byte segments was attached", stream.ErrMajor, b.Server.Major, b.Server.SegmentSize, st.Major, st.WALSegmentSize)
 	}
-	// Every import has a branch of its own, so that nobody takes the remains of one for another.
-	// Behind a hole the old one is main until this one can be read.
-	cmd := &command.SetBranch{Timeline: b.Timeline, Start: b.Start, Importer: f.cluster.ID(), Main: !st.Imported}
+	// An existing history remains main until the new one is readable.
+	cmd := &command.SetBranch{Timeline: b.Timeline, Start: b.Start, Importer: m.cluster.ID(), Main: !st.Imported}
 	if b.Timeline > 1 {
 		cmd.History = history.Format()
 	}
-	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, cmd)
+	number, err := cluster.ProposeFor[uint32](ctx, m.cluster, cmd)
 	if err != nil {
 		return err
 	}
@@ -146,75 +156,71 @@ func (f *Follower) adopt(ctx context.Context, st *target, b stream.BackupStart) 
 	if st.Several {
 		st.Place = number
 	}
-	f.use(number)
-	return f.dropStale(ctx) // of an attempt that failed
+	m.control.use(number)
+	return m.dropStale(ctx) // the lineages of failed attempts
 }
 
-// announceImport tells the cluster that the base backup is complete and consistent: from now on other nodes may have copies of it.
-func (f *feed) announceImport(ctx context.Context) error {
-	if err := f.store.Flush(); err != nil {
+// announce tells the cluster that the base backup is complete and consistent, which allows other nodes to copy it.
+func (m *imports) announce(ctx context.Context, st target) error {
+	if err := m.store.Flush(); err != nil {
 		return err
 	}
-	f.restarts.Store(0)
-	cmd := &command.SetBranch{Number: f.st.Branch, Timeline: f.st.Timeline, Start: f.st.Start, Importer: f.cluster.ID(), Imported: true, Main: true}
-	if f.st.Timeline > 1 {
-		cmd.History = f.st.History.Format()
+	m.restarts.Store(0)
+	cmd := &command.SetBranch{Number: st.Branch, Timeline: st.Timeline, Start: st.Start, Importer: m.cluster.ID(), Imported: true, Main: true}
+	if st.Timeline > 1 {
+		cmd.History = st.History.Format()
 	}
-	if _, err := f.cluster.Propose(ctx, cmd); err != nil {
+	if _, err := m.cluster.Propose(ctx, cmd); err != nil {
 		return err
 	}
-	if err := f.Refresh(f.cluster.State()); err != nil {
+	if err := m.control.refresh(m.cluster.State()); err != nil {
 		return err
 	}
-	f.Config.want()
+	m.announced()
 	return nil
 }
 
-// awaitImport waits while another node takes the base backup.
-func (f *Follower) awaitImport(ctx context.Context, st target) error {
+// await blocks while another node takes the base backup.
+func (m *imports) await(ctx context.Context, st target) error {
 	who := "another node"
-	if n := f.cluster.State().Node(st.Importer); n != nil {
+	if n := m.cluster.State().Node(st.Importer); n != nil {
 		who = "node " + n.Name
 	}
-	f.set(stateWaiting, who+" is taking the base backup")
-	<-ctx.Done() // the state changes when it has
+	m.status.set(stateWaiting, who+" is taking the base backup")
+	<-ctx.Done() // its announcement ends the round
 	return context.Cause(ctx)
 }
 
-// dropStale removes branches that the cluster no longer has: a number is never given again.
-func (f *Follower) dropStale(ctx context.Context) error {
+// dropStale removes the lineages and spools that the cluster no longer has. Lineage numbers are never reused.
+func (m *imports) dropStale(ctx context.Context) error {
 	stale := func(s *cluster.State) []uint32 {
-		return slices.DeleteFunc(f.store.Branches(), func(b uint32) bool {
+		return slices.DeleteFunc(m.store.Branches(), func(b uint32) bool {
 			return slices.ContainsFunc(s.Branches, func(x fsm.Branch) bool { return x.Number == b })
 		})
 	}
-	f.dropping.Lock()
-	defer f.dropping.Unlock()
-	if len(stale(f.cluster.State())) == 0 {
-		return dropSpools(f.opt.Spool, f.cluster.State())
+	if len(stale(m.cluster.State())) == 0 {
+		return dropSpools(m.opt.Spool, m.cluster.State())
 	}
-	if err := f.cluster.ReadBarrier(ctx); err != nil { // what this node knew last may be old
+	if err := m.cluster.ReadBarrier(ctx); err != nil { // the local cluster state may be stale
 		return err
 	}
-	s := f.cluster.State()
-	for _, b := range slices.Backward(stale(s)) { // a branch after those that forked off it
-		f.log.Info("removed history that was deleted from the cluster", "branch", b)
-		if err := f.store.DropBranch(b); err != nil {
+	s := m.cluster.State()
+	for _, b := range slices.Backward(stale(s)) { // children first
+		m.log.Info("removed history that was deleted from the cluster", "branch", b)
+		if err := m.store.DropBranch(b); err != nil {
 			return err
 		}
 	}
 	if len(s.Branches) == 0 {
-		f.mu.Lock()
-		f.imported, f.importTotal, f.warnings = 0, 0, nil
-		f.mu.Unlock()
+		m.status.update(func(s *Status) { s.ImportDone, s.ImportTotal, s.Warnings = 0, 0, nil })
 	}
-	return dropSpools(f.opt.Spool, s)
+	return dropSpools(m.opt.Spool, s)
 }
 
-// finishImport waits for the checkpoint record that the backup began with: the control state starts from it.
-func (f *feed) finishImport(ctx context.Context, p *pendingImport) error {
+// finishImport waits for the backup's starting checkpoint record, and initializes the control state from it.
+func (w *lineageWAL) finishImport(ctx context.Context, p *pendingImport) error {
 	defer p.close()
-	r, err := f.reader()
+	r, err := w.reader()
 	if err != nil {
 		return err
 	}
@@ -222,7 +228,7 @@ func (f *feed) finishImport(ctx context.Context, p *pendingImport) error {
 	for {
 		rec, err := r.Next()
 		if errors.Is(err, wal.ErrMore) {
-			if err := f.spool.WaitDurable(ctx, max(r.Received(), p.checkpoint)); err != nil {
+			if err := w.spool.WaitDurable(ctx, max(r.Received(), p.checkpoint)); err != nil {
 				return err
 			}
 			continue
@@ -237,6 +243,6 @@ func (f *feed) finishImport(ctx context.Context, p *pendingImport) error {
 		if err := p.im.Finish(p.checkpoint, body, p.end); err != nil {
 			return err
 		}
-		return f.store.Flush() // a crash from here on needs no other base backup
+		return w.store.Flush() // after this, a crash does not require another base backup
 	}
 }

@@ -4,97 +4,123 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
-// errIngest marks WAL that can't be ingested, whatever is tried.
+// This file moves WAL from the spool into the page store, and trims the spool. Only durable WAL is ingested. WAL is
+// trimmed only once it is durable in the page store and neither the archive nor a pending replay needs it.
+//
+// meter.mu is a leaf lock.
+
+// errIngest marks an ingest failure that retrying is not expected to fix.
 var errIngest = errors.New("could not ingest WAL")
 
-// ingest feeds the store from the spool until ctx ends or something fails. A pending import is finished first, as soon as its checkpoint record is there.
-func (f *feed) ingest(ctx context.Context, pending *pendingImport) error {
+// ingester ingests the lineage that is being followed. Its statistics outlive each connection.
+type ingester struct {
+	announce func(context.Context, target) error // called when a base backup becomes consistent
+	unredone unredone
+	records  atomic.Uint64
+	rate     meter
+}
+
+// run finishes a pending import, then ingests the spool until ctx ends or an error occurs. It calls notify after each
+// batch.
+func (in *ingester) run(ctx context.Context, w *lineageWAL, pending *pendingImport, notify func()) error {
 	if pending != nil {
-		if err := f.finishImport(ctx, pending); err != nil {
+		if err := w.finishImport(ctx, pending); err != nil {
 			return err
 		}
 	}
 	for {
-		err := f.ingestFrom(ctx)
+		err := in.ingest(ctx, w, notify)
 		if !errors.Is(err, chunk.ErrFull) {
 			return err
 		}
-		// The disk is full or fails, which status tells as long as it lasts. What is stored is still read; the WAL waits in the spool.
-		f.log.Error("could not write to the page store", "error", err)
-		select {
-		case <-ctx.Done():
+		// The disk is full or failing, which Status reports. Reads continue, and the WAL accumulates in the spool.
+		w.log.Error("could not write to the page store", "error", err)
+		if retry.Sleep(ctx, time.Second) != nil {
 			return context.Cause(ctx)
-		case <-time.After(time.Second):
 		}
 	}
 }
 
-func (f *feed) ingestFrom(ctx context.Context) error {
-	p, err := ingest.Open(f.store, ingest.Options{Branch: f.st.Branch, Major: f.st.Major, Unredone: f.unredone.add, Sample: f.unredone.sample(ctx, f.store, f.st.Branch)})
+func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) error {
+	p, err := ingest.Open(w.store, ingest.Options{Branch: w.st.Branch, Major: w.st.Major, Unredone: in.unredone.add, Sample: in.unredone.sample(ctx, w.store, w.st.Branch)})
 	if err != nil {
 		return err
 	}
 	defer p.Close()
-	r, err := f.reader()
+	r, err := w.reader()
 	if err != nil {
 		return err
 	}
-	r.Seek(max(p.Progress().Resume, f.st.Begin))
-	last, records, announced := p.Progress().Readable, uint64(0), f.st.Imported
+	r.Seek(max(p.Progress().Resume, w.st.Begin))
+	last, records, announced := p.Progress().Readable, uint64(0), w.st.Imported
 	for {
 		if err := p.Drain(ctx, r); err != nil {
 			if ctx.Err() != nil || errors.Is(err, chunk.ErrFull) || errors.Is(err, wal.ErrSpoolClosed) {
 				return err
 			}
 			if errors.Is(err, ingest.ErrRestartImport) {
-				f.log.Warn("restarting the base backup", "reason", err)
+				w.log.Warn("restarting the base backup", "reason", err)
 				p.Close()
-				return errors.Join(err, f.store.DropBranch(f.st.Branch))
+				return errors.Join(err, w.store.DropBranch(w.st.Branch))
 			}
 			return fmt.Errorf("%w: %w", errIngest, err)
 		}
 		now := p.Progress().Readable
-		f.rate.add(uint64(now - last))
-		f.records.Add(p.Records - records)
+		in.rate.add(uint64(now - last))
+		in.records.Add(p.Records - records)
 		last, records = now, p.Records
-		f.receiver.Notify()
+		notify()
 		if !announced && p.Progress().Consistent != 0 {
-			if err := f.announceImport(ctx); err != nil {
+			if err := in.announce(ctx, w.st); err != nil {
 				return err
 			}
 			announced = true
 		}
-		if f.st.Until != 0 && now >= f.st.Until {
-			return errReached
+		if w.st.Until != 0 && now >= w.st.Until {
+			return errSwitchPoint
 		}
-		if err := f.spool.WaitDurable(ctx, r.Received()); err != nil {
+		if err := w.spool.WaitDurable(ctx, r.Received()); err != nil {
 			return err
 		}
 	}
 }
 
-// reader reads what is durable only: the store must never be ahead of its own log.
-func (f *feed) reader() (*wal.Reader, error) {
-	return wal.NewReader(f.spool.DurableWAL(), wal.ReaderOptions{
-		SegmentSize: wal.SegmentSize(f.st.WALSegmentSize), Major: f.st.Major, SystemID: f.st.SystemIdentifier, History: &f.st.History, Growing: true,
-	})
+// ingestTail ingests the WAL that is in the spool now.
+func (w *lineageWAL) ingestTail(ctx context.Context) error {
+	if p, ok := w.store.Progress(w.st.Branch); !ok || w.spool.Durable() <= p.Resume {
+		return nil
+	}
+	p, err := ingest.Open(w.store, ingest.Options{Branch: w.st.Branch, Major: w.st.Major})
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	r, err := w.reader()
+	if err != nil {
+		return err
+	}
+	r.Seek(max(p.Progress().Resume, w.st.Begin))
+	return p.Drain(ctx, r)
 }
 
-// flushEvery is how often the store and the spool are looked after.
+// flushEvery is the interval of flushAndTrim.
 const flushEvery = 10 * time.Second
 
-// flushAndTrim makes the store durable while nothing is written, since a run in memory leaves it by itself only when it is full, and removes WAL that the store has
-// made durable from the spool, but for its part of Options.SpoolKeep.
-func (f *feed) flushAndTrim(ctx context.Context) error {
-	tick := time.NewTicker(f.opt.Duties.Scale(flushEvery))
+// flushAndTrim flushes the page store when ingest is idle, because a memtable is otherwise flushed only when it is
+// full. It also trims the spool, retaining this source's share of Options.SpoolKeep.
+func (w *lineageWAL) flushAndTrim(ctx context.Context, limit func(branch uint32) pg.LSN) error {
+	tick := time.NewTicker(w.opt.Duties.Scale(flushEvery))
 	defer tick.Stop()
 	var seen pg.LSN
 	for {
@@ -103,29 +129,61 @@ func (f *feed) flushAndTrim(ctx context.Context) error {
 			return context.Cause(ctx)
 		case <-tick.C:
 		}
-		progress, ok := f.store.Progress(f.st.Branch)
+		progress, ok := w.store.Progress(w.st.Branch)
 		if !ok || progress.Consistent == 0 {
 			continue
 		}
-		durable, _ := f.store.Durable(f.st.Branch)
+		durable, _ := w.store.Durable(w.st.Branch)
 		if progress.Resume == seen && durable.Resume < seen {
-			if err := f.store.Flush(); err != nil {
-				f.log.Error("could not write to the page store", "error", err) // status tells as long as it lasts
+			if err := w.store.Flush(); err != nil {
+				w.log.Error("could not write to the page store", "error", err) // Status reports it too
 				continue
 			}
-			durable, _ = f.store.Durable(f.st.Branch)
+			durable, _ = w.store.Durable(w.st.Branch)
 		}
 		seen = progress.Resume
-		done := min(durable.Resume, f.archived())
+		done := min(durable.Resume, limit(w.st.Branch))
 		if from, held := progress.RereadFrom(); held {
 			done = min(done, from)
 		}
-		keep := pg.LSN(f.opt.spoolKeep())
+		keep := pg.LSN(w.opt.spoolKeep())
 		if done <= keep {
 			continue
 		}
-		if _, err := f.spool.Trim(done - keep); err != nil {
+		if _, err := w.spool.Trim(done - keep); err != nil {
 			return err
 		}
 	}
+}
+
+// meter measures a rate in bytes per second.
+type meter struct {
+	mu    sync.Mutex
+	since time.Time
+	bytes float64
+	rate  float64
+}
+
+const meterPeriod = 2 * time.Second
+
+func (m *meter) add(n uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	if m.since.IsZero() {
+		m.since = now
+	}
+	m.bytes += float64(n)
+	if d := now.Sub(m.since); d >= meterPeriod {
+		m.rate, m.bytes, m.since = m.bytes/d.Seconds(), 0, now
+	}
+}
+
+func (m *meter) perSecond() float64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if d := time.Since(m.since); !m.since.IsZero() && d >= 2*meterPeriod {
+		return m.bytes / d.Seconds()
+	}
+	return m.rate
 }

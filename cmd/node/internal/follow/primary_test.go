@@ -16,7 +16,7 @@ import (
 	"everpage/wal/waltest"
 )
 
-// primary is a server that speaks as much of the replication protocol as following needs, and does what a test has it do.
+// primary is a scriptable server that implements the part of the replication protocol that a follower uses.
 type primary struct {
 	t    *testing.T
 	l    net.Listener
@@ -25,18 +25,18 @@ type primary struct {
 	mu        sync.Mutex
 	grown     *sync.Cond
 	system    uint64
-	history   wal.History // of the timeline that it is on
+	history   wal.History // of the current timeline
 	timelines map[pg.TimelineID]*waltest.Builder
 	limit     pg.LSN            // WAL is sent up to here; 0: all of it
-	removed   pg.LSN            // WAL before is gone
-	slots     map[string]bool   // there
-	cut       int               // the next message of WAL ends after so many bytes, and with it the connection; 0: none does
-	conns     map[net.Conn]bool // open ones
-	flushed   pg.LSN            // as acknowledged last
+	removed   pg.LSN            // earlier WAL has been removed
+	slots     map[string]bool   // existing slots
+	cut       int               // if not 0, the connection breaks after this many bytes of the next WAL message
+	conns     map[net.Conn]bool // open connections
+	flushed   pg.LSN            // last acknowledged LSN
 	asked     map[string]int    // commands, by their first word
 }
 
-// newPrimary has the WAL of timeline 1 and no slots.
+// newPrimary starts a server on timeline 1, without slots.
 func newPrimary(t *testing.T, w *waltest.Builder) *primary {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -74,7 +74,7 @@ func (p *primary) conninfo() string {
 	return fmt.Sprintf("host=127.0.0.1 port=%d user=postgres sslmode=disable", p.l.Addr().(*net.TCPAddr).Port)
 }
 
-// do changes what the primary has.
+// do changes the server's state under its lock.
 func (p *primary) do(fn func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -85,7 +85,7 @@ func (p *primary) do(fn func()) {
 // disconnect breaks all connections.
 func (p *primary) disconnect() { p.do(p.drop) }
 
-// drop breaks all connections, and hears nothing of what is under way on them. The caller holds mu.
+// drop closes all connections and ignores their in-flight messages. The caller holds mu.
 func (p *primary) drop() {
 	for c := range p.conns {
 		c.Close()
@@ -94,24 +94,24 @@ func (p *primary) drop() {
 	p.flushed = 0
 }
 
-// become puts another server in this one's place: it was told nothing of what the first one's connections were. The caller holds mu.
+// become replaces the server with one that has received no acknowledgements. The caller holds mu.
 func (p *primary) become(h wal.History) {
 	p.drop()
 	p.history = h
 }
 
-// promote makes the primary a standby that was promoted at the end of its WAL, and gives that of the new timeline.
+// promote switches to a new timeline at the end of the WAL, and returns that timeline's builder.
 func (p *primary) promote() *waltest.Builder {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	old := p.timelines[p.history.Timeline]
 	next := old.Clone()
-	old.Filler(100) // makes the one's bytes others than the other's from here on
+	old.Filler(100) // makes the timelines diverge
 	p.leave(p.history, p.history.Timeline+1, next)
 	return next
 }
 
-// leave puts the server on a new timeline that left one with this history where the WAL so far ends.
+// leave switches to a new timeline, which forks from the given history at the end of the given WAL.
 func (p *primary) leave(h wal.History, tli pg.TimelineID, next *waltest.Builder) {
 	next.Promote(tli)
 	p.become(wal.History{Timeline: tli, Parents: append(slices.Clone(h.Parents), wal.HistoryEntry{Timeline: h.Timeline, Switch: next.End()})})
@@ -209,7 +209,7 @@ func (p *primary) answer(command []string) (row []any, refused *pgproto3.ErrorRe
 	return nil, refusal("0A000", "this server does not know %v", command)
 }
 
-// end is up to where WAL of a timeline is sent. The caller holds mu.
+// end returns the LSN up to which a timeline is sent. The caller holds mu.
 func (p *primary) end(tli pg.TimelineID) pg.LSN {
 	end := p.timelines[tli].End()
 	if at, _, switched := p.history.SwitchFrom(tli); switched {
@@ -221,7 +221,8 @@ func (p *primary) end(tli pg.TimelineID) pg.LSN {
 	return end
 }
 
-// replicate streams: START_REPLICATION [SLOT name] PHYSICAL lsn TIMELINE tli. It returns false when the connection is gone.
+// replicate streams: START_REPLICATION [SLOT name] PHYSICAL lsn TIMELINE tli. It returns false when the connection is
+// gone.
 func (p *primary) replicate(c net.Conn, b *pgproto3.Backend, command []string) bool {
 	if command[1] == "SLOT" {
 		name := command[2]
@@ -251,7 +252,7 @@ func (p *primary) replicate(c net.Conn, b *pgproto3.Backend, command []string) b
 	if b.Flush() != nil {
 		return false
 	}
-	// Whoever follows says how far it is, and ends the copy when the timeline has.
+	// The client sends status updates, and ends the copy at the end of the timeline.
 	ended := make(chan bool, 1)
 	p.done.Go(func() { ended <- p.hear(c, b) })
 	if !p.send(c, at, tli) {
@@ -286,7 +287,7 @@ func (p *primary) hear(c net.Conn, b *pgproto3.Backend) bool {
 						return
 					}
 					p.flushed = pg.LSN(binary.BigEndian.Uint64(msg.Data[9:]))
-					// The server would take commits for durable that nobody has.
+					// A real server would treat commits as replicated that no node has.
 					if end := p.timelines[p.history.Timeline].End(); p.flushed > end {
 						p.t.Errorf("%s is acknowledged, the WAL of timeline %d ends at %s", p.flushed, p.history.Timeline, end)
 					}

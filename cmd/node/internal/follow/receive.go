@@ -5,32 +5,47 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"everpage/backup/archive"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
-	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
+// This file receives WAL from the primary or from peers, and handles the errors of streaming. WAL is never skipped: a
+// gap is filled from elsewhere, or the lineage is copied or imported again. A node that streams from peers drops its
+// slot only after it has caught up with one of them.
+
 const (
-	// exchangeEvery is how often nodes ask each other for WAL while the primary sends none.
+	// exchangeEvery is the interval at which nodes poll each other for WAL while the primary sends none.
 	exchangeEvery = time.Second
-	// slotsEvery is how often a node tries to drop the slot that it does not need.
+	// slotsEvery is the interval between attempts to drop an unneeded slot.
 	slotsEvery = 5 * time.Second
 )
 
-// receiveOrFetch fills the spool: from the primary, or, where enough nodes do that already, from one of them. While the primary is away nodes exchange what
-// they have, so that all come as far as the furthest of them.
+// feed receives the WAL of one lineage into its spool.
+type feed struct {
+	*lineageWAL
+	receiver *stream.Receiver
+	control  *control
+	status   *reporter
+	slots    *Slots
+	host     *host.Host
+	throttle *historyThrottle
+}
+
+// receiveOrFetch fills the spool from the primary, or from a peer if enough nodes already stream from the primary.
+// While the primary is down, the nodes exchange WAL until all have the same.
 func (f *feed) receiveOrFetch(ctx context.Context) error {
 	if f.spool.Written() == 0 && len(peer.Others(f.cluster)) > 0 && f.st.Imported {
-		// The slot may have been made a little behind the LSN at which the branch was copied.
+		// The slot may start slightly after the LSN at which the lineage was copied.
 		if err := f.fill(ctx); err != nil {
 			f.log.Debug("not all nodes have the WAL before the slot", "error", err)
 		}
@@ -38,11 +53,11 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		for ctx.Err() == nil {
-			if f.direct() || f.st.Until != 0 {
-				if err := f.receiveWhile(ctx); err != nil {
+			if f.host.StreamsDirectly() || f.st.Until != 0 {
+				if err := f.receiveDirectly(ctx); err != nil {
 					return err
 				}
-			} else if err := f.fetchWhile(ctx); err != nil {
+			} else if err := f.fetchFromPeers(ctx); err != nil {
 				return err
 			}
 		}
@@ -52,47 +67,42 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 	return g.Wait()
 }
 
-// direct tells whether this node receives from the primary itself.
-func (f *feed) direct() bool {
-	return streamsDirectly(f.Follower, f.cluster.State(), f.cluster.ID()) || f.Host.needed.Load()
-}
-
-// directAt tells the same of the node at an address.
+// directAt reports whether the node at an address is chosen to stream from the primary.
 func (f *feed) directAt(address string) bool {
 	s := f.cluster.State()
 	return slices.ContainsFunc(s.Nodes, func(n fsm.Node) bool {
-		return f.cluster.PageAddress(n.ID) == address && streamsDirectly(f.Follower, s, n.ID)
+		return f.cluster.PageAddress(n.ID) == address && f.host.Chosen(s, n.ID)
 	})
 }
 
-// watchDirect ends ctx when the node's way of receiving changes. A stream that commits need is not ended.
+// watchDirect returns a context that is canceled when the node should switch between the primary and its peers. It
+// never ends a stream that commits need.
 func (f *feed) watchDirect(ctx context.Context, direct bool) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		tick := retry.NewTicker(exchangeEvery)
-		defer tick.Stop()
-		for f.direct() == direct || direct && f.Host.mayStopStreaming(ctx) != nil {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-			}
-		}
-		cancel()
-	}()
-	return ctx, func() { cancel(); <-done }
+	return cancelUnless(ctx, exchangeEvery, func(ctx context.Context) bool {
+		return f.host.StreamsDirectly() == direct || direct && f.host.MayStopStreaming(ctx) != nil
+	})
 }
 
-// receiveWhile receives from the primary for as long as this node is to.
-func (f *feed) receiveWhile(ctx context.Context) error {
-	if f.st.Until != 0 { // the rest of a timeline that was left: whoever has it will do
+// cancelUnless polls a condition, and cancels the returned context once it is false. The caller must call stop.
+func cancelUnless(ctx context.Context, every time.Duration, holds func(context.Context) bool) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		for holds(ctx) && retry.Sleep(ctx, retry.UntilTick(every)) == nil {
+		}
+		cancel()
+	})
+	return ctx, func() { cancel(); polling.Wait() }
+}
+
+// receiveDirectly streams from the primary as long as this node should.
+func (f *feed) receiveDirectly(ctx context.Context) error {
+	if f.st.Until != 0 { // every node may stream the rest of an old timeline
 		return f.receive(ctx)
 	}
-	f.Host.streaming.Add(1)
-	defer f.Host.streaming.Add(-1)
-	if !f.direct() { // it was retired before it was counted
+	f.host.Streams.Add(1)
+	defer f.host.Streams.Add(-1)
+	if !f.host.StreamsDirectly() { // the host was retired before the increment
 		return nil
 	}
 	watched, stop := f.watchDirect(ctx, true)
@@ -104,8 +114,8 @@ func (f *feed) receiveWhile(ctx context.Context) error {
 	return err
 }
 
-// fetchWhile takes WAL from other nodes for as long as this one is to.
-func (f *feed) fetchWhile(ctx context.Context) error {
+// fetchFromPeers streams from peers until this node should stream from the primary.
+func (f *feed) fetchFromPeers(ctx context.Context) error {
 	watched, stop := f.watchDirect(ctx, false)
 	defer stop()
 	var slot errgroup.Group
@@ -113,13 +123,13 @@ func (f *feed) fetchWhile(ctx context.Context) error {
 	caughtUp := false
 	for watched.Err() == nil {
 		for _, address := range peer.Others(f.cluster) {
-			f.set(StateStreaming, "from node "+address)
+			f.status.set(StateStreaming, "from node "+address)
 			err := f.fillFrom(watched, address, false)
 			if err == nil && !caughtUp {
 				caughtUp = true
-				slot.Go(func() error { f.giveUpSlot(watched); return nil })
+				slot.Go(func() error { f.dropOwnSlot(watched); return nil })
 			}
-			if err == nil && f.directAt(address) { // two others could wait for each other
+			if err == nil && f.directAt(address) { // two indirect nodes could wait for each other
 				err = f.fillFrom(watched, address, true)
 			}
 			if spoolErr := f.spool.Err(); spoolErr != nil {
@@ -129,26 +139,23 @@ func (f *feed) fetchWhile(ctx context.Context) error {
 				break
 			}
 			if err != nil {
-				f.set(stateWaiting, err.Error())
+				f.status.set(stateWaiting, err.Error())
 			}
 		}
-		select {
-		case <-watched.Done():
-		case <-time.After(exchangeEvery):
-		}
+		_ = retry.Sleep(watched, exchangeEvery) // the loop ends with watched
 	}
 	slot.Wait()
-	// Whoever receives itself from now on needs a slot.
-	if ctx.Err() == nil && f.direct() {
+	// Streaming from the primary requires a slot.
+	if ctx.Err() == nil && f.host.StreamsDirectly() {
 		if err := f.slots.ensure(ctx, f.st); err != nil {
-			f.Warn("could not create the replication slot: " + err.Error())
+			f.status.warn("could not create the replication slot: " + err.Error())
 		}
 	}
 	return ctx.Err()
 }
 
-// giveUpSlot drops this node's slot, which nobody moves on while the node gets its WAL from others: the primary would keep all behind it.
-func (f *feed) giveUpSlot(ctx context.Context) {
+// dropOwnSlot drops this node's slot, which would retain WAL indefinitely while the node streams from peers.
+func (f *feed) dropOwnSlot(ctx context.Context) {
 	subject := "drop the unneeded slot " + f.st.Slot
 	defer f.opt.Duties.Forget(duty.Maintain, subject)
 	for {
@@ -157,43 +164,36 @@ func (f *feed) giveUpSlot(ctx context.Context) {
 			return
 		}
 		f.opt.Duties.Report(duty.Maintain, subject, err)
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, slotsEvery) != nil {
 			return
-		case <-time.After(slotsEvery):
 		}
 	}
 }
 
-// exchange takes WAL from the others while the primary sends none.
+// exchange fetches WAL from peers while the primary sends none.
 func (f *feed) exchange(ctx context.Context) error {
-	tick := retry.NewTicker(exchangeEvery)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-tick.C:
-		}
-		if f.receiver.Status().State == stream.Streaming || !f.direct() && f.st.Until == 0 || f.spool.Written() == 0 {
+	for retry.Sleep(ctx, retry.UntilTick(exchangeEvery)) == nil {
+		fetching := !f.host.StreamsDirectly() && f.st.Until == 0
+		if f.receiver.Status().State == stream.Streaming || fetching || f.spool.Written() == 0 {
 			continue
 		}
 		err := f.fill(ctx)
 		var diverged *wal.DivergedError
 		if errors.As(err, &diverged) {
-			f.Warn("this node's WAL differs from another node's: " + err.Error())
+			f.status.warn("this node's WAL differs from another node's: " + err.Error())
 		}
 		if spoolErr := f.spool.Err(); spoolErr != nil {
 			return spoolErr
 		}
 	}
+	return context.Cause(ctx)
 }
 
-// refusedWait is how long until a server that was refused is asked again.
+// refusedWait is the delay before reconnecting to a rejected server.
 const refusedWait = 5 * time.Second
 
-// receive streams until ctx ends or the spool fails. A server that is refused, or has left our timeline, ends nothing else: what was received before is still
-// ingested. It is asked again, slowly: the address may be given back to the right server.
+// receive streams until ctx ends, the spool fails or the lineage must be recreated. A server that is rejected or has
+// left the timeline does not stop ingest. It is retried slowly, because its address may return to the correct server.
 func (f *feed) receive(ctx context.Context) error {
 	for {
 		err := f.receiver.Run(ctx)
@@ -210,42 +210,41 @@ func (f *feed) receive(ctx context.Context) error {
 			err = f.switched(ctx, f.st, end)
 		case errors.As(err, &elsewhere) && f.st.Until == 0:
 			err = f.restored(ctx, elsewhere)
-		case ended && end.Switch >= f.st.Until: // all that is wanted of it is here
+		case ended && end.Switch >= f.st.Until: // all required WAL has been received
 			err, wait = nil, leadEvery
 		case errors.Is(err, stream.ErrSlotMissing) || errors.Is(err, stream.ErrSlotLost):
 			var again bool
-			if again, err = f.slotGone(ctx, err); again {
+			if again, err = f.recreateSlot(ctx, err); again {
 				continue
 			}
 		case errors.Is(err, stream.ErrWALRemoved):
-			err = f.walGone(ctx, err)
-			if errors.Is(err, errCopyInstead) || errors.Is(err, errTooLate) {
+			err = f.recoverRemovedWAL(ctx, err)
+			if errors.Is(err, errCopyInstead) || errors.Is(err, errBackupWALRemoved) {
 				return err
 			}
 		case errors.Is(err, stream.ErrSegment) && f.st.Until == 0 && f.cluster.IsLeader(): // pg_resetwal --wal-segsize
-			err = f.beginAnew(ctx, err.Error(), err)
+			err = f.restartHistory(ctx, err.Error(), err)
 		default:
-			err = nextStep(err)
+			err = withAttachHint(err)
 		}
 		if err != nil {
-			f.set(StateStopped, err.Error())
+			f.status.set(StateStopped, err.Error())
 			f.log.Error("could not stream from the primary", "error", err, "retry_in", wait)
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, wait) != nil {
 			return context.Cause(ctx)
-		case <-time.After(wait):
 		}
 	}
 }
 
-// slotGone makes the slot anew: a standby that was promoted never had it, the leader drops those of nodes that are away, the server gives up one that keeps too much
-// WAL, and a node that was recovered under a name of its own has none yet. What the server has removed, if it has, is told when it is asked for: no WAL is passed over.
-func (f *feed) slotGone(ctx context.Context, reason error) (again bool, err error) {
+// recreateSlot replaces a missing or invalidated slot. A promoted standby never had it, the leader drops the slots of
+// absent nodes, the server invalidates a slot that retains too much WAL, and a node recovered under a new name has
+// none. No WAL is skipped: if some was removed meanwhile, the next attempt to stream fails.
+func (f *feed) recreateSlot(ctx context.Context, reason error) (again bool, err error) {
 	promoted := f.receiver.Status().Server.Timeline > f.st.Timeline || f.copied(f.st.Branch, f.applied(f.st.Branch))
 	f.log.Warn("recreating the replication slot", "slot", f.st.Slot, "error", reason)
 	var errs []error
-	if !promoted { // what the primary no longer has, the others have; some of them may be gone
+	if !promoted { // peers have what the primary has removed; one response suffices
 		for _, address := range peer.Others(f.cluster) {
 			err := f.fillFrom(ctx, address, false)
 			if err == nil {
@@ -262,12 +261,12 @@ func (f *feed) slotGone(ctx context.Context, reason error) (again bool, err erro
 	return true, reason
 }
 
-// errCopyInstead says that a branch can't be forked here, for want of WAL, but that another node has it.
+// errCopyInstead means that the WAL up to a fork is gone, so the child lineage must be copied from a peer.
 var errCopyInstead = errors.New("the lineage is copied from another node")
 
-// walGone looks elsewhere for WAL that the primary no longer has. Where nobody has it there is a hole: the leader begins a new history, and what was received before
-// stays as it is.
-func (f *feed) walGone(ctx context.Context, reason error) error {
+// recoverRemovedWAL fetches WAL that the primary has removed from peers or the archive. If it is available nowhere, the
+// leader starts a new history.
+func (f *feed) recoverRemovedWAL(ctx context.Context, reason error) error {
 	before := f.spool.Durable()
 	fillErr := f.fill(ctx)
 	storeErr := f.fillFromStore(ctx)
@@ -278,45 +277,15 @@ func (f *feed) walGone(ctx context.Context, reason error) error {
 		return nil
 	case f.st.Until != 0:
 		return errCopyInstead
-	case !f.st.Imported && p.Consistent == 0: // nothing can be read of it yet
-		return fmt.Errorf("%w: %w", errTooLate, reason)
+	case !f.st.Imported && p.Consistent == 0: // the base backup is not consistent yet
+		return fmt.Errorf("%w: %w", errBackupWALRemoved, reason)
 	case !f.cluster.IsLeader():
 		return reason
 	case fillErr != nil || storeErr != nil:
 		return fmt.Errorf("%w; could not check the other nodes or the object store for it: %w", reason, errors.Join(fillErr, storeErr))
 	case f.applied(f.st.Branch) < now:
-		return reason // what is here is ingested first
+		return reason // ingest the received WAL first
 	}
 	hole := fmt.Sprintf("WAL of timeline %d from %s on is missing: the primary has removed it, and neither another node nor the object store has it", f.st.Timeline, before)
-	return f.beginAnew(ctx, hole, reason)
-}
-
-// fillFromStore takes WAL into the spool that the store has.
-func (f *feed) fillFromStore(ctx context.Context) error {
-	if f.opt.Objects == nil {
-		return nil
-	}
-	at := f.spool.Durable()
-	if at == 0 {
-		at = f.first
-	}
-	inv, err := archive.List(ctx, f.opt.Objects, f.st.archiveID())
-	if err != nil {
-		return err
-	}
-	end := inv.End(f.st.History, f.spool.SegmentSize().Floor(at))
-	src := archive.NewSource(ctx, f.opt.Objects, inv, f.st.History, f.opt.Pack)
-	defer src.Close()
-	for buf := make([]byte, 1<<20); at < end; {
-		n, err := src.ReadWAL(buf[:min(uint64(len(buf)), uint64(end-at))], at)
-		if err != nil {
-			return err
-		}
-		if err := f.spool.Append(at, buf[:n]); err != nil {
-			return err
-		}
-		at += pg.LSN(n)
-	}
-	_, err = f.spool.Sync()
-	return err
+	return f.restartHistory(ctx, hole, reason)
 }

@@ -1,29 +1,36 @@
 package follow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/slotkeeper"
-	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
-// slots are the replication slots with which a primary keeps WAL for a cluster.
-type slots struct {
+// This file names, creates, monitors and drops replication slots. Slots are created only through slotkeeper, which
+// records them for later removal. A published SlotReport is immutable.
+
+// Slots manages the replication slots of one source.
+type Slots struct {
 	owner    string
 	cluster  *cluster.Cluster
-	archived bool // there is an object store, for which one more slot holds WAL
+	archived bool // there is an object store, which requires the hold slot
 	keeper   *slotkeeper.Keeper
+	last     atomic.Pointer[SlotReport] // nil unless watch is running
 }
 
-// all are the names of all nodes' slots.
-func (s slots) all() ([]string, error) {
+// all returns the slot names of all hosts.
+func (s *Slots) all() ([]string, error) {
 	var out []string
 	for _, n := range s.cluster.State().Nodes {
 		slot, err := stream.NodeSlot(s.owner, n.Name)
@@ -35,14 +42,23 @@ func (s slots) all() ([]string, error) {
 	return out, nil
 }
 
-// ensure makes our slot, and the one that holds WAL for the store, where they are missing. Where WAL is followed already, a slot that is gone means that WAL
-// may be, too.
-func (s slots) ensure(ctx context.Context, st target) error {
+// ensure creates st.Slot and the hold slot if they are missing. WAL may have been removed while they were.
+func (s *Slots) ensure(ctx context.Context, st target) error {
 	return s.keeper.Ensure(ctx, st.Conninfo, st.identity(), st.Slot)
 }
 
-// hold are the slots that the primary needs for this cluster beside the node's own.
-func (s slots) hold() ([]string, error) {
+// ensureAll is ensure for the slots of several nodes.
+func (s *Slots) ensureAll(ctx context.Context, st target, names []string) error {
+	for _, st.Slot = range names {
+		if err := s.ensure(ctx, st); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hold returns the name of the hold slot, if the source needs one.
+func (s *Slots) hold() ([]string, error) {
 	if !s.archived {
 		return nil, nil
 	}
@@ -50,17 +66,17 @@ func (s slots) hold() ([]string, error) {
 	return []string{slot}, err
 }
 
-// detachTimeout bounds what is asked of the primary.
+// detachTimeout bounds dropping a slot, and committing an automatic new history.
 const detachTimeout = 10 * time.Second
 
-// DropSlot drops a slot of a server on the line; of several hosts those that are not on it are passed over, since their having no such slot says nothing. The
-// zero Line is any.
-func DropSlot(ctx context.Context, l fsm.LeftSlot, line stream.ServerIdentity) error {
+// DropSlot drops a slot on the server that matches id; the zero id matches any. Other hosts of a multi-host connection
+// string are skipped, because the absence of the slot there proves nothing.
+func DropSlot(ctx context.Context, l fsm.LeftSlot, id stream.ServerIdentity) error {
 	ctx, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	for {
 		err := func() error {
-			c, err := stream.ConnectOne(ctx, l.Conninfo, stream.Replication, "everpage detach", line)
+			c, err := stream.ConnectOne(ctx, l.Conninfo, stream.Replication, "everpage detach", id)
 			if err != nil {
 				return err
 			}
@@ -70,58 +86,14 @@ func DropSlot(ctx context.Context, l fsm.LeftSlot, line stream.ServerIdentity) e
 		if !errors.Is(err, stream.ErrSlotActive) {
 			return err
 		}
-		select { // the server notices the end of our last connection in a moment
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil { // the server has not noticed the disconnect yet
 			return err
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// holder moves the hold slot, with which the primary keeps WAL until the store has it.
-type holder struct {
-	conninfo, slot string
-	line           stream.ServerIdentity
-	keeper         *slotkeeper.Keeper
-	after          time.Time // not to be tried again before
-}
-
-const (
-	holdTimeout = 10 * time.Second
-	holdRetry   = 10 * time.Second
-)
-
-// advance lets the primary remove the WAL before end. A primary that is away is left alone for a while: the WAL in the store doesn't wait for it.
-func (h *holder) advance(ctx context.Context, end pg.LSN) error {
-	if time.Now().Before(h.after) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
-	defer cancel()
-	err := h.move(ctx, end)
-	if err != nil {
-		h.after = time.Now().Add(holdRetry)
-	}
-	return err
-}
-
-// move keeps no session open: one would block a smart shutdown, and the use of its database as a template.
-func (h *holder) move(ctx context.Context, end pg.LSN) error {
-	c, err := stream.ConnectOne(ctx, h.conninfo, stream.SQL, "everpage hold", h.line)
-	if err != nil {
-		return err
-	}
-	err = stream.AdvanceSlot(ctx, c, h.slot, end)
-	c.Close()
-	if errors.Is(err, stream.ErrSlotMissing) || errors.Is(err, stream.ErrSlotLost) {
-		// What it would have kept is in the store or in a spool; from here on it keeps again.
-		return h.keeper.Ensure(ctx, h.conninfo, h.line, h.slot)
-	}
-	return err
-}
-
 // warnings lists the slots that remain after a recovery or a detach. Others are reported once dropping them fails.
-func (s slots) warnings(grace time.Duration) (list []string) {
+func (s *Slots) warnings(grace time.Duration) (list []string) {
 	state := s.cluster.State()
 	if state.Follow.Conninfo == "" {
 		for _, l := range s.keeper.Leftovers() {
@@ -137,4 +109,79 @@ func (s slots) warnings(grace time.Duration) (list []string) {
 		}
 	}
 	return list
+}
+
+// SlotReport is the state of this node's slot on the primary. On the leader it includes the hold slot.
+type SlotReport struct {
+	Slots   []stream.SlotStatus
+	Missing []string // slots that could not be created
+	Err     error    // the query failed
+}
+
+const (
+	slotPollEvery = 30 * time.Second
+	slotPollRetry = 3 * time.Second // while a slot is missing or lost, or the primary is down
+	slotTimeout   = 5 * time.Second
+)
+
+// Last returns the latest report. It is empty while the node follows no primary.
+func (s *Slots) Last() SlotReport { return *cmp.Or(s.last.Load(), &SlotReport{}) }
+
+// watch polls the slots until ctx ends. direct reports whether this node needs a slot of its own.
+func (s *Slots) watch(ctx context.Context, st target, receiver *stream.Receiver, direct func() bool) error {
+	defer s.last.Store(nil)
+	for {
+		wait := s.keeper.Duties.Scale(slotPollEvery)
+		if !s.poll(ctx, st, receiver, direct()) {
+			wait = slotPollRetry
+		}
+		if retry.Sleep(ctx, wait) != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// poll updates the report, and creates a missing hold slot. It returns false if the report is likely to change soon.
+func (s *Slots) poll(ctx context.Context, st target, receiver *stream.Receiver, direct bool) (steady bool) {
+	ctx, cancel := context.WithTimeout(ctx, slotTimeout)
+	defer cancel()
+	var r SlotReport
+	var names []string
+	if direct {
+		names = append(names, st.Slot)
+	}
+	if hold, err := s.hold(); err == nil && s.cluster.IsLeader() {
+		names = append(names, hold...)
+	}
+	if len(names) > 0 {
+		if r.Slots, r.Err = querySlots(ctx, st, names); r.Err == nil {
+			for _, name := range names {
+				if slices.ContainsFunc(r.Slots, func(x stream.SlotStatus) bool { return x.Name == name }) {
+					continue
+				}
+				// An idle archive would not create it.
+				if name != st.Slot && receiver.Status().State == stream.Streaming {
+					_ = s.keeper.Ensure(ctx, st.Conninfo, st.identity(), name) // Refused has the outcome
+				}
+				if s.keeper.Refused(name) {
+					r.Missing = append(r.Missing, name)
+				}
+			}
+		}
+	}
+	s.last.Store(&r)
+	if r.Err != nil {
+		return !stream.Passing(r.Err)
+	}
+	return len(r.Slots) == len(names) && !slices.ContainsFunc(r.Slots, stream.SlotStatus.Lost)
+}
+
+// querySlots uses a short-lived connection, because an open one would block DROP DATABASE.
+func querySlots(ctx context.Context, st target, names []string) ([]stream.SlotStatus, error) {
+	c, err := stream.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage slots", st.identity())
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return stream.Slots(ctx, c, names...)
 }

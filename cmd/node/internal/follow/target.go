@@ -12,45 +12,78 @@ import (
 	"everpage/wal/stream"
 )
 
-// target is what the cluster agreed on that following needs, as seen from this node.
+// This file derives a node's work from the cluster state. All its functions are pure, and targets are passed by value.
+
+// phase says whether a source needs a base backup, and whether this node takes it. It matters only while a primary is
+// attached.
+type phase int
+
+const (
+	awaitingFirst  phase = iota // main has no complete base backup, and another node takes it
+	importingFirst              // main has no complete base backup, and this node takes it
+	following                   // this node receives and ingests the WAL of main
+	awaitingNext                // another node takes the base backup of a new history; main is still the old one
+	importingNext               // this node takes that base backup
+	// reimporting is importingNext in a cluster state that predates multiple histories. The other nodes stay in
+	// following.
+	reimporting
+)
+
+// phaseOf derives the phase of the node with the given ID.
+func phaseOf(s *cluster.State, id string) phase {
+	onImporter, elsewhere := reimporting, following
+	if main := s.Branch(0); main == nil || !main.Imported {
+		onImporter, elsewhere = importingFirst, awaitingFirst
+	} else if s.Beginning() {
+		onImporter, elsewhere = importingNext, awaitingNext
+	}
+	if s.Follow.Importer == id {
+		return onImporter
+	}
+	return elsewhere
+}
+
+func (p phase) imports() bool     { return p == importingFirst || p == importingNext || p == reimporting }
+func (p phase) awaits() bool      { return p == awaitingFirst || p == awaitingNext }
+func (p phase) addsHistory() bool { return p == awaitingNext || p == importingNext }
+
+// target is one node's view of the cluster state: the primary to follow, and the lineage to write.
 type target struct {
 	Node string
 
-	// What is followed. Conninfo is empty while nothing is.
+	// The primary. Conninfo is empty while none is attached.
 	Conninfo         string
-	Slot             string // this node's
-	Primary          string // where and as whom, for people
+	Slot             string // this node's slot
+	Primary          string // address and user, for messages
 	Major            pg.Major
 	SystemIdentifier uint64
 	WALSegmentSize   uint32
-	Place            uint32 // where its history's WAL is kept: see fsm.System
-	Hole             string
-	Several          bool // a base backup begins a history that has a place of its own
-	Beginning        bool // a base backup of it is taken while main is another history still
+	Place            uint32 // locates the history's WAL; see fsm.System
+	Several          bool   // each new history gets its own Place
+	Phase            phase
 
-	// The branch that main names.
+	// The lineage, which is main unless the target comes from target.of or imports.adopt.
 	Branch   uint32
 	Timeline pg.TimelineID
 	History  wal.History   // of Timeline
 	Imported bool          // its base backup is complete
-	Importer string        // id of the node that takes the base backup which is not there yet
-	Mine     bool          // that is this node
+	Importer string        // ID of the node that takes the pending base backup
 	Start    pg.LSN        // of the base backup
 	Deleted  bool          // it is marked as deleted
-	Known    []uint32      // all branches of the source
-	Parent   uint32        // the branch that it forked off, 0: it began with the base backup
-	Fork     pg.LSN        // where
-	Begin    pg.LSN        // where its timeline's WAL begins, if that is behind Fork
-	Newest   pg.TimelineID // of the branch that main names: servers on an older one are not asked
-	Until    pg.LSN        // it is followed up to here only, where another branch forks off; 0: for ever
+	Known    []uint32      // all lineages of the source
+	Parent   uint32        // 0 if it starts with a base backup
+	Fork     pg.LSN        // where it leaves Parent
+	Begin    pg.LSN        // start of its timeline's WAL, if that is after Fork
+	Newest   pg.TimelineID // the followed timeline; servers on an older one are rejected
+	Until    pg.LSN        // stop at this switch point; 0 means never
 }
 
-// viewOf picks out of the cluster's state what following needs.
-func viewOf(opt *Options, id string, s *cluster.State) (target, error) {
+// targetOf derives the target of the node with the given ID.
+func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 	f := s.Follow
 	st := target{
-		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize, Hole: f.Hole,
-		Importer: f.Importer, Mine: f.Importer == id, Several: f.Several, Known: s.BranchesAnd(nil),
+		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize,
+		Importer: f.Importer, Phase: phaseOf(s, id), Several: f.Several, Known: s.BranchesAnd(nil),
 	}
 	var err error
 	if st.Slot, err = stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
@@ -61,19 +94,19 @@ func viewOf(opt *Options, id string, s *cluster.State) (target, error) {
 		return st, nil
 	}
 	st, err = st.of(s, b)
-	st.Newest, st.Beginning, st.Deleted = s.FollowedTimeline(), s.Beginning(), b.Dropped > 0
-	if st.Beginning { // what is asked for is the other one's by now
+	st.Newest, st.Deleted = s.FollowedTimeline(), b.Dropped > 0
+	if st.Phase.addsHistory() { // the primary may differ from main's server
 		st.SystemIdentifier, st.Major, st.WALSegmentSize = f.SystemIdentifier, f.Major, f.WALSegmentSize
 	}
 	return st, err
 }
 
-// identity is what servers must be on.
+// identity returns the system identifier and timeline that the primary must have.
 func (s target) identity() stream.ServerIdentity {
 	return stream.ServerIdentity{SystemID: s.SystemIdentifier, Timeline: s.Newest}
 }
 
-// of is the state for another branch of the same cluster.
+// of returns the target for another lineage of the same source.
 func (s target) of(c *cluster.State, b *fsm.Branch) (target, error) {
 	system := c.SystemOf(b.Number)
 	s.SystemIdentifier, s.Major, s.WALSegmentSize, s.Place = system.SystemIdentifier, system.Major, system.WALSegmentSize, system.Place
@@ -84,7 +117,7 @@ func (s target) of(c *cluster.State, b *fsm.Branch) (target, error) {
 	return s, err
 }
 
-// HistoryOf is the descent of a branch's timeline.
+// HistoryOf returns the timeline history of a lineage.
 func HistoryOf(b *fsm.Branch) (wal.History, error) {
 	h := wal.History{Timeline: b.Timeline}
 	if len(b.History) == 0 {
@@ -97,28 +130,26 @@ func HistoryOf(b *fsm.Branch) (wal.History, error) {
 	return h, nil
 }
 
-// differs tells whether what is followed must be followed anew. using is the branch that it is followed into. While a hole has this node import anew, main is the
-// old branch still.
-func (s target) differs(next target, using uint32) bool {
+// needsRestart reports whether the change to next must end the current round, which is writing the lineage using.
+func (s target) needsRestart(next target, using uint32) bool {
 	gone := func(branch uint32) bool { return !slices.Contains(next.Known, branch) }
 	switch {
-	case slices.ContainsFunc(s.Known, gone) && !next.Mine: // what was deleted is removed
+	case slices.ContainsFunc(s.Known, gone) && !next.Phase.imports(): // the next round drops deleted lineages
 		return true
 	case s.Conninfo != next.Conninfo || s.Slot != next.Slot || s.SystemIdentifier != next.SystemIdentifier || s.Major != next.Major:
 		return true
-	case next.Conninfo == "" && (s.Imported != next.Imported || !slices.Equal(s.Known, next.Known)): // there are other tails to keep
+	case next.Conninfo == "" && (s.Imported != next.Imported || !slices.Equal(s.Known, next.Known)):
+		// The set of tails has changed.
 		return true
-	case !next.Imported:
-		return s.Mine != next.Mine
-	case next.Mine:
-		return !s.Mine
-	case next.Beginning != s.Beginning: // another node takes the base backup
+	case next.Phase.imports(), next.Phase == awaitingFirst: // an import creates its own lineage
+		return s.Phase.imports() != next.Phase.imports()
+	case next.Phase.addsHistory() != s.Phase.addsHistory():
 		return true
 	}
 	return next.Branch != using
 }
 
-// archiveID is where the WAL of the state's history is in the object store.
+// archiveID locates the WAL of the target's history in the object store.
 func (s target) archiveID() archive.ID {
 	return archive.ID{SystemID: s.SystemIdentifier, SegmentSize: wal.SegmentSize(s.WALSegmentSize), Place: s.Place}
 }

@@ -3,9 +3,11 @@ package follow
 import (
 	"testing"
 	"time"
+
+	"everpage/cluster/fsm"
 )
 
-// A base backup that was in vain many times is not taken over and over.
+// Discarded base backups are retried with exponential backoff.
 func TestRestartWait(t *testing.T) {
 	for n, want := range map[int]time.Duration{manyRestarts: time.Minute, manyRestarts + 1: 2 * time.Minute, manyRestarts + 5: 32 * time.Minute, manyRestarts + 99: time.Hour} {
 		if got := restartWait(n); got != want {
@@ -14,11 +16,39 @@ func TestRestartWait(t *testing.T) {
 	}
 }
 
-// A change of what is agreed on interrupts following only where something else is to be followed.
-func TestDiffers(t *testing.T) {
-	main := target{Conninfo: "c", Branch: 1, Imported: true}
-	importing := target{Conninfo: "c", Branch: 1, Imported: true, Mine: true} // behind a hole
-	done := target{Conninfo: "c", Branch: 2, Imported: true}
+func TestPhaseOf(t *testing.T) {
+	unfinished, imported := []fsm.Branch{{Number: 1}}, []fsm.Branch{{Number: 1, Imported: true}}
+	for _, c := range []struct {
+		name     string
+		lineages []fsm.Branch
+		follow   fsm.Follow
+		a, b     phase // of the nodes with these IDs
+	}{
+		{"just attached", nil, fsm.Follow{Importer: "a"}, importingFirst, awaitingFirst},
+		{"first base backup", unfinished, fsm.Follow{Importer: "a"}, importingFirst, awaitingFirst},
+		{"importer removed", unfinished, fsm.Follow{}, awaitingFirst, awaitingFirst},
+		{"one history", imported, fsm.Follow{}, following, following},
+		{"several histories", imported, fsm.Follow{Several: true}, following, following},
+		{"new history", imported, fsm.Follow{Importer: "a", Hole: "gap", Several: true}, importingNext, awaitingNext},
+		{"new history without an importer", imported, fsm.Follow{Hole: "gap", Several: true}, awaitingNext, awaitingNext},
+		{"gap in an old cluster state", imported, fsm.Follow{Importer: "a", Hole: "gap"}, reimporting, following},
+	} {
+		var s fsm.State
+		s.Follow, s.Branches, s.Main = c.follow, c.lineages, uint32(len(c.lineages))
+		s.Follow.Conninfo = "c"
+		if a, b := phaseOf(&s, "a"), phaseOf(&s, "b"); a != c.a || b != c.b {
+			t.Errorf("%s: phases %d and %d, want %d and %d", c.name, a, b, c.a, c.b)
+		}
+	}
+}
+
+// A new cluster state interrupts following only if the work to do has changed.
+func TestNeedsRestart(t *testing.T) {
+	main := target{Conninfo: "c", Branch: 1, Imported: true, Phase: following}
+	importing := target{Conninfo: "c", Branch: 1, Imported: true, Phase: reimporting} // after a gap in the WAL
+	adding, awaiting := main, main
+	adding.Phase, awaiting.Phase = importingNext, awaitingNext
+	done := target{Conninfo: "c", Branch: 2, Imported: true, Phase: following}
 	for _, c := range []struct {
 		what      string
 		now, next target
@@ -33,10 +63,15 @@ func TestDiffers(t *testing.T) {
 		{"with its branch", importing, importing, 2, false},
 		{"when that is complete", importing, done, 2, false},
 		{"another node took the import", importing, main, 2, true},
-		{"a first import", target{Conninfo: "c", Mine: true}, target{Conninfo: "c"}, 0, true},
-		{"another primary", main, target{Conninfo: "d", Branch: 1, Imported: true}, 1, true},
+		{"another node starts a new history", main, awaiting, 1, true},
+		{"while it imports", awaiting, awaiting, 1, false},
+		{"this node takes over the new history", awaiting, adding, 1, true},
+		{"the new history becomes main", adding, done, 2, true},
+		{"another node's first import creates its lineage", target{Conninfo: "c"}, target{Conninfo: "c", Branch: 1}, 0, false},
+		{"a first import", target{Conninfo: "c", Phase: importingFirst}, target{Conninfo: "c"}, 0, true},
+		{"another primary", main, target{Conninfo: "d", Branch: 1, Imported: true, Phase: following}, 1, true},
 	} {
-		if got := c.now.differs(c.next, c.using); got != c.want {
+		if got := c.now.needsRestart(c.next, c.using); got != c.want {
 			t.Errorf("%s: %t", c.what, got)
 		}
 	}

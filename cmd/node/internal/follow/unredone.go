@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -22,8 +23,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// A record that redo can't handle stops nothing. Its pages keep it (redo.Contain), so that a release that knows it makes them again by being started. What it
-// changed beside pages is found out by reading WAL again from there on: a branch forks off just before the record, and takes main's place.
+// This file reports and repairs records that redo cannot handle. Such a record never stops ingest. Its pages store it
+// (see redo.Contain), so a release that supports it can reconstruct them. Its other effects are recovered by replaying
+// the WAL into a lineage that forks just before the record and becomes main.
+//
+// unredone.mu is a leaf lock.
 
 // UnredoneType counts the records of one type that could not be redone since the node was started.
 type UnredoneType struct {
@@ -31,40 +35,37 @@ type UnredoneType struct {
 	Count  uint64
 	First  pg.LSN
 	Reason string // of the first one
-	Custom bool   // of an extension's resource manager: no release will know them
+	Custom bool   // from an extension's resource manager, which no release will support
 }
 
 // unredone counts records by type.
 type unredone struct {
 	mu    sync.Mutex
 	types map[string]*UnredoneType
-	warn  func(text string)
+	log   *slog.Logger
 
-	sampling sync.WaitGroup // reads that try new types of record
+	sampling sync.WaitGroup // the goroutines of sample
 }
 
 func (u *unredone) add(rec *wal.Record, ch *redo.Changes) {
-	u.told(UnredoneType{
+	u.count(UnredoneType{
 		Name: rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info), First: rec.Start, Reason: ch.Unredone.Error(), Custom: rec.Rmgr >= wal.FirstCustomRmgr,
 	})
 }
 
-func (u *unredone) told(first UnredoneType) {
+func (u *unredone) count(first UnredoneType) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.types == nil {
-		u.types = map[string]*UnredoneType{}
-	}
 	t := u.types[first.Name]
 	if t == nil {
 		t = &first
 		u.types[t.Name] = t
-		u.warn(t.String())
+		u.log.Warn(t.String())
 	}
 	t.Count++
 }
 
-// String says what it means, and what to do.
+// String describes the effect of these records and the remedy.
 func (t *UnredoneType) String() string {
 	if t.Custom {
 		return fmt.Sprintf("records of type %s belong to an extension; the first is at %s. "+
@@ -75,7 +76,7 @@ func (t *UnredoneType) String() string {
 }
 
 // Unredone lists the types of record that could not be redone since the node was started.
-func (f *Follower) Unredone() []UnredoneType { return f.unredone.list() }
+func (f *Follower) Unredone() []UnredoneType { return f.ingester.unredone.list() }
 
 func (u *unredone) list() (list []UnredoneType) {
 	u.mu.Lock()
@@ -86,7 +87,7 @@ func (u *unredone) list() (list []UnredoneType) {
 	return list
 }
 
-// unredoneWarnings tell what can't be read of main because of such records, those of before the start included.
+// warnings describes the data that such records make unreadable, including records ingested before the node started.
 func (u *unredone) warnings(p *chunk.Progress) (list []string) {
 	if p.Unproven != 0 {
 		list = append(list, fmt.Sprintf("history cannot be read from %s on: %s", p.Unproven, p.UnprovenReason))
@@ -109,7 +110,8 @@ func (u *unredone) warnings(p *chunk.Progress) (list []string) {
 		`run "everpage attach CONNINFO --new-history" to start a new history with a base backup; the current history is kept`)
 }
 
-// sample reads a few pages of each new type of record, beside ingestion: that redo fails on them shows only when they are made.
+// sample returns a callback that reads a few pages of each new record type in the background, because redo can fail
+// only when a page is reconstructed.
 func (u *unredone) sample(ctx context.Context, store *chunk.Store, branch uint32) func([]ingest.Sample) {
 	return func(list []ingest.Sample) {
 		u.sampling.Go(func() {
@@ -117,26 +119,26 @@ func (u *unredone) sample(ctx context.Context, store *chunk.Store, branch uint32
 			for _, s := range list {
 				var damage *chunk.DamagedError
 				if err := store.Page(ctx, branch, s.Key, s.LSN, page); errors.As(err, &damage) && damage.Err != nil && damage.LSN == s.LSN {
-					u.told(UnredoneType{Name: s.Record, First: damage.LSN, Reason: damage.Err.Error()})
+					u.count(UnredoneType{Name: s.Record, First: damage.LSN, Reason: damage.Err.Error()})
 				}
 			}
 		})
 	}
 }
 
-// Reread has the cluster read main's WAL again from an LSN on, where a record starts that an older release could not redo.
+// Reread makes the cluster replay main's WAL from the start of a record that an older release could not redo.
 func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
 	s := f.cluster.State()
 	main := s.Branch(0)
 	if main == nil {
 		return StateErrorf("the cluster has no history")
 	}
-	st, err := f.view().of(s, main)
+	st, err := f.control.view().of(s, main)
 	if err != nil {
 		return err
 	}
 	st.Fork = from
-	if err := (&feed{Follower: f, st: st}).fetchSegments(ctx); err != nil {
+	if err := f.spools.fetchSegments(ctx, st); err != nil {
 		return fmt.Errorf("could not replay WAL from %s on: %w", from, err)
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{Parent: main.Number, Fork: from, Timeline: main.Timeline, History: main.History})
@@ -144,17 +146,16 @@ func (f *Follower) Reread(ctx context.Context, from pg.LSN) error {
 		return err
 	}
 	f.log.Info("replaying WAL: this release can redo records that were skipped", "from", from, "branch", number)
-	return f.Refresh(f.cluster.State())
+	return f.control.refresh(f.cluster.State())
 }
 
-// fetched ends the names of segments that are not part of the spool yet.
+// fetched is the suffix of a downloaded segment that is not part of the spool yet.
 const fetched = ".fetched"
 
-// fetchSegments makes sure that the spool has the WAL of a branch from where it forks off: what it lacks comes from the object store, or from another node.
-func (f *feed) fetchSegments(ctx context.Context) error {
-	st := f.st
+// fetchSegments extends the spool backward to st.Fork, from the archive or a peer.
+func (x *spools) fetchSegments(ctx context.Context, st target) error {
 	size := wal.SegmentSize(st.WALSegmentSize)
-	have, _, err := wal.ListDir(st.spool(f.opt.Spool), size)
+	have, _, err := wal.ListDir(st.spool(x.opt.Spool), size)
 	if err != nil {
 		return err
 	}
@@ -168,28 +169,24 @@ func (f *feed) fetchSegments(ctx context.Context) error {
 		return nil
 	}
 	path := func(n uint64) string {
-		return filepath.Join(st.spool(f.opt.Spool), wal.Segment{Timeline: st.Timeline, Number: n}.Name(size))
+		return filepath.Join(st.spool(x.opt.Spool), wal.Segment{Timeline: st.Timeline, Number: n}.Name(size))
 	}
-	src, done, err := f.oldWAL(ctx, size.Start(from), size.Start(end))
+	src, done, err := x.oldWAL(ctx, st, size.Start(from), size.Start(end))
 	if err != nil {
 		return err
 	}
 	defer done()
 	buf := make([]byte, size)
 	for n := from; n < end; n++ {
-		for at := 0; at < len(buf); {
-			m, err := src.ReadWAL(buf[at:], size.Start(n)+pg.LSN(at))
-			if err != nil {
-				return fmt.Errorf("segment %s: %w", wal.Segment{Timeline: st.Timeline, Number: n}.Name(size), err)
-			}
-			at += m
+		if err := readFull(src, buf, size.Start(n)); err != nil {
+			return fmt.Errorf("segment %s: %w", wal.Segment{Timeline: st.Timeline, Number: n}.Name(size), err)
 		}
 		if err := disk.Replace(path(n)+fetched, buf); err != nil {
 			return err
 		}
 	}
-	for n := end; n > from; n-- { // the newest first: the spool's segments join at every moment
-		if err := errors.Join(os.Rename(path(n-1)+fetched, path(n-1)), disk.Sync(st.spool(f.opt.Spool))); err != nil {
+	for n := end; n > from; n-- { // newest first, so that the spool never has a gap
+		if err := errors.Join(os.Rename(path(n-1)+fetched, path(n-1)), disk.Sync(st.spool(x.opt.Spool))); err != nil {
 			return err
 		}
 	}
@@ -197,18 +194,18 @@ func (f *feed) fetchSegments(ctx context.Context) error {
 }
 
 // oldWAL reads WAL that the spool no longer has.
-func (f *feed) oldWAL(ctx context.Context, from, to pg.LSN) (wal.Source, func(), error) {
+func (x *spools) oldWAL(ctx context.Context, st target, from, to pg.LSN) (wal.Source, func(), error) {
 	var errs []error
-	if f.opt.Objects != nil {
-		inv, err := archive.List(ctx, f.opt.Objects, f.st.archiveID())
-		if err == nil && inv.End(f.st.History, from) >= to {
-			src := archive.NewSource(ctx, f.opt.Objects, inv, f.st.History, f.opt.Pack)
+	if x.opt.Objects != nil {
+		inv, err := archive.List(ctx, x.opt.Objects, st.archiveID())
+		if err == nil && inv.End(st.History, from) >= to {
+			src := archive.NewSource(ctx, x.opt.Objects, inv, st.History, x.opt.Pack)
 			return src, src.Close, nil
 		}
 		errs = append(errs, err, errors.New("the copy in the object store is incomplete"))
 	}
-	for _, address := range peer.Others(f.cluster) {
-		src, done, err := f.peerWAL(ctx, address, from, to)
+	for _, address := range peer.Others(x.cluster) {
+		src, done, err := x.peers.OpenWAL(ctx, address, st.Branch, st.Timeline, from, to)
 		if err == nil {
 			return src, done, nil
 		}

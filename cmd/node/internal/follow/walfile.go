@@ -13,36 +13,43 @@ import (
 	"everpage/wal/pg"
 )
 
-// ErrNoWAL says that nobody has written such WAL yet.
+// This file serves WAL by file name, as an archive does, from the spool or else the object store. It only reads. WAL
+// that is known to exist but is unavailable causes an error, and is never replaced by zeros.
+
+// ErrNoWAL means that the requested WAL has not been written yet.
 var ErrNoWAL = errors.New("the requested WAL does not exist yet")
 
-// ErrNotHeard says the same as far as a node knows that does not hear from the primary now: another one may have more.
-var ErrNotHeard = errors.New("the requested WAL is unknown to this node, which is not streaming from the primary")
+// ErrNotStreaming replaces ErrNoWAL on a node that is not streaming from the primary. Another node may have the WAL.
+var ErrNotStreaming = errors.New("the requested WAL is unknown to this node, which is not streaming from the primary")
 
-// ErrNotHere says that a timeline has begun, and that this node has not reached it yet.
-var ErrNotHere = errors.New("this node is still switching to that timeline")
+// ErrSwitching means that the timeline exists, but this node has not reached it yet.
+var ErrSwitching = errors.New("this node is still switching to that timeline")
 
-// notYet tells that WAL is not there, as certainly as this node can.
+// notYet returns an error that wraps ErrNoWAL or ErrNotStreaming.
 func (f Files) notYet(format string, args ...any) error {
-	why := ErrNotHeard
+	why := ErrNotStreaming
 	if f.streamsFromPrimary() {
 		why = ErrNoWAL
 	}
 	return fmt.Errorf("%w: %s", why, fmt.Sprintf(format, args...))
 }
 
-// streamsFromPrimary tells whether the node streams from the primary itself, so that no other node has much more WAL.
+// streamsFromPrimary reports whether the node streams directly, in which case no peer has much more WAL.
 func (f Files) streamsFromPrimary() bool {
-	s := f.Status()
+	s := f.current()
 	return s.State == StateStreaming && s.Message == ""
 }
 
-// Files hands out WAL by the names of its files, as an archive does.
-type Files struct{ *Follower }
+// Files serves WAL to clients and peers.
+type Files struct {
+	env
+	spools  *spools
+	current func() Status // Follower.Status
+}
 
-// History is the content of a timeline's .history file. A server looks for the latest timeline by counting up to the
-// first missing file, so there is one for every number up to main's timeline, and for none above: those were abandoned.
-// If a branch is named, all timelines of its history count.
+// History returns a timeline's .history file. A server finds the latest timeline by counting up to the first missing
+// file, so a file exists for every ID up to main's timeline, and for none of the abandoned ones above. If branch is not
+// 0, all timelines of its history count.
 func (f Files) History(branch uint32, tli pg.TimelineID) ([]byte, error) {
 	s := f.cluster.State()
 	latest := s.Branch(branch)
@@ -64,7 +71,7 @@ func (f Files) History(branch uint32, tli pg.TimelineID) ([]byte, error) {
 	return h.File(tli), nil
 }
 
-// onTimeline finds the branch of a timeline. Of two with the same number it takes the ancestor of the named branch.
+// onTimeline finds the lineage of a timeline. If two have that timeline ID, it prefers the ancestor of branch.
 func onTimeline(s *fsm.State, branch uint32, tli pg.TimelineID) *fsm.Branch {
 	newest := s.OnTimeline(branch, tli)
 	for _, b := range slices.Backward(s.Line(branch)) {
@@ -75,14 +82,14 @@ func onTimeline(s *fsm.State, branch uint32, tli pg.TimelineID) *fsm.Branch {
 	return newest
 }
 
-// Segment reads a WAL segment of a history by its name, out of the spool or else the object store. send gets all of its bytes, in order; end is where the WAL in it
-// ends if that is before the segment's end. What follows is zero then.
+// Segment sends a whole WAL segment in order, padded with zeros. If end is not 0, the WAL known to this node stops
+// there, and another node may have more.
 func (f Files) Segment(ctx context.Context, branch uint32, name string, send func(end pg.LSN, piece []byte) error) error {
 	return f.segment(ctx, branch, name, 0, func(end, _ pg.LSN, piece []byte) error { return send(end, piece) })
 }
 
-// Abandoned returns how many bytes at the end of a segment are not on main's line: they lie beyond the point where main
-// left the segment's timeline, or main does not descend from that timeline.
+// Abandoned returns the number of bytes at the end of a segment that are outside main's ancestry: main left the
+// segment's timeline before them, or does not descend from it.
 func (f Files) Abandoned(name string) uint32 {
 	s := f.cluster.State()
 	size := wal.SegmentSize(s.SystemOf(0).WALSegmentSize)
@@ -94,12 +101,12 @@ func (f Files) Abandoned(name string) uint32 {
 	if nameErr != nil || err != nil || g.Timeline == h.Timeline {
 		return 0
 	}
-	_, left, _ := h.Range(g.Timeline) // 0 if it is no ancestor
+	_, left, _ := h.Range(g.Timeline) // 0 unless it is an ancestor
 	end := size.Start(g.Number + 1)
 	return uint32(end - min(end, max(left, size.Start(g.Number))))
 }
 
-// Part reads what there is of a segment from an LSN on, and nothing that is not written yet.
+// Part sends the written part of a segment from an LSN on, without padding.
 func (f Files) Part(ctx context.Context, branch uint32, name string, from pg.LSN, send func(at pg.LSN, piece []byte) error) error {
 	return f.segment(ctx, branch, name, from, func(_, at pg.LSN, piece []byte) error { return send(at, piece) })
 }
@@ -135,7 +142,7 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 		return fmt.Errorf("timeline %d has no WAL from %s to %s: it was restored after the WAL before it had been removed; take a new base backup", b.Timeline, b.Fork, b.Begin)
 	}
 	c.known = c.end
-	spool := f.Spool(b.Number)
+	spool, _ := f.spools.get(b.Number)
 	progress, here := f.store.Progress(b.Number)
 	if c.part {
 		if c.known = min(c.end, f.written(s, b, spool)); c.known <= c.start {
@@ -146,42 +153,45 @@ func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.
 	case spool != nil && spool.Durable() > c.start:
 		c.known = min(c.known, spool.Durable())
 		if c.known < c.end && (!f.streamsFromPrimary() || b.Number != s.Main) {
-			c.told = c.known
+			c.reported = c.known
 		}
 		if first := spool.First(); first != 0 && first <= c.start {
 			return c.from(spool)
 		}
 		c.needed = c.known
-	case spool != nil, progress.Readable < c.end: // the files may have more, or nothing but zeros
-		c.told = max(progress.Readable, c.start+1)
+	case spool != nil, progress.Readable < c.end: // the files may hold more WAL, or only zeros
+		c.reported = max(progress.Readable, c.start+1)
 	}
 	c.needed = max(c.needed, min(c.known, progress.Readable))
 	if err := f.stored(ctx, &c, b, g, system); !wal.IsEnd(err) {
 		return err
 	}
 	left, wasLeft := leftAt(s, b)
+	notForked := !here && c.end > b.Fork && b.Number == s.Main
+	notSeeded := spool != nil && spool.Durable() <= c.start && c.start < b.Fork && c.end > b.Fork
 	switch {
-	case !here && c.end > b.Fork && b.Number == s.Main, spool != nil && spool.Durable() <= c.start && c.start < b.Fork && c.end > b.Fork:
-		return fmt.Errorf("%w: timeline %d", ErrNotHere, g.Timeline)
+	case notForked, notSeeded:
+		return fmt.Errorf("%w: timeline %d", ErrSwitching, g.Timeline)
 	case spool != nil && spool.Durable() != 0 && c.start >= spool.Durable():
 		return f.notYet("it ends at %s", spool.Durable())
 	case here && c.start >= progress.Readable:
-		return fmt.Errorf("%w: it ends at %s", ErrNotHeard, progress.Readable)
+		return fmt.Errorf("%w: it ends at %s", ErrNotStreaming, progress.Readable)
 	case !here && c.start >= b.Fork && !wasLeft:
-		return fmt.Errorf("%w: it does not have lineage %d", ErrNotHere, b.Number)
+		return fmt.Errorf("%w: it does not have lineage %d", ErrSwitching, b.Number)
 	case wasLeft && !here && c.start >= left:
-		return fmt.Errorf("%w: timeline %d ended at %s", ErrNotHeard, g.Timeline, left)
+		return fmt.Errorf("%w: timeline %d ended at %s", ErrNotStreaming, g.Timeline, left)
 	}
 	return fmt.Errorf("segment %s has been removed from the node, and the object store does not have it", name)
 }
 
-// stored sends a segment from the spool's directory, or else from the object store. If neither has it, the error is the end of the WAL.
+// stored sends a segment from the spool directory, or else from the archive. If neither has it, the error satisfies
+// wal.IsEnd.
 func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.Segment, system fsm.System) error {
 	history, err := HistoryOf(b)
 	if err != nil {
 		return err
 	}
-	// Only the timeline's own file will do. A Dir would fall back to the parent's, which goes on beyond the fork.
+	// Require the timeline's own file. A Dir would fall back to the parent's, which continues beyond the fork.
 	path := SpoolDir(f.opt.Spool, system.Place)
 	files, _, _ := wal.ListDir(path, c.size)
 	if slices.ContainsFunc(files, func(x wal.Segment) bool { return x.Timeline == history.TimelineAt(c.end-1) && x.Number == g.Number }) {
@@ -209,7 +219,7 @@ func (f Files) stored(ctx context.Context, c *segmentCopy, b *fsm.Branch, g wal.
 	return c.from(src)
 }
 
-// written is how far this node has the WAL of a branch, without what nobody followed.
+// written returns the end of a lineage's WAL on this node, excluding WAL beyond its last fork.
 func (f Files) written(s *fsm.State, b *fsm.Branch, spool *wal.Spool) (end pg.LSN) {
 	if spool != nil {
 		end = spool.Durable()
@@ -222,7 +232,7 @@ func (f Files) written(s *fsm.State, b *fsm.Branch, spool *wal.Spool) (end pg.LS
 	return end
 }
 
-// leftAt is where the last branch that descends from one left it.
+// leftAt returns the highest LSN at which a child forks from a lineage.
 func leftAt(s *fsm.State, b *fsm.Branch) (at pg.LSN, ok bool) {
 	for _, child := range s.Branches {
 		if child.Parent == b.Number {
@@ -238,15 +248,15 @@ const segmentPiece = 1 << 20
 // segmentCopy sends one segment.
 type segmentCopy struct {
 	start, end pg.LSN
-	part       bool   // only what is there is sent
-	known      pg.LSN // up to where there is WAL; what follows is sent as zeros
+	part       bool   // do not pad
+	known      pg.LSN // end of the WAL; the rest is padding
 	needed     pg.LSN // a source that ends before this lacks WAL that is known to exist
-	told       pg.LSN // what the receiver hears of that; 0: nobody has more
+	reported   pg.LSN // the end that is reported to the client; 0 if no node has more
 	size       wal.SegmentSize
 	send       func(end, at pg.LSN, piece []byte) error
 }
 
-// from sends the segment out of a source. An error that is the end of the WAL says that the source has nothing of it: nothing was sent then.
+// from sends the segment from src. If the error satisfies wal.IsEnd, src has none of it and nothing was sent.
 func (c *segmentCopy) from(src wal.Source) error {
 	buf := make([]byte, segmentPiece)
 	at := c.start
@@ -261,7 +271,7 @@ func (c *segmentCopy) from(src wal.Source) error {
 		if err != nil {
 			return err
 		}
-		if err := c.send(c.told, at, buf[:n]); err != nil {
+		if err := c.send(c.reported, at, buf[:n]); err != nil {
 			return err
 		}
 		at += pg.LSN(n)
@@ -272,10 +282,59 @@ func (c *segmentCopy) from(src wal.Source) error {
 	clear(buf)
 	for at < c.end {
 		n := min(pg.LSN(len(buf)), c.end-at)
-		if err := c.send(c.told, at, buf[:n]); err != nil {
+		if err := c.send(c.reported, at, buf[:n]); err != nil {
 			return err
 		}
 		at += n
 	}
 	return nil
+}
+
+// Tail returns the WAL from which a copy of a lineage at an LSN continues, from the spool or else the archive.
+func (f Files) Tail(ctx context.Context, branch uint32, at pg.LSN) (*wal.Tail, error) {
+	s := f.cluster.State()
+	b := s.Branch(branch)
+	if b == nil {
+		return nil, fmt.Errorf("lineage %d does not exist", branch)
+	}
+	history, err := HistoryOf(b)
+	if err != nil {
+		return nil, err
+	}
+	system := s.SystemOf(branch) // two histories may have the same LSNs and timelines
+	id := archive.ID{SystemID: system.SystemIdentifier, SegmentSize: wal.SegmentSize(system.WALSegmentSize), Place: system.Place}
+	opts := wal.ReaderOptions{SegmentSize: id.SegmentSize, Major: system.Major, SystemID: id.SystemID, History: &history}
+	dir, err := wal.OpenDir(SpoolDir(f.opt.Spool, system.Place), id.SegmentSize, history)
+	if err == nil {
+		defer dir.Close()
+		var t *wal.Tail
+		if t, err = wal.ReadTail(dir, opts, at); err == nil {
+			return t, nil
+		}
+	}
+	if f.opt.Objects == nil {
+		return nil, err
+	}
+	read := func(inv *archive.Inventory, err error) (*wal.Tail, error) {
+		if err != nil {
+			return nil, err
+		}
+		archived := archive.NewSource(ctx, f.opt.Objects, inv, history, f.opt.Pack)
+		defer archived.Close()
+		return wal.ReadTail(archived, opts, at)
+	}
+	t, archiveErr := read(archive.ListSegment(ctx, f.opt.Objects, id, history.TimelineAt(at), at))
+	if archiveErr != nil { // the last record may begin in an earlier segment
+		t, archiveErr = read(archive.List(ctx, f.opt.Objects, id))
+	}
+	if archiveErr != nil {
+		return nil, errors.Join(err, archiveErr)
+	}
+	return t, nil
+}
+
+// Spool returns the open spool of a lineage, or nil.
+func (f Files) Spool(branch uint32) *wal.Spool {
+	spool, _ := f.spools.get(branch)
+	return spool
 }

@@ -1,5 +1,5 @@
-// Package hostdir looks after the directories in which a node keeps the sources other than the default one. A file in each
-// says which stay of which node it belongs to, so that only the right cluster's word can have it deleted.
+// Package hostdir manages the directories of the sources other than the default one. A marker file ties each directory
+// to one node and one period of hosting, so that only the cluster that owns it can cause its deletion.
 package hostdir
 
 import (

@@ -138,8 +138,8 @@ func (src *source) allUp() bool {
 	return !slices.ContainsFunc(src.good, func(n *node) bool { return n.down > 0 })
 }
 
-// settled reports whether a source may be moved for balance.
-func (src *source) settled() bool {
+// movable reports whether a source may be moved for balance.
+func (src *source) movable() bool {
 	return !src.moving && src.Follow.Importer == "" && src.Removed == 0 && len(src.good) >= src.want && src.allUp()
 }
 

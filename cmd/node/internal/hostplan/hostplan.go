@@ -156,7 +156,7 @@ func (p *planner) balance() {
 	var from, to *node
 	var lowest rank
 	for _, src := range p.sources {
-		if !src.settled() {
+		if !src.movable() {
 			continue
 		}
 		for _, a := range src.good {
@@ -220,7 +220,7 @@ func (p *planner) lead(src *source, n *node, why string) {
 // balanceLeads moves one lead to a host that leads at least two sources fewer.
 func (p *planner) balanceLeads() {
 	for _, src := range p.sources {
-		if !src.settled() || src.HandedOver { // the lead would go back to a node that gave it up
+		if !src.movable() || src.HandedOver { // the lead would go back to a node that gave it up
 			continue
 		}
 		next := best(src.good, func(n *node) (rank, bool) {

@@ -72,7 +72,7 @@ func (w *world) attachMany(n int) (ids []string) {
 	for range n {
 		ids = append(ids, w.attach(command.Standbys{}))
 	}
-	w.settle()
+	w.converge()
 	return ids
 }
 
@@ -144,8 +144,8 @@ func (w *world) check(v *fsm.State) {
 	}
 }
 
-// settle runs until nothing changes any more.
-func (w *world) settle() {
+// converge runs until nothing changes any more.
+func (w *world) converge() {
 	w.t.Helper()
 	for range 2000 {
 		before := w.s.Index
@@ -170,7 +170,7 @@ func (w *world) hosts(id string) string {
 
 func (w *world) wantHosts(id, want string) {
 	w.t.Helper()
-	if w.settle(); w.hosts(id) != want {
+	if w.converge(); w.hosts(id) != want {
 		w.t.Fatalf("the hosts are %s, want %s", w.hosts(id), want)
 	}
 }
@@ -193,7 +193,7 @@ func (w *world) loads() (hosted, led []int) {
 
 func (w *world) wantLoads(want ...int) {
 	w.t.Helper()
-	w.settle()
+	w.converge()
 	if hosted, _ := w.loads(); !slices.Equal(hosted, want) {
 		w.t.Fatalf("the nodes host %v sources, want %v\n%s", hosted, want, w)
 	}
@@ -256,7 +256,7 @@ func TestHostsFollowReplicasAndSize(t *testing.T) {
 	}{{1, 0, 1}, {4, 0, 4}, {2, 63 << 30, 2}, {2, 64 << 30, 4}, {2, 1 << 50, 5}, {2, 0, 2}} {
 		w.must("", &command.SetReplicas{Replicas: c.replicas})
 		w.must(id, &command.SetSize{Bytes: c.bytes})
-		w.settle()
+		w.converge()
 		if v := w.s.View(id); len(v.Nodes) != c.hosts || len(v.Map[0].Full()) != c.replicas {
 			t.Errorf("%+v: hosts %s, shard 0 on %v", c, w.hosts(id), v.Map[0].Full())
 		}
@@ -334,7 +334,7 @@ func TestStalledSourceDoesNotBlockOthers(t *testing.T) {
 		w.stuck[id] = true
 	}
 	w.join("n4", "")
-	if w.settle(); w.added != 1 {
+	if w.converge(); w.added != 1 {
 		t.Fatalf("%d moves have begun", w.added)
 	}
 	for _, src := range w.s.Sources {
@@ -350,7 +350,7 @@ func TestLeadThatWasHandedOverStays(t *testing.T) {
 		w.must(id, &command.SetLead{Node: "n2", Term: w.s.View(id).Source.Term, Handover: true})
 	}
 	handedOver := slices.DeleteFunc(slices.Clone(w.s.Sources), func(src *fsm.Source) bool { return !src.HandedOver })
-	w.settle()
+	w.converge()
 	for _, src := range handedOver {
 		if lead := w.s.View(src.ID).Source.Lead; lead != "n2" {
 			t.Errorf("source %s is led by %s again", src.Name, lead)
@@ -390,7 +390,7 @@ func TestRandomEvents(t *testing.T) {
 			case 8:
 				w.must(id, &command.SetSize{Bytes: r.Uint64N(150) << 30})
 			case 9:
-				w.settle()
+				w.converge()
 			}
 			for range r.IntN(4) {
 				w.round()
@@ -398,7 +398,7 @@ func TestRandomEvents(t *testing.T) {
 		}
 		clear(w.down)
 		w.join("last", "a")
-		w.settle()
+		w.converge()
 		for _, src := range w.s.Sources {
 			v := w.s.View(src.ID)
 			for _, n := range w.s.Nodes {

@@ -1,4 +1,5 @@
-// Package inventory tells the cluster what this node knows of chunks: which there are since when, and what they cost it.
+// Package inventory reports a node's chunks to the cluster's catalog, and measures their size and read load for shard
+// placement.
 package inventory
 
 import (

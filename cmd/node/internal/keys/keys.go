@@ -1,4 +1,5 @@
-// Package keys keeps the secrets of a node: what its certificate, the gossip key and the seal of the Raft log are made of.
+// Package keys manages the secrets from which a node derives its certificate, the gossip key and the key that seals the
+// Raft log.
 package keys
 
 import (
@@ -180,9 +181,9 @@ func (k *Keys) Change(ctx context.Context, c *cluster.Cluster, next *pki.Secrets
 	return k.Take(next)
 }
 
-// Settle finds out what became of secrets that this node proposed before, where it heard no answer. The cluster may agree on them late, and only this node has them: so
-// they must not be replaced by others before that is known.
-func (k *Keys) Settle(ctx context.Context, c *cluster.Cluster) error {
+// ResolvePending determines the outcome of an earlier proposal of secrets that got no response. The cluster may still
+// commit it, and only this node has the secrets, so they must not be replaced until the outcome is known.
+func (k *Keys) ResolvePending(ctx context.Context, c *cluster.Cluster) error {
 	k.mu.Lock()
 	next := k.next
 	k.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package lead is what one node of the cluster does for all: it plans where shards are, moves the horizons, ends leases, drops slots that nobody uses, and hands the lead to a node
-// that reaches the object store.
+// Package lead runs the leader's duties: placing sources and shards, advancing horizons, expiring leases, dropping
+// unused replication slots, and transferring leadership to a node that can reach the object store.
 package lead
 
 import (

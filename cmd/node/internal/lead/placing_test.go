@@ -49,8 +49,8 @@ func (p *planned) do(c command.Command) {
 	p.s = next
 }
 
-// settle plans and does until nothing is left to do, and answers how many replicas were copied.
-func (p *planned) settle() int {
+// converge plans and does until nothing is left to do, and answers how many replicas were copied.
+func (p *planned) converge() int {
 	p.t.Helper()
 	copies := 0
 	for range 1000 {
@@ -102,42 +102,42 @@ func (p *planned) spread() (zones []int, nodes map[string]int) {
 func TestLeaderPlansOverZones(t *testing.T) {
 	p := newPlanned(t, "a", "a", "b")
 	p.do(&command.SetReplicas{Replicas: 2})
-	p.settle()
+	p.converge()
 	zones, nodes := p.spread()
 	if slices.Min(zones) != 2 || nodes["n3"] != 32 {
 		t.Fatalf("two replicas in two zones: zones of the shards %v, shards of the nodes %v", zones, nodes)
 	}
 	p.dead["n1"] = true // its zone has another node, which takes all
-	p.settle()
+	p.converge()
 	if zones, nodes = p.spread(); slices.Min(zones) != 2 || nodes["n1"] != 0 || nodes["n2"] != 32 {
 		t.Fatalf("n1 is dead: zones of the shards %v, shards of the nodes %v", zones, nodes)
 	}
 	p.dead["n1"] = false
-	p.settle()
+	p.converge()
 	if zones, nodes = p.spread(); slices.Min(zones) != 2 || nodes["n1"] < 13 || nodes["n2"] < 13 {
 		t.Fatalf("n1 is back: zones of the shards %v, shards of the nodes %v", zones, nodes)
 	}
 
 	p = newPlanned(t, "a", "b", "c")
-	p.settle()
+	p.converge()
 	p.dead["n2"] = true
-	if copies := p.settle(); copies != 0 {
+	if copies := p.converge(); copies != 0 {
 		t.Fatalf("%d replicas were copied, and nobody was there to take them", copies)
 	}
 	if _, nodes := p.spread(); nodes["n2"] != 32 {
 		t.Fatalf("n2 was taken what nobody else has room for: %v", nodes)
 	}
 	p.dead["n2"] = false
-	if copies := p.settle(); copies != 0 {
+	if copies := p.converge(); copies != 0 {
 		t.Fatalf("n2 is back with all it had: %d replicas were copied", copies)
 	}
 	p.join(4, "b") // the fourth shares zone b with n2: a and c keep all
-	p.settle()
+	p.converge()
 	if zones, nodes = p.spread(); slices.Min(zones) != 3 || nodes["n1"] != 32 || nodes["n3"] != 32 || nodes["n4"] < 10 {
 		t.Fatalf("four nodes in three zones: zones of the shards %v, shards of the nodes %v", zones, nodes)
 	}
 	p.do(&command.SetNodeState{ID: "n1", State: command.Draining})
-	p.settle()
+	p.converge()
 	if zones, nodes = p.spread(); nodes["n1"] != 0 || nodes["n2"] != 32 || nodes["n4"] != 32 {
 		t.Fatalf("n1 is drained: zones of the shards %v, shards of the nodes %v", zones, nodes)
 	}
@@ -147,7 +147,7 @@ func TestLeaderPlansOverZones(t *testing.T) {
 func TestLeaderBalancesByBytes(t *testing.T) {
 	p := newPlanned(t, "", "", "", "")
 	p.do(&command.SetReplicas{Replicas: 1})
-	p.settle()
+	p.converge()
 	heavy := map[placement.Shard]bool{}
 	report := map[placement.Place]placement.Load{{Shard: 99}: {Bytes: 1}} // of no shard
 	for i, a := range p.s.Map {
@@ -161,7 +161,7 @@ func TestLeaderBalancesByBytes(t *testing.T) {
 	if l := p.u.Shards[0]; l.Work != workStep || l.Bytes < 100<<20 || l.Bytes%bytesStep != 0 {
 		t.Fatalf("usage %+v", l)
 	}
-	p.settle()
+	p.converge()
 	left := 0
 	for shard := range heavy {
 		if p.s.Map[shard].Full()[0] == "n1" {

@@ -40,7 +40,7 @@ const probeTimeout = 5 * time.Second
 // transferIfStoreDown hands the lead to a node that reaches the store, when this one has not for long: the leader is the one that archives, and a loss of everything loses
 // what is not archived.
 func (l *leader) transferIfStoreDown(ctx context.Context, s *cluster.State) error {
-	st, _ := l.opt.Follower.Archive()
+	st, _ := l.opt.Follower.Archiver.Status()
 	if l.opt.TakeoverAfter <= 0 || l.stuck.look(st, time.Now()) < l.opt.TakeoverAfter {
 		return nil
 	}

@@ -1,4 +1,4 @@
-// Package metrics tells Prometheus how a node is, and orchestrators whether it lives and can be asked.
+// Package metrics serves a node's Prometheus metrics and its liveness and readiness checks.
 package metrics
 
 import (

@@ -13,24 +13,27 @@ import (
 	"everpage/wal/pg"
 )
 
-// Piece is one message of a door.
+// This file is the acceptor. One goroutine appends to the spool, while another syncs and acknowledges, so one fsync can
+// cover many messages.
+//
+// The fence is checked after the fsync and before the acknowledgement. Report reads the spool only after this node has
+// applied the fence, so its vote includes everything that the node will ever acknowledge.
+
+// Piece is one message from the SQL endpoint.
 type Piece struct {
 	At        pg.LSN
 	WAL       []byte // may be empty
 	Committed pg.LSN
 }
 
-// Ack tells a door what is on this node's disk.
+// Ack tells the SQL endpoint which WAL is on this node's disk.
 type Ack struct {
-	Synced  pg.LSN // end of the bytes, where the next ones must start
-	Durable pg.LSN // end of the last complete record; 0: there is none
+	Synced  pg.LSN // end of the synced bytes, where the next Piece must start
+	Durable pg.LSN // end of the last complete record, or 0
 }
 
-// Accept takes an epoch's WAL from its door until either side fails. ErrOver says that the epoch is no longer writable.
-// receive must fail once Accept has returned.
-//
-// An acknowledgement is sent only if the epoch was not fenced after the fsync. Report looks at the WAL only after this
-// node has heard of the fence, so it sees all that was acknowledged.
+// Accept receives an epoch's WAL from the SQL endpoint until either side fails. It returns ErrOver once the epoch is no
+// longer writable. receive must fail after Accept has returned.
 func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive func() (Piece, error), send func(Ack) error) error {
 	if err := k.cluster.ReadBarrier(ctx); err != nil { // the node may have reported the fence before a restart
 		return err
@@ -43,23 +46,23 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 	} else if !slices.Contains(e.Acceptors, k.cluster.ID()) {
 		return errors.New("this node is not an acceptor of the epoch")
 	}
-	noted := func(err error) error { // for outcomes on this node, as opposed to those of the connection
-		k.note(b.Number, accepting, fault{err: err, epoch: epoch})
+	recorded := func(err error) error { // for outcomes on this node, as opposed to those of the connection
+		k.record(b.Number, accepting, fault{err: err, epoch: epoch})
 		return err
 	}
 	if err := k.checkSpace(); err != nil {
-		return noted(err)
+		return recorded(err)
 	}
 	if err := k.awaitPrerequisite(ctx, b, e); err != nil {
 		return err
 	}
 	l, err := k.log(b.Number, epoch)
 	if err != nil {
-		return noted(err)
+		return recorded(err)
 	}
 	spool, first, err := l.open()
 	if err != nil {
-		return noted(err)
+		return recorded(err)
 	}
 	due, failed := make(chan struct{}, 1), make(chan error, 1)
 	due <- struct{}{}
@@ -71,7 +74,7 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 					err = spool.Append(p.At, p.WAL)
 				}
 				if err != nil {
-					err = noted(err)
+					err = recorded(err)
 				}
 			}
 			if err != nil {
@@ -111,11 +114,11 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 			before, marked := spool.Durable(), l.mark.get()
 			ack.Synced = max(spool.Written(), first)
 			if ack.Durable, err = l.syncAndMark(spool); err != nil {
-				return noted(err)
+				return recorded(err)
 			} else if ack.Durable > marked {
-				k.note(b.Number, accepting, fault{})
+				k.record(b.Number, accepting, fault{})
 			}
-			if before < l.committedLSN() { // the others were faster
+			if before < l.committedLSN() { // a quorum committed this WAL before it was synced here; wake ingest
 				l.advance(0)
 			}
 		}
@@ -133,7 +136,7 @@ func (l *epochLog) syncAndMark(spool *wal.Spool) (pg.LSN, error) {
 
 // awaitPrerequisite waits briefly until this node has the epochs that precede e.
 func (k *Keeper) awaitPrerequisite(ctx context.Context, b *command.NamedBranch, e *command.Epoch) error {
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	if at := branchquorum.Prerequisite(b, e); at != 0 && k.store.Wait(ctx, b.Number, at) != nil {
 		return fmt.Errorf("the branch's server started at %s, but %s", at, k.Behind(b.Number))

@@ -19,10 +19,16 @@ import (
 	"everpage/wal/retry"
 )
 
-// answerWait is how long another node may take for a report.
-const answerWait = 3 * time.Second
+// This file starts and ends epochs, and collects the hosts' reports. To end an epoch, a node commits a fence, collects
+// votes from nodes that have applied it, lets lagging voters copy from the furthest, and commits the end. Several nodes
+// may do so concurrently; the first EndEpoch wins.
+//
+// The mutexes here are local to one call, and are not held during a request.
 
-// Report says how far this node is.
+// peerTimeout bounds a request to another node, and the wait for earlier epochs.
+const peerTimeout = 3 * time.Second
+
+// Report returns this node's progress on the requested branches, once it has applied the Raft log up to q.Index.
 func (k *Keeper) Report(ctx context.Context, q peer.BranchQuery) (map[uint32]peer.BranchReport, error) {
 	s, err := k.cluster.Until(ctx, func(s *cluster.State) bool { return s.Index >= q.Index })
 	if err != nil {
@@ -36,7 +42,7 @@ func (k *Keeper) Report(ctx context.Context, q peer.BranchQuery) (map[uint32]pee
 		}
 		if e := b.Open(); e != nil && q.FillFrom != "" {
 			if l, err := k.log(number, e.ID); err == nil {
-				_, _ = k.pull(ctx, l, q.FillFrom) // the report shows what came of it
+				_, _ = k.pull(ctx, l, q.FillFrom) // the report shows the outcome
 			}
 		}
 		r := k.report(b)
@@ -67,9 +73,9 @@ func (k *Keeper) report(b *command.NamedBranch) (r peer.BranchReport) {
 	return r
 }
 
-// ask is Report on any node.
+// ask calls Report on a node, which may be this one.
 func (k *Keeper) ask(ctx context.Context, node string, q peer.BranchQuery) (map[uint32]peer.BranchReport, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	if node == k.cluster.ID() {
 		return k.Report(ctx, q)
@@ -97,7 +103,7 @@ func (k *Keeper) askHosts(ctx context.Context, index uint64, branches []uint32) 
 }
 
 // Start starts an epoch with the first live hosts as its acceptors, unless the branch has one.
-func (k *Keeper) Start(ctx context.Context, branch uint32, epoch uint64, door string) error {
+func (k *Keeper) Start(ctx context.Context, branch uint32, epoch uint64, endpoint string) error {
 	s := k.cluster.State()
 	nodes := s.Nodes
 	rank := func(n fsm.Node) (rank int) {
@@ -112,7 +118,7 @@ func (k *Keeper) Start(ctx context.Context, branch uint32, epoch uint64, door st
 	at := int(branch) % len(nodes) // spreads the branches over the hosts
 	nodes = slices.Concat(nodes[at:], nodes[:at])
 	slices.SortStableFunc(nodes, func(a, b fsm.Node) int { return rank(a) - rank(b) })
-	e := command.Epoch{ID: epoch, Door: door}
+	e := command.Epoch{ID: epoch, Door: endpoint}
 	for _, n := range nodes[:s.WantReplicas()] {
 		e.Acceptors = append(e.Acceptors, n.ID)
 	}
@@ -152,7 +158,7 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	for _, n := range s.Nodes {
 		hosts = append(hosts, n.ID)
 	}
-	end, err := k.agree(ctx, s, branch, e, branchquorum.NewBallot(e, hosts))
+	end, err := k.decideEnd(ctx, s, branch, e, branchquorum.NewBallot(e, hosts))
 	if errors.Is(err, ErrOver) {
 		return nil
 	} else if err != nil {
@@ -162,18 +168,18 @@ func (k *Keeper) End(ctx context.Context, branch uint32, epoch uint64) error {
 	return err
 }
 
-// agreeWait bounds one attempt to end an epoch. The node with the newest WAL may die after its report.
-const agreeWait = 8 * time.Second
+// ballotTimeout bounds one attempt to end an epoch. The node with the newest WAL may die after its report.
+const ballotTimeout = 8 * time.Second
 
 // allNodesRemedy applies when the nodes that are running do not have all of a branch.
 const allNodesRemedy = `start the nodes that are down, and remove those that are lost for good with "everpage node remove NAME --force"`
 
-// agree collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided. It
-// returns ErrOver if another node has ended the epoch meanwhile.
-func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, ballot branchquorum.Ballot) (pg.LSN, error) {
+// agree collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided.
+// It returns ErrOver if another node has ended the epoch meanwhile.
+func (k *Keeper) decideEnd(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, ballot branchquorum.Ballot) (pg.LSN, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(ctx, agreeWait)
+	ctx, cancel := context.WithTimeout(ctx, ballotTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	have, updated := branchquorum.Votes{}, make(chan struct{}, 1)
@@ -224,7 +230,8 @@ func (k *Keeper) agree(ctx context.Context, s *cluster.State, branch uint32, e *
 	}
 }
 
-// Newest is an LSN that includes every commit of a branch that was acknowledged before the call. It is readable here.
+// Newest returns an LSN that includes every commit of a branch that was acknowledged before the call. It waits until
+// that LSN is readable on this node.
 func (k *Keeper) Newest(ctx context.Context, branch uint32) (pg.LSN, error) {
 	b := k.cluster.State().Named.Number(branch)
 	if b == nil {
@@ -235,7 +242,8 @@ func (k *Keeper) Newest(ctx context.Context, branch uint32) (pg.LSN, error) {
 		return k.await(ctx, branch, 0, b.End)
 	}
 	bound, ok := branchquorum.Bound(e, votesOn(k.askHosts(ctx, k.cluster.State().Index, []uint32{branch}), branch, e))
-	if !ok && (k.cluster.ReadBarrier(ctx) != nil || !k.ended(branch, e.ID)) { // there are no votes on an epoch that has ended
+	// There are no votes on an epoch that has ended.
+	if !ok && (k.cluster.ReadBarrier(ctx) != nil || !k.ended(branch, e.ID)) {
 		return 0, fmt.Errorf("too few of the nodes that receive the WAL of branch %q respond with an intact copy: %w", b.Name, context.DeadlineExceeded)
 	}
 	return k.await(ctx, branch, e.ID, max(b.End, bound))

@@ -16,14 +16,17 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file tracks the failures of each branch and publishes them on the duty board. A fault stands until its activity
+// succeeds or it becomes obsolete. Keeper.mu guards the faults, and is released before the board is updated.
+
 // activity is a part of the work on a branch that fails and recovers independently of the others.
 type activity int
 
 const (
 	updating  activity = iota // copying and ingesting
-	accepting                 // taking WAL from the door
+	accepting                 // receiving WAL from the SQL endpoint
 	ending                    // ending an epoch, on the leader
-	starting                  // starting the server, at a door
+	starting                  // starting the server, at a SQL endpoint
 )
 
 type faultKey struct {
@@ -39,12 +42,12 @@ type fault struct {
 	since time.Time // the first of the consecutive failures
 }
 
-// retryTime is how long an activity may fail before that is reported. First attempts often fail, for example when a peer
-// has not applied the latest state yet.
+// retryTime is how long an activity may fail before that is reported. First attempts often fail, for example when a
+// peer has not applied the latest state yet.
 const retryTime = 2 * time.Second
 
-// note records the outcome of an attempt.
-func (k *Keeper) note(branch uint32, a activity, f fault) {
+// record stores the outcome of an attempt. A fault without an error clears the previous one.
+func (k *Keeper) record(branch uint32, a activity, f fault) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if f.err == nil {
@@ -62,11 +65,11 @@ func (k *Keeper) failure(branch uint32, a activity) error {
 	return k.faults[faultKey{branch, a}].err
 }
 
-// StartFailed records that a door could not start the server of a branch. The failure stands until a server has written
-// WAL, which each one does when it starts.
+// StartFailed records that a SQL endpoint could not start the server of a branch. The failure stands until a server has
+// written WAL, which each one does when it starts.
 func (k *Keeper) StartFailed(branch uint32, reason string) {
 	if b := k.cluster.State().Named.Number(branch); b != nil {
-		k.note(branch, starting, fault{err: errors.New(reason), end: b.End})
+		k.record(branch, starting, fault{err: errors.New(reason), end: b.End})
 	}
 }
 
@@ -147,7 +150,7 @@ func (k *Keeper) unrecovered(s *cluster.State) map[string]error {
 	return notes
 }
 
-// Behind says why an LSN of a branch is not readable yet.
+// Behind explains why an LSN of a branch is not readable yet.
 func (k *Keeper) Behind(branch uint32) string {
 	p, _ := k.store.Progress(branch)
 	if err := k.failure(branch, updating); err != nil {

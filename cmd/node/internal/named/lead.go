@@ -15,30 +15,37 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the leader's duties: ending epochs that cannot continue, releasing WAL, and deleting expired branches.
+// The released LSN never decreases, and advances only as far as a majority of the replicas has stored.
+//
+// One goroutine owns the leader's state. Its timers restart with each change of leadership.
+
 const (
-	// abandonAfter is how long no acceptor may hear from a door until the leader ends its epoch.
+	// abandonAfter is how long the SQL endpoint may be disconnected from all acceptors before the leader ends its
+	// epoch.
 	abandonAfter = 30 * time.Second
-	// absentAfter is how long WAL is kept for a node that is away. It copies page versions when it returns.
+	// absentAfter is how long WAL is retained for an unreachable node. After that, it must copy page versions when it
+	// returns.
 	absentAfter = time.Minute
-	// releaseStep is how much WAL of an open epoch is worth a command, and maxLag how much is kept for a slow node.
+	// The WAL of an open epoch is released in steps of releaseStep bytes. At most maxLag bytes are retained for a slow
+	// node.
 	releaseStep = 64 << 20
 	maxLag      = 1 << 30
-	// sizeStep is the change of a branch's size that is worth a command.
+	// A branch's size is recorded again when it has grown by a quarter plus sizeStep.
 	sizeStep = 1 << 20
 )
 
-// leader does the duties for the branches of a source.
+// leader holds the state of Keeper.lead.
 type leader struct {
 	*Keeper
-	since  time.Time            // of leading
-	asked  time.Time            // for reports
-	heard  map[uint64]time.Time // from the door of each open epoch
+	since  time.Time            // when this node became the leader
+	asked  time.Time            // when the last round started
+	heard  map[uint64]time.Time // by open epoch, when its SQL endpoint was last connected
 	tasks  tasks
-	failed error // a proposal of the current round
+	failed error // the last failed proposal of the current round
 }
 
-// lead ends the epochs that cannot go on, releases WAL and deletes expired branches while this node leads,
-// until ctx ends.
+// lead runs the leader's duties whenever this node is the leader, until ctx ends.
 func (k *Keeper) lead(ctx context.Context) {
 	l := &leader{Keeper: k}
 	defer l.tasks.running.Wait()
@@ -86,7 +93,7 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 			abandoned := b.Expired(now.UnixMicro()) || now.Sub(heard[e.ID]) >= abandonAfter
 			if abandoned || !branchquorum.Writable(e, s.WantReplicas()) || slices.ContainsFunc(e.Acceptors, leaves) {
 				l.tasks.start(ctx, number, func(ctx context.Context) {
-					l.note(number, ending, fault{err: l.End(ctx, number, e.ID), epoch: e.ID})
+					l.record(number, ending, fault{err: l.End(ctx, number, e.ID), epoch: e.ID})
 				})
 			}
 		}
@@ -97,8 +104,8 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 	l.heard = heard
 }
 
-// release is the command that releases the WAL which a majority of the replicas has stored, and which no other host is
-// about to need; nil if none is due.
+// release returns a command that releases the WAL that a majority of the replicas has stored and no other host is about
+// to need, or nil if none is due.
 func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[string]map[uint32]peer.BranchReport) *command.ReleaseWAL {
 	c := &command.ReleaseWAL{Branch: b.Number}
 	var stored []pg.LSN
@@ -117,7 +124,8 @@ func (l *leader) release(s *cluster.State, b *command.NamedBranch, reports map[s
 	}
 	c.LSN = max(slices.Min(stored), safe-min(safe, maxLag), b.Released)
 	first := b.Epochs[0]
-	if first.End != 0 && c.LSN >= first.End || c.LSN >= b.Released+releaseStep || c.Bytes >= b.Bytes+b.Bytes/4+sizeStep {
+	freesEpoch, hasGrown := first.End != 0 && c.LSN >= first.End, c.Bytes >= b.Bytes+b.Bytes/4+sizeStep
+	if freesEpoch || hasGrown || c.LSN >= b.Released+releaseStep {
 		return c
 	}
 	return nil

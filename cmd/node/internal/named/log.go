@@ -18,14 +18,19 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file stores an epoch's WAL and exchanges it with peers. The committed LSN never decreases, but is not persisted.
+// It may be before or after the end of the local spool, since a quorum need not include this node.
+//
+// Keeper.mu precedes epochLog.opening, and epochLog.mu is a leaf lock.
+
 // epochLog is this node's copy of an epoch's WAL. An epoch has one writer, so of any two copies one is a prefix of the
 // other. What a copy lacks at its start is in the node's page store.
 type epochLog struct {
 	branch  uint32
 	epoch   uint64
-	begin   pg.LSN // of the epoch's WAL
+	begin   pg.LSN // start of the epoch's WAL: the segment after its base
 	options wal.SpoolOptions
-	stored  func() pg.LSN // up to where the branch's page versions are durable
+	stored  func() pg.LSN // returns the LSN up to which the branch's page versions are durable
 	mark    *ackMark
 
 	opening sync.Mutex // guards spool and closed
@@ -34,11 +39,11 @@ type epochLog struct {
 
 	mu        sync.Mutex
 	committed pg.LSN        // a quorum is known to have the WAL up to here
-	heard     time.Time     // from the door
-	changed   chan struct{} // closed when committed or the spool's end moves; nil while nobody waits
+	heard     time.Time     // time of the last message from the SQL endpoint
+	changed   chan struct{} // closed when committed or the spool's end advances; created by watch
 }
 
-// ErrOver says that an epoch takes no more WAL.
+// ErrOver means that an epoch accepts no more WAL.
 var ErrOver = errors.New("the branch's server was replaced or stopped")
 
 func logName(branch uint32, epoch uint64) string { return fmt.Sprintf("%d-%016x", branch, epoch) }
@@ -48,10 +53,11 @@ func parseLogName(name string) (branch uint32, epoch uint64, ok bool) {
 	return branch, epoch, err == nil && name == logName(branch, epoch)
 }
 
-// spoolPiece is how much of a segment's disk space is taken at once.
+// spoolPiece is the number of bytes of a segment that are preallocated at a time.
 const spoolPiece = 1 << 20
 
-// log finds or makes the log of an epoch that the cluster knows.
+// log returns the log of an epoch, and creates it if necessary. It does not create one for an epoch that the cluster
+// lacks.
 func (k *Keeper) log(branch uint32, epoch uint64) (*epochLog, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -129,7 +135,7 @@ func (l *epochLog) open() (spool *wal.Spool, next pg.LSN, err error) {
 // recoverSpool opens the spool. If it is damaged, it keeps the intact prefix, so that the rest can be received again.
 func (l *epochLog) recoverSpool(stored pg.LSN) (*wal.Spool, error) {
 	o, acknowledged := l.options, l.mark.get()
-	if l.begin < stored && stored < acknowledged { // damage in WAL that is ingested must not cost the WAL after it
+	if l.begin < stored && stored < acknowledged { // corruption in ingested WAL must not discard later WAL
 		o.From, o.AtLeast = stored, acknowledged
 		if spool, err := wal.OpenSpool(o); err == nil {
 			return spool, nil
@@ -150,7 +156,7 @@ func (l *epochLog) recoverSpool(stored pg.LSN) (*wal.Spool, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wal.OpenSpool(l.options) // which cuts the last segment at the damage
+	return wal.OpenSpool(l.options) // truncates the last segment at the corruption
 }
 
 func (l *epochLog) closeSpool() (err error) {
@@ -173,7 +179,7 @@ func (l *epochLog) sync(spool *wal.Spool) (pg.LSN, error) {
 	if err != nil {
 		return 0, err
 	}
-	if durable <= spool.First() { // that is no record's end
+	if durable <= spool.First() { // the spool has no complete record
 		durable = 0
 	}
 	if durable = max(durable, l.stored()); durable <= l.begin {
@@ -200,7 +206,7 @@ func (l *epochLog) vote() (pg.LSN, error) {
 	}
 }
 
-// advance raises the committed LSN, and wakes those who wait for that or for more WAL.
+// advance raises the committed LSN and wakes all watchers. advance(0) only wakes them.
 func (l *epochLog) advance(committed pg.LSN) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -211,7 +217,7 @@ func (l *epochLog) advance(committed pg.LSN) {
 	}
 }
 
-// watch returns up to where the WAL of an epoch may become page versions.
+// watch returns the LSN up to which the epoch may be ingested, and a channel that the next advance closes.
 func (l *epochLog) watch(e *command.Epoch) (committed pg.LSN, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -221,16 +227,16 @@ func (l *epochLog) watch(e *command.Epoch) (committed pg.LSN, changed <-chan str
 	return branchquorum.IngestLimit(e, l.committed), l.changed
 }
 
-// silence is how long a door may send nothing and still count as connected. It sends a message every second.
-const silence = 3 * time.Second
+// heartbeatTimeout is how long the SQL endpoint counts as connected after a message. It sends one every second.
+const heartbeatTimeout = 3 * time.Second
 
 func (l *epochLog) connected() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Since(l.heard) < silence
+	return time.Since(l.heard) < heartbeatTimeout
 }
 
-// pollWait is how long Poll waits for something new, and pollBytes how much WAL it returns at most.
+// Poll waits at most pollWait, and returns at most pollBytes of WAL.
 const (
 	pollWait  = 500 * time.Millisecond
 	pollBytes = 1 << 20
@@ -266,13 +272,13 @@ func (k *Keeper) Poll(ctx context.Context, branch uint32, epoch uint64, from, kn
 	}
 }
 
-// pull takes some WAL from another node, and reports whether there was any.
+// pull fetches one batch of WAL from another node, and reports whether there was any.
 func (k *Keeper) pull(ctx context.Context, l *epochLog, node string) (got bool, err error) {
 	spool, next, err := l.open()
 	if err != nil {
 		return false, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, pollWait+answerWait)
+	ctx, cancel := context.WithTimeout(ctx, pollWait+peerTimeout)
 	defer cancel()
 	known, _ := l.watch(nil)
 	b, committed, err := k.peers.Poll(ctx, k.cluster.PageAddress(node), l.branch, l.epoch, next, known)

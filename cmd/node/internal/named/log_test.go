@@ -91,7 +91,7 @@ func TestVoteAfterDamage(t *testing.T) {
 					t.Fatalf("%s: vote %s, error %v; it has acknowledged %s", when, end, err, acknowledged)
 				}
 			}
-			for range 2 { // the first start cuts off the evidence
+			for range 2 { // the first start truncates the damaged WAL
 				l.close()
 				l, stored = start(), c.stored
 				check("after a restart", c.want == votes)

@@ -14,6 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file persists the acknowledged LSN of an epoch. The value in memory never decreases, and is raised only after
+// the file is synced. ackMark.writing is a leaf lock, which readers do not take.
+
 // ackMark is the highest LSN of an epoch that this node may have acknowledged. A spool cannot tell damage from the torn
 // write of a crash, nor a deleted directory from one that never existed, so the mark is a file outside the spool.
 //

@@ -1,5 +1,6 @@
-// Package named is a node's part in the named branches of one source. It takes the WAL of their servers as an acceptor,
-// turns what a quorum has into page versions, and ends epochs. A sleeping branch has no goroutine and no WAL here.
+// Package named maintains a node's copy of the branches of one source. It accepts the WAL of their servers, ingests
+// what a quorum has, and ends epochs. A branch is identified by the number of its lineage. A sleeping branch needs no
+// goroutine and no WAL.
 //
 // Package branchquorum makes the protocol's decisions. They hold as long as this package maintains the following:
 //
@@ -7,6 +8,7 @@
 //   - A node votes on an epoch's end only after it has applied the fence, and only if it has all that it acknowledged.
 //   - Only WAL that is both committed and in the local spool is ingested.
 //   - WAL is deleted only below NamedBranch.Released, where a majority of the replicas has the page versions.
+//     The exceptions are WAL after a corruption, and a spool that the local page store has overtaken.
 //
 // Lock order: Keeper.mu, then epochLog.opening, then the locks of the spool and the page store. No other lock is taken
 // under epochLog.mu or ackMark.writing, and none is held during a call to another node.
@@ -38,32 +40,32 @@ const (
 	unrecoveredDir = "unrecovered-branches" // a note for each branch that recovery has left out
 )
 
-// Options say what a Keeper works with.
+// Options holds the settings and dependencies of a Keeper.
 type Options struct {
 	Cluster *cluster.Cluster
 	Store   *chunk.Store
 	Peers   *peer.Peers
-	Objects store.Store   // nil: there is no object store
-	Dir     string        // of the source
-	Grace   time.Duration // after which an expired branch is deleted
+	Objects store.Store   // nil without an object store
+	Dir     string        // the source's directory
+	Grace   time.Duration // delay before an expired branch is deleted
 	Log     *slog.Logger
 	Duties  *duty.Board
 }
 
-// Keeper keeps this node's copy of the named branches.
+// Keeper maintains this node's copy of the branches of one source.
 type Keeper struct {
 	opt     Options
 	cluster *cluster.Cluster
 	store   *chunk.Store
 	peers   peer.Branches
-	imports chan struct{} // bounds the layers that are imported at once
+	imports chan struct{} // a semaphore that limits concurrent layer imports
 
 	mu     sync.Mutex
 	logs   map[uint64]*epochLog // by epoch; nil once the Keeper has stopped
 	faults map[faultKey]fault
 }
 
-// New keeps nothing until it runs.
+// New returns a Keeper, which does no background work until Run is called.
 func New(opt Options) *Keeper {
 	return &Keeper{
 		opt: opt, cluster: opt.Cluster, store: opt.Store, peers: peer.Branches{Peers: opt.Peers}, imports: make(chan struct{}, 2),
@@ -71,7 +73,7 @@ func New(opt Options) *Keeper {
 	}
 }
 
-// tasks runs at most one goroutine for each branch.
+// tasks runs at most one goroutine for each branch. Calls of start must not be concurrent.
 type tasks struct {
 	running sync.WaitGroup
 	cancels sync.Map // branch number to context.CancelFunc
@@ -137,7 +139,7 @@ func (k *Keeper) watch(ctx context.Context, step func(context.Context, *cluster.
 	}
 }
 
-// current reports whether a branch is asleep, and all of it is here and durable.
+// current reports whether a branch is asleep, and complete and durable on this node.
 func (k *Keeper) current(b *command.NamedBranch) bool {
 	_, here := k.store.Progress(b.Number)
 	durable, _ := k.store.Durable(b.Number)
@@ -167,7 +169,8 @@ func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
 			continue
 		}
 		err := k.store.DropBranch(b)
-		if again = again || err != nil; !errors.Is(err, chunk.ErrBusy) { // else its worker is still ending
+		// ErrBusy means that its worker is still exiting.
+		if again = again || err != nil; !errors.Is(err, chunk.ErrBusy) {
 			errs = append(errs, err)
 		}
 	}
@@ -176,7 +179,8 @@ func (k *Keeper) sweep(ctx context.Context, s *cluster.State) (again bool) {
 	if err != nil {
 		again = retry.Sleep(ctx, 10*time.Second) == nil
 	} else if again {
-		_ = retry.Sleep(ctx, 100*time.Millisecond) // the barrier has changed the state, so the next turn would come at once
+		// The barrier has changed the state, so the next turn would come at once.
+		_ = retry.Sleep(ctx, 100*time.Millisecond)
 	}
 	return again
 }

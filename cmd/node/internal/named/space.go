@@ -9,7 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// Everything that a branch writes passes through a spaceGuard, so that branches cannot stop the ingest of a source.
+// This file reserves disk space. All WAL and page versions of branches pass through a spaceGuard, so that branches
+// cannot stop the ingest of a source. A spaceGuard is not safe for concurrent use.
+
+// The free space that branches must leave.
 const (
 	// diskReserve is the free space below which a node takes neither WAL nor page versions of branches.
 	diskReserve = 1 << 30

@@ -20,18 +20,25 @@ import (
 	"everpage/wal/retry"
 )
 
+// This file turns the WAL of a branch into page versions. Each branch has at most one worker, which ingests the epochs
+// in order and holds no lock while it waits. For the epoch that it is ingesting,
+//
+//	durable in the page store <= ingested <= min(committed, durable on this node)
+//
+// The spool is trimmed only up to the lesser of NamedBranch.Released and the page store's durable LSN.
+
 var workBackoff = retry.Backoff{Min: 100 * time.Millisecond, Max: 10 * time.Second}
 
-// work brings this node's copy of a branch forward until it is current.
+// work updates this node's copy of a branch until it is current.
 func (k *Keeper) work(ctx context.Context, branch uint32) {
-	defer k.note(branch, updating, fault{})
+	defer k.record(branch, updating, fault{})
 	for failures := 0; ctx.Err() == nil; {
 		b := k.cluster.State().Named.Number(branch)
 		if b == nil || k.current(b) {
 			return
 		}
 		err := k.step(ctx, b)
-		k.note(branch, updating, fault{err: err})
+		k.record(branch, updating, fault{err: err})
 		if err == nil || ctx.Err() != nil {
 			failures = 0
 			continue
@@ -41,17 +48,22 @@ func (k *Keeper) work(ctx context.Context, branch uint32) {
 	}
 }
 
-// step does the next thing that a branch needs.
+// step performs the next action for a branch: fork it, flush it, copy its page versions, or ingest an epoch.
 func (k *Keeper) step(ctx context.Context, b *command.NamedBranch) error {
 	p, here := k.store.Progress(b.Number)
 	if !here {
 		return k.fork(ctx, b)
 	}
 	i := slices.IndexFunc(b.Epochs, func(e command.Epoch) bool { return e.End == 0 || e.End > p.Readable })
-	switch durable, _ := k.store.Durable(b.Number); {
-	case p.Readable >= b.End && (i < 0 || b.End > b.Fork && durable.Readable < b.End): // also if the next epoch has begun
+	durable, _ := k.store.Durable(b.Number)
+	// Ended epochs are flushed as soon as they are ingested, even if the next has begun, so that their WAL can be
+	// released.
+	noEpochLeft, endedNotDurable := i < 0, b.End > b.Fork && durable.Readable < b.End
+	needsFlush := p.Readable >= b.End && (noEpochLeft || endedNotDurable)
+	switch {
+	case needsFlush:
 		return k.store.Flush()
-	case i < 0 || p.Readable < b.Epochs[i].Base:
+	case noEpochLeft || p.Readable < b.Epochs[i].Base: // the WAL that this node needs next has been released
 		return k.catchUp(ctx, b)
 	}
 	err := k.follow(ctx, b.Number, b.Epochs[i].ID)
@@ -67,7 +79,7 @@ func (k *Keeper) step(ctx context.Context, b *command.NamedBranch) error {
 	return nil
 }
 
-// forkWait is how long a parent may stand still before the fork until that counts as a failure.
+// forkWait is how long a parent may make no progress toward the fork before that counts as a failure.
 const forkWait = 10 * time.Second
 
 // fork creates a branch in the page store if its parent reaches the fork within forkWait.
@@ -97,7 +109,7 @@ func (k *Keeper) follow(ctx context.Context, branch uint32, epoch uint64) error 
 	return g.Wait()
 }
 
-// committedWAL shows a spool up to an LSN only.
+// committedWAL limits a spool to the WAL before end.
 type committedWAL struct {
 	wal.Source
 	end   pg.LSN
@@ -146,7 +158,7 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 			if err := p.Drain(ctx, r); err != nil {
 				return err
 			}
-			k.note(l.branch, updating, fault{})
+			k.record(l.branch, updating, fault{})
 		}
 		if e.End != 0 && p.Progress().Readable >= e.End {
 			return ErrOver
@@ -163,13 +175,13 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 	}
 }
 
-// fillEvery is how often a node looks whether it needs WAL from other nodes.
+// fillEvery is the interval at which a node checks whether it needs WAL from its peers.
 const fillEvery = 200 * time.Millisecond
 
-// fill takes an epoch's WAL from other nodes whenever its door does not supply it. It fails if that WAL is gone
-// or does not fit, but only after ingest, which its failure would cancel, has used up the spool.
+// fill fetches an epoch's WAL from peers whenever the SQL endpoint does not supply it. It fails if that WAL is gone or
+// does not fit, but only after ingest has drained the spool, because the failure cancels ingest.
 func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
-	var wanted pg.LSN // what was committed at the last look
+	var wanted pg.LSN // the committed LSN at the previous check
 	for {
 		s := k.cluster.State()
 		b := s.Named.Number(l.branch)
@@ -199,12 +211,12 @@ func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
 			return err
 		}
 		if drained && p.Readable >= limit {
-			k.note(l.branch, updating, fault{})
+			k.record(l.branch, updating, fault{})
 		}
 	}
 }
 
-// pullAny takes some WAL from the first node that has any. If there is none, it fails if this node is known to lack WAL.
+// pullAny fetches WAL from the first peer that has any. If none does, it fails if this node is known to lack WAL.
 func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranch, e *command.Epoch) (got bool, err error) {
 	spool, next, err := l.open()
 	if err != nil {
@@ -236,7 +248,7 @@ func (l *epochLog) committedLSN() pg.LSN {
 	return committed
 }
 
-// others lists the other hosts that are alive, with some of them first.
+// others lists the other live hosts, starting with those in first.
 func (k *Keeper) others(first []string) (nodes []string) {
 	for _, n := range k.cluster.State().Nodes {
 		if alive, _ := k.cluster.Alive(n.ID); !alive || n.ID == k.cluster.ID() {
@@ -251,7 +263,7 @@ func (k *Keeper) others(first []string) (nodes []string) {
 	return nodes
 }
 
-// catchUp takes page versions where their WAL is gone: from another node, or else from the object store.
+// catchUp copies page versions whose WAL is gone, from a peer or else from the object store.
 func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 	select {
 	case k.imports <- struct{}{}:
@@ -285,12 +297,14 @@ func (k *Keeper) catchUp(ctx context.Context, b *command.NamedBranch) error {
 	return errors.Join(errs...)
 }
 
-// settleWait bounds how long Settle waits for WAL that may not be committed. Clients give a node little more.
-const settleWait = 150 * time.Millisecond
+// uncommittedWait bounds the wait of AwaitLatest for WAL that may not be committed. Clients wait only slightly longer
+// for a node.
+const uncommittedWait = 150 * time.Millisecond
 
-// Settle waits until the latest LSN of a branch on this node includes all ended epochs, and briefly for what the node has
-// of the open one. A node that has lost WAL or is failing to update the branch waits for all acknowledged commits.
-func (k *Keeper) Settle(ctx context.Context, branch uint32) error {
+// AwaitLatest waits until the latest LSN of a branch on this node includes all ended epochs, and briefly for what the
+// node has of the open one. A node that has lost WAL or is failing to update the branch waits for all acknowledged
+// commits.
+func (k *Keeper) AwaitLatest(ctx context.Context, branch uint32) error {
 	b := k.cluster.State().Named.Number(branch)
 	if b == nil {
 		return nil
@@ -302,7 +316,7 @@ func (k *Keeper) Settle(ctx context.Context, branch uint32) error {
 		_, err := k.Newest(ctx, branch)
 		return err
 	} else if r.Durable != 0 {
-		ctx, cancel := context.WithTimeout(ctx, settleWait)
+		ctx, cancel := context.WithTimeout(ctx, uncommittedWait)
 		defer cancel()
 		_ = k.store.Wait(ctx, branch, r.Durable)
 	}

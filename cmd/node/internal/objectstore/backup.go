@@ -1,5 +1,5 @@
-// Package objectstore is a node's part in the object store: layers that it uploads, what it takes from there, the garbage that it removes, and which manifests the cluster
-// agreed on. WAL is archived by who receives it: package follow.
+// Package objectstore connects a node to the object store. It uploads and downloads layers, tracks the committed
+// manifests, and deletes unreferenced objects. Package follow archives the WAL.
 package objectstore
 
 import (
@@ -39,7 +39,7 @@ type Options struct {
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
-	// Newest waits until this node has ingested all acknowledged commits of a named branch.
+	// Newest waits until this node has ingested all acknowledged commits of a branch.
 	Newest func(ctx context.Context, branch uint32) (pg.LSN, error)
 
 	Pack         string                 // directory in which objects are gathered
@@ -53,12 +53,12 @@ type Options struct {
 
 // Archive is who archives WAL.
 type Archive interface {
-	// Archive is how that goes; ok is false while nothing is archived.
-	Archive() (st archive.Status, ok bool)
-	// Archived is where the WAL of a branch in the object store ends.
-	Archived(branch uint32) pg.LSN
-	// HurryArchive archives what was received now.
-	HurryArchive()
+	// Status returns the state of archiving; ok is false while no archiver exists.
+	Status() (st archive.Status, ok bool)
+	// End returns the end of a lineage's WAL in the object store.
+	End(branch uint32) pg.LSN
+	// Hurry archives the received WAL without waiting for the next interval.
+	Hurry()
 }
 
 // Objects is a node's part in the objects of one source.
@@ -98,7 +98,7 @@ func New(opt Options) *Objects {
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
-		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.Archived, Hurry: opt.Archive.HurryArchive, Owns: o.owns,
+		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.End, Hurry: opt.Archive.Hurry, Owns: o.owns,
 		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
 		Report: opt.Duties.For(duty.Housekeeping),
 	})

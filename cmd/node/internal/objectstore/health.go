@@ -63,7 +63,7 @@ func (o *Objects) ReportDuties() {
 	o.health.mu.Lock()
 	defer o.health.mu.Unlock()
 	board := o.opt.Duties
-	if st, ok := o.opt.Archive.Archive(); ok && o.cluster.IsLeader() {
+	if st, ok := o.opt.Archive.Status(); ok && o.cluster.IsLeader() {
 		seen := observation{advanced: st.Moved, err: st.Err}
 		if st.Lag() > 0 {
 			seen.patience = o.opt.ArchiveEvery + silentLimit

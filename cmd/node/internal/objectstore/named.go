@@ -22,7 +22,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// Named lists the layers of the named branches, for the inventories of package backup.
+// Named lists the layers of the branches, for the inventories of package backup.
 func (a *Registry) Named() (list []backup.NamedRoot) {
 	for _, b := range a.cluster.State().Named {
 		list = append(list, namedRoot(b))
@@ -38,7 +38,7 @@ func namedRoot(b *command.NamedBranch) backup.NamedRoot {
 	return r
 }
 
-// describeNamed adds the named branches to a root, each as far as its backup goes and without its password.
+// describeNamed adds the branches to a root, each as far as its backup goes and without its password.
 func describeNamed(s *cluster.State, r *backup.Root) (err error) {
 	for _, b := range s.Named {
 		record, n := *b, namedRoot(b)
@@ -54,14 +54,14 @@ func describeNamed(s *cluster.State, r *backup.Root) (err error) {
 	return nil
 }
 
-// SameNamed reports whether a recovery would find the same named branches in two states.
+// SameNamed reports whether a recovery would find the same branches in two states.
 func SameNamed(a, b *cluster.State) bool {
 	return slices.EqualFunc(a.Named, b.Named, func(x, y *command.NamedBranch) bool {
 		return x == y || x.Number == y.Number && x.Opened == y.Opened && x.Failure == y.Failure && slices.Equal(x.Backup, y.Backup)
 	})
 }
 
-// namedUploads backs up the named branches, on the leader.
+// namedUploads backs up the branches, on the leader.
 type namedUploads struct {
 	one    sync.Mutex           // upload at a time
 	behind map[uint32]time.Time // since when a branch has had versions that the object store lacks
@@ -117,12 +117,12 @@ func (o *Objects) checkParent(b *command.NamedBranch) error {
 	case s.Follow.Conninfo == "" || s.Follow.Hole != "" || s.Keeper(s.Main, b.Fork) != b.Parent:
 		return nil // the parent is no longer followed, so there is no archiver to wait for
 	default:
-		end = max(o.opt.Archive.Archived(b.Parent), o.Registry.Current(b.Parent, placement.Metadata).LSN)
+		end = max(o.opt.Archive.End(b.Parent), o.Registry.Current(b.Parent, placement.Metadata).LSN)
 	}
 	if ReachesFork(end, b.Fork) {
 		return nil
 	}
-	o.opt.Archive.HurryArchive()
+	o.opt.Archive.Hurry()
 	return errParentBehind
 }
 
@@ -139,7 +139,7 @@ func (o *Objects) checkIngested(ctx context.Context, b *command.NamedBranch) err
 	return nil
 }
 
-// uploadNamed uploads the named branches that are due. With all, those are the ones that have anything new or lost.
+// uploadNamed uploads the branches that are due. With all, those are the ones that have anything new or lost.
 func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 	u := &o.namedUploads
 	u.one.Lock()
@@ -256,7 +256,7 @@ func (o *Objects) extendNamed(ctx context.Context, b *command.NamedBranch, keep 
 	return err
 }
 
-// ReplaceNamed uploads again the named branches that have a layer in one of some objects, and reports how each went.
+// ReplaceNamed uploads again the branches that have a layer in one of some objects, and reports how each went.
 func (o *Objects) ReplaceNamed(ctx context.Context, objects []string, report func(name string, err error)) {
 	o.namedUploads.one.Lock()
 	defer o.namedUploads.one.Unlock()
@@ -268,7 +268,7 @@ func (o *Objects) ReplaceNamed(ctx context.Context, objects []string, report fun
 	}
 }
 
-// UploadNow uploads what is new of the source and its named branches.
+// UploadNow uploads what is new of the source and its branches.
 func (o *Objects) UploadNow(ctx context.Context) error {
 	branches, source := o.uploadNamed(ctx, true), o.Uploader.Now(ctx)
 	if errors.Is(branches, errParentBehind) && source == nil { // the source's upload has waited for the archive

@@ -19,7 +19,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster/command"
-	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/primaryconf"
 	"everpage/wal/disk"
 	"everpage/wal/stream"
 )
@@ -56,7 +56,7 @@ func secretsIn(r *backup.Root) (names []string) {
 
 func filesHaveSecrets(r *backup.Root) bool {
 	var versions []command.FilesVersion
-	return json.Unmarshal(r.Files, &versions) == nil && follow.RemoveSecrets(versions)
+	return json.Unmarshal(r.Files, &versions) == nil && primaryconf.RemoveSecrets(versions)
 }
 
 // purgeSecrets removes the roots that have a secret, once in each term that this node leads: the leader before may
@@ -163,7 +163,7 @@ func (c *storedFiles) encode(versions []command.FilesVersion) (json.RawMessage, 
 	if err := json.Unmarshal(raw, &own); err != nil {
 		return nil, err
 	}
-	follow.RemoveSecrets(own)
+	primaryconf.RemoveSecrets(own)
 	clean, err := json.Marshal(own)
 	if err == nil {
 		c.raw, c.clean = raw, clean

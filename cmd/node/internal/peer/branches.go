@@ -10,7 +10,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Branches calls other nodes about the named branches of a source.
+// Branches calls other nodes about the branches of a source.
 type Branches struct{ *Peers }
 
 func (p Branches) service(address string) (pb.BranchServiceClient, error) {
@@ -31,7 +31,7 @@ type BranchReport struct {
 	Bytes     uint64
 	Epoch     uint64 // the open one; 0: there is none, or the node cannot read its WAL
 	Durable   pg.LSN // end of that epoch's last record on the node; 0: there is none
-	Connected bool   // the epoch's door has been heard from recently
+	Connected bool   // the epoch's SQL endpoint has been heard from recently
 }
 
 // Report asks the node with an ID at an address.

@@ -3,12 +3,14 @@ package peer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -124,4 +126,62 @@ func (w *WAL) Next() (more bool, err error) {
 	}
 	w.At, w.Bytes, w.Durable = pg.LSN(m.At), m.Wal, pg.LSN(m.Durable)
 	return true, nil
+}
+
+// OpenWAL opens a range of WAL on a peer, which must have all of it. The caller calls the returned function to close
+// it.
+func (p *Peers) OpenWAL(ctx context.Context, address string, branch uint32, tli pg.TimelineID, from, to pg.LSN) (wal.Source, func(), error) {
+	ctx, cancel := context.WithCancel(ctx)
+	r, err := p.WAL(ctx, address, branch, tli, from, false)
+	if err != nil {
+		cancel()
+		return nil, nil, err
+	}
+	src := &walSource{r: r, address: address, at: from}
+	err = src.more()
+	if err == nil && src.r.Durable < to {
+		err = fmt.Errorf("node %s has WAL only up to %s", address, src.r.Durable)
+	}
+	if err != nil {
+		cancel()
+		return nil, nil, err
+	}
+	return src, cancel, nil
+}
+
+// walSource reads a peer's WAL sequentially.
+type walSource struct {
+	r       *WAL
+	address string
+	at      pg.LSN
+	buf     []byte
+}
+
+func (p *walSource) more() error {
+	more, err := p.r.Next()
+	switch {
+	case err != nil:
+		return err
+	case !more:
+		return fmt.Errorf("node %s: its WAL ends at %s", p.address, p.at)
+	case p.r.At != p.at:
+		return fmt.Errorf("node %s sent WAL starting at %s, but %s was requested", p.address, p.r.At, p.at)
+	}
+	p.buf = p.r.Bytes
+	return nil
+}
+
+// ReadWAL implements wal.Source.
+func (p *walSource) ReadWAL(b []byte, at pg.LSN) (int, error) {
+	if at != p.at {
+		return 0, fmt.Errorf("non-sequential read of WAL from node %s: requested %s, expected %s", p.address, at, p.at)
+	}
+	for len(p.buf) == 0 {
+		if err := p.more(); err != nil {
+			return 0, err
+		}
+	}
+	n := copy(b, p.buf)
+	p.buf, p.at = p.buf[n:], p.at+pg.LSN(n)
+	return n, nil
 }

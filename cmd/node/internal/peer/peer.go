@@ -1,4 +1,5 @@
-// Package peer calls the other nodes of the cluster: it knows where they are, and turns their messages into what the rest of a node works with.
+// Package peer is the client for calls to other nodes. It manages the connections, and converts protobuf messages to
+// the node's types.
 package peer
 
 import (

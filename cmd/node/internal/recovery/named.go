@@ -17,7 +17,7 @@ import (
 
 var errParentBehind = errors.New("the backup of its parent ends before the fork")
 
-// recoverNamed records the named branches, with new passwords. The node fetches their versions afterwards. ends is how far
+// recoverNamed records the branches, with new passwords. The node fetches their versions afterwards. ends is how far
 // each branch of the source was recovered. A branch that forked beyond that is left out, since other WAL may follow there.
 // The node reports such a branch as a fault.
 func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[uint32]pg.LSN) error {

@@ -1,5 +1,5 @@
-// Package recovery makes a data directory out of the object store: for each source what is small, and the WAL behind it.
-// The pages come later, or when they are asked for.
+// Package recovery rebuilds a data directory from the object store. It restores each source's metadata and the
+// subsequent WAL. Pages are fetched later, in the background or on demand.
 package recovery
 
 import (

@@ -1,5 +1,5 @@
-// Package replicate makes a node have the shards and chunks that the cluster gave it: it takes them from other replicas, gives up what is elsewhere now, and takes anew what is
-// corrupt on disk.
+// Package replicate reconciles the page store with the shards and chunks assigned to the node. It fetches missing ones
+// from other replicas, drops those that have moved, and replaces corrupt ones.
 package replicate
 
 import (

@@ -1,5 +1,5 @@
-// Package retention takes history away that is no longer kept: it finds out where the history of each branch could begin, and collects what lies below where the cluster
-// agreed that it does.
+// Package retention enforces the retention policy. It computes how far the horizon of each lineage may advance, and
+// garbage-collects the versions below the committed horizon.
 package retention
 
 import (

@@ -9,7 +9,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// namedTargets is Targets for the named branches, which have their source's policy. No node holds their horizons back: one
+// namedTargets is Targets for the branches, which have their source's policy. No node holds their horizons back: one
 // that is behind has the WAL, or copies the versions.
 func (r *Retention) namedTargets(s *cluster.State, newest time.Time) (out []Target) {
 	for _, b := range s.Named {

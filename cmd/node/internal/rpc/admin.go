@@ -18,6 +18,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/host"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"
@@ -45,22 +46,22 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		}
 	}
 	if req.SourceImplied && a.n.source.ID != "" {
-		if err := follow.RefuseOtherSystem(ctx, a.n.follow, req.Conninfo); err != nil {
+		if err := a.n.follow.Attacher.RefuseOtherSystem(ctx, req.Conninfo); err != nil {
 			return nil, adminError(err)
 		}
 	}
-	checks, err := a.n.follow.Preflight(ctx, req.Conninfo)
+	checks, err := a.n.follow.Attacher.Preflight(ctx, req.Conninfo)
 	resp.Checks = checksToWire(checks)
 	if err != nil {
 		return nil, adminError(err)
 	}
 	if req.DryRun {
 		if !req.Followed {
-			resp.Checks = append(resp.Checks, checksToWire(follow.DryAttach(ctx, a.n.follow, req.Conninfo, req.NewHistory))...)
+			resp.Checks = append(resp.Checks, checksToWire(a.n.follow.Attacher.DryAttach(ctx, req.Conninfo, req.NewHistory))...)
 		}
 		return resp, nil
 	}
-	if err := a.n.follow.Attach(ctx, req.Conninfo, req.NewHistory); err != nil {
+	if err := a.n.follow.Attacher.Attach(ctx, req.Conninfo, req.NewHistory); err != nil {
 		return nil, adminError(withMissing(err, checks))
 	}
 	resp.Recorded = true
@@ -78,7 +79,7 @@ func withMissing(err error, checks []follow.Check) error {
 }
 
 func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachResponse, error) {
-	d, err := a.n.follow.Detach(ctx, req.Force)
+	d, err := a.n.follow.Attacher.Detach(ctx, req.Force)
 	if d == nil {
 		return nil, adminError(err)
 	}
@@ -108,7 +109,7 @@ func adminError(err error) error {
 		code = codes.Unavailable
 	case errors.Is(err, cluster.ErrNoLeader):
 		code = codes.Unavailable
-	case errors.Is(err, follow.ErrState), errors.As(err, &refused):
+	case errors.Is(err, follow.ErrState), errors.As(err, new(host.HangError)), errors.As(err, &refused):
 		code = codes.FailedPrecondition
 	}
 	return status.Error(code, err.Error())
@@ -230,7 +231,7 @@ func (a *admin) ReadTail(req *pb.ReadTailRequest, s pb.AdminService_ReadTailServ
 	if err := a.n.refuseWAL(req.Branch); err != nil {
 		return err
 	}
-	tail, err := a.n.follow.Tail(s.Context(), req.Branch, pg.LSN(req.Lsn))
+	tail, err := a.n.follow.Files.Tail(s.Context(), req.Branch, pg.LSN(req.Lsn))
 	if err != nil {
 		return status.Error(codes.NotFound, err.Error())
 	}
@@ -252,9 +253,9 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return err
 		case errors.Is(err, follow.ErrNoWAL):
 			return status.Error(codes.NotFound, err.Error())
-		case errors.Is(err, follow.ErrNotHeard):
+		case errors.Is(err, follow.ErrNotStreaming):
 			return status.Error(codes.OutOfRange, err.Error())
-		case errors.Is(err, follow.ErrNotHere):
+		case errors.Is(err, follow.ErrSwitching):
 			return status.Error(codes.Unavailable, err.Error())
 		}
 		return status.Error(codes.FailedPrecondition, err.Error())
@@ -262,7 +263,7 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 	if err := a.n.refuseWAL(req.Branch); err != nil { // not NotFound, which would end a recovery early
 		return status.Error(codes.FailedPrecondition, status.Convert(err).Message())
 	}
-	files := follow.Files{Follower: a.n.follow}
+	files := a.n.follow.Files
 	if tli, err := wal.ParseHistoryName(req.Name); err == nil {
 		b, err := files.History(req.Branch, tli)
 		if err != nil {

@@ -6,7 +6,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// historyFile formats the history of the timeline at a position. On the timeline of a named branch, it identifies that
+// historyFile formats the history of the timeline at a position. On the timeline of a branch, it identifies that
 // branch and its named ancestors.
 func (p *pages) historyFile(h wal.History, branch uint32, at pg.LSN) []byte {
 	state, nested := p.state(), ""

@@ -55,7 +55,7 @@ func (s *backupService) Backups(ctx context.Context, _ *pb.BackupsRequest) (*pb.
 		return nil, err
 	}
 	resp := &pb.BackupsResponse{Store: b.Store.String()}
-	if st, ok := s.n.follow.Archive(); ok {
+	if st, ok := s.n.follow.Archiver.Status(); ok {
 		resp.Archive = &pb.WalArchive{BeginLsn: uint64(st.Begin), EndLsn: uint64(st.End), LagBytes: st.Lag()}
 		for _, g := range st.Gaps {
 			resp.Archive.Gaps = append(resp.Archive.Gaps, g.String())
@@ -134,7 +134,7 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 		upload = b.Rebuild
 	}
 	if err := upload(ctx); err != nil {
-		if st, _ := s.n.follow.Archive(); st.Err != nil && !errors.As(err, new(*store.Error)) {
+		if st, _ := s.n.follow.Archiver.Status(); st.Err != nil && !errors.As(err, new(*store.Error)) {
 			err = fmt.Errorf("%w: WAL is not being archived: %v", err, st.Err)
 		}
 		return nil, storeStatus(err)

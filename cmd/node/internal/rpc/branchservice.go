@@ -23,7 +23,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// branchService manages named branches.
+// branchService manages branches.
 type branchService struct {
 	pb.UnimplementedBranchServiceServer
 	n *Services

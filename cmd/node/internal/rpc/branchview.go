@@ -13,7 +13,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// branchViews caches the Services of the named branches that are in use.
+// branchViews caches the Services of the branches that are in use.
 type branchViews struct {
 	mu     sync.Mutex
 	byName map[string]*Services
@@ -22,7 +22,7 @@ type branchViews struct {
 // maxViews bounds the cache. Each entry holds on to a state of the cluster.
 const maxViews = 64
 
-// forBranch returns Services that answer from the same parts, and for which main is a named branch.
+// forBranch returns Services that answer from the same parts, and for which main is a branch.
 func (n *Services) forBranch(name string) *Services {
 	n.views.mu.Lock()
 	defer n.views.mu.Unlock()
@@ -57,21 +57,21 @@ func (n *Services) behind(branch uint32, lsn pg.LSN) string {
 	return n.follow.Behind(branch, lsn)
 }
 
-// settle waits until this node can say what is latest on a branch.
-func (n *Services) settle(ctx context.Context, branch uint32) error {
+// awaitLatest waits until this node can say what is latest on a branch.
+func (n *Services) awaitLatest(ctx context.Context, branch uint32) error {
 	if n.cluster.State().Named.Number(branch) == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveWait)
 	defer cancel()
-	err := n.opt.Named.Settle(ctx, branch)
+	err := n.opt.Named.AwaitLatest(ctx, branch)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return pageapi.Errorf(pageapi.Unavailable, "the latest state of the branch is not readable yet: %s", n.opt.Named.Behind(branch))
 	}
 	return coded(err)
 }
 
-// refuseWAL keeps the source's WAL from being taken for that of a named branch, which has the same LSNs.
+// refuseWAL keeps the source's WAL from being taken for that of a branch, which has the same LSNs.
 func (n *Services) refuseWAL(branch uint32) error {
 	if b := n.cluster.State().Named.Number(n.pages.branch(branch)); b != nil {
 		return pageapi.StatusError(pageapi.Errorf(pageapi.NotFound, "the WAL of branch %q is not kept", b.Name))
@@ -79,7 +79,7 @@ func (n *Services) refuseWAL(branch uint32) error {
 	return nil
 }
 
-// shownBranches are the branches that a listing of this source or named branch has.
+// shownBranches are the branches that a listing of this source or branch has.
 func (n *Services) shownBranches() []uint32 {
 	if _, here := n.store.Progress(n.pages.main()); n.isBranch && here {
 		return []uint32{n.pages.main()}
@@ -89,7 +89,7 @@ func (n *Services) shownBranches() []uint32 {
 	return n.store.Branches()
 }
 
-// checkBranchesWithout fails if a named branch of any source might lose acknowledged commits with a node.
+// checkBranchesWithout fails if a branch of any source might lose acknowledged commits with a node.
 func (n *Services) checkBranchesWithout(ctx context.Context, node string) error {
 	running := n.opt.Server.Running()
 	for _, view := range n.cluster.State().Views() {

@@ -10,7 +10,7 @@ import (
 	"everpage/pageapi/access"
 )
 
-// chosen is what a call is about. A named branch is its source under another name.
+// chosen is what a call is about. A branch is its source under another name.
 type chosen struct {
 	fsm.SourceInfo
 	isBranch bool

@@ -122,8 +122,8 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 	case "undrain":
 		cmd = &command.SetNodeState{ID: id, State: command.Active}
 	case "remove":
-		a.n.follow.Removing.Lock()
-		defer a.n.follow.Removing.Unlock()
+		a.n.follow.Host.Removing.Lock()
+		defer a.n.follow.Host.Removing.Unlock()
 		slot, err := stream.NodeSlot(a.n.opt.ClusterName, r.Name)
 		if err != nil {
 			return nil, adminError(err)
@@ -132,7 +132,7 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("could not remove node %s: %v", r.Name, err))
 		}
 		if alive, _ := a.n.cluster.Alive(id); alive && !r.Force {
-			if err := follow.CheckRemoval(ctx, a.n.follow, id); err != nil {
+			if err := a.n.follow.Host.CheckRemoval(ctx, id); err != nil {
 				return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; change that setting first, or use --force", r.Name, err)
 			}
 			for _, src := range a.n.cluster.State().Sources {

@@ -92,7 +92,7 @@ func (n *Services) inStore(ctx context.Context, branch uint32) (out stored) {
 			out.oldest, out.newest, out.layers = s.Oldest, s.Newest, uint64(s.Bytes)
 		}
 	}
-	if st, ok := n.follow.Archive(); ok && n.cluster.State().SameHistory(branch, 0) {
+	if st, ok := n.follow.Archiver.Status(); ok && n.cluster.State().SameHistory(branch, 0) {
 		out.newest = max(out.newest, st.End)
 	}
 	out.oldest = max(out.oldest, n.store.Oldest(branch))
@@ -147,7 +147,7 @@ func (n *Services) Lag(branch uint32) (l Lag) {
 	if p.Readable > at {
 		l.BackupBytes, l.BackupSeconds = uint64(p.Readable-at), n.lagSeconds(branch, at)
 	}
-	if st, ok := n.follow.Archive(); ok && branch == n.home().pages.main() {
+	if st, ok := n.follow.Archiver.Status(); ok && branch == n.home().pages.main() {
 		l.Archived = true
 		if l.ArchiveBytes = st.Lag(); st.Lag() > 0 {
 			l.ArchiveSeconds = n.lagSeconds(branch, st.End)

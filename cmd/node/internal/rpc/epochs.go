@@ -18,16 +18,16 @@ import (
 	"everpage/wal/pg"
 )
 
-// maxDoor and maxInitFailure bound what the cluster remembers of a door's words, in bytes.
+// maxEndpoint and maxInitFailure bound the strings from a SQL endpoint that the cluster stores, in bytes.
 const (
-	maxDoor        = 300
+	maxEndpoint    = 300
 	maxInitFailure = 1000
 )
 
 // WakeBranch implements pb.BranchServiceServer.
 func (s *branchService) WakeBranch(ctx context.Context, r *pb.WakeBranchRequest) (*pb.WakeBranchResponse, error) {
-	if r.Epoch == 0 || r.Door == "" || len(r.Door) > maxDoor {
-		return nil, status.Error(codes.InvalidArgument, "an epoch requires an ID and the address of its door")
+	if r.Epoch == 0 || r.Door == "" || len(r.Door) > maxEndpoint {
+		return nil, status.Error(codes.InvalidArgument, "an epoch requires an ID and the address of its SQL endpoint")
 	}
 	b, err := s.findLatest(ctx)
 	for ; err == nil; b, err = s.find(ctx) {

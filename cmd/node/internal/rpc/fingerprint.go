@@ -25,7 +25,7 @@ func identityOf(s *fsm.State) pageapi.Identity {
 	if s.Source.ID != "" { // each source counts its own epochs
 		id.Cluster += "/" + s.Source.ID
 	}
-	if b := s.Named.Number(s.Main); b != nil { // and so does each named branch
+	if b := s.Named.Number(s.Main); b != nil { // and so does each branch
 		id.Cluster += "/" + b.Name
 	}
 	if s.Format >= fsm.SourcesFormat {
@@ -80,7 +80,7 @@ const fingerprintWAL = 8192
 func (f fingerprints) hashWAL(at pageapi.Position, from pg.LSN) uint64 {
 	b := make([]byte, at.LSN-from)
 	if len(b) > 0 {
-		spool := f.n.follow.Spool(at.Branch)
+		spool := f.n.follow.Files.Spool(at.Branch)
 		if spool == nil || spool.First() == 0 || spool.First() > from || spool.Durable() < at.LSN {
 			return 0
 		}

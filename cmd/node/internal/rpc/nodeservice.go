@@ -78,7 +78,7 @@ func (n *Services) progress() *pb.NodeProgress {
 		if from, held := progress.RereadFrom(); held {
 			bp.UnredoneStart, bp.UnredoneVersion = uint64(from), uint32(progress.Unredone.Version)
 		}
-		if spool := n.follow.Spool(b); spool != nil {
+		if spool := n.follow.Files.Spool(b); spool != nil {
 			bp.SpoolDurable = uint64(spool.Durable())
 		}
 		p.Branches = append(p.Branches, bp)
@@ -91,7 +91,7 @@ const walMessage = 256 << 10
 
 // FetchWAL sends what the spool has. Only whole, checked records leave: what a peer appends it may acknowledge.
 func (s *nodeService) FetchWAL(r *pb.FetchWALRequest, out pb.NodeService_FetchWALServer) error {
-	spool := s.n.follow.Spool(r.Branch)
+	spool := s.n.follow.Files.Spool(r.Branch)
 	if spool == nil || spool.Timeline() != r.Timeline {
 		return status.Error(codes.NotFound, fmt.Sprintf("node %s has no WAL of lineage %d, timeline %d", s.n.opt.Node, r.Branch, r.Timeline))
 	}

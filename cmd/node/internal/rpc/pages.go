@@ -36,9 +36,9 @@ type pages struct {
 	name func(fork pg.RelFork) string
 	// behind explains why an LSN is not readable yet: which link is behind.
 	behind func(branch uint32, lsn pg.LSN) string
-	// settle waits until the latest LSN of a branch can be told.
-	settle func(ctx context.Context, branch uint32) error
-	state  func() *fsm.State
+	// awaitLatest waits until the latest LSN of a branch is known.
+	awaitLatest func(ctx context.Context, branch uint32) error
+	state       func() *fsm.State
 	// catchUp waits for the commits that have returned, and says why some may be missing.
 	catchUp func(ctx context.Context, t *pageapi.Target) (stale string)
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
@@ -100,7 +100,7 @@ func (p *pages) Position(ctx context.Context, at pageapi.Position, wait time.Dur
 		at.Main = false
 	}
 	if at.Branch = p.branch(at.Branch); at.LSN == 0 {
-		if err := p.settle(ctx, at.Branch); err != nil {
+		if err := p.awaitLatest(ctx, at.Branch); err != nil {
 			return at, err
 		}
 	}
@@ -437,7 +437,7 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 // locate is target.Resolver.Locate.
 func (p *pages) locate(ctx context.Context, t pageapi.Target) (uint32, chunk.Progress, error) {
 	branch := p.branch(t.Branch)
-	if err := p.settle(ctx, branch); err != nil {
+	if err := p.awaitLatest(ctx, branch); err != nil {
 		return 0, chunk.Progress{}, err
 	}
 	progress, ok := p.store.Progress(branch)

@@ -35,7 +35,7 @@ func testPages(t *testing.T, p chunk.Progress) *pages {
 		t.Fatal(err)
 	}
 	return &pages{store: store, state: func() *fsm.State { return &fsm.State{} },
-		read: func(pg.PageKey, pg.LSN) {}, name: func(pg.RelFork) string { return "" }, settle: func(context.Context, uint32) error { return nil },
+		read: func(pg.PageKey, pg.LSN) {}, name: func(pg.RelFork) string { return "" }, awaitLatest: func(context.Context, uint32) error { return nil },
 		main: func() uint32 { return 1 }, behind: func(uint32, pg.LSN) string { return "the test has no more" }}
 }
 

@@ -74,10 +74,10 @@ func (s *backupService) awaitRecorded(ctx context.Context, p *command.Point) (wa
 	}
 	for p != nil {
 		st := n.cluster.State()
-		if layers, _ := st.BackedUp(p.Branch); layers >= p.LSN || st.SameOnMain(p.Branch, p.LSN) && n.follow.Archived(st.Main) >= p.LSN {
+		if layers, _ := st.BackedUp(p.Branch); layers >= p.LSN || st.SameOnMain(p.Branch, p.LSN) && n.follow.Archiver.End(st.Main) >= p.LSN {
 			break
 		}
-		n.follow.HurryArchive()
+		n.follow.Archiver.Hurry()
 		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return fmt.Sprintf(notYet, "the history up to the point")
 		}

@@ -156,7 +156,7 @@ func (s *Server) dispatch(ctx context.Context, c *call) error {
 		case pageapi.Forwarded(ctx):
 			return decline(ctx, unanswered)
 		case errors.Is(unanswered, errUnknownSource) && c.method == pb.BranchService_GetBranch_FullMethodName:
-			// A door asks before the login, so a pause would tell strangers which names exist.
+			// The SQL endpoint asks before the login, so a pause would tell strangers which names exist.
 			if !synced {
 				ctx, cancel := context.WithTimeout(ctx, unknownWait)
 				_, synced = s.cluster.ReadBarrier(ctx), true

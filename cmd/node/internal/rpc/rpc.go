@@ -1,4 +1,5 @@
-// Package rpc answers clients, administrators and other nodes over gRPC, from the parts of a node. Protobuf messages are made and read here, and in package peer, which asks.
+// Package rpc implements a node's gRPC services for clients, administrators and other nodes. It converts between
+// protobuf messages and the node's types; package peer does so for outgoing calls.
 package rpc
 
 import (
@@ -64,11 +65,11 @@ type Services struct {
 	pages      *pages
 	pageServer *pageapi.Server
 	began      time.Time      // when the node was ready to answer, which may be long after its start
-	latest     *latest.Waiter // nil in the view of a named branch
+	latest     *latest.Waiter // nil in the view of a branch
 	saver      leaseSaver
 	inspectors atomic.Int32 // see Inspect
 
-	isBranch bool      // they are the view of a named branch, whose name source has
+	isBranch bool      // they are the view of a branch, whose name source has
 	parent   *Services // of such a view
 	views    branchViews
 }
@@ -86,8 +87,8 @@ func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
 		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
-	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, settle: n.settle, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
-		files: n.follow.Config.At, askForFiles: n.follow.Config.Ask, catchUp: n.catchUp}
+	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, awaitLatest: n.awaitLatest, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
+		files: n.follow.Config.At, askForFiles: n.follow.Config.Refresh, catchUp: n.catchUp}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
 	}

@@ -193,7 +193,7 @@ func (a *admin) RevokeCertificate(ctx context.Context, r *pb.RevokeCertificateRe
 // RotateSecrets implements pb.AdminServiceServer. In a cluster without certificates it makes the first.
 func (a *admin) RotateSecrets(ctx context.Context, r *pb.RotateSecretsRequest) (*pb.RotateSecretsResponse, error) {
 	now, name := time.Now(), a.n.opt.ClusterName
-	if err := a.n.opt.Keys.Settle(ctx, a.n.cluster); err != nil {
+	if err := a.n.opt.Keys.ResolvePending(ctx, a.n.cluster); err != nil {
 		return nil, adminError(err)
 	}
 	current := a.n.opt.Keys.Secrets()

@@ -8,7 +8,6 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/pki"
-	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
@@ -25,7 +24,7 @@ func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.At
 			return nil, adminError(err)
 		}
 	}
-	checks, err := follow.AddSource(ctx, a.n.follow, req.Name, req.Conninfo, req.DryRun)
+	checks, err := a.n.follow.Attacher.AddSource(ctx, req.Name, req.Conninfo, req.DryRun)
 	if err != nil {
 		return nil, adminError(withMissing(err, checks))
 	}

@@ -1,5 +1,5 @@
-// Package slotkeeper creates the replication slots of a source, remembers on which servers they are, and drops those
-// that are no longer needed.
+// Package slotkeeper creates the replication slots of a source, records which servers have them, and drops those that
+// are no longer needed.
 package slotkeeper
 
 import (

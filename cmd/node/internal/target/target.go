@@ -1,4 +1,5 @@
-// Package target resolves a recovery target (an LSN, a time, a transaction, a restore point or a kept point) to a branch and an LSN.
+// Package target resolves a recovery target (an LSN, a time, a transaction, a restore point or a kept point) to a
+// lineage and an LSN.
 package target
 
 import (

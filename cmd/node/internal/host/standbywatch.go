@@ -1,4 +1,4 @@
-package follow
+package host
 
 import (
 	"context"
@@ -14,6 +14,9 @@ import (
 	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/stream"
 )
+
+// This file polls synchronous_standby_names, reports commits that hang, and selects the nodes that stream from the
+// primary. If the primary does not respond, the last known setting applies.
 
 const (
 	// standbysEvery is how often synchronous_standby_names is read while it is set, or while a node does not stream.
@@ -37,7 +40,7 @@ func (h *Host) standbys(s *cluster.State) command.Standbys {
 // watchStandbys reads the setting when that is due. The lead also reports commits that hang, and without a lead all
 // hosts do.
 func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
-	c, duties := h.f.cluster, h.f.opt.Duties
+	c, duties := h.Cluster, h.Duties
 	led, _ := c.Alive(c.Leader())
 	reports := (c.IsLeader() || !led) && s.Follow.Conninfo != ""
 	if !reports {
@@ -58,7 +61,7 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 		duties.Report(duty.Housekeeping, optionalCommits, possible)
 	}
 	if known && s.Source.ID == "" { // stand in for a chosen node that does not stream
-		h.needed.Store(h.standbys(s).Any > 0 && !streamsDirectly(h.f, s, c.ID()) && h.mayStopStreaming(ctx) != nil)
+		h.needed.Store(h.standbys(s).Any > 0 && !h.Chosen(s, c.ID()) && h.MayStopStreaming(ctx) != nil)
 	}
 	var err error
 	if known && s.Source.ID != "" && c.IsLeader() && !h.seen.Load().Equal(s.Source.Standbys) {
@@ -68,30 +71,30 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 }
 
 func (h *Host) forgetDuties() {
-	h.f.opt.Duties.Forget(duty.Commits, "")
-	h.f.opt.Duties.Forget(duty.Housekeeping, optionalCommits)
-	h.f.opt.Duties.Forget(duty.Maintain, recordingStandbys)
+	h.Duties.Forget(duty.Commits, "")
+	h.Duties.Forget(duty.Housekeeping, optionalCommits)
+	h.Duties.Forget(duty.Maintain, recordingStandbys)
 }
 
 func (h *Host) standbysDue(s *cluster.State, reports bool) bool {
 	every := standbysRarely
 	if reports && h.activity.SynchronousNames != "" || slices.ContainsFunc(s.Whole().Nodes, func(n fsm.Node) bool {
-		return s.Node(n.ID) == nil || s.Node(n.ID).State != command.Active || !streamsDirectly(h.f, s, n.ID)
+		return s.Node(n.ID) == nil || s.Node(n.ID).State != command.Active || !h.Chosen(s, n.ID)
 	}) {
 		every = standbysEvery
 	}
-	return h.askedOf != s.Follow.Epoch || time.Since(h.asked) >= h.f.opt.Duties.Scale(every)
+	return h.askedEpoch != s.Follow.Epoch || time.Since(h.asked) >= h.Duties.Scale(every)
 }
 
 // readStandbys updates h.seen. If the primary does not answer, the last answer stands.
 func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting string, ok bool) {
-	h.asked, h.askedOf = time.Now(), s.Follow.Epoch
+	h.asked, h.askedEpoch = time.Now(), s.Follow.Epoch
 	if s.Follow.Conninfo == "" {
 		return "", false
 	}
 	setting, err := readSynchronousNames(ctx, s)
 	if err != nil {
-		h.f.log.Debug("could not read synchronous_standby_names", "error", err)
+		h.Log.Debug("could not read synchronous_standby_names", "error", err)
 		return "", false
 	}
 	h.seen.Store(new(syncrep.Parse(setting).Standbys()))
@@ -116,20 +119,20 @@ func (h *Host) checkCommits(ctx context.Context, s *cluster.State, setting strin
 	return syncrep.Blocked(before, now)
 }
 
-// mayStopStreaming fails if commits need this node although the cluster has not chosen it to stream. Other such nodes
+// MayStopStreaming fails if commits need this node although the cluster has not chosen it to stream. Other such nodes
 // are not counted on, because they may be stopping at the same time.
-func (h *Host) mayStopStreaming(ctx context.Context) error {
-	s := h.f.cluster.State()
-	if s.Node(h.f.cluster.ID()) == nil { // its removal was checked, or forced
+func (h *Host) MayStopStreaming(ctx context.Context) error {
+	s := h.Cluster.State()
+	if s.Node(h.Cluster.ID()) == nil { // its removal was checked, or forced
 		return nil
 	}
-	return h.f.checkStandbys(ctx, func(n fsm.Node) bool { return !streamsDirectly(h.f, s, n.ID) })
+	return h.CheckStandbys(ctx, func(n fsm.Node) bool { return !h.Chosen(s, n.ID) })
 }
 
-// streamsDirectly reports whether a node is chosen to receive WAL from the primary itself. The nodes that commits may
-// wait for are, as is the importer, and then the first live nodes by name until there are Options.Direct.
-func streamsDirectly(f *Follower, s *cluster.State, id string) bool {
-	standbys := f.Host.standbys(s)
+// Chosen reports whether a node is selected to stream from the primary. The nodes that commits may wait for are
+// selected, as is the importer, and then the first live nodes by name up to a total of Direct.
+func (h *Host) Chosen(s *cluster.State, id string) bool {
+	standbys := h.standbys(s)
 	switch n := s.Node(id); {
 	case n == nil, fsm.Retired(s, id):
 		return false
@@ -139,9 +142,14 @@ func streamsDirectly(f *Follower, s *cluster.State, id string) bool {
 	ahead, passed := 0, false
 	for _, x := range s.Nodes {
 		passed = passed || x.ID == id
-		if alive, _ := f.cluster.Alive(x.ID); alive && (standbys.Lists(x.Name) || !passed && x.State == command.Active) {
+		if alive, _ := h.Cluster.Alive(x.ID); alive && (standbys.Lists(x.Name) || !passed && x.State == command.Active) {
 			ahead++
 		}
 	}
-	return ahead < max(f.opt.Direct, standbys.Any)
+	return ahead < max(h.Direct, standbys.Any)
+}
+
+// StreamsDirectly reports whether this node should stream from the primary: it is chosen, or commits need it.
+func (h *Host) StreamsDirectly() bool {
+	return h.Chosen(h.Cluster.State(), h.Cluster.ID()) || h.needed.Load()
 }

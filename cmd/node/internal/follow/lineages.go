@@ -14,12 +14,14 @@ import (
 	"everpage/wal/stream"
 )
 
-// A primary that fails over goes on, on a standby that was promoted, with a new timeline. The first node that sees it has the cluster agree on a branch for that
-// timeline, which forked off main where the old one was left, and main is that branch from then on. Each node then reads the old timeline up to the switch point,
-// forks the branch in its own store and follows the new timeline into it. What it received beyond the switch point stays on the old branch.
+// This file handles timeline switches. The first node that sees a new timeline commits a lineage for it, which forks at
+// the switch point and becomes main. Each node then ingests the old timeline up to that point, forks the lineage in its
+// page store, and follows the new timeline. WAL received beyond the switch point stays on the old lineage.
+//
+// A lineage is forked locally only after its parent is readable up to the fork.
 
-// lineage lists the states of a branch and of those that it descends from, the oldest first.
-func (f *Follower) lineage(st target) ([]target, error) {
+// ancestry returns the targets of a lineage and its ancestors, oldest first.
+func (f *Follower) ancestry(st target) ([]target, error) {
 	var line []target
 	s := f.cluster.State()
 	for _, b := range s.Line(st.Branch) {
@@ -35,25 +37,27 @@ func (f *Follower) lineage(st target) ([]target, error) {
 	return line, nil
 }
 
-// ensureBranch makes the branch that main names be here: forked off one that is, else copied from other nodes.
-func (f *Follower) ensureBranch(ctx context.Context, st target) error {
-	line, err := f.lineage(st)
+// ensureLineage creates main in the page store if it is missing, by forking a local ancestor or else by copying it from
+// a peer.
+func (f *Follower) ensureLineage(ctx context.Context, st target) error {
+	line, err := f.ancestry(st)
 	if err != nil {
 		return err
 	}
 	at := len(line) - 1
 	for ; at >= 0; at-- {
-		if p, here := f.store.Progress(line[at].Branch); here && (p.Consistent != 0 || p.Fork != 0) { // WAL may be read again from within a base backup on
+		// A replay may fork before the consistency point.
+		if p, here := f.store.Progress(line[at].Branch); here && (p.Consistent != 0 || p.Fork != 0) {
 			break
 		}
 	}
 	if at < 0 {
-		return f.copyMetadata(ctx, line)
+		return f.imports.copyMetadata(ctx, line)
 	}
 	for ; at < len(line)-1; at++ {
 		err := f.fork(ctx, line[at], line[at+1])
 		if errors.Is(err, errCopyInstead) {
-			err := f.copyMetadata(ctx, line[at+1:])
+			err := f.imports.copyMetadata(ctx, line[at+1:])
 			if errors.Is(err, chunk.ErrNoBranch) {
 				err = fmt.Errorf("%w; WAL of timeline %d from %s to %s is no longer available: "+
 					`remove this node with "everpage node remove %s", then rejoin it with an empty data directory`,
@@ -68,21 +72,21 @@ func (f *Follower) ensureBranch(ctx context.Context, st target) error {
 	return nil
 }
 
-// errReached ends following a branch that another one forked off, once that LSN is readable.
-var errReached = errors.New("the switch point is reached")
+// errSwitchPoint ends followLineage once target.Until is readable.
+var errSwitchPoint = errors.New("the switch point is reached")
 
-// fork makes a branch here out of its parent, once that is ingested up to the switch point.
+// fork ingests the parent up to the switch point, and forks the child in the page store.
 func (f *Follower) fork(ctx context.Context, parent, child target) error {
 	for f.applied(parent.Branch) < child.Fork {
 		parent.Until = child.Fork
 		f.log.Info("receiving the rest of the old timeline", "timeline", parent.Timeline, "up_to", child.Fork)
-		if err := f.followBranch(ctx, parent, nil); !errors.Is(err, errReached) {
+		if err := f.followLineage(ctx, parent, nil); !errors.Is(err, errSwitchPoint) {
 			return err
 		}
 	}
 	if child.Timeline == parent.Timeline {
-		if err := (&feed{Follower: f, st: child}).fetchSegments(ctx); err != nil {
-			// Never by a copy from elsewhere: that would take away WAL that was acknowledged.
+		if err := f.spools.fetchSegments(ctx, child); err != nil {
+			// Do not fall back to copying the lineage, which would delete acknowledged WAL.
 			return fmt.Errorf("could not replay WAL from %s on, because this node does not have it: %w", child.Fork, err)
 		}
 	}
@@ -100,7 +104,7 @@ func (f *Follower) fork(ctx context.Context, parent, child target) error {
 	return nil
 }
 
-// switched has the cluster agree on the branch of the timeline that the primary is on now. It returns nil once that is agreed: the state then changes.
+// switched commits a lineage for the primary's new timeline. On success, the new cluster state ends the current round.
 func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimeline) error {
 	history, ok := end.NextHistory()
 	if !ok {
@@ -123,17 +127,17 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	})
 	var refused *cluster.RejectedError
 	if errors.As(err, &refused) && f.cluster.State().Main != st.Branch {
-		return nil // others were first, and it is followed already
+		return nil // another node has already committed it
 	}
 	if err != nil {
 		return err
 	}
-	f.Warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is lineage %[4]d; that lineage is now main", st.Timeline, end.Switch, end.Next, number))
-	return f.Refresh(f.cluster.State())
+	f.status.warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is lineage %[4]d; that lineage is now main", st.Timeline, end.Switch, end.Next, number))
+	return f.control.refresh(f.cluster.State())
 }
 
-// restored has the cluster agree on the branch of a copy that took the primary's place and that does not descend from main: it was restored from an earlier LSN of
-// another branch. It returns nil once that is agreed, and the reason for refusing the server where it is no such copy.
+// restored commits a lineage for a restored copy that has replaced the primary but does not descend from main. It
+// returns elsewhere if the server is not a known copy.
 func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) error {
 	s := f.cluster.State()
 	h := elsewhere.History
@@ -142,7 +146,7 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 		if i+1 < len(h.Parents) {
 			next = h.Parents[i+1].Timeline
 		}
-		parent := copied(s, wal.History{Timeline: h.Parents[i].Timeline, Parents: h.Parents[:i]}, next, h.Parents[i].Switch)
+		parent := restoredFrom(s, wal.History{Timeline: h.Parents[i].Timeline, Parents: h.Parents[:i]}, next, h.Parents[i].Switch)
 		if parent == 0 {
 			continue
 		}
@@ -156,19 +160,19 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 		if err != nil {
 			return errors.Join(elsewhere, err)
 		}
-		f.Warn(fmt.Sprintf("the primary was restored to %s of lineage %d; it continues as lineage %d, which is now main", h.Parents[i].Switch, parent, number))
+		f.status.warn(fmt.Sprintf("the primary was restored to %s of lineage %d; it continues as lineage %d, which is now main", h.Parents[i].Switch, parent, number))
 		if next < f.st.Timeline {
-			f.Warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
+			f.status.warn(fmt.Sprintf("the new primary's timeline %d is lower than the old primary's timeline %d: "+
 				"a recovery from your own archive requires recovery_target_timeline = %[1]d, "+
 				"and the next failover may reuse a timeline ID; restore in place again to get a new timeline", next, f.st.Timeline))
 		}
-		return f.Refresh(f.cluster.State())
+		return f.control.refresh(f.cluster.State())
 	}
 	return elsewhere
 }
 
-// checkTimelineFree refuses a timeline whose number another line of the same history has had. Spools and the object
-// store name WAL by that number, so the other line's records would be taken for the new one's.
+// checkTimelineFree rejects a timeline ID that another lineage of the same history has used. Spools and the archive
+// name WAL by that ID, so the records of the two would be confused.
 func checkTimelineFree(s *cluster.State, parent uint32, h wal.History) error {
 	for i := range s.Branches {
 		b := &s.Branches[i]
@@ -185,9 +189,9 @@ func checkTimelineFree(s *cluster.State, parent uint32, h wal.History) error {
 
 func sameSwitch(x, y wal.HistoryEntry) bool { return x.Timeline == y.Timeline && x.Switch == y.Switch }
 
-// copied is the branch with this history that a copy was made of which leaves it at an LSN for timeline next; 0 if there is none. Numbers of timelines alone say
-// nothing: two servers may have taken the same one.
-func copied(s *cluster.State, h wal.History, next pg.TimelineID, at pg.LSN) uint32 {
+// restoredFrom returns the lineage with history h from which a copy was restored at an LSN onto timeline next, or 0.
+// Timeline IDs alone are not enough, because two servers can choose the same one.
+func restoredFrom(s *cluster.State, h wal.History, next pg.TimelineID, at pg.LSN) uint32 {
 	for i := range s.Branches {
 		b := &s.Branches[i]
 		have, err := HistoryOf(b)

@@ -10,7 +10,7 @@ import (
 
 func TestBaseBackupsThatFail(t *testing.T) {
 	t.Parallel()
-	var x tries
+	var x retries
 	backup, refused := failedBackup{errors.New("no such file")}, stream.ErrPassword
 	want := []struct {
 		err   error
@@ -19,14 +19,14 @@ func TestBaseBackupsThatFail(t *testing.T) {
 		wait  time.Duration
 	}{
 		{backup, 0, stateWaiting, time.Second},
-		{backup, time.Hour, StateStopped, time.Hour}, // the primary rests as long as it worked
+		{backup, time.Hour, StateStopped, time.Hour}, // the delay is at least the backup's duration
 		{backup, 0, StateStopped, 30 * time.Second},
 		{backup, 0, StateStopped, never},
-		{refused, 0, StateStopped, slowWait}, // asking costs nothing
+		{refused, 0, StateStopped, slowWait}, // a failed login is cheap
 	}
 	for i, w := range want {
 		x.wait = maxWait
-		if n := x.again(w.err, w.took); n.state != w.state || n.wait != w.wait {
+		if n := x.afterPersistent(w.err, w.took); n.state != w.state || n.wait != w.wait {
 			t.Errorf("failure %d: %+v, want %s and %s", i+1, n, w.state, w.wait)
 		}
 	}

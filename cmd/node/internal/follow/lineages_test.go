@@ -19,8 +19,8 @@ func (w *world) reserve(t *testing.T) pg.TimelineID {
 	return tli
 }
 
-// A failover takes the number of a copy that has not started yet. The copy is refused: the spool's files of that
-// timeline hold the other line's WAL.
+// A failover takes the timeline ID of a copy that has not started yet. The copy is rejected, because the spool's files
+// of that timeline hold the other lineage's WAL.
 func TestTimelineNumberUsedTwice(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
@@ -51,14 +51,14 @@ func TestHistoryFilesLeadToMain(t *testing.T) {
 		w.primary.do(func() { w.primary.leave(first, tli, copied) })
 		w.reads(branch+1+uint32(i), w.grow(copied, 30_000))
 	}
-	files := Files{w.f}
+	files := w.f.Files
 	if got, err := files.History(0, unused); err != nil || !wal.IsUnusedHistory(got) {
 		t.Errorf("the unused timeline has history %q, error %v; want a placeholder", got, err)
 	}
 	if got, err := files.History(0, lower); err != nil || wal.IsUnusedHistory(got) {
 		t.Errorf("main's timeline has history %q, error %v", got, err)
 	}
-	if got, err := files.History(0, higher); !errors.Is(err, ErrNoWAL) && !errors.Is(err, ErrNotHeard) {
+	if got, err := files.History(0, higher); !errors.Is(err, ErrNoWAL) && !errors.Is(err, ErrNotStreaming) {
 		t.Errorf("the abandoned timeline has history %q, error %v; want none", got, err)
 	}
 	if _, err := files.History(branch+1, higher); err != nil {

@@ -1,0 +1,90 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+	"everpage/wal/stream"
+)
+
+// This file checks the prerequisites for attaching a primary. It changes neither the primary nor the cluster.
+
+// Check is the result of checking one prerequisite for following a primary.
+type Check struct{ Name, Level, Message, Remedy string }
+
+// Preflight checks the prerequisites for following a primary.
+func (a *Attacher) Preflight(ctx context.Context, conninfo string) ([]Check, error) {
+	if conninfo != a.control.view().Conninfo { // one that an earlier release accepted stays usable
+		if err := stream.CheckConninfo(conninfo); err != nil {
+			return nil, err
+		}
+	}
+	slots, err := a.slots.all()
+	if err != nil {
+		return nil, err
+	}
+	if !a.control.view().Imported && len(slots) > a.opt.Direct { // only some nodes stream from the primary
+		slots = nil
+	}
+	return preflight(ctx, a.opt, a.opt.SlotOwner, conninfo, slots)
+}
+
+// preflight is Preflight for a source with these node slots.
+func preflight(ctx context.Context, opt *Options, owner, conninfo string, nodeSlots []string) ([]Check, error) {
+	hold, err := (&Slots{owner: owner, archived: opt.Objects != nil}).hold()
+	if err != nil {
+		return nil, err
+	}
+	options := stream.PlanOptions{Conninfo: conninfo, Cluster: owner, Node: opt.Node, Archives: len(hold) > 0}
+	plan, err := stream.PreflightWithSlots(ctx, options, slices.Concat(nodeSlots, hold))
+	if err != nil {
+		return nil, err
+	}
+	var checks []Check
+	for _, n := range plan.Needs {
+		level := cmp.Or(map[stream.NeedState]string{stream.Met: levelOK, stream.Missing: LevelError}[n.State], levelWarning)
+		checks = append(checks, Check{Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n")})
+	}
+	return append(checks, diskCheck(opt, plan.DatabaseBytes)), nil
+}
+
+func describeNeed(n stream.Need) string {
+	text := cmp.Or(n.Have, string(n.State))
+	if n.Want != "" && n.State != stream.Met {
+		text += ", requires " + n.Want
+	}
+	if n.Why != "" && n.State != stream.Met {
+		text += ": " + n.Why
+	}
+	return text
+}
+
+// The levels of a preflight check.
+const (
+	levelOK      = "ok"
+	levelWarning = "warning"
+	LevelError   = "error"
+)
+
+// diskCheck compares the free disk space with the size of the base backup and the spool.
+func diskCheck(opt *Options, database int64) Check {
+	c := Check{Name: "disk", Level: levelWarning}
+	space, err := disk.Free(opt.Data)
+	if err != nil || database < 0 {
+		c.Message = "the disk space required for the import is unknown"
+		return c
+	}
+	free, need := int64(space), database+int64(opt.SpoolKeep)
+	c.Message = fmt.Sprintf("the base backup is %s and the WAL spool holds up to %s; %s free in %s; history grows with the WAL",
+		pg.PrettySize(database), pg.PrettySize(opt.SpoolKeep), pg.PrettySize(free), opt.Data)
+	c.Level = levelOK
+	if free < need { // only an estimate: pages are compressed, and the WAL rate is unknown
+		c.Level, c.Remedy = levelWarning, fmt.Sprintf("free at least %s, or start the node with another --data directory", pg.PrettySize(need-free))
+	}
+	return c
+}

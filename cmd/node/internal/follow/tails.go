@@ -1,0 +1,142 @@
+package follow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cmd/node/internal/duty"
+	"everpage/wal"
+	"everpage/wal/pg"
+)
+
+// This file maintains tails, the lineages that are no longer followed. Peers may still need their WAL, and WAL beyond a
+// switch point may be on some nodes only, so it is exchanged, ingested and archived. Each tail has its own goroutine,
+// whose failure does not interrupt following.
+
+// tailKeeper maintains the tails of a source.
+type tailKeeper struct {
+	env
+	status   *reporter
+	spools   *spools
+	archiver *Archiver
+	imports  *imports
+}
+
+const (
+	// tailEvery is the interval at which nodes poll each other for the WAL of tails.
+	tailEvery = 5 * time.Second
+	// tailWait bounds one poll, so that a stalled peer cannot block it.
+	tailWait = 3 * time.Second
+)
+
+// tail is a lineage that is no longer followed.
+type tail struct {
+	target
+	next uint32 // the child that continues it, or 0
+}
+
+// tails lists main, the last lineage of each ended history, and the ancestors of these and of followed, except followed
+// itself.
+func tails(s *cluster.State, followed uint32) (list []tail, err error) {
+	seen := map[uint32]bool{followed: true}
+	for _, tip := range s.Branches {
+		if tip.Number != followed && tip.Number != s.Main && tip.Hole == "" || !tip.Imported {
+			continue
+		}
+		line := s.Line(tip.Number)
+		for i, b := range line {
+			if seen[b.Number] {
+				continue
+			}
+			seen[b.Number] = true
+			t := tail{}
+			if t.target, err = (target{}).of(s, b); err != nil {
+				return nil, err
+			}
+			if i < len(line)-1 {
+				if t.next = line[i+1].Number; line[i+1].Timeline == b.Timeline {
+					continue // the child replays this WAL and owns its spool
+				}
+			}
+			list = append(list, t)
+		}
+	}
+	return list, nil
+}
+
+// run maintains all tails until ctx ends. followed is the lineage that is being followed, or 0.
+func (k *tailKeeper) run(ctx context.Context, followed uint32) error {
+	left, err := tails(k.cluster.State(), followed)
+	if err != nil {
+		return err
+	}
+	var keeping sync.WaitGroup
+	keeping.Go(func() { k.imports.copyOtherLineages(ctx) })
+	for _, t := range left {
+		keeping.Go(func() {
+			if err := k.keepTail(ctx, t); err != nil && ctx.Err() == nil {
+				k.log.Info("this node does not keep the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "reason", err)
+			}
+		})
+	}
+	keeping.Wait()
+	<-ctx.Done()
+	return context.Cause(ctx)
+}
+
+// keepTail fetches, ingests, archives and trims the WAL of one tail.
+func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
+	if err := k.store.Wait(ctx, t.Branch, 0); err != nil { // until the lineage has been copied
+		return err
+	}
+	w, err := k.spools.open(t.target, nil)
+	if err != nil {
+		k.spools.share(t.Branch, nil)
+		return err
+	}
+	defer w.close()
+	defer func() {
+		if ctx.Err() == nil { // other nodes may still need what the spool has
+			task := fmt.Sprint("updating the WAL of the old timeline ", t.Timeline)
+			k.opt.Duties.Report(duty.Maintain, task, duty.WithRemedy(err, "correct that, then restart the node"))
+			defer k.opt.Duties.Forget(duty.Maintain, task)
+			<-ctx.Done()
+		}
+	}()
+	archived, end := k.archiver.startTail(ctx, w.st, w.spool)
+	defer end()
+	tick := time.NewTicker(tailEvery)
+	defer tick.Stop()
+	for {
+		round, cancel := context.WithTimeout(ctx, tailWait)
+		err := w.fill(round)
+		cancel()
+		var diverged *wal.DivergedError
+		if errors.As(err, &diverged) {
+			k.status.warn("this node's WAL of an old timeline differs from another node's: " + err.Error())
+		}
+		if err := w.spool.Err(); err != nil {
+			return err
+		}
+		if err := w.ingestTail(ctx); err != nil {
+			return err
+		}
+		// A node that has not reached the switch point needs this WAL, so it is retained as long as the child's.
+		keep := pg.LSN(k.opt.spoolKeep())
+		if durable, ok := k.store.Durable(cmp.Or(t.next, t.Branch)); ok && durable.Resume > keep {
+			if _, err := w.spool.Trim(min(durable.Resume-keep, archived())); err != nil {
+				return err
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-tick.C:
+		}
+	}
+}
