@@ -118,6 +118,8 @@ var may = map[string][]string{
 	"cmd/node/internal/syncrep":     engine(),
 	"cmd/node/internal/slotkeeper":  engine(),
 	"cmd/node/internal/keys":        engine(),
+	"cmd/node/internal/host":        engine("cmd/node/internal/peer"),
+	"cmd/node/internal/primaryconf": engine(),
 	"cmd/node/internal/follow":      engine("cmd/node/internal/peer"),
 	"cmd/node/internal/inventory":   engine(),
 	"cmd/node/internal/retention":   engine("cmd/node/internal/peer"),
