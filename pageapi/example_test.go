@@ -63,7 +63,7 @@ func ExampleClient_Resolve() {
 		log.Fatal(err)
 	}
 	fmt.Printf("%d blocks at %s of lineage %d\n", blocks, at.LSN, at.Branch)
-	// Output: 2 blocks at 0/3000180 of branch 1
+	// Output: 2 blocks at 0/3000180 of lineage 1
 }
 
 // Tell a block that does not exist from history that is no longer retained.
