@@ -103,16 +103,18 @@ func (p *Past) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNu
 
 // readSLRU reads one page.
 func (p *Past) readSLRU(ctx context.Context, slru pg.SLRU, page uint32, at pg.LSN, dst []byte) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	key := pastSegment{slruSegment{slru, page / pg.SLRUPagesPerSegment}, at}
+	p.mu.Lock()
 	segment, ok := p.slru[key]
-	if !ok {
+	p.mu.Unlock()
+	if !ok { // without the lock, so that reads at different LSNs run concurrently
 		var err error
 		if segment, err = p.client.SLRUSegment(ctx, p.position(at), slru, key.number); err != nil {
 			return absence(err)
 		}
+		p.mu.Lock()
 		kept(p.slru, key, segment)
+		p.mu.Unlock()
 	}
 	clear(dst)
 	if offset := int(page%pg.SLRUPagesPerSegment) * pg.BlockSize; offset < len(segment) {
