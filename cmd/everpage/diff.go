@@ -13,7 +13,6 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/rowdiff"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -95,7 +94,7 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		var found atomic.Int64
 		stop := showDiffProgress(ctx, g, &found)
 		source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
-		report, err := rowdiff.Compare(ctx, source, span.Branch, span.From, span.To, table, func(c rowchange.Change) error {
+		report, err := source.Diff(ctx, span.Branch, span.From, span.To, table, func(c rowchange.Change) error {
 			found.Add(1)
 			return w.WriteChange(c)
 		})

@@ -73,7 +73,8 @@ var may = map[string][]string{
 	"pageapi":                  {"cluster/link", "cluster/pki", "cluster/placement", "pageapi/access", "pageapi/datadir", "pageapi/frames", "pageapi/pagepb", "pageapi/quota", "wal", "wal/pg", "wal/retry"},
 	"pageapi/access":           {"cluster/pki"},
 	"pageapi/datadir":          {"pageapi/pgcatalog", "wal", "wal/disk", "wal/heap", "wal/pg"},
-	"pageapi/pgcatalog":        {"wal/heap", "wal/pg"},
+	"pageapi/mvcc":             {"wal/heap", "wal/pg"},
+	"pageapi/pgcatalog":        {"pageapi/mvcc", "wal/heap", "wal/pg"},
 	"pageapi/fusefs":           {"pageapi/datadir", "pageapi/overlay", "wal/pg"},
 	"pageapi/overlay":          {"cluster/link", "pageapi/datadir", "wal/disk", "wal/pg"},
 	"pageapi/pagepb":           {},
@@ -96,7 +97,7 @@ var may = map[string][]string{
 	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/changelist":       rows,
 	"cmd/internal/rows/rowchange":        rows,
-	"cmd/internal/rows/rowdiff":          rows,
+	"cmd/internal/rows/tabledef":         rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,
 	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg"},
@@ -136,7 +137,7 @@ var may = map[string][]string{
 }
 
 // rows is what the packages that read changed rows may import.
-var rows = []string{"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/heap", "wal/pg"}
+var rows = []string{"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap", "wal/pg"}
 
 // engine is what every room of a node may build on, with the rooms below it.
 func engine(rooms ...string) []string {

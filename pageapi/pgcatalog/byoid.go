@@ -8,7 +8,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// ByOid names a relation of a database. ok is false if either does not exist.
+// ByOid returns a relation of a database by its OID. ok is false if either does not exist.
 func (n *Names) ByOid(ctx context.Context, db, rel pg.Oid) (named Named, ok bool, err error) {
 	if n.databases[db] == "" {
 		return named, false, nil
@@ -25,15 +25,14 @@ func (n *Names) ByOid(ctx context.Context, db, rel pg.Oid) (named Named, ok bool
 	return named, err == nil, err
 }
 
-// After returns the names at a later LSN, where the given transaction commits, without reading again what DDL on ordinary
-// relations leaves alone. In between, no database or schema may have changed, and no system catalog may have got a new
-// file. src replaces the source. The result and n must be used by the same goroutine.
+// After returns the names at a later LSN, at which the given transaction commits. It reuses the databases, schemas and
+// catalog files that n has read, so none of those may have changed in between. src replaces the source. The result and n
+// share state, and must not be used concurrently.
 func (n *Names) After(src Source, at pg.LSN, xid pg.TransactionID) *Names {
 	later := &Names{src: src, at: at, cluster: n.cluster, databases: n.databases, open: map[pg.Oid]*namesOf{}}
 	for db, d := range n.open {
-		k := *d.catalog
-		k.src, k.at, k.clog, k.committedBy[xid] = src, at, map[uint32]pg.Page{}, at
-		later.open[db] = &namesOf{&k, d.database, d.schemas}
+		d.Known[xid] = at
+		later.open[db] = &namesOf{d.as(src, at), d.database, d.schemas}
 	}
 	return later
 }

@@ -1,13 +1,12 @@
 package pgcatalog
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
 	"math"
-	"strings"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -21,7 +20,7 @@ type classRow struct {
 	method    pg.Oid // access method
 	kind      byte
 	partition bool
-	rows      float32 // as the last VACUUM or ANALYZE estimated; below 0: there was none
+	rows      float32 // reltuples; negative before the first VACUUM or ANALYZE
 }
 
 // file is where the relation's pages are.
@@ -45,7 +44,7 @@ func (k *catalog) classes(ctx context.Context) ([]classRow, error) {
 
 // relAllFrozen is the size of the column relallfrozen, which 18 has put before some others.
 func (k *catalog) relAllFrozen() int {
-	if k.major >= 18 {
+	if k.Major >= 18 {
 		return 4
 	}
 	return 0
@@ -94,7 +93,7 @@ func (k *catalog) schemasIn(ctx context.Context, loc pg.RelFileLocator) (map[pg.
 
 // byOid finds a row of pg_class.
 func (k *catalog) byOid(ctx context.Context, oid pg.Oid) (row classRow, ok bool, err error) {
-	err = k.lookup(ctx, k.mapped(oidPgClass), k.mapped(oidClassByOid), byOids(oid), k.classSize(), func(t heapTuple) {
+	err = k.lookup(ctx, k.mapped(oidPgClass), index(k.mapped(oidClassByOid), mvcc.OidKey(oid)), k.classSize(), func(t heapTuple) {
 		if r := k.classOf(t); r.oid == oid {
 			row, ok = r, true
 		}
@@ -116,7 +115,8 @@ func (k *catalog) byFile(ctx context.Context, file pg.RelFileLocator) (row class
 	if spc == k.db.Spc {
 		spc = 0
 	}
-	err = k.lookup(ctx, k.mapped(oidPgClass), k.mapped(oidClassByFile), byOids(spc, file.Rel), k.classSize(), func(t heapTuple) {
+	x := index(k.mapped(oidClassByFile), mvcc.OidKey(spc), mvcc.OidKey(file.Rel))
+	err = k.lookup(ctx, k.mapped(oidPgClass), x, k.classSize(), func(t heapTuple) {
 		if r := k.classOf(t); r.file(k.db.DB) == file {
 			row, ok = r, true
 		}
@@ -148,12 +148,9 @@ func (k *catalog) readSchemas(ctx context.Context) (map[pg.Oid]string, error) {
 	return k.schemasIn(ctx, loc)
 }
 
-// byName orders pg_class_relname_nsp_index. Its first column is a string that ends with a zero byte (name_ops keeps names as cstring), compared byte by byte.
-func byName(name string) keyOrder {
-	return func(key []byte, _ int) int {
-		have, _, _ := strings.Cut(string(key[:min(len(key), maxName+1)]), "\x00")
-		return cmp.Compare(have, name)
-	}
+// byName searches pg_class_relname_nsp_index.
+func (k *catalog) byName(name string) mvcc.Index {
+	return index(k.mapped(oidClassByName), mvcc.NameKey(name))
 }
 
 // kindName is what relkind means.
@@ -263,7 +260,7 @@ func (c *Classes) IndexFlags(ctx context.Context, index pg.Oid) (pg.RelFork, []B
 		return pg.RelFork{}, nil, err
 	}
 	valid := 18
-	if c.k.major < 15 { // which added indnullsnotdistinct
+	if c.k.Major < 15 { // which added indnullsnotdistinct
 		valid = 17
 	}
 	var flags []BytePosition
@@ -271,7 +268,8 @@ func (c *Classes) IndexFlags(ctx context.Context, index pg.Oid) (pg.RelFork, []B
 	err = c.k.scan(ctx, loc, valid+5, func(t heapTuple) {
 		if oidAt(t.data) == index {
 			visible = visible || t.visible
-			flags = append(flags, BytePosition{t.block, t.offset + valid}, BytePosition{t.block, t.offset + valid + 2})
+			offset := t.Offset + int(t.Hoff()) + valid
+			flags = append(flags, BytePosition{t.TID.Block, offset}, BytePosition{t.TID.Block, offset + 2})
 		}
 	})
 	if err == nil && !visible {

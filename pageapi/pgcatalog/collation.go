@@ -15,8 +15,9 @@ const (
 	maxIndexColumns = 32 // INDEX_MAX_KEYS
 )
 
-// Sorts tells whether a database has an index whose order a library of the machine may decide: that of a collation other than C and POSIX, or one that goes by parts of its
-// values, which may have such a collation. What is not committed counts, since COMMIT PREPARED may follow, and so do indexes that are gone: none is missed.
+// Sorts reports whether a database has an index whose order may depend on the operating system's collations: one with a
+// collation other than C and POSIX, or on a container type whose elements may have one. Uncommitted and dropped indexes
+// count too, since COMMIT PREPARED may follow. There are false positives, but no false negatives.
 func Sorts(ctx context.Context, src Source, at pg.LSN, db pg.Oid) (sorts bool, err error) {
 	c, err := src.Cluster(ctx, at)
 	if err != nil {

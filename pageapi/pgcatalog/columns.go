@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 
@@ -64,14 +63,14 @@ func OpenReader(ctx context.Context, src Source, at pg.LSN, db pg.Oid) (*Reader,
 	return nil, fmt.Errorf("could not read pg_attribute: %w", err)
 }
 
-// Major is the major version of the catalogs.
-func (r *Reader) Major() pg.Major { return r.shared.major }
+// Major returns the major version of the catalogs.
+func (r *Reader) Major() pg.Major { return r.shared.Major }
 
 // layouts reads pg_attribute. Only the position of attlen, which attnum follows, must be known: the rows that describe
 // pg_attribute itself give that of attalign.
 func (k *catalog) layouts(ctx context.Context) (layouts, error) {
 	le, attlen := binary.LittleEndian, 72
-	if k.major < 16 { // attstattarget comes first
+	if k.Major < 16 { // attstattarget comes first
 		attlen = 76
 	}
 	rows := map[pg.Oid]map[int][]byte{}
@@ -142,8 +141,17 @@ func (r *Reader) Scan(ctx context.Context, rel pg.Oid, columns []string, fn func
 	}
 	needed := layout.columns[:slices.Max(positions)+1]
 	stored, values := make([][]byte, len(needed)), make([][]byte, len(columns))
-	toast := toastReader{r, map[pg.Oid]bool{}, map[heap.ToastPointer]map[uint32][]byte{}}
-	fetch := func(p heap.ToastPointer) ([]byte, error) { return toast.fetch(ctx, p) }
+	toast := map[pg.Oid]heap.ToastChunks{} // a TOAST table is read whole when it is first needed
+	fetch := func(p heap.ToastPointer) (_ []byte, err error) {
+		if toast[p.Table] == nil {
+			toast[p.Table] = heap.ToastChunks{}
+			err = r.visible(ctx, p.Table, func(t heapTuple) error {
+				_, err := toast[p.Table].Add(t.Tuple.Tuple)
+				return err
+			})
+		}
+		return toast[p.Table].Join(p.Value), err
+	}
 	return r.visible(ctx, rel, func(t heapTuple) (err error) {
 		if err := t.Deform(needed, stored); err != nil {
 			return err
@@ -166,54 +174,8 @@ func (r *Reader) visible(ctx context.Context, rel pg.Oid, fn func(heapTuple) err
 	if err != nil {
 		return err
 	}
-	var failed error
-	err = r.shared.scan(ctx, file, 0, func(t heapTuple) {
-		if t.visible && failed == nil {
-			failed = fn(t)
-		}
-	})
-	if failed != nil {
-		return fmt.Errorf("catalog %d: %w", rel, failed)
+	if err := r.shared.scanVisible(ctx, file, 0, fn); err != nil {
+		return fmt.Errorf("catalog %d: %w", rel, err)
 	}
-	return err
-}
-
-// toastReader fetches values from TOAST tables. It reads a table whole when it first needs it.
-type toastReader struct {
-	catalogs *Reader
-	read     map[pg.Oid]bool
-	chunks   map[heap.ToastPointer]map[uint32][]byte // by chunk_seq
-}
-
-func (t *toastReader) fetch(ctx context.Context, p heap.ToastPointer) (data []byte, err error) {
-	if !t.read[p.Table] {
-		if err := t.readTable(ctx, p.Table); err != nil {
-			return nil, err
-		}
-		t.read[p.Table] = true
-	}
-	for _, seq := range slices.Sorted(maps.Keys(t.chunks[p])) {
-		data = append(data, t.chunks[p][seq]...)
-	}
-	return data, nil
-}
-
-func (t *toastReader) readTable(ctx context.Context, table pg.Oid) error {
-	columns := heap.ToastColumns()
-	row := make([][]byte, len(columns))
-	return t.catalogs.visible(ctx, table, func(chunk heapTuple) error {
-		if err := chunk.Deform(columns, row); err != nil {
-			return err
-		}
-		if row[0] == nil || row[1] == nil || row[2] == nil {
-			return errors.New("a TOAST chunk has a null column")
-		}
-		data, err := heap.Detoast(row[2], nil)
-		p := heap.ToastPointer{Table: table, Value: oidAt(row[0])}
-		if t.chunks[p] == nil {
-			t.chunks[p] = map[uint32][]byte{}
-		}
-		t.chunks[p][oidAt(row[1])] = slices.Clone(data)
-		return err
-	})
+	return nil
 }

@@ -5,60 +5,57 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// This file finds relations that had a name at any time. Nothing is stored for that: pg_class and its index by name are pages like others, and every version of them is
-// kept. Whatever VACUUM took out of a page was there right before the record that took it out.
+// This file finds the relations that ever had a name. It needs no stored data of its own: the page versions of pg_class
+// and of its index by name hold every row that VACUUM has since removed.
 
-// Errors of a History.
+// Errors that the methods of a History wrap.
 var (
-	ErrOutside = errors.New("it is outside of the retained history")
-	ErrAbsent  = errors.New("it does not exist")
+	ErrOutside = mvcc.ErrOutside // the LSN is not retained
+	ErrAbsent  = mvcc.ErrAbsent  // the relation or page does not exist at the LSN
 )
 
-// History reads a branch at any LSN. An LSN outside of its history is ErrOutside, a relation or page that does not exist at it ErrAbsent.
+// History reads a lineage at any LSN.
 type History interface {
 	Source
-	// Versions calls fn for the versions of a page at or below an LSN, the newest first, until fn returns false: with the end of the record that made it, and its name ("Heap/INSERT").
+	// Versions calls fn for each version of a page at or below an LSN, newest first, until fn returns false. fn
+	// receives the end of the WAL record that made the version, and its name, such as "Heap/INSERT".
 	Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(end pg.LSN, record string) bool) error
-	// Ended finds the end of a transaction. ok is false if none of that number is in the history, or it is a subtransaction.
+	// Ended returns the record that ended a transaction. ok is false if it is not retained, or for a subtransaction.
 	Ended(ctx context.Context, xid pg.TransactionID) (m Moment, ok bool, err error)
-	// EndedAt finds the transaction whose end is at an LSN.
+	// EndedAt returns the commit or abort record that ends at an LSN, if there is one.
 	EndedAt(ctx context.Context, end pg.LSN) (m Moment, ok bool, err error)
 }
 
-// Moment is the end of a transaction. It is zero where that was before the history begins, or is yet to come.
+// Moment is the record that ended a transaction. It is zero for an event that precedes the retained history or has not
+// happened.
 type Moment struct {
 	XID   pg.TransactionID
-	Start pg.LSN // of its commit record: all before it is without the transaction
+	Start pg.LSN // of the record; the transaction is still invisible here
 	End   pg.LSN
 	Time  pg.Timestamp
 }
 
-// Life is the time for which a relation had a name.
+// Life is a period in which a relation had a name.
 type Life struct {
 	RelName
 	Oid      pg.Oid
 	Kind     string
 	From, To Moment
-	Before   string // the name that it had before; empty: it was created
-	After    string // the name that it got; empty: it was dropped, or still has this one
-	Last     pg.LSN // the newest at which it can be read under this name
+	Before   string // its previous name; empty if it was created with this one
+	After    string // its next name; empty if it was dropped, or still has this one
+	Last     pg.LSN // the newest LSN at which it can be read under this name
 }
 
-// keeps are the records that leave all tuples of a heap page, or entries of an index page, where they are.
-var keeps = map[string]bool{
-	"Heap/INSERT": true, "Heap/INSERT+INIT": true, "Heap/UPDATE": true, "Heap/UPDATE+INIT": true, "Heap/HOT_UPDATE": true, "Heap/DELETE": true, "Heap/LOCK": true,
-	"Heap/INPLACE": true, "Heap/HEAP_CONFIRM": true, "Heap2/MULTI_INSERT": true, "Heap2/MULTI_INSERT+INIT": true, "Heap2/LOCK_UPDATED": true, "Heap2/VISIBLE": true,
-	"Heap2/FREEZE_PAGE": true, "Btree/INSERT_LEAF": true, "XLOG/FPI_FOR_HINT": true,
-}
-
-// finder looks for a name in one branch.
+// finder looks for a name in one lineage.
 type finder struct {
 	past  History
 	until pg.LSN
@@ -67,7 +64,8 @@ type finder struct {
 	ends  map[pg.TransactionID]Moment
 }
 
-// Find lists the relations that had a name at some time up to an LSN, the last one first. A database in the name may be any that it ever had.
+// Find returns the relations that had a name at any time up to an LSN, most recent first. The database in the name
+// matches any name that a database ever had.
 func Find(ctx context.Context, past History, until pg.LSN, name RelName) ([]Life, error) {
 	f := &finder{past: past, until: until, name: name, ends: map[pg.TransactionID]Moment{}}
 	if err := f.findBegin(ctx); err != nil {
@@ -144,12 +142,7 @@ func (f *finder) databases(ctx context.Context) ([]pastDatabase, error) {
 		}
 		at = first - 1
 	}
-	var list []pastDatabase
-	for _, d := range found {
-		list = append(list, d)
-	}
-	slices.SortFunc(list, func(a, b pastDatabase) int { return cmp.Compare(a.oid, b.oid) })
-	return list, nil
+	return slices.SortedFunc(maps.Values(found), func(a, b pastDatabase) int { return cmp.Compare(a.oid, b.oid) }), nil
 }
 
 // firstOf is the oldest LSN at which there is a relation that exists at another one.
@@ -167,24 +160,20 @@ func (f *finder) firstOf(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.LS
 
 // databasesIn adds what one file of pg_database tells.
 func (f *finder) databasesIn(ctx context.Context, k *catalog, table pg.RelFork, found map[pg.Oid]pastDatabase) error {
-	blocks, err := f.past.Blocks(ctx, table, k.at)
+	blocks, err := f.past.Blocks(ctx, table, k.LSN)
 	if err != nil {
 		return err
 	}
-	copied := k.at != f.until // what is there at the end of this file is in a newer one, too
+	copied := k.LSN != f.until // what is there at the end of this file is in a newer one, too
 	for page := (pg.PageKey{RelFork: table}); ; page.Block++ {
-		at := k.at
+		at := k.LSN
 		if page.Block >= blocks { // VACUUM may have cut it off
 			at = 0
-			if err := f.past.Versions(ctx, page, k.at, func(end pg.LSN, _ string) bool { at = end; return false }); err != nil || at == 0 {
+			if err := f.past.Versions(ctx, page, k.LSN, func(end pg.LSN, _ string) bool { at = end; return false }); err != nil || at == 0 {
 				return err
 			}
 		}
-		if err := f.everOn(ctx, k, page, at, 68, func(k *catalog, t heapTuple) error {
-			made, err := t.Inserted(k.committed(ctx))
-			if err != nil || !made {
-				return err
-			}
+		if err := f.everOn(ctx, k, page, at, 68, func(k *catalog, t heapTuple) (err error) {
 			oid := oidAt(t.data)
 			d, known := found[oid]
 			if !known {
@@ -197,10 +186,10 @@ func (f *finder) databasesIn(ctx context.Context, k *catalog, table pg.RelFork, 
 			case t.visible && copied:
 				last = 0
 			case !t.visible:
-				if last, err = f.deleted(ctx, page, t, k.at); err != nil {
+				if last, err = f.deleted(ctx, page, t, k.LSN); err != nil {
 					return err
 				}
-				if dropped, err = f.ended(ctx, t.Xmax()); err != nil {
+				if dropped, err = f.died(ctx, k, t); err != nil {
 					return err
 				}
 			}
@@ -238,7 +227,7 @@ func (f *finder) deleted(ctx context.Context, page pg.PageKey, t heapTuple, at p
 			failed = cmp.Or(failed, err)
 			return true
 		}
-		then, err := heap.TupleAt(buf, t.item)
+		then, err := heap.TupleAt(buf, t.TID.Item)
 		return err != nil || then.Xmax() != t.Xmax()
 	})
 	if failed != nil || n == 0 {
@@ -250,7 +239,7 @@ func (f *finder) deleted(ctx context.Context, page pg.PageKey, t heapTuple, at p
 // taken is the LSN right before the newest record, at or below another LSN, that took something out of a page; 0 if none did.
 func (f *finder) taken(ctx context.Context, page pg.PageKey, at pg.LSN) (before pg.LSN, err error) {
 	err = f.past.Versions(ctx, page, at, func(end pg.LSN, record string) bool {
-		if keeps[record] {
+		if mvcc.Preserves(record) {
 			return true
 		}
 		before = end - 1
@@ -259,46 +248,29 @@ func (f *finder) taken(ctx context.Context, page pg.PageKey, at pg.LSN) (before 
 	return before, err
 }
 
-// everOn calls fn for each tuple that a page had, as it was last, with the catalog as of then.
+// everOn calls fn for each committed tuple that a page had up to an LSN, with the catalog as of the tuple's last state.
 func (f *finder) everOn(ctx context.Context, k *catalog, page pg.PageKey, at pg.LSN, least int, fn func(*catalog, heapTuple) error) error {
-	type identity struct {
-		item pg.OffsetNumber
-		xmin pg.TransactionID
-		oid  pg.Oid
+	versions, err := mvcc.PageVersions(ctx, f.past, page.RelFileLocator, page.Block, mvcc.Range{Until: at})
+	if err != nil && !errors.Is(err, ErrOutside) && !errors.Is(err, ErrAbsent) { // these mark the start of its history
+		return err
 	}
-	seen := map[identity]bool{}
-	for at != 0 {
-		buf := make(pg.Page, pg.BlockSize)
-		err := f.past.ReadBlocks(ctx, page.RelFork, page.Block, at, buf)
-		if errors.Is(err, ErrOutside) || errors.Is(err, ErrAbsent) {
-			return nil
+	for _, v := range versions {
+		if v.Seen != k.LSN {
+			k = k.as(f.past, v.Seen)
+		}
+		t, err := k.decode(ctx, page.RelFileLocator, v.Tuple, least)
+		if err != nil {
+			return err
+		}
+		inserted, err := k.Inserted(ctx, v.Tuple.Tuple)
+		if inserted {
+			err = fn(k, t)
 		}
 		if err != nil {
 			return err
 		}
-		then := k.as(at)
-		var failed error
-		if err := then.tuples(ctx, page.RelFileLocator, page.Block, buf, least, func(t heapTuple) {
-			id := identity{t.item, t.Xmin(), oidAt(t.data)}
-			if failed == nil && !seen[id] {
-				seen[id] = true
-				failed = fn(then, t)
-			}
-		}); err != nil || failed != nil {
-			return cmp.Or(failed, err)
-		}
-		if at, err = f.taken(ctx, page, at); err != nil {
-			return err
-		}
 	}
 	return nil
-}
-
-// as is the catalog at another LSN, as long as pg_filenode.map is the same there.
-func (k *catalog) as(at pg.LSN) *catalog {
-	then := *k
-	then.at, then.clog = at, map[uint32]pg.Page{}
-	return &then
 }
 
 // open opens a database's catalogs at an LSN; nil if there is no such database.
@@ -334,9 +306,9 @@ func (f *finder) pages(ctx context.Context, d pastDatabase) ([]heapPage, error) 
 		newest = k.mapped(oidPgClass)
 	}
 	for at := d.last; at != 0 && k != nil; {
-		k = k.as(at)
+		k = k.as(f.past, at)
 		index := k.mapped(oidClassByName)
-		found, leaves, err := k.search(ctx, index, byName(f.name.Relation))
+		found, leaves, err := k.byName(f.name.Relation).Search(ctx, f.past, at)
 		if errors.Is(err, ErrOutside) {
 			break
 		}
@@ -358,7 +330,7 @@ func (f *finder) pages(ctx context.Context, d pastDatabase) ([]heapPage, error) 
 		}
 		at = 0
 		for _, leaf := range leaves {
-			before, err := f.taken(ctx, pg.PageKey{RelFork: pg.RelFork{RelFileLocator: index}, Block: leaf}, k.at)
+			before, err := f.taken(ctx, pg.PageKey{RelFork: pg.RelFork{RelFileLocator: index}, Block: leaf}, k.LSN)
 			if err != nil {
 				return nil, err
 			}
@@ -382,20 +354,16 @@ func (f *finder) in(ctx context.Context, d pastDatabase) ([]Life, error) {
 	}
 	rows := map[pg.Oid][]namedRow{}
 	for _, p := range pages {
-		if err := f.everOn(ctx, p.k, p.page, p.at, p.k.classSize(), func(k *catalog, t heapTuple) error {
+		if err := f.everOn(ctx, p.k, p.page, p.at, p.k.classSize(), func(k *catalog, t heapTuple) (err error) {
 			r := namedRow{classRow: k.classOf(t)}
 			if r.name != f.name.Relation || t.visible && p.copied {
 				return nil
-			}
-			made, err := t.Inserted(k.committed(ctx))
-			if err != nil || !made {
-				return err
 			}
 			if r.from, err = f.ended(ctx, t.Xmin()); err != nil {
 				return err
 			}
 			if !t.visible {
-				if r.to, err = f.ended(ctx, t.Xmax()); err != nil || r.to.End == 0 { // before the history begins
+				if r.to, err = f.died(ctx, k, t); err != nil || r.to.End == 0 { // before the history begins
 					return err
 				}
 			}
@@ -495,6 +463,15 @@ func (f *finder) nameAt(ctx context.Context, d pastDatabase, rel pg.Oid, at pg.L
 	return RelName{names.databases[d.oid], schemas[row.namespace], row.name}, true, nil
 }
 
+// died returns the commit that deleted or replaced a tuple that is no longer visible in k.
+func (f *finder) died(ctx context.Context, k *catalog, t heapTuple) (Moment, error) {
+	xid, err := k.Updater(ctx, t.Tuple.Tuple)
+	if err != nil {
+		return Moment{}, err
+	}
+	return f.ended(ctx, xid)
+}
+
 // ended finds when a committed transaction, or the one that it is a part of, committed.
 func (f *finder) ended(ctx context.Context, xid pg.TransactionID) (Moment, error) {
 	if m, ok := f.ends[xid]; ok || xid < pg.FirstNormalXID {
@@ -502,33 +479,39 @@ func (f *finder) ended(ctx context.Context, xid pg.TransactionID) (Moment, error
 	}
 	m, ok, err := f.past.Ended(ctx, xid)
 	if err == nil && !ok {
-		m, err = f.bisect(ctx, xid)
+		m, err = f.parentCommit(ctx, xid)
 	}
 	f.ends[xid] = m
 	return m, err
 }
 
-// bisect finds the commit of a subtransaction: from it on pg_xact has the transaction as committed.
-func (f *finder) bisect(ctx context.Context, xid pg.TransactionID) (Moment, error) {
-	var failed error
-	committed := func(at pg.LSN) bool {
-		k := catalog{src: f.past, at: at, clog: map[uint32]pg.Page{}}
-		ok, err := k.committed(ctx)(xid)
-		if err != nil && !errors.Is(err, ErrOutside) && !errors.Is(err, ErrAbsent) {
-			failed = err
-		}
-		return ok
+// parentCommit returns the commit of a transaction that has no commit record in the retained history.
+func (f *finder) parentCommit(ctx context.Context, xid pg.TransactionID) (Moment, error) {
+	old, err := (&mvcc.Snapshot{Pages: f.past, LSN: f.begin}).Committed(ctx, xid)
+	if errors.Is(err, ErrAbsent) {
+		err = nil
 	}
-	if committed(f.begin) { // later pg_xact may have forgotten it
-		return Moment{}, failed
+	if err != nil || old || f.begin == f.until {
+		return Moment{}, err
 	}
-	end := f.begin + pg.LSN(sort.Search(int(f.until-f.begin), func(n int) bool { return failed != nil || committed(f.begin+pg.LSN(n)) }))
-	if failed != nil || end == f.begin {
-		return Moment{}, failed
-	}
-	m, ok, err := f.past.EndedAt(ctx, end)
-	if err == nil && !ok {
-		m = Moment{XID: xid, Start: end - 1, End: end}
-	}
+	r := mvcc.Range{After: f.begin, Until: f.until}
+	commits, err := mvcc.ParentCommits(ctx, commitIndex{f.past}, r, []pg.TransactionID{xid})
+	m := Moment(commits[xid])
+	m.XID = cmp.Or(m.XID, xid)
 	return m, err
+}
+
+// commitIndex adapts a History, which cannot look up many transactions at once.
+type commitIndex struct{ History }
+
+func (commitIndex) CommitsOf(context.Context, pg.LSN, []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
+	return nil, nil
+}
+
+func (c commitIndex) CommitAt(ctx context.Context, end pg.LSN) (mvcc.Commit, error) {
+	m, ok, err := c.EndedAt(ctx, end)
+	if !ok {
+		m = Moment{Start: end - 1, End: end}
+	}
+	return mvcc.Commit(m), err
 }

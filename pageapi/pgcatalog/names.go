@@ -5,31 +5,33 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
-// What a lookup may fail with.
+// Errors that Names.Lookup wraps.
 var (
 	ErrNoRelation = errors.New("no such relation")
 	ErrAmbiguous  = errors.New("the name is ambiguous")
 )
 
-// Named is a relation and its names.
+// Named describes a relation.
 type Named struct {
-	RelName           // without a database where all databases share the relation
+	RelName           // Database is empty for a shared relation
 	Oid        pg.Oid `json:"oid"`
 	Kind       string `json:"kind"`
 	Of         string `json:"of,omitempty"` // the table of an index or TOAST table; the partitioned table of a partition
 	File       pg.RelFileLocator
 	HasStorage bool
-	Rows       float32 // as the last VACUUM or ANALYZE estimated; below 0: there was none
+	Rows       float32 // reltuples; negative before the first VACUUM or ANALYZE
 	Partition  bool    // Of is its partitioned table
 }
 
-// Describe names the relation, and what it belongs to in the same database.
+// Describe returns the relation's name, followed by its table if it is an index, a TOAST table or a partition.
 func (n Named) Describe() string {
 	if n.Of == "" {
 		return n.String()
@@ -41,7 +43,7 @@ func (n Named) Describe() string {
 	return n.String() + " (" + what + " of " + strings.TrimPrefix(n.Of, quoted(n.Database)+".") + ")"
 }
 
-// Names finds relations by name and names by relation, as a session that starts at the LSN would. It is for one goroutine.
+// Names maps between the names and the files of relations at one LSN. It is not safe for concurrent use.
 type Names struct {
 	src       Source
 	at        pg.LSN
@@ -57,7 +59,7 @@ type namesOf struct {
 	schemas  map[pg.Oid]string
 }
 
-// OpenNames reads which databases there are.
+// OpenNames reads pg_database. Each database's own catalogs are read on first use.
 func OpenNames(ctx context.Context, src Source, at pg.LSN) (*Names, error) {
 	n := &Names{src: src, at: at, databases: map[pg.Oid]string{}, open: map[pg.Oid]*namesOf{}}
 	var err error
@@ -76,7 +78,7 @@ func OpenNames(ctx context.Context, src Source, at pg.LSN) (*Names, error) {
 	})
 }
 
-// Database is the name of a database; empty if there is none.
+// Database returns the name of a database, quoted if necessary, or "" if it does not exist.
 func (n *Names) Database(db pg.Oid) string {
 	if name := n.databases[db]; name != "" {
 		return quoted(name)
@@ -93,7 +95,7 @@ func (n *Names) database(ctx context.Context, db pg.Oid) (*namesOf, error) {
 	if err != nil {
 		return nil, err
 	}
-	k.committedBy, k.located = map[pg.TransactionID]pg.LSN{}, map[pg.Oid]pg.RelFileLocator{}
+	k.Known, k.located = map[pg.TransactionID]pg.LSN{}, map[pg.Oid]pg.RelFileLocator{}
 	d := &namesOf{catalog: k, database: n.databases[db]}
 	if d.schemas, err = d.readSchemas(ctx); err != nil {
 		return nil, fmt.Errorf("could not read the schemas of database %s: %w", quoted(d.database), err)
@@ -102,17 +104,13 @@ func (n *Names) database(ctx context.Context, db pg.Oid) (*namesOf, error) {
 	return d, nil
 }
 
-// inOrder are the databases that there are, by name.
+// inOrder returns the databases, sorted by name.
 func (n *Names) inOrder() []pg.Oid {
-	var list []pg.Oid
-	for db := range n.databases {
-		list = append(list, db)
-	}
-	slices.SortFunc(list, func(a, b pg.Oid) int { return cmp.Compare(n.databases[a], n.databases[b]) })
-	return list
+	return slices.SortedFunc(maps.Keys(n.databases), func(a, b pg.Oid) int { return cmp.Compare(n.databases[a], n.databases[b]) })
 }
 
-// Lookup finds the one relation that has a name. Without a database in the name it must have that name in one database only; so with schemas.
+// Lookup returns the relation with the given name. A name without a database or schema is searched for in all of them,
+// and the schema public takes precedence. The error wraps ErrNoRelation or ErrAmbiguous unless exactly one matches.
 func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 	var found []Named
 	known := name.Database == ""
@@ -126,7 +124,7 @@ func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 			return Named{}, err
 		}
 		var rows []classRow
-		if err := d.lookup(ctx, d.mapped(oidPgClass), d.mapped(oidClassByName), byName(name.Relation), d.classSize(), func(t heapTuple) {
+		if err := d.lookup(ctx, d.mapped(oidPgClass), d.byName(name.Relation), d.classSize(), func(t heapTuple) {
 			if r := d.classOf(t); r.name == name.Relation && (name.Schema == "" || d.schemas[r.namespace] == name.Schema) {
 				rows = append(rows, r)
 			}
@@ -157,7 +155,8 @@ func (n *Names) Lookup(ctx context.Context, name RelName) (Named, error) {
 	return found[0], nil
 }
 
-// distinct leaves one of those that are the same relation: shared catalogs are in each database. Without a schema, one that is in public is meant, as in psql.
+// distinct removes duplicates, since every database lists the shared catalogs. If the name has no schema, it prefers
+// the relations in public.
 func distinct(found []Named, name RelName) []Named {
 	var out []Named
 	for _, f := range found {
@@ -172,7 +171,8 @@ func distinct(found []Named, name RelName) []Named {
 	return out
 }
 
-// Of names the relation that has a file. ok is false where the catalog has none: the relation may be of a transaction that is still open.
+// Of returns the relation that a file belongs to. ok is false if pg_class has no visible row for it, as when the
+// transaction that created it is still in progress.
 func (n *Names) Of(ctx context.Context, file pg.RelFileLocator) (named Named, ok bool, err error) {
 	db := file.DB
 	if file.Spc == pg.GlobalTablespace {
@@ -202,7 +202,7 @@ func (n *Names) anyDatabase() pg.Oid {
 	return list[0]
 }
 
-// All names every relation that has a file, by file.
+// All returns the relations of all databases that have storage, by file.
 func (n *Names) All(ctx context.Context) (map[pg.RelFileLocator]Named, error) {
 	out := map[pg.RelFileLocator]Named{}
 	for _, db := range n.inOrder() {
@@ -305,14 +305,14 @@ func toastOwner(r *classRow) (owner pg.Oid) {
 }
 
 // ownerIn reads the second column of a catalog's row about a relation.
-func (d *namesOf) ownerIn(ctx context.Context, catalog, index, rel pg.Oid) (owner pg.Oid, err error) {
+func (d *namesOf) ownerIn(ctx context.Context, catalog, byRel, rel pg.Oid) (owner pg.Oid, err error) {
 	table, err := d.locate(ctx, catalog)
 	if err != nil {
 		return 0, err
 	}
-	loc, err := d.locate(ctx, index)
+	loc, err := d.locate(ctx, byRel)
 	if err != nil {
 		return 0, err
 	}
-	return owner, d.lookup(ctx, table, loc, byOids(rel), 8, func(t heapTuple) { owner = oidAt(t.data[4:]) })
+	return owner, d.lookup(ctx, table, index(loc, mvcc.OidKey(rel)), 8, func(t heapTuple) { owner = oidAt(t.data[4:]) })
 }

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -24,9 +25,10 @@ type Pages interface {
 	Blocks(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.BlockNumber, error)
 }
 
-// Source is what catalogs are read from.
+// Source provides the pages of the catalogs and the relation maps that locate them.
 type Source interface {
 	Pages
+	// Cluster returns the databases and relation maps at an LSN.
 	Cluster(ctx context.Context, at pg.LSN) (*Cluster, error)
 }
 
@@ -88,17 +90,14 @@ const (
 
 // catalog is the catalogs of one database, or the shared ones, at one LSN.
 type catalog struct {
-	src    Pages
-	at     pg.LSN
-	major  pg.Major
+	*mvcc.Snapshot
 	db     Directory
-	clog   map[uint32]pg.Page // the pages of pg_xact that were read
-	maps   map[pg.Oid]pg.Oid  // file numbers of the mapped catalogs in db
-	shared map[pg.Oid]pg.Oid  // and of the shared ones
+	maps   map[pg.Oid]pg.Oid // file numbers of the mapped catalogs in db
+	shared map[pg.Oid]pg.Oid // and of the shared ones
 
-	// Names.After shares these between LSNs. They are nil unless a Names has the catalog.
-	committedBy map[pg.TransactionID]pg.LSN  // an LSN at which each is known to have committed
-	located     map[pg.Oid]pg.RelFileLocator // the files of catalogs that are not mapped
+	// located caches the files of catalogs that are not mapped. Only Names sets it and Snapshot.Known, which
+	// Names.After shares between LSNs.
+	located map[pg.Oid]pg.RelFileLocator
 }
 
 // openCatalog opens the catalogs of a database.
@@ -110,7 +109,7 @@ func openCatalog(src Pages, at pg.LSN, c *Cluster, db pg.Oid) (*catalog, error) 
 	for _, m := range c.RelMaps {
 		if d := (Directory{m.Spc, m.DB}); d.DB == db && slices.Contains(c.Databases, d) {
 			maps, err := parseRelMap(m.Data)
-			return &catalog{src: src, at: at, major: c.Major, db: d, clog: map[uint32]pg.Page{}, maps: maps, shared: shared}, err
+			return &catalog{Snapshot: &mvcc.Snapshot{Pages: src, LSN: at, Major: c.Major}, db: d, maps: maps, shared: shared}, err
 		}
 	}
 	return nil, fmt.Errorf("database %d has no relation map", db)
@@ -123,7 +122,14 @@ func openShared(src Pages, at pg.LSN, c *Cluster) (*catalog, error) {
 		return nil, cmp.Or(err, errors.New("the shared catalogs have no relation map"))
 	}
 	global := Directory{Spc: pg.GlobalTablespace}
-	return &catalog{src: src, at: at, major: c.Major, db: global, clog: map[uint32]pg.Page{}, maps: shared, shared: shared}, nil
+	return &catalog{Snapshot: &mvcc.Snapshot{Pages: src, LSN: at, Major: c.Major}, db: global, maps: shared, shared: shared}, nil
+}
+
+// as returns the catalog at another LSN, at which pg_filenode.map must be the same.
+func (k *catalog) as(src Pages, at pg.LSN) *catalog {
+	then := *k
+	then.Snapshot = &mvcc.Snapshot{Pages: src, LSN: at, Major: k.Major, Known: k.Known}
+	return &then
 }
 
 // mapped returns the file of a catalog that pg_filenode.map names.

@@ -19,7 +19,7 @@ type Relation struct {
 	File         pg.RelFileLocator // Rel is 0 without storage
 	Parent       pg.Oid            // the partitioned table of a partition
 	Inherits     []pg.Oid          // the parents of a table that inherits without being a partition
-	// Copied tells that File was filled as a transient table (make_new_heap), as by VACUUM FULL and unlike by TRUNCATE.
+	// Copied reports whether File was filled as a transient table (make_new_heap), as by VACUUM FULL and unlike by TRUNCATE.
 	// It is reliable only at the commit that gave the relation its file: the evidence is a dead row of pg_class.
 	Copied bool
 }

@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// RelName is a relation's name as people write it: relation, schema.relation or database.schema.relation. What was not written is empty.
+// RelName is a possibly qualified name: relation, schema.relation or database.schema.relation. Omitted parts are empty.
 type RelName struct {
 	Database, Schema, Relation string
 }
@@ -14,7 +14,7 @@ type RelName struct {
 // maxName is the longest name, in bytes (NAMEDATALEN - 1). PostgreSQL cuts longer ones off.
 const maxName = 63
 
-// ParseRelName reads a name as psql does: what is not in double quotes is folded to lower case.
+// ParseRelName parses a name as psql does: unquoted identifiers are folded to lower case.
 func ParseRelName(s string) (RelName, error) {
 	bad := func(why string) (RelName, error) {
 		return RelName{}, fmt.Errorf(`invalid name %s: %s: write a relation name as in psql, such as shop.public.orders, public.orders or "My Table"`, s, why)
@@ -102,7 +102,7 @@ func cut(name string) string {
 	return name[:end]
 }
 
-// String writes the name so that ParseRelName reads the same.
+// String formats the name, with the quotes that ParseRelName needs to parse it back.
 func (n RelName) String() string {
 	var parts []string
 	for _, p := range []string{n.Database, n.Schema, n.Relation} {

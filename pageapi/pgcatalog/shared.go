@@ -1,7 +1,6 @@
 package pgcatalog
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -23,13 +22,7 @@ func scanShared(ctx context.Context, src Source, at pg.LSN, rel pg.Oid, least fu
 	if err != nil {
 		return err
 	}
-	var failed error
-	err = k.scan(ctx, k.mapped(rel), least(k.major), func(t heapTuple) {
-		if t.visible && failed == nil {
-			failed = fn(k.major, t)
-		}
-	})
-	return cmp.Or(failed, err)
+	return k.scanVisible(ctx, k.mapped(rel), least(k.Major), func(t heapTuple) error { return fn(k.Major, t) })
 }
 
 func always(n int) func(pg.Major) int { return func(pg.Major) int { return n } }
@@ -51,7 +44,7 @@ type Role struct {
 	CanLogin    bool
 	Replication bool
 	Secret      string    // rolpassword: a SCRAM verifier or an md5 hash; empty without a password
-	ValidUntil  time.Time // of the password; zero: for ever
+	ValidUntil  time.Time // of the password; zero if it never expires
 }
 
 var (
@@ -98,7 +91,7 @@ type Database struct {
 	Oid      pg.Oid
 	Name     string
 	Template bool
-	// LoginTriggers tells that event triggers may run when a session begins. 17 has brought them.
+	// LoginTriggers reports whether the database may have login event triggers (PostgreSQL 17 and later).
 	LoginTriggers bool
 }
 
@@ -155,7 +148,7 @@ func databaseLocales(major pg.Major, row []byte) (locales []string) {
 	return locales
 }
 
-// WithExtension are the names of the databases in which an extension is installed.
+// WithExtension returns the sorted names of the databases, other than templates, in which an extension is installed.
 func WithExtension(ctx context.Context, src Source, at pg.LSN, extension string) ([]string, error) {
 	c, err := src.Cluster(ctx, at)
 	if err != nil {

@@ -1,6 +1,8 @@
 package heap
 
-import "fmt"
+import (
+	"fmt"
+)
 
 // Column describes how a column is stored. A dropped column keeps its place, and so needs a Column too.
 type Column struct {
@@ -53,6 +55,17 @@ func (t Tuple) Deform(columns []Column, values [][]byte) error {
 	}
 	return nil
 }
+
+// Content returns a stored value that is not NULL without compression and varlena header. fetch is as in Detoast.
+func (c Column) Content(v []byte, fetch func(ToastPointer) ([]byte, error)) ([]byte, error) {
+	if c.Length != Variable {
+		return v, nil
+	}
+	return Detoast(v, fetch)
+}
+
+// External reports whether a stored value that is not NULL is a TOAST pointer.
+func (c Column) External(v []byte) bool { return c.Length == Variable && v[0] == headerExternal }
 
 // Read returns a value that is not NULL from a tuple's Data, and the offset of its end. offset is the end of the
 // previous value; Read skips the padding.

@@ -1,9 +1,12 @@
 package heap
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -64,6 +67,32 @@ type ToastPointer struct {
 
 // ToastColumns returns the columns of a TOAST table: chunk_id, chunk_seq and chunk_data.
 func ToastColumns() []Column { return []Column{{4, 4}, {4, 4}, {Variable, 4}} }
+
+// ToastChunks holds tuples of one TOAST table, by chunk_id and chunk_seq.
+type ToastChunks map[pg.Oid]map[uint32][]byte
+
+// Add copies the data of a tuple, and returns its chunk_id.
+func (c ToastChunks) Add(t Tuple) (pg.Oid, error) {
+	var row [3][]byte
+	if err := t.Deform(ToastColumns(), row[:]); err != nil || row[0] == nil || row[1] == nil || row[2] == nil {
+		return 0, cmp.Or(err, errors.New("a TOAST chunk has a null column"))
+	}
+	id, sequence := binary.LittleEndian.Uint32(row[0]), binary.LittleEndian.Uint32(row[1])
+	if c[id] == nil {
+		c[id] = map[uint32][]byte{}
+	}
+	data, err := Detoast(row[2], nil)
+	c[id][sequence] = slices.Clone(data)
+	return id, err
+}
+
+// Join concatenates the chunks of a value for Detoast, which detects missing ones by the size.
+func (c ToastChunks) Join(id pg.Oid) (data []byte) {
+	for _, sequence := range slices.Sorted(maps.Keys(c[id])) {
+		data = append(data, c[id][sequence]...)
+	}
+	return data
+}
 
 // Detoast returns the content of a varlena: decompressed and without a header (detoast_attr). For a value in a TOAST
 // table it calls fetch, which must return the content of its chunks, joined in order. If fetch is nil, such a value is

@@ -43,7 +43,8 @@ func (t Tuple) Inserted(committed func(pg.TransactionID) (bool, error)) (bool, e
 	return true, nil
 }
 
-// Deleted reports whether a deletion or update of the tuple committed. It fails if a multixact hides the updater.
+// Deleted reports whether a deletion or update of the tuple committed. It fails if the updater is a member of a
+// multixact; Snapshot.Visible in package pageapi/mvcc resolves those.
 func (t Tuple) Deleted(committed func(pg.TransactionID) (bool, error)) (bool, error) {
 	switch m := t.Infomask(); {
 	case m&XmaxInvalid != 0, t.LockedOnly():

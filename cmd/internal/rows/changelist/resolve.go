@@ -13,6 +13,7 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -62,26 +63,6 @@ func describeAll(ctx context.Context, c *pageapi.Client, branch uint32, notes *p
 	return out, group.Wait()
 }
 
-// pageCache keeps the pages that are read one at a time, as index lookups do. All reads must be at one LSN.
-type pageCache struct {
-	pgcatalog.Source
-	pages map[pg.PageKey][]byte
-}
-
-func (c *pageCache) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
-	const maxPages = 1024
-	key := pg.PageKey{RelFork: fork, Block: first}
-	if page := c.pages[key]; len(page) == len(dst) {
-		copy(dst, page)
-		return nil
-	}
-	err := c.Source.ReadBlocks(ctx, fork, first, at, dst)
-	if err == nil && len(dst) == pg.BlockSize && len(c.pages) < maxPages {
-		c.pages[key] = slices.Clone(dst)
-	}
-	return err
-}
-
 // resolver turns notes into names and events. It takes the notes in commit order.
 type resolver struct {
 	source pgcatalog.Source
@@ -110,7 +91,7 @@ func (r *resolver) at(ctx context.Context, lsn pg.LSN) (*catalogs, error) {
 	return r.current, nil
 }
 
-func (r *resolver) cached() pgcatalog.Source { return &pageCache{r.source, map[pg.PageKey][]byte{}} }
+func (r *resolver) cached() pgcatalog.Source { return tabledef.Cached(r.source, 1024) }
 
 // after returns the catalogs after a transaction with DDL. If that changed only ordinary relations, most of what is known
 // of the catalogs before it stays right.

@@ -3,14 +3,15 @@ package rowchange
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -25,8 +26,8 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 		return nil, err
 	}
 	t := &tally{
-		window: window{source: s, before: c.before, after: c.after, commits: map[pg.TransactionID]*pageapi.Commit{}},
-		named:  map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
+		source: s, before: c.before, after: c.after, lineage: s.Lineage(c.after.at.Branch), spans: map[mvcc.Range]*mvcc.Span{},
+		named: map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
 	}
 	if table, err = s.spell(ctx, table, c.before, c.after); err != nil {
 		return nil, err
@@ -34,7 +35,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	if err := t.findTable(ctx, table); err != nil {
 		return nil, err
 	}
-	if err := t.findFirstWrite(ctx); err != nil {
+	if t.since, err = s.since(ctx, t.before, t.after.at); err != nil {
 		return nil, err
 	}
 	if err := t.refuseMovedDatabase(ctx); err != nil {
@@ -102,12 +103,16 @@ type entry struct {
 // layoutsFrom are the layouts of the tables from an LSN on.
 type layoutsFrom struct {
 	lsn pg.LSN
-	of  map[pg.Oid]*layout
+	of  map[pg.Oid]layout
 }
 
 // tally is one call of Transactions.
 type tally struct {
-	window
+	source        *Source
+	lineage       Lineage
+	before, after *moment                   // the ends of the window
+	spans         map[mvcc.Range]*mvcc.Span // the parts of the window that were read
+
 	db    pg.Oid
 	name  pgcatalog.RelName // with its schema
 	named map[pg.Oid]bool   // the tables that had the name
@@ -190,20 +195,6 @@ func (t *tally) clampToDatabase(ctx context.Context, alive pg.LSN) error {
 	return err
 }
 
-func (t *tally) findFirstWrite(ctx context.Context) error {
-	oldest := t.before.control.Copy.NextXID.XID()
-	err := t.source.Pages.Commits(ctx, t.after.at, t.before.at.LSN, func(c pageapi.Commit) error {
-		if precedes(c.XID, oldest) {
-			oldest = c.XID
-		}
-		return nil
-	})
-	if err == nil {
-		t.since, err = t.source.FirstWrite(ctx, t.after.at.Branch, oldest, t.before.at.LSN)
-	}
-	return err
-}
-
 // refuseMovedDatabase fails if the table's database changed its tablespace in the window. That gives all relations other
 // files, and leaves no trace in the database's own catalogs.
 func (t *tally) refuseMovedDatabase(ctx context.Context) error {
@@ -217,28 +208,21 @@ func (t *tally) refuseMovedDatabase(ctx context.Context) error {
 		return moved
 	}
 	positions := []pg.LSN{t.before.at.LSN} // it may have moved back
-	err = t.catalogVersions(ctx, d.pair(pgDatabase), func(v version) {
-		if v.born != nil && oidAt(v.tuple, 0) == t.db {
-			positions = append(positions, v.born.End)
+	err = t.catalogVersions(ctx, d.pair(pgDatabase), func(v *mvcc.Version) {
+		if v.Born.End != 0 && oidAt(v.Tuple.Tuple, 0) == t.db {
+			positions = append(positions, v.Born.End)
 		}
 	})
 	if err != nil || len(positions) == 1 {
 		return err
 	}
-	tablespaces := map[string]bool{}
+	tablespaces := map[pg.Oid]bool{}
 	for _, lsn := range positions {
-		r, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(t.source.Pages.Past(t.after.at.Branch)), lsn, 0)
-		if err != nil {
-			return err
-		}
-		err = r.Scan(ctx, pgDatabase, []string{"oid", "dattablespace"}, func(v [][]byte) error {
-			if binary.LittleEndian.Uint32(v[0]) == t.db {
-				tablespaces[string(v[1])] = true
-			}
-			return nil
-		})
-		if err != nil {
-			return err
+		s := tabledef.Open(ctx, datadir.CatalogSource(t.lineage), lsn, 0)
+		if oid := s.Tablespace(ctx, t.db); s.Err != nil {
+			return s.Err
+		} else if oid != 0 {
+			tablespaces[oid] = true
 		}
 	}
 	if len(tablespaces) > 1 {
@@ -301,13 +285,13 @@ func (t *tally) readLayouts(ctx context.Context, m *moment) error {
 }
 
 // layout returns a table's layout at an LSN, or the last one that it had.
-func (t *tally) layout(table pg.Oid, at pg.LSN) *layout {
+func (t *tally) layout(table pg.Oid, at pg.LSN) layout {
 	for _, l := range slices.Backward(t.layouts) {
-		if l.lsn <= at && l.of[table] != nil {
-			return l.of[table]
+		if found, ok := l.of[table]; ok && l.lsn <= at {
+			return found
 		}
 	}
-	return nil
+	return layout{}
 }
 
 // open reads the catalogs of two moments, and notes the tables that have the name there.
@@ -335,7 +319,7 @@ func (t *tally) open(ctx context.Context, before, after *moment) (*database, err
 }
 
 // definitionChanged records the events of a commit, and ends and begins stretches.
-func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *database, commit pageapi.Commit, open map[pg.Oid]stretch) (err error) {
+func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *database, commit mvcc.Commit, open map[pg.Oid]stretch) (err error) {
 	first, err := t.source.FirstWrite(ctx, t.after.at.Branch, commit.XID, commit.Start)
 	if err != nil {
 		return err
@@ -343,7 +327,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	if err := c.findCandidates(ctx, first, []pg.RelFileLocator{d.pair(pgAttribute).latest().File}); err != nil {
 		return err
 	}
-	if t.entry(&commit).Events, err = c.tableEvents(ctx, d); err != nil {
+	if t.entry(commit).Events, err = c.tableEvents(ctx, d); err != nil {
 		return err
 	}
 	for _, p := range d.tables() {
@@ -374,7 +358,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 				t.unreadable(d, p.latest(), reason)
 				continue
 			}
-			l := t.ledger(&commit, oid)
+			l := t.ledger(commit, oid)
 			err := errors.Join(t.eachRow(ctx, c.before, p.old, l.files[earlier].add), t.eachRow(ctx, c.after, p.new, l.files[later].add))
 			if err := t.damaged(d, p.latest(), err); err != nil {
 				return err
@@ -403,7 +387,7 @@ func (t *tally) unreadable(d *database, r *pgcatalog.Relation, reason string) {
 
 // damaged records an error about a damaged page, and returns any other.
 func (t *tally) damaged(d *database, r *pgcatalog.Relation, err error) error {
-	if err == nil || pageapi.CodeOf(err) != pageapi.Corrupt {
+	if !isDamage(err) {
 		return err
 	}
 	for _, e := range t.byEnd { // some of the tuples would give wrong counts
@@ -413,14 +397,14 @@ func (t *tally) damaged(d *database, r *pgcatalog.Relation, err error) error {
 	return nil
 }
 
-func (t *tally) entry(c *pageapi.Commit) *entry {
+func (t *tally) entry(c mvcc.Commit) *entry {
 	if t.byEnd[c.End] == nil {
 		t.byEnd[c.End] = &entry{Activity{XID: c.XID, Start: c.Start, End: c.End, Time: c.Time}, map[pg.Oid]*ledger{}}
 	}
 	return t.byEnd[c.End]
 }
 
-func (t *tally) ledger(c *pageapi.Commit, table pg.Oid) *ledger {
+func (t *tally) ledger(c mvcc.Commit, table pg.Oid) *ledger {
 	ledgers := t.entry(c).ledgers
 	if ledgers[table] == nil {
 		ledgers[table] = &ledger{}
@@ -428,8 +412,8 @@ func (t *tally) ledger(c *pageapi.Commit, table pg.Oid) *ledger {
 	return ledgers[table]
 }
 
-// versions is eachVersion for all blocks that may have any.
-func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, from, to pg.LSN, fn func(version)) error {
+// versions calls fn for the tuples of a file that the commits in (from, to] inserted or deleted. since is as in Span.
+func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, from, to pg.LSN, fn func(*mvcc.Version)) error {
 	if from >= to {
 		return nil
 	}
@@ -449,7 +433,22 @@ func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, fro
 		}
 		blocks = append(blockRange(0, size), blocks[len(below(blocks, size)):]...)
 	}
-	return t.eachVersion(ctx, file, blocks, from, to, fn)
+	r := mvcc.Range{After: from, Until: to}
+	if t.spans[r] == nil && len(blocks) > 0 {
+		if t.spans[r], err = mvcc.OpenSpan(ctx, t.lineage, r); err != nil {
+			return err
+		}
+	}
+	whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
+	return mvcc.ScanVersions(ctx, t.lineage, file, blocks, whole, nil, func(versions []*mvcc.Version, _ int) error {
+		versions, err := t.spans[r].Resolve(ctx, versions)
+		for _, v := range versions {
+			if v.Died.End != 0 || v.Born.End != 0 && v.Seen == to { // a tuple that vanished undeleted was never visible
+				fn(v)
+			}
+		}
+		return err
+	})
 }
 
 // count enters the tuples of a stretch in the ledgers of their transactions.
@@ -465,23 +464,23 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 	if s.fresh {
 		since = s.from
 	}
-	return t.damaged(d, r, t.versions(ctx, r.File, since, s.from, to, func(v version) {
-		if v.born != nil && v.died != nil && v.born.End == v.died.End {
-			t.ledger(v.born, r.Oid).pass(v)
+	return t.damaged(d, r, t.versions(ctx, r.File, since, s.from, to, func(v *mvcc.Version) {
+		if v.Born.End == v.Died.End {
+			t.ledger(v.Born, r.Oid).pass(v)
 			return
 		}
-		if v.born != nil {
-			t.ledger(v.born, r.Oid).add(t.layout(r.Oid, v.born.End), v.tuple)
+		if v.Born.End != 0 {
+			t.ledger(v.Born, r.Oid).add(t.layout(r.Oid, v.Born.End), v.Tuple.Tuple)
 		}
-		if v.died != nil {
-			t.ledger(v.died, r.Oid).remove(t.layout(r.Oid, v.died.End), v.tuple, hasSuccessor(v.tid, v.tuple))
+		if v.Died.End != 0 {
+			t.ledger(v.Died, r.Oid).remove(t.layout(r.Oid, v.Died.End), v.Tuple.Tuple, hasSuccessor(v.TID, v.Tuple.Tuple))
 		}
 	}))
 }
 
 // definitionCommits returns, in order, the commits that changed catalog rows of the table, of its partitions, or of any
 // relation of the same name.
-func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error) {
+func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
 	d, err := t.open(ctx, t.before, t.after)
 	if err != nil {
 		return nil, err
@@ -490,18 +489,18 @@ func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error)
 	for _, p := range d.tables() {
 		related[p.latest().Oid] = true
 	}
-	touched, children := map[pg.Oid][]*pageapi.Commit{}, map[pg.Oid][]pg.Oid{}
+	touched, children := map[pg.Oid][]mvcc.Commit{}, map[pg.Oid][]pg.Oid{}
 	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits} {
-		err := t.catalogVersions(ctx, d.pair(catalog), func(v version) {
-			oid := oidAt(v.tuple, 0)
-			for _, c := range []*pageapi.Commit{v.born, v.died} {
-				if c != nil && !slices.Contains(touched[oid], c) {
+		err := t.catalogVersions(ctx, d.pair(catalog), func(v *mvcc.Version) {
+			oid := oidAt(v.Tuple.Tuple, 0)
+			for _, c := range []mvcc.Commit{v.Born, v.Died} {
+				if c.End != 0 && !slices.Contains(touched[oid], c) {
 					touched[oid] = append(touched[oid], c)
 				}
 			}
 			if catalog == pgInherits {
-				children[oidAt(v.tuple, 4)] = append(children[oidAt(v.tuple, 4)], oid)
-			} else if catalog == pgClass && secondName(v.tuple) == t.name.Relation {
+				children[oidAt(v.Tuple.Tuple, 4)] = append(children[oidAt(v.Tuple.Tuple, 4)], oid)
+			} else if catalog == pgClass && secondName(v.Tuple.Tuple) == t.name.Relation {
 				related[oid] = true
 			}
 		})
@@ -516,10 +515,10 @@ func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error)
 			}
 		}
 	}
-	commits := map[pg.LSN]pageapi.Commit{}
+	commits := map[pg.LSN]mvcc.Commit{}
 	for queue := slices.Collect(maps.Keys(related)); len(queue) > 0; queue = queue[1:] {
 		for _, c := range touched[queue[0]] {
-			commits[c.End] = *c
+			commits[c.End] = c
 		}
 		for _, child := range children[queue[0]] {
 			if !related[child] {
@@ -527,11 +526,11 @@ func (t *tally) definitionCommits(ctx context.Context) ([]pageapi.Commit, error)
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(commits), func(a, b pageapi.Commit) int { return cmp.Compare(a.End, b.End) }), nil
+	return slices.SortedFunc(maps.Values(commits), func(a, b mvcc.Commit) int { return cmp.Compare(a.End, b.End) }), nil
 }
 
 // catalogVersions is versions for a system catalog, through all the files that it had.
-func (t *tally) catalogVersions(ctx context.Context, p relationPair, fn func(version)) error {
+func (t *tally) catalogVersions(ctx context.Context, p relationPair, fn func(*mvcc.Version)) error {
 	r, to := p.new, t.after.at.LSN
 	for r.File != p.old.File {
 		before, after, err := t.source.fileAssigned(ctx, t.after.at.Branch, r, t.before.at.LSN, to)

@@ -1,14 +1,16 @@
 package rowchange
 
 import (
+	"cmp"
 	"context"
 
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
-// Find returns the newest committed transaction of a branch that has an xid, or a subtransaction with it. Branch 0 is
-// main, or else the only other branch that has the transaction.
+// Find returns the newest committed transaction of a lineage that has an xid, or a subtransaction with it. Branch 0 is
+// main, or else the only other lineage that has the transaction.
 func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
 	t, err := s.findCommit(ctx, branch, xid)
 	if err != nil {
@@ -23,7 +25,7 @@ func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) 
 	return t, nil
 }
 
-// findCommit looks for a transaction of the branch, then for a subtransaction, and only then on other branches, which
+// findCommit looks for a transaction of the lineage, then for a subtransaction, and only then on other lineages, which
 // assign the same xids to other transactions.
 func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.TransactionID) (*Transaction, error) {
 	missing := func(err error) bool { return pageapi.CodeOf(err) == pageapi.NotFound }
@@ -69,36 +71,27 @@ func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.Transacti
 	switch {
 	case xid < pg.FirstNormalXID || !now.begun(xid):
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d is not in the history: it has not begun, or has not been received yet", xid)
-	case precedes(xid, now.control.Copy.OldestXID):
+	case mvcc.Precedes(xid, now.Counters.OldestXID):
 		return commit, tooOld
 	}
-	if ok, err := now.committed(ctx, xid); err != nil {
+	if ok, err := now.Committed(ctx, xid); err != nil {
 		return commit, err
 	} else if !ok {
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d has not committed: it is in progress, prepared or rolled back, or its commit has not been received yet", xid)
 	}
-	before, end, err := searchBack(now.at.LSN, exactly, func(lsn pg.LSN) (bool, error) {
+	// The start of the retained history is unknown, so step back to any LSN at which it had not committed.
+	before, end, err := searchBack(now.LSN, func(_, _ pg.LSN) bool { return true }, func(lsn pg.LSN) (bool, error) {
 		m, err := s.moment(ctx, branch, lsn)
 		if err != nil {
 			return false, err
 		}
-		return m.committed(ctx, xid)
+		return m.Committed(ctx, xid)
 	})
-	if err != nil {
-		return commit, err
+	if err != nil || before == 0 {
+		return commit, cmp.Or(err, tooOld)
 	}
-	if before == 0 {
-		return commit, tooOld
-	}
-	found := false
-	err = s.Pages.Commits(ctx, pageapi.Position{Branch: branch, LSN: end}, before, func(c pageapi.Commit) error {
-		commit, found = c, true
-		return nil
-	})
-	if err == nil && !found {
-		err = pageapi.Errorf(pageapi.Internal, "transaction %d is committed from %s on, but no commit record ends there", xid, end)
-	}
-	return commit, err
+	commits, err := mvcc.ParentCommits(ctx, s.Lineage(branch), mvcc.Range{After: before, Until: end}, []pg.TransactionID{xid})
+	return pageapi.Commit(commits[xid]), err
 }
 
 // subtransactions returns the other xids whose pg_xact bits a commit record set.
@@ -112,28 +105,31 @@ func (s *Source) subtransactions(ctx context.Context, branch uint32, c pageapi.C
 		return nil, err
 	}
 	for xid := c.XID + 1; after.begun(xid); xid++ {
-		ok, err := committedBetween(ctx, before, after, xid)
-		if err != nil {
+		if was, err := before.Committed(ctx, xid); err != nil {
 			return nil, err
-		}
-		if ok {
+		} else if is, err := after.Committed(ctx, xid); err != nil {
+			return nil, err
+		} else if is && !was {
 			xids = append(xids, xid)
 		}
 	}
 	return xids, nil
 }
 
-func committedBetween(ctx context.Context, before, after *moment, xid pg.TransactionID) (bool, error) {
-	if precedes(xid, before.control.Copy.OldestXID) {
-		return false, nil
+// since returns Span.Since for a span: where the oldest transaction that commits in it began. The rows that a
+// transaction wrote before the span become visible without a page version in it.
+func (s *Source) since(ctx context.Context, from *moment, to pageapi.Position) (pg.LSN, error) {
+	oldest := from.Counters.NextXID.XID()
+	err := s.Pages.Commits(ctx, to, from.LSN, func(c pageapi.Commit) error {
+		if mvcc.Precedes(c.XID, oldest) {
+			oldest = c.XID
+		}
+		return nil
+	})
+	if err != nil || !from.begun(oldest) {
+		return from.LSN, err
 	}
-	if was, err := before.committed(ctx, xid); err != nil || was {
-		return false, err
-	}
-	if precedes(xid, after.control.Copy.OldestXID) && xid >= pg.FirstNormalXID {
-		return false, pageapi.Errorf(pageapi.Invalid, "the status of transaction %d is no longer known at %s; use a shorter span", xid, after.at.LSN)
-	}
-	return after.committed(ctx, xid)
+	return s.FirstWrite(ctx, to.Branch, oldest, from.LSN)
 }
 
 // FirstWrite returns an LSN, at most at, up to which a transaction wrote nothing, or 0 if it began before the retained

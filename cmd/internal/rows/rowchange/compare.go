@@ -31,6 +31,23 @@ func (s *Source) Between(ctx context.Context, span Span, f Filter, fn func(Chang
 	return s.compare(ctx, span, false, f, fn)
 }
 
+// Diff is Between for one table. It determines Span.Since itself.
+func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName, fn func(Change) error) (*Report, error) {
+	start, err := s.moment(ctx, branch, from)
+	if err != nil {
+		return nil, err
+	}
+	span := Span{Branch: branch, From: from, To: to}
+	if span.Since, err = s.since(ctx, start, pageapi.Position{Branch: branch, LSN: to}); err != nil {
+		return nil, err
+	}
+	report, err := s.Between(ctx, span, Filter{Tables: []pgcatalog.RelName{table}}, fn)
+	if err == nil && slices.ContainsFunc(report.Events, func(e Event) bool { return e.Kind == Rewritten || e.Kind == Truncated }) {
+		report.Notes = append(report.Notes, "a rewrite or a truncation replaces all pages, so the whole table or partition was compared")
+	}
+	return report, err
+}
+
 // comparison is one call of Changes or Between.
 type comparison struct {
 	source        *Source

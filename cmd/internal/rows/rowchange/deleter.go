@@ -2,8 +2,10 @@ package rowchange
 
 import (
 	"context"
+	"errors"
 
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -27,19 +29,15 @@ func (s *Source) Deleter(ctx context.Context, t *Transaction, database, table pg
 	if err != nil || !ok {
 		return 0, err
 	}
+	past := s.Pages.Past(until.Branch)
 	read := func(lsn pg.LSN) (heap.Tuple, error) {
-		at := pageapi.Position{Branch: until.Branch, LSN: lsn}
-		size, _, err := s.Pages.RelSize(ctx, at, pg.RelFork{RelFileLocator: relation.File})
-		if pageapi.CodeOf(err) == pageapi.NotFound || err == nil && tid.Block >= size {
+		page, err := mvcc.ReadPage(ctx, past, relation.File, tid.Block, lsn)
+		if errors.Is(err, mvcc.ErrAbsent) {
 			return nil, nil
 		} else if err != nil {
 			return nil, err
 		}
-		pages, err := readPages(ctx, s.Pages, at, relation.File, []pg.BlockNumber{tid.Block})
-		if err != nil {
-			return nil, err
-		}
-		return tupleAt(pages[0], tid)
+		return mvcc.TupleAt(page, tid)
 	}
 
 	var last pg.TransactionID
@@ -64,11 +62,11 @@ func (s *Source) Deleter(ctx context.Context, t *Transaction, database, table pg
 		if m, err = s.moment(ctx, until.Branch, lo); err != nil {
 			return last, err
 		}
-		updater, err := m.updater(ctx, tuple)
+		updater, err := m.Updater(ctx, tuple)
 		if err != nil {
 			return last, err
 		}
-		if ok, err := m.committed(ctx, updater); err != nil || !ok {
+		if ok, err := m.Committed(ctx, updater); err != nil || !ok {
 			return last, err
 		}
 		if last = updater; !hasSuccessor(tid, tuple) || tuple.Infomask2()&heap.KeysUpdated != 0 {

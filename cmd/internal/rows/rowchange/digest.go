@@ -3,11 +3,10 @@ package rowchange
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"hash/maphash"
 
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/datadir"
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -24,102 +23,61 @@ func (d digest) compare(o digest) int {
 
 var digestSeed = maphash.MakeSeed()
 
-// layout says how a table's tuples are stored. Columns are indexed by attnum - 1.
+// layout says how a table's tuples are stored. It is zero for a table without columns.
 type layout struct {
-	columns []heap.Column
-	dropped []bool
-	key     []int    // the columns of the primary key
-	missing [][]byte // the stored values of columns that a tuple is too old to have
+	tabledef.Layout
+	key []int16 // the attnums of the primary key
 }
 
 // layouts reads pg_attribute and pg_index for some tables of a database.
-func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]*layout, error) {
-	const arrayHeader = 20 // of an array of one dimension without NULLs, after the varlena header
-	r, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(m.past), m.at.LSN, db)
-	if err != nil {
-		return nil, err
+func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]layout, error) {
+	s, layouts := tabledef.Open(ctx, datadir.CatalogSource(m.past), m.LSN, db), map[pg.Oid]layout{}
+	for table, l := range s.Layouts(ctx, func(table pg.Oid) bool { return tables[table] != nil }) {
+		layouts[table] = layout{Layout: l}
 	}
-	le, layouts := binary.LittleEndian, map[pg.Oid]*layout{}
-	names := []string{"attrelid", "attnum", "attlen", "attalign", "attisdropped", "attmissingval"}
-	err = r.Scan(ctx, pgAttribute, names, func(v [][]byte) error {
-		table, i := le.Uint32(v[0]), int(int16(le.Uint16(v[1])))-1
-		if tables[table] == nil || i < 0 {
-			return nil
+	s.Indexes(ctx, func(x tabledef.Index) {
+		if l, ok := layouts[x.Table]; ok && x.Primary {
+			layouts[x.Table] = layout{l.Layout, x.Columns}
 		}
-		if layouts[table] == nil {
-			layouts[table] = &layout{}
-		}
-		l := layouts[table]
-		for len(l.columns) <= i {
-			l.columns, l.dropped, l.missing = append(l.columns, heap.Column{}), append(l.dropped, false), append(l.missing, nil)
-		}
-		l.columns[i], l.dropped[i] = heap.Column{Length: int(int16(le.Uint16(v[2]))), Align: heap.Alignment(v[3][0])}, v[4][0] != 0
-		if len(v[5]) > arrayHeader {
-			l.missing[i], _, _ = l.columns[i].Read(append([]byte{}, v[5][arrayHeader:]...), 0) // without it, tuples only fail to cancel
-		}
-		return nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return layouts, r.Scan(ctx, pgIndex, []string{"indrelid", "indisprimary", "indnkeyatts", "indkey"}, func(v [][]byte) error {
-		l, count := layouts[le.Uint32(v[0])], int(le.Uint16(v[2]))
-		if l != nil && v[1][0] != 0 && len(v[3]) >= arrayHeader+2*count {
-			for i := range count {
-				l.key = append(l.key, int(le.Uint16(v[3][arrayHeader+2*i:]))-1)
-			}
-		}
-		return nil
-	})
+	return layouts, s.Err
 }
 
 // keyDigest is a hash of the stored values of a tuple's primary key, or 0 if it has none.
-func (l *layout) keyDigest(t heap.Tuple) uint64 {
-	if l == nil || len(l.key) == 0 {
+func (l layout) keyDigest(t heap.Tuple) uint64 {
+	if len(l.key) == 0 {
 		return 0
 	}
-	values := make([][]byte, len(l.columns))
-	if t.Deform(l.columns, values) != nil {
-		return 0
-	}
+	values, err := l.Values(t, len(l.Attributes))
 	var h maphash.Hash
 	h.SetSeed(digestSeed)
-	for _, i := range l.key {
-		if i < 0 || i >= len(values) || values[i] == nil {
+	for _, number := range l.key {
+		if err != nil || number < 1 || int(number) > len(values) || values[number-1] == nil {
 			return 0
 		}
-		h.Write(values[i]) // a value has a fixed length, or begins with its length
+		h.Write(values[number-1]) // a value has a fixed length, or begins with its length
 	}
 	return h.Sum64()
 }
 
 // digest is the same for tuples that differ only in dropped columns, in whether they store a later column's default, or in
-// compression. l is nil for a table without columns.
-func (l *layout) digest(t heap.Tuple) digest {
-	const toastPointer, rawSizeEnd = 0x01, 6 // the first byte of one, and the end of its va_rawsize
-	if l == nil {
-		return digest{}
-	}
-	values := make([][]byte, len(l.columns))
-	if t.Deform(l.columns, values) != nil {
+// compression.
+func (l layout) digest(t heap.Tuple) digest {
+	const rawSizeEnd = 6 // of va_rawsize in a TOAST pointer
+	values, err := l.Values(t, len(l.Attributes))
+	if err != nil {
 		return digest{values: maphash.Bytes(digestSeed, t[heap.HeaderSize:])}
 	}
 	var h maphash.Hash
 	var pointers uint64
 	h.SetSeed(digestSeed)
 	for i, v := range values {
-		if i >= t.ColumnCount() {
-			v = l.missing[i]
-		}
-		if v == nil || l.dropped[i] {
+		if a := &l.Attributes[i]; v == nil || a.Hidden {
 			continue
-		}
-		if l.columns[i].Length == heap.Variable {
-			if v[0] == toastPointer && len(v) > rawSizeEnd {
-				pointers, v = pointers+maphash.Bytes(digestSeed, v), v[:rawSizeEnd]
-			} else if content, err := heap.Detoast(v, nil); err == nil {
-				v = content
-			}
+		} else if a.External(v) {
+			pointers, v = pointers+maphash.Bytes(digestSeed, v), v[:rawSizeEnd]
+		} else if content, err := a.Content(v, nil); err == nil {
+			v = content
 		}
 		maphash.WriteComparable(&h, [2]int{i, len(v)})
 		h.Write(v)

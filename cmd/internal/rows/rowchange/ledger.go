@@ -3,6 +3,7 @@ package rowchange
 import (
 	"slices"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -36,7 +37,7 @@ type posting struct {
 	updated bool
 }
 
-func newPosting(l *layout, t heap.Tuple, updated bool) posting {
+func newPosting(l layout, t heap.Tuple, updated bool) posting {
 	p := posting{digest: l.digest(t), updated: updated}
 	if !updated {
 		p.key = l.keyDigest(t)
@@ -54,20 +55,20 @@ func (c *contents) add(d digest) {
 	c.rows, c.sum = c.rows+1, digest{c.sum.values + d.values, c.sum.pointers + d.pointers}
 }
 
-func (l *ledger) add(layout *layout, t heap.Tuple) {
+func (l *ledger) add(layout layout, t heap.Tuple) {
 	l.added = append(l.added, newPosting(layout, t, t.Infomask()&heapUpdated != 0))
 }
 
-func (l *ledger) remove(layout *layout, t heap.Tuple, updated bool) {
+func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
 	l.removed = append(l.removed, newPosting(layout, t, updated))
 }
 
-func (l *ledger) pass(v version) {
+func (l *ledger) pass(v *mvcc.Version) {
 	if l.interim == nil {
 		l.interim = map[identity]interim{}
 	}
-	l.interim[identity{v.tid, v.tuple.Xmin()}] = interim{
-		next: identity{v.tuple.Ctid(), v.updater}, inserted: v.tuple.Infomask()&heapUpdated == 0, deleted: !hasSuccessor(v.tid, v.tuple),
+	l.interim[identity{v.TID, v.Xmin()}] = interim{
+		next: identity{v.Ctid(), v.Updater}, inserted: v.Infomask()&heapUpdated == 0, deleted: !hasSuccessor(v.TID, v.Tuple.Tuple),
 	}
 }
 

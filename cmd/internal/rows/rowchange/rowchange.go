@@ -1,7 +1,9 @@
-// Package rowchange finds the rows that a transaction changed, or that differ between two positions of a branch.
+// Package rowchange finds the rows that a transaction changed, or that differ between two positions of a lineage.
 //
 // It needs no WAL. Tuple headers in the stored pages tell which tuples stopped or began to be visible, and two private
 // clones, one at each position, print them. See docs/internals/row-changes.md.
+//
+// Branch numbers in this package and those beside it are lineages.
 package rowchange
 
 import (
@@ -31,10 +33,10 @@ type Transaction struct {
 	First           pg.LSN // all its writes end after this LSN; 0 if it began before the retained history
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
-	Note            string // says so if it was found on another branch than main
+	Note            string // says so if it was found on another lineage than main
 }
 
-// Span is two positions of a branch to compare.
+// Span is two positions of a lineage to compare.
 type Span struct {
 	Branch   uint32
 	From, To pg.LSN

@@ -8,7 +8,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/pageapi"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -89,7 +88,7 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 		return theirs.error
 	}
 	_, refused := errors.AsType[*pgconn.PgError](err)
-	if err == nil || ctx.Err() != nil || c.clones.err != nil || !refused && pageapi.CodeOf(err) != pageapi.Corrupt {
+	if err == nil || ctx.Err() != nil || c.clones.err != nil || !refused && !isDamage(err) {
 		return err
 	}
 	for _, l := range leaves {
@@ -154,7 +153,7 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 			}
 			return nil
 		}
-		updater, err := c.after.updater(ctx, t)
+		updater, err := c.after.Updater(ctx, t)
 		if chains = append(chains, chain{tid, t.Ctid(), updater}); err != nil || len(chains) < batchRows {
 			return err
 		}

@@ -7,12 +7,12 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// maxItems is MaxHeapTuplesPerPage.
-const maxItems = 291
+const maxItems = mvcc.MaxItems
 
 // tidSet is a set of TIDs. It takes a bitmap for each block.
 type tidSet map[pg.BlockNumber]*[maxItems/64 + 1]uint64
@@ -74,43 +74,32 @@ func below(blocks []pg.BlockNumber, size pg.BlockNumber) []pg.BlockNumber {
 	return blocks[:n]
 }
 
-// tupleFunc receives a tuple, which is valid as long as its page is referenced.
+// tupleFunc receives a tuple, which is valid during the call.
 type tupleFunc func(heap.TID, heap.Tuple) error
 
 // eachVisible calls fn for all tuples of a file that are visible at a moment.
 func (m *moment) eachVisible(ctx context.Context, file pg.RelFileLocator, fn tupleFunc) error {
-	size, err := m.size(ctx, file)
-	if err != nil {
-		return err
-	}
-	for blocks := range slices.Chunk(blockRange(0, size), batchBlocks) {
-		pages, err := readPages(ctx, m.client, m.at, file, blocks)
-		if err != nil {
-			return err
-		}
-		for i, page := range pages {
-			for item := range itemCount(page) {
-				tid := heap.TID{Block: blocks[i], Item: item + 1}
-				t, err := m.visibleAt(ctx, page, tid)
-				if t != nil {
-					err = fn(tid, t)
-				}
-				if err != nil {
-					return err
-				}
+	return mvcc.Scan(ctx, m.past, file, m.LSN, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
+		for _, t := range tuples {
+			visible, err := m.Visible(ctx, t.Tuple)
+			if visible {
+				err = fn(t.TID, t.Tuple)
+			}
+			if err != nil {
+				return err
 			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // visibleAt returns nil unless a page has a visible tuple at a TID.
 func (m *moment) visibleAt(ctx context.Context, page pg.Page, tid heap.TID) (heap.Tuple, error) {
-	t, err := tupleAt(page, tid)
-	if err != nil {
+	t, err := mvcc.TupleAt(page, tid)
+	if t == nil {
 		return nil, err
 	}
-	if ok, err := m.visible(ctx, t); err != nil || !ok {
+	if ok, err := m.Visible(ctx, t); err != nil || !ok {
 		return nil, err
 	}
 	return t, nil
@@ -123,11 +112,11 @@ func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator,
 	if !listed && c.candidates != nil {
 		return nil
 	}
-	oldSize, err := c.before.size(ctx, file)
+	oldSize, err := c.before.past.Blocks(ctx, pg.RelFork{RelFileLocator: file}, c.before.LSN)
 	if err != nil {
 		return err
 	}
-	newSize, err := c.after.size(ctx, file)
+	newSize, err := c.after.past.Blocks(ctx, pg.RelFork{RelFileLocator: file}, c.after.LSN)
 	if err != nil {
 		return err
 	}
@@ -135,18 +124,18 @@ func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator,
 		candidates = blockRange(0, max(oldSize, newSize))
 	}
 	for blocks := range slices.Chunk(candidates, batchBlocks) {
-		oldPages, err := readPages(ctx, c.source.Pages, c.before.at, file, below(blocks, oldSize))
+		oldPages, err := c.before.readPages(ctx, file, below(blocks, oldSize))
 		if err != nil {
 			return err
 		}
 		newPages := oldPages // a commit record changes no page of a table
 		if !c.oneCommit {
-			if newPages, err = readPages(ctx, c.source.Pages, c.after.at, file, below(blocks, newSize)); err != nil {
+			if newPages, err = c.after.readPages(ctx, file, below(blocks, newSize)); err != nil {
 				return err
 			}
 		}
 		for i, block := range blocks {
-			if err := c.comparePages(ctx, block, pageOrNil(oldPages, i), pageOrNil(newPages, i), gone, fresh); err != nil {
+			if err := c.comparePages(ctx, block, pageOrEmpty(oldPages, i), pageOrEmpty(newPages, i), gone, fresh); err != nil {
 				return err
 			}
 		}
@@ -154,15 +143,15 @@ func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator,
 	return nil
 }
 
-func pageOrNil(pages []pg.Page, i int) pg.Page {
+func pageOrEmpty(pages []pg.Page, i int) pg.Page {
 	if i < len(pages) {
 		return pages[i]
 	}
-	return nil
+	return make(pg.Page, pg.BlockSize)
 }
 
 func (c *comparison) comparePages(ctx context.Context, block pg.BlockNumber, oldPage, newPage pg.Page, gone, fresh tupleFunc) error {
-	for item := range max(itemCount(oldPage), itemCount(newPage)) {
+	for item := range pg.OffsetNumber(max(oldPage.ItemCount(), newPage.ItemCount())) {
 		tid := heap.TID{Block: block, Item: item + 1}
 		was, err := c.before.visibleAt(ctx, oldPage, tid)
 		if err != nil {
@@ -192,7 +181,7 @@ func (c *comparison) comparePages(ctx context.Context, block pg.BlockNumber, old
 
 func frozen(t heap.Tuple) bool { return t.Infomask()&heap.XminFrozen == heap.XminFrozen }
 
-// dataOf returns the columns of a tuple that tupleAt has checked.
+// dataOf returns the columns of a tuple that mvcc.TupleAt has checked.
 func dataOf(t heap.Tuple) []byte { return t[t.Hoff():] }
 
 // hasSuccessor reports whether the updater of a tuple wrote a new version to the same file.
@@ -201,8 +190,8 @@ func hasSuccessor(tid heap.TID, t heap.Tuple) bool {
 	return next != tid && next.Item <= maxItems
 }
 
-// movedAway reports whether the updater of a tuple moved the row to another partition (MovedPartitionsOffsetNumber).
-func movedAway(t heap.Tuple) bool { return t.Ctid().Item == 0xfffd }
+// movedAway reports whether the updater of a tuple moved the row to another partition.
+func movedAway(t heap.Tuple) bool { return t.Ctid().Item == heap.MovedPartitionsItem }
 
 // chain is a row that one transaction updated, on the way from its old version to its new one.
 type chain struct {
@@ -227,7 +216,7 @@ func (f *follower) follow(ctx context.Context, chains []chain) (olds, news, dele
 		}
 		open := chains[:0]
 		for _, c := range chains {
-			t, err := tupleAt(f.pages[c.next.Block], c.next)
+			t, err := mvcc.TupleAt(f.pages[c.next.Block], c.next)
 			if err != nil {
 				return nil, nil, nil, err
 			}
@@ -235,13 +224,13 @@ func (f *follower) follow(ctx context.Context, chains []chain) (olds, news, dele
 				deleted = append(deleted, c.old)
 				continue
 			}
-			switch visible, err := f.after.visible(ctx, t); {
+			switch visible, err := f.after.Visible(ctx, t); {
 			case err != nil:
 				return nil, nil, nil, err
 			case visible:
 				olds, news = append(olds, c.old), append(news, c.next)
 			case hasSuccessor(c.next, t):
-				if c.updater, err = f.after.updater(ctx, t); err != nil {
+				if c.updater, err = f.after.Updater(ctx, t); err != nil {
 					return nil, nil, nil, err
 				}
 				c.next = t.Ctid()
@@ -273,7 +262,7 @@ func (f *follower) load(ctx context.Context, chains []chain) error {
 	}
 	slices.Sort(missing)
 	missing = slices.Compact(missing)
-	pages, err := readPages(ctx, f.after.client, f.after.at, f.file, missing)
+	pages, err := f.after.readPages(ctx, f.file, missing)
 	for i, page := range pages {
 		f.pages[missing[i]] = page
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/wal/heap"
+	"everpage/pageapi/mvcc"
 )
 
 // key is the key of a Request under the column types of one period.
@@ -27,7 +27,7 @@ type keyColumn struct {
 }
 
 // keyPart compares values of a column with one that the user typed, by the default B-tree order of the column's type.
-// The clone does that for all types but the most common ones. Values are passed as content returns them.
+// The clone does that for all types but the most common ones. Values are passed as Content returns them.
 type keyPart struct {
 	printer  *printer
 	column   column
@@ -53,11 +53,11 @@ func (p *printer) keyPart(ctx context.Context, c column, typed string) (*keyPart
 	}
 	result := p.conn.ExecParams(ctx, "SELECT $1", [][]byte{append([]byte{}, text...)}, []uint32{c.base}, nil, nil).Read()
 	if e, ok := errors.AsType[*pgconn.PgError](result.Err); ok && strings.HasPrefix(e.Code, "22") { // data exception
-		return nil, invalidValue{fmt.Errorf("column %q: %s", c.name, e.Message)}
+		return nil, invalidValue{fmt.Errorf("column %q: %s", c.Name, e.Message)}
 	} else if result.Err != nil {
 		return nil, result.Err
 	}
-	c.typ = c.base // a domain's constraints may be newer than its values
+	c.Type = c.base // a domain's constraints may be newer than its values
 	k := &keyPart{printer: p, column: c, text: string(result.Rows[0][0]), sortable: true, known: map[string]int{}}
 	switch c.base {
 	case typeInt2, typeInt4, typeInt8:
@@ -69,18 +69,18 @@ func (p *printer) keyPart(ctx context.Context, c column, typed string) (*keyPart
 		k.local = func(v []byte) int { return bytes.Compare(v, want) }
 		return k, err
 	}
-	if c.collation == 0 {
+	if c.Collation == 0 {
 		return k, nil
 	}
 	// Before PostgreSQL 15 the database's own collation has no version.
 	sameVersion := "collversion IS NOT DISTINCT FROM pg_collation_actual_version(oid) OR collversion IS NULL"
-	if c.collation == defaultCollation && !strings.HasPrefix(p.conn.ParameterStatus("server_version"), "14") {
+	if c.Collation == defaultCollation && !strings.HasPrefix(p.conn.ParameterStatus("server_version"), "14") {
 		sameVersion = `SELECT datcollversion = pg_database_collation_actual_version(d.oid) OR datcollversion IS NULL
 			FROM pg_database d WHERE datname = current_database()`
 	}
-	rows, err := session.Query(ctx, p.conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.collation))
+	rows, err := session.Query(ctx, p.conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.Collation))
 	if err != nil || len(rows) == 0 {
-		return nil, cmp.Or(err, fmt.Errorf("collation %d does not exist", c.collation))
+		return nil, cmp.Or(err, fmt.Errorf("collation %d does not exist", c.Collation))
 	}
 	k.exact, k.sortable = rows[0][0] == "t" && (c.base == typeText || c.base == typeVarchar), rows[0][1] == "t"
 	return k, nil
@@ -119,7 +119,7 @@ func (k *keyPart) compare(ctx context.Context, values [][]byte) ([]int, error) {
 	if len(unknown) > 0 {
 		answers, err := k.printer.compare(ctx, k.column, unknown, k.text)
 		if err != nil {
-			return nil, fmt.Errorf("could not compare values of column %q: %w", k.column.name, err)
+			return nil, fmt.Errorf("could not compare values of column %q: %w", k.column.Name, err)
 		}
 		for i, v := range unknown {
 			k.known[string(v)] = answers[i]
@@ -143,43 +143,39 @@ func (k *keyPart) equal(ctx context.Context, values [][]byte) ([]int, error) {
 	return orders, nil
 }
 
-// matches is a matcher. It accepts a key value that is in the TOAST table, which can be read only once it is known when
-// the tuple was visible; matchesRow decides then.
-func (k key) matches(ctx context.Context, l *leaf, tuples []heap.Tuple) ([]bool, error) {
-	n := 0
+// filter returns the tuples that have the key. It accepts a key value that is in the TOAST table, which can be read only
+// once it is known when the tuple was visible; matchesRow decides then.
+func (k key) filter(ctx context.Context, l *leaf, tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
 	for _, c := range k {
-		n = max(n, l.source[c.position]+1)
-	}
-	stored, wanted := make([][][]byte, len(tuples)), make([]bool, len(tuples))
-	for i, t := range tuples {
-		var err error
-		if stored[i], err = l.values(t, n); err != nil {
-			return nil, err
-		}
-		wanted[i] = true
-	}
-	for _, c := range k {
-		open, values := make([]int, 0, len(tuples)), make([][]byte, 0, len(tuples))
-		for i := range tuples {
-			v := stored[i][l.source[c.position]]
-			if wanted[i] = wanted[i] && v != nil; !wanted[i] || external(c.column.Column, v) {
-				continue
-			}
-			v, err := content(c.column.Column, v, nil)
-			if err != nil {
+		var wanted []mvcc.Tuple
+		position, inline, values := l.source[c.position], tuples[:0], make([][]byte, 0, len(tuples))
+		for _, t := range tuples {
+			stored, err := l.Values(t.Tuple, position+1)
+			switch v := stored[position]; {
+			case err != nil:
 				return nil, err
+			case v == nil:
+			case c.column.External(v):
+				wanted = append(wanted, t)
+			default:
+				if v, err = c.column.Content(v, nil); err != nil {
+					return nil, err
+				}
+				inline, values = append(inline, t), append(values, v)
 			}
-			open, values = append(open, i), append(values, v)
 		}
 		orders, err := c.equal(ctx, values)
 		if err != nil {
 			return nil, err
 		}
-		for j, i := range open {
-			wanted[i] = orders[j] == 0
+		for i, t := range inline {
+			if orders[i] == 0 {
+				wanted = append(wanted, t)
+			}
 		}
+		tuples = append(tuples[:0], wanted...)
 	}
-	return wanted, nil
+	return tuples, nil
 }
 
 func (k key) matchesRow(ctx context.Context, row [][]byte) (bool, error) {
@@ -192,21 +188,21 @@ func (k key) matchesRow(ctx context.Context, row [][]byte) (bool, error) {
 }
 
 // bestIndex returns a search of the index that narrows the key down most, or nil.
-func (k key) bestIndex(r *reader, l *leaf) *btree {
-	var best *btree
+func (k key) bestIndex(l *leaf) *mvcc.Index {
+	var best *mvcc.Index
 	for _, x := range l.indexes {
-		tree := &btree{reader: r, file: x.file}
+		tree := &mvcc.Index{File: x.file}
 		for _, c := range x.columns {
 			i := slices.IndexFunc(k, func(part keyColumn) bool { return l.source[part.position] == c.position })
 			if i < 0 || !k[i].sortable {
 				break
 			}
-			tree.columns = append(tree.columns, searchColumn{k[i].column.Column, c.descending, c.nullsFirst, k[i].compare})
+			tree.Key = append(tree.Key, mvcc.KeyColumn{Column: k[i].column.Column, Descending: c.descending, NullsFirst: c.nullsFirst, Compare: k[i].compare})
 		}
-		if x.unique && len(tree.columns) == x.width {
+		if x.unique && len(tree.Key) == x.width {
 			return tree
 		}
-		if len(tree.columns) > 0 && (best == nil || len(tree.columns) > len(best.columns)) {
+		if len(tree.Key) > 0 && (best == nil || len(tree.Key) > len(best.Key)) {
 			best = tree
 		}
 	}

@@ -5,9 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"everpage/pageapi"
-	"everpage/pageapi/pgcatalog"
-	"everpage/wal/heap"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -15,8 +13,9 @@ import (
 type period struct {
 	*definition
 	from, to pg.LSN
-	commit   pageapi.Commit // that ends at from and changed the definition, if there is one
-	tuples   []*tuple       // that had the key
+	commit   mvcc.Commit // that ends at from and changed the definition, if there is one
+	tuples   []*tuple    // that had the key
+	span     *mvcc.Span  // opened on first use
 }
 
 // periods divides the request's span. named is an LSN at which the table exists.
@@ -84,7 +83,7 @@ func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*p
 				return nil, err
 			}
 			if ok {
-				next.commit = pageapi.Commit{XID: m.XID, Start: m.Start, End: m.End, Time: m.Time}
+				next.commit = mvcc.Commit(m)
 				p.to = max(m.Start, p.from)
 			}
 			next.to = next.from
@@ -101,17 +100,17 @@ func (r *reader) revisions(ctx context.Context, p *period) ([]pg.LSN, error) {
 	if !p.exists() {
 		return nil, nil
 	}
-	children, err := r.changedRows(ctx, p, &leaf{name: "pg_inherits", file: p.inherits}, 4, p.tree) // by inhparent
+	children, err := r.changedRows(ctx, p, p.inherits, 4, p.tree) // by inhparent
 	if err != nil {
 		return nil, err
 	}
-	databases, err := r.changedRows(ctx, p, &leaf{name: "pg_database", file: p.databases}, 0, []pg.Oid{r.database})
+	databases, err := r.changedRows(ctx, p, p.databases, 0, []pg.Oid{r.database})
 	if err != nil {
 		return nil, err
 	}
 	var commits []pg.LSN
 	for _, t := range slices.Concat(children, databases) {
-		for _, at := range []pg.LSN{t.born.Start, t.born.End, t.died.End} {
+		for _, at := range []pg.LSN{t.Born.Start, t.Born.End, t.Died.End} {
 			if at > p.from {
 				commits = append(commits, at)
 			}
@@ -122,68 +121,11 @@ func (r *reader) revisions(ctx context.Context, p *period) ([]pg.LSN, error) {
 }
 
 // changedRows returns the committed tuples on a catalog's changed pages that have one of some OIDs at an offset.
-func (r *reader) changedRows(ctx context.Context, p *period, catalog *leaf, offset int, oids []pg.Oid) ([]*tuple, error) {
-	windows := map[pg.BlockNumber][]window{}
-	if err := r.addChanged(ctx, p, catalog.file, windows); err != nil {
-		return nil, err
-	}
-	for block := range windows {
-		windows[block] = []window{p.whole()}
-	}
-	tuples, err := r.collect(ctx, p, catalog, windows, func(tuples []heap.Tuple) ([]bool, error) {
-		matches := make([]bool, len(tuples))
-		for i, t := range tuples {
-			data, err := t.Data()
-			if err != nil {
-				return nil, err
-			}
-			matches[i] = len(data) >= offset+4 && slices.Contains(oids, le.Uint32(data[offset:]))
-		}
-		return matches, nil
+func (r *reader) changedRows(ctx context.Context, p *period, catalog pg.RelFileLocator, offset int, oids []pg.Oid) ([]*mvcc.Version, error) {
+	return r.collectChanged(ctx, p, catalog, pageRanges{}, func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
+		return slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool {
+			data := t.Tuple[t.Hoff():]
+			return len(data) < offset+4 || !slices.Contains(oids, le.Uint32(data[offset:]))
+		}), nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return r.date(ctx, p, tuples)
-}
-
-// pageCache keeps catalog pages for bisection, which reads the same ones at many LSNs.
-type pageCache struct {
-	pgcatalog.Source
-	pages map[pg.PageKey]cachedPage
-}
-
-// cachedPage is valid from its own LSN up to the one at which it was read.
-type cachedPage struct {
-	page pg.Page
-	read pg.LSN
-}
-
-// ReadBlocks implements pgcatalog.Pages.
-func (c *pageCache) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
-	if _, slru := (pg.PageKey{RelFork: fork}).SLRU(); slru {
-		return c.Source.ReadBlocks(ctx, fork, first, at, dst)
-	}
-	key := func(i int) pg.PageKey { return pg.PageKey{RelFork: fork, Block: first + pg.BlockNumber(i)} }
-	low, high := len(dst)/pg.BlockSize, 0 // the pages to read
-	for i := range len(dst) / pg.BlockSize {
-		if e, ok := c.pages[key(i)]; ok && e.page.LSN() <= at && at <= e.read {
-			copy(dst[i*pg.BlockSize:], e.page)
-		} else {
-			low, high = min(low, i), i+1
-		}
-	}
-	if high == 0 {
-		return nil
-	}
-	if err := c.Source.ReadBlocks(ctx, fork, key(low).Block, at, dst[low*pg.BlockSize:high*pg.BlockSize]); err != nil {
-		return err
-	}
-	for i := low; i < high; i++ {
-		page := pg.Page(dst[i*pg.BlockSize:][:pg.BlockSize])
-		if e, ok := c.pages[key(i)]; !page.IsNew() && (!ok || e.page.LSN() != page.LSN() || e.read < at) {
-			c.pages[key(i)] = cachedPage{slices.Clone(page), at}
-		}
-	}
-	return nil
 }

@@ -73,7 +73,7 @@ func openPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*
 func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error) {
 	var list []string
 	for i, c := range columns {
-		list = append(list, fmt.Sprintf("(%d, %d::oid, %d::oid, %d, %d)", i, c.typ, c.collation, c.Length, c.Align))
+		list = append(list, fmt.Sprintf("(%d, %d::oid, %d::oid, %d, %d)", i, c.Type, c.Collation, c.Length, c.Align))
 	}
 	signature := strings.Join(list, ", ")
 	if t, ok := p.types[signature]; ok {
@@ -130,7 +130,7 @@ func (p *printer) query(ctx context.Context, columns []column, rows [][][]byte, 
 	}
 	values, types, formats := [][]byte{array}, []uint32{typeByteaArray}, []int16{1}
 	if key != nil {
-		values, types, formats = append(values, key), append(types, columns[0].typ), append(formats, 0)
+		values, types, formats = append(values, key), append(types, columns[0].Type), append(formats, 0)
 	}
 	result := p.conn.ExecParams(ctx, fmt.Sprintf(sql, t.name), values, types, formats, nil).Read()
 	if result.Err == nil && len(result.Rows) != len(rows) {
@@ -169,7 +169,7 @@ func (p *printer) compare(ctx context.Context, c column, values [][]byte, text s
 	return orders, err
 }
 
-// form returns a composite datum without its length word (heap_form_tuple). The values are as content returns them.
+// form returns a composite datum without its length word (heap_form_tuple). The values are as Content returns them.
 func (r rowType) form(columns []column, values [][]byte) []byte {
 	const hasVarWidth = 0x0002
 	t := slices.Clone(r.empty)

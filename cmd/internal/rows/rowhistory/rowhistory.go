@@ -4,22 +4,25 @@
 // page versions hold every tuple that a table ever had. The work has four steps:
 //
 //  1. The span is divided into periods in which the table's columns, partitions and files do not change (period.go).
-//  2. In each period, the history of an index tells which heap pages had the key, and when (btree.go). Without a usable
+//  2. In each period, the history of an index tells which heap pages had the key, and when. Without a usable
 //     index, all pages are searched. The tuples are collected from the versions of those pages (search.go).
-//  3. The transactions in their headers tell from which commit to which each tuple was visible (xact.go).
+//  3. The transactions in their headers tell from which commit to which each tuple was visible (mvcc.Span).
 //  4. A private clone prints the tuples (printer.go), and timeline.go turns them into versions.
 package rowhistory
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -33,7 +36,7 @@ var ErrKey = errors.New("invalid key")
 // Condition is the value of one key column, as the user typed it.
 type Condition struct{ Column, Value string }
 
-// Request names a row and a span of a branch.
+// Request names a row and a span of a lineage.
 type Request struct {
 	Table    pgcatalog.RelName // as of To, or else the last table that had the name
 	Key      []Condition
@@ -77,7 +80,7 @@ type History struct {
 type reader struct {
 	Request
 	pages    *pageapi.Client
-	past     *pageapi.Past
+	past     rowchange.Lineage
 	catalogs pgcatalog.Source
 	database pg.Oid
 	table    pg.Oid
@@ -87,8 +90,8 @@ type reader struct {
 
 // Read returns all versions of a row, or an error. The caller must keep garbage collection away from the span.
 func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, error) {
-	r := &reader{Request: req, pages: src.Pages, past: src.Pages.Past(req.Branch), history: History{Key: req.Key}}
-	r.catalogs = &pageCache{Source: datadir.CatalogSource(r.past), pages: map[pg.PageKey]cachedPage{}}
+	r := &reader{Request: req, pages: src.Pages, past: src.Lineage(req.Branch), history: History{Key: req.Key}}
+	r.catalogs = tabledef.Cached(datadir.CatalogSource(r.past), math.MaxInt)
 	var err error
 	if r.Table, err = src.Spell(ctx, r.Table, r.at(r.To)); err != nil {
 		return nil, err
@@ -224,10 +227,10 @@ func (r *reader) findKey(ctx context.Context, src *rowchange.Source, periods []*
 		if i < 0 {
 			return fmt.Errorf("%w: %s has no stored column %q; it has %q", ErrKey, r.history.Table, k.Column, last.columnNames())
 		}
-		if slices.Contains(r.key, last.columns[i].number) {
+		if slices.Contains(r.key, last.columns[i].Number) {
 			return fmt.Errorf("%w: column %q is specified more than once", ErrKey, k.Column)
 		}
-		r.key = append(r.key, last.columns[i].number)
+		r.key = append(r.key, last.columns[i].Number)
 	}
 	if first := slices.IndexFunc(periods, func(p *period) bool { return r.keyOf(p) != nil }); first > 0 {
 		if periods[first-1].exists() {
@@ -266,12 +269,11 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error 
 		if err != nil {
 			return fmt.Errorf("could not read table %s: %w", p.leaves[i].name, err)
 		}
-		tuples = append(tuples, found...)
+		for _, v := range found {
+			tuples = append(tuples, &tuple{Version: v, leaf: &p.leaves[i]})
+		}
 	}
-	tuples, err := r.date(ctx, p, tuples)
-	if err != nil {
-		return err
-	}
+	slices.SortFunc(tuples, func(a, b *tuple) int { return cmp.Compare(a.Born.End, b.Born.End) })
 	var rows [][][]byte
 	var visible []*tuple
 	size := 0
@@ -280,15 +282,15 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error 
 		if t.transient() {
 			p.tuples = append(p.tuples, t)
 		} else {
-			row, err := toast.row(ctx, t, max(t.born.End, p.from))
+			row, err := toast.row(ctx, t, max(t.Born.End, p.from))
 			if err != nil {
-				return fmt.Errorf("could not read tuple %s of table %s at %s: %w", t.tid, t.leaf.name, t.seen, err)
+				return fmt.Errorf("could not read tuple %s of table %s at %s: %w", t.TID, t.leaf.name, t.Seen, err)
 			}
 			if ok, err := k.matchesRow(ctx, row); err != nil {
 				return err
-			} else if ok && t.died.End == 0 && t.seen != p.to { // only the tuples that have the key are followed to their end
+			} else if ok && t.Died.End == 0 && t.Seen != p.to { // only the tuples that have the key are followed to their end
 				return fmt.Errorf("tuple %s of table %s disappeared after %s without a committed deletion; the table or its index may be corrupt",
-					t.tid, t.leaf.name, t.seen)
+					t.TID, t.leaf.name, t.Seen)
 			} else if ok {
 				rows, visible, p.tuples = append(rows, row), append(visible, t), append(p.tuples, t)
 				for _, v := range row {

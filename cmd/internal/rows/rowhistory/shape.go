@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/wal/pg"
 )
 
@@ -23,31 +24,35 @@ func (s shape) within(later shape) bool {
 }
 
 // setShapes sets the shapes of the columns that have user-defined types.
-func (s *catalogScan) setShapes(ctx context.Context, columns []column) {
-	if !slices.ContainsFunc(columns, func(c column) bool { return c.typ >= pg.FirstNormalOid }) {
+func (s catalogScan) setShapes(ctx context.Context, columns []column) {
+	if !slices.ContainsFunc(columns, func(c column) bool { return c.Type >= pg.FirstNormalOid }) {
 		return
 	}
 	parts, entries := map[pg.Oid][]pg.Oid{}, map[pg.Oid][]string{} // by type
-	rowTypes, attributes := map[pg.Oid]pg.Oid{}, map[pg.Oid][]uint16{}
-	s.each(ctx, pgType, "oid typbasetype typelem typrelid", func(v [][]byte) {
-		typ := le.Uint32(v[0])
-		parts[typ], rowTypes[le.Uint32(v[3])] = []pg.Oid{le.Uint32(v[1]), le.Uint32(v[2])}, typ
+	rowTypes, attributes := map[pg.Oid]pg.Oid{}, map[pg.Oid][]int16{}
+	var typ, part, element, relation, multirange, labelOid pg.Oid
+	var label string
+	var number int16
+	var dropped bool
+	oid := tabledef.Int[pg.Oid]
+	s.Each(ctx, pgType, tabledef.Fields{"oid": oid(&typ), "typbasetype": oid(&part), "typelem": oid(&element), "typrelid": oid(&relation)}, func() {
+		parts[typ], rowTypes[relation] = []pg.Oid{part, element}, typ
 	})
-	s.each(ctx, pgRange, "rngtypid rngmultitypid rngsubtype", func(v [][]byte) {
-		parts[le.Uint32(v[0])], parts[le.Uint32(v[1])] = []pg.Oid{le.Uint32(v[2])}, []pg.Oid{le.Uint32(v[2])}
+	s.Each(ctx, pgRange, tabledef.Fields{"rngtypid": oid(&typ), "rngmultitypid": oid(&multirange), "rngsubtype": oid(&part)}, func() {
+		parts[typ], parts[multirange] = []pg.Oid{part}, []pg.Oid{part}
 	})
-	s.each(ctx, pgEnum, "enumtypid oid enumlabel", func(v [][]byte) {
-		typ := le.Uint32(v[0])
-		entries[typ] = append(entries[typ], fmt.Sprintf("label %d %s", le.Uint32(v[1]), nameOf(v[2])))
+	s.Each(ctx, pgEnum, tabledef.Fields{"enumtypid": oid(&typ), "oid": oid(&labelOid), "enumlabel": tabledef.Name(&label)}, func() {
+		entries[typ] = append(entries[typ], fmt.Sprintf("label %d %s", labelOid, label))
 	})
-	s.each(ctx, pgAttribute, "attrelid attnum atttypid attisdropped", func(v [][]byte) {
-		if typ, number := rowTypes[le.Uint32(v[0])], le.Uint16(v[1]); int16(number) > 0 && v[3][0] == 0 {
-			parts[typ], attributes[typ] = append(parts[typ], le.Uint32(v[2])), append(attributes[typ], number)
+	fields := tabledef.Fields{"attrelid": oid(&relation), "attnum": tabledef.Int(&number), "atttypid": oid(&part), "attisdropped": tabledef.Bool(&dropped)}
+	s.Each(ctx, pgAttribute, fields, func() {
+		if typ := rowTypes[relation]; number > 0 && !dropped {
+			parts[typ], attributes[typ] = append(parts[typ], part), append(attributes[typ], number)
 		}
 	})
 	for i := range columns {
 		c, seen := &columns[i], map[pg.Oid]bool{}
-		for todo := []pg.Oid{c.typ}; len(todo) > 0; todo = todo[1:] {
+		for todo := []pg.Oid{c.Type}; len(todo) > 0; todo = todo[1:] {
 			if typ := todo[0]; typ >= pg.FirstNormalOid && !seen[typ] {
 				seen[typ], todo = true, append(todo, parts[typ]...)
 				slices.Sort(attributes[typ])

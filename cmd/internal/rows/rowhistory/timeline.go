@@ -7,12 +7,13 @@ import (
 
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
 // step has the tuples that one commit made visible and invisible.
 type step struct {
-	commit     pageapi.Commit
+	commit     mvcc.Commit
 	born, died []*tuple
 }
 
@@ -22,8 +23,8 @@ type state struct {
 	tuple  *tuple
 }
 
-func (s state) version(kind Kind, commit pageapi.Commit, note string) Version {
-	return Version{Kind: kind, Commit: commit, Columns: s.period.columnNames(), Values: s.tuple.text, Note: note}
+func (s state) version(kind Kind, commit mvcc.Commit, note string) Version {
+	return Version{Kind: kind, Commit: pageapi.Commit(commit), Columns: s.period.columnNames(), Values: s.tuple.text, Note: note}
 }
 
 // timeline turns the tuples of all periods into versions.
@@ -32,24 +33,24 @@ func timeline(periods []*period) ([]Version, error) {
 	var now state
 	for _, p := range periods {
 		steps := map[pg.LSN]*step{0: {}} // 0 is the period's start
-		stepOf := func(c pageapi.Commit) *step {
+		stepOf := func(c mvcc.Commit) *step {
 			if steps[c.End] == nil {
 				steps[c.End] = &step{commit: c}
 			}
 			return steps[c.End]
 		}
 		for _, t := range p.tuples {
-			s := stepOf(t.born)
+			s := stepOf(t.Born)
 			s.born = append(s.born, t)
-			if t.died.End != 0 {
-				s := stepOf(t.died)
+			if t.Died.End != 0 {
+				s := stepOf(t.Died)
 				s.died = append(s.died, t)
 			}
 		}
 		var visible []*tuple
 		for _, end := range slices.Sorted(maps.Keys(steps)) {
 			s := steps[end]
-			visible = slices.DeleteFunc(append(visible, s.born...), func(t *tuple) bool { return end != 0 && t.died.End == end })
+			visible = slices.DeleteFunc(append(visible, s.born...), func(t *tuple) bool { return end != 0 && t.Died.End == end })
 			if len(visible) > 1 {
 				return nil, fmt.Errorf("%w: %d rows match it at %s; specify the columns of a unique key", ErrKey, len(visible), max(end, p.from))
 			}
@@ -60,7 +61,7 @@ func timeline(periods []*period) ([]Version, error) {
 			switch {
 			case now.tuple == next.tuple:
 			case now.period == nil:
-				versions = append(versions, next.version(Existing, pageapi.Commit{}, ""))
+				versions = append(versions, next.version(Existing, mvcc.Commit{}, ""))
 			case end == 0:
 				versions = appendRedefined(versions, now, next)
 			default:
@@ -83,7 +84,7 @@ func appendWritten(versions []Version, before, after state, s *step) []Version {
 		}
 		return append(versions, after.version(Insert, s.commit, note))
 	case after.tuple == nil:
-		if !slices.ContainsFunc(s.died, func(t *tuple) bool { return t.Ctid() == t.tid }) {
+		if !slices.ContainsFunc(s.died, func(t *tuple) bool { return t.Ctid() == t.TID }) {
 			note = "an UPDATE gave the row another key, or moved it out of the table"
 		}
 		return append(versions, before.version(Delete, s.commit, note))
@@ -139,13 +140,13 @@ func (d *definition) leaf(oid pg.Oid) *leaf {
 }
 
 func sameColumns(a, b *period) bool {
-	return slices.EqualFunc(a.columns, b.columns, func(x, y column) bool { return x.number == y.number && x.typ == y.typ && x.name == y.name })
+	return slices.EqualFunc(a.columns, b.columns, func(x, y column) bool { return x.Number == y.Number && x.Type == y.Type && x.Name == y.Name })
 }
 
 // changed reports whether the value differs in a column that both states have with the same type.
 func changed(before, after state) bool {
 	for i, c := range before.period.columns {
-		j := after.period.position(c.number)
+		j := after.period.position(c.Number)
 		if j >= 0 && c.printsAs(after.period.columns[j]) && !rowout.Equal(before.tuple.text[i], after.tuple.text[j]) {
 			return true
 		}

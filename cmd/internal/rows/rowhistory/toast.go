@@ -4,23 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
-	"slices"
 
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
-
-// external reports whether a stored value is a TOAST pointer.
-func external(c heap.Column, v []byte) bool { return c.Length == heap.Variable && v[0] == 0x01 }
-
-// content returns a stored value that is not NULL, without compression and varlena header.
-func content(c heap.Column, v []byte, fetch func(heap.ToastPointer) ([]byte, error)) ([]byte, error) {
-	if c.Length != heap.Variable {
-		return v, nil
-	}
-	return heap.Detoast(v, fetch)
-}
 
 // toastReader reads the rows of one period in the order of their commits.
 type toastReader struct {
@@ -33,26 +21,26 @@ type toastReader struct {
 // row returns the content of a tuple's columns, in the order of definition.columns. The tuple must be visible at the LSN.
 func (r *toastReader) row(ctx context.Context, t *tuple, at pg.LSN) ([][]byte, error) {
 	l := t.leaf
-	stored, err := l.values(t.Tuple, len(l.columns))
+	stored, err := l.Values(t.Tuple.Tuple, len(l.Attributes))
 	if err != nil {
 		return nil, err
 	}
 	fetch := func(p heap.ToastPointer) ([]byte, error) { return r.chunks(ctx, l, p.Value, at) }
 	row, fetched := make([][]byte, len(l.source)), map[string][]byte{}
 	for i, position := range l.source {
-		c, v := l.columns[position].Column, stored[position]
+		c, v := l.Attributes[position].Column, stored[position]
 		if v == nil {
 			continue
 		}
-		if external(c, v) {
+		if c.External(v) {
 			row[i] = r.previous[string(v)]
 		}
 		if row[i] == nil {
-			if row[i], err = content(c, v, fetch); err != nil {
+			if row[i], err = c.Content(v, fetch); err != nil {
 				return nil, err
 			}
 		}
-		if external(c, v) {
+		if c.External(v) {
 			fetched[string(v)] = row[i]
 		}
 	}
@@ -65,24 +53,15 @@ func (r *toastReader) chunks(ctx context.Context, l *leaf, id pg.Oid, at pg.LSN)
 	if l.toastIndex.Rel == 0 {
 		return nil, errors.New("the table has no TOAST table with a valid index")
 	}
-	columns := heap.ToastColumns()
-	byID := searchColumn{Column: columns[0], compare: func(_ context.Context, values [][]byte) ([]int, error) {
-		orders := make([]int, len(values))
-		for i, v := range values {
-			orders[i] = cmp.Compare(le.Uint32(v), id)
-		}
-		return orders, nil
-	}}
-	_, tids, err := (&btree{reader: r.reader, file: l.toastIndex, columns: []searchColumn{byID}}).leaves(ctx, at)
+	tids, _, err := mvcc.Index{File: l.toastIndex, Key: []mvcc.KeyColumn{mvcc.OidKey(id)}}.Search(ctx, r.past, at)
 	if err != nil {
 		return nil, err
 	}
-	chunks := map[uint32][]byte{}
+	chunks := heap.ToastChunks{}
 	var page pg.Page
 	for i, tid := range tids {
 		if i == 0 || tid.Block != tids[i-1].Block {
-			page = make(pg.Page, pg.BlockSize)
-			if err := r.page(ctx, pageKey(l.toast, tid.Block), at, page); err != nil {
+			if page, err = mvcc.ReadPage(ctx, r.past, l.toast, tid.Block, at); err != nil {
 				return nil, err
 			}
 		}
@@ -93,20 +72,9 @@ func (r *toastReader) chunks(ctx context.Context, l *leaf, id pg.Oid, at pg.LSN)
 		if err != nil {
 			return nil, err
 		}
-		chunk := make([][]byte, len(columns))
-		if err := t.Deform(columns, chunk); err != nil {
-			return nil, err
-		}
-		if chunk[0] == nil || chunk[1] == nil || chunk[2] == nil || le.Uint32(chunk[0]) != id {
-			return nil, errors.New("a TOAST chunk does not match its index entry")
-		}
-		if chunks[le.Uint32(chunk[1])], err = heap.Detoast(chunk[2], nil); err != nil {
-			return nil, err
+		if found, err := chunks.Add(t); err != nil || found != id {
+			return nil, cmp.Or(err, errors.New("a TOAST chunk does not match its index entry"))
 		}
 	}
-	var data []byte
-	for _, sequence := range slices.Sorted(maps.Keys(chunks)) {
-		data = append(data, chunks[sequence]...)
-	}
-	return data, nil
+	return chunks.Join(id), nil
 }

@@ -8,7 +8,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Span is the part of a branch that a command searched: the commits that end after From, and at or before To.
+// Span is the part of a lineage that a command searched: the commits that end after From, and at or before To.
 // A time is zero if the history has no commit that tells it.
 type Span struct {
 	Branch   uint32    `json:"branch"`

@@ -27,7 +27,7 @@ const (
 
 const evidenceSetting = "everpage.evidence"
 
-// guard generates the check that a server's own history contains some commits of one branch. Every copy of a server
+// guard generates the check that a server's own history contains some commits of one lineage. Every copy of a server
 // has its system identifier, and assigns the same transaction IDs and LSNs to other transactions.
 type guard struct {
 	systemID    uint64
@@ -36,11 +36,11 @@ type guard struct {
 	newest      *rowchange.Transaction // a history that contains it contains the others
 	timeline    pg.TimelineID          // of newest
 	forks       []ancestry.Fork        // before newest
-	nextFork    pg.LSN                 // at which the branch left that timeline; 0 if it has not
-	followed    pg.TimelineID          // of the branch's primary; 0 for a named branch
+	nextFork    pg.LSN                 // at which the lineage left that timeline; 0 if it has not
+	followed    pg.TimelineID          // of the lineage's primary; 0 for a branch
 }
 
-// newGuard takes a state of the branch after the transactions, which are sorted newest first.
+// newGuard takes a state of the lineage after the transactions, which are sorted newest first.
 func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) (*guard, error) {
 	forks, err := ancestry.Parse(now.TimelineHistory)
 	if err != nil {

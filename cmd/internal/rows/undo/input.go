@@ -65,7 +65,7 @@ type batch struct {
 }
 
 // Read collects the changes of transactions to the given tables, or to all. It fails if they cannot be undone exactly.
-// now is the latest position of their branch. progress is called with the number of rows so far.
+// now is the latest position of their lineage. progress is called with the number of rows so far.
 func Read(ctx context.Context, source *rowchange.Source, now pageapi.Position, xids []pg.TransactionID, tables []pgcatalog.RelName,
 	progress func(rows int64)) (_ *Input, err error) {
 	in := &Input{source: source, now: now, pasts: map[pg.LSN]*past{}}

@@ -13,7 +13,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// probe is an empty transaction that ran the guard and committed. If the cluster receives that commit on the branch of
+// probe is an empty transaction that ran the guard and committed. If the cluster receives that commit on the lineage of
 // the undone transactions, the server's history contains them.
 type probe struct {
 	evidence      evidence
@@ -53,7 +53,7 @@ func (p *Program) confirmServer(ctx context.Context, wait time.Duration) error {
 		"write a script with --file and run it as a superuser", p.input.guard.newest.XID)
 }
 
-// await reports whether a branch receives the probe's commit in time.
+// await reports whether a lineage receives the probe's commit in time.
 func (p probe) await(ctx context.Context, pages *pageapi.Client, branch uint32, wait time.Duration) (bool, error) {
 	for deadline := time.Now().Add(wait); ; {
 		now, err := pages.Resolve(ctx, pageapi.Target{Branch: branch})

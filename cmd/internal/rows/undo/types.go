@@ -11,6 +11,7 @@ import (
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -114,7 +115,7 @@ func (in *Input) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past
 	if p := in.pasts[lsn]; p != nil {
 		return p, nil
 	}
-	reader, err := datadir.OpenCatalogs(ctx, in.source.Pages.Past(in.now.Branch), lsn, database)
+	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(in.source.Pages.Past(in.now.Branch)), lsn, database)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,52 @@
+package rowchange
+
+import (
+	"context"
+
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// Lineage adapts the page API to package mvcc: it is a History and a Transactions.
+type Lineage struct {
+	*pageapi.Past
+	client *pageapi.Client
+	branch uint32
+}
+
+// Lineage returns a reader of a lineage.
+func (s *Source) Lineage(branch uint32) Lineage {
+	return Lineage{s.Pages.Past(branch), s.Pages, branch}
+}
+
+// Snapshot implements mvcc.Transactions.
+func (l Lineage) Snapshot(ctx context.Context, at pg.LSN) (*mvcc.Snapshot, error) {
+	c, err := l.Cluster(ctx, at)
+	if err != nil {
+		return nil, err
+	}
+	return &mvcc.Snapshot{Pages: l.Past, LSN: at, Major: c.Control.Major, Counters: &c.Control.Copy}, nil
+}
+
+// CommitsOf implements mvcc.CommitIndex.
+func (l Lineage) CommitsOf(ctx context.Context, at pg.LSN, xids []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
+	found, err := l.client.CommitsOf(ctx, pageapi.Position{Branch: l.branch, LSN: at}, xids)
+	commits := make(map[pg.TransactionID]mvcc.Commit, len(found))
+	for xid, c := range found {
+		commits[xid] = mvcc.Commit(c)
+	}
+	return commits, err
+}
+
+// CommitAt implements mvcc.CommitIndex.
+func (l Lineage) CommitAt(ctx context.Context, end pg.LSN) (commit mvcc.Commit, err error) {
+	err = l.client.Commits(ctx, pageapi.Position{Branch: l.branch, LSN: end}, end-1, func(c pageapi.Commit) error {
+		commit = mvcc.Commit(c)
+		return nil
+	})
+	if err == nil && commit.End != end {
+		err = pageapi.Errorf(pageapi.Internal, "a transaction is committed from %s on, but no commit record ends there", end)
+	}
+	return commit, err
+}
