@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"everpage/deploy/pgtest"
-	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -144,11 +144,11 @@ func TestDirectoriesOfServers(t *testing.T) {
 
 // Whoever hardens a server may forbid the first superuser to log in.
 func TestSuperuser(t *testing.T) {
-	first := datadir.Role{Oid: 10, Name: "postgres", Superuser: true, CanLogin: true}
-	other := datadir.Role{Oid: 16384, Name: "dba", Superuser: true, CanLogin: true}
+	first := pgcatalog.Role{Oid: 10, Name: "postgres", Superuser: true, CanLogin: true}
+	other := pgcatalog.Role{Oid: 16384, Name: "dba", Superuser: true, CanLogin: true}
 	closed := first
 	closed.CanLogin = false
-	for want, roles := range map[string][]datadir.Role{"postgres": {other, first}, "dba": {closed, other, {Oid: 16385, Name: "app", CanLogin: true}}, "": {closed}} {
+	for want, roles := range map[string][]pgcatalog.Role{"postgres": {other, first}, "dba": {closed, other, {Oid: 16385, Name: "app", CanLogin: true}}, "": {closed}} {
 		if got := superuser(roles); got != want {
 			t.Errorf("%+v: %q, want %q", roles, got, want)
 		}

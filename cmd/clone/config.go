@@ -15,6 +15,7 @@ import (
 
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -134,7 +135,9 @@ func (s *settings) inherit() {
 
 // preload takes over the libraries that the source preloads and this machine has.
 func (s *settings) preload(ctx context.Context) error {
-	installed := func(library string) ([]string, error) { return datadir.WithExtension(ctx, s.src, s.clone.LSN, library) }
+	installed := func(library string) ([]string, error) {
+		return pgcatalog.WithExtension(ctx, datadir.CatalogSource(s.src), s.clone.LSN, library)
+	}
 	for _, name := range preloading {
 		if s.source[name] == "" {
 			continue
@@ -220,7 +223,7 @@ func (s *settings) limits() {
 // databases notes the databases that this machine cannot open, and finds one that it can.
 func (s *settings) databases(ctx context.Context) error {
 	c := s.clone
-	all, err := datadir.Databases(ctx, s.src, c.LSN)
+	all, err := pgcatalog.Databases(ctx, datadir.CatalogSource(s.src), c.LSN)
 	if err != nil {
 		return fmt.Errorf("could not read the databases at %s: %w", c.LSN, err)
 	}
@@ -230,12 +233,12 @@ func (s *settings) databases(ctx context.Context) error {
 	}
 	for _, m := range missing {
 		c.Notes = append(c.Notes, m.String())
-		all = slices.DeleteFunc(all, func(d datadir.DatabaseRow) bool { return d.Name == m.Database })
+		all = slices.DeleteFunc(all, func(d pgcatalog.Database) bool { return d.Name == m.Database })
 	}
 	if len(all) == 0 {
 		return fmt.Errorf("no database of the clone would accept connections: %s", strings.Join(c.Notes, "; "))
 	}
-	if !slices.ContainsFunc(all, func(d datadir.DatabaseRow) bool { return d.Name == "template1" }) {
+	if !slices.ContainsFunc(all, func(d pgcatalog.Database) bool { return d.Name == "template1" }) {
 		c.Reachable = all[0].Name
 	}
 	return nil

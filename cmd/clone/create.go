@@ -21,6 +21,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
@@ -215,7 +216,7 @@ func (c *Clone) owner() *datadir.Owner {
 
 // findSuperuser reads as whom a clone is used.
 func (c *Clone) findSuperuser(ctx context.Context, src datadir.Catalogs) error {
-	roles, err := datadir.Roles(ctx, src, c.LSN)
+	roles, err := pgcatalog.Roles(ctx, datadir.CatalogSource(src), c.LSN)
 	if err != nil {
 		return fmt.Errorf("could not read the roles at %s: %w", c.LSN, err)
 	}
@@ -226,7 +227,7 @@ func (c *Clone) findSuperuser(ctx context.Context, src datadir.Catalogs) error {
 }
 
 // superuser is the role that initdb made, or another superuser if that one may not log in.
-func superuser(roles []datadir.Role) (name string) {
+func superuser(roles []pgcatalog.Role) (name string) {
 	const bootstrap = 10 // BOOTSTRAP_SUPERUSERID
 	for _, r := range roles {
 		if r.Superuser && r.CanLogin && (name == "" || r.Oid == bootstrap) {
@@ -239,7 +240,7 @@ func superuser(roles []datadir.Role) (name string) {
 // findDatabases reads the names of the databases. If none has an index that this machine might sort differently, the
 // clone skips the phase Unchecked.
 func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
-	databases, err := datadir.Databases(ctx, src, c.LSN)
+	databases, err := pgcatalog.Databases(ctx, datadir.CatalogSource(src), c.LSN)
 	if err != nil {
 		return fmt.Errorf("could not read the databases at %s: %w", c.LSN, err)
 	}
@@ -265,7 +266,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 			continue
 		}
 		g.Go(func() error {
-			sorts, err := datadir.Sorts(looking, src, c.LSN, d.Oid)
+			sorts, err := pgcatalog.Sorts(looking, datadir.CatalogSource(src), c.LSN, d.Oid)
 			if sorts {
 				err = errSorts
 			}
@@ -274,7 +275,7 @@ func (c *Clone) findDatabases(ctx context.Context, src datadir.Catalogs) error {
 	}
 	for _, d := range databases { // few templates have anything of their own, and the server is spared a connection then
 		if d.Template {
-			sorts, err := datadir.Sorts(ctx, src, c.LSN, d.Oid)
+			sorts, err := pgcatalog.Sorts(ctx, datadir.CatalogSource(src), c.LSN, d.Oid)
 			c.Templates = c.Templates || sorts || err != nil
 		}
 	}
@@ -345,7 +346,8 @@ func (r *Request) checkAccount(ctx context.Context, a Account) error {
 		return nil
 	}
 	return fmt.Errorf("a clone must not run as %s: a node runs as that account, so the clone's superusers could read and change its files; "+
-		"use another account (as root, specify one with --user), or accept the risk with --allow-node-account", a.Name)
+		"use another account (as root, specify one with --user), or accept the risk with --allow-node-account, "+
+		"or for all commands of this shell with: export EVERPAGE_ALLOW_NODE_ACCOUNT=true", a.Name)
 }
 
 // canMount tells why file systems can't be mounted here; nil: they can.

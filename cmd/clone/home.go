@@ -60,7 +60,7 @@ type Clone struct {
 	Prepared int    `json:"prepared"`          // transactions at its LSN
 	Hydrate  bool   `json:"hydrate,omitempty"` // all pages are to be fetched
 	Standby  bool   `json:"standby,omitempty"`
-	Writer   bool   `json:"writer,omitempty"` // it serves a named branch: see StartWriter
+	Writer   bool   `json:"writer,omitempty"` // it serves a branch: see StartWriter
 	Ran      bool   `json:"ran,omitempty"`    // the writer's server has accepted connections
 	// Unsorted are indexes that no query uses until REINDEX: this machine may sort text differently. Nil: that was not looked at yet.
 	Unsorted []string `json:"unsorted"`

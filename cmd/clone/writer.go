@@ -17,7 +17,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// A writer is the clone that serves a named branch. Its WAL is durable only in the cluster, so its own files are never
+// A writer is the clone that serves a branch. Its WAL is durable only in the cluster, so its own files are never
 // synced and its server is never restarted. The supervisor removes it once the process that started it is gone.
 
 // WriterStandby is the application_name under which WAL must be acknowledged before a commit of a writer returns.

@@ -7,13 +7,13 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cmd/internal/sources"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -64,9 +64,6 @@ history can be resumed, and fails if attaching would fail.`,
 			defer client.Close()
 			resp, created, err := attach(cmd.Context(), g, client, &pb.AttachRequest{Conninfo: stream.ASCIIConninfo(args[0]), DryRun: dryRun, NewHistory: anew})
 			if err != nil {
-				if os.Getenv("PGPASSWORD") != "" && strings.Contains(err.Error(), stream.ErrPassword.Error()) {
-					fmt.Fprintln(os.Stderr, "note: PGPASSWORD is set for this command, but the node connects to the primary and reads its own environment")
-				}
 				return err
 			}
 			if dryRun || g.output == "json" {
@@ -144,7 +141,7 @@ func addSource(ctx context.Context, g *globals, req *pb.AttachRequest) (*pb.Atta
 		return nil, err
 	}
 	defer client.Close()
-	admin, address, err := reachCluster(ctx, client)
+	admin, address, err := sources.ReachCluster(ctx, client)
 	if err != nil {
 		return nil, err
 	}

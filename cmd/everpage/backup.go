@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cmd/everpage/internal/backups"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -68,7 +69,7 @@ func eachBackup[T any](ctx context.Context, g *globals, run func(*pageapi.Client
 	defer c.Close()
 	short, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
-	admin, address, err := reachCluster(short, c)
+	admin, address, err := sources.ReachCluster(short, c)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -98,7 +99,7 @@ func writeBackups(v *backups.State, w io.Writer) error {
 		add(fmt.Sprintf("lineage %d", b.Branch), fmt.Sprintf("%s to %s, %d layers of %d shards, %s", b.Oldest, b.Newest, b.Layers, b.Shards, values.Size(b.Bytes)))
 	}
 	if len(v.Branches) == 0 {
-		add("branches", "none uploaded yet")
+		add("lineages", "none uploaded yet")
 	}
 	add("pages", behindText(v.Lag, v.LagSeconds))
 	add("size", fmt.Sprintf("%s on this node, %s of pages in the object store", values.Size(v.LocalBytes), values.Size(v.Bytes)))
@@ -123,14 +124,14 @@ func writeBackups(v *backups.State, w io.Writer) error {
 func newVerify(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "verify",
-		Short: "Verify the backup in the object store",
+		Short: "Verify that the backup in the object store is complete and intact",
 		Long: `Verify the backup in the object store: read every object that a recovery needs, check it against its
 checksums and manifests, and look for missing WAL. Then reconstruct a sample of pages both from the
-node's page store and from the object store, and compare them. If the backup of a named branch is
+node's page store and from the object store, and compare them. If the backup of a branch is
 corrupt, the node uploads that branch again.
 
 Unless a source is selected, this covers all sources with their branches. The exit code is 6 if a
-problem is found in any of them.`,
+problem is found in any of them.` + checksHelp,
 		Example: "  everpage verify\n  everpage verify -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

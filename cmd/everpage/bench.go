@@ -126,7 +126,7 @@ func (f *ingestFlags) run(ctx context.Context) (*ingestResult, error) {
 	return f.ingest(ctx, src)
 }
 
-// benchBranch is the branch that is written.
+// benchBranch is the lineage that is written.
 const benchBranch = 1
 
 func (f *ingestFlags) ingest(ctx context.Context, src *offline.Source) (res *ingestResult, err error) {

@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
 	"everpage/cmd/internal/rows/bisect"
-	"everpage/cmd/internal/session"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -41,7 +38,8 @@ func (b bisected) String() string {
 
 func newBisect(g *globals) *cobra.Command {
 	var on cloneFlags
-	var query, database, from, to string
+	var query bisect.Query
+	var from, to string
 	var all bool
 	c := &cobra.Command{
 		Use:   "bisect --query SQL --from TARGET [--to TARGET]",
@@ -56,39 +54,31 @@ none is found.
 object. That takes one clone per commit, and the WAL of the period must still be available.
 
 ` + momentHelp,
-		Example: `  everpage bisect --database shop --query 'select count(*) from orders where total < 0' --from 'yesterday 09:00' --to 'today 09:00'
+		Example: `  everpage bisect --query 'select count(*) from orders where total < 0' --from 'yesterday 09:00' --to 'today 09:00'
   everpage bisect --all --database shop --query 'select price from products where id = 7' --from '2 hours ago'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if query == "" || from == "" {
+			if query.SQL == "" || from == "" {
 				return usageError{errors.New("--query and --from are required")}
 			}
 			ctx := cmd.Context()
-			client, err := g.client()
+			client, pool, err := on.connect(g)
 			if err != nil {
 				return err
 			}
 			defer client.Close()
-			pool, err := on.pool(g, client)
-			if err != nil {
-				return err
-			}
 			targets := g.targets(client, "bisect")
 			first, last, err := ends(ctx, targets, from, to)
 			if err != nil {
 				return err
 			}
+			query.Clone = func(ctx context.Context, at pg.LSN, fn func(*pgconn.Config) error) error {
+				return pool.Once(ctx, pageapi.Position{Branch: first.Branch, LSN: at}, fn)
+			}
 			p := newProgress(os.Stderr, g.quiet)
 			defer p.done()
-			if all {
-				return targets.WithRange(ctx, first.LSN, last, func() error {
-					return bisectAll(ctx, g, client, pool, p, first, last, database, query, cmd.OutOrStdout())
-				})
-			}
 			history := bisect.History{
-				Ask: func(ctx context.Context, at pg.LSN) (string, error) {
-					return ask(ctx, pool, pageapi.Position{Branch: first.Branch, LSN: at}, database, query)
-				},
+				Ask: query.Ask,
 				Around: func(ctx context.Context, at pg.LSN) (before, after *bisect.Commit, err error) {
 					return around(ctx, client, pageapi.Position{Branch: first.Branch, LSN: at})
 				},
@@ -98,26 +88,31 @@ object. That takes one clone per commit, and the WAL of the period must still be
 			}
 			var found *bisect.Answer
 			err = targets.WithRange(ctx, first.LSN, last, func() (err error) {
+				if query.Database == "" {
+					if err := query.FindDatabase(ctx, first.LSN, last.LSN); err != nil {
+						return err
+					}
+				}
+				if all {
+					return bisectAll(ctx, g, client, &query, p, first, last, cmd.OutOrStdout())
+				}
 				found, err = bisect.Find(ctx, history, first.LSN, last.LSN)
 				return err
 			})
 			p.done()
 			if same, ok := errors.AsType[*bisect.Same](err); ok {
-				return fmt.Errorf("%w (result: %q)", same, same.Answer)
+				return fmt.Errorf("%w (result in database %s: %q)", same, query.Database, same.Answer)
 			}
-			if err != nil {
+			if err != nil || all {
 				return err
 			}
 			v := bisectedOf(*found)
-			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, v.String()+"\nOther commits may have changed it too; use --all to find them.")
-				return err
-			})
+			return g.printf(cmd.OutOrStdout(), v, "%s\n", v.String()+"\nOther commits may have changed it too; use --all to find them.")
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&query, "query", "", "`SQL` statement to run")
-	f.StringVar(&database, "database", "postgres", "`name` of the database to run the query in")
+	f.StringVar(&query.SQL, "query", "", "`SQL` statement to run")
+	f.StringVar(&query.Database, "database", "", "`name` of the database to run the query in (default: postgres if the query is valid there, or else the only one in which it is)")
 	f.StringVar(&from, "from", "", "`target` before the change")
 	f.StringVar(&to, "to", "", "`target` after the change (default: now)")
 	f.BoolVar(&all, "all", false, "find all changes, by examining every commit that modified the query's tables")
@@ -125,7 +120,46 @@ object. That takes one clone per commit, and the WAL of the period must still be
 	return c
 }
 
-// ends finds the moments between which the change is. Both must be on one branch.
+// bisectAll finds every commit between two positions that changed the answer.
+func bisectAll(ctx context.Context, g *globals, client *pageapi.Client, query *bisect.Query, p *progress, first, last pageapi.Position, w io.Writer) error {
+	began, err := client.State(ctx, first)
+	if err != nil {
+		return err
+	}
+	line, err := client.Line(ctx, last)
+	if err != nil {
+		return err
+	}
+	records, err := client.Records(ctx, line, first.LSN)
+	if err != nil {
+		return err
+	}
+	found := []bisected{}
+	err = bisect.All(ctx, bisect.Log{
+		Look:  query.Look,
+		Next:  records.Next,
+		Began: began.Cluster.Control.Copy.NextXID.XID(),
+		Step: func(at pg.LSN) {
+			p.show("searching", int64(at-first.LSN), int64(last.LSN-first.LSN), fmt.Sprintf("%d changes found", len(found)))
+		},
+	}, first.LSN, func(a bisect.Answer) error {
+		found = append(found, bisectedOf(a))
+		return nil
+	})
+	p.done()
+	if err != nil {
+		return fmt.Errorf("could not examine all commits: %w", err)
+	}
+	return g.print(w, found, func(w io.Writer) error {
+		for _, f := range found {
+			fmt.Fprintln(w, f)
+		}
+		_, err := fmt.Fprintf(w, "%s changed the result\n", count(len(found), "commit"))
+		return err
+	})
+}
+
+// ends finds the moments between which the change is. Both must be on one lineage.
 func ends(ctx context.Context, targets *target.Resolver, from, to string) (first, last pageapi.Position, err error) {
 	if first, err = targets.Readable(ctx, target.Text(from)); err != nil {
 		return first, last, fmt.Errorf("--from %q: %w", from, err)
@@ -139,85 +173,11 @@ func ends(ctx context.Context, targets *target.Resolver, from, to string) (first
 	}
 	switch {
 	case first.Branch != last.Branch:
-		err = usageError{fmt.Errorf("--from is on lineage %d, but --to is on lineage %d; specify two targets on the same branch", first.Branch, last.Branch)}
+		err = usageError{fmt.Errorf("--from is on lineage %d, but --to is on lineage %d; specify two targets on the same lineage", first.Branch, last.Branch)}
 	case first.LSN >= last.LSN:
 		err = usageError{fmt.Errorf("--from (%s) must be earlier than --to (%s)", first.LSN, last.LSN)}
 	}
 	return first, last, err
-}
-
-// ask runs the query as of a position. Its answer is all rows as text, a line each.
-func ask(ctx context.Context, pool *clone.Pool, at pageapi.Position, database, query string) (answer string, err error) {
-	err = inside(ctx, pool, at, database, func(conn *pgconn.PgConn) error {
-		answer, err = answerOf(ctx, conn, query)
-		answer = session.Display(ctx, conn, answer)
-		return err
-	})
-	if missing, ok := notThere(err); ok { // the database
-		return missing, nil
-	}
-	return answer, err
-}
-
-// undefined are the codes of errors about what there is not (errcodes.txt): a table, column, object or function, a database or a schema.
-var undefined = []string{"42P01", "42703", "42704", "42883", "3D000", "3F000"}
-
-// notThere is the answer of a query that asks for a table, a column or the like that there is not: it may be made later, or was dropped.
-func notThere(err error) (answer string, ok bool) {
-	e, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok || !slices.Contains(undefined, e.Code) {
-		return "", false
-	}
-	return "ERROR: " + e.Message, true
-}
-
-// inside runs fn with a connection to a database as of a position.
-func inside(ctx context.Context, pool *clone.Pool, at pageapi.Position, database string, fn func(*pgconn.PgConn) error) error {
-	return pool.Once(ctx, at, func(config *pgconn.Config) error {
-		conn, err := pgconn.ConnectConfig(ctx, session.ForQuery(config, database))
-		if err != nil {
-			return err
-		}
-		defer conn.Close(ctx)
-		return fn(conn)
-	})
-}
-
-// answerOf runs the query in a transaction that it leaves open, so that its locks tell what it has read. The answer is in
-// the session's encoding.
-func answerOf(ctx context.Context, conn *pgconn.PgConn, query string) (string, error) {
-	query, err := session.Encode(ctx, conn, query)
-	if err != nil {
-		return "", err
-	}
-	if err := session.Exec(ctx, conn, "BEGIN"); err != nil {
-		return "", err
-	}
-	rows := conn.ExecParams(ctx, query, nil, nil, nil, nil).Read()
-	if missing, ok := notThere(rows.Err); ok { // which depends on the catalogs only
-		return missing, session.Exec(ctx, conn, "ROLLBACK; BEGIN; SET LOCAL search_path = pg_catalog")
-	}
-	if rows.Err != nil {
-		return "", rows.Err
-	}
-	if err := session.Exec(ctx, conn, "SET LOCAL search_path = pg_catalog"); err != nil {
-		return "", err
-	}
-	// A foreign server is reached only if the user asked for that, with --allow-network.
-	if err := session.CheckRecoverable(ctx, conn, true); err != nil {
-		return "", fmt.Errorf("cannot run the query against history: %w", err)
-	}
-	var lines []string
-	for _, row := range rows.Rows {
-		values := make([]string, len(row))
-		for i, v := range row {
-			if values[i] = string(v); v == nil {
-				values[i] = "NULL"
-			}
-		}
-		lines = append(lines, strings.Join(values, " | "))
-	}
-	return strings.Join(lines, "\n"), nil
 }
 
 // around finds the ends of transactions beside a position.

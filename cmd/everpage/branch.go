@@ -23,6 +23,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
@@ -33,7 +34,7 @@ func newBranch(g *globals) *cobra.Command {
 		Short: "Create and manage writable branches for development and tests",
 		Long: `Manage branches. A branch is a writable copy of a source or another branch, stored in the cluster.
 Creating one copies nothing. "everpage sql" starts its server at the first connection, and stops it
-when it is idle. Other commands take the name of a branch as --source.`,
+when it is idle. Other commands take the name of a branch as --branch.`,
 		Example: `  psql "$(everpage branch create try-index --ttl 2d)"
   everpage branch create staging --init mask.sql
   everpage branch create pr-17 --from staging`,
@@ -45,23 +46,23 @@ when it is idle. Other commands take the name of a branch as --source.`,
 // branchFlags are those of the commands that print a connection string.
 type branchFlags struct {
 	*globals
-	door string
-	at   targetFlags
+	endpoint string
+	at       targetFlags
 }
 
-func (f *branchFlags) doorFlag(c *cobra.Command) {
-	c.Flags().StringVar(&f.door, "door", "", "`host:port` of everpage sql, for the connection string (default: the host of --server, port 5433)")
+func (f *branchFlags) endpointFlag(c *cobra.Command) {
+	c.Flags().StringVar(&f.endpoint, "endpoint", "", "`host:port` of the SQL endpoint, for the connection string (default: the host of --server, port 5433)")
 }
 
-// check checks the arguments, and fills in the door.
+// check checks the arguments, and fills in the endpoint.
 func (f *branchFlags) check(args []string) error {
-	if f.door == "" {
+	if f.endpoint == "" {
 		first, _, _ := strings.Cut(f.server, ",")
 		host, _, _ := net.SplitHostPort(strings.TrimSpace(first))
-		f.door = net.JoinHostPort(host, "5433")
+		f.endpoint = net.JoinHostPort(host, "5433")
 	}
-	if _, _, err := net.SplitHostPort(f.door); err != nil || strings.ContainsAny(f.door, "/@?#, ") {
-		return usageError{fmt.Errorf("invalid --door address %q: use HOST:PORT, such as 10.0.0.5:5433", f.door)}
+	if _, _, err := net.SplitHostPort(f.endpoint); err != nil || strings.ContainsAny(f.endpoint, "/@?#, ") {
+		return usageError{fmt.Errorf("invalid --endpoint address %q: use HOST:PORT, such as 10.0.0.5:5433", f.endpoint)}
 	}
 	if err := command.CheckBranchName(args[0]); err != nil {
 		return usageError{err}
@@ -105,20 +106,17 @@ func getBranch(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceC
 }
 
 func (f *branchFlags) printURL(w io.Writer, b *pb.Branch) error {
-	v := branchlist.New(b, f.door)
-	return f.print(w, v, func(w io.Writer) error {
-		_, err := fmt.Fprintln(w, v.URL)
-		return err
-	})
+	v := branchlist.New(b, f.endpoint)
+	return f.printf(w, v, "%s\n", v.URL)
 }
 
-// noteMissingDoor says so if nothing listens at the address of the connection string.
-func (f *branchFlags) noteMissingDoor(ctx context.Context, w io.Writer) {
-	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", f.door)
+// noteMissingEndpoint says so if nothing listens at the address of the connection string.
+func (f *branchFlags) noteMissingEndpoint(ctx context.Context, w io.Writer) {
+	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "tcp", f.endpoint)
 	if err == nil {
 		conn.Close()
 	} else if !f.quiet {
-		fmt.Fprintf(w, "note: nothing answers at %s; to connect, start \"everpage sql\" there, or specify its address with --door\n", f.door)
+		fmt.Fprintf(w, "note: nothing answers at %s; to connect, start \"everpage sql\" there, or specify its address with --endpoint\n", f.endpoint)
 	}
 }
 
@@ -127,7 +125,7 @@ func (f *branchFlags) open(ctx context.Context, b *pb.Branch) error {
 	if !b.HasInit {
 		return nil
 	}
-	config, err := pgconn.ParseConfig(branchlist.New(b, f.door).URL + "?connect_timeout=0")
+	config, err := pgconn.ParseConfig(branchlist.New(b, f.endpoint).URL + "?connect_timeout=0")
 	if err != nil {
 		return err
 	}
@@ -136,7 +134,7 @@ func (f *branchFlags) open(ctx context.Context, b *pb.Branch) error {
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return errors.New(refused.Message)
 	} else if err != nil {
-		return pageapi.Errorf(pageapi.Unavailable, `could not run the script: check that "everpage sql" is running at %s, or specify its address with --door: %w`, f.door, err)
+		return pageapi.Errorf(pageapi.Unavailable, `could not run the script: check that "everpage sql" is running at %s, or specify its address with --endpoint: %w`, f.endpoint, err)
 	}
 	return conn.Close(ctx)
 }
@@ -197,13 +195,13 @@ views and statistics are computed again, so the script can mask data for develop
 				}
 				return fmt.Errorf("%w\nbranch %q was not created", err, b.Name)
 			}
-			f.noteMissingDoor(ctx, cmd.ErrOrStderr())
+			f.noteMissingEndpoint(ctx, cmd.ErrOrStderr())
 			return f.printURL(cmd.OutOrStdout(), b)
 		},
 	}
 	f.at.allFlags(c.Flags())
-	f.doorFlag(c)
-	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from; it takes precedence over --source")
+	f.endpointFlag(c)
+	c.Flags().StringVar(&from, "from", "", "`name` of the branch to start from; it takes precedence over --source and --branch")
 	c.Flags().StringVar(&script, "init", "", "`file` with SQL to run before anybody is let in")
 	c.Flags().StringVar(&req.Database, "dbname", "", "`database` of the connection string and of --init (default: that of --from, or the only one besides postgres)")
 	values.SpanVar(c.Flags(), &ttl, "ttl", "`duration` after which the branch expires, counted from its last reset (default: never)")
@@ -237,9 +235,9 @@ func chooseDatabase(ctx context.Context, c *pageapi.Client, service pb.BranchSer
 		}
 	}
 	catalogs, at, err := c.Catalogs(ctx, pageapi.Position{Branch: req.At.Branch, LSN: pg.LSN(req.At.Lsn)})
-	var all []datadir.DatabaseRow
+	var all []pgcatalog.Database
 	if err == nil {
-		all, err = datadir.Databases(ctx, catalogs, at.LSN)
+		all, err = pgcatalog.Databases(ctx, datadir.CatalogSource(catalogs), at.LSN)
 	}
 	switch denied := pageapi.CodeOf(err) == pageapi.Denied; {
 	case denied && req.Database == "":
@@ -327,7 +325,7 @@ func newBranchURL(g *globals) *cobra.Command {
 			return f.printURL(cmd.OutOrStdout(), b)
 		},
 	}
-	f.doorFlag(c)
+	f.endpointFlag(c)
 	return c
 }
 
@@ -348,6 +346,9 @@ script runs again. A branch that has branches of its own cannot be reset.
 			ctx, req := cmd.Context(), &pb.ResetBranchRequest{}
 			if err := f.check(args); err != nil {
 				return err
+			}
+			if g.branch != "" {
+				return usageError{errors.New("a branch cannot change its parent; --branch can only select a lineage of it")}
 			}
 			b, err := g.callBranch(ctx, args[0], getBranch)
 			if err == nil && f.at.hasTarget() {
@@ -371,7 +372,8 @@ script runs again. A branch that has branches of its own cannot be reset.
 		},
 	}
 	f.at.allFlags(c.Flags())
-	f.doorFlag(c)
+	c.Flags().Lookup("branch").Usage = "`number` of the parent's lineage that contains the target, or main"
+	f.endpointFlag(c)
 	return c
 }
 

@@ -71,10 +71,7 @@ Copy the file to the new machine, and start the node there:
 					Token   string    `json:"token"`
 					Expires time.Time `json:"expires"`
 				}{t.Token, time.Now().Add(life).Truncate(time.Second)}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					_, err := fmt.Fprintln(w, v.Token)
-					return err
-				})
+				return g.printf(cmd.OutOrStdout(), v, "%s\n", v.Token)
 			})
 		},
 	}

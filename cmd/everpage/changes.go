@@ -9,25 +9,26 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
 // changesFlags are the flags of changes.
 type changesFlags struct {
+	g             *globals
 	span          spanFlags
 	rows          rowFlags
 	on            cloneFlags
@@ -36,7 +37,7 @@ type changesFlags struct {
 }
 
 func newChanges(g *globals) *cobra.Command {
-	var f changesFlags
+	f := changesFlags{g: g}
 	c := &cobra.Command{
 		Use:   "changes [TABLE] [--from T] [--to T] | changes [TABLE] --xid X",
 		Short: "List what transactions did, or the rows that one changed",
@@ -67,15 +68,15 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 			if err != nil {
 				return err
 			}
-			client, err := g.client()
+			client, pool, err := f.on.connect(g)
 			if err != nil {
 				return err
 			}
 			defer client.Close()
 			if f.xid != "" {
-				return f.showRows(cmd, g, client, tables)
+				return f.showRows(cmd, g, pool, tables)
 			}
-			return f.list(cmd, g, client, tables)
+			return f.list(cmd, g, pool, tables)
 		},
 	}
 	f.span.flags(c.Flags(), "24 hours before --to")
@@ -102,15 +103,12 @@ func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.Rel
 	case len(args) == 0:
 		return nil, nil
 	}
-	which, err := (&relFlags{fork: "main", database: f.database}).parse(args[0])
-	if err == nil && which.name.Relation == "" {
-		err = usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", args[0])}
-	}
-	return []pgcatalog.RelName{pgcatalog.RelName(which.name)}, err
+	which, err := relation.ParseName(args[0], f.database)
+	return []pgcatalog.RelName{which}, err
 }
 
-func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
-	ctx := cmd.Context()
+func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
+	ctx, client := cmd.Context(), pool.Pages
 	f.span.Length = 24 * time.Hour
 	var list *changelist.List
 	what := fmt.Sprintf("with DDL or at least %d rows", f.minRows)
@@ -118,7 +116,7 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Clie
 	err := targets.WithSpan(ctx, f.span.SpanSpec, func(span rowout.Span) (err error) {
 		if len(tables) > 0 {
 			what = "that changed " + tables[0].String()
-			list, err = f.ofTable(cmd, g, client, span, tables[0])
+			list, err = f.ofTable(cmd, g, pool, span, tables[0])
 			return err
 		}
 		p := newProgress(os.Stderr, g.quiet)
@@ -135,7 +133,7 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, client *pageapi.Clie
 	})
 	switch {
 	case len(tables) > 0 && (err == nil || exitCode(err) == exitNotFound):
-		g.pointToOtherSources(cmd, searchRelation(datadir.RelName(tables[0]), "changes", cmd.Flags().Arg(0), f.database))
+		g.pointToOtherSources(cmd, searchRelation(tables[0], "changes", cmd.Flags().Arg(0), f.database))
 	case len(tables) == 0 && list != nil:
 		g.pointToOtherSources(cmd, f.searchNotable(list.Span))
 	}
@@ -189,17 +187,13 @@ func (f *changesFlags) printList(cmd *cobra.Command, g *globals, client *pageapi
 	return list.Incomplete()
 }
 
-func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, client *pageapi.Client, span rowout.Span, table pgcatalog.RelName) (*changelist.List, error) {
-	pool, err := f.on.pool(g, client)
-	if err != nil {
-		return nil, err
-	}
-	source := &rowchange.Source{Pages: client, Clone: pool.Once}
+func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, pool *clone.Pool, span rowout.Span, table pgcatalog.RelName) (*changelist.List, error) {
+	source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
 	stop := showElapsed(g, "reading the changed pages")
 	history, err := source.Transactions(cmd.Context(), span.Branch, span.From, span.To, table)
 	stop()
 	if err != nil {
-		return nil, relationError(err)
+		return nil, relation.WithCode(err)
 	}
 	var list *changelist.List
 	err = withDecoder(cmd.Context(), pool, pageapi.Position{Branch: span.Branch, LSN: span.To}, func(d *rowout.Decoder) (err error) {
@@ -207,24 +201,6 @@ func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, client *pageapi.C
 		return err
 	})
 	return list, err
-}
-
-// showElapsed reports how long a step has taken until stop is called.
-func showElapsed(g *globals, what string) (stop func()) {
-	p, stopped := newProgress(os.Stderr, g.quiet), make(chan struct{})
-	var running sync.WaitGroup
-	running.Go(func() {
-		defer p.done()
-		for {
-			select {
-			case <-stopped:
-				return
-			case <-time.After(time.Second):
-				p.show(what, 0, 0, time.Since(p.started).Round(time.Second).String())
-			}
-		}
-	})
-	return func() { close(stopped); running.Wait() }
 }
 
 // afterList suggests commands for the transaction that is most likely an accident.
@@ -265,18 +241,7 @@ func (f *changesFlags) xidFlags(cmd *cobra.Command, xid pg.TransactionID, branch
 	if f.span.Branch != "" {
 		flags += fmt.Sprint(" --branch ", branch)
 	}
-	return flags + inheritedFlags(cmd)
-}
-
-// relationError gives the failed lookup of a name its exit code.
-func relationError(err error) error {
-	switch {
-	case errors.Is(err, pgcatalog.ErrNoRelation):
-		return pageapi.Errorf(pageapi.NotFound, "%w", err)
-	case errors.Is(err, pgcatalog.ErrAmbiguous):
-		return usageError{err}
-	}
-	return err
+	return flags + f.g.inheritedFlags(cmd)
 }
 
 // transactionHead is what precedes the rows in the JSON of changes --xid.
@@ -288,20 +253,16 @@ type transactionHead struct {
 	Before pg.LSN           `json:"before_lsn"`
 }
 
-func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.Client, tables []pgcatalog.RelName) error {
-	ctx := cmd.Context()
+func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
+	ctx, client := cmd.Context(), pool.Pages
 	spec := target.Spec{XID: f.xid, Branch: f.span.Branch}
 	wanted, err := spec.Parse()
 	if err != nil {
 		return err
 	}
-	pool, err := f.on.pool(g, client)
-	if err != nil {
-		return err
-	}
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
 	targets := g.targets(client, "changes")
-	// This waits for a transaction that has only just committed. Find also knows subtransactions and other branches.
+	// This waits for a transaction that has only just committed. Find also knows subtransactions and other lineages.
 	if _, err := targets.Resolve(ctx, spec); pageapi.CodeOf(err) == pageapi.Unavailable {
 		return err
 	}
@@ -323,7 +284,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 		options.OneTable = len(tables) > 0
 		w := rowout.NewWriter(cmd.OutOrStdout(), options)
 		var found atomic.Int64
-		stop := showDiffProgress(ctx, g, &found)
+		stop := showDiffProgress(g, &found)
 		var report *rowchange.Report
 		err = targets.WithHistory(ctx, end, func() (err error) {
 			report, err = source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) error {
@@ -334,7 +295,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, client *pageapi.
 		})
 		stop()
 		if err != nil {
-			return w.Abort(relationError(err))
+			return w.Abort(relation.WithCode(err))
 		}
 		if slices.ContainsFunc(report.Events, func(e rowchange.Event) bool { return e.Kind == rowchange.Altered }) {
 			report.Notes = append(report.Notes, `if a column was dropped, "everpage rescue --column" brings it back`)

@@ -16,21 +16,16 @@ import (
 func newCheck(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "check",
-		Short: "Check the integrity of a node's page store",
+		Short: "Scan the page store on one node's disk for corruption",
 		Long: `Read the whole page store of one node and report every violated invariant: key order, checksums,
 deltas without a base image, and sizes.
 
 The exit code is 6 if a violation is found. The node then fetches the corrupt shards again from
-another replica or from the object store. Run the command again afterwards.`,
+another replica or from the object store. Run the command again afterwards.` + checksHelp,
 		Example: `  everpage check
   everpage check --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
 			admin, address, err := client.Admin(cmd.Context())
 			if err != nil {
 				return err
@@ -76,6 +71,6 @@ another replica or from the object store. Run the command again afterwards.`,
 				return verifyError{fmt.Errorf("the page store has %s", count(n, "invariant violation"))}
 			}
 			return nil
-		},
+		}),
 	}
 }

@@ -10,9 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/relation"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -43,10 +44,10 @@ func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.C
 	if err != nil {
 		return nil, err
 	}
-	found := which.file
-	if which.name.Relation != "" {
+	found := which.File
+	if which.Name.Relation != "" {
 		err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
-			r, _, err := which.find(ctx, c, pageapi.Position{})
+			r, _, err := which.Find(ctx, c, pageapi.Position{})
 			found = r.RelFork
 			return err
 		})
@@ -57,7 +58,7 @@ func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.C
 const chunkHelp = "CHUNK is one segment of a relation fork: REL or REL.SEGMENT, numbered like PostgreSQL's files.\n\n" + relHelp
 
 // chunks lists chunks, and what their relations are called now. Without the catalogs there are no names: the chunks' own ones tell them apart.
-func (g *globals) chunks(ctx context.Context, r *pb.ListChunksRequest) (list []*pb.ChunkInfo, names map[pg.RelFileLocator]datadir.Named, err error) {
+func (g *globals) chunks(ctx context.Context, r *pb.ListChunksRequest) (list []*pb.ChunkInfo, names map[pg.RelFileLocator]pgcatalog.Named, err error) {
 	err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
 		admin, address, err := c.Admin(ctx)
 		if err != nil {
@@ -66,12 +67,12 @@ func (g *globals) chunks(ctx context.Context, r *pb.ListChunksRequest) (list []*
 		if list, err = listChunks(ctx, admin, r); err != nil {
 			return pageapi.CallError(address, err)
 		}
-		if now, _, err := namesAt(ctx, c, pageapi.Position{}); err == nil {
+		if now, _, err := relation.NamesAt(ctx, c, pageapi.Position{}); err == nil {
 			var files []pg.RelFileLocator
 			for _, x := range list {
 				files = append(files, chunkFile(x))
 			}
-			names, _ = namesOf(ctx, now, files)
+			names, _ = relation.NamesOf(ctx, now, files)
 		}
 		return nil
 	})
@@ -202,7 +203,7 @@ Reads continue during the move.
 	return c
 }
 
-func printChunks(w io.Writer, list []*pb.ChunkInfo, names map[pg.RelFileLocator]datadir.Named) error {
+func printChunks(w io.Writer, list []*pb.ChunkInfo, names map[pg.RelFileLocator]pgcatalog.Named) error {
 	rows := [][]string{{"RELATION", "CHUNK", "BLOCKS", "SHARD", "CREATED AT", "UPLOADED TO", "NOTES", "REPLICAS"}}
 	lsn := func(at uint64) string {
 		if at == 0 {

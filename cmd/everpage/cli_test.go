@@ -107,7 +107,7 @@ func TestSizesOfFlagsEnvironmentAndFile(t *testing.T) {
 // Flags that have a better name now go on working under the first one, but help shows the better one.
 func TestFirstNames(t *testing.T) {
 	for first, now := range firstNames {
-		serve, _, err := newRoot().Find([]string{"serve"})
+		serve, _, err := newRoot().Find(map[string][]string{"run": {"serve"}, "spool-keep": {"serve"}, "door": {"branch", "url"}}[first])
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -118,7 +118,7 @@ func TestFirstNames(t *testing.T) {
 			t.Errorf("--%s 7MB sets --%s to %s", first, now, got)
 		}
 		if help := serve.UsageString(); strings.Contains(help, "--"+first+" ") || !strings.Contains(help, "--"+now+" ") {
-			t.Errorf("the help of serve shows --%s, or not --%s", first, now)
+			t.Errorf("the help shows --%s, or not --%s", first, now)
 		}
 	}
 	c, _, err := newRoot().Find([]string{"node", "survive"})

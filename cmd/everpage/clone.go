@@ -234,6 +234,16 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	return err
 }
 
+// withClone returns the RunE of a command whose argument is a clone.
+func withClone(g *globals, home homeFunc, fn func(*cobra.Command, *clone.Client, string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		if err := checkCloneSource(g, home, args[0]); err != nil {
+			return err
+		}
+		return supervised(home, func(s *clone.Client) error { return fn(cmd, s, args[0]) })
+	}
+}
+
 func newCloneStart(g *globals, home homeFunc) *cobra.Command {
 	var paths clone.Allowed
 	c := &cobra.Command{
@@ -248,24 +258,18 @@ This also works for a running clone. The node is used only if it has the clone's
 		Example: `  everpage clone start audit
   everpage clone start reports --allow-write /srv/reports-tablespace
   everpage clone start audit --server pages2.example:5430 --tls-cert reader.pem`,
-		Args:    cobra.ExactArgs(1),
-		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
-		RunE: func(cmd *cobra.Command, args []string) error {
-			redirectClone(cmd, g, home, args[0])
-			return supervised(home, func(s *clone.Client) error {
-				if err := s.Allow(cmd.Context(), args[0], paths); err != nil {
-					return err
-				}
-				state, err := s.Start(cmd.Context(), args[0])
-				if err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "connect with: psql %s\n", shellQuote(state.URI))
-					return err
-				})
-			})
-		},
+		Args: cobra.ExactArgs(1),
+		RunE: withClone(g, home, func(cmd *cobra.Command, s *clone.Client, name string) error {
+			redirectClone(cmd, g, home, name)
+			if err := s.Allow(cmd.Context(), name, paths); err != nil {
+				return err
+			}
+			state, err := s.Start(cmd.Context(), name)
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), state, "connect with: psql %s\n", shellQuote(state.URI))
+		}),
 	}
 	allowFlags(c.Flags(), &paths)
 	return c
@@ -279,19 +283,13 @@ func newCloneStop(g *globals, home homeFunc) *cobra.Command {
 lease, and remains stopped until "everpage clone start" is run.`,
 		Example: `  everpage clone stop audit`,
 		Args:    cobra.ExactArgs(1),
-		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return supervised(home, func(s *clone.Client) error {
-				state, err := s.Stop(cmd.Context(), args[0])
-				if err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "clone %s is stopped\n", state.Name)
-					return err
-				})
-			})
-		},
+		RunE: withClone(g, home, func(cmd *cobra.Command, s *clone.Client, name string) error {
+			state, err := s.Stop(cmd.Context(), name)
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), state, "clone %s is stopped\n", state.Name)
+		}),
 	}
 }
 
@@ -305,22 +303,16 @@ ordinary data directory and requires neither a mount nor the cluster.
 Ctrl-C only stops the waiting: the pages are still fetched in the background.`,
 		Example: `  everpage clone hydrate audit`,
 		Args:    cobra.ExactArgs(1),
-		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return supervised(home, func(s *clone.Client) error {
-				if _, err := s.Hydrate(cmd.Context(), args[0]); err != nil {
-					return err
-				}
-				state, err := hydrated(cmd.Context(), g, s, args[0])
-				if err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "clone %s has fetched all pages: %s on disk\n", state.Name, values.Size(state.Bytes))
-					return err
-				})
-			})
-		},
+		RunE: withClone(g, home, func(cmd *cobra.Command, s *clone.Client, name string) error {
+			if _, err := s.Hydrate(cmd.Context(), name); err != nil {
+				return err
+			}
+			state, err := hydrated(cmd.Context(), g, s, name)
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), state, "clone %s has fetched all pages: %s on disk\n", state.Name, values.Size(state.Bytes))
+		}),
 	}
 }
 
@@ -336,19 +328,13 @@ Each session receives the name of its clone in a notice when it connects. Sessio
 this command get a different clone.`,
 		Example: `  everpage clone keep sql-1-16B3740-1`,
 		Args:    cobra.ExactArgs(1),
-		PreRunE: func(_ *cobra.Command, args []string) error { return checkCloneSource(g, home, args[0]) },
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return supervised(home, func(s *clone.Client) error {
-				state, err := s.Keep(cmd.Context(), args[0])
-				if err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), state, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "clone %s is kept until you run \"everpage clone rm %s\"\n", state.Name, state.Name)
-					return err
-				})
-			})
-		},
+		RunE: withClone(g, home, func(cmd *cobra.Command, s *clone.Client, name string) error {
+			state, err := s.Keep(cmd.Context(), name)
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), state, "clone %s is kept until you run \"everpage clone rm %s\"\n", state.Name, state.Name)
+		}),
 	}
 }
 

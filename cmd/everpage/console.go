@@ -2,9 +2,9 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -44,6 +44,9 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			}); err != nil {
 				return err
 			}
+			if f := cmd.Flag("allow-node-account"); f.Changed { // for the views that start clones
+				_ = os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", f.Value.String()) // it fails only for an invalid name
+			}
 			l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port))))
 			if err != nil {
 				return err
@@ -56,14 +59,12 @@ To use a browser on another machine, choose a port with --port and forward it wi
 				v := struct {
 					Link string `json:"link"`
 				}{link}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "Open this link within one minute. It can be used only once:\n\n  %s\n\nPress Ctrl-C to stop the console.\n", link)
-					return err
-				})
+				return g.printf(cmd.OutOrStdout(), v, "Open this link within one minute. It can be used only once:\n\n  %s\n\nPress Ctrl-C to stop the console.\n", link)
 			})
 		},
 	}
 	c.Flags().Uint16Var(&port, "port", 0, "`port` to listen on (default: any free port)")
+	c.Flags().Bool("allow-node-account", false, nodeAccountUsage)
 	return c
 }
 

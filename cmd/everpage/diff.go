@@ -1,17 +1,14 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"os"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
@@ -58,25 +55,19 @@ starts two private clones. It fails for an unlogged table, whose rows are not in
 }
 
 func (d *diffFlags) run(cmd *cobra.Command, g *globals, name string) error {
-	which, err := (&relFlags{fork: "main", database: d.database}).parse(name)
+	table, err := relation.ParseName(name, d.database)
 	switch {
 	case err != nil:
 		return err
-	case which.name.Relation == "":
-		return usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", name)}
 	case d.span.From == "":
 		return usageError{errors.New("--from is required, such as --from '1 hour ago'")}
 	}
-	ctx, table := cmd.Context(), pgcatalog.RelName(which.name)
-	client, err := g.client()
+	ctx := cmd.Context()
+	client, pool, err := d.on.connect(g)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	pool, err := d.on.pool(g, client)
-	if err != nil {
-		return err
-	}
 	return g.targets(client, "diff").WithSpan(ctx, d.span.SpanSpec, func(span rowout.Span) error {
 		return d.compare(cmd, g, pool, span, table)
 	}, nil)
@@ -92,7 +83,7 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		options.OneTable = true
 		w := rowout.NewWriter(cmd.OutOrStdout(), options)
 		var found atomic.Int64
-		stop := showDiffProgress(ctx, g, &found)
+		stop := showDiffProgress(g, &found)
 		source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
 		report, err := source.Diff(ctx, span.Branch, span.From, span.To, table, func(c rowchange.Change) error {
 			found.Add(1)
@@ -101,7 +92,7 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		stop()
 		switch {
 		case err != nil:
-			return w.Abort(relationError(err))
+			return w.Abort(relation.WithCode(err))
 		case found.Load() == 0 && len(report.Events) == 0:
 			return w.FinishReport(report)
 		}
@@ -109,40 +100,18 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		if cmd.Flags().Changed("branch") {
 			next += fmt.Sprint(" --branch ", span.Branch)
 		}
-		return w.FinishReport(report, next+inheritedFlags(cmd))
+		return w.FinishReport(report, next+g.inheritedFlags(cmd))
 	})
-}
-
-// showDiffProgress reports the number of rows until stop is called. It keeps out of rows that stream to a terminal.
-func showDiffProgress(ctx context.Context, g *globals, found *atomic.Int64) (stop func()) {
-	p := newProgress(os.Stderr, g.quiet || g.output != "table" && isTerminal(os.Stdout))
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() {
-		defer p.done()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(time.Second):
-				p.show("comparing", 0, 0, fmt.Sprintf("%s, %s so far", time.Since(p.started).Round(time.Second), count(int(found.Load()), "changed row")))
-			}
-		}
-	})
-	return func() { cancel(); running.Wait() }
 }
 
 // inheritedFlags are the flags that a suggested command needs to reach the same cluster and to start clones as cmd does.
-func inheritedFlags(cmd *cobra.Command) (flags string) {
-	for _, name := range []string{"server", "tls-cert", "tls-key", "tls-ca", "insecure", "clones", "user", "pg-bin"} {
+func (g *globals) inheritedFlags(cmd *cobra.Command) (flags string) {
+	for _, name := range []string{"server", "tls-cert", "tls-key", "tls-ca", "insecure", "clones", "user", "pg-bin", "allow-node-account"} {
 		if f := cmd.Flags().Lookup(name); f != nil && f.Value.String() != f.DefValue {
 			if _, value, ok := fromEnv(name); !ok || value != f.Value.String() {
 				flags += " --" + name + "=" + shellQuote(f.Value.String())
 			}
 		}
 	}
-	if source := cmd.Flag("source").Value.String(); source != "" { // another shell may have another environment
-		flags += " --source " + source
-	}
-	return flags
+	return flags + g.selection()
 }

@@ -25,7 +25,7 @@ func newDoctor(g *globals) *cobra.Command {
 	var clones string
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Diagnose problems and suggest remedies",
+		Short: "Diagnose the whole deployment and suggest remedies",
 		Long: `Check the whole deployment: the primary, the nodes, the object store, and the clones on this
 machine. For each fault, the command reports the cause and a remedy.
 
@@ -36,7 +36,7 @@ is a fault.
 Without --source, all sources are checked, each within --timeout, and a fault in any of them counts.
 
 Each node tests the object store by writing and deleting one object for each source. Nothing else is
-changed.`,
+changed.` + checksHelp,
 		Example: `  everpage doctor
   everpage doctor -o json --server 10.0.0.5:5430`,
 		Args: cobra.NoArgs,

@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/sourcelist"
+	"everpage/cmd/internal/relation"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -56,7 +58,7 @@ column OBJECT STORE counts pages, not WAL.`,
   everpage du -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			number, err := parseBranch(branch)
+			number, err := target.ParseBranch(branch)
 			if err != nil {
 				return err
 			}
@@ -84,7 +86,7 @@ column OBJECT STORE counts pages, not WAL.`,
 		},
 	}
 	cmd.Flags().IntVar(&top, "top", 20, "`number` of relations to list (0: all)")
-	cmd.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
+	cmd.Flags().StringVar(&branch, "branch", "main", branchUsage)
 	return cmd
 }
 
@@ -123,7 +125,7 @@ func (v *usageView) name(ctx context.Context, c *pageapi.Client) error {
 	if len(v.Relations) == 0 {
 		return nil
 	}
-	names, _, err := namesAt(ctx, c, pageapi.Position{Branch: v.Branch})
+	names, _, err := relation.NamesAt(ctx, c, pageapi.Position{Branch: v.Branch})
 	if err != nil {
 		return err
 	}
@@ -131,7 +133,7 @@ func (v *usageView) name(ctx context.Context, c *pageapi.Client) error {
 	for i, r := range v.Relations {
 		files[i], _ = pg.ParseRel(r.Name) // an SLRU has no other name
 	}
-	known, err := namesOf(ctx, names, files)
+	known, err := relation.NamesOf(ctx, names, files)
 	for i := range v.Relations {
 		v.Relations[i].Title = known[files[i]].Describe()
 	}

@@ -87,6 +87,26 @@ func TestRepeatedFlags(t *testing.T) {
 	}
 }
 
+func TestArgumentsInPlaceOfFlags(t *testing.T) {
+	t.Setenv("EVERPAGE_XID", "9")
+	for line, want := range map[string][2]string{
+		"undo 735": {"xid", "735"}, "undo 735 736": {"xid", "735,736"}, "undo": {"xid", "9"}, "rescue a b": {"table", "[a,b]"},
+		"rescue --table a --time 2026-03-01 12:00": {}, "undo 735 --into host=db password=hidden": {},
+	} {
+		root := newRoot()
+		cmd, _, _ := root.Find(strings.Fields(line))
+		cmd.RunE = func(*cobra.Command, []string) error { return nil }
+		root.SetArgs(strings.Fields(line))
+		if err := root.ExecuteContext(t.Context()); want[0] == "" {
+			if exitCode(err) != exitUsage || !strings.Contains(err.Error(), "in quotes") || strings.Contains(err.Error(), "hidden") {
+				t.Errorf("%s: %v", line, err)
+			}
+		} else if got := cmd.Flag(want[0]).Value.String(); err != nil || got != want[1] {
+			t.Errorf("%s: --%s is %s, error %v", line, want[0], got, err)
+		}
+	}
+}
+
 func TestSpellingsOfValues(t *testing.T) {
 	file := configFile(t, "\ufeffoutput: JSON\r\nquiet: on\r\nscan: Yes\r\nin-place: no\r\ntimeout: 2 Minutes\r\ntablespace-mapping: [a=b, c=d]\r\nserver: [a:1, b:2]\r\n")
 	t.Setenv("EVERPAGE_JOBS", " 010 ")

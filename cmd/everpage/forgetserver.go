@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -24,10 +22,7 @@ Use this if the server is gone for good. ADDRESS is as "everpage doctor" prints 
 				if err != nil {
 					return err
 				}
-				return g.print(cmd.OutOrStdout(), resp, func(w io.Writer) error {
-					_, err := fmt.Fprintf(w, "the slots on %s are forgotten; if the server returns, run this on it:\n  %s\n", args[0], resp.Sql)
-					return err
-				})
+				return g.printf(cmd.OutOrStdout(), resp, "the slots on %s are forgotten; if the server returns, run this on it:\n  %s\n", args[0], resp.Sql)
 			})
 		},
 	}

@@ -46,12 +46,7 @@ and changes nothing.`,
 		Example: `  everpage gc --dry-run
   everpage gc -o json`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
 			service, address, err := client.Backup(cmd.Context())
 			if err != nil {
 				return err
@@ -72,7 +67,7 @@ and changes nothing.`,
 				return err
 			}
 			return failed
-		},
+		}),
 	}
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only list what would be removed")
 	return cmd
@@ -84,7 +79,7 @@ func printGC(w io.Writer, g *globals, v gcView) error {
 		what = "to be removed"
 	}
 	if len(v.Local) > 0 {
-		rows := [][]string{{"NODE", "BRANCH", "HORIZON", "SCANNED", "GARBAGE", "VERSIONS", ""}}
+		rows := [][]string{{"NODE", "LINEAGE", "HORIZON", "SCANNED", "GARBAGE", "VERSIONS", ""}}
 		for _, l := range v.Local {
 			rows = append(rows, []string{l.Node, strconv.Itoa(int(l.Branch)), l.Horizon.String(), values.Size(l.Seen), values.Size(l.Gone), strconv.FormatUint(l.Versions, 10), l.Error})
 		}

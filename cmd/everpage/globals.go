@@ -22,6 +22,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/cmd/everpage/internal/pathflag"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/pageapi"
@@ -38,13 +39,14 @@ type globals struct {
 	config  string
 	access  link.Access
 
-	wholeCluster bool // the command is not about one source, so only the command line can set source
+	branch       string // the name that --branch has, if any
+	wholeCluster bool   // the command is not about one source, so only the command line can set source
 
 	others *otherSources // nil unless the command is about the implied source
 }
 
 // firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.
-var firstNames = map[string]string{"run": "memtable-size", "spool-keep": "wal-keep-size"}
+var firstNames = map[string]string{"run": "memtable-size", "spool-keep": "wal-keep-size", "door": "endpoint"}
 
 func newestName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 	return pflag.NormalizedName(cmp.Or(firstNames[name], name))
@@ -96,7 +98,9 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	}
 	g.wholeCluster = !hint.TakesSource(cmd.CommandPath())
 	var errs []error
+	typed := map[string]bool{}
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		typed[f.Name] = f.Changed
 		source, err := g.fill(cmd.Flags(), f, file)
 		if err == nil {
 			err = errors.Join(checkEmpty(f), pathflag.ExpandFlag(f, unguarded(f.Value), cmd.ErrOrStderr()))
@@ -126,7 +130,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	default:
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
 	}
-	errs = append(errs, g.checkSource(cmd))
+	errs = append(errs, g.selectBranch(cmd, typed), g.checkSource(cmd))
 	if g.timeout <= 0 {
 		errs = append(errs, errors.New("--timeout must be greater than 0"))
 	}
@@ -192,7 +196,7 @@ func (g *globals) client() (*pageapi.Client, error) {
 		g.others.start()
 	}
 	if c.UseSource(g.source); g.source == "" && g.wholeCluster {
-		c.UseSource(pageapi.DefaultSource) // see reachCluster
+		c.UseSource(pageapi.DefaultSource) // see sources.ReachCluster
 	}
 	return c, nil
 }
@@ -218,6 +222,18 @@ func clientOf(servers []string, access link.Access) (*pageapi.Client, error) {
 	return pageapi.NewClientWith(servers, dialer)
 }
 
+// connected returns the RunE of a command that needs a client, and may take longer than --timeout.
+func (g *globals) connected(fn func(*cobra.Command, []string, *pageapi.Client) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		c, err := g.client()
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return fn(cmd, args, c)
+	}
+}
+
 // withClient runs fn with a client and a context that ends after --timeout.
 func (g *globals) withClient(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
 	c, err := g.client()
@@ -228,7 +244,7 @@ func (g *globals) withClient(ctx context.Context, fn func(context.Context, *page
 	ctx, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
 	if g.source == "" && g.wholeCluster {
-		if _, _, err := reachCluster(ctx, c); err != nil {
+		if _, _, err := sources.ReachCluster(ctx, c); err != nil {
 			return err
 		}
 	}
@@ -243,6 +259,14 @@ func (g *globals) print(w io.Writer, v any, table func(w io.Writer) error) error
 		return e.Encode(pg.ValidText(v))
 	}
 	return table(w)
+}
+
+// printf writes v as JSON, or a formatted text.
+func (g *globals) printf(w io.Writer, v any, format string, args ...any) error {
+	return g.print(w, v, func(w io.Writer) error {
+		_, err := fmt.Fprintf(w, format, args...)
+		return err
+	})
 }
 
 // columns writes rows in aligned columns.

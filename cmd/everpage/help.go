@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -20,7 +21,7 @@ func addCommands(root *cobra.Command, g *globals) {
 	}
 	add("setup", "Set up", newServe(g), newAttach(g), newDetach(g), newSource(g))
 	add("monitor", "Monitor", newStatus(g), newInfo(g), newDoctor(g), newConsole(g))
-	add("query", "Clone and query", newClone(g), newBranch(g), newSQL(g), newMount(g))
+	add("query", "Branch and query", newBranch(g), newClone(g), newSQL(g), newMount(g))
 	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),
 		newLSN(g), newBisect(g), newRescue(g), newRestore(g))
 	add("inspect", "Inspect history", newRel(g), newPage(g), newWAL(g), newDU(g))
@@ -34,13 +35,54 @@ func addCommands(root *cobra.Command, g *globals) {
 
 	// Wrap the descriptions of flags, do not offer "everpage clone [flags]" for a command that needs a subcommand, and
 	// do not list help topics as if they were commands.
-	root.SetUsageTemplate(strings.NewReplacer(
+	full := strings.NewReplacer(
 		".FlagUsages ", ".FlagUsagesWrapped 100 ",
 		"Usage:{{if .Runnable}}", "Usage:{{if not .HasAvailableSubCommands}}",
 		"Additional help topics:", `Help topics ("everpage help TOPIC"):`,
 		"rpad .CommandPath .CommandPathPadding", "rpad .Name .NamePadding",
-	).Replace(root.UsageTemplate()))
+	).Replace(root.UsageTemplate())
+	root.SetUsageTemplate("{{if .HasParent}}" + full + "{{else}}" + shortUsage(root) + "{{end}}")
+
+	all := &cobra.Command{Use: "all", Short: "All commands and global flags"}
+	all.SetHelpFunc(func(*cobra.Command, []string) {
+		root.SetUsageTemplate(strings.Replace(full, ".HasExample", "false", 1))
+		fmt.Fprint(root.OutOrStdout(), root.UsageString())
+	})
+	root.AddCommand(all)
 }
+
+// shortUsage returns the template for "everpage --help", which lists only the everyday commands.
+func shortUsage(root *cobra.Command) string {
+	text := "Usage:\n  everpage [command]\n\nExamples:\n{{.Example}}\n"
+	for _, group := range [][]string{
+		{"Set up and monitor", "serve", "attach", "status", "doctor", "console"},
+		{"Recover data", "changes", "undo", "rescue", "restore"},
+		{"Branch and query", "branch", "clone", "sql"},
+	} {
+		text += "\n" + group[0] + ":\n"
+		for _, name := range group[1:] {
+			c, _, _ := root.Find([]string{name})
+			text += fmt.Sprintf("  %-9s %s\n", c.Name(), c.Short)
+		}
+	}
+	return text + `
+Flags:
+  -h, --help      show the help of any command
+  -v, --version   show the version
+
+"everpage help all" lists all commands, the global flags and the help topics.
+`
+}
+
+// checksHelp ends the help of the four commands that look for faults.
+const checksHelp = `
+
+Related commands:
+
+  doctor   configuration and health of the whole deployment; quick, so run it first
+  prove    recovery: PostgreSQL starts from the history, and a sample of its tables is intact
+  verify   the backup in the object store
+  check    the page store on one node's disk`
 
 // helpTopics describe what all commands have in common. "everpage help TOPIC" prints one.
 func helpTopics() []*cobra.Command {
@@ -80,8 +122,10 @@ An LSN is written as in PostgreSQL: 0/16B3740. The state at an LSN includes ever
 ends at or before it.
 
 A recovery target is one of --lsn, --time, --xid and --name (a restore point). --before excludes
-the target itself, and --branch selects a branch other than main. "everpage lsn" shows the LSN to
-which a target resolves.`,
+the target itself. "everpage lsn" shows the LSN to which a target resolves.
+
+--branch takes the name of a branch, or selects a lineage: a numbered line of history, which a
+failover or a restore in place forks. main is the current one, and "everpage info" lists them all.`,
 	}, {
 		Use:   "exit-codes",
 		Short: "Exit codes",

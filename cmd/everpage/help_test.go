@@ -2,6 +2,7 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf8"
@@ -90,7 +91,8 @@ func TestExamplesAreValid(t *testing.T) {
 
 func TestHelpOutput(t *testing.T) {
 	for args, wanted := range map[string][]string{
-		"--help":          {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "\n  exit-codes "},
+		"--help":          {"A DELETE without", "\n  attach ", "\n  undo ", "\n  branch ", "everpage help all"},
+		"help all":        {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "\n  exit-codes "},
 		"help exit-codes": {"6   verification failed"},
 		"page":            {"Usage:\n  everpage page [command]\n"},
 		"serve --help":    {"Usage:\n  everpage serve --data DIR [flags]\n"},
@@ -115,6 +117,15 @@ func TestHelpOutput(t *testing.T) {
 	}
 }
 
+func TestShortHelpHasADozenCommands(t *testing.T) {
+	root := newRoot()
+	short := root.UsageString()
+	listed := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return !strings.Contains(short, c.Short) })
+	if len(listed) != 12 {
+		t.Errorf("%d commands are listed:\n%s", len(listed), short)
+	}
+}
+
 func TestFirstMistakesAreExplained(t *testing.T) {
 	const quote = "; put a value that contains spaces in quotes"
 	for args, want := range map[string]string{
@@ -123,6 +134,7 @@ func TestFirstMistakesAreExplained(t *testing.T) {
 		"restoer dir --time now":           `unknown command "restoer" for "everpage"; did you mean "everpage restore"?`,
 		"clone craete a":                   `unknown command "craete" for "everpage clone"; did you mean "everpage clone create"?`,
 		"restore dir --tiem now":           `unknown flag: --tiem; did you mean "--time"?`,
+		"restore dir --table t":            `unknown flag: --table; restore writes a whole data directory, and "everpage rescue" recovers tables`,
 		"status --nope":                    `unknown flag: --nope`,
 		"attach":                           "missing argument CONNINFO\nUsage: everpage attach CONNINFO [flags]",
 		"page get orders":                  "missing argument BLOCK\nUsage: everpage page get REL BLOCK [flags]",

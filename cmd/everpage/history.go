@@ -13,6 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/sources"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -36,15 +38,7 @@ and can be read and restored with --branch.`,
 	return c
 }
 
-func branchesOf(ctx context.Context, admin pb.AdminServiceClient, address string) ([]*pb.BranchInfo, error) {
-	info, err := admin.Info(ctx, &pb.InfoRequest{})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
-	}
-	return info.Branches, nil
-}
-
-// historyView is a branch as the history commands show it.
+// historyView is a lineage as the history commands show it.
 type historyView struct {
 	Branch       uint32 `json:"branch"`
 	Parent       uint32 `json:"parent,omitempty"`
@@ -71,12 +65,12 @@ func historyViews(list []*pb.BranchInfo) []historyView {
 	return out
 }
 
-func printHistories(w io.Writer, list []historyView) error {
-	rows := [][]string{{"BRANCH", "SERVER", "FROM", "TO", "ON THIS NODE", "IN THE OBJECT STORE", ""}}
+func printHistories(w io.Writer, list []historyView, current string) error {
+	rows := [][]string{{"LINEAGE", "SERVER", "FROM", "TO", "ON THIS NODE", "IN THE OBJECT STORE", ""}}
 	for _, v := range list {
 		name := strconv.Itoa(int(v.Branch))
 		if v.Main {
-			name += " (main)"
+			name += " (" + current + ")"
 		}
 		if v.Parent != 0 {
 			name += fmt.Sprintf(" of %d", v.Parent)
@@ -94,45 +88,45 @@ func printHistories(w io.Writer, list []historyView) error {
 func newHistoryList(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
-		Short: "List histories with their branches and sizes",
-		Long: `List the branches of all histories, with the server that each came from, its range of LSNs and
+		Short: "List histories with their lineages and sizes",
+		Long: `List the lineages of all histories, with the server that each came from, its range of LSNs and
 times, and its size on the node and in the object store.`,
 		Example: "  everpage history list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				admin, address, err := c.Admin(ctx)
+				info, err := sources.Info(ctx, c)
 				if err != nil {
 					return err
 				}
-				list, err := branchesOf(ctx, admin, address)
-				if err != nil {
-					return err
-				}
-				v := historyViews(list)
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printHistories(w, v) })
+				v := historyViews(info.Branches)
+				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printHistories(w, v, g.currentLabel(cmd.Context())) })
 			})
 		},
 	}
 }
 
-// offspring are a branch and all that forked off it.
-func offspring(list []*pb.BranchInfo, branch uint32) (out []*pb.BranchInfo) {
-	for _, b := range list { // a branch comes after the one that it forked off
-		if b.Number == branch || slices.ContainsFunc(out, func(x *pb.BranchInfo) bool { return x.Number == b.Parent }) {
+// descendants returns a lineage and all that were forked from it.
+func descendants(ctx context.Context, c *pageapi.Client, number uint32) (out []*pb.BranchInfo, err error) {
+	info, err := sources.Info(ctx, c)
+	for _, b := range info.GetBranches() { // a lineage comes after its parent
+		if b.Number == number || slices.ContainsFunc(out, func(x *pb.BranchInfo) bool { return x.Number == b.Parent }) {
 			out = append(out, b)
 		}
 	}
-	return out
+	if err == nil && len(out) == 0 {
+		err = pageapi.Errorf(pageapi.NotFound, `lineage %d does not exist; run "everpage history list" to see the lineages`, number)
+	}
+	return out, err
 }
 
 func newHistoryDrop(g *globals) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
-		Use:   "drop BRANCH",
-		Short: "Delete a branch and all branches forked from it",
-		Long: `Delete a branch and all branches that were forked from it. The command lists them and asks for
-confirmation. The branch of the attached primary cannot be deleted.
+		Use:   "drop LINEAGE",
+		Short: "Delete a lineage and all lineages forked from it",
+		Long: `Delete a lineage and all lineages that were forked from it. The command lists them and asks for
+confirmation. The lineage of the attached primary cannot be deleted.
 
 The data is removed after the cluster has run for another 24 hours. Until then it remains readable,
 and "everpage history undrop" cancels the deletion.`,
@@ -156,13 +150,9 @@ and "everpage history undrop" cancels the deletion.`,
 			if err != nil {
 				return err
 			}
-			list, err := branchesOf(cmd.Context(), admin, address)
+			going, err := descendants(cmd.Context(), client, branch)
 			if err != nil {
 				return err
-			}
-			going := offspring(list, branch)
-			if len(going) == 0 {
-				return noHistory(branch)
 			}
 			v := historyViews(going)
 			points, err := listPoints(cmd.Context(), g)
@@ -171,14 +161,14 @@ and "everpage history undrop" cancels the deletion.`,
 			}
 			for _, p := range points {
 				if slices.ContainsFunc(going, func(b *pb.BranchInfo) bool { return b.Number == p.Branch }) {
-					fmt.Fprintf(os.Stderr, "The kept point %s will be deleted with its branch.\n", p)
+					fmt.Fprintf(os.Stderr, "The kept point %s will be deleted with its lineage.\n", p)
 				}
 			}
 			if !yes {
-				if err := printHistories(os.Stderr, v); err != nil {
+				if err := printHistories(os.Stderr, v, g.currentLabel(cmd.Context())); err != nil {
 					return err
 				}
-				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete these branches"+g.ofSource()+"?"); err != nil {
+				if err := confirm(cmd.InOrStdin(), os.Stderr, "Delete these lineages"+g.ofSource()+"?"); err != nil {
 					return err
 				}
 			}
@@ -200,9 +190,9 @@ and "everpage history undrop" cancels the deletion.`,
 
 func newHistoryUndrop(g *globals) *cobra.Command {
 	return &cobra.Command{
-		Use:   "undrop BRANCH",
-		Short: "Cancel the deletion of a branch",
-		Long: `Cancel the deletion of a branch. This is possible until the cluster has run for 24 hours after
+		Use:   "undrop LINEAGE",
+		Short: "Cancel the deletion of a lineage",
+		Long: `Cancel the deletion of a lineage. This is possible until the cluster has run for 24 hours after
 "everpage history drop".`,
 		Example: "  everpage history undrop 1",
 		Args:    cobra.ExactArgs(1),
@@ -216,30 +206,20 @@ func newHistoryUndrop(g *globals) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				list, err := branchesOf(ctx, admin, address)
-				if err != nil {
+				if _, err := descendants(ctx, c, branch); err != nil {
 					return err
 				}
-				if len(offspring(list, branch)) == 0 {
-					return noHistory(branch)
-				}
-				if _, err := admin.DropHistory(ctx, &pb.DropHistoryRequest{Branch: branch, Undo: true}); err != nil {
-					return pageapi.CallError(address, err)
-				}
-				return nil
+				_, err = admin.DropHistory(ctx, &pb.DropHistoryRequest{Branch: branch, Undo: true})
+				return pageapi.CallError(address, err)
 			})
 		},
 	}
 }
 
-func noHistory(branch uint32) error {
-	return pageapi.Errorf(pageapi.NotFound, `lineage %d does not exist; run "everpage history list" to see the branches`, branch)
-}
-
 func historyBranch(s string) (uint32, error) {
-	n, err := parseBranch(s)
+	n, err := target.ParseBranch(s)
 	if err != nil || n == 0 {
-		return 0, usageError{fmt.Errorf(`invalid branch %q: specify a branch number, as shown by "everpage history list"`, s)}
+		return 0, usageError{fmt.Errorf(`invalid lineage %q: specify a lineage number, as shown by "everpage history list"`, s)}
 	}
 	return n, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -19,8 +20,8 @@ import (
 func newInfo(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "info",
-		Short: "Show the recoverable range of each branch, and any damage",
-		Long: `Show, for each branch, the range of LSNs and times that can be recovered, its horizon, its restore
+		Short: "Show the recoverable range of each lineage, and any damage",
+		Long: `Show, for each lineage, the range of LSNs and times that can be recovered, its horizon, its restore
 points, how far the object store lags behind, and any gaps or damaged relations. After a failover,
 the commits that the new primary lacks are listed.
 
@@ -32,27 +33,23 @@ cluster has several sources and --source is not set, a table of all of them foll
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				return g.printSources(ctx, c, cmd.OutOrStdout(), sourcelist.Info, func(among amongSources) (detail, error) {
-					return describeInfo(ctx, c, among)
+					return g.describeInfo(ctx, c, among)
 				})
 			})
 		},
 	}
 }
 
-func describeInfo(ctx context.Context, c *pageapi.Client, among amongSources) (detail, error) {
-	admin, address, err := c.Admin(ctx)
+func (g *globals) describeInfo(ctx context.Context, c *pageapi.Client, among amongSources) (detail, error) {
+	info, err := sources.Info(ctx, c)
 	if err != nil {
 		return detail{}, err
-	}
-	info, err := admin.Info(ctx, &pb.InfoRequest{})
-	if err != nil {
-		return detail{}, pageapi.CallError(address, err)
 	}
 	v := infoView{Cluster: info.Cluster, Retention: info.Retention, Branches: []branchView{}, Notes: info.Notes, Proof: proofOf(info.Proof), amongSources: among}
 	for _, b := range info.Branches {
 		v.Branches = append(v.Branches, branchJSON(b))
 	}
-	return detail{v, func(w io.Writer) error { return printInfo(w, v) }}, nil
+	return detail{v, func(w io.Writer) error { return printInfo(w, v, g.currentLabel(ctx)) }}, nil
 }
 
 type infoView struct {
@@ -154,7 +151,7 @@ func branchJSON(b *pb.BranchInfo) branchView {
 	return v
 }
 
-func printInfo(w io.Writer, v infoView) error {
+func printInfo(w io.Writer, v infoView, current string) error {
 	if len(v.Branches) > 1 {
 		if err := printTree(w, v.Branches); err != nil {
 			return err
@@ -171,10 +168,10 @@ func printInfo(w io.Writer, v infoView) error {
 	for _, b := range v.Branches {
 		name := strconv.Itoa(int(b.Number))
 		if b.Alias != "" {
-			name += " (" + b.Alias + ")"
+			name += " (" + current + ")"
 		}
 		rows := [][]string{
-			{"branch", name},
+			{"lineage", name},
 			{"server", fmt.Sprintf("PostgreSQL %d, system identifier %s, timeline %d", b.Major, b.SystemIdentifier, b.Timeline)},
 			{"recoverable from", b.Oldest.String() + "  " + b.OldestTime},
 			{"recoverable to", b.Newest.String() + "  " + b.NewestTime},
@@ -190,7 +187,7 @@ func printInfo(w io.Writer, v infoView) error {
 			rows = append(rows, []string{"forked from", fmt.Sprintf("lineage %d at %s", b.Parent, b.Fork)})
 		}
 		if b.Left != 0 {
-			rows = append(rows, []string{"diverged from main", fmt.Sprintf("at %s; %d later commits exist only on this branch", b.Left, *b.LostCount)})
+			rows = append(rows, []string{"diverged from main", fmt.Sprintf("at %s; %d later commits exist only on this lineage", b.Left, *b.LostCount)})
 		}
 		rows = append(rows, []string{"on this node", values.Size(b.LocalBytes)})
 		if k := b.Backup; k != nil {
@@ -233,9 +230,9 @@ func printInfo(w io.Writer, v infoView) error {
 	return nil
 }
 
-// printTree draws which branch forked off which, and what each has.
+// printTree draws which lineage forked off which, and what each has.
 func printTree(w io.Writer, list []branchView) error {
-	rows := [][]string{{"BRANCH", "FORKED AT", "FROM", "TO"}}
+	rows := [][]string{{"LINEAGE", "FORKED AT", "FROM", "TO"}}
 	var add func(parent uint32, indent string)
 	add = func(parent uint32, indent string) {
 		for _, b := range list {

@@ -145,8 +145,5 @@ unless --yes is specified.`,
 }
 
 func printPoint(g *globals, cmd *cobra.Command, verb string, p retain.Point) error {
-	return g.print(cmd.OutOrStdout(), p, func(w io.Writer) error {
-		_, err := fmt.Fprintln(w, verb, p)
-		return err
-	})
+	return g.printf(cmd.OutOrStdout(), p, "%s %s\n", verb, p)
 }

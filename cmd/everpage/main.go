@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/node"
 	"everpage/pageapi"
@@ -50,14 +49,15 @@ func run(args []string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second Ctrl-C kills
-	root := newRoot()
+	g := &globals{}
+	root := g.newRoot()
 	root.SetArgs(args)
 	command, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return exitOK
 	}
 	err = ended(ctx, err)
-	fmt.Fprintln(os.Stderr, "everpage:", hint.For(root.Flag("source").Value.String(), err.Error()))
+	fmt.Fprintln(os.Stderr, "everpage:", g.hint(err.Error()))
 	code := exitCode(err)
 	if command.CommandPath() == "everpage wal fetch" {
 		code = fetchExitCode(err)
@@ -105,26 +105,29 @@ func exitCode(err error) int {
 	return exitFailed
 }
 
-func newRoot() *cobra.Command {
-	g := &globals{}
+func newRoot() *cobra.Command { return new(globals).newRoot() }
+
+func (g *globals) newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "everpage",
 		Short: "Every page of your PostgreSQL, at every LSN",
-		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `.
+		Long: `A DELETE without its WHERE, a dropped table, a bad migration: Everpage finds the transaction and
+brings the data back, and keeps the work done since. It records every version of every page of an
+unmodified PostgreSQL ` + pg.MajorRange() + `, so it also makes branches, clones and restores as of any time.
 
-It streams WAL from a primary and stores every version of every page. From that history it starts
-clones, restores tables and data directories, and serves pages as of any point in time.
-
-Nodes, clones and restores require Linux; the other commands also run on macOS.`,
-		Example: `  # Start a node, then attach a primary from another terminal
-  everpage serve --data /var/lib/everpage
+Nodes, clones and restores require Linux; the other commands also run on macOS. To try Everpage
+without root, let clones run under the node's account: export EVERPAGE_ALLOW_NODE_ACCOUNT=true`,
+		Example: `  # Before the accident: start a node, then attach the primary from another terminal
+  everpage serve --data everpage-data --sql 127.0.0.1:5433
   everpage attach 'postgresql://replicator@db.example/postgres' --wait
 
-  # Start a PostgreSQL server as of ten minutes ago
-  everpage clone create before-accident --time '10 minutes ago'
+  # After it: find the transaction, rehearse its undo, and apply that
+  everpage changes
+  everpage undo 4711
+  everpage undo 4711 --into 'host=db.example dbname=shop' --apply
 
-  # Write a data directory as of a point in time
-  everpage restore /srv/pg-copy --time '2026-03-01 12:00:00+00'`,
+  # Work on a writable copy
+  psql "$(everpage branch create dev)"`,
 		Version:       node.Version(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
@@ -141,6 +144,7 @@ Nodes, clones and restores require Linux; the other commands also run on macOS.`
 	_ = root.RegisterFlagCompletionFunc("source", g.completeSource) // it fails only for an unknown flag
 	addCommands(root, g)
 	g.noteImpliedSource(root)
+	g.acceptBranch(root)
 	explainUsage(root)
 	guardFlags(root)
 	return root

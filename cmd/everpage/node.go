@@ -21,10 +21,7 @@ func (g *globals) withAdmin(ctx context.Context, fn func(ctx context.Context, ad
 		if err != nil {
 			return err
 		}
-		if err := fn(ctx, admin); err != nil {
-			return pageapi.CallError(address, err)
-		}
-		return nil
+		return pageapi.CallError(address, fn(ctx, admin))
 	})
 }
 

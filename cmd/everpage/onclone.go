@@ -30,19 +30,20 @@ func (c *cloneFlags) flags(f *pflag.FlagSet) {
 
 const nodeAccountUsage = "allow a clone to run under the node's operating system account; its superusers can then read and change the node's files"
 
-// pool makes clones of the pages that client reads.
-func (c *cloneFlags) pool(g *globals, client *pageapi.Client) (*clone.Pool, error) {
+// connect returns a client, which the caller closes, and a pool that makes clones of its source.
+func (c *cloneFlags) connect(g *globals) (*pageapi.Client, *clone.Pool, error) {
 	home, err := filepath.Abs(c.home)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	program, err := os.Executable()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	like := c.like
 	like.Servers, like.Access, like.Lease = strings.Split(g.server, ","), g.access, cloneLease
-	return &clone.Pool{Home: clone.Home(home), Supervisor: clone.NewClient(clone.Home(home), program), Pages: client, Like: like}, nil
+	client, err := g.client()
+	return client, &clone.Pool{Home: clone.Home(home), Supervisor: clone.NewClient(clone.Home(home), program), Pages: client, Like: like}, err
 }
 
 // cloneLease is how long the page server keeps a clone's pages while the clone's machine is away.

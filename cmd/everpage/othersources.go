@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 )
@@ -57,7 +58,7 @@ func (g *globals) noteImpliedSource(c *cobra.Command) {
 		others.start = sync.OnceFunc(func() {
 			others.listing.Go(func() {
 				list, _ := cluster.sources(ctx) // a developer may not list them
-				names := usableNames(list)
+				names := sources.UsableNames(list)
 				if i := slices.Index(names, pageapi.DefaultSource); i >= 0 { // no other is implied among several
 					others.names = slices.Delete(names, i, i+1)
 				}
@@ -90,7 +91,7 @@ type sourceSearch func(context.Context, *target.Resolver) (found, command string
 func (g *globals) pointToOtherSources(cmd *cobra.Command, search sourceSearch) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), g.timeout)
 	defer cancel()
-	names, flags := g.others.wait(), inheritedFlags(cmd)
+	names, flags := g.others.wait(), g.inheritedFlags(cmd)
 	notes := make([]string, len(names))
 	var all errgroup.Group
 	all.SetLimit(sourcesAtOnce)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -66,14 +67,14 @@ deleted the row, or changed it and rolled back.
 				return usageError{fmt.Errorf("invalid --format %q: use text, hex or raw", format)}
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, c, pos)
 				if err != nil {
 					return err
 				}
 				page := make([]byte, pg.BlockSize)
 				lsn, err := c.Pages(ctx, pos, rel.RelFork, []pg.BlockNumber{block}, page)
 				if err != nil {
-					return rel.about(err)
+					return rel.Wrap(err)
 				}
 				shown := shownPage{rel, block, lsn, page, abortedAt(ctx, c, pageapi.Position{Branch: pos.Branch, LSN: lsn})}
 				if g.output == "json" && format != "raw" {
@@ -91,7 +92,7 @@ deleted the row, or changed it and rolled back.
 
 // shownPage is a page and what it is.
 type shownPage struct {
-	rel     relation
+	rel     relation.Fork
 	block   pg.BlockNumber
 	at      pg.LSN
 	page    pg.Page
@@ -121,7 +122,7 @@ type pageVersion struct {
 // xidCycle is less WAL than it takes for a transaction ID to be used again: 2^32 records of at least 24 bytes.
 const xidCycle = 24 << 32
 
-// addCommitTimes looks at the end of the branch, since a transaction may commit after the LSN that was asked about.
+// addCommitTimes looks at the end of the lineage, since a transaction may commit after the LSN that was asked about.
 func addCommitTimes(ctx context.Context, c *pageapi.Client, branch uint32, versions []pageVersion) error {
 	var xids []pg.TransactionID
 	for _, v := range versions {
@@ -168,7 +169,7 @@ not committed.
 				return err
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, c, pos)
 				if err != nil {
 					return err
 				}
@@ -178,16 +179,16 @@ not committed.
 					return nil
 				})
 				if err != nil {
-					return rel.about(err)
+					return rel.Wrap(err)
 				}
 				if len(versions) == 0 {
-					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or before %s", rel.title(), block, lsn)
+					return pageapi.Errorf(pageapi.NotFound, "%s block %d has no version at or before %s", rel.Title(), block, lsn)
 				}
 				if err := addCommitTimes(ctx, c, pos.Branch, versions); err != nil {
 					return err
 				}
 				return g.print(cmd.OutOrStdout(), versions, func(w io.Writer) error {
-					fmt.Fprintf(w, "%s block %d\n", rel.title(), block)
+					fmt.Fprintf(w, "%s block %d\n", rel.Title(), block)
 					rows := [][]string{{"LSN", "STORED AS", "BYTES", "RECORD", "XID", "COMMITTED"}}
 					for _, v := range versions {
 						xid := "-"

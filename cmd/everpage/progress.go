@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/cmd/internal/values"
@@ -59,4 +61,33 @@ func (p *progress) done() {
 		fmt.Fprint(p.w, "\r\033[K")
 	}
 	p.shown = false
+}
+
+// showElapsed reports how long a step has taken until stop is called.
+func showElapsed(g *globals, what string) (stop func()) {
+	return showEverySecond(g.quiet, what, time.Duration.String)
+}
+
+// showDiffProgress reports the number of rows until stop is called. It keeps out of rows that stream to a terminal.
+func showDiffProgress(g *globals, found *atomic.Int64) (stop func()) {
+	return showEverySecond(g.quiet || g.output != "table" && isTerminal(os.Stdout), "comparing", func(d time.Duration) string {
+		return fmt.Sprintf("%s, %s so far", d, count(int(found.Load()), "changed row"))
+	})
+}
+
+func showEverySecond(quiet bool, what string, detail func(elapsed time.Duration) string) (stop func()) {
+	p, stopped := newProgress(os.Stderr, quiet), make(chan struct{})
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer p.done()
+		for {
+			select {
+			case <-stopped:
+				return
+			case <-time.After(time.Second):
+				p.show(what, 0, 0, detail(time.Since(p.started).Round(time.Second)))
+			}
+		}
+	})
+	return func() { close(stopped); running.Wait() }
 }

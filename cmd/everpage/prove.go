@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/prove"
 	"everpage/cmd/internal/session"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -53,7 +54,7 @@ func newProve(g *globals) *cobra.Command {
 	p := &proof{globals: g, sample: 1 << 30, duration: 15 * time.Minute}
 	c := &cobra.Command{
 		Use:   "prove [--lsn L | --time T | --xid X | --name N] [--query SQL --database DB]",
-		Short: "Test recovery: start a clone at a random LSN and check it",
+		Short: "Test recovery: start PostgreSQL at a random LSN and run amcheck",
 		Long: `Test that the history can be recovered. The command starts a temporary clone at a random LSN within
 the recoverable range, checks a random sample of its tables and indexes with amcheck, and deletes
 the clone.
@@ -66,7 +67,7 @@ The cluster records the result; "everpage info", "everpage doctor" and the metri
 exit code is 6 if a check fails. It is 1, and nothing is recorded, if part of the sample could not
 be checked, for example because this machine lacks a locale or an extension.
 
-To repeat a run with the same sample, specify its --seed and --lsn.`,
+To repeat a run with the same sample, specify its --seed and --lsn.` + checksHelp,
 		Example: `  everpage prove
   everpage prove --sample 10GB --database shop --query 'select count(*) > 0 from orders'
   everpage prove --time 'yesterday 14:00' -o json`,
@@ -94,15 +95,11 @@ To repeat a run with the same sample, specify its --seed and --lsn.`,
 }
 
 func (p *proof) run(ctx context.Context, w io.Writer) error {
-	client, err := p.client()
+	client, pool, err := p.on.connect(p.globals)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	pool, err := p.on.pool(p.globals, client)
-	if err != nil {
-		return err
-	}
 	began := time.Now()
 	pos, err := p.moment(ctx, client, pool, rand.New(rand.NewPCG(p.seed, 0)))
 	if err != nil {
@@ -143,7 +140,7 @@ func (p *proof) run(ctx context.Context, w io.Writer) error {
 	return errors.Join(err, p.report(ctx, client, began, v))
 }
 
-// moment is the target, or a random one of the branch. It fails where this machine can't start a server, which says nothing about the history.
+// moment is the target, or a random one of the lineage. It fails where this machine can't start a server, which says nothing about the history.
 func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.Pool, random *rand.Rand) (pos pageapi.Position, err error) {
 	wanted, err := p.at.Parse()
 	if err != nil {
@@ -151,13 +148,9 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 	}
 	short, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	admin, address, err := client.Admin(short)
+	info, err := sources.Info(short, client)
 	if err != nil {
 		return pos, err
-	}
-	info, err := admin.Info(short, &pb.InfoRequest{})
-	if err != nil {
-		return pos, pageapi.CallError(address, err)
 	}
 	for _, b := range info.Branches {
 		if b.Number != wanted.Branch && (wanted.Branch != 0 || b.Alias != "main") {
@@ -179,7 +172,7 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 	if len(info.Branches) == 0 {
 		return pos, errors.New(`the cluster has no history yet; run "everpage attach CONNINFO" to attach a primary`)
 	}
-	return pos, fmt.Errorf(`branch %s does not exist; run "everpage info" to see the branches`, cmp.Or(p.at.Branch, "main"))
+	return pos, fmt.Errorf(`lineage %s does not exist; run "everpage info" to see the lineages`, cmp.Or(p.at.Branch, "main"))
 }
 
 // check looks at a server that was started.

@@ -8,11 +8,38 @@ import (
 	"strconv"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
+
+const relHelp = `REL is the name that the relation had at the target LSN, written as in psql: shop.public.orders. The
+shorter forms public.orders and orders work if they are unambiguous; --database selects the
+database. REL can also be a path as printed by pg_relation_filepath() (base/5/16384, global/1262,
+pg_tblspc/16500/PG_15_202209061/5/16384), or tablespace/database/relation by number (1663/5/16384).`
+
+// relFlags are those of commands that take a REL.
+type relFlags struct {
+	fork, database string
+}
+
+func (r *relFlags) flags(f *pflag.FlagSet) {
+	f.StringVar(&r.fork, "fork", "main", "relation `fork`: main, fsm, vm or init")
+	f.StringVar(&r.database, "database", "", "`name` of the database that contains REL")
+}
+
+func (r *relFlags) parse(text string) (relation.Ref, error) {
+	fork, err := pg.ParseFork(r.fork)
+	if err != nil {
+		return relation.Ref{}, usageError{err}
+	}
+	ref, err := relation.Parse(text, r.database)
+	ref.File.Fork = fork
+	return ref, err
+}
 
 func newRel(g *globals) *cobra.Command {
 	c := &cobra.Command{
@@ -44,13 +71,13 @@ func newRelSize(g *globals) *cobra.Command {
 				return err
 			}
 			return g.withTarget(cmd.Context(), at, func(ctx context.Context, c *pageapi.Client, pos pageapi.Position) error {
-				rel, pos, err := which.find(ctx, c, pos)
+				rel, pos, err := which.Find(ctx, c, pos)
 				if err != nil {
 					return err
 				}
 				blocks, lsn, err := c.RelSize(ctx, pos, rel.RelFork)
 				if err != nil {
-					return rel.about(err)
+					return rel.Wrap(err)
 				}
 				v := struct {
 					Rel      string `json:"rel"`
@@ -58,10 +85,10 @@ func newRelSize(g *globals) *cobra.Command {
 					LSN      pg.LSN `json:"lsn"`
 					Blocks   uint32 `json:"blocks"`
 					Bytes    int64  `json:"bytes"`
-				}{rel.String(), rel.name, lsn, blocks, int64(blocks) * pg.BlockSize}
+				}{rel.String(), rel.Name, lsn, blocks, int64(blocks) * pg.BlockSize}
 				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 					return columns(w, []string{"RELATION", "AT", "BLOCKS", "SIZE"},
-						[]string{rel.title(), v.LSN.String(), strconv.Itoa(int(v.Blocks)), values.Size(v.Bytes)})
+						[]string{rel.Title(), v.LSN.String(), strconv.Itoa(int(v.Blocks)), values.Size(v.Bytes)})
 				})
 			})
 		},
@@ -123,7 +150,7 @@ type listedRelation struct {
 
 // nameAll fills in what relations were called at a position.
 func nameAll(ctx context.Context, c *pageapi.Client, at pageapi.Position, list []listedRelation) error {
-	names, _, err := namesAt(ctx, c, at)
+	names, _, err := relation.NamesAt(ctx, c, at)
 	if err != nil {
 		return err
 	}
@@ -131,7 +158,7 @@ func nameAll(ctx context.Context, c *pageapi.Client, at pageapi.Position, list [
 	for i, r := range list {
 		files[i] = r.RelFileLocator
 	}
-	known, err := namesOf(ctx, names, files)
+	known, err := relation.NamesOf(ctx, names, files)
 	for i := range list {
 		r := &list[i]
 		n := known[r.RelFileLocator]

@@ -7,10 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -33,7 +34,7 @@ type nameChange struct {
 	Time jsonTime `json:"time"`
 }
 
-func changeOf(m datadir.Moment, what, other string) *nameChange {
+func changeOf(m pgcatalog.Moment, what, other string) *nameChange {
 	if m.End == 0 {
 		return nil
 	}
@@ -70,21 +71,18 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 		Example: "  everpage rel find orders\n  everpage rel find shop.public.orders -o json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			which, err := (&relFlags{fork: "main", database: database}).parse(args[0])
+			which, err := relation.ParseName(args[0], database)
 			if err != nil {
 				return err
 			}
-			if which.name.Relation == "" {
-				return usageError{fmt.Errorf("%s is a file path; specify a relation name, as in psql", args[0])}
-			}
 			return g.withClient(cmd.Context(), func(_ context.Context, c *pageapi.Client) error {
-				lives, err := findRelations(cmd.Context(), g.targets(c, "rel find"), at.Spec, which.name)
+				lives, err := relation.History(cmd.Context(), g.targets(c, "rel find"), at.Spec, which)
 				if err != nil {
 					return err
 				}
-				defer g.pointToOtherSources(cmd, searchRelation(which.name, "rel find", args[0], database))
+				defer g.pointToOtherSources(cmd, searchRelation(which, "rel find", args[0], database))
 				if len(lives) == 0 {
-					return pageapi.Errorf(pageapi.NotFound, "no relation named %s exists in the retained history", which.name)
+					return pageapi.Errorf(pageapi.NotFound, "no relation named %s exists in the retained history", which)
 				}
 				list := []foundRelation{}
 				for _, l := range lives {
@@ -107,31 +105,16 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 }
 
 // searchRelation searches another source for a relation, which a subcommand was given as an argument and --database.
-func searchRelation(name datadir.RelName, subcommand, argument, database string) sourceSearch {
+func searchRelation(name pgcatalog.RelName, subcommand, argument, database string) sourceSearch {
 	command := "everpage " + subcommand + " " + shellQuote(argument)
 	if database != "" {
 		command += " --database " + shellQuote(database)
 	}
 	return func(ctx context.Context, targets *target.Resolver) (found, _ string, err error) {
-		lives, err := findRelations(ctx, targets, target.Spec{}, name)
+		lives, err := relation.History(ctx, targets, target.Spec{}, name)
 		if len(lives) > 0 {
 			found = fmt.Sprintf("a relation named %s in its history", name)
 		}
 		return found, command, err
 	}
-}
-
-// findRelations lists the relations that had a name at any time up to a target.
-func findRelations(ctx context.Context, targets *target.Resolver, until target.Spec, name datadir.RelName) (lives []datadir.Life, err error) {
-	pos, err := targets.Readable(ctx, until)
-	if err != nil {
-		return nil, err
-	}
-	err = targets.WithHistory(ctx, pos, func() (err error) {
-		ctx, cancel := context.WithTimeout(ctx, targets.Timeout)
-		defer cancel()
-		lives, err = datadir.Find(ctx, targets.Client.Past(pos.Branch), pos.LSN, name)
-		return err
-	})
-	return lives, err
 }

@@ -57,12 +57,7 @@ now.`,
 		Example: `  everpage repair --dry-run
   everpage repair`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
 			admin, address, err := client.Admin(cmd.Context())
 			if err != nil {
 				return err
@@ -90,7 +85,7 @@ now.`,
 				}
 				return printDamaged(w, v.Relations)
 			})
-		},
+		}),
 	}
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only list what would be repaired")
 	return cmd

@@ -18,10 +18,11 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/login"
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -59,7 +60,7 @@ type rescueFlags struct {
 func newRescue(g *globals) *cobra.Command {
 	var r rescueFlags
 	c := &cobra.Command{
-		Use:   "rescue --table [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
+		Use:   "rescue [--table] [[DATABASE.]SCHEMA.]TABLE [--lsn L | --time T | --xid X | --name N]",
 		Short: "Recover tables, schemas or columns into a database or an SQL script",
 		Long: `Copy one table, as of a recovery target, into a database or into a script for psql. Either way the
 copy is loaded in a single transaction. It contains exactly the rows of the table and its
@@ -88,7 +89,7 @@ rescued rows. --schema does the same for a schema. Both need pg_dump of the prim
 --column adds a dropped column to the current table, and fills it by the table's former primary key.
 Rows that have no counterpart are reported.`,
 		Example: `  # Create orders_rescued next to the current table
-  everpage rescue --table orders --time '10 minutes ago' --into 'host=db.example dbname=shop'
+  everpage rescue orders --time '10 minutes ago' --into 'host=db.example dbname=shop'
 
   # Put back the rows that transaction 4711 deleted
   everpage rescue --table orders --xid 4711 --before --into 'host=db.example dbname=shop' \
@@ -102,7 +103,7 @@ Rows that have no counterpart are reported.`,
   # Write a script
   everpage rescue --table shop.sales.orders --xid 4711 --before --file orders.sql
   everpage rescue --database shop --table orders --time 'yesterday 14:00' --inserts --file -`,
-		Args: cobra.NoArgs,
+		Args: argumentsFor("table"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := r.check(); err != nil {
 				return usageError{err}
@@ -145,7 +146,7 @@ func (r *rescueFlags) check() error {
 	}
 	switch {
 	case len(r.tables)+len(r.schemas) == 0:
-		return errors.New("--table is required, or --schema for a whole schema")
+		return errors.New("a table or --table is required, or --schema for a whole schema")
 	case len(r.as) > 0 && r.definition:
 		return errors.New("--as cannot be used with --definition or --schema, which bring objects back under their own names")
 	case len(r.as) > 0 && len(r.as) != len(r.tables):
@@ -173,15 +174,11 @@ func (r *rescueFlags) check() error {
 }
 
 func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Writer) error {
-	client, err := g.client()
+	client, pool, err := r.on.connect(g)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	pool, err := r.on.pool(g, client)
-	if err != nil {
-		return err
-	}
 	pos, err := g.targets(client, "rescue").Readable(ctx, r.at.Spec)
 	if err != nil {
 		return err
@@ -241,17 +238,17 @@ func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, 
 		return nil
 	}
 	for _, schema := range r.schemas {
-		name, err := datadir.ParseRelName(schema) // DATABASE.SCHEMA has the form of SCHEMA.TABLE
+		name, err := pgcatalog.ParseRelName(schema) // DATABASE.SCHEMA has the form of SCHEMA.TABLE
 		if err != nil || name.Database != "" {
 			return nil, usageError{fmt.Errorf("--schema %s is not of the form [DATABASE.]SCHEMA, with names as in psql", schema)}
 		}
 		if err := in(name.Schema, schema); err != nil {
 			return nil, err
 		}
-		b.Schemas = append(b.Schemas, datadir.RelName{Relation: name.Relation}.String())
+		b.Schemas = append(b.Schemas, pgcatalog.RelName{Relation: name.Relation}.String())
 	}
 	for _, table := range r.tables {
-		if name, err := datadir.ParseRelName(table); err == nil && len(r.tables) > 1 {
+		if name, err := pgcatalog.ParseRelName(table); err == nil && len(r.tables) > 1 {
 			if err := in(name.Database, table); err != nil {
 				return nil, err
 			}
@@ -405,21 +402,18 @@ func printRescued(w io.Writer, v rescued, appended bool) {
 // beside it, the one is meant that has such a table. The database stays empty for a name that is not ASCII: its bytes
 // depend on each database's encoding, so only a server can look for it.
 func tableAt(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position, database, table string) (db, name string, err error) {
-	which, err := (&relFlags{fork: "main", database: database}).parse(table)
+	which, err := relation.ParseName(table, database)
 	if err != nil {
 		return "", "", err
 	}
-	if which.name.Relation == "" {
-		return "", "", usageError{fmt.Errorf("--table %s is a file path; specify a table name, as in psql", table)}
-	}
-	if which.name.Database == "" && !strings.ContainsFunc(table, func(c rune) bool { return c >= utf8.RuneSelf }) {
+	if which.Database == "" && !strings.ContainsFunc(table, func(c rune) bool { return c >= utf8.RuneSelf }) {
 		ctx, cancel := context.WithTimeout(ctx, g.timeout)
 		defer cancel()
-		found, _, err := which.lookup(ctx, c, at)
+		found, _, err := relation.Lookup(ctx, c, at, which)
 		if err != nil {
 			return "", "", err
 		}
-		which.name.Database = cmp.Or(found.Database, "postgres") // all databases share some catalogs
+		which.Database = cmp.Or(found.Database, "postgres") // all databases share some catalogs
 	}
-	return which.name.Database, datadir.RelName{Schema: which.name.Schema, Relation: which.name.Relation}.String(), nil
+	return which.Database, pgcatalog.RelName{Schema: which.Schema, Relation: which.Relation}.String(), nil
 }

@@ -43,7 +43,7 @@ a publisher. Each difference is printed, with the command that reverts it.
 
 With --in-place the copy is meant to replace the primary, and keeps all settings. Stop the primary
 and start the copy at its address. The cluster then streams from the copy immediately, without a new
-base backup. Changes that the old primary made after the target remain readable on the old branch
+base backup. Changes that the old primary made after the target remain readable on the old lineage
 (see "everpage info"). Regardless of the retention policy, the target is retained for 7 days, or
 until the cluster streams from the copy.
 
@@ -60,13 +60,8 @@ DIR, or of the directory in which DIR is created.`,
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
   everpage restore /srv/copy --lsn 0/16B3740 --tablespace-mapping /mnt/fast=/mnt/copy`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		RunE: g.connected(func(cmd *cobra.Command, args []string, client *pageapi.Client) error {
 			ctx := cmd.Context()
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
 			r := restore{g: g, client: client, at: &at, dir: args[0], mappings: mappings, allowMissing: allowMissing, scan: scan, inPlace: inPlace, standby: standby, primary: primary, workers: workers}
 			if target, err := at.Parse(); err != nil {
 				return err
@@ -76,7 +71,7 @@ DIR, or of the directory in which DIR is created.`,
 				return usageError{errors.New("--primary requires --standby")}
 			}
 			return r.run(ctx, cmd.OutOrStdout())
-		},
+		}),
 	}
 	at.allFlags(c.Flags())
 	c.Flags().StringArrayVarP(&mappings, "tablespace-mapping", "T", nil, "relocate a tablespace, given as `OLD=NEW` directories (can be repeated)")

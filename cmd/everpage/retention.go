@@ -24,8 +24,8 @@ deletes older history. A new cluster keeps all history.`,
 	}
 	show := &cobra.Command{
 		Use:   "show",
-		Short: "Show the retention policy, the horizon of each branch, and the costs",
-		Long: `Show the retention policy and, for each branch, the oldest readable LSN, the planned horizon, the
+		Short: "Show the retention policy, the horizon of each lineage, and the costs",
+		Long: `Show the retention policy and, for each lineage, the oldest readable LSN, the planned horizon, the
 LSN to which the horizon could advance now, the number of leases, and what keeps more history than
 the policy requires.
 
@@ -88,9 +88,6 @@ func (g *globals) withBackup(ctx context.Context, fn func(ctx context.Context, s
 		if err != nil {
 			return err
 		}
-		if err := fn(ctx, service); err != nil {
-			return pageapi.CallError(address, err)
-		}
-		return nil
+		return pageapi.CallError(address, fn(ctx, service))
 	})
 }

@@ -38,7 +38,7 @@ If the new policy deletes history, points or WAL, the command first prints which
 output are both terminals, it also asks for confirmation, unless --yes is specified. A change takes
 effect immediately. History that was about to be deleted is kept if the new policy covers it.
 
-The policy applies to all branches of the history of the attached primary, or of the one attached
+The policy applies to all lineages of the history of the attached primary, or of the one attached
 last. Older histories are kept in full until "everpage history drop" deletes them.`,
 		Example: `  everpage retention set 7d
   everpage retention set '1 month' --yes

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowhistory"
 	"everpage/cmd/internal/rows/rowout"
@@ -87,26 +88,19 @@ func parseRowKey(args []string) ([]rowhistory.Condition, error) {
 }
 
 func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, conditions []string) error {
-	which, err := (&relFlags{fork: "main", database: h.database}).parse(table)
+	which, err := relation.ParseName(table, h.database)
 	if err != nil {
 		return err
-	}
-	if which.name.Relation == "" {
-		return usageError{fmt.Errorf("%s is a file path; specify a table name, as in psql", table)}
 	}
 	key, err := parseRowKey(conditions)
 	if err != nil {
 		return err
 	}
-	client, err := g.client()
+	client, pool, err := h.on.connect(g)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	pool, err := h.on.pool(g, client)
-	if err != nil {
-		return err
-	}
 	ctx := cmd.Context()
 	var span rowout.Span
 	var history *rowhistory.History
@@ -115,21 +109,21 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 		p := newProgress(os.Stderr, g.quiet)
 		defer p.done()
 		history, err = rowhistory.Read(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
-			Table: pgcatalog.RelName(which.name), Key: key, Branch: span.Branch, From: span.From, To: span.To,
+			Table: which, Key: key, Branch: span.Branch, From: span.From, To: span.To,
 			Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
 		})
 		if errors.Is(err, rowhistory.ErrKey) {
 			return usageError{err}
 		}
-		return relationError(err)
+		return relation.WithCode(err)
 	}
 	show := func(decoder *rowout.Decoder) error {
 		options, err := h.rows.options(cmd, g, decoder, "", span)
 		if err != nil {
 			return err
 		}
-		flags := inheritedFlags(cmd)
-		if h.span.Branch != "" || h.span.To != "" { // either can select another branch than main
+		flags := g.inheritedFlags(cmd)
+		if h.span.Branch != "" || h.span.To != "" && g.branch == "" { // either can select another lineage than main
 			flags = fmt.Sprint(" --branch ", span.Branch, flags)
 		}
 		return history.Print(cmd.OutOrStdout(), span, options, flags)

@@ -27,7 +27,7 @@ func newServe(g *globals) *cobra.Command {
 	localRoles := []string{"postgres=reader"}
 	cmd := &cobra.Command{
 		Use:   "serve --data DIR",
-		Short: "Run a node",
+		Short: "Run a node, which stores the history",
 		Long: `Run a node. The node streams WAL from the primary specified with "everpage attach", stores the
 history in --data, and serves requests on --listen. Only one process at a time can use --data.
 
@@ -94,7 +94,8 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 			}
 			limitMemory(memory)
 			if sql != "" && os.Geteuid() != 0 && !proxy.like.NodeAccount {
-				return usageError{errors.New(`--sql: clones must not run under the node's account; run "everpage sql" under another account, run the node as root, or accept the risk with --allow-node-account`)}
+				return usageError{errors.New(`--sql: clones must not run under the node's account; run "everpage sql" under another account, ` +
+					"run the node as root, or accept the risk with --allow-node-account, or for all commands of this shell with: export EVERPAGE_ALLOW_NODE_ACCOUNT=true")}
 			}
 			if proxy.key != "" && proxy.cert == "" {
 				return usageError{errors.New("--sql-tls-key requires --sql-tls-cert")}

@@ -7,12 +7,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/sources"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -34,8 +32,13 @@ func (g *globals) checkSource(cmd *cobra.Command) error {
 	return command.CheckSourceName(g.source)
 }
 
-// hint makes the commands that a text suggests act on the source of this one.
-func (g *globals) hint(text string) string { return hint.For(g.source, text) }
+// hint makes the commands that a text suggests act on the source or branch of this one.
+func (g *globals) hint(text string) string {
+	if g.branch != "" {
+		return hint.ForBranch(g.branch, text)
+	}
+	return hint.For(g.source, text)
+}
 
 // ofSource completes a prompt or a notice. It is empty unless a source was named or pinned.
 func (g *globals) ofSource() string {
@@ -54,31 +57,7 @@ func (g *globals) clientFor(source string) (*pageapi.Client, error) {
 	return c, err
 }
 
-// reachCluster prepares a client of the default source, which lives on all nodes, for calls about the whole cluster. A
-// certificate that is limited to other sources reaches the cluster through one of those.
-func reachCluster(ctx context.Context, c *pageapi.Client) (pb.AdminServiceClient, string, error) {
-	admin, address, err := c.Admin(ctx)
-	if code := pageapi.CodeOf(err); code == pageapi.NotFound || code == pageapi.Denied {
-		c.UseSource("")
-		return c.Admin(ctx)
-	}
-	return admin, address, err
-}
-
-// sourcesOf lists the names and phases of the sources that the caller may see. c is a client for reachCluster.
-func sourcesOf(ctx context.Context, c *pageapi.Client) ([]*pb.SourceStatus, error) {
-	admin, address, err := reachCluster(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{NamesOnly: true})
-	if status.Code(err) == codes.Unimplemented {
-		return []*pb.SourceStatus{{Name: pageapi.DefaultSource}}, nil
-	}
-	return resp.GetSources(), pageapi.CallError(address, err)
-}
-
-// sources is sourcesOf with a client of its own.
+// sources is sources.List with a client of its own.
 func (g *globals) sources(ctx context.Context) ([]*pb.SourceStatus, error) {
 	c, err := g.clientFor(pageapi.DefaultSource)
 	if err != nil {
@@ -87,17 +66,7 @@ func (g *globals) sources(ctx context.Context) ([]*pb.SourceStatus, error) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, g.timeout)
 	defer cancel()
-	return sourcesOf(ctx, c)
-}
-
-// usableNames are the names of the sources that are not removed.
-func usableNames(list []*pb.SourceStatus) (names []string) {
-	for _, s := range list {
-		if phase := fsm.Phase(s.Phase); phase != fsm.Removed && phase != fsm.Purging {
-			names = append(names, s.Name)
-		}
-	}
-	return names
+	return sources.List(ctx, c)
 }
 
 // pinSource makes an implied source explicit, so that what a command shows and what it then deletes are of the same one.
@@ -107,7 +76,7 @@ func (g *globals) pinSource(ctx context.Context) error {
 		return nil
 	}
 	list, err := g.sources(ctx)
-	switch names := usableNames(list); {
+	switch names := sources.UsableNames(list); {
 	case len(list) > 1 && slices.Contains(names, pageapi.DefaultSource):
 		g.source = pageapi.DefaultSource
 	case len(names) == 1 && names[0] != pageapi.DefaultSource:
@@ -122,5 +91,5 @@ func (g *globals) completeSource(cmd *cobra.Command, _ []string, begun string) (
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 	list, _ := g.sources(cmd.Context())
-	return slices.DeleteFunc(usableNames(list), func(name string) bool { return !strings.HasPrefix(name, begun) }), cobra.ShellCompDirectiveNoFileComp
+	return slices.DeleteFunc(sources.UsableNames(list), func(name string) bool { return !strings.HasPrefix(name, begun) }), cobra.ShellCompDirectiveNoFileComp
 }

@@ -17,15 +17,17 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/endpoint/backend"
 	"everpage/cmd/internal/endpoint/branchserver"
 	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
+	"everpage/pageapi"
 	"everpage/wal/disk"
 )
 
-// sqlFlags say how clients ask the past.
+// sqlFlags configure the SQL endpoint.
 type sqlFlags struct {
 	cloneFlags
 	cert, key  string
@@ -83,7 +85,7 @@ func newSQL(g *globals) *cobra.Command {
 	var address string
 	c := &cobra.Command{
 		Use:   "sql",
-		Short: "Let PostgreSQL clients connect to any point in time",
+		Short: "Run the SQL endpoint: connect to branches and to any point in time",
 		Long: `Run the SQL endpoint, through which ordinary PostgreSQL clients connect to any point in time. Append
 @ and a target to the database name, or set everpage.at:
 
@@ -99,7 +101,7 @@ billing/shop@10min_ago, or sets everpage.source, and logs in with the roles of t
 Otherwise it gets the source named default, or the only one. If that has a database whose name
 contains the slash, the name means that database. Replication connections must use the setting.
 
-The endpoint is also the door to branches. A connection to pr-17/shop starts the server of branch
+The endpoint also serves branches. A connection to pr-17/shop starts the server of branch
 pr-17 on this machine, unless another endpoint runs it. See "everpage branch".
 
 A role with the REPLICATION attribute can take a base backup as of a target:
@@ -148,11 +150,19 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 		}
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	sources, err := newSQLSources(g, s, log)
+	client, pool, err := s.connect(g)
 	if err != nil {
 		return err
 	}
-	defer sources.close()
+	client.UseSource(pageapi.DefaultSource)
+	pool.Pages, pool.MaxServers = nil, s.maxServers // each session brings the client of its source
+	host := &branchserver.Host{Options: s.branches}
+	host.Pool, host.Connect, host.Log = pool, g.clientFor, log
+	cluster := &backend.Cluster{Client: client, Connect: g.clientFor, Pool: pool, Host: host, Only: g.source, HBAFile: s.hba, Timeout: g.timeout, Log: log}
+	if home := string(pool.Home); home != defaultClones() {
+		cluster.CloneFlags = " --clones " + shellQuote(home)
+	}
+	defer cluster.Close()
 	certificate, err := s.certificate()
 	if err != nil {
 		return usageError{err}
@@ -161,23 +171,34 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if err != nil {
 		return err
 	}
-	if err := sources.announce(ctx); err != nil && s.node == nil { // a node must start before its source can be attached
+	if err := cluster.Announce(ctx); err != nil && s.node == nil { // a node must start before its source can be attached
 		return errors.Join(err, listener.Close())
 	}
-	host := &branchserver.Host{Options: s.branches}
-	if host.Address, err = doorAddress(host.Address, listener.Addr()); err != nil {
+	if host.Address, err = advertisedAddress(host.Address, listener.Addr()); err != nil {
 		return errors.Join(err, listener.Close())
 	}
-	host.Pool, host.Connect, host.Log = sources.pool, g.clientFor, log
 	defer host.Close()
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
-		Sources: sources.names, Source: sources.open, Log: log,
-		Branch: func(ctx context.Context, name string) (*sqlproxy.Branch, error) {
-			return sources.branch(ctx, host, name)
-		},
+		Backend: cluster, Log: log,
 		TLS: &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
 	})
+}
+
+// advertisedAddress is where other endpoints reach one that listens at an address.
+func advertisedAddress(advertised string, listening net.Addr) (string, error) {
+	if advertised != "" {
+		if _, _, err := net.SplitHostPort(advertised); err != nil {
+			return "", usageError{fmt.Errorf("--sql-advertise: %w", err)}
+		}
+		return advertised, nil
+	}
+	at := listening.(*net.TCPAddr)
+	if !at.IP.IsUnspecified() {
+		return at.String(), nil
+	}
+	host, err := os.Hostname()
+	return net.JoinHostPort(host, fmt.Sprint(at.Port)), err
 }
 
 // showing chooses the certificate for each client. Unless the flags name one, that of the node comes first: the node renews it.

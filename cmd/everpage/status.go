@@ -32,12 +32,7 @@ For the recoverable range, use "everpage info". To diagnose a problem, use "ever
 		Example: `  everpage status
   everpage status --watch`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := g.client()
-			if err != nil {
-				return err
-			}
-			defer client.Close()
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
 			if !watch {
 				return g.status(cmd.Context(), client, cmd.OutOrStdout())
 			}
@@ -56,7 +51,7 @@ For the recoverable range, use "everpage info". To diagnose a problem, use "ever
 				case <-tick.C:
 				}
 			}
-		},
+		}),
 	}
 	c.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
 	return c

@@ -20,13 +20,13 @@ type targetFlags struct{ target.Spec }
 func (t *targetFlags) readFlags(f *pflag.FlagSet) {
 	f.StringVar(&t.LSN, "lsn", "", "target `LSN`; includes every record that ends at or before it (default: the latest commit)")
 	f.StringVar(&t.Time, "time", "", "target `time`, such as '2026-03-01 12:00:00 CET', 'yesterday 14:00' or '10 minutes ago'; stops just before the first later commit")
-	f.StringVar(&t.Branch, "branch", "main", "branch `number`, or main")
+	f.StringVar(&t.Branch, "branch", "main", branchUsage)
 }
 
 // allFlags are the target flags of restore.
 func (t *targetFlags) allFlags(f *pflag.FlagSet) {
 	t.readFlags(f)
-	f.Lookup("branch").Usage = "branch `number`, or main (default: main, or the only other branch that contains the target)"
+	f.Lookup("branch").Usage = branchUsage + " (default: main, or the only other lineage that contains the target)"
 	f.Lookup("branch").DefValue = ""
 	t.Branch, t.Anywhere = "", true
 	f.StringVar(&t.XID, "xid", "", "target transaction `ID`; stops just after its commit or rollback")
@@ -46,7 +46,7 @@ func (t *targetFlags) setMoment(args []string) error {
 	return nil
 }
 
-// spanFlags choose a part of one branch.
+// spanFlags choose a part of one lineage.
 type spanFlags struct{ target.SpanSpec }
 
 // flags adds --from, --to and --branch. fromDefault describes the default of --from, if it has one.
@@ -57,7 +57,7 @@ func (s *spanFlags) flags(f *pflag.FlagSet, fromDefault string) {
 	}
 	f.StringVar(&s.From, "from", "", usage)
 	f.StringVar(&s.To, "to", "", "`target` at which the span ends (default: now)")
-	f.StringVar(&s.Branch, "branch", "", "branch `number`, or main (default: main, or the only other branch that contains --to)")
+	f.StringVar(&s.Branch, "branch", "", branchUsage+" (default: main, or the only other lineage that contains --to)")
 }
 
 // targets returns the resolver of a command. holder names the command in its leases.
@@ -76,12 +76,4 @@ func (g *globals) withTarget(ctx context.Context, at targetFlags, fn func(contex
 		defer cancel()
 		return fn(ctx, c, pos)
 	})
-}
-
-func parseBranch(s string) (uint32, error) {
-	n, err := target.ParseBranch(s)
-	if err != nil {
-		return 0, usageError{err}
-	}
-	return n, nil
 }

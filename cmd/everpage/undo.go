@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undo"
@@ -62,7 +63,7 @@ func (l targetList) String() string {
 func newUndo(g *globals) *cobra.Command {
 	var u undoFlags
 	c := &cobra.Command{
-		Use:   "undo --xid X [--table T [--where W]] [--file FILE | --into CONNINFO --apply]",
+		Use:   "undo [--xid] XID [--table T [--where W]] [--file FILE | --into CONNINFO --apply]",
 		Short: "Revert a transaction and keep later work",
 		Long: `Revert the rows that a transaction changed, and keep all later work. By default the undo is
 rehearsed on a clone of the latest state, and nothing is changed. --file writes it as a script for
@@ -76,22 +77,22 @@ hold the transaction's values and keeps the others. --skip-conflicts leaves the 
 DDL other than TRUNCATE is not undone; see "everpage rescue". The history cannot show changes to
 unlogged and foreign tables: if the database has any, the undo warns that it may be incomplete.`,
 		Example: `  # Rehearse, then apply
-  everpage undo --xid 4711
-  everpage undo --xid 4711 --into 'host=db.example dbname=shop' --apply
+  everpage undo 4711
+  everpage undo 4711 --into 'host=db.example dbname=shop' --apply
 
   # Write a script that undoes two transactions
   everpage undo --xid 4711 --xid 4712 --file undo.sql
 
   # Undo some rows only, including those that were updated since
   everpage undo --xid 4711 --table orders --where 'customer_id <> 7' --merge`,
-		Args: cobra.NoArgs,
+		Args: argumentsFor("xid"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := u.check(cmd.Flags()); err != nil {
 				return usageError{err}
 			}
 			err := u.run(cmd, g)
 			if _, ok := errors.AsType[undo.Refusal](err); ok {
-				flags := inheritedFlags(cmd)
+				flags := g.inheritedFlags(cmd)
 				if u.branch != "main" {
 					flags += " --branch " + shellQuote(u.branch)
 				}
@@ -107,7 +108,7 @@ unlogged and foreign tables: if the database has any, the undo warns that it may
 	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
 	f.StringVar(&u.database, "database", "", "`name` of the database of --table, if several databases have such a table")
 	f.StringVar(&u.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
-	f.StringVar(&u.branch, "branch", "main", "branch `number`, or main")
+	f.StringVar(&u.branch, "branch", "main", branchUsage)
 	f.BoolVar(&u.Merge, "merge", false, "in rows that were updated since, revert the columns that still hold the transaction's values")
 	f.BoolVar(&u.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
@@ -123,7 +124,7 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 	case f.Changed("where") && strings.TrimSpace(u.Where) == "":
 		return errors.New("--where is empty (is a variable not set?); specify a condition, or omit it")
 	case len(u.xids) == 0:
-		return errors.New(`--xid is required; "everpage changes" lists transactions`)
+		return errors.New(`a transaction ID or --xid is required; "everpage changes" lists transactions`)
 	case u.file != "" && (u.into != "" || u.apply):
 		return errors.New("specify either a script with --file, or a database with --into and --apply")
 	case u.apply && u.into == "":
@@ -149,14 +150,11 @@ func (u *undoFlags) selection() (xids []pg.TransactionID, tables []pgcatalog.Rel
 		xids = append(xids, *wanted.XID)
 	}
 	for _, text := range u.tables {
-		which, err := (&relFlags{fork: "main", database: u.database}).parse(text)
+		which, err := relation.ParseName(text, u.database)
 		if err != nil {
 			return nil, nil, err
 		}
-		if which.name.Relation == "" {
-			return nil, nil, usageError{fmt.Errorf("--table %s is a file path; specify a table name, as in psql", text)}
-		}
-		tables = append(tables, pgcatalog.RelName(which.name))
+		tables = append(tables, which)
 	}
 	return xids, tables, nil
 }
@@ -175,15 +173,11 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	default:
 		u.Limit = -1
 	}
-	client, err := g.client()
+	client, pool, err := u.on.connect(g)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	pool, err := u.on.pool(g, client)
-	if err != nil {
-		return err
-	}
 	targets := g.targets(client, "undo")
 	now, err := targets.Readable(ctx, target.Spec{Branch: u.branch})
 	if err != nil {
@@ -299,7 +293,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	if err := v.Print(w); err != nil {
 		return err
 	}
-	again := repeatUndo(cmd)
+	again := repeatUndo(cmd) + g.selection()
 	switch {
 	case v.Blocked():
 		if m := v.WithMerge; m != nil && m.Merged > 0 {
@@ -320,8 +314,8 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	return nil
 }
 
-// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password, and
-// what the environment sets, except for the source.
+// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password,
+// what the environment sets, and the source or branch.
 func repeatUndo(cmd *cobra.Command) string {
 	line := cmd.CommandPath()
 	for _, first := range []bool{true, false} {
@@ -332,7 +326,7 @@ func repeatUndo(cmd *cobra.Command) string {
 			}
 			_, inherited, ok := fromEnv(f.Name)
 			switch {
-			case ok && inherited == f.Value.String() && f.Name != "source":
+			case ok && inherited == f.Value.String(), f.Name == "source", !f.Changed:
 			case first != (f.Name == "xid"), f.Name == "into", f.Name == "apply", f.Name == "file":
 			case f.Value.Type() == "bool":
 				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")

@@ -37,6 +37,19 @@ func explainUsage(c *cobra.Command) {
 	}
 }
 
+// argumentsFor accepts arguments in place of a repeatable flag. One with "=" is part of an unquoted connection string.
+func argumentsFor(flag string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) (err error) {
+		if cmd.Flags().Changed(flag) || strings.Contains(strings.Join(args, ""), "=") {
+			return cobra.NoArgs(cmd, args)
+		}
+		for _, arg := range args {
+			err = errors.Join(err, cmd.Flags().Set(flag, arg))
+		}
+		return err
+	}
+}
+
 // argumentProblem names the first missing or surplus argument of a call that check has rejected.
 func argumentProblem(cmd *cobra.Command, check cobra.PositionalArgs, args []string) string {
 	for n := len(args) - 1; n >= 0; n-- {
@@ -82,6 +95,9 @@ func flagError(cmd *cobra.Command, err error) error {
 	}
 	if args := cmd.Flags().Args(); cmd.HasSubCommands() && len(args) > 0 { // the flag may be right for the command that was meant
 		return unknownCommand(cmd, args[0])
+	}
+	if cmd.Name() == "restore" && slices.Contains([]string{"table", "schema"}, unknown.GetSpecifiedName()) {
+		return usageError{fmt.Errorf(`%w; restore writes a whole data directory, and "everpage rescue" recovers tables`, err)}
 	}
 	flags := &cobra.Command{} // cobra suggests only names of commands
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/everpage/internal/walrestore"
+	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -77,7 +78,7 @@ standby.signal distinguishes two cases.
 A standby receives what the reachable nodes have, without waiting for the others. Every failure has
 exit code 1, so the standby keeps running and can be promoted. A partial segment is written directly
 to pg_wal, also with exit code 1. A standby receives no WAL of the old timeline past a point where
-main has forked, unless it sets recovery_target_timeline or --branch specifies a branch.
+main has forked, unless it sets recovery_target_timeline or --branch specifies a lineage.
 
 In archive recovery, and outside a server, the exit code is 1 only if the file does not exist yet,
 as confirmed by all nodes or by one that streams from the primary. Until that is known, the command
@@ -87,7 +88,7 @@ of ending recovery too early.`,
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			debug.SetTraceback("crash") // a panic ends it by a signal: its usual exit code would mean that the WAL ends here
-			number, err := parseBranch(branch)
+			number, err := target.ParseBranch(branch)
 			if err != nil {
 				return err
 			}
@@ -116,7 +117,7 @@ of ending recovery too early.`,
 			return r.Run(cmd.Context())
 		},
 	}
-	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
+	c.Flags().StringVar(&branch, "branch", "main", "`number` of a lineage, or main")
 	values.SpanVar(c.Flags(), &wait, "wait", "`duration` for which to retry while nodes do not respond")
 	return c
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -73,7 +74,7 @@ collect them.
   everpage wal stats --from '6 hours ago' --steps 72 -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			number, err := parseBranch(branch)
+			number, err := target.ParseBranch(branch)
 			if err != nil {
 				return err
 			}
@@ -115,7 +116,7 @@ collect them.
 	c.Flags().StringVar(&to, "to", "now", "end `time` of the period")
 	c.Flags().Uint32Var(&steps, "steps", 60, "maximum `number` of steps into which -o json divides the period")
 	c.Flags().Uint32Var(&top, "top", 20, "`number` of relations to list")
-	c.Flags().StringVar(&branch, "branch", "main", "branch `number`, or main")
+	c.Flags().StringVar(&branch, "branch", "main", branchUsage)
 	return c
 }
 
@@ -196,7 +197,7 @@ func (v *statsView) name(ctx context.Context, c *pageapi.Client) error {
 
 // nameAt names relations as of a position, and returns those that have no name there.
 func (v *statsView) nameAt(ctx context.Context, c *pageapi.Client, at pageapi.Position, list []*walOfRelation) (gone []*walOfRelation, err error) {
-	names, _, err := namesAt(ctx, c, at)
+	names, _, err := relation.NamesAt(ctx, c, at)
 	if err != nil {
 		return nil, err
 	}
@@ -204,7 +205,7 @@ func (v *statsView) nameAt(ctx context.Context, c *pageapi.Client, at pageapi.Po
 	for i, r := range list {
 		files[i] = r.file
 	}
-	known, err := namesOf(ctx, names, files)
+	known, err := relation.NamesOf(ctx, names, files)
 	for _, r := range list {
 		n, ok := known[r.file]
 		if !ok {

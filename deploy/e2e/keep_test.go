@@ -235,7 +235,7 @@ func TestKeptPoints_Slow(t *testing.T) {
 	want(t, old.URI, keptDigest, k.want["audit"])
 	n.Must(t, "clone", "rm", "old", "--clones", clones.Dir)
 
-	list, policy := k.points(n), strings.Split(n.Must(t, "retention", "show"), "BRANCH")[0]
+	list, policy := k.points(n), strings.Split(n.Must(t, "retention", "show"), "LINEAGE")[0]
 	n.Kill9()
 	n = k.node("--recover")
 	caughtUp(t, n, k.primary)

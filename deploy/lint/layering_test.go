@@ -84,7 +84,7 @@ var may = map[string][]string{
 	"backup/archive":           {"backup/store", "wal", "wal/pg", "wal/retry"},
 	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/pg", "wal/retry"},
 	"cmd":                      {""},
-	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/bisect": {"redo", "wal", "wal/pg"},
 	"cmd/internal/console":     {},
 	"cmd/internal/doctor":      {"pageapi/pagepb", "wal/pg", "wal/stream"},
@@ -104,6 +104,10 @@ var may = map[string][]string{
 	"cmd/internal/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
 	"cmd/internal/hba":                   {"pageapi/datadir", "wal/disk", "wal/pg"},
 
+	"cmd/internal/endpoint/backend":  {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
+	"cmd/internal/endpoint/rights":   {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/relation":          {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/sources":           {"cluster/fsm", "pageapi", "pageapi/pagepb"},
 	"cmd/internal/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
 	"cmd/internal/values":            {"wal/pg"},
 	"deploy":                         {""},
@@ -147,7 +151,7 @@ func engine(rooms ...string) []string {
 
 // outside says which foreign modules only some packages may import.
 var outside = map[string][]string{
-	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/node/internal/peer", "cmd/node/internal/rpc", "deploy"},
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
 	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "cmd/internal/prove", "cmd/internal/rows/rescue", "cmd/internal/endpoint/sqlproxy", "deploy"},

@@ -1,6 +1,6 @@
 // Package ancestry tells apart servers that have the same system identifier.
 //
-// A timeline number does not: all clones and named branches of a primary take the next one, as does its promoted
+// A timeline number does not: all clones and branches of a primary take the next one, as does its promoted
 // standby. A server's ancestry is therefore the list of forks in its timeline history file, and Everpage writes an
 // identity into the reason of each fork that it makes. A branch of a branch stays on its parent's timeline, so its fork
 // follows the parent's on the same line, after a semicolon.
@@ -50,13 +50,13 @@ func (f Fork) Nested() string { return fmt.Sprintf("; %d %s %s", f.Timeline, f.L
 
 const branched = "branched by everpage"
 
-// IsBranch reports whether the fork is that of a named branch.
+// IsBranch reports whether the fork is that of a branch.
 func (f Fork) IsBranch() bool { return strings.HasPrefix(f.Reason, branched) }
 
 // Anonymous reports whether a node of an earlier release described the fork, which could be that of several branches.
 func (f Fork) Anonymous() bool { return f.Reason == branched }
 
-// BranchReason identifies a named branch. A reset changes its number, and a recovery the cluster's ID; after either,
+// BranchReason identifies a branch. A reset changes its number, and a recovery the cluster's ID; after either,
 // the branch can lack commits that it had.
 func BranchReason(clusterID string, number uint32) string {
 	clusterID, _, _ = strings.Cut(clusterID, "/") // clients see it followed by the source and the branch

@@ -1,4 +1,4 @@
-// Package branchquorum holds the decisions of the commit protocol of named branches, as pure functions. SQL endpoints
+// Package branchquorum holds the decisions of the commit protocol of branches, as pure functions. SQL endpoints
 // and nodes supply the I/O, and the package's tests run the same functions in a simulation.
 //
 // The protocol maintains these invariants:

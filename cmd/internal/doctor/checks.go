@@ -46,6 +46,9 @@ func nodes(r *Report) (list []Fault) {
 	return list
 }
 
+// tooManyConnections is PostgreSQL's error code, which nodes of all releases pass on in the message of a check.
+const tooManyConnections = "SQLSTATE 53300"
+
 // primary tells whether WAL comes in, and what of the primary's settings is wrong.
 func primary(r *Report) (list []Fault) {
 	f := r.Status.GetFollow()
@@ -59,7 +62,7 @@ func primary(r *Report) (list []Fault) {
 	for _, c := range r.Primary {
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
 		occupied := c.Name == "max_wal_senders" || c.Name == "max_replication_slots" ||
-			f.GetState() == "streaming" && strings.Contains(c.Message, stream.ErrTooMany.Error())
+			f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections)
 		if c.Level == "error" && !occupied {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
 			if c.Name == "wal_level" {

@@ -13,7 +13,7 @@ func hasStore(r *Report) bool {
 		slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore() != nil })
 }
 
-// hasBackup reports whether the pages of some branch are completely in the object store.
+// hasBackup reports whether the pages of some lineage are completely in the object store.
 func hasBackup(r *Report) bool {
 	return slices.ContainsFunc(r.Stores, func(s Store) bool {
 		return slices.ContainsFunc(s.Backups.GetBranches(), func(b *pb.BranchBackup) bool { return b.NewestLsn != 0 })

@@ -50,6 +50,12 @@ func For(source, text string) string {
 	return strings.ReplaceAll(text, "everpage-prove.timer", "everpage-prove@"+source+".timer")
 }
 
+// ForBranch is For with --branch. It also replaces the --source by which a node refers to the branch.
+func ForBranch(branch, text string) string {
+	flag := regexp.MustCompile(` --(?:source|branch) (` + regexp.QuoteMeta(branch) + `(?:[^\w-]|$))`)
+	return flag.ReplaceAllString(For(branch, flag.ReplaceAllString(text, " --source $1")), " --branch $1")
+}
+
 // namesSource reports whether the arguments at the start of a text include --source.
 func namesSource(text string) bool {
 	text, _, _ = strings.Cut(text, "everpage ")

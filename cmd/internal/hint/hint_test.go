@@ -30,6 +30,19 @@ func TestFor(t *testing.T) {
 	}
 }
 
+func TestForBranch(t *testing.T) {
+	for text, want := range map[string]string{
+		`run "everpage info"`:                         `run "everpage info --branch m"`,
+		`run "everpage info --source m"`:              `run "everpage info --branch m"`,
+		`everpage rescue t --branch m`:                "",
+		`everpage du --source m-2; use --branch main`: "",
+	} {
+		if got := ForBranch("m", text); got != cmp.Or(want, text) {
+			t.Errorf("%s\n got %s", text, got)
+		}
+	}
+}
+
 func TestLogger(t *testing.T) {
 	var out strings.Builder
 	log := Logger(slog.New(slog.NewTextHandler(&out, nil)), "b").With("node", 1)

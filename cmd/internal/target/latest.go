@@ -59,13 +59,13 @@ func (r *Resolver) dependsOnNewWAL(ctx context.Context, s Spec, p Point, found b
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	main, err := r.Client.Resolve(ctx, pageapi.Target{})
-	if err != nil { // another branch can be readable although main is not
+	if err != nil { // another lineage can be readable although main is not
 		return pageapi.CodeOf(err) == pageapi.Unavailable
 	}
 	if open {
 		return branch == main.Branch
 	}
-	return p.Branch != main.Branch // main reuses the transaction IDs of a branch that it has left
+	return p.Branch != main.Branch // main reuses the transaction IDs of a lineage that it has left
 }
 
 // Staleness says which commits the targets resolved so far may lack, and why. It is empty if they lack none.

@@ -68,7 +68,7 @@ func (r *Resolver) WithHistory(ctx context.Context, to pageapi.Position, read fu
 	}
 }
 
-// heldSpan has a lease on each branch that a span passes through, because each has its own horizon. It has none if the
+// heldSpan has a lease on each lineage that a span passes through, because each has its own horizon. It has none if the
 // cluster cannot grant them: reads must also work without a quorum.
 type heldSpan struct {
 	resolver *Resolver
@@ -80,18 +80,18 @@ type heldSpan struct {
 func (r *Resolver) acquire(ctx context.Context, span rowout.Span) (*heldSpan, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	lineage, err := lineageOf(ctx, r.Client, span.Branch)
+	ancestors, err := ancestryOf(ctx, r.Client, span.Branch)
 	if err != nil {
 		return nil, err
 	}
-	if oldest := pg.LSN(lineage[0].OldestLsn); span.From < oldest {
+	if oldest := pg.LSN(ancestors[0].OldestLsn); span.From < oldest {
 		return nil, notKept(span.From, oldest)
 	}
 	h := &heldSpan{resolver: r, span: span}
 	if r.NoLeases {
 		return h, nil
 	}
-	for _, b := range lineage {
+	for _, b := range ancestors {
 		first := pageapi.Position{Branch: span.Branch, LSN: max(span.From, pg.LSN(b.ForkLsn)+1)}
 		if first.LSN > span.To {
 			continue

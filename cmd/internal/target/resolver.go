@@ -3,6 +3,8 @@
 // A read at one LSN fails if garbage collection has passed it, so a Point needs a lease only to last: a clone, a branch
 // and a kept point have their own, and others call Pin. A list of page versions or commits does not show that some were
 // deleted. A span is therefore only passed to a callback, which runs under a lease that is confirmed afterwards.
+//
+// The Branch of a Spec or a Point is a lineage. A branch is selected by the client, as a source is.
 package target
 
 import (
@@ -41,10 +43,10 @@ type Point struct {
 	Warning string
 	AtEnd   bool // the target is the latest state, or a time after the last commit
 
-	anywhere bool // a transaction or a name was searched on all branches
+	anywhere bool // a transaction or a name was searched on all lineages
 }
 
-// Position returns the branch and the LSN.
+// Position returns the lineage and the LSN.
 func (p Point) Position() pageapi.Position { return pageapi.Position{Branch: p.Branch, LSN: p.LSN} }
 
 // LastCommit returns the time at which the last transaction up to p ended, or zero.
@@ -80,7 +82,7 @@ func (r *Resolver) Position(ctx context.Context, s Spec) (pageapi.Position, erro
 	return p.Position(), err
 }
 
-// Readable is Position, but also waits until the LSN has been received. The result has the branch's number.
+// Readable is Position, but also waits until the LSN has been received. The result has the lineage's number.
 func (r *Resolver) Readable(ctx context.Context, s Spec) (pageapi.Position, error) {
 	at, err := r.Position(ctx, s)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// SpanSpec is a part of one branch as the user wrote it. A branch includes the history that it forked from, so a span
+// SpanSpec is a part of one lineage as the user wrote it. A lineage includes the history that it forked from, so a span
 // can cross a failover.
 type SpanSpec struct {
 	From, To, Branch string
@@ -108,9 +108,9 @@ func (r *Resolver) resolveFrom(ctx context.Context, s SpanSpec, span *rowout.Spa
 
 // checkHistorySince fails for a kept point below the horizon, which can be read although what followed it cannot.
 func checkHistorySince(ctx context.Context, c *pageapi.Client, at pageapi.Position) error {
-	lineage, err := lineageOf(ctx, c, at.Branch)
-	if err == nil && at.LSN < pg.LSN(lineage[0].OldestLsn) {
-		err = notKept(at.LSN, pg.LSN(lineage[0].OldestLsn))
+	ancestors, err := ancestryOf(ctx, c, at.Branch)
+	if err == nil && at.LSN < pg.LSN(ancestors[0].OldestLsn) {
+		err = notKept(at.LSN, pg.LSN(ancestors[0].OldestLsn))
 	}
 	return err
 }
@@ -135,14 +135,14 @@ func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowou
 	return err
 }
 
-// oldestLSN returns the oldest readable LSN of a branch that garbage collection has not announced to delete.
+// oldestLSN returns the oldest readable LSN of a lineage that garbage collection has not announced to delete.
 func oldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, error) {
-	lineage, err := lineageOf(ctx, c, branch)
+	ancestors, err := ancestryOf(ctx, c, branch)
 	if err != nil {
 		return 0, err
 	}
-	oldest := lineage[0].OldestLsn
-	for _, b := range lineage {
+	oldest := ancestors[0].OldestLsn
+	for _, b := range ancestors {
 		if b.PlannedLsn > b.ForkLsn {
 			return pg.LSN(max(oldest, b.PlannedLsn)), nil
 		}
@@ -150,8 +150,8 @@ func oldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, e
 	return pg.LSN(oldest), nil
 }
 
-// lineageOf returns a readable branch, its parent, and so on.
-func lineageOf(ctx context.Context, c *pageapi.Client, branch uint32) (lineage []*pb.BranchInfo, err error) {
+// ancestryOf returns a readable lineage, its parent, and so on.
+func ancestryOf(ctx context.Context, c *pageapi.Client, branch uint32) (ancestors []*pb.BranchInfo, err error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
 		return nil, err
@@ -168,10 +168,10 @@ func lineageOf(ctx context.Context, c *pageapi.Client, branch uint32) (lineage [
 	if byNumber[branch].GetOldestLsn() == 0 {
 		return nil, pageapi.Errorf(pageapi.OutOfWindow, "lineage %d has no readable history yet", branch)
 	}
-	for b := byNumber[branch]; b != nil && len(lineage) < len(branches); b = byNumber[b.Parent] {
-		lineage = append(lineage, b)
+	for b := byNumber[branch]; b != nil && len(ancestors) < len(branches); b = byNumber[b.Parent] {
+		ancestors = append(ancestors, b)
 	}
-	return lineage, nil
+	return ancestors, nil
 }
 
 // commitTimeAt returns the time of the last commit at an LSN, or else of the next one, or else zero.

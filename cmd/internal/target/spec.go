@@ -15,13 +15,13 @@ type Spec struct {
 	Text     *string
 	Branch   string
 	Before   bool
-	Anywhere bool // if Branch is empty, the target may be on any branch
+	Anywhere bool // if Branch is empty, the target may be on any lineage
 }
 
 // Text returns the Spec of a target that is written as one text.
 func Text(text string) Spec { return Spec{Text: &text, Anywhere: true} }
 
-// HasPoint reports whether s specifies more than a branch.
+// HasPoint reports whether s specifies more than a lineage.
 func (s Spec) HasPoint() bool { return s.Text != nil || s.LSN+s.Time+s.XID+s.Name != "" }
 
 // Parse checks s without asking the cluster. It ignores Text, and the result's Time only shows that there is one.
@@ -68,14 +68,14 @@ func (s Spec) Parse() (pageapi.Target, error) {
 	return target, nil
 }
 
-// ParseBranch returns the number of a branch, or 0 for main.
+// ParseBranch returns the number of a lineage, or 0 for main.
 func ParseBranch(s string) (uint32, error) {
 	if s == "" || s == "main" {
 		return 0, nil
 	}
 	n, err := strconv.ParseUint(s, 10, 32)
 	if err != nil || n == 0 {
-		return 0, invalid("invalid branch %q: use main or a branch number", s)
+		return 0, invalid("invalid lineage %q: use main or a number", s)
 	}
 	return uint32(n), nil
 }

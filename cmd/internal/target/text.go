@@ -76,7 +76,7 @@ func (r *Resolver) lookUpText(ctx context.Context, s Spec) (Point, error) {
 	return p, err
 }
 
-// noSuchRestorePoint tells an unknown name from one that is on several branches.
+// noSuchRestorePoint tells an unknown name from one that is on several lineages.
 func noSuchRestorePoint(err error) bool {
 	_, ambiguous := errors.AsType[pageapi.AmbiguousTargetError](err)
 	return pageapi.CodeOf(err) == pageapi.NotFound && !ambiguous

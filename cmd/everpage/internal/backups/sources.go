@@ -15,7 +15,7 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// Outcome is what an operation returned for one source, including its named branches.
+// Outcome is what an operation returned for one source, including its branches.
 type Outcome[T any] struct {
 	Name   string `json:"name"`
 	Error  string `json:"error,omitempty"`

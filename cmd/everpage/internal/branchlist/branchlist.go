@@ -1,4 +1,4 @@
-// Package branchlist has named branches as the commands print them.
+// Package branchlist has branches as the commands print them.
 package branchlist
 
 import (
@@ -13,7 +13,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Branch is the JSON form of a named branch.
+// Branch is the JSON form of a branch.
 type Branch struct {
 	Name       string     `json:"name"`
 	Source     string     `json:"source"`
@@ -21,7 +21,7 @@ type Branch struct {
 	Depth      int        `json:"depth"`  // in a list: how many of its ancestors precede it
 	State      string     `json:"state"`  // asleep, awake, failed or expired
 	Failure    string     `json:"failure,omitempty"`
-	Door       string     `json:"door,omitempty"` // that runs its server
+	Endpoint   string     `json:"door,omitempty"` // that runs its server
 	Owner      string     `json:"owner,omitempty"`
 	Restricted bool       `json:"restricted"`
 	Masked     bool       `json:"masked"`
@@ -36,19 +36,19 @@ type Branch struct {
 	URL        string     `json:"url,omitempty"`
 }
 
-// New describes a branch. It has a URL if door is given.
-func New(b *pb.Branch, door string) Branch {
+// New describes a branch. It has a URL if endpoint is given.
+func New(b *pb.Branch, endpoint string) Branch {
 	v := Branch{
-		Name: b.Name, Source: b.Source, Parent: b.Parent, State: b.State, Failure: b.Failure, Door: b.Door, Owner: b.Owner, Restricted: b.Restricted, Masked: b.Masked,
+		Name: b.Name, Source: b.Source, Parent: b.Parent, State: b.State, Failure: b.Failure, Endpoint: b.Door, Owner: b.Owner, Restricted: b.Restricted, Masked: b.Masked,
 		Database: b.Database, Login: b.Login, Number: b.Number, Fork: pg.LSN(b.ForkLsn), Created: time.UnixMicro(b.CreatedUs).Truncate(time.Second), Bytes: b.Bytes, StoreBytes: b.StoreBytes,
 	}
 	if b.ExpiresUs != 0 {
 		v.Expires = new(time.UnixMicro(b.ExpiresUs).Truncate(time.Second))
 	}
-	if door == "" {
+	if endpoint == "" {
 		return v
 	}
-	u := url.URL{Scheme: "postgresql", User: url.UserPassword(b.Login, b.Password), Host: door}
+	u := url.URL{Scheme: "postgresql", User: url.UserPassword(b.Login, b.Password), Host: endpoint}
 	v.URL = u.String() + "/" + b.Name + "%2F" + escape(b.Database) // several drivers refuse a second slash
 	return v
 }

@@ -139,7 +139,7 @@ func lossBy(ctx context.Context, c *pageapi.Client, req *pb.SetRetentionRequest)
 	return loss, nil
 }
 
-// cutByBytes is the time of the last commit on a branch that a retention by size deletes, or 0 if there is none.
+// cutByBytes is the time of the last commit on a lineage that a retention by size deletes, or 0 if there is none.
 func cutByBytes(ctx context.Context, c *pageapi.Client, b *pb.BranchInfo, end, keep uint64) (pg.Timestamp, error) {
 	if end <= keep || end-keep <= b.OldestLsn {
 		return 0, nil
@@ -154,7 +154,7 @@ func cutByBytes(ctx context.Context, c *pageapi.Client, b *pb.BranchInfo, end, k
 	return r.Around[0].Time, nil
 }
 
-// rootOf is the number of the first branch of a branch's history.
+// rootOf is the number of the first lineage of a lineage's history.
 func rootOf(branches []*pb.BranchInfo, b *pb.BranchInfo) uint32 {
 	for b.Parent != 0 {
 		i := slices.IndexFunc(branches, func(x *pb.BranchInfo) bool { return x.Number == b.Parent })

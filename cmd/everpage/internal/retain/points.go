@@ -36,7 +36,7 @@ func (p Point) String() string {
 
 // PointRows is a table of points, with its heading.
 func PointRows(points []Point) [][]string {
-	rows := [][]string{{"NAME", "BRANCH", "LSN", "LAST COMMIT", "BELOW HORIZON"}}
+	rows := [][]string{{"NAME", "LINEAGE", "LSN", "LAST COMMIT", "BELOW HORIZON"}}
 	for _, p := range points {
 		below := "no"
 		if p.BelowHorizon {

@@ -16,7 +16,7 @@ type Status struct {
 	Costs    *Costs    `json:"costs,omitempty"` // older releases do not measure them
 }
 
-// Horizon tells where the history of a branch begins.
+// Horizon tells where the history of a lineage begins.
 type Horizon struct {
 	Branch  uint32 `json:"branch"`
 	Oldest  pg.LSN `json:"oldest_lsn"`
@@ -36,12 +36,12 @@ func StatusOf(r *pb.RetentionResponse) Status {
 	return s
 }
 
-// BranchRows is a table of the horizons, with its heading. It is empty if there are no branches.
+// BranchRows is a table of the horizons, with its heading. It is empty if there are no lineages.
 func (s Status) BranchRows() [][]string {
 	if len(s.Branches) == 0 {
 		return nil
 	}
-	rows := [][]string{{"BRANCH", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
+	rows := [][]string{{"LINEAGE", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
 	for _, b := range s.Branches {
 		rows = append(rows, []string{fmt.Sprint(b.Branch), b.Oldest.String(), b.Planned.String(), b.Target.String(), fmt.Sprint(b.Leases), b.HeldBy})
 	}

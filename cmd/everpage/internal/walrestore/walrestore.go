@@ -121,7 +121,7 @@ func (r Request) ownPath() string {
 }
 
 func (r Request) conflict() error {
-	return fmt.Errorf("%s differs from the cluster's file of that name and is kept: it belongs to a different history or branch; "+
+	return fmt.Errorf("%s differs from the cluster's file of that name and is kept: it belongs to a different history or lineage; "+
 		"check --server and --branch, or recreate this server", r.ownPath())
 }
 

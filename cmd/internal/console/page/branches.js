@@ -1,4 +1,4 @@
-// Branches: the named branches of all sources, each below its parent.
+// Branches: the branches of all sources, each below its parent.
 import { ask, command, count, h, put, sentence, size, span, table } from './dom.js';
 import { sign } from './overview.js';
 

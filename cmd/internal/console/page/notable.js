@@ -15,7 +15,7 @@ const kindOf = (t) => (t.events.some(loses) ? 'loss' : modified(t) >= manyRows ?
 const gravity = (t) => -Object.keys(kinds).indexOf(kindOf(t));
 const sign = (kind) => h('i', { class: `kind ${kind}`, 'aria-hidden': 'true' });
 
-// notable returns the elements "marks" and "section". search fills them for a branch of "everpage info", and place
+// notable returns the elements "marks" and "section". search fills them for a lineage of "everpage info", and place
 // moves the marks when the ends of the line have moved.
 export function notable({ signal, report }) {
   const marks = h('nav', { class: 'stand', 'aria-label': 'Marks of the transactions that stand out' });
@@ -117,7 +117,7 @@ function summary(found, branch) {
   const total = found.transactions.length + (found.omitted ?? 0);
   const end = (time, lsn) => (time && !time.startsWith('0001') ? h('span', { title: lsn }, moment(time)) : lsn);
   return [
-    h('p', { class: 'quiet' }, `Searched ${branch ? `branch ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. ',
+    h('p', { class: 'quiet' }, `Searched ${branch ? `lineage ${branch} ` : ''}from `, end(found.from_time, found.from_lsn), ' to ', end(found.to_time, found.to_lsn), '. ',
       (total > 0 || !partial(found)) && `${total ? count(total, 'transaction') : 'No transaction'} ran DDL or wrote at least ${manyRows} rows.`,
       found.omitted > 0 && ` ${found.transactions.length} of the latest and largest are listed. To list all:`),
     found.omitted > 0 && command(`everpage changes --from ${found.from_lsn} --to ${found.to_lsn}${branch ? ` --branch ${branch}` : ''} -o csv --protect-formulas`),

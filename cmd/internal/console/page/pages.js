@@ -16,7 +16,7 @@ export default function pages(root, { every, signal, fields, report }) {
   const page = h('div', { class: 'page' }, h('p', { class: 'quiet' }, 'Choose a relation to see each version of a page and what each WAL record changed.'));
   root.append(
     h('h1', {}, 'Page history'),
-    at && h('p', {}, 'Up to ', h('strong', { class: 'lsn' }, at), branch && ` on branch ${branch}`, '. ', h('a', { href: '#pages' }, 'Show up to the latest LSN')),
+    at && h('p', {}, 'Up to ', h('strong', { class: 'lsn' }, at), branch && ` on lineage ${branch}`, '. ', h('a', { href: '#pages' }, 'Show up to the latest LSN')),
     h('div', { class: 'split' }, h('section', { class: 'choice' }, h('label', { for: 'relation' }, 'Relation'), field, found), page),
   );
 

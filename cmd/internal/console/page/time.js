@@ -14,7 +14,7 @@ export default function time(root, { every, report, signal, fields }) {
   const answer = h('div', { 'aria-live': 'polite' });
   const slider = h('input', { type: 'range', 'aria-label': 'Point in time', min: 0, max: ticks, value: ticks });
   const branches = h('div', { class: 'branches' });
-  const branch = h('select', { 'aria-label': 'Branch', onchange: () => { choose(field.value || 'latest'); search(); draw(); } });
+  const branch = h('select', { 'aria-label': 'Lineage', onchange: () => { choose(field.value || 'latest'); search(); draw(); } });
   const which = h('div', {});
   const axis = h('div', { class: 'axis', 'aria-hidden': 'true' });
   const middle = h('span');
@@ -49,7 +49,7 @@ export default function time(root, { every, report, signal, fields }) {
     draw();
     stored(known.find((b) => b.alias === 'main')?.backup?.oldest_lsn);
     put(which, known.map((b) => [b.number, b.alias]), () => known.length > 1 && ['on ', branch]);
-    put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or the branch that has the target'), known.map((b) => h('option', { value: b.number }, `branch ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
+    put(branch, known.map((b) => [b.number, b.alias]), () => [h('option', { value: '' }, 'main, or the lineage that has the target'), known.map((b) => h('option', { value: b.number }, `lineage ${b.number}${b.alias ? `, ${b.alias}` : ''}`))]);
     if (!chosen) choose(fields.get('at') || 'latest');
     if (Date.now() - searched >= 30000 && !standing.busy()) search();
     await showKinds();
@@ -97,8 +97,8 @@ export default function time(root, { every, report, signal, fields }) {
     put(branches, listed.map((b) => [b.number, b.alias, b.oldest_time, b.newest_time, b.holes]), () => listed.map((b) => {
       const start = seconds(b.oldest_time);
       const bar = h('div', { class: b.alias === 'main' ? 'bar main' : 'bar', style: { marginLeft: share(start), width: share(from + Math.max(seconds(b.newest_time) - start, (to - from) / 200)) } });
-      const notes = [b.parent && `forked from branch ${b.parent}`, b.lost_count > 0 && `${count(b.lost_count, 'commit')} only on this branch`, b.holes.length > 0 && `has a gap: ${b.holes[0]}`, b.horizon_lsn !== '0/0' && 'older history was removed'];
-      return h('div', { class: 'branch' }, h('p', {}, h('strong', {}, b.alias === 'main' ? `Branch ${b.number}, main` : `Branch ${b.number}`), h('span', { class: 'quiet' }, ` ${notes.filter(Boolean).join(', ')}`)), bar);
+      const notes = [b.parent && `forked from lineage ${b.parent}`, b.lost_count > 0 && `${count(b.lost_count, 'commit')} only on this lineage`, b.holes.length > 0 && `has a gap: ${b.holes[0]}`, b.horizon_lsn !== '0/0' && 'older history was removed'];
+      return h('div', { class: 'branch' }, h('p', {}, h('strong', {}, b.alias === 'main' ? `Lineage ${b.number}, main` : `Lineage ${b.number}`), h('span', { class: 'quiet' }, ` ${notes.filter(Boolean).join(', ')}`)), bar);
     }));
     const main = known.find((b) => b.alias === 'main');
     const points = known.flatMap((b) => b.restore_points.map((p) => ({ ...p, branch: b.alias === 'main' ? '' : b.number })));
@@ -163,7 +163,7 @@ const resolve = (text, branch) => (text === 'latest' ? ask('lsn', { branch }) : 
 // be called "before".
 const sideOf = (text) => (/^(after[-_ ]+)?((xid|transaction)[-_ ]*)?\d+$/i.test(text) ? 'after' : 'before');
 
-// show lists the commits around a moment, and the lines that lead there. LSNs of another branch than main need its number.
+// show lists the commits around a moment, and the lines that lead there. LSNs of another lineage than main need its number.
 function show(found, before, elsewhere, side, choose, look) {
   const at = `--lsn ${found.lsn}${elsewhere ? ` --branch ${found.branch}` : ''}`;
   const rows = found.around.map((e, i) => h('tr', { class: i < before ? '' : 'after' },
@@ -174,7 +174,7 @@ function show(found, before, elsewhere, side, choose, look) {
     ['before', 'after'].map((to) => h('td', {}, h('button', { type: 'button', 'aria-label': `Go to just ${to} transaction ${e.xid}`, onclick: () => choose(`${to} transaction ${e.xid}`) }, `Just ${to}`)))));
   return [
     h('section', {}, h('h2', {}, 'Commits around the target'),
-      h('p', {}, 'The target is ', h('strong', { class: 'lsn' }, found.lsn), elsewhere ? ` on branch ${found.branch}` : '', found.note ? `. ${sentence(found.note)}` : '. Transactions listed as “after” are not included.'),
+      h('p', {}, 'The target is ', h('strong', { class: 'lsn' }, found.lsn), elsewhere ? ` on lineage ${found.branch}` : '', found.note ? `. ${sentence(found.note)}` : '. Transactions listed as “after” are not included.'),
       found.warning && h('p', { class: 'problem', role: 'alert' }, sentence(found.warning)),
       rows.length ? h('div', { class: 'scroll' }, h('table', {}, h('thead', {}, h('tr', {}, ['', 'Time', 'Event', 'LSN', '', ''].map((t) => h('th', { scope: 'col' }, t)))), h('tbody', {}, rows))) : h('p', { class: 'quiet' }, 'There are no commits near the target.')),
     h('section', {}, h('h2', {}, 'Use this target'),

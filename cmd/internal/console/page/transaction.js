@@ -14,7 +14,7 @@ export default async function transaction(root, { signal, report, fields }) {
   const branch = fields.get('branch') ?? '';
   root.append(h('p', { class: 'back' }, h('a', { href: '#time' }, '← Time line')));
   if (!/^\d+$/.test(xid) || !/^\d*$/.test(branch)) { // both become part of commands and file names
-    root.append(problem('The address must give the transaction and the branch as numbers.'));
+    root.append(problem('The address must give the transaction and the lineage as numbers.'));
     return;
   }
   const target = `--xid ${xid}${branch && ` --branch ${branch}`}`;
@@ -34,7 +34,7 @@ export default async function transaction(root, { signal, report, fields }) {
   }
   const end = before.around.find((e) => e.start_lsn === before.lsn);
   when.replaceChildren(h('p', { class: 'quiet' }, end && [end.kind.startsWith('commit') ? 'Committed at ' : 'Rolled back at ', h('time', {}, exact(end.time)), ' · '],
-    h('span', { class: 'lsn' }, before.lsn), branch && ` · branch ${branch}`));
+    h('span', { class: 'lsn' }, before.lsn), branch && ` · lineage ${branch}`));
 
   const summary = h('div', { class: 'summary', 'aria-live': 'polite' });
   const rows = h('div', { class: 'rows' });

@@ -23,8 +23,8 @@ import (
 	"everpage/wal/retry"
 )
 
-// Each acceptor gets its WAL from a replication connection of its own, so a slow one delays no other and the door buffers
-// nothing. On all of them the door confirms only what a quorum has.
+// Each acceptor gets its WAL from a replication connection of its own, so a slow one delays no other and the endpoint buffers
+// nothing. On all of them the endpoint confirms only what a quorum has.
 
 const (
 	heartbeatEvery = time.Second
@@ -111,7 +111,7 @@ func (t *stream) send(m *pb.AppendWALRequest) {
 	_ = t.node.Send(m)
 }
 
-// announce tells the acceptor what is committed, and that the door is alive.
+// announce tells the acceptor what is committed, and that the endpoint is alive.
 func (t *stream) announce(ctx context.Context) error {
 	heartbeat := retry.NewTicker(heartbeatEvery)
 	defer heartbeat.Stop()

@@ -1,4 +1,4 @@
-// Package branchserver runs the servers of named branches for an SQL endpoint, their door. It wakes a branch on a writer
+// Package branchserver runs the servers of branches for an SQL endpoint. It wakes a branch on a writer
 // of package clone, sends its WAL to the acceptors, and acknowledges to the server what a quorum has synced.
 package branchserver
 
@@ -18,7 +18,7 @@ import (
 
 // Options configure a Host.
 type Options struct {
-	Address string // at which other doors reach this one
+	Address string // at which other endpoints reach this one
 	Pool    *clone.Pool
 	Connect func(branch string) (*pageapi.Client, error)
 	Idle    time.Duration // without sessions, after which a branch falls asleep
@@ -26,7 +26,7 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// Host runs the branches that are awake at one door.
+// Host runs the branches that are awake at one endpoint.
 type Host struct {
 	Options
 
@@ -39,23 +39,23 @@ type Host struct {
 
 // Session is a place on a branch's server, or says where that is.
 type Session struct {
-	Branch *pb.Branch // as of now
-	Epoch  uint64
-	Door   string // that runs the server; empty: this one, and the methods can be used
-	server *server
+	Branch   *pb.Branch // as of now
+	Epoch    uint64
+	Endpoint string // that runs the server; empty: this one, and the methods can be used
+	server   *server
 }
 
-// ErrFull says that no more branches can be awake at this door.
+// ErrFull says that no more branches can be awake at this endpoint.
 var ErrFull = errors.New("too many branches are awake")
 
 // wakeWait bounds how long the cluster may take to name a branch's server. That may include ending an epoch.
 const wakeWait = 20 * time.Second
 
-// Wake returns a session on the server of a branch, which it starts unless another door runs it. gone is an epoch whose
-// door does not respond; it may be 0.
+// Wake returns a session on the server of a branch, which it starts unless another endpoint runs it. gone is an epoch whose
+// endpoint does not respond; it may be 0.
 func (h *Host) Wake(ctx context.Context, name string, gone uint64) (*Session, error) {
 	s, err := h.find(ctx, name, gone)
-	if err != nil || s.Door != "" {
+	if err != nil || s.Endpoint != "" {
 		return s, err
 	}
 	select {
@@ -108,13 +108,13 @@ func (h *Host) find(ctx context.Context, name string, gone uint64) (*Session, er
 		case started != nil:
 			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, server: started}, nil
 		case resp.Branch.Door != h.Address:
-			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, Door: resp.Branch.Door}, nil
+			return &Session{Branch: resp.Branch, Epoch: resp.Epoch, Endpoint: resp.Branch.Door}, nil
 		}
 		gone = resp.Epoch // of an earlier process or server at this address
 	}
 }
 
-// elsewhere finds a branch that is awake at another door, without waking it; nil if it finds none.
+// elsewhere finds a branch that is awake at another endpoint, without waking it; nil if it finds none.
 func (h *Host) elsewhere(ctx context.Context, name string) *Session {
 	client, err := h.Connect(name)
 	if err != nil {
@@ -125,7 +125,7 @@ func (h *Host) elsewhere(ctx context.Context, name string) *Session {
 	if err != nil || b.Door == "" || b.Door == h.Address {
 		return nil
 	}
-	return &Session{Branch: b, Door: b.Door}
+	return &Session{Branch: b, Endpoint: b.Door}
 }
 
 // ask asks the cluster for the branch's epoch, and starts a server if it is a new one.
@@ -197,7 +197,7 @@ func (h *Host) lock(ctx context.Context, name string) (unlock func(), err error)
 	}
 }
 
-// use counts a session on this door's server of a branch. If there is none, it reserves a place for one and returns nil.
+// use counts a session on this endpoint's server of a branch. If there is none, it reserves a place for one and returns nil.
 func (h *Host) use(ctx context.Context, name string) (*server, error) {
 	for {
 		h.mu.Lock()

@@ -33,7 +33,7 @@ const (
 	// quorumWait is how long a server goes on without a quorum of acceptors. Its commits wait meanwhile.
 	quorumWait = 20 * time.Second
 	checkEvery = 250 * time.Millisecond
-	// sleepWait bounds each step of going to sleep. The cluster ends an epoch by itself whose door is gone.
+	// sleepWait bounds each step of going to sleep. The cluster ends an epoch by itself whose endpoint is gone.
 	sleepWait = 10 * time.Second
 )
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -88,7 +89,7 @@ func Read(ctx context.Context, src datadir.Catalogs, at pg.LSN, database pg.Oid)
 type reader struct {
 	*State
 	ctx      context.Context
-	catalogs *datadir.CatalogReader
+	catalogs *pgcatalog.Reader
 	known    map[storedAccess]*access
 }
 
@@ -99,7 +100,7 @@ type storedAccess struct {
 }
 
 func (r *reader) run(src datadir.Catalogs, at pg.LSN, database pg.Oid, steps ...func() error) (err error) {
-	if r.catalogs, err = datadir.OpenCatalogs(r.ctx, src, at, database); err != nil {
+	if r.catalogs, err = pgcatalog.OpenReader(r.ctx, datadir.CatalogSource(src), at, database); err != nil {
 		return err
 	}
 	r.Major = r.catalogs.Major()

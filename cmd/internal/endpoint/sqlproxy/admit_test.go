@@ -30,10 +30,10 @@ func TestReadingsOfRules(t *testing.T) {
 	done := make(chan error, 1)
 	defer func() { cancel(); <-done }()
 	go func() {
-		done <- Serve(ctx, l, only(Source{
-			Now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			Rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
-			HBA:    func(context.Context, Moment) (*hba.Rules, error) { readings.Add(1); return hba.FromFile(file) },
+		done <- Serve(ctx, l, only(fakeSource{
+			now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+			rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
+			hba:    func(context.Context, Moment) (*hba.Rules, error) { readings.Add(1); return hba.FromFile(file) },
 		}))
 	}()
 	expect := func(method, password, code string) {
@@ -67,9 +67,9 @@ func TestReadingsOfRules(t *testing.T) {
 // The privileges at the latest LSN are read once, even if that is also a session's target.
 func TestLatestLSNAsTarget(t *testing.T) {
 	now, readings := Moment{Branch: 1, LSN: at}, 0
-	p := &source{Source: Source{
-		Now: func(context.Context) (Moment, error) { return now, nil },
-		Rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) {
+	p := &source{Source: fakeSource{
+		now: func(context.Context) (Moment, error) { return now, nil },
+		rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) {
 			readings++
 			return oneRole("secret"), nil
 		},

@@ -80,13 +80,13 @@ func serve(t *testing.T, major pg.Major) string {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		done <- Serve(ctx, l, only(Source{
-			Now:     func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			Rights:  func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
-			HBA:     noRules,
-			Resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			Kept:    func(Moment) bool { return false },
-			Backup: func(ctx context.Context, _ Moment) (*Backup, error) {
+		done <- Serve(ctx, l, only(fakeSource{
+			now:     func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+			rights:  func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
+			hba:     noRules,
+			resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+			kept:    func(Moment) bool { return false },
+			backup: func(ctx context.Context, _ Moment) (*Backup, error) {
 				tree, err := datadir.Plan(ctx, history{major}, datadir.Options{At: at, Timeline: 9, Reason: "a test", Now: time.Now(),
 					TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }})
 				if err != nil {

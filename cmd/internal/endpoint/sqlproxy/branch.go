@@ -18,7 +18,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Branch is a named branch, as a session finds it before its login.
+// Branch is a branch, as a session finds it before its login.
 type Branch struct {
 	Name, Login, Password, Database string
 	Restricted                      bool   // only Login may connect, and only to Database
@@ -28,7 +28,7 @@ type Branch struct {
 	Opened                          pg.LSN     // its history starts here; 0: it has none yet
 	Rules                           *hba.Rules // nil rules admit everybody
 
-	// Wake finds or starts its server. gone is an epoch whose door does not respond, or 0.
+	// Wake finds or starts its server. gone is an epoch whose endpoint does not respond, or 0.
 	Wake func(ctx context.Context, gone uint64) (*BranchServer, error)
 }
 
@@ -36,7 +36,7 @@ type Branch struct {
 type BranchServer struct {
 	Epoch    uint64
 	Password string // of the branch that has the name now
-	Door     string // the endpoint that runs the server. Empty: this one does, and the fields below are set
+	Endpoint string // the endpoint that runs the server. Empty: this one does, and the fields below are set
 
 	Socket    string
 	Life      context.Context // ends when the server does
@@ -60,7 +60,7 @@ func (p *Proxy) findBranch(ctx context.Context, sources []string, w *wanted) (*B
 		name = prefix
 	}
 	implied := Implied(sources)
-	if p.Branch == nil || name == "" || name == implied || slices.Contains(sources, name) {
+	if name == "" || name == implied || slices.Contains(sources, name) {
 		return nil, nil
 	}
 	if w.source == "" && implied != "" {
@@ -155,13 +155,13 @@ func (p *Proxy) serveBranch(ctx context.Context, s *session, want wanted, b *Bra
 	return relayBranch(s, l, server)
 }
 
-// forwardedSetting marks the session of another door, which must not be forwarded again.
+// forwardedSetting marks the session of another endpoint, which must not be forwarded again.
 const forwardedSetting = "everpage.forwarded"
 
 // maxTakeovers bounds how often one session finds a branch's server gone.
 const maxTakeovers = 4
 
-// connect begins a session on the branch's server, here or behind another door.
+// connect begins a session on the branch's server, here or behind another endpoint.
 func (b *Branch) connect(ctx context.Context, s *session, want wanted) (l *link, greeting reply, server *BranchServer, err error) {
 	parameters := want.forwarded(s.parameters)
 	_, forwarded := parameters[forwardedSetting]
@@ -172,18 +172,18 @@ func (b *Branch) connect(ctx context.Context, s *session, want wanted) (l *link,
 		if server, err = b.Wake(ctx, gone); err != nil {
 			return nil, greeting, nil, err
 		}
-		if server.Door != "" {
+		if server.Endpoint != "" {
 			server.Life, server.AwaitSafe, server.Lost, server.Release = ctx, func() error { return nil }, func() {}, func() {}
 		}
 		switch {
 		case server.Password != b.Password:
 			err = &refusal{code: codePassword, message: fmt.Sprintf("branch %q was replaced by another one of that name", b.Name)}
-		case server.Door == "":
+		case server.Endpoint == "":
 			l, greeting, err = dial(ctx, server.Socket, parameters)
 		case forwarded:
-			err = &refusal{code: codeElsewhere, message: fmt.Sprintf("branch %q is served at %s", b.Name, server.Door)}
+			err = &refusal{code: codeElsewhere, message: fmt.Sprintf("branch %q is served at %s", b.Name, server.Endpoint)}
 		default:
-			l, greeting, err = dialDoor(ctx, server.Door, b, parameters)
+			l, greeting, err = dialEndpoint(ctx, server.Endpoint, b, parameters)
 		}
 		if err == nil {
 			return l, greeting, server, nil

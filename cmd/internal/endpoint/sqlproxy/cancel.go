@@ -43,8 +43,8 @@ func (c *cancels) forward(ctx context.Context, body []byte) error {
 }
 
 func (l *link) dialAgain(ctx context.Context) (net.Conn, error) {
-	if l.door != "" {
-		return (&net.Dialer{Timeout: doorWait}).DialContext(ctx, "tcp", l.door)
+	if l.endpoint != "" {
+		return (&net.Dialer{Timeout: endpointWait}).DialContext(ctx, "tcp", l.endpoint)
 	}
 	return socket.Dial(ctx, l.socket)
 }

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// doorServerName is the TLS server name with which one door calls another. It selects the SelfSigned certificate: doors
+// endpointServerName is the TLS server name with which one endpoint calls another. It selects the SelfSigned certificate: endpoints
 // rely on channel binding, which RFC 5929 does not define for every certificate that an operator can choose.
-const doorServerName = "door.everpage.invalid"
+const endpointServerName = "door.everpage.invalid" // earlier releases expect this name
 
 // SelfSigned returns a certificate that lasts as long as the process.
 var SelfSigned = sync.OnceValues(func() (tls.Certificate, error) {

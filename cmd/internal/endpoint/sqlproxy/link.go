@@ -16,11 +16,11 @@ import (
 
 // link is a session on the server of a moment.
 type link struct {
-	socket string
-	door   string // instead of socket: the address of the endpoint that runs the server
-	conn   net.Conn
-	from   *bufio.Reader
-	key    pgproto3.BackendKeyData
+	socket   string
+	endpoint string // instead of socket: the address of the endpoint that runs the server
+	conn     net.Conn
+	from     *bufio.Reader
+	key      pgproto3.BackendKeyData
 }
 
 // errNoServer says that nobody answers at a server's socket. The client has heard nothing yet.

@@ -23,7 +23,7 @@ import (
 
 // Moment is a target that was found in history.
 type Moment struct {
-	Branch uint32
+	Branch uint32 // the number of its lineage
 	LSN    pg.LSN
 	Last   time.Time // of the last commit before it; zero if that is not known
 	Note   string    // how the target was understood
@@ -39,40 +39,45 @@ type TargetError struct {
 func (e *TargetError) Error() string { return e.Err.Error() }
 func (e *TargetError) Unwrap() error { return e.Err }
 
-// Config is what the proxy is made of.
+// Config configures Serve.
 type Config struct {
-	// Sources lists the names of the sources that clients may use. It is called for each login.
-	Sources func(ctx context.Context) ([]string, error)
-	// Source connects to one of them. It is called until it has succeeded once, and must not wait.
-	Source func(name string) (Source, error)
-	// Branch finds a named branch; nil if there is none. It is called for each login that may mean one, and may itself be nil.
-	Branch func(ctx context.Context, name string) (*Branch, error)
+	Backend
 	// TLS must choose the certificate by GetCertificate, or channel binding is not offered.
 	TLS *tls.Config
 	Log *slog.Logger
 }
 
-// Source is the history of one primary.
-type Source struct {
+// Backend provides the sources and branches of a cluster.
+type Backend interface {
+	// Sources lists the names of the sources that clients may use. It is called for each login.
+	Sources(ctx context.Context) ([]string, error)
+	// Source connects to a source or a branch. It is called until it has succeeded once, and must not wait.
+	Source(name string) (Source, error)
+	// Branch finds a branch, and returns nil if there is none. It is called for each login that may name one.
+	Branch(ctx context.Context, name string) (*Branch, error)
+}
+
+// Source is the history of one primary or branch.
+type Source interface {
 	// Now is the newest moment. Its roles and privileges bound those of every other moment. The error wraps ErrNoData
 	// if there is none yet.
-	Now func(ctx context.Context) (Moment, error)
+	Now(ctx context.Context) (Moment, error)
 	// Rights reads the roles as of a moment and, unless database is zero, the privileges in that database.
-	Rights func(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error)
+	Rights(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error)
 	// HBA returns the rules of pg_hba.conf as of a moment; for the zero one, those of today. Nil rules admit everybody.
-	HBA func(ctx context.Context, m Moment) (*hba.Rules, error)
+	HBA(ctx context.Context, m Moment) (*hba.Rules, error)
 	// Resolve finds a moment by its text. zone is the client's time zone; empty: it didn't say.
-	Resolve func(ctx context.Context, target, zone string) (Moment, error)
+	Resolve(ctx context.Context, target, zone string) (Moment, error)
 	// Open returns a server as of a moment, which trusts whoever reaches its socket.
-	Open func(ctx context.Context, d Demand) (*Server, error)
+	Open(ctx context.Context, d Demand) (*Server, error)
 	// Kept tells whether there still is a server as of a moment.
-	Kept func(m Moment) bool
+	Kept(m Moment) bool
 	// Backup describes the data directory as of a moment; the zero one: that of a new standby.
-	Backup func(ctx context.Context, m Moment) (*Backup, error)
+	Backup(ctx context.Context, m Moment) (*Backup, error)
 	// WAL is that of the primary, as it goes on.
-	WAL WAL
-	// Close is called for a named branch that has not been used for a while.
-	Close func()
+	WAL
+	// Close is called for a branch that has not been used for a while.
+	Close()
 }
 
 // Demand describes the server that a session needs.

@@ -69,14 +69,45 @@ func oneRole(password string) *rights.State {
 }
 
 // only serves one source.
-func only(s Source) Config { return several(map[string]Source{defaultSource: s}) }
+func only(s fakeSource) Config { return several(map[string]fakeSource{defaultSource: s}) }
 
-func several(sources map[string]Source) Config {
-	return Config{
-		Sources: func(context.Context) ([]string, error) { return slices.Sorted(maps.Keys(sources)), nil },
-		Source:  func(name string) (Source, error) { return sources[name], nil },
-		Log:     slog.New(slog.DiscardHandler),
-	}
+func several(sources map[string]fakeSource) Config {
+	return Config{Backend: fakeBackend(sources), Log: slog.New(slog.DiscardHandler)}
+}
+
+// fakeBackend has sources, but no branches.
+type fakeBackend map[string]fakeSource
+
+func (b fakeBackend) Sources(context.Context) ([]string, error) {
+	return slices.Sorted(maps.Keys(b)), nil
+}
+func (b fakeBackend) Source(name string) (Source, error)            { return b[name], nil }
+func (fakeBackend) Branch(context.Context, string) (*Branch, error) { return nil, nil }
+
+// fakeSource implements the methods for which a test sets a function.
+type fakeSource struct {
+	Source
+	now     func(context.Context) (Moment, error)
+	rights  func(context.Context, Moment, pg.Oid) (*rights.State, error)
+	hba     func(context.Context, Moment) (*hba.Rules, error)
+	resolve func(context.Context, string, string) (Moment, error)
+	open    func(context.Context, Demand) (*Server, error)
+	kept    func(Moment) bool
+	backup  func(context.Context, Moment) (*Backup, error)
+}
+
+func (s fakeSource) Now(ctx context.Context) (Moment, error)               { return s.now(ctx) }
+func (s fakeSource) HBA(ctx context.Context, m Moment) (*hba.Rules, error) { return s.hba(ctx, m) }
+func (s fakeSource) Open(ctx context.Context, d Demand) (*Server, error)   { return s.open(ctx, d) }
+func (s fakeSource) Kept(m Moment) bool                                    { return s.kept(m) }
+func (s fakeSource) Backup(ctx context.Context, m Moment) (*Backup, error) { return s.backup(ctx, m) }
+
+func (s fakeSource) Rights(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error) {
+	return s.rights(ctx, m, database)
+}
+
+func (s fakeSource) Resolve(ctx context.Context, target, zone string) (Moment, error) {
+	return s.resolve(ctx, target, zone)
 }
 
 func noRules(context.Context, Moment) (*hba.Rules, error) { return nil, nil }
@@ -102,19 +133,19 @@ func TestServerOfASession(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		done <- Serve(ctx, l, only(Source{
-			Now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
-			Rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
+		done <- Serve(ctx, l, only(fakeSource{
+			now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
+			rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
 				if m.LSN == at {
 					past++
 					return oneRole("secret"), nil
 				}
 				return oneRole(password.Load().(string)), nil
 			},
-			HBA:     noRules,
-			Resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			Kept:    func(Moment) bool { return false },
-			Open: func(context.Context, Demand) (*Server, error) {
+			hba:     noRules,
+			resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+			kept:    func(Moment) bool { return false },
+			open: func(context.Context, Demand) (*Server, error) {
 				name := next[0]
 				turn := func(why string) func() {
 					return func() { said, next = append(said, name+" "+why), next[1:] }

@@ -104,7 +104,7 @@ func (b *backups) take(m Moment, plan func() (*Backup, error)) (backup *Backup, 
 
 // replicate serves a client that takes a base backup or streams WAL: as of a moment, or, if it names none, of the primary as it goes on.
 func (src *source) replicate(ctx context.Context, s *session, m Moment) (err error) {
-	r := &replication{session: s, to: s.to, slots: map[string]bool{}, wal: src.WAL}
+	r := &replication{session: s, to: s.to, slots: map[string]bool{}, wal: src.Source}
 	r.take = func(ctx context.Context) (*Backup, func(), error) {
 		b, err := src.Backup(ctx, m)
 		if err != nil {

@@ -29,7 +29,7 @@ type source struct {
 	backups   backups
 	exporters exporters
 
-	// For a named branch, under sources.mu.
+	// For a branch, under sources.mu.
 	borrowers int
 	closing   *time.Timer
 }
@@ -46,10 +46,10 @@ func (p *Proxy) source(name string) (*source, error) {
 	return p.sourceLocked(name)
 }
 
-// branchLinger is how long the past of a named branch stays open without a session. It outlasts the fixed moments.
+// branchLinger is how long the past of a branch stays open without a session. It outlasts the fixed moments.
 const branchLinger = 10 * time.Minute
 
-// borrow is source for a named branch. Those come and go, so it is closed some time after the last call of done.
+// borrow is source for a branch. Those come and go, so it is closed some time after the last call of done.
 func (p *Proxy) borrow(name string) (src *source, done func(), err error) {
 	p.sources.mu.Lock()
 	defer p.sources.mu.Unlock()

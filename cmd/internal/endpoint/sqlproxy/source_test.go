@@ -19,10 +19,10 @@ import (
 
 // twin is a source whose LSNs and OIDs are those of all others. Its name is the password of r. Beside d it has the
 // databases now, and at the target those of then. It refuses to open a server, and tells which one was demanded.
-func twin(name string, now, then []string) Source {
-	return Source{
-		Now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + 1}, nil },
-		Rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
+func twin(name string, now, then []string) fakeSource {
+	return fakeSource{
+		now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + 1}, nil },
+		rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
 			state, databases := oneRole(name), now
 			if m.LSN == at {
 				databases = then
@@ -32,17 +32,17 @@ func twin(name string, now, then []string) Source {
 			}
 			return state, nil
 		},
-		HBA:     noRules,
-		Resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-		Kept:    func(Moment) bool { return false },
-		Open: func(_ context.Context, d Demand) (*Server, error) {
+		hba:     noRules,
+		resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+		kept:    func(Moment) bool { return false },
+		open: func(_ context.Context, d Demand) (*Server, error) {
 			return nil, fmt.Errorf("opened %s in %s", d.Database, name)
 		},
 	}
 }
 
 // serveSources returns a function that logs in as r.
-func serveSources(t *testing.T, sources map[string]Source) func(password, conninfo string) error {
+func serveSources(t *testing.T, sources map[string]fakeSource) func(password, conninfo string) error {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -63,15 +63,15 @@ func TestChoiceOfSource(t *testing.T) {
 	long := strings.Repeat("x", 63)
 	slashed := []string{"billing/kept", "no/source"}
 	billing := twin("billing", []string{"kept", "dropped", "a/b", long, "r"}, []string{"kept", "dropped", "a/b", long, "r"})
-	broken := func(err error) Source {
-		return Source{Now: func(context.Context) (Moment, error) { return Moment{}, err }}
+	broken := func(err error) fakeSource {
+		return fakeSource{now: func(context.Context) (Moment, error) { return Moment{}, err }}
 	}
 	const set, wrongPassword = " options='-c everpage.source=billing'", `password authentication failed for user "r" (SQLSTATE`
 	for name, c := range map[string]struct {
-		sources map[string]Source
+		sources map[string]fakeSource
 		logins  [][3]string // password, conninfo, error
 	}{
-		"with default": {map[string]Source{"default": twin("default", slashed, append(slashed, "billing/dropped")), "billing": billing, "dead": broken(errors.New("down"))}, [][3]string{
+		"with default": {map[string]fakeSource{"default": twin("default", slashed, append(slashed, "billing/dropped")), "billing": billing, "dead": broken(errors.New("down"))}, [][3]string{
 			{"default", "dbname=d@t", "opened d in default"},
 			{"billing", "dbname=d@t", wrongPassword},
 			{"billing", "dbname=billing/d@t", "opened d in billing"},
@@ -95,22 +95,22 @@ func TestChoiceOfSource(t *testing.T) {
 			{"billing", "dbname=billing/d replication=true", "cannot name its source in the database name"},
 			{"dead", "dbname=dead/d@t", "down"},
 		}},
-		"only one": {map[string]Source{"billing": billing}, [][3]string{
+		"only one": {map[string]fakeSource{"billing": billing}, [][3]string{
 			{"billing", "dbname=d@t", "opened d in billing"},
 			{"billing", "dbname=billing/d@t", "opened d in billing"},
 			{"billing", "dbname=a/b@t", "opened a/b in billing"},
 			{"billing", "dbname=d@t everpage.source=default", wrongPassword},
 		}},
-		"none implied": {map[string]Source{"billing": billing, "a": twin("a", []string{"b"}, []string{"b"})}, [][3]string{
+		"none implied": {map[string]fakeSource{"billing": billing, "a": twin("a", []string{"b"}, []string{"b"})}, [][3]string{
 			{"billing", "dbname=d@t", "no source specified, and the cluster has several (SQLSTATE"},
 			{"billing", "dbname=nope/d@t", wrongPassword},
 			{"a", "dbname=a/d@t", "opened d in a"},
 			{"a", "dbname=a/b@t", "is ambiguous"},
 		}},
-		"empty default": {map[string]Source{"default": broken(ErrNoData), "billing": billing}, [][3]string{
+		"empty default": {map[string]fakeSource{"default": broken(ErrNoData), "billing": billing}, [][3]string{
 			{"billing", "dbname=billing/d@t", "opened d in billing"},
 		}},
-		"unread default": {map[string]Source{"default": broken(errors.New("down")), "billing": billing}, [][3]string{
+		"unread default": {map[string]fakeSource{"default": broken(errors.New("down")), "billing": billing}, [][3]string{
 			{"billing", "dbname=billing/d@t", "could not determine"},
 			{"billing", "dbname=d@t" + set, "opened d in billing"},
 		}},
@@ -131,14 +131,14 @@ func TestImpliedSourceHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var hangs atomic.Bool
 		implied := twin("default", []string{"billing/kept"}, nil)
-		now := implied.Now
-		implied.Now = func(ctx context.Context) (Moment, error) {
+		now := implied.now
+		implied.now = func(ctx context.Context) (Moment, error) {
 			if hangs.Load() {
 				<-ctx.Done()
 			}
 			return now(ctx)
 		}
-		p := &Proxy{Config: several(map[string]Source{"default": implied, "billing": twin("billing", nil, nil)})}
+		p := &Proxy{Config: several(map[string]fakeSource{"default": implied, "billing": twin("billing", nil, nil)})}
 		for _, c := range [][2]string{{"billing/d", "billing"}, {"billing/d", "billing"}, {"billing/kept", "default"}} {
 			ctx, cancel := context.WithCancel(t.Context())
 			src, err := p.choose(ctx, []string{"default", "billing"}, &wanted{path: c[0], database: c[0]})

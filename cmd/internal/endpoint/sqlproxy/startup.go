@@ -108,7 +108,7 @@ func (s *session) encrypt(ctx context.Context, config *tls.Config) error {
 	if choose := config.GetCertificate; choose != nil {
 		config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			c, err := choose(hello)
-			if hello.ServerName == doorServerName {
+			if hello.ServerName == endpointServerName {
 				c = new(tls.Certificate)
 				*c, err = SelfSigned()
 			}

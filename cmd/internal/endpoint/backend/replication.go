@@ -1,4 +1,4 @@
-package main
+package backend
 
 import (
 	"bytes"
@@ -13,8 +13,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// backupOf describes a data directory for pg_basebackup, and holds its pages until it is taken. The zero position is that of a new standby.
-func backupOf(ctx context.Context, client *pageapi.Client, at pageapi.Position) (b *sqlproxy.Backup, err error) {
+// Backup describes a data directory for pg_basebackup, and pins its pages until it is released. The zero moment
+// requests that of a new standby.
+func (s *source) Backup(ctx context.Context, m sqlproxy.Moment) (b *sqlproxy.Backup, err error) {
+	client, at := s.client, positionOf(m)
 	o := datadir.Options{TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }}
 	if at.LSN == 0 {
 		if at, o.Standby, err = client.NewStandby(ctx); err != nil {
@@ -62,23 +64,20 @@ func systemOf(l *pageapi.Line) sqlproxy.System {
 	}
 }
 
-// walOf is the primary's WAL as the nodes have it.
-type walOf struct{ client *pageapi.Client }
-
-func (w walOf) Identify(ctx context.Context) (sqlproxy.System, error) {
-	l, err := w.client.Line(ctx, pageapi.Position{})
+func (s *source) Identify(ctx context.Context) (sqlproxy.System, error) {
+	l, err := s.client.Line(ctx, pageapi.Position{})
 	if err != nil {
 		return sqlproxy.System{}, err
 	}
 	return systemOf(l), nil
 }
 
-func (w walOf) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
+func (s *source) History(ctx context.Context, tli pg.TimelineID) ([]byte, error) {
 	var b bytes.Buffer
-	err := w.client.WALFile(ctx, 0, wal.HistoryName(tli), &b)
+	err := s.client.WALFile(ctx, 0, wal.HistoryName(tli), &b)
 	return b.Bytes(), err
 }
 
-func (w walOf) Follow(ctx context.Context, tli pg.TimelineID, from pg.LSN, fn func(pg.LSN, []byte) error) (pg.LSN, pg.TimelineID, error) {
-	return w.client.FollowWAL(ctx, tli, from, fn)
+func (s *source) Follow(ctx context.Context, tli pg.TimelineID, from pg.LSN, fn func(pg.LSN, []byte) error) (pg.LSN, pg.TimelineID, error) {
+	return s.client.FollowWAL(ctx, tli, from, fn)
 }

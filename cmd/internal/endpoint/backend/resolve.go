@@ -1,9 +1,10 @@
-package main
+package backend
 
 import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"time"
 
@@ -12,12 +13,12 @@ import (
 	"everpage/cmd/internal/values"
 )
 
-// resolve finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows
+// Resolve finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows
 // times in the primary's, which therefore applies.
-func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
-	targets := &target.Resolver{Client: s.client, Timeout: s.timeout, Messages: io.Discard}
+func (s *source) Resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
+	targets := &target.Resolver{Client: s.client, Timeout: s.cluster.Timeout, Messages: io.Discard}
 	targets.Zones.Primary = sync.OnceValues(func() (target.PrimaryZones, error) {
-		ctx, cancel := context.WithTimeout(ctx, s.timeout)
+		ctx, cancel := context.WithTimeout(ctx, s.cluster.Timeout)
 		defer cancel()
 		return target.AskPrimaryZones(ctx, s.client)
 	})
@@ -31,7 +32,7 @@ func (s *sqlSource) resolve(ctx context.Context, text, zone string) (sqlproxy.Mo
 	}
 	at, err := targets.Resolve(ctx, target.Text(text))
 	if err != nil {
-		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: oneLine(target.Help) + ` Run "everpage info" to see the recoverable range.`}
+		return sqlproxy.Moment{}, &sqlproxy.TargetError{Err: fmt.Errorf("%q: %w", text, err), Hint: strings.ReplaceAll(target.Help, "\n", " ") + ` Run "everpage info" to see the recoverable range.`}
 	}
 	m := sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN, Note: at.Note, Last: at.LastCommit(), Latest: at.AtEnd && at.Reading.At.IsZero()}
 	if at.Warning != "" {

@@ -17,12 +17,12 @@ import (
 	"github.com/xdg-go/scram"
 )
 
-// doorWait is how long another door may take for its first byte until it counts as gone.
-const doorWait = 3 * time.Second
+// endpointWait is how long another endpoint may take for its first byte until it counts as gone.
+const endpointWait = 3 * time.Second
 
-// dialDoor is dial for a branch whose server another door runs. It logs in there like any client. The error wraps
-// errNoServer if that door is gone.
-func dialDoor(ctx context.Context, address string, b *Branch, parameters map[string]string) (l *link, greeting reply, err error) {
+// dialEndpoint is dial for a branch whose server another endpoint runs. It logs in there like any client. The error wraps
+// errNoServer if that endpoint is gone.
+func dialEndpoint(ctx context.Context, address string, b *Branch, parameters map[string]string) (l *link, greeting reply, err error) {
 	host, port, err := net.SplitHostPort(address)
 	number, portErr := strconv.ParseUint(port, 10, 16)
 	config, configErr := pgconn.ParseConfig("")
@@ -34,8 +34,8 @@ func dialDoor(ctx context.Context, address string, b *Branch, parameters map[str
 	config.RuntimeParams = maps.Clone(parameters)
 	delete(config.RuntimeParams, "database")
 	config.RuntimeParams[sourceSetting], config.RuntimeParams[forwardedSetting] = b.Name, "on"
-	// Doors need not share an authority. SCRAM proves that the other one knows the password, and is bound to its certificate.
-	config.TLSConfig, config.ChannelBinding = &tls.Config{InsecureSkipVerify: true, ServerName: doorServerName}, "require"
+	// Endpoints need not share an authority. SCRAM proves that the other one knows the password, and is bound to its certificate.
+	config.TLSConfig, config.ChannelBinding = &tls.Config{InsecureSkipVerify: true, ServerName: endpointServerName}, "require"
 	config.TLSConfig.VerifyConnection = func(state tls.ConnectionState) error {
 		if _, err := scram.NewTLSServerEndpointBinding(&state); err != nil { // an earlier release, which is not gone
 			return &refusal{codeNotSupported, fmt.Sprintf("branch %q is served at %s, whose certificate allows no channel binding", b.Name, address),
@@ -45,11 +45,11 @@ func dialDoor(ctx context.Context, address string, b *Branch, parameters map[str
 	}
 	config.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		conn, err := (&net.Dialer{Timeout: doorWait}).DialContext(ctx, "tcp", address)
+		conn, err := (&net.Dialer{Timeout: endpointWait}).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}
-		return &probing{Conn: conn}, conn.SetReadDeadline(time.Now().Add(doorWait))
+		return &probing{Conn: conn}, conn.SetReadDeadline(time.Now().Add(endpointWait))
 	}
 	conn, err := pgconn.ConnectConfig(ctx, config)
 	if r, ok := errors.AsType[*refusal](err); ok {
@@ -70,7 +70,7 @@ func dialDoor(ctx context.Context, address string, b *Branch, parameters map[str
 		greeting.messages, _ = (&pgproto3.ParameterStatus{Name: name, Value: value}).Encode(greeting.messages)
 	}
 	greeting.ready, _ = (&pgproto3.ReadyForQuery{TxStatus: raw.TxStatus}).Encode(nil)
-	return &link{door: address, conn: raw.Conn, from: bufio.NewReader(raw.Conn), key: pgproto3.BackendKeyData{ProcessID: raw.PID, SecretKey: raw.SecretKey}}, greeting, nil
+	return &link{endpoint: address, conn: raw.Conn, from: bufio.NewReader(raw.Conn), key: pgproto3.BackendKeyData{ProcessID: raw.PID, SecretKey: raw.SecretKey}}, greeting, nil
 }
 
 // probing is a connection whose read deadline applies to the first response only: a wake may take any time.
