@@ -2,17 +2,18 @@
 SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
-# The commit of the newest release. Programs that were written for it must keep working.
-RELEASE := 0970f4b
+# The newest release in the table of docs/upgrading.md. Programs that were written for it must keep working.
+RELEASE := 0.3
 # The release against which the goal for the first scan in a clone is set.
-BENCH_BASELINE := 331275f
+BENCH_BASELINE := 0.2
 
 # Only what is built to be run is optimised by the profile: all its dependencies are compiled for it once more. All else is compiled quickly: without debug
 # information, and without inlining in large modules whose speed hardly counts.
 COMPILE_FAST := -pgo=off -gcflags=all=-dwarf=false $(patsubst %,'-gcflags=github.com/%/...=-l -dwarf=false',aws getsentry gogo grafana hashicorp jackc miekg prometheus spf13)
-demo lint quick test race: export GOFLAGS += $(COMPILE_FAST)
+demo lint docs quick test test-slow race race-node ci-long: export GOFLAGS += $(COMPILE_FAST)
 # Nothing here is compressed with zstd by Pebble, so its C library for that is not compiled.
 export GOFLAGS += -tags=pebblegozstd
+LONG := long,pebblegozstd
 
 .DEFAULT_GOAL := build
 
@@ -86,20 +87,39 @@ servers: ## fetch the PostgreSQL and S3 servers that tests run against
 quick: ## the tests that need neither servers, network nor root: after each change, within a minute. EVERPAGE_SEED=N repeats what was random
 	$(GO) test -short -ldflags=-s ./...
 
+# run_tests logs to out/TARGET.log, and repeats the failures at the end. Go's cache of results is off, because it does not
+# know of the binary that tests build. deploy/e2e takes longest, so it comes first.
+run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout 45m ./deploy/e2e $(1) 2>&1 | tee out/$@.log || \
+	{ printf '\nFailed, with the whole output in out/$@.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/$@.log | cut -c1-300; exit 1; }
+
 .PHONY: test
-test: servers ## all tests, about 30 minutes on 2 cores
-	@mkdir -p out; set -o pipefail; $(GO) test -timeout 45m ./... 2>&1 | tee out/test.log || \
-		{ printf '\nFailed, with the whole output in out/test.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/test.log | cut -c1-300; exit 1; }
+test: servers ## every package, every command against a real server, and redo on all majors; under 10 minutes on 2 cores
+	@$(call run_tests,./... -skip '_Slow$$')
+
+.PHONY: test-slow
+test-slow: servers ## the tests that make test leaves out, whose names end in _Slow; about 25 minutes
+	@$(call run_tests,$$(grep -rl --include='*_test.go' '^func Test.*_Slow\b' . | xargs dirname | sort -u) -run '_Slow$$')
+
+.PHONY: test-all
+test-all: test test-slow ## make test and make test-slow
+
+.PHONY: clean-cache
+clean-cache: ## delete the servers, tools, earlier releases and recorded WAL that tests have cached
+	cache=$$(deploy/postgres/fetch.sh --cache-dir) && rm -rf "$$cache"/{conda,corpus,everpage,initdb,npm,postgres,prometheus,releases,versitygw}
 
 .PHONY: race
 race: servers ## the tests of packages with goroutines, under the race detector
-	$(GO) test -race -timeout 40m ./chunk/... ./cluster/... ./pageapi/... ./wal/... ./cmd/...
+	$(GO) test -race -timeout 40m ./backup/... ./chunk/... ./cluster/... ./pageapi/... ./wal/... ./cmd/...
+
+.PHONY: race-node
+race-node: servers ## every command, a failover, a cluster and branches, with everpage built for the race detector
+	@$(call run_tests,-run '^Test(EveryCommand|Failover|ThreeNodesShareTheWork|BranchHasOneWriter_Slow)$$' -race-node)
 
 .PHONY: lint
 lint: ## formatting, vet, static analysis, generated code, alert rules, layering, compatibility with the release
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "gofmt would change:"; echo "$$unformatted"; exit 1; }
-	$(GO) vet ./...
-	$(GO) tool staticcheck ./...
+	$(GO) vet -tags $(LONG) ./...
+	$(GO) tool staticcheck -tags $(LONG) ./...
 	deploy/lint/tools.sh
 	pageapi/pagepb/generate.sh --check
 	deploy/prometheus/check.sh
@@ -134,26 +154,22 @@ reports: ## regenerate the performance, chaos and redo coverage pages from their
 	$(GO) run ./deploy/coverage -page-only
 
 .PHONY: ci-long
-ci-long: build servers ## a slice of the long runs under fresh seeds, at most 30 minutes
-	$(GO) run ./deploy/longrun -budget 6m
-	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -budget 4m
-	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -budget 6m
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestTenRestoresInPlace|TestThousandClients|TestBranchesFollowTheirSource' ./deploy/e2e
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestDataOfEarlierReleases ./deploy/e2e
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run 'TestStandbysAtRandom$$' ./deploy/e2e -standby-steps 44
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run '^TestPrimary(Commits|Faults)|TestDutiesFailInTurn' ./deploy/e2e -primary-steps 25
+ci-long: servers ## the data of earlier releases, and the share of the long tests that the commit chooses; SHARE=N and MAJOR=N choose another
+	@deploy/chaos/tools.sh
+	@$(call run_tests,-tags $(LONG) -run '^TestDataOfEarlierReleases$$')
+	@deploy/e2e/share.sh '$(SHARE)' '$(MAJOR)'
 
 .PHONY: standbys
 standbys: servers ## stock standbys, recoveries and pg_receivewal follow random clones, failovers, restores in place and kills; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags long,pebblegozstd -timeout 60m -run 'TestStandbysAtRandom$$' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 60m -run 'TestStandbysAtRandom$$' -v ./deploy/e2e
 
 .PHONY: majors
 majors: servers ## the tests of copies, rights in everpage sql, rescued definitions and row history, on the majors that make test leaves out
-	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRescueWithoutPgDump|TestRowHistoryOnEachMajor' ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRescueWithoutPgDump|TestRowHistoryOnEachMajor' ./deploy/e2e
 
 .PHONY: rows
 rows: servers ## changes, diff, undo, row history and rescue against their oracles: every major, three nodes, collected, from the object store, across a failover
-	$(GO) test -tags long,pebblegozstd -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s
@@ -165,29 +181,29 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
 	@deploy/console/tools.sh
 	@mkdir -p out/console
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestConsole ./cmd/internal/console -pictures $(abspath out/console)
+	$(GO) test -tags $(LONG) -timeout 20m -run TestConsole ./cmd/internal/console -pictures $(abspath out/console)
 
 .PHONY: rolling
 rolling: servers ## replace three nodes of each earlier release by this one under load, add a second source, and open the data that those releases wrote
-	$(GO) test -tags long,pebblegozstd -timeout 40m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 40m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
 
 .PHONY: sources
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
 
 .PHONY: primary
 primary: servers ## synchronous commits and slots while nodes come and go at random; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags long,pebblegozstd -count=1 -timeout 30m -run '^TestPrimary(Commits|Faults)' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -count=1 -timeout 30m -run '^TestPrimary(Commits|Faults)' -v ./deploy/e2e
 
 .PHONY: branches
 branches: servers ## named branches on all majors, and under 100 random faults; as root, about 15 minutes
 	@deploy/chaos/tools.sh
-	$(GO) test -tags long,pebblegozstd -count=1 -timeout 60m -run '^TestBranches' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -count=1 -timeout 60m -run '^TestBranches' -v ./deploy/e2e
 
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh
-	$(GO) test -tags long,pebblegozstd -count=1 -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -count=1 -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord' -v ./deploy/e2e
 	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
 
 .PHONY: soak
@@ -200,11 +216,11 @@ loss: build servers ## delete the data of two nodes of three, of all, and of all
 
 .PHONY: kept-points
 kept-points: servers ## every command at a kept point, on three nodes, after a failover and collection: a few minutes
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestKeptPoints -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 20m -run TestKeptPoints -v ./deploy/e2e
 
 .PHONY: storefaults
 storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
-	$(GO) test -tags long,pebblegozstd -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget|TestLocalHistory' -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget|TestLocalHistory' -v ./deploy/e2e
 
 .PHONY: longrun
 longrun: build servers ## the long randomized runs, for hours; resumes from its logs in the cache directory
@@ -213,7 +229,7 @@ longrun: build servers ## the long randomized runs, for hours; resumes from its 
 	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -count 40 -resume
 	@for major in 14 15 16 17 18 19; do \
 		$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -clones -major $$major -count 30 -resume || exit 1; done
-	$(GO) test -tags long,pebblegozstd -timeout 20m -run TestRelFindAmongManyRelations -v ./deploy/e2e
+	$(GO) test -tags $(LONG) -timeout 20m -run TestRelFindAmongManyRelations -v ./deploy/e2e
 	$(GO) run ./deploy/longrun clonefaults -binary $(abspath $(BIN)) -faults 100 -resume
 
 .PHONY: newest

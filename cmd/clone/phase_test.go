@@ -34,7 +34,7 @@ func keeperOf(t *testing.T, h Home, program string) *keeper {
 	return newKeeper(h, c, program, slog.New(slog.DiscardHandler))
 }
 
-// The records without a phase are those of 331275f.
+// The records without a phase are those of 0.2.
 func TestPhaseOfStoredClones(t *testing.T) {
 	boot := fmt.Sprintf(`"boot": %q`, bootID())
 	for _, c := range []struct {

@@ -64,11 +64,23 @@ func run(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+	races := filepath.Join(dir, "races")
+	if *raceNode {
+		if err := detectRaces(races); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
+	}
 	if everpage, err = nodetest.Build(context.Background(), dir); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	return m.Run()
+	code := m.Run()
+	if err := reportedRaces(races); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return code
 }
 
 // patience bounds whatever a test waits for: it is only reached when something is wrong.
@@ -106,7 +118,8 @@ func eventually(t *testing.T, what string, ok func() (done bool, state string)) 
 	t.Helper()
 	var state string
 	var done bool
-	for end := time.Now().Add(patience); ; {
+	// Many conditions start a process, so a long wait backs off.
+	for end, pause := time.Now().Add(patience), 20*time.Millisecond; ; pause = min(pause*9/8, 200*time.Millisecond) {
 		if done, state = ok(); done {
 			return
 		}
@@ -116,7 +129,7 @@ func eventually(t *testing.T, what string, ok func() (done bool, state string)) 
 		select {
 		case <-t.Context().Done():
 			t.Fatal(t.Context().Err())
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(pause):
 		}
 	}
 }

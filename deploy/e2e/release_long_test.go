@@ -23,12 +23,12 @@ const longestWait = 30 * time.Second
 
 // TestRollingUpgrade: three nodes of an earlier release are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
 // and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
-// The cluster of 331275f also gets a second source.
+// The cluster of 0.2 also gets a second source.
 func TestRollingUpgrade(t *testing.T) {
-	t.Run("0.1", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t), mayRefuseDowngrade) })
-	t.Run("331275f", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "331275f"), addsSource) })
-	t.Run("0970f4b", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0970f4b"), allowsDowngrade) })
-	t.Run("0970f4b sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0970f4b")) })
+	t.Run("before 0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, betweenReleases), mayRefuseDowngrade) })
+	t.Run("0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.2"), addsSource) })
+	t.Run("0.3", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.3"), allowsDowngrade) })
+	t.Run("0.3 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.3")) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.
@@ -156,7 +156,7 @@ func TestRollingUpgradeEnds(t *testing.T) {
 	}
 	s, data, objects := newPrimary(t, nil), filepath.Join(t.TempDir(), "node"), "file://"+t.TempDir()
 	s.MustSQL(t, "postgres", "create table t as select i, repeat('x', 80) from generate_series(1, 20000) i")
-	n := nodetest.New(t, nodetest.Config{Binary: releaseBefore(t), Data: data, Args: []string{"--store", objects, "--segment-blocks", "16"}})
+	n := nodetest.New(t, nodetest.Config{Binary: releaseBefore(t, betweenReleases), Data: data, Args: []string{"--store", objects, "--segment-blocks", "16"}})
 	attach(t, n, s)
 	n.Must(t, "backup", "now")
 	for _, c := range []struct{ hour, format string }{{"1h", "everpage store 3"}, {"20ms", "everpage store 4"}} {
@@ -176,9 +176,12 @@ func TestRollingUpgradeEnds(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// releaseBefore is the path of the binary of release 0.1, or of the release at a commit.
-func releaseBefore(t *testing.T, commit ...string) string {
-	built, err := exec.CommandContext(t.Context(), "../package/before.sh", commit...).Output()
+// betweenReleases is a commit between 0.1 and 0.2 that still writes the page store format of 0.1.
+const betweenReleases = "6a5914b79f0d"
+
+// releaseBefore returns the path of the binary of an earlier version or commit.
+func releaseBefore(t *testing.T, version string) string {
+	built, err := exec.CommandContext(t.Context(), "../package/before.sh", version).Output()
 	if err != nil {
 		t.Fatalf("build the release before: %v\n%s", err, stderrOf(err))
 	}

@@ -23,23 +23,23 @@ import (
 // TestDataOfEarlierReleases has the binary of each released format write a data directory, an object store and, where
 // it can, clones. This release must answer from each of them what the old one answered, and what the primary held.
 func TestDataOfEarlierReleases(t *testing.T) {
-	t.Run("0970f4b sources", func(t *testing.T) {
+	t.Run("0.3 sources", func(t *testing.T) {
 		t.Parallel()
-		testReleasedSources(t, releaseBefore(t, "0970f4b"))
+		testReleasedSources(t, releaseBefore(t, "0.3"))
 	})
 	for _, c := range []struct {
-		name, commit      string
+		name, version     string
 		clones, encrypted bool
 	}{
-		{name: "33e339a", commit: "33e339a"},
-		{name: "331275f", commit: "331275f", clones: true},
-		{name: "331275f encrypted", commit: "331275f", encrypted: true},
-		{name: "0970f4b", commit: "0970f4b", clones: true},
-		{name: "0970f4b encrypted", commit: "0970f4b", encrypted: true},
+		{name: "0.1", version: "0.1"},
+		{name: "0.2", version: "0.2", clones: true},
+		{name: "0.2 encrypted", version: "0.2", encrypted: true},
+		{name: "0.3", version: "0.3", clones: true},
+		{name: "0.3 encrypted", version: "0.3", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			old := releaseBefore(t, c.commit)
+			old := releaseBefore(t, c.version)
 			objects, untouched := t.TempDir(), filepath.Join(t.TempDir(), "objects")
 			args := []string{"--archive-every", "300ms", "--backup-every", "1h", "--run", "2000000"}
 			if c.encrypted {

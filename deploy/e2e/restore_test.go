@@ -305,7 +305,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 	}
 
 	if os.Geteuid() != 0 {
-		return
+		t.Skip("the ownership of what root restores can only be checked as root")
 	}
 	// What root restores belongs to whom the place belongs to; where that is root, a note tells what to do.
 	place := filepath.Join(t.TempDir(), "place")

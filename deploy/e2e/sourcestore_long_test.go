@@ -189,10 +189,10 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	old.Must(t, "source", "rm", "crm", "--yes")
 	s.awaitRoot("crm", true)
 
-	earlier := nodetest.Config{Binary: releaseBefore(t, "331275f"), Data: filepath.Join(t.TempDir(), "node"), Args: s.args("--recover")}
+	earlier := nodetest.Config{Binary: releaseBefore(t, "0.2"), Data: filepath.Join(t.TempDir(), "node"), Args: s.args("--recover")}
 	if n, err := nodetest.Start(ctx, earlier); err == nil || !strings.Contains(err.Error(), "use the newer release") {
 		n.Kill9()
-		t.Fatalf("a recovery by release 331275f: %v", err)
+		t.Fatalf("a recovery by release 0.2: %v", err)
 	}
 
 	// The first recovery fails halfway, at the last source, and is repeated. The old node still runs.

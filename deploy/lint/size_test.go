@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// maxLines limits a package, without its tests.
+// maxLines limits a package, without its tests, comments and blank lines.
 const maxLines = 6000
 
 // largePackages exceed that limit and have ceilings of their own. Split a package rather than raise its ceiling; lower
@@ -30,7 +30,11 @@ func TestPackagesStaySmall(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		lines[pkg] += bytes.Count(f, []byte("\n"))
+		for line := range bytes.Lines(f) {
+			if line = bytes.TrimSpace(line); len(line) > 0 && !bytes.HasPrefix(line, []byte("//")) {
+				lines[pkg]++
+			}
+		}
 	})
 	for name, n := range lines {
 		if ceiling := cmp.Or(largePackages[name], maxLines); n > ceiling {

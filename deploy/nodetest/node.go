@@ -31,7 +31,7 @@ import (
 func Build(ctx context.Context, dir string, tags ...string) (string, error) {
 	binary := filepath.Join(dir, "everpage")
 	tags = append(tags, "pebblegozstd") // -tags takes the place of those in GOFLAGS, and other tags compile Pebble once more
-	cmd := exec.CommandContext(ctx, "go", "build", "-pgo=off", "-tags", strings.Join(tags, ","), "-o", binary, "everpage/cmd/everpage")
+	cmd := exec.CommandContext(ctx, "go", "build", "-pgo=off", "-ldflags=-w", "-tags", strings.Join(tags, ","), "-o", binary, "everpage/cmd/everpage")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build everpage: %w\n%s", err, out)
 	}

@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
 # Provides an earlier release from the repository's history, in the cache outside of the checkout.
 #
-#   before.sh [COMMIT]            print the path of its everpage binary, building it when absent (default: release 0.1)
-#   before.sh --source COMMIT     print the path of its source tree
+#   before.sh VERSION             print the path of its everpage binary, building it when absent
+#   before.sh --source VERSION    print the path of its source tree
+#
+# VERSION is a release in the table of docs/upgrading.md, or any commit.
 set -euo pipefail
 want=binary
 if [ "${1:-}" = --source ]; then want=source; shift; fi
-release=${1:-0.1} commit=${1:-6a5914b79f0d}
+release=${1:?usage: before.sh [--source] VERSION}
 cd "$(dirname "$0")/../.."
-home=$(deploy/postgres/fetch.sh --cache-dir)/everpage
+commit=$(awk -v release="$release" '$1 == "|" && $2 "" == release && $4 ~ /^[0-9a-f]+$/ && length($4) >= 7 { print $4 }' docs/upgrading.md)
+commit=${commit:-$release}
+home=$(deploy/postgres/fetch.sh --cache-dir)/releases
 source=$home/source-$release binary=$home/everpage-$release
 
 mkdir -p "$home"
