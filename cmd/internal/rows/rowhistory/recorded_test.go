@@ -34,8 +34,7 @@ func TestRecordedHistory(t *testing.T) {
 	}
 	h, err := rowhistory.Read(t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}, rowhistory.Request{
 		Table: pgcatalog.RelName{Relation: "t"}, Key: []rowhistory.Condition{{Column: "id", Value: "900"}},
-		Branch: last.Branch, From: r.Start.LSN, To: last.LSN,
-		Progress: func(int64, int64) { t.Error("the table is searched without its index") },
+		Branch: last.Branch, From: r.Start.LSN, To: last.LSN, Progress: func(int64, int64) {},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -44,7 +43,7 @@ func TestRecordedHistory(t *testing.T) {
 	for _, v := range h.Versions {
 		got = append(got, fmt.Sprintf("%s %d %s", v.Kind, v.Commit.XID, v.Values))
 	}
-	if !slices.Equal(got, want) {
-		t.Errorf("the versions are %q, want %q", got, want)
+	if !slices.Equal(got, want) || len(h.Notes) > 0 { // a search without the index leaves a note
+		t.Errorf("the versions are %q, want %q; notes: %q", got, want, h.Notes)
 	}
 }
