@@ -14,6 +14,7 @@ demo lint docs quick test test-slow race race-node ci-long: export GOFLAGS += $(
 # Nothing here is compressed with zstd by Pebble, so its C library for that is not compiled.
 export GOFLAGS += -tags=pebblegozstd
 LONG := long,pebblegozstd
+LONG_TEST = $(GO) test -tags $(LONG) -count=1 -v ./deploy/e2e
 
 .DEFAULT_GOAL := build
 
@@ -161,15 +162,15 @@ ci-long: servers ## the data of earlier releases, and the share of the long test
 
 .PHONY: standbys
 standbys: servers ## stock standbys, recoveries and pg_receivewal follow random clones, failovers, restores in place and kills; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags $(LONG) -timeout 60m -run 'TestStandbysAtRandom$$' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 60m -run 'TestStandbysAtRandom$$'
 
 .PHONY: majors
 majors: servers ## the tests of copies, rights in everpage sql, rescued definitions and row history, on the majors that make test leaves out
-	$(GO) test -tags $(LONG) -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRescueWithoutPgDump|TestRowHistoryOnEachMajor' ./deploy/e2e
+	$(LONG_TEST) -timeout 30m -run 'TestCopiesOfEachMajor|TestRightsOfTodayOnOtherMajors|TestRescueDefinitionsOnOtherMajors|TestRescueWithoutPgDump|TestRowHistoryOnEachMajor'
 
 .PHONY: rows
 rows: servers ## changes, diff, undo, row history and rescue against their oracles: every major, three nodes, collected, from the object store, across a failover
-	$(GO) test -tags $(LONG) -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$'
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s
@@ -185,25 +186,25 @@ console-test: servers ## open the console in a headless Chromium, beside a node 
 
 .PHONY: rolling
 rolling: servers ## replace three nodes of each earlier release by this one under load, add a second source, and open the data that those releases wrote
-	$(GO) test -tags $(LONG) -timeout 40m -run 'TestRollingUpgrade|TestDataOfEarlierReleases' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 40m -run 'TestRollingUpgrade|TestDataOfEarlierReleases'
 
 .PHONY: sources
 sources: servers ## several sources in one cluster, through kills, failovers and the loss of all nodes; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags $(LONG) -count=1 -timeout 60m -run '^TestSources' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 60m -run '^TestSources'
 
 .PHONY: primary
 primary: servers ## synchronous commits and slots while nodes come and go at random; EVERPAGE_SEED=N repeats a run
-	$(GO) test -tags $(LONG) -count=1 -timeout 30m -run '^TestPrimary(Commits|Faults)' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 30m -run '^TestPrimary(Commits|Faults)'
 
 .PHONY: branches
-branches: servers ## named branches on all majors, and under 100 random faults; as root, about 15 minutes
+branches: servers ## branches on all majors, and under 100 random faults; as root, about 15 minutes
 	@deploy/chaos/tools.sh
-	$(GO) test -tags $(LONG) -count=1 -timeout 60m -run '^TestBranches' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 60m -run '^TestBranches'
 
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
 	@deploy/chaos/tools.sh
-	$(GO) test -tags $(LONG) -count=1 -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord'
 	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
 
 .PHONY: soak
@@ -211,26 +212,26 @@ soak: build servers ## twenty minutes of load with two minutes of history: bytes
 	$(GO) run ./deploy/soak -binary $(abspath $(BIN))
 
 .PHONY: loss
-loss: build servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
-	$(GO) run ./deploy/longrun loss -binary $(abspath $(BIN))
+loss: servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
+	$(LONG_TEST) -timeout 0 -run TestLongRunLoss -loss-lsns 50
 
 .PHONY: kept-points
 kept-points: servers ## every command at a kept point, on three nodes, after a failover and collection: a few minutes
-	$(GO) test -tags $(LONG) -timeout 20m -run TestKeptPoints -v ./deploy/e2e
+	$(LONG_TEST) -timeout 20m -run TestKeptPoints
 
 .PHONY: storefaults
 storefaults: servers ## the object store down, throttled, slow, cut short, denied, cut off from the leader alone; nodes and whole clusters paused and awake again; a disk budget: about six minutes
-	$(GO) test -tags $(LONG) -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget|TestLocalHistory' -v ./deploy/e2e
+	$(LONG_TEST) -timeout 30m -run 'TestStoreFaults|TestPausedNodes|TestTakeover|TestRecoveredWithoutPassword|TestDiskBudget|TestLocalHistory'
 
 .PHONY: longrun
-longrun: build servers ## the long randomized runs, for hours; resumes from its logs in the cache directory
-	$(GO) run ./deploy/longrun -pages 2000000 -resume
-	$(GO) run ./deploy/longrun kills -binary $(abspath $(BIN)) -kills 100 -resume
-	$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -count 40 -resume
+longrun: servers ## random workloads, kills, restores, clones and clone faults, for hours; EVERPAGE_SEED=N repeats a run
+	$(LONG_TEST) -timeout 0 -run TestLongRunPages -longrun-rounds 14
+	$(LONG_TEST) -timeout 0 -run TestLongRunKills -longrun-rounds 5
+	$(LONG_TEST) -timeout 0 -run TestLongRunRestores -longrun-rounds 2 -longrun-copies 20
 	@for major in 14 15 16 17 18 19; do \
-		$(GO) run ./deploy/longrun restore -binary $(abspath $(BIN)) -clones -major $$major -count 30 -resume || exit 1; done
-	$(GO) test -tags $(LONG) -timeout 20m -run TestRelFindAmongManyRelations -v ./deploy/e2e
-	$(GO) run ./deploy/longrun clonefaults -binary $(abspath $(BIN)) -faults 100 -resume
+		$(LONG_TEST) -timeout 0 -run TestLongRunClones -longrun-major $$major -longrun-rounds 2 -longrun-copies 15 || exit 1; done
+	$(LONG_TEST) -timeout 20m -run TestRelFindAmongManyRelations
+	$(LONG_TEST) -timeout 0 -run TestLongRunCloneFaults -longrun-rounds 4
 
 .PHONY: newest
 newest: ## the newest minor release of each major that can be had today, held against redo: about three minutes each

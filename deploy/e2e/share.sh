@@ -29,8 +29,10 @@ shares=(
 	"TestStoreFaults TestPausedNodes TestTakeover TestRecoveredWithoutPassword TestDiskBudget"
 	"TestLocalHistoryRestoredInPlace TestLocalHistoryOnThreeNodes TestLocalHistoryAndLosses TestTenRestoresInPlace TestThousandClients"
 	"TestStandbysAtRandom TestPrimaryCommitsAtRandom TestPrimaryFaultsAreDiagnosed TestPrimaryFaultsBehindProxy TestDutiesFailInTurn"
+	"TestLongRunPages TestLongRunKills TestLongRunCloneFaults"
+	"TestLongRunRestores TestLongRunClones TestLongRunLoss"
 )
-sizes=(-branch-faults 25 -sources-majors 15,17 -rows-sample 6 -standby-steps 44 -primary-steps 25)
+sizes=(-branch-faults 25 -sources-majors 15,17 -rows-sample 6 -standby-steps 44 -primary-steps 25 -longrun-major "$major" -longrun-copies 2)
 
 share=${1:-$((1 + 16#${commit:0:8} % ${#shares[@]}))}
 if ! [[ $share =~ ^[1-9][0-9]?$ && $major =~ ^1[4-9]$ ]] || ((share > ${#shares[@]})); then
