@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Caches bounds what the Sources of a node keep in memory. The one that was read last has its own limits, and all
-// others together may keep as much again.
+// Caches bounds the memory used by a node's Sources. The most recently read Source has its own limits, and all others
+// together may use the same amount again.
 type Caches struct {
 	mu     sync.Mutex
 	recent []*Source // that may have something; the one that was read last comes first

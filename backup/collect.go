@@ -14,16 +14,16 @@ import (
 	"everpage/wal/pg"
 )
 
-// Inventory is what a store holds of layers and manifests, and what the registry needs of it.
+// Inventory lists the layers and manifests in a store, and which of them the registry needs.
 type Inventory struct {
 	Objects map[string]store.Info
 	Bytes   int64
-	Needed  map[string]bool // objects that a current manifest refers to, and the manifests' own
+	Needed  map[string]bool // objects that hold a current manifest or are referenced by one
 	Lists   []*Manifest     // the current manifests
 	Rooted  []*Manifest     // those of the newest root that are not current
 	Oldest  map[uint32]pg.LSN
-	Strange []string // objects that nobody of this release writes
-	// WALFrom is from where recovery by the newest root would read WAL, by branch.
+	Strange []string // objects that this release does not recognize
+	// WALFrom is the LSN, by lineage, at which a recovery from the newest root would start reading WAL.
 	WALFrom map[uint32]pg.LSN
 	root    *Root // nil: there is none
 	read    map[string]bool
@@ -37,7 +37,7 @@ const (
 	walDir       = "wal/"
 )
 
-// TakeInventory lists a store and reads the current manifests of the branches.
+// TakeInventory lists a store and reads the current manifests of the lineages.
 func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []uint32, shards uint32) (*Inventory, error) {
 	return takeInventory(ctx, s, r, branches, shards, "")
 }
@@ -169,7 +169,8 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 	return nil
 }
 
-// Orphans lists the objects that no current manifest needs and that were written before then: later ones may be of uploads that are under way.
+// Orphans lists the objects that no current manifest needs and that predate before. Newer ones may belong to uploads in
+// progress.
 func (inv *Inventory) Orphans(before time.Time) (list []store.Info) {
 	for name, i := range inv.Objects {
 		if !inv.Needed[name] && i.Modified.Before(before) {
@@ -180,7 +181,7 @@ func (inv *Inventory) Orphans(before time.Time) (list []store.Info) {
 	return list
 }
 
-// Missing lists the objects that are needed and not there.
+// Missing lists the objects that are needed but absent.
 func (inv *Inventory) Missing() (list []string) {
 	for name := range inv.Needed {
 		if _, ok := inv.Objects[name]; !ok {
@@ -191,35 +192,38 @@ func (inv *Inventory) Missing() (list []string) {
 	return list
 }
 
-// Collector deletes what nobody needs.
+// Collector deletes unneeded objects.
 type Collector struct {
 	Store    store.Store
 	Registry Registry
-	Branches func() []uint32 // all that the registry may know, whether this node has them or not: what is not of one of these is garbage
+	// Branches lists every lineage that the registry may know, even if this node lacks it. Objects of other lineages
+	// are garbage.
+	Branches func() []uint32
 	Shards   uint32
 	WAL      func() []WAL // of all histories; nil or none: no WAL is deleted
-	Several  bool         // WAL lists all histories that there are: the WAL of others goes, as their layers do
+	Several  bool         // WAL lists every history, so the WAL of others is deleted, as their layers are
 	Grace    time.Duration
-	Owns     func(ctx context.Context) error // makes sure that the store is this cluster's; nil: it is
-	// HoldRoots keeps roots from being written while what is needed is found out: Uploader.HoldRoots. nil: nobody writes any.
+	Owns     func(ctx context.Context) error // verifies that this cluster owns the store; nil skips the check
+	// HoldRoots blocks root writes while the needed objects are determined; see Uploader.HoldRoots. It may be nil if no
+	// roots are written.
 	HoldRoots func(ctx context.Context) (release func(), err error)
 
-	// An object may bear the time at which its upload began. Grace is therefore counted back from the start of the
+	// An object's timestamp may be the start of its upload. Grace is therefore counted back from the start of the
 	// oldest upload in progress; otherwise one that takes longer would be refused every time.
-	Uploading func() time.Duration // for how long this node has been uploading: Uploader.Uploading. nil: it is not
+	Uploading func() time.Duration // see Uploader.Uploading; nil if this node does not upload
 	Sweeper   store.Sweeper        // knows the uploads of all nodes; nil: they are not known
-	Abandoned time.Duration        // without progress, after which an upload is aborted
+	Abandoned time.Duration        // time without progress after which an upload is aborted
 }
 
-// WAL is that of one history.
+// WAL specifies which archived WAL of one history to retain.
 type WAL struct {
 	ID       archive.ID
 	Branches []uint32
-	Keep     time.Duration // for which the retention policy keeps it, even if it is not needed
-	From     pg.LSN        // it is needed from here on: from the oldest layers' end that recovery may go on from
+	Keep     time.Duration // retention period, even for WAL that recovery does not need
+	From     pg.LSN        // start of the needed WAL: the oldest layer end from which recovery may resume
 }
 
-// ErrNotLeader means that another node collects.
+// ErrNotLeader indicates that this node may not delete objects, because it is not the leader.
 var ErrNotLeader = errors.New("this node is not the leader: only the leader deletes objects")
 
 // Collect deletes the orphans and the WAL that no recovery reads, or lists them with dryRun.
@@ -389,7 +393,7 @@ func (c *Collector) checkDeletable(ctx context.Context, term uint64, name string
 	return nil
 }
 
-// BranchSummary is how much of a branch is in the store.
+// BranchSummary summarizes the backup of a lineage.
 type BranchSummary struct {
 	Branch         uint32
 	Oldest, Newest pg.LSN
@@ -398,7 +402,7 @@ type BranchSummary struct {
 	Bytes          int64
 }
 
-// Summarize adds up manifests by branch.
+// Summarize adds up manifests by lineage.
 func Summarize(list []*Manifest) (out []BranchSummary) {
 	for _, m := range list {
 		i := slices.IndexFunc(out, func(b BranchSummary) bool { return b.Branch == m.Branch })
@@ -419,7 +423,7 @@ func Summarize(list []*Manifest) (out []BranchSummary) {
 	return out
 }
 
-// Manifests are the current manifests of some branches.
+// Manifests returns the current manifests of some lineages.
 func (s *Source) Manifests(ctx context.Context, branches []uint32, shards uint32) (list []*Manifest, err error) {
 	for _, b := range branches {
 		for _, shard := range append(allShards(shards), placement.Metadata) {

@@ -93,7 +93,7 @@ func (g *Guard) Examine(ctx context.Context) ([]store.Problem, error) {
 }
 
 // Review returns the problems of a store's settings, and whether its oldest layer has been moved to an archive class.
-// It passes over what it cannot read.
+// It skips what it cannot read.
 func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 	bucket, ok := g.Store.(*store.S3)
 	if !ok {
@@ -121,7 +121,7 @@ func (g *Guard) Review(ctx context.Context) (problems []store.Problem) {
 	return problems
 }
 
-// Unfit is the error that refuses a store for what it lacks.
+// Unfit returns the error that refuses a store for what it lacks.
 func Unfit(s store.Store, lacks []store.Problem) error {
 	var texts []string
 	for _, p := range lacks {
@@ -166,7 +166,7 @@ func (g *Guard) Put(ctx context.Context, name string, body store.Body) error {
 	return g.guarded(ctx, func() error { return g.Store.Put(ctx, name, body) })
 }
 
-// Get implements store.Store. Only a missing object raises the question whether the store is there.
+// Get implements store.Store. It checks that the store is present only if the object is missing.
 func (g *Guard) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
 	r, err := g.Store.Get(ctx, name, offset, length)
 	if errors.Is(err, store.ErrNotExist) {

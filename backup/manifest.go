@@ -19,14 +19,14 @@ import (
 // manifestFormat is the newest format of manifests that this release writes and reads.
 const manifestFormat = 1
 
-// Ref names a manifest: a part of an object. Its text is what the registry keeps.
+// Ref locates a manifest within an object. The registry stores its text form.
 type Ref struct {
 	Object         string
 	Offset, Length int64
 	CRC            uint32
 }
 
-// String is the reference as text; "" for none.
+// String returns the reference as text; "" for none.
 func (r Ref) String() string {
 	if r.Object == "" {
 		return ""
@@ -57,7 +57,7 @@ func ParseRef(text string) (r Ref, err error) {
 	return r, nil
 }
 
-// Manifest says which layers make a shard of a branch. It never changes: another one takes its place.
+// Manifest lists the layers of one shard of a lineage. It is immutable; an update writes a new one.
 type Manifest struct {
 	Format        int
 	Branch        uint32
@@ -77,7 +77,7 @@ type BaseStats struct {
 	From    pg.LSN    // where the layer's history starts
 	History int64     `json:",omitempty"` // bytes for the versions above From
 	Pages   int64     `json:",omitempty"` // bytes for the pages as of From
-	Blocks  int64     `json:",omitempty"` // that the shard's relations had then
+	Blocks  int64     `json:",omitempty"` // size of the shard's relations at From
 	Pins    []PinSize `json:",omitempty"`
 }
 
@@ -93,11 +93,11 @@ type Layer struct {
 	Offset, Length int64
 	CRC            uint32
 	Delta          bool `json:",omitempty"`
-	Empty          bool `json:",omitempty"` // it has no version, so reads need not fetch it. Older releases don't say
+	Empty          bool `json:",omitempty"` // it has no versions, so reads can skip it; not set by older releases
 	Lo, Hi         pg.LSN
 }
 
-// Lo is the oldest LSN that the manifest's layers answer.
+// Lo returns the oldest LSN that the manifest's layers can serve.
 func (m *Manifest) Lo() pg.LSN {
 	if len(m.Layers) == 0 {
 		return 0
@@ -105,7 +105,7 @@ func (m *Manifest) Lo() pg.LSN {
 	return m.Layers[0].Lo
 }
 
-// Bytes is what the layers take in the store, without the image layer.
+// Bytes returns the stored size of the layers, excluding the image layer.
 func (m *Manifest) Bytes() int64 { return bytesOf(m.Layers) }
 
 func bytesOf(layers []Layer) (n int64) {

@@ -14,11 +14,11 @@ import (
 // A named branch is not sharded. Its backup is a short list of layers with all of its versions, which the cluster keeps in
 // place of manifests.
 
-// NamedRoot is a named branch in a Root.
+// NamedRoot is a branch in a Root.
 type NamedRoot struct {
 	Branch uint32
 	Layers []Layer
-	Record json.RawMessage `json:",omitempty"` // in the cluster's own words
+	Record json.RawMessage `json:",omitempty"` // opaque to this package
 }
 
 // namedRegistry is a Registry that knows named branches.
@@ -29,7 +29,8 @@ func (n NamedRoot) asManifest() *Manifest {
 	return &Manifest{Branch: n.Branch, Shard: placement.Metadata, Layers: n.Layers}
 }
 
-// UploadLayer stores the layer that write produces as an object of its own, and says when that was by the store's clock.
+// UploadLayer stores the layer that write produces as an object of its own, and returns the upload time by the store's
+// clock.
 func (u *Uploader) UploadLayer(ctx context.Context, write func(io.Writer) (chunk.Layer, error)) (Layer, time.Time, error) {
 	p, exported, err := u.stage(func(p *pack) (chunk.Layer, error) { return write(p) })
 	if err != nil {

@@ -13,17 +13,18 @@ import (
 	"everpage/backup/store"
 )
 
-// ErrTaken means that another cluster has a store: it was recovered from there, or it has been there first. Whoever is told so must neither write layers,
-// manifests and roots nor delete anything.
+// ErrTaken indicates that another cluster owns the store, because it was recovered from it or claimed it first. The
+// caller must not write layers, manifests or roots, or delete anything.
 var ErrTaken = errors.New("the object store belongs to another cluster")
 
-// Owner is a cluster's claim on a store. Two clusters must not write to one: each would take the other's objects for garbage. Claims are objects with a
-// number, made once and never changed; the newest says whose the store is. A cluster claims it once: whoever finds a newer claim than its own was followed
-// by another cluster, however long it was paused meanwhile.
+// Owner is a cluster's claim on a store. Two clusters must not write to one store, because each would collect the
+// other's objects as garbage. Claims are numbered, immutable objects, and the newest determines the owner. A cluster
+// claims a store only once, so a newer claim always means that it has been superseded, no matter how long it was
+// paused.
 type Owner struct {
 	Store   store.Store
 	ID      string          // of the cluster
-	Name    string          // of cluster and node, for people
+	Name    string          // of cluster and node, for display
 	Former  func() []string // ids that the cluster had before
 	Claimed func()          // optional: called when the store is first known to be this cluster's
 
@@ -42,7 +43,8 @@ const ownerDir = "owner/"
 
 func claimName(number uint64) string { return fmt.Sprintf("%s%016x", ownerDir, number) }
 
-// Check makes sure that the store is this cluster's, and makes it so where it is nobody's. It costs one request where that is so.
+// Check verifies that this cluster owns the store, and claims it if it has no owner. For the owner, it costs one
+// request.
 func (o *Owner) Check(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -59,7 +61,7 @@ func (o *Owner) Check(ctx context.Context) error {
 	return o.settle(ctx, false)
 }
 
-// Take makes the store this cluster's, whoever had it: as a recovery does.
+// Take claims the store regardless of its current owner, as a recovery does.
 func (o *Owner) Take(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 // probeDir has objects that nodes write to see whether they can. One that stays is garbage.
 const probeDir = "probe/"
 
-// Probe writes an object under a node's id and removes it. It returns when that was, by the store's clock.
+// Probe writes an object under a node's id and removes it. It returns the time of the write, by the store's clock.
 func Probe(ctx context.Context, s store.Store, node string) (time.Time, error) {
 	name := fmt.Sprintf("%s%s-%016x", probeDir, node, time.Now().UnixNano())
 	if err := s.Put(ctx, name, store.Bytes([]byte(name))); err != nil {

@@ -9,7 +9,7 @@ import (
 	"everpage/backup/store"
 )
 
-// FindRoots returns the roots in a store for which match is true. Damaged roots are passed over.
+// FindRoots returns the roots in a store for which match is true. Damaged roots are skipped.
 func FindRoots(ctx context.Context, s store.Store, match func(*Root) bool) (found []*Root, err error) {
 	names, err := roots(ctx, s)
 	if err != nil {

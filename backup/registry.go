@@ -9,41 +9,44 @@ import (
 	"everpage/wal/pg"
 )
 
-// ErrConflict means that a manifest was not made the current one: another is by now, the shard has changed hands, or the upload took so long that its objects were
-// taken for garbage.
+// ErrConflict indicates that a manifest was not installed: the current manifest or the shard's owner changed, or the
+// upload took so long that its objects may have been collected.
 var ErrConflict = errors.New("the shard's manifest or owner was changed concurrently, or its objects may have been deleted")
 
-// Current is what the cluster has agreed on of a shard's backup.
+// Current is the agreed state of a shard's backup.
 type Current struct {
 	Ref   string // "": nothing was uploaded yet
-	LSN   pg.LSN // up to which the manifest's layers go
+	LSN   pg.LSN // end of the manifest's layers
 	Epoch uint64 // of the shard
 }
 
-// Next is a manifest that is to be the current one.
+// Next is a manifest to be installed as the current one.
 type Next struct {
 	Ref string
-	LSN pg.LSN // up to which its layers go
-	// Oldest is when the first of the objects that the current manifest doesn't need was written, by the store's clock. Zero: there is none.
+	LSN pg.LSN // end of its layers
+	// Oldest is the earliest write time, by the store's clock, of the objects that it adds to the current manifest, or
+	// zero if it adds none.
 	Oldest time.Time
 }
 
-// Registry is where the names of manifests are agreed on: Raft.
+// Registry records the current manifests. Nodes implement it with Raft.
 type Registry interface {
-	// Current is what this node knows, which may be old.
+	// Current returns this node's view, which may be stale.
 	Current(branch uint32, shard placement.Shard) Current
-	// Set makes a manifest the current one if old still is, the shard still has the epoch, and no garbage that is as old as its objects was collected; ErrConflict
-	// if not.
+	// Set installs next if old is still current, the shard's epoch is unchanged, and no collection has covered objects
+	// as old as those of next. Otherwise it returns ErrConflict.
 	Set(ctx context.Context, branch uint32, shard placement.Shard, old Current, next Next) error
-	// Collecting announces that objects which were written before then are deleted if no manifest needs them that is current by the end of the call. Later ones may
-	// not need them either: Set refuses them.
+	// Collecting announces that objects that predate before will be deleted, unless a manifest that is current when the
+	// call returns needs them. From then on, Set rejects manifests that add such objects.
 	Collecting(ctx context.Context, before time.Time) error
-	// ReadBarrier returns once Current is as new as the call: what is deleted after it must be deleted by what it says.
+	// ReadBarrier blocks until Current reflects everything committed before the call. Deletions must be based on state
+	// read after it.
 	ReadBarrier(ctx context.Context) error
-	// Mine lists the shards that this node uploads: those that it is the first full replica of. Metadata may be one of them: the leader uploads it in any case.
+	// Mine lists the shards that this node uploads: those whose first full replica it holds. The list may include
+	// Metadata, which the leader uploads regardless.
 	Mine(branch uint32) []placement.Shard
-	// Leads tells whether this node is the one that writes root objects and deletes.
+	// Leads reports whether this node is the one that writes root objects and deletes.
 	Leads() bool
-	// Term is a number that no two leaders have in common; the later one's is higher.
+	// Term returns the leader's term, which is unique to it and higher than that of any earlier leader.
 	Term() uint64
 }

@@ -104,8 +104,8 @@ func (r *layerReader) Close() error {
 	return nil
 }
 
-// RestoreMetadata makes the branches of a root in an empty page store, with all that is small in them and none of their shards' pages: those are owned,
-// and come by ShardRestorer. It returns where reading WAL goes on.
+// RestoreMetadata creates the lineages of a root in an empty page store, with their metadata but no pages. The shards
+// are marked as owned, for a ShardRestorer to fill. It returns where ingest resumes on each lineage.
 func RestoreMetadata(ctx context.Context, s store.Store, t Target, root *Root) (resume map[uint32]chunk.Progress, err error) {
 	if t.Shards() != root.Shards || t.SegmentBlocks() != root.SegmentBlocks {
 		return nil, fmt.Errorf("the backup has %d shards and chunks of %d blocks, but this node has %d and %d", root.Shards, root.SegmentBlocks, t.Shards(), t.SegmentBlocks())
@@ -157,15 +157,16 @@ func allShards(n uint32) []placement.Shard {
 	return list
 }
 
-// ShardRestorer fills the shards that a page store owns and has not got, behind the reads: those first that are asked for.
+// ShardRestorer downloads, in the background, the shards that a page store owns but lacks. Shards that are being read
+// come first.
 type ShardRestorer struct {
 	Source *Source
-	Store  store.Store // where layers are read: that of Source, or what limits it
+	Store  store.Store // the store of Source, optionally rate-limited
 	Target Target
 	Log    *slog.Logger
-	Room   func(bytes int64) bool // whether a shard that takes so much in the store may come; nil: all may
-	// Start is the LSN from which on a branch's history is wanted in Target; 0 or nil: all of it is. crowded says that there
-	// is no room for all.
+	Room   func(bytes int64) bool // reports whether a shard of this stored size fits; nil: always
+	// Start returns the LSN from which Target needs a lineage's history; 0 or a nil function means all of it. crowded
+	// is set if the full history does not fit.
 	Start func(branch uint32, crowded bool) pg.LSN
 
 	choosing sync.Mutex // what is missing is found out by one at a time
@@ -179,7 +180,7 @@ type ShardRestorer struct {
 // fillers is how many shards are filled side by side: each takes a core.
 const fillers = 2
 
-// Status is how many shards are still to be filled, and why not.
+// Status returns the number of shards left to fill, and any error that delays them.
 func (f *ShardRestorer) Status() (left int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -207,7 +208,8 @@ func (f *ShardRestorer) missing() (list []shardKey) {
 	return list
 }
 
-// Run fills until nothing is missing, looks again from time to time, and ends with ctx. Meanwhile it reads ahead for scans of Source.
+// Run fills missing shards and periodically checks for more, until ctx is done. It also reads ahead for scans of
+// Source.
 func (f *ShardRestorer) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { f.Source.extents.readAhead(ctx); return nil })
@@ -339,7 +341,7 @@ func (f *ShardRestorer) layersOf(ctx context.Context, branch uint32, k placement
 	return m, files, bytes, nil
 }
 
-// ChunkBytes is about how much comes when a chunk is filled.
+// ChunkBytes estimates the bytes fetched to fill a chunk.
 func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placement.Chunk) (int64, error) {
 	m, _, n, err := f.layersOf(ctx, branch, k)
 	if t, start := f.recent(branch, true); err == nil && start != 0 {
@@ -348,7 +350,7 @@ func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placeme
 	return n, err
 }
 
-// Chunk fills one chunk of which the page store has given something up.
+// Chunk refills a chunk from which the page store has evicted versions.
 func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Chunk) error {
 	m, files, _, err := f.layersOf(ctx, branch, k)
 	if err != nil {

@@ -19,7 +19,8 @@ import (
 
 // The formats of roots. A release refuses a newer one than it knows. Roots of clusters before format 7 have format 1.
 const (
-	// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards image layers.
+	// CompressedRoot is the format of a root whose layers may have compressed images, and whose shards may have image
+	// layers.
 	CompressedRoot = 2
 	// PointsRoot is the format of the roots of a cluster at format 8. They may list kept points and other sources.
 	PointsRoot = 3
@@ -27,10 +28,11 @@ const (
 	rootFormat = PointsRoot
 )
 
-// Root is where the recovery of a source begins: all that a new cluster must know to go on from the store alone. Each is an object of its own; the newest counts.
+// Root is the starting point for recovering a source: everything that a new cluster needs to continue from the store
+// alone. Each root is a separate object, and the newest is authoritative.
 type Root struct {
 	Format  int
-	Epoch   uint64 // of the writing cluster: grows with every start and leader
+	Epoch   uint64 // of the writing cluster: increases with every start and leader
 	Counter uint64
 	Written time.Time
 
@@ -43,13 +45,13 @@ type Root struct {
 	WALSegmentSize wal.SegmentSize
 	History        wal.History // of the followed timeline
 	Conninfo       string      // without its password
-	Primary        string      // for people
+	Primary        string      // for display
 	NextTimeline   pg.TimelineID
-	Slots          []string `json:",omitempty"` // that the nodes have on the primary, and those that are still to be dropped there
+	Slots          []string `json:",omitempty"` // the nodes' slots on the primary, including those still to be dropped
 
 	Branches []BranchRoot
 
-	// Where the branches' history begins by what was agreed, and how long it is kept.
+	// The agreed horizon of each lineage, and the retention settings.
 	Horizons       map[uint32]pg.LSN `json:",omitempty"`
 	Retention      time.Duration     `json:",omitempty"`
 	RetentionBytes uint64            `json:",omitempty"`
@@ -57,12 +59,12 @@ type Root struct {
 	Keep           Keep              `json:",omitzero"`
 	Points         []Point           `json:",omitempty"`
 
-	// What main is, and how the branches descend from each other, as far as they have a base backup of their own or through another. A root of an older release
-	// has neither: it knows one branch.
+	// Main and Lines record the main lineage and the ancestry of those with a base backup, own or inherited. Roots of
+	// older releases have neither, and describe a single lineage.
 	Main  uint32         `json:",omitempty"`
 	Lines []BranchRecord `json:",omitempty"`
 
-	// Files is what the cluster keeps of the primary's configuration files, in its own words.
+	// Files holds the primary's configuration files. It is opaque to this package.
 	Files json.RawMessage `json:",omitempty"`
 
 	Named []NamedRoot `json:",omitempty"` // parents first
@@ -74,7 +76,7 @@ type Root struct {
 	NextBranch uint32         `json:",omitempty"` // no source has used this number or a higher one
 }
 
-// Lease is recorded for its holder, who can't take a new one below the horizon after a recovery.
+// Lease is recorded for its holder, who cannot take a new one below the horizon after a recovery.
 type Lease struct {
 	Number        uint64
 	Branch        uint32
@@ -99,7 +101,7 @@ type Point struct {
 	Time   pg.Timestamp
 }
 
-// BranchRecord is how a branch came to be.
+// BranchRecord describes the origin of a lineage.
 type BranchRecord struct {
 	Branch   uint32
 	Parent   uint32 // 0: it began with a base backup
@@ -107,19 +109,19 @@ type BranchRecord struct {
 	Timeline pg.TimelineID
 	History  []byte // the .history file of Timeline
 	Start    pg.LSN
-	Begin    pg.LSN `json:",omitempty"` // where the timeline's WAL begins, if that is behind Fork
-	// System is whose history begins with the branch, where the root does not say it.
+	Begin    pg.LSN `json:",omitempty"` // start of the timeline's WAL, if after Fork
+	// System identifies the system whose history begins with this lineage; nil means that of the root.
 	System  *System `json:",omitempty"`
-	Deleted bool    `json:",omitempty"` // it was marked so
+	Deleted bool    `json:",omitempty"` // marked as deleted
 }
 
-// System is whose history it is, and where its WAL is.
+// System identifies the PostgreSQL system of a history and the location of its WAL.
 type System struct {
 	archive.ID
 	Major pg.Major
 }
 
-// SystemOf is whose history a branch belongs to.
+// SystemOf returns the system to which a lineage belongs.
 func (r *Root) SystemOf(branch uint32) System {
 	l := r.record(branch)
 	for range r.Lines { // a bound, should parents ever go in a circle
@@ -144,7 +146,7 @@ func (r *Root) record(branch uint32) BranchRecord {
 	return BranchRecord{Branch: branch}
 }
 
-// BranchRoot is a branch in a Root.
+// BranchRoot is a lineage in a Root.
 type BranchRoot struct {
 	Branch    uint32
 	Manifests []ManifestRoot // by shard
@@ -191,7 +193,7 @@ func parseRoot(name string) (epoch, counter uint64, ok bool) {
 	return epoch, counter, err1 == nil && err2 == nil
 }
 
-// ReadRoot finds the newest root of a store. One that is damaged is passed over for the one before.
+// ReadRoot returns the newest root in a store, skipping damaged ones.
 func ReadRoot(ctx context.Context, s store.Store) (*Root, error) {
 	names, err := roots(ctx, s)
 	if err != nil {

@@ -36,7 +36,7 @@ type schedule struct {
 	mergePending bool   // layers were added since, or merges were left to the next round
 }
 
-// Run uploads until ctx ends. What fails is tried again, slower and slower.
+// Run uploads until ctx is done, retrying failures with backoff.
 func (u *Uploader) Run(ctx context.Context) error {
 	tick := retry.NewTicker(lookEvery)
 	defer tick.Stop()

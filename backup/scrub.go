@@ -14,7 +14,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Scrub is a walk through all of a backup.
+// Scrub verifies a whole backup.
 type Scrub struct {
 	Store    store.Store
 	Registry Registry
@@ -25,7 +25,7 @@ type Scrub struct {
 	Root     *Root        // nil: the store's newest
 	Grace    time.Duration
 	Report   func(problem string)
-	Note     func(text string) // garbage, and what isn't ours
+	Note     func(text string) // receives notes on garbage and foreign objects
 
 	Objects int
 	Bytes   int64
@@ -33,8 +33,8 @@ type Scrub struct {
 	Corrupt []string // the objects with a layer that is corrupt or missing
 }
 
-// Run reads every object that is needed, holds it against its checksums, and holds what is there against what is needed, both ways. The error says that the
-// walk did not end; what is wrong with the backup goes to Report.
+// Run verifies the checksums of every needed object, and looks for missing and orphaned objects. Problems with the
+// backup go to Report; an error means that the scrub did not finish.
 func (s *Scrub) Run(ctx context.Context) error {
 	inv, err := TakeInventory(ctx, s.Store, s.Registry, s.Branches, s.Shards)
 	if err != nil {

@@ -14,8 +14,8 @@ const (
 	largeMerge = 4 << 20
 )
 
-// NewShared returns limits that are not in use yet. uploaders, if not nil, tells among how many Uploaders Options.Bytes
-// is divided.
+// NewShared returns a new set of limits. If uploaders is not nil, it returns the number of Uploaders that share
+// Options.Bytes.
 func NewShared(uploaders func() int) *Shared {
 	return &Shared{uploaders: uploaders, merges: make(chan struct{}, maxMerges)}
 }

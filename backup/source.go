@@ -14,15 +14,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// Source answers for pages that a node has not got, out of the store: it reads the few blocks of tables that a page's versions are in. It is a
-// chunk.LayerSource.
+// Source serves pages that a node lacks from the object store, reading only the table blocks that hold their versions.
+// It implements chunk.LayerSource.
 type Source struct {
 	store    store.Store
 	registry Registry
-	// Kept, where set, tells whether a page is kept as it is at an LSN however far the history was collected, since a database was copied just behind or a branch
-	// forked off there. Base layers have that, too, below where they begin.
+	// Kept, optionally reports whether a page's state at an LSN survives garbage collection, because a database was
+	// copied just after it or a lineage forked there. Base layers retain such states below their start.
 	Kept func(branch uint32, key pg.PageKey, at pg.LSN) (bool, error)
-	// Caches, where set, is the memory limit that this Source shares with others.
+	// Caches, if set, is the memory limit that this Source shares with others.
 	Caches *Caches
 
 	mu          sync.Mutex
@@ -57,7 +57,7 @@ type openLayer struct {
 // maxLayerMemory bounds the indexes and filters of the layers that are held open.
 const maxLayerMemory = 24 << 20
 
-// NewSource makes a source for what a registry names.
+// NewSource returns a Source for the manifests in a registry.
 func NewSource(s store.Store, r Registry) *Source {
 	return &Source{store: s, registry: r, manifests: map[shardKey]*Manifest{}, refs: map[shardKey]string{}, last: map[shardKey]time.Time{},
 		imageFailed: map[shardKey]time.Time{}, layers: map[layerKey]*openLayer{}, extents: newExtents()}
@@ -150,7 +150,7 @@ func (s *Source) VersionsFrom(ctx context.Context, branch uint32, first pg.PageK
 	return s.tryTwice(ctx, branch, first, n, at, true)
 }
 
-// VersionsFromBase is Versions without image layers: it reads what a shard is filled from.
+// VersionsFromBase is like Versions without image layers: it reads what a shard is filled from.
 func (s *Source) VersionsFromBase(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]chunk.PageVersion, error) {
 	lists, err := s.tryTwice(ctx, branch, key, 1, at, false)
 	if err != nil {

@@ -20,10 +20,10 @@ type SourceRecord struct {
 	Purging  bool `json:",omitempty"` // its objects are being deleted
 }
 
-// Key is the name of the source's directory.
+// Key returns the name of the source's directory.
 func (r SourceRecord) Key() string { return r.Name + "." + r.ID }
 
-// Dir is what the names of the source's objects start with.
+// Dir returns the prefix of the source's object names.
 func (r SourceRecord) Dir() string { return sourcesDir + r.Key() + "/" }
 
 // ListSources finds the sources that have objects in a store. It lists all their objects, so it is only for recovery.
@@ -39,14 +39,14 @@ func ListSources(ctx context.Context, s store.Store) (list []SourceRecord, err e
 	return list, err
 }
 
-// Complete reports whether the root has a branch that can be restored.
+// Complete reports whether the root has a lineage that can be restored.
 func (r *Root) Complete() bool {
 	return slices.ContainsFunc(r.Branches, func(b BranchRoot) bool { return b.whole(r.Shards) })
 }
 
-// ReadSourceRoot is ReadRoot for a source that may have no complete backup yet; it returns nil if there is no root. A
-// source that is recovered without a backup loses its layers to garbage collection, so ReadSourceRoot fails if a lost or
-// damaged root may have described one.
+// ReadSourceRoot is like ReadRoot for a source that may have no complete backup yet; it returns nil if there is no
+// root. A source that is recovered without a backup loses its layers to garbage collection, so ReadSourceRoot fails if
+// a lost or damaged root may have described one.
 func ReadSourceRoot(ctx context.Context, s store.Store) (*Root, error) {
 	root, err := ReadRoot(ctx, s)
 	if errors.Is(err, ErrNoRoot) {

@@ -37,29 +37,34 @@ type merger interface {
 	Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error
 }
 
-// Options describe an Uploader. All but Log, Owns, PackBytes and Shared must be given.
+// Options configures an Uploader. Log, Report, Known, Owns, PackBytes and Shared are optional.
 type Options struct {
 	// Report receives the outcome of each round's optional tasks, such as merges, which Status omits. If it is nil,
 	// failures are logged.
 	Report func(task string, err error)
 
-	Store     store.Store
-	Registry  Registry
-	History   History
-	Root      func() (Root, bool)             // what of a root the node knows: all but the branches. false: nothing is followed yet
-	Archived  func(branch uint32) pg.LSN      // where a branch's WAL in the store ends, on the node that leads: recovery goes on with it behind what is small
-	Hurry     func()                          // asks for the newest WAL to be archived
-	Known     func() []uint32                 // the branches that the registry may know: this node need not have them yet. nil: those of History
-	Owns      func(ctx context.Context) error // makes sure that the store is this cluster's: Owner.Check
-	Dir       string                          // for objects that are being gathered
-	PackBytes int64                           // from which size on an object is uploaded and another one begun; packSize. It bounds merges, too
-	Every     time.Duration                   // at most between two uploads of pages while there is something new
-	Bytes     uint64                          // of WAL, after which an upload doesn't wait for Every
+	Store    store.Store
+	Registry Registry
+	History  History
+	// Root returns the root without its Branches, or false if no primary is followed yet.
+	Root func() (Root, bool)
+	// Archived returns, on the leader, the end of a lineage's archived WAL. Recovery replays that WAL from the end of
+	// the metadata.
+	Archived func(branch uint32) pg.LSN
+	Hurry    func() // asks for the newest WAL to be archived
+	// Known lists the lineages that the registry may know, even if this node lacks them. If nil, those of History are
+	// used.
+	Known     func() []uint32
+	Owns      func(ctx context.Context) error // verifies store ownership; see Owner.Check
+	Dir       string                          // staging directory for objects
+	PackBytes int64                           // size at which an object is finished and uploaded; also bounds merges
+	Every     time.Duration                   // maximum interval between uploads while there is new data
+	Bytes     uint64                          // amount of new WAL that triggers an early upload
 	Shared    *Shared                         // with the Uploaders of other sources
 	Log       *slog.Logger
 }
 
-// Uploader brings the object store up to the page store, over and over.
+// Uploader periodically uploads new versions from the page store to the object store.
 type Uploader struct {
 	opt   Options
 	now   chan chan error
@@ -89,17 +94,17 @@ type shardKey struct {
 	shard  placement.Shard
 }
 
-// Status is how uploading goes.
+// Status is the progress of an Uploader.
 type Status struct {
 	Uploads  uint64
-	Last     time.Time // when the last one ended well
-	LSN      pg.LSN    // up to which it went, of the newest branch
+	Last     time.Time // time of the last successful upload
+	LSN      pg.LSN    // end of that upload on the newest lineage
 	Uploaded uint64    // bytes of layers
 	Layers   uint64
 	Err      error
 }
 
-// New makes an Uploader.
+// New creates an Uploader.
 func New(opt Options) *Uploader {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
@@ -127,14 +132,15 @@ func (u *Uploader) report(task string, err error) {
 	}
 }
 
-// Status is how uploading goes now.
+// Status returns the current progress.
 func (u *Uploader) Status() Status {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.st
 }
 
-// Uploading is the age of the oldest object that is being uploaded or that no manifest names yet; 0 if there is none.
+// Uploading returns the age of the oldest object that is being uploaded or that no manifest names yet; 0 if there is
+// none.
 func (u *Uploader) Uploading() time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -150,7 +156,7 @@ func (u *Uploader) setBegan(at time.Time) {
 	u.began = at
 }
 
-// Gathered is what the objects take on disk that are being gathered. Their files have no names.
+// Gathered returns the disk space used by staged objects, whose files are unlinked.
 func (u *Uploader) Gathered() int64 { return u.packs.Load() }
 
 // Now uploads what is new and merges the layers that are due. It returns when all that is in the store.

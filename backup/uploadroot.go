@@ -32,8 +32,9 @@ func (u *Uploader) holdRoots(ctx context.Context) (release func(), err error) {
 	}
 }
 
-// HoldRoots makes sure that the newest root is one that this node wrote as the leader it is now, and that no other is written until release. What is needed by the
-// newest root and by the manifests that are current then is all that later roots can refer to, too, but for what is uploaded later. ErrNotLeader if it isn't.
+// HoldRoots ensures that this node wrote the newest root in its current term as leader, and blocks further roots until
+// release is called. Later roots can then refer only to objects that this root or the current manifests need, or that
+// are uploaded later. It returns ErrNotLeader on any other node.
 func (u *Uploader) HoldRoots(ctx context.Context) (release func(), err error) {
 	if release, err = u.holdRoots(ctx); err != nil {
 		return nil, err

@@ -14,11 +14,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Verifier proves that the object store has versions before a node gives up its own copy of them. It reads each layer
+// Verifier proves that the object store has versions before a node evicts its own copy of them. It reads each layer
 // back once.
 type Verifier struct {
 	Source *Source
-	Store  store.Store // where layers are read: that of Source, or what limits it
+	Store  store.Store // the store of Source, optionally rate-limited
 
 	mu     sync.Mutex
 	shards map[shardKey]verified
@@ -34,11 +34,11 @@ type verified struct {
 
 const corruptPause = time.Minute
 
-// Needs say what of a shard a node is about to give up.
+// Needs describes the versions of a shard that a node is about to evict.
 type Needs struct {
 	After, To pg.LSN   // the versions in (After, To]
-	Horizon   pg.LSN   // nobody reads below it
-	Pins      []pg.LSN // but here
+	Horizon   pg.LSN   // reads below it occur only at Pins
+	Pins      []pg.LSN // LSNs that must stay readable below Horizon
 }
 
 // Verify checks that the current manifest of a shard answers the reads that a node would no longer answer, and that the

@@ -13,13 +13,13 @@ import (
 	"everpage/wal/disk"
 )
 
-// MakeAlone makes, of what a node knew last, a cluster of that node alone: where the others are lost for good and with them the majority without which
-// nothing can be agreed on. The node must not run. It returns the names of those that are no members any more. Called again, it does no harm.
+// MakeAlone turns a stopped node's last known state into a single-node cluster, after the permanent loss of a quorum.
+// It returns the names of the removed members, and is idempotent.
 func MakeAlone(cfg Config, slot func(name string) (string, error)) (lost []string, err error) {
 	return MakeAloneWithout(cfg, nil, slot)
 }
 
-// MakeAloneWithout is MakeAlone for a node that lacks some sources. The new cluster does not have them.
+// MakeAloneWithout is like MakeAlone for a node that lacks some sources. The new cluster does not have them.
 func MakeAloneWithout(cfg Config, sources []string, slot func(name string) (string, error)) (lost []string, err error) {
 	if _, err := os.Stat(filepath.Join(cfg.Dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not the data directory of a node", cfg.Dir)

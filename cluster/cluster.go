@@ -1,8 +1,8 @@
-// Package cluster is a node's part in its cluster: who is there (package members), what all agree on (packages raft and fsm), and how a node
-// becomes a member and stays one. A single node is the same code with one voter.
+// Package cluster manages a node's participation in its cluster: liveness (package members), consensus (packages raft
+// and fsm), and joining. A single node runs the same code with one voter.
 //
-// No page passes through here, and no record waits for it. Where a majority of the voters is gone nothing new can be agreed on, but every node goes on with
-// the state that it knew last, even over a restart: it is kept beside the log.
+// Neither page reads nor WAL ingest wait for this package. Without a quorum no change can be committed, but every node
+// keeps working with its last known state. That state is persisted next to the log, so it survives a restart.
 package cluster
 
 import (
@@ -28,25 +28,26 @@ import (
 	"everpage/cluster/raft"
 )
 
-// Config says how a node takes part.
+// Config configures [Start].
 type Config struct {
-	Dir     string // of what this package keeps; made if absent
+	Dir     string // directory for this package's state; created if absent
 	Name    string
 	Cluster string
 	Zone    string
 	Version string
 
 	Page   string // where other nodes and clients reach this one
-	Raft   string // host:port to listen on; port 0 is any free one, the same as last time if it can be had
+	Raft   string // host:port to listen on; port 0 picks a free one, preferring the last one used
 	Gossip string
-	// Advertise is the host at which other nodes reach Raft and gossip, at the ports listened on, where it isn't the host listened on.
+	// Advertise is the host at which other nodes reach Raft and gossip, if it differs from the listen host. The ports
+	// are the same.
 	Advertise string
-	Join      []string // page addresses of members; empty: a new cluster, where there is none yet
-	Key       []byte   // of the gossip: 16, 24 or 32 bytes, nil: that of the secrets
+	Join      []string // page addresses of members; if empty, a new node creates a cluster
+	Key       []byte   // gossip key of 16, 24 or 32 bytes; nil: taken from Secrets
 	Secrets   Secrets  // nil: no certificates
 	Security  raft.Security
 
-	Shards        uint32 // these three act only when the cluster is made
+	Shards        uint32 // this and the next two apply only when the cluster is created
 	SegmentBlocks uint32
 	Replicas      int
 
@@ -59,14 +60,14 @@ type Config struct {
 	FastGossip  bool
 }
 
-// Secrets are what only nodes know. They may change.
+// Secrets provides the keys that only nodes hold. They may be rotated at any time.
 type Secrets interface {
 	// Version is 0 while there are none.
 	Version() uint64
 	Digest() string
-	// Gossip has the keys of the gossip, the first of which encrypts.
+	// Gossip returns the gossip keys. The first encrypts.
 	Gossip() [][]byte
-	// Seal encrypts what the Raft log must not show, the same text always to the same. Unseal leaves a text alone that is not sealed.
+	// Seal deterministically encrypts text for the Raft log. Unseal returns unsealed text unchanged.
 	Seal(text string) (string, error)
 	Unseal(text string) (string, error)
 }
@@ -92,23 +93,24 @@ func (c *Cluster) gossipKeys() [][]byte {
 	return nil
 }
 
-// Peers is how a node calls others by their page addresses.
+// Peers calls other nodes at their page addresses.
 type Peers interface {
 	Join(ctx context.Context, address string, r JoinRequest) (JoinAnswer, error)
-	// Propose asks another node to put a command into the log. forwarded says that it must not ask a third.
+	// Propose asks another node to append a command to the log. If forwarded is set, that node must not forward it
+	// again.
 	Propose(ctx context.Context, address string, entry []byte, forwarded bool) (Outcome, error)
 }
 
-// Outcome is what became of a command.
+// Outcome is the result of a command.
 type Outcome = fsm.Outcome
 
-// State is what the cluster agreed on.
+// State is the replicated state of the cluster.
 type State = fsm.State
 
 // LeftSlot is a replication slot that has to be dropped.
 type LeftSlot = fsm.LeftSlot
 
-// JoinRequest is what a node tells of itself when it wants to be a member, or has moved.
+// JoinRequest describes a node that is joining, or whose addresses have changed.
 type JoinRequest struct {
 	ID, Name, Zone        string
 	Cluster, ClusterID    string
@@ -119,7 +121,7 @@ type JoinRequest struct {
 	Forwarded             bool
 }
 
-// JoinAnswer tells a new member what its cluster is.
+// JoinAnswer describes the cluster to a new member.
 type JoinAnswer struct {
 	Cluster, ClusterID            string
 	Shards, SegmentBlocks, Format uint32
@@ -127,7 +129,7 @@ type JoinAnswer struct {
 	Refused                       string
 }
 
-// Cluster is this node's part in its cluster, as one source sees it: see Source.
+// Cluster is this node's handle on the cluster, scoped to one source; see [Cluster.Source].
 type Cluster struct {
 	*member
 	source string // ID
@@ -153,10 +155,10 @@ type member struct {
 	group *errgroup.Group
 }
 
-// ErrRefused says that the cluster does not want this node as it is.
+// ErrRefused indicates that the cluster rejected this node.
 var ErrRefused = errors.New("the cluster rejected this node")
 
-// Start makes a cluster, joins one, or comes back to one.
+// Start creates, joins or rejoins a cluster.
 func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if cfg.Secrets == nil {
 		cfg.Secrets = none{}
@@ -348,7 +350,7 @@ func (c *Cluster) whenLeader(ctx context.Context, fn func() error) error {
 	}
 }
 
-// Close ends this node's part, without a word to the others.
+// Close stops this node's participation without notifying the others.
 func (c *Cluster) Close() error {
 	c.stop()
 	err := c.group.Wait()
@@ -361,17 +363,17 @@ func (c *Cluster) Close() error {
 	return errors.Join(err, c.raft.Close())
 }
 
-// Failed is closed when this node can't follow the cluster's log any more, because a newer release wrote it. It goes on with what it knew before, as one that is
-// cut off from the others. Err says why.
+// Failed returns a channel that is closed when the log contains an entry that needs a newer release. The node then
+// keeps its last state, as if partitioned. Err returns the cause.
 func (c *Cluster) Failed() <-chan struct{} { return c.machine.Failed() }
 
-// Err is why Failed is closed.
+// Err returns the reason why Failed was closed.
 func (c *Cluster) Err() error { return c.machine.Err() }
 
-// Skipped are the commands in the log that no node can carry out.
+// Skipped reports the log entries that no node can apply.
 func (c *Cluster) Skipped() fsm.Skipped { return c.machine.Skipped() }
 
-// Warnings say what is wrong with the cluster's log.
+// Warnings describes any problems with the Raft log.
 func (c *Cluster) Warnings() (list []string) {
 	if err := c.Err(); err != nil {
 		list = append(list, fmt.Sprintf("this node continues with its last known cluster state and applies no further changes: %v", err))
@@ -382,10 +384,10 @@ func (c *Cluster) Warnings() (list []string) {
 	return list
 }
 
-// ID is this node's id, made once with its data directory.
+// ID returns this node's ID, which is generated with its data directory.
 func (c *Cluster) ID() string { return c.id.ID }
 
-// State is the newest state that this node knows. It never changes itself.
+// State returns the newest state known to this node. The result is immutable.
 func (c *Cluster) State() *State {
 	return c.open(c.viewOf(c.newer(c.machine.State())))
 }
@@ -401,7 +403,7 @@ func (c *Cluster) newer(s *State) *State {
 	return s
 }
 
-// Watch is the newest state and a channel that is closed when there may be a newer one.
+// Watch returns the newest state and a channel that is closed when there may be a newer one.
 func (c *Cluster) Watch() (*State, <-chan struct{}) {
 	s, changed := c.machine.WatchSource(c.source)
 	return c.open(c.viewOf(c.newer(s))), changed
@@ -425,7 +427,7 @@ func (c *Cluster) Until(ctx context.Context, ok func(*State) bool) (*State, erro
 	}
 }
 
-// IsLeader tells whether this node leads the source now, and knows what was agreed on.
+// IsLeader reports whether this node leads the source now, and has caught up with the log.
 func (c *Cluster) IsLeader() bool {
 	if c.source == "" {
 		return c.raft.Leads() && c.Err() == nil
@@ -433,7 +435,7 @@ func (c *Cluster) IsLeader() bool {
 	return c.lease.valid() && c.State().Source.Lead == c.id.ID && c.Err() == nil
 }
 
-// Term is the current term of the source's leadership: no two leaders have one in common.
+// Term returns the current term of the source's leadership: no two leaders have one in common.
 func (c *Cluster) Term() uint64 {
 	if c.source == "" {
 		return c.raft.Term()
@@ -441,7 +443,7 @@ func (c *Cluster) Term() uint64 {
 	return c.State().Source.Term
 }
 
-// Leader is the id of the node that leads the source, "" if none is known.
+// Leader returns the id of the node that leads the source, "" if none is known.
 func (c *Cluster) Leader() string {
 	if c.source == "" {
 		return c.raft.Leader()
@@ -453,7 +455,7 @@ func (c *Cluster) Leader() string {
 }
 
 // TransferLeadership makes another node the source's leader: a voter for the default source, and a host for any other.
-// Only the leader can.
+// It must be called on the leader.
 func (c *Cluster) TransferLeadership(ctx context.Context, id string) error {
 	if c.source == "" {
 		return c.raft.TransferTo(ctx, id)
@@ -466,19 +468,20 @@ func (c *Cluster) TransferLeadership(ctx context.Context, id string) error {
 	return err
 }
 
-// Servers lists who takes part in the log, whichever sources they host.
+// Servers lists the Raft members, whichever sources they host.
 func (c *Cluster) Servers() ([]raft.Server, error) { return c.raft.Servers() }
 
-// Applied is the index of the last log entry that this node has.
+// Applied returns the index of the last log entry that this node has.
 func (c *Cluster) Applied() uint64 { return c.raft.Applied() }
 
 // Members lists the nodes that gossip knows.
 func (c *Cluster) Members() []members.Member { return c.members.List() }
 
-// MembersChanged is closed when a node comes or goes.
+// MembersChanged returns a channel that is closed at the next change in gossip membership.
 func (c *Cluster) MembersChanged() <-chan struct{} { return c.members.Changed() }
 
-// Alive tells whether a node answers, as far as gossip knows, and since when it does or doesn't. A node that was never seen since this one started has no time.
+// Alive reports whether gossip considers a node alive, and when that last changed. since is zero if the node has not
+// been seen since this one started.
 func (c *Cluster) Alive(id string) (alive bool, since time.Time) {
 	if id == c.id.ID {
 		return true, time.Time{}
@@ -490,7 +493,7 @@ func (c *Cluster) Alive(id string) (alive bool, since time.Time) {
 	return m.Alive, m.Since
 }
 
-// PageAddress is where a node's page service is, "" if the node is unknown.
+// PageAddress returns the address of a node's page service, or "" if the node is unknown.
 func (c *Cluster) PageAddress(id string) string {
 	if c.members != nil {
 		if m, ok := c.members.Get(id); ok {

@@ -101,7 +101,8 @@ func loadCache(dir string) (*State, error) {
 	return s, nil
 }
 
-// Kept tells whether the node of a directory is a member of a cluster, and the page addresses of the others as it knew them last.
+// Kept reports whether a directory belongs to a cluster member, and returns the last known page addresses of the other
+// members.
 func Kept(dir string) (member bool, others []string, err error) {
 	b, err := os.ReadFile(filepath.Join(dir, identityFile))
 	if errors.Is(err, fs.ErrNotExist) {

@@ -63,7 +63,7 @@ func (c *Cluster) join(ctx context.Context) (JoinAnswer, error) {
 	}
 }
 
-// HandleJoin answers a node that wants to be a member, or a member that has moved.
+// HandleJoin admits a new member, or updates the addresses of an existing one.
 func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, error) {
 	if reason := c.refuses(r); reason != "" {
 		c.cfg.Logger.Warn("rejected a join request", "node", r.Name, "address", r.Page, "reason", reason)

@@ -75,7 +75,8 @@ func (c *Cluster) admit(ctx context.Context) error {
 	return nil
 }
 
-// MayRemove tells why a member can't be removed now: without it the voters that answer would be too few to agree on anything, its removal included.
+// MayRemove returns an error if the reachable voters would lack a quorum without the member, even for committing its
+// removal.
 func (c *Cluster) MayRemove(id string) error {
 	servers, err := c.raft.Servers()
 	if err != nil {

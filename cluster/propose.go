@@ -13,17 +13,18 @@ import (
 	"everpage/cluster/raft"
 )
 
-// ErrNoLeader says that nothing can be agreed on now: too few voters reach each other.
+// ErrNoLeader indicates that no change can be committed, because the voters lack a quorum.
 var ErrNoLeader = errors.New("the cluster has no leader")
 
-// RejectedError is why the state machine refused a command.
+// RejectedError indicates that the state machine rejected a command.
 type RejectedError = fsm.RejectedError
 
 // proposeWait bounds a proposal whose context has no end.
 const proposeWait = 15 * time.Second
 
-// Propose has the cluster agree on a command, through whoever leads, and returns when it is applied on this node too. A *RejectedError says that the command
-// doesn't fit the state. Where the leader is lost on the way the command is proposed again, so it may be carried out twice: all commands are made for that.
+// Propose commits a command through the leader, and waits until it is applied on this node. It returns a *RejectedError
+// if the command is invalid in the current state. If the leader is lost, the command is proposed again, so every
+// command must tolerate being applied twice.
 func (c *Cluster) Propose(ctx context.Context, cmd command.Command) (Outcome, error) {
 	cmd, err := c.seal(cmd)
 	if err != nil {
@@ -65,7 +66,7 @@ func (c *Cluster) encode(cmd command.Command) ([]byte, error) {
 	return command.Encode(cmd)
 }
 
-// ProposeFor is Propose for a command with a result.
+// ProposeFor is like Propose for a command with a result.
 func ProposeFor[T any](ctx context.Context, c *Cluster, cmd command.Command) (T, error) {
 	var result T
 	o, err := c.Propose(ctx, cmd)
@@ -75,14 +76,15 @@ func ProposeFor[T any](ctx context.Context, c *Cluster, cmd command.Command) (T,
 	return result, json.Unmarshal(o.Result, &result)
 }
 
-// ReadBarrier waits until this node knows all that was agreed on before the call.
+// ReadBarrier waits until this node has applied everything committed before the call.
 func (c *Cluster) ReadBarrier(ctx context.Context) error {
 	_, err := c.Propose(ctx, &command.Sync{})
 	return err
 }
 
-// ReadIndex is up to where this node must know the log to know all that was agreed on before the call: State's Index is then at least that. It needs a majority, but
-// not that this node has the log already: the leader asks one that was away again after up to ten seconds only.
+// ReadIndex returns a log index that covers everything committed before the call, for comparison with State.Index. It
+// needs a quorum, but does not wait for this node to catch up: the leader may take ten seconds to resume replication to
+// a node that was unreachable.
 func (c *Cluster) ReadIndex(ctx context.Context) (index uint64, err error) {
 	entry, err := command.Encode(&command.Sync{})
 	if err != nil {
@@ -147,7 +149,7 @@ func (c *Cluster) enterLog(ctx context.Context, entry []byte) (Outcome, error) {
 	return c.raft.Apply(ctx, entry)
 }
 
-// HandlePropose is Propose for another node.
+// HandlePropose is like Propose for another node.
 func (c *Cluster) HandlePropose(ctx context.Context, entry []byte, forwarded bool) (Outcome, error) {
 	if _, err := command.Decode(entry); err != nil { // what this release can't read must not enter the log through it
 		return Outcome{}, err

@@ -17,8 +17,8 @@ const (
 	reportBytes = 256 << 10
 )
 
-// Report tells the cluster what this node has seen of chunks. The leader gathers what the nodes report and proposes it together, so that it takes few entries of
-// the log however many chunks are born at once.
+// Report submits this node's observations of chunks. The leader batches the reports of all nodes, so that creating many
+// chunks takes few log entries.
 func (c *Cluster) Report(ctx context.Context, b *catalog.Batch) error {
 	for _, piece := range b.Encode(reportBytes) {
 		if _, err := c.Propose(ctx, &command.ReportChunks{Reports: piece}); err != nil {

@@ -2,9 +2,9 @@ package cluster
 
 import "everpage/cluster/fsm"
 
-// Source returns this node's part in one source, given by its ID. Its State is the view of that source, its commands
-// apply to that source, and its leader is the source's. Start returns the Cluster of the default source, which alone is
-// closed.
+// Source returns the handle for one source, given by its ID. Its State is the view of that source, its commands apply
+// to that source, and its leader is the source's. Start returns the Cluster of the default source, which is the only
+// one to close.
 func (c *Cluster) Source(id string) *Cluster { return &Cluster{member: c.member, source: id} }
 
 // ForBranch returns a source's Cluster whose State is the fsm.NamedView of one of its branches.

@@ -16,7 +16,7 @@ func (c *Client) BackupOf(address string) (pb.BackupServiceClient, error) {
 	return pb.NewBackupServiceClient(n.conn), nil
 }
 
-// BranchesAt is the branch service of the node at an address.
+// BranchesAt returns the branch service of the node at an address.
 func BranchesAt(c *Client, address string) (pb.BranchServiceClient, error) {
 	n, err := c.node(address)
 	if err != nil {
@@ -25,7 +25,7 @@ func BranchesAt(c *Client, address string) (pb.BranchServiceClient, error) {
 	return pb.NewBranchServiceClient(n.conn), nil
 }
 
-// Branches is the branch service of the first node that answers, and that node's address.
+// Branches returns the branch service of the first node that answers, and that node's address.
 func Branches(ctx context.Context, c *Client) (pb.BranchServiceClient, string, error) {
 	_, address, err := c.Admin(ctx)
 	if err != nil {

@@ -62,7 +62,7 @@ func verified[R summed](c *Client, ctx context.Context, nodes []*node, method st
 	return a.r, a.address, err
 }
 
-// RelSize is the number of blocks of a fork.
+// RelSize returns the size of a fork in blocks, and the LSN that was read.
 func (c *Client) RelSize(ctx context.Context, at Position, rel pg.RelFork) (pg.BlockNumber, pg.LSN, error) {
 	var resp *pb.GetRelSizeResponse
 	err := c.retryCall(ctx, at, noOutage, func(at Position) (err error) {
@@ -78,7 +78,8 @@ func (c *Client) RelSize(ctx context.Context, at Position, rel pg.RelFork) (pg.B
 	return resp.Blocks, pg.LSN(resp.Lsn), nil
 }
 
-// Relations lists every fork at one LSN. fn is called as they arrive, once for each; an error afterwards means that the list is not whole.
+// Relations calls fn once for each relation fork that exists at a position, as the results arrive. If it returns an
+// error, the list is incomplete.
 func (c *Client) Relations(ctx context.Context, at Position, fn func(pg.RelFork, pg.BlockNumber) error) (pg.LSN, error) {
 	err := c.retryCall(ctx, at, noOutage, func(settled Position) error {
 		at = settled
@@ -150,7 +151,7 @@ func (c *Client) SLRUSegments(ctx context.Context, at Position, slru pg.SLRU) ([
 	return segments, nil
 }
 
-// SLRUSegment is the content of one segment of an SLRU.
+// SLRUSegment returns the content of one segment of an SLRU.
 func (c *Client) SLRUSegment(ctx context.Context, at Position, slru pg.SLRU, segment uint32) ([]byte, error) {
 	return c.slruSegment(ctx, at, noOutage, slru, segment)
 }
@@ -171,7 +172,8 @@ func (c *Client) slruSegment(ctx context.Context, at Position, outage time.Durat
 	return pages, err
 }
 
-// History calls fn for the versions of a page at or below the position, newest first, at most limit (0: all). An error means that they are not all.
+// History calls fn for up to limit versions of a page at or below the position, newest first. A limit of 0 means all.
+// If it returns an error, the list is incomplete.
 func (c *Client) History(ctx context.Context, at Position, key pg.PageKey, limit int, fn func(Version) error) (pg.LSN, error) {
 	err := c.retryCall(ctx, at, noOutage, func(settled Position) error {
 		at = settled
@@ -209,7 +211,7 @@ func (c *Client) history(ctx context.Context, at *Position, key pg.PageKey, limi
 	return movedSince(last != 0, err)
 }
 
-// State is all that a data directory needs beside pages.
+// State returns everything other than pages that a data directory needs.
 func (c *Client) State(ctx context.Context, at Position) (*ClusterState, error) {
 	return c.stateAt(ctx, at, noOutage, true)
 }
@@ -235,7 +237,8 @@ func (c *Client) stateAt(ctx context.Context, at Position, outage time.Duration,
 	return st, nil
 }
 
-// Lease makes a lease that lasts for d, renews one (l.ID is not 0), or ends one (d is 0). It asks one node at a time: asked twice, two would be made.
+// Lease creates a lease of duration d, renews one (l.ID is not 0), or releases one (d is 0). The request is never
+// hedged, because that would create two leases.
 func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, error) {
 	if l.ID == 0 && d > 0 {
 		at, err := c.settle(ctx, l.Pos)

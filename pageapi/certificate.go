@@ -31,7 +31,7 @@ func (c *Client) obtain(ctx context.Context) (*pki.Credentials, error) {
 	return nil, link.ErrNoCertificate
 }
 
-// Certificate has a node sign a certificate. Without a name or a role it is the caller's own.
+// Certificate requests a signed certificate from a node. An empty name or role defaults to the caller's.
 func Certificate(ctx context.Context, node pb.AdminServiceClient, name string, role pki.Role, life time.Duration) (*pki.Credentials, error) {
 	key, request, err := pki.NewKey()
 	if err != nil {

@@ -16,11 +16,11 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// Client reads from a cluster. It is told the address of any node, learns the shard map, and sends each page to a node that keeps it: the fastest that is
-// healthy. A slow answer is asked of another replica too (a hedge), a node that doesn't answer is left alone until it does again, and what a node
-// says of a newer map is followed. One node may die at any moment, and reads go on with another replica.
+// Client reads from a cluster. Given the address of any node, it fetches the shard map and routes each page read to the
+// fastest healthy replica. It hedges slow requests on a second replica, avoids unresponsive nodes until they recover,
+// and adopts newer maps that nodes report. If a node fails, reads continue on another replica.
 //
-// It may be used by many goroutines.
+// A Client is safe for concurrent use.
 type Client struct {
 	seeds  atomic.Pointer[[]string]
 	dialer *link.Dialer
@@ -44,24 +44,24 @@ type Client struct {
 	counts   struct{ requests, hedges, wrongOwner, suspects atomic.Uint64 }
 }
 
-// Stats counts what a client did.
+// Stats holds a client's cumulative counters.
 type Stats struct {
-	Requests   uint64 // of pages, each to one owner
+	Requests   uint64 // page requests, each to one owner
 	Hedges     uint64 // requests that were sent to a second replica, since the first was slow
-	WrongOwner uint64 // answers of nodes that don't keep the page any more
-	Suspects   uint64 // times that a node was found not to answer
+	WrongOwner uint64 // responses from nodes that no longer own the page
+	Suspects   uint64 // times that a node was marked unresponsive
 }
 
-// Stats tells what the client did until now.
+// Stats returns the client's counters.
 func (c *Client) Stats() Stats {
 	return Stats{c.counts.requests.Load(), c.counts.hedges.Load(), c.counts.wrongOwner.Load(), c.counts.suspects.Load()}
 }
 
-// NewClient makes a client of the cluster that the nodes at these addresses (host:port) belong to. One of them must be on this machine, where the kernel says who asks.
-// Nothing is connected yet.
+// NewClient returns a client for the cluster of the nodes at the given addresses (host:port). One of them must be on
+// this machine, where the kernel authenticates the caller. Connections are opened on first use.
 func NewClient(addresses []string) (*Client, error) { return NewClientWith(addresses, &link.Dialer{}) }
 
-// NewClientWith is NewClient for a client with a certificate.
+// NewClientWith is like NewClient for a client with a certificate.
 func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
 	c := &Client{nodes: map[string]*node{}, dialer: &link.Dialer{Own: d.Own, Plain: d.Plain}}
 	c.dialer.Obtain = c.obtain
@@ -73,7 +73,7 @@ func NewClientWith(addresses []string, d *link.Dialer) (*Client, error) {
 	return c, nil
 }
 
-// SetServers replaces the addresses at which the client looks for its cluster, beside those of the shard map.
+// SetServers replaces the seed addresses, which the client uses in addition to those in the shard map.
 func (c *Client) SetServers(addresses []string) error {
 	var seeds []string
 	for _, a := range addresses {
@@ -88,7 +88,7 @@ func (c *Client) SetServers(addresses []string) error {
 	return nil
 }
 
-// Close ends all connections. Requests under way fail.
+// Close closes all connections. Requests in flight fail.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	c.closed = true
@@ -153,7 +153,7 @@ func (c *Client) anyNodes(at Position) ([]*node, error) {
 	return c.ordered(addresses, at, 1)
 }
 
-// Admin is the management service of the first node that answers.
+// Admin returns the admin service and the address of the first node that responds.
 func (c *Client) Admin(ctx context.Context) (pb.AdminServiceClient, string, error) {
 	nodes, err := c.seedNodes()
 	if err != nil {
@@ -166,7 +166,7 @@ func (c *Client) Admin(ctx context.Context) (pb.AdminServiceClient, string, erro
 	return pb.NewAdminServiceClient(n.conn), n.address, nil
 }
 
-// Backup is the service around the store of the first node that answers.
+// Backup returns the backup service and the address of the first node that responds.
 func (c *Client) Backup(ctx context.Context) (pb.BackupServiceClient, string, error) {
 	nodes, err := c.seedNodes()
 	if err != nil {
@@ -179,7 +179,7 @@ func (c *Client) Backup(ctx context.Context) (pb.BackupServiceClient, string, er
 	return pb.NewBackupServiceClient(n.conn), n.address, nil
 }
 
-// CallError turns what a call of the admin service returned into an Error.
+// CallError converts the error of an admin service call to an [Error].
 func CallError(address string, err error) error { return fromGRPC(address, err) }
 
 // seedNodes are the nodes that the client was told, then all others that it knows.
@@ -226,7 +226,8 @@ func (c *Client) fetchMapFrom(ctx context.Context, nodes []*node) (*node, error)
 // mapPatience is how long one node may take to tell the map before another is asked as well.
 const mapPatience = 250 * time.Millisecond
 
-// Map is the newest shard map that the client knows. It asks again until the cluster has chosen a source for the client.
+// Map returns the newest shard map that the client knows. Each call refetches it until the cluster has chosen a source
+// for the client.
 func (c *Client) Map(ctx context.Context) (*placement.Map, error) {
 	if m := c.shardMap.Load(); m != nil && c.Source() != "" {
 		return m, nil

@@ -8,7 +8,7 @@ import (
 
 // This file turns the wire's messages into the package's types and back.
 
-// RelToWire names a relation's fork, or an SLRU: tablespace 0 and its kind as database.
+// RelToWire converts a relation fork to its wire form. An SLRU has tablespace 0, and its kind as the database.
 func RelToWire(r pg.RelFork) *pb.RelFork {
 	return &pb.RelFork{Spc: r.Spc, Db: r.DB, Rel: r.Rel, Fork: uint32(r.Fork)}
 }
@@ -38,7 +38,7 @@ func checkFork(r pg.RelFork) error {
 	return nil
 }
 
-// ChunkFromWire is the chunk that a message names by fork and segment, the zero one if it names none.
+// ChunkFromWire returns the chunk that a fork and segment identify, or the zero Chunk if they identify none.
 func ChunkFromWire(r *pb.RelFork, segment uint32) placement.Chunk {
 	if r == nil {
 		return placement.Chunk{}

@@ -12,9 +12,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// PlanDirectory describes the data directory of a snapshot, with a timeline of its own, which the cluster reserves unless it is a clone's, or that of a standby.
-// The caller fills in of o what concerns the place where the directory will be.
-// keep is for how long the cluster keeps the snapshot's LSN for a server that takes the primary's place; 0 for any other.
+// PlanDirectory plans the data directory of a snapshot. It reserves a new timeline in the cluster, except for a clone,
+// a standby, or if o.Continue is set. The caller sets the fields of o that depend on the destination. For a server that
+// will replace the primary, keep is how long the cluster retains the snapshot's LSN; otherwise it is 0.
 func (c *Client) PlanDirectory(ctx context.Context, s *Snapshot, o datadir.Options, keep time.Duration) (*datadir.Tree, error) {
 	o.At, o.Parents, o.Now = s.LSN(), s.History(), time.Now()
 	var belowHorizon bool
@@ -86,7 +86,8 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 // reserveWait bounds how long the cluster may take to reserve a timeline.
 const reserveWait = 10 * time.Second
 
-// LastCheckPoint tells from which position a new standby of the followed server can begin, and where the record of that checkpoint is.
+// LastCheckPoint returns the redo position of the primary's last checkpoint, from which a new standby can start, and
+// the LSN of the checkpoint record.
 func (c *Client) LastCheckPoint(ctx context.Context) (redo Position, record pg.LSN, err error) {
 	now, err := c.State(ctx, Position{})
 	if err != nil {

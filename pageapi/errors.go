@@ -17,7 +17,7 @@ import (
 // Code classifies an error for clients and for the command line's exit code.
 type Code = pb.Code
 
-// The codes, see types.proto.
+// Error codes, as documented in types.proto.
 const (
 	OK          = pb.Code_CODE_OK
 	Internal    = pb.Code_CODE_INTERNAL
@@ -32,7 +32,7 @@ const (
 	Denied      = pb.Code_CODE_DENIED
 )
 
-// Error is an error with its code. It reads the same on both ends of the wire.
+// Error is an error with a [Code]. Both the code and the message are preserved across the wire.
 type Error struct {
 	Code Code
 	Err  error
@@ -41,17 +41,18 @@ type Error struct {
 func (e *Error) Error() string { return e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
 
-// AmbiguousTargetError is the cause of NotFound for a target that is not on main, but on several other branches.
+// AmbiguousTargetError is the cause of NotFound for a target that is not on main, but on several other lineages.
 type AmbiguousTargetError string
 
 func (e AmbiguousTargetError) Error() string { return string(e) }
 
-// Errorf makes an error with a code.
+// Errorf formats an error with a code.
 func Errorf(code Code, format string, args ...any) error {
 	return &Error{code, fmt.Errorf(format, args...)}
 }
 
-// CodeOf is the code of an error: of the outermost Error in it, Unavailable for an expired context, else Internal.
+// CodeOf returns the code of the outermost [Error] in err's chain, Unavailable for an expired context, and otherwise
+// Internal.
 func CodeOf(err error) Code {
 	if err == nil {
 		return OK

@@ -22,8 +22,9 @@ type Fingerprint struct {
 	Cluster  string `json:"cluster"`          // ID of the cluster in which it was taken or last confirmed
 	SystemID uint64 `json:"system_id,string"` // of the PostgreSQL cluster
 	State    uint64 `json:"state,string"`     // hash of the last commit and of the control state
-	WAL      uint64 `json:"wal,string"`       // hash of the last WAL bytes after that commit; 0 if the node no longer has them
-	// NeedsWAL is set once a node has shown other WAL. From then on a node that has no WAL to compare is not accepted.
+	// WAL is the hash of the last WAL bytes after that commit, or 0 if the node no longer has them.
+	WAL uint64 `json:"wal,string"`
+	// NeedsWAL is set once a node has reported different WAL. From then on, nodes with no WAL to compare are rejected.
 	NeedsWAL bool `json:"needs_wal,omitempty"`
 }
 
@@ -46,7 +47,7 @@ type AbsentError struct {
 func (e *AbsentError) Error() string { return e.Err.Error() }
 func (e *AbsentError) Unwrap() error { return e.Err }
 
-// LostError says that the cluster does not have the history of a bound position. Its code is OutOfWindow.
+// LostError indicates that the cluster does not have the history of a bound position. Its code is OutOfWindow.
 type LostError struct {
 	Reason   string
 	OtherWAL bool // only the WAL itself differs; see Fingerprint.NeedsWAL
@@ -58,7 +59,7 @@ func lost(format string, args ...any) *LostError {
 	return &LostError{Reason: fmt.Sprintf(format, args...)}
 }
 
-// Identity is which cluster a node belongs to, and which branch main is there.
+// Identity identifies a node's cluster and its current main lineage.
 type Identity struct {
 	Cluster   string
 	Main      uint32
@@ -69,14 +70,14 @@ type Identity struct {
 	SourceUnused bool
 }
 
-// Cluster tells a server about the cluster whose pages it serves.
+// Cluster provides a [Server] with information about its cluster.
 type Cluster interface {
 	Identity() Identity
-	// Fingerprint waits for the position at most for wait. It returns an *AbsentError if the position is not readable.
+	// Fingerprint waits up to wait for the position. It returns an *AbsentError if the position is not readable.
 	Fingerprint(ctx context.Context, at Position, wait time.Duration) (Fingerprint, error)
 }
 
-// WithCluster makes the server tell its cluster's identity, and fingerprints.
+// WithCluster makes the server report the identity and fingerprints of c.
 func (s *Server) WithCluster(c Cluster) *Server {
 	if s.cluster = c; c != nil {
 		s.source = c.Identity().Source
@@ -84,7 +85,7 @@ func (s *Server) WithCluster(c Cluster) *Server {
 	return s
 }
 
-// GetFingerprint answers the fingerprint of a position.
+// GetFingerprint returns the fingerprint of a position.
 func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintRequest) (*pb.GetFingerprintResponse, error) {
 	at := positionFromWire(req.At)
 	switch {
@@ -103,10 +104,10 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 	return seal("GetFingerprint", req, unary, resp)
 }
 
-// ErrNoFingerprints says that a node runs a release that knows no fingerprints.
+// ErrNoFingerprints indicates that a node runs a release without fingerprints.
 var ErrNoFingerprints = errors.New("the node's release does not support fingerprints")
 
-// Fingerprint takes the fingerprint of a position that names a branch and an LSN.
+// Fingerprint returns the fingerprint of a position, which must specify both a lineage and an LSN.
 func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, error) {
 	if _, err := c.Map(ctx); err != nil {
 		return Fingerprint{}, err

@@ -38,7 +38,7 @@ const (
 	countedAnswer          = 4 << 10          // smaller ones are not worth counting
 )
 
-// DefaultLimits are those of a server that is told no others. Half of the files that the process may open are for something else.
+// DefaultLimits returns a server's default limits. Connections may use at most half of the process's file descriptors.
 func DefaultLimits() quota.Limits {
 	l := quota.Limits{Bytes: 64 << 20, Streams: 4096, Conns: 2048, Unread: time.Minute}
 	var files syscall.Rlimit
@@ -48,9 +48,10 @@ func DefaultLimits() quota.Limits {
 	return l
 }
 
-// Door says who is at the other end of a connection.
+// Door authenticates incoming connections. It is unrelated to the SQL endpoint.
 type Door interface {
-	// Admit may replace the connection by one that decrypts. The caller bounds the time, and closes the connection on an error.
+	// Admit identifies the peer, and may wrap the connection in TLS. The caller sets the deadline, and closes the
+	// connection on error.
 	Admit(raw net.Conn) (net.Conn, pki.Identity, error)
 }
 
@@ -150,7 +151,7 @@ func (h handshake) Clone() credentials.TransportCredentials {
 
 type streamKey struct{}
 
-// Caller is who a request is from.
+// Caller returns the identity of the client that made a request.
 func Caller(ctx context.Context) pki.Identity { return clientOf(ctx).who }
 
 func clientOf(ctx context.Context) countedPeer {
@@ -197,7 +198,8 @@ func (l *limiter) open(ctx context.Context, method string) (context.Context, *qu
 
 func streamOf(ctx context.Context) *quota.Stream { return ctx.Value(streamKey{}).(*quota.Stream) }
 
-// Hold counts memory that a request needs beside its answer, until release is called. It waits for room a while.
+// Hold charges a request's working memory to the quota until release is called. It waits a limited time for capacity,
+// then fails with Exhausted.
 func Hold(ctx context.Context, bytes int64) (release func(), err error) {
 	s := streamOf(ctx)
 	if err := s.Take(ctx, 2*bytes, holdWait); err != nil { // there must be room for answers, too

@@ -138,7 +138,7 @@ func (c *Client) newest(ctx context.Context, branch uint32) (Position, error) {
 	return at, nil
 }
 
-// Resolve turns a target into an LSN, as the furthest node knows it.
+// Resolve resolves a target to an LSN, preferring the node that is furthest ahead.
 func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 	if _, err := c.Map(ctx); err != nil {
 		return nil, err

@@ -26,8 +26,8 @@ type NotableTransaction struct {
 	Relations  []pg.Oid // of Database, ascending: those whose definitions it may have changed
 }
 
-// FileCount counts the tuples written in one file, which may be that of a catalog or a TOAST table. A row that is updated
-// twice counts twice. TRUNCATE and DROP write no tuples.
+// FileCount counts the tuples written in one file, which may be that of a catalog or a TOAST table. A row that is
+// updated twice counts twice. TRUNCATE and DROP write no tuples.
 type FileCount struct {
 	File                       pg.RelFileLocator
 	Inserted, Updated, Deleted int64
@@ -39,7 +39,7 @@ type LSNRange struct{ After, At pg.LSN }
 // Notable is the answer of Client.Notable. Both lists are in WAL order.
 type Notable struct {
 	Transactions []NotableTransaction
-	Gaps         []LSNRange // they have commits whose notes may be missing, because an older release handled them
+	Gaps         []LSNRange // ranges whose commits may be missing, because an older release ingested them
 }
 
 // notableTimeout bounds each call of ListNotable.

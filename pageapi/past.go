@@ -10,7 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Past reads a branch at any LSN, for whoever looks for names or goes through history. Its clusters are without configuration files.
+// Past reads a lineage at any LSN, for name lookups and history searches. The cluster states that it returns omit
+// configuration files.
 type Past struct {
 	client *Client
 	branch uint32
@@ -27,12 +28,12 @@ type pastSegment struct {
 
 var _ datadir.Past = (*Past)(nil)
 
-// Past is that of a branch by its number: main may become another one meanwhile.
+// Past returns a reader for a lineage. Pass an explicit number, because main may change between reads.
 func (c *Client) Past(branch uint32) *Past {
 	return &Past{client: c, branch: branch, states: map[pg.LSN]*ClusterState{}, slru: map[pastSegment][]byte{}}
 }
 
-// Catalogs reads the catalogs at one position, which it settles and returns.
+// Catalogs resolves a position, and returns it with a reader for the system catalogs there.
 func (c *Client) Catalogs(ctx context.Context, at Position) (*Past, Position, error) {
 	s, err := c.stateAt(ctx, at, noOutage, false)
 	if err != nil {

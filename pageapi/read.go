@@ -18,16 +18,16 @@ type Request struct {
 	At     Position
 	Rel    pg.RelFork
 	Blocks []pg.BlockNumber
-	Dst    []byte // 8192 bytes a block, in their order; undefined if Err is set
+	Dst    []byte // 8192 bytes per block, in request order; undefined if Err is set
 
-	LSN pg.LSN // that was read
+	LSN pg.LSN // the LSN that was read
 	Err error
 }
 
 // runsAtOnce bounds the requests that one call has under way.
 const runsAtOnce = 8
 
-// GetPages answers a batch of reads. Each has its own outcome, in LSN and Err.
+// GetPages performs a batch of reads, and stores the outcome of each in its LSN and Err fields.
 func (c *Client) GetPages(ctx context.Context, batch []Request) {
 	if len(batch) == 1 {
 		r := &batch[0]

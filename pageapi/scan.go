@@ -11,9 +11,9 @@ import (
 // scanBlocks are read by one call: a mebibyte.
 const scanBlocks = 128
 
-// Scan reads every page that a data directory has, so that Damaged also tells what only shows when pages are made: that a node knows of damage where a
-// record could not be replayed, not of a record whose redo fails. It costs as much as a restore. progress, where
-// set, is told the bytes read so far, by one goroutine at a time.
+// Scan reads every page of the data directory, so that Damaged also reports damage that appears only on reconstruction:
+// nodes know which records they could not ingest, but not those whose redo will fail. It costs as much as a restore. If
+// progress is not nil, it is called serially with the bytes read so far.
 func (s *Snapshot) Scan(ctx context.Context, workers int, progress func(bytes int64)) error {
 	var forks []datadir.Relation
 	if err := s.Relations(ctx, s.pos.LSN, func(r datadir.Relation) error {

@@ -13,13 +13,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// MaxBatch is the number of blocks that one request may name.
+// MaxBatch is the maximum number of blocks in one request.
 const MaxBatch = 256
 
-// DefaultWait is how long a request waits for an LSN that is not readable yet, where it says nothing itself.
+// DefaultWait is how long a request without a timeout waits for its LSN to become readable.
 const DefaultWait = 10 * time.Second
 
-// Server is the page service over Pages. The gRPC server that it is registered with is made with ServerOptions.
+// Server implements the page service on top of [Pages]. Its gRPC server must be created with [ServerOptions].
 type Server struct {
 	pb.UnimplementedPageServiceServer
 	pages   Pages
@@ -31,13 +31,13 @@ type Server struct {
 	pool    pagePool
 }
 
-// NewServer serves p.
+// NewServer returns a server for p.
 func NewServer(p Pages) *Server {
 	cache, _ := p.(PageCache)
 	return &Server{pages: p, cache: cache}
 }
 
-// WithLeases makes the server give leases.
+// WithLeases makes the server grant leases through l.
 func (s *Server) WithLeases(l Leases) *Server {
 	s.leases = l
 	return s
@@ -55,12 +55,12 @@ func waitOf(timeoutMS uint32) time.Duration {
 	return time.Duration(timeoutMS) * time.Millisecond
 }
 
-// GetPages answers a stream of requests in their order.
+// GetPages serves a stream of requests, responding in request order.
 func (s *Server) GetPages(stream pb.PageService_GetPagesServer) error {
 	return s.GetPagesOf("", stream)
 }
 
-// GetPagesOf is GetPages for one source of a server that has several; see WithSources.
+// GetPagesOf is like GetPages for one source of a server that has several; see WithSources.
 func (s *Server) GetPagesOf(source string, stream grpc.ServerStream) error {
 	who := Caller(stream.Context())
 	named, _ := NamedSource(stream.Context()) // whoever chose the source has refused several

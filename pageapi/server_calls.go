@@ -14,7 +14,7 @@ import (
 
 // This file has the server's calls other than reads of pages.
 
-// GetRelSize answers the size of a fork.
+// GetRelSize returns the size of a fork.
 func (s *Server) GetRelSize(ctx context.Context, req *pb.GetRelSizeRequest) (*pb.GetRelSizeResponse, error) {
 	rel, err := relFromWire(req.Rel)
 	if err != nil {
@@ -159,7 +159,7 @@ func (s *Server) GetSlruSegment(ctx context.Context, req *pb.GetSlruSegmentReque
 	return seal("GetSlruSegment", req, unary, &pb.GetSlruSegmentResponse{Lsn: uint64(at.LSN), Pages: pages})
 }
 
-// GetClusterState answers all that is not a page.
+// GetClusterState returns everything other than pages that a data directory needs.
 func (s *Server) GetClusterState(ctx context.Context, req *pb.GetClusterStateRequest) (*pb.GetClusterStateResponse, error) {
 	at, err := s.at(ctx, positionFromWire(req.At), req.TimeoutMs)
 	if err != nil {
@@ -203,7 +203,7 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 // maxLease bounds a lease that nobody renews.
 const maxLease = 90 * 24 * time.Hour
 
-// LeaseLsn makes, renews or ends a lease.
+// LeaseLsn creates, renews or releases a lease.
 func (s *Server) LeaseLsn(ctx context.Context, req *pb.LeaseLsnRequest) (*pb.LeaseLsnResponse, error) {
 	d := time.Duration(req.Seconds) * time.Second
 	switch {
@@ -221,7 +221,7 @@ func (s *Server) LeaseLsn(ctx context.Context, req *pb.LeaseLsnRequest) (*pb.Lea
 	return seal("LeaseLsn", req, unary, &pb.LeaseLsnResponse{Lease: l.ID, ExpiresUs: int64(pg.TimestampOf(l.Expires)), Moment: l.Moment})
 }
 
-// GetShardMap answers the newest map.
+// GetShardMap returns the newest map.
 func (s *Server) GetShardMap(_ context.Context, req *pb.GetShardMapRequest) (*pb.GetShardMapResponse, error) {
 	return seal("GetShardMap", req, unary, s.mapToWire())
 }

@@ -11,9 +11,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Changes is the optional part of Pages that tells what happened in a range of WAL. Positions come from Pages.Position.
+// Changes is the optional part of Pages that reports what happened in a range of WAL. Positions come from
+// Pages.Position.
 type Changes interface {
-	// ChangedBlocks calls fn with runs of n changed blocks, in any order. See Client.ChangedBlocks for what they include.
+	// ChangedBlocks calls fn with runs of n changed blocks, in any order. See Client.ChangedBlocks for what they
+	// include.
 	ChangedBlocks(ctx context.Context, at Position, q BlockQuery, fn func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error) error
 	// Commits calls fn for the commits that end in (after, at.LSN], in WAL order. Given xids, it is called only for the
 	// newest commit of each, and after may be older than the retained history.
@@ -23,9 +25,10 @@ type Changes interface {
 // BlockQuery selects changed blocks.
 type BlockQuery struct {
 	After  pg.LSN
-	Files  []pg.RelFileLocator // none: all
+	Files  []pg.RelFileLocator // empty means all files
 	Wanted func(placement.Chunk) bool
-	// WholeChunks lists all blocks of an owned chunk whose versions are unavailable, instead of failing with WrongOwner.
+	// WholeChunks lists all blocks of an owned chunk whose versions are unavailable, instead of failing with
+	// WrongOwner.
 	WholeChunks bool
 }
 

@@ -18,14 +18,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// ServerOptions are what a gRPC server must be made with to serve a Server. Everybody may call everything.
+// ServerOptions returns the options that a gRPC server needs to host a [Server]. They apply no access control.
 func ServerOptions() []grpc.ServerOption {
 	return ServerOptionsWith(context.Background(), nil, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
 }
 
-// ServerOptionsWith are ServerOptions for a server whose clients share a quota and come in by a door. It also takes connections that only read pages, from a Server,
-// and the gRPC server can only be stopped once ctx has ended; nil: it takes none. audit is told of each call that was refused, and of each that changed something or
-// failed to.
+// ServerOptionsWith is like [ServerOptions], but door authenticates the clients and q limits them. If pages is not nil,
+// it also serves frame protocol connections, and ctx must be done before the gRPC server can be stopped. audit is
+// called for each denied call, and for each mutating call whether or not it succeeds.
 func ServerOptionsWith(ctx context.Context, pages *Server, q *quota.Quota, door Door, audit func(who pki.Identity, from net.Addr, method string, err error)) []grpc.ServerOption {
 	l := &limiter{ctx: ctx, pages: pages, q: q, door: door, audit: audit}
 	return append(l.options(),

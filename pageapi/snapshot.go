@@ -11,8 +11,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Snapshot reads a whole branch at one LSN through a client: it is the source of data directories. It may be used by many goroutines. A node that is
-// away for a while, as for a restart, is waited for: what is read takes long and is the same afterwards.
+// Snapshot reads a lineage at one LSN, and implements datadir.Source. It waits out brief outages such as a node
+// restart, because a full read is long and its data is immutable. It is safe for concurrent use.
 type Snapshot struct {
 	client *Client
 	pos    Position
@@ -30,7 +30,7 @@ type slruSegment struct {
 
 var _ datadir.Source = (*Snapshot)(nil)
 
-// Snapshot settles the position and reads all that is not a page there.
+// Snapshot resolves the position and reads the cluster state there.
 func (c *Client) Snapshot(ctx context.Context, at Position) (*Snapshot, error) {
 	st, err := c.State(ctx, at)
 	if err != nil {
@@ -89,7 +89,8 @@ func (c *Client) damageElsewhere(ctx context.Context, at Position, st *ClusterSt
 // maxWholeSteps bounds how many LSNs NewestWhole looks at.
 const maxWholeSteps = 20
 
-// NewestWhole finds the newest LSN before a damaged snapshot's at which no damage is known. ok is false where history begins later, or too much is damaged to tell.
+// NewestWhole returns the newest LSN before a damaged snapshot at which no damage is known. ok is false if the retained
+// history has no such LSN, or if there is too much damage to find it.
 func (c *Client) NewestWhole(ctx context.Context, branch uint32, from *Snapshot) (at pg.LSN, ok bool) {
 	damage := from.state.Damage
 	for range maxWholeSteps {
@@ -110,19 +111,19 @@ func (c *Client) NewestWhole(ctx context.Context, branch uint32, from *Snapshot)
 	return 0, false
 }
 
-// LSN is the one that is read.
+// LSN returns the snapshot's LSN.
 func (s *Snapshot) LSN() pg.LSN { return s.pos.LSN }
 
-// Position is the branch and the LSN that are read, both set.
+// Position returns the snapshot's position, with both the lineage and the LSN set.
 func (s *Snapshot) Position() Position { return s.pos }
 
-// Major is that of the server.
+// Major returns the PostgreSQL major version.
 func (s *Snapshot) Major() pg.Major { return s.state.Cluster.Control.Major }
 
-// SegmentSize is that of the server's WAL segments, in bytes.
+// SegmentSize returns the WAL segment size in bytes.
 func (s *Snapshot) SegmentSize() uint32 { return s.state.Cluster.Control.WALSegmentSize }
 
-// History is the .history file of the LSN's timeline, empty for 1.
+// History returns the .history file of the LSN's timeline, empty for timeline 1.
 func (s *Snapshot) History() []byte { return s.state.TimelineHistory }
 
 // own refuses another LSN than the snapshot's.
@@ -182,13 +183,14 @@ func (s *Snapshot) ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.Blo
 	return err
 }
 
-// Reader reads pages at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the read's context ends.
+// Reader reads pages at one position. Unlike a Snapshot it needs no server before it reads, and waits for one until the
+// read's context is done.
 type Reader struct {
 	client *Client
 	pos    Position
 }
 
-// Reader reads at a position that names a branch and an LSN.
+// Reader returns a Reader for a position, which must specify both a lineage and an LSN.
 func (c *Client) Reader(at Position) *Reader { return &Reader{c, at} }
 
 // ReadBlocks implements datadir.BlockReader.
@@ -257,7 +259,7 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 	return b, nil
 }
 
-// Damaged implements datadir.Source: what nodes know, and what Scan found.
+// Damaged implements datadir.Source. It reports the damage known to the nodes and any that Scan found.
 func (s *Snapshot) Damaged(_ context.Context, at pg.LSN, fn func(datadir.Damage) error) error {
 	if err := s.own(at); err != nil {
 		return err

@@ -20,7 +20,7 @@ import (
 // "default", or about the only source. A response for any source but "default" names it under the same key.
 const SourceHeader = "everpage-source"
 
-// DefaultSource is the name of the source that a cluster follows unless it is told another name.
+// DefaultSource is the name of a source that was not given another one.
 const DefaultSource = "default"
 
 // chosenSource is the source that a client reads.
@@ -29,11 +29,11 @@ type chosenSource struct {
 	confirmed bool   // the last shard map named it, so all nodes know of sources
 }
 
-// UseSource makes all of the client's calls about one source. It must precede them. A client that names none stays with
-// the source that the cluster first chooses for it.
+// UseSource directs all of the client's calls to one source, and must precede them. Without it, the client keeps the
+// source that the cluster first chooses for it.
 func (c *Client) UseSource(name string) { c.source.Store(&chosenSource{name: name}) }
 
-// Source is the name of the client's source. It is empty while neither UseSource nor a node has named one.
+// Source returns the name of the client's source. It is empty while neither UseSource nor a node has named one.
 func (c *Client) Source() string { return c.source.Load().name }
 
 // adoptSource checks which source a shard map is of. A node of an older release ignores SourceHeader and names none.
@@ -124,7 +124,7 @@ func withSource(ctx context.Context, name string) (context.Context, string) {
 	return metadata.AppendToOutgoingContext(ctx, SourceHeader, name), name
 }
 
-// NamedSource is the source that an incoming call names; empty if it names none.
+// NamedSource returns the source that an incoming call names; empty if it names none.
 func NamedSource(ctx context.Context) (string, error) {
 	switch names := metadata.ValueFromIncomingContext(ctx, SourceHeader); len(names) {
 	case 0:
@@ -135,8 +135,8 @@ func NamedSource(ctx context.Context) (string, error) {
 	return "", Errorf(Invalid, "a call can name only one source")
 }
 
-// WithSources makes the server pass each page read to the server that route returns for its source. The name is empty if
-// the request has none.
+// WithSources makes the server pass each page read to the server that route returns for its source. The name is empty
+// if the request has none.
 func (s *Server) WithSources(route func(who pki.Identity, source string) (*Server, error)) *Server {
 	s.route = route
 	return s
@@ -155,7 +155,7 @@ func StatusError(err error) error { return toGRPC(err) }
 // callerHeader is the gRPC metadata key under which a node names the client whose call it forwards.
 const callerHeader = "everpage-caller-bin"
 
-// OnBehalfOf makes the gRPC calls with the context those of a client whose call a node forwards.
+// OnBehalfOf returns a context whose gRPC calls are marked as forwarded for the client who.
 func OnBehalfOf(ctx context.Context, who pki.Identity) (context.Context, error) {
 	b, err := json.Marshal(who)
 	return metadata.AppendToOutgoingContext(ctx, callerHeader, string(b)), err

@@ -9,8 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// NewStandby returns where a new standby of the followed server begins. It fails if the nodes no longer have the WAL that
-// the standby needs to start.
+// NewStandby returns the start position and options for a new standby of the primary. It fails if the nodes no longer
+// have the WAL that the standby needs to start.
 func (c *Client) NewStandby(ctx context.Context) (Position, *datadir.Standby, error) {
 	redo, record, err := c.LastCheckPoint(ctx)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Tail is the WAL that a copy of a snapshot goes on from, of the first node that has it. An error that is NotFound says that none has.
+// Tail returns the WAL from which a copy of the snapshot continues, from the first node that has it. The error is
+// NotFound if no node does.
 func (c *Client) Tail(ctx context.Context, of *Snapshot) (*wal.Tail, error) {
 	nodes, err := c.seedNodes()
 	if err != nil {

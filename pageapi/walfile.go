@@ -29,15 +29,17 @@ func (c *Client) WALFile(ctx context.Context, branch uint32, name string, w io.W
 // WALContent is a WAL file as the nodes have it.
 type WALContent struct {
 	Data []byte
-	// Abandoned counts the bytes at the end of a segment that lie beyond a fork of main's line. It is 0 if a branch was named.
+	// Abandoned counts the bytes at the end of a segment that lie beyond a fork of main's ancestry. It is 0 if a
+	// lineage was specified.
 	Abandoned int
 }
 
-// FetchWAL returns what a WAL archive would have under a name: a segment, or a timeline's history. An unfinished segment
-// comes from the node that has most of it, padded with zeros.
+// FetchWAL returns what a WAL archive would have under a name: a segment, or a timeline's history. An unfinished
+// segment comes from the node that has most of it, padded with zeros.
 //
 // A NotFound error means that there is no such WAL yet, according to all nodes or to one that streams from the primary.
-// After any other error more WAL may exist; what the reachable nodes have, if anything, is then returned with the error.
+// After any other error more WAL may exist; what the reachable nodes have, if anything, is then returned with the
+// error.
 func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) (WALContent, error) {
 	if name == wal.HistoryName(1) { // PostgreSQL asks for it at every promotion
 		return WALContent{}, Errorf(NotFound, "timeline 1 has no history file")

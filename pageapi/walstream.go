@@ -12,15 +12,15 @@ import (
 	"everpage/wal/retry"
 )
 
-// Line is the WAL of a branch as one who reads it has to know it.
+// Line describes the WAL of a lineage for a reader.
 type Line struct {
 	Branch  uint32
 	Control pg.ControlFile
 	History wal.History
-	End     pg.LSN // of what can be read now
+	End     pg.LSN // end of the readable WAL
 }
 
-// SegmentSize is that of its files.
+// SegmentSize returns the WAL segment size.
 func (l *Line) SegmentSize() wal.SegmentSize { return wal.SegmentSize(l.Control.WALSegmentSize) }
 
 // Line describes the WAL up to a position.
@@ -33,7 +33,8 @@ func (c *Client) Line(ctx context.Context, at Position) (*Line, error) {
 	return &Line{st.Branch, st.Cluster.Control, history, st.LSN}, err
 }
 
-// ReadWAL hands out the WAL that there is in the segment and on the timeline of an LSN, from there on. The first node that has some answers. next is where it ended: at, if no node has more.
+// ReadWAL passes fn the available WAL from at onward, within the segment and timeline of at. It uses the first node
+// that has any. next is the end of the WAL delivered, or at if no node has more.
 func (c *Client) ReadWAL(ctx context.Context, l *Line, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (next pg.LSN, err error) {
 	nodes, err := c.seedNodes()
 	if err != nil {
@@ -96,7 +97,8 @@ const walPause = 100 * time.Millisecond
 // lineFresh is how long FollowWAL relies on the history of a branch.
 const lineFresh = time.Second
 
-// FollowWAL hands out the WAL of a timeline from an LSN on, as it arrives, until ctx ends or the timeline is left. Then it tells where that was and which one follows.
+// FollowWAL passes fn the WAL of a timeline from at onward as it arrives, until ctx is done or the timeline ends. In
+// the latter case it returns the switch point and the next timeline.
 func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (left pg.LSN, next pg.TimelineID, err error) {
 	line, err := c.Line(ctx, Position{})
 	if err != nil {
@@ -172,7 +174,7 @@ func (s *walSource) ReadWAL(p []byte, at pg.LSN) (int, error) {
 	return copy(p, s.ahead[at-s.at:]), nil
 }
 
-// Records reads the records of a line from an LSN on, up to the line's end.
+// Records returns a reader for the records between from and l.End.
 func (c *Client) Records(ctx context.Context, l *Line, from pg.LSN) (*wal.Reader, error) {
 	r, err := wal.NewReader(&walSource{ctx: ctx, client: c, line: l}, wal.ReaderOptions{SegmentSize: l.SegmentSize(), Major: l.Control.Major, SystemID: l.Control.SystemID, History: &l.History, End: l.End})
 	if err != nil {

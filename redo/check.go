@@ -9,12 +9,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Outcome is what became of a consistency check.
+// Outcome is the result of a consistency check.
 type Outcome uint8
 
 // The outcomes of CheckImage.
 const (
-	CheckNone    Outcome = iota // the block bears no image to check against, only one that replaces the page, or none
+	CheckNone    Outcome = iota // the block has no image, or only one that is applied
 	CheckSkipped                // our page is ahead of the record
 	CheckEqual                  // equal after masking; of a visibility map page: the same bits
 	CheckVMBits                 // a visibility map page with other bits: see Extra and Missing
@@ -25,11 +25,13 @@ const (
 type Check struct {
 	Outcome   Outcome
 	FirstDiff int // offset of the first byte that differs after masking; CheckDiffers only
-	// Extra and Missing are the heap blocks with bits that only we have, and that only the primary has; they borrow the scratch.
+	// Extra and Missing are the heap blocks with bits that only we have, and that only the primary has; they borrow the
+	// scratch.
 	//
-	// A primary clears bits before it logs the change that clears them, so under concurrency a block can be Extra until that record
-	// comes: the image was taken in between. Each Extra must be explained by a later record that clears these bits before any sets them
-	// again; one that stays is a wrong page. Missing bits are safe: a vacuum sets them again.
+	// A primary clears bits before it logs the change that clears them, so under concurrency a block can be Extra until
+	// that record comes: the image was taken in between. Each Extra must be explained by a later record that clears
+	// these bits before any sets them again; one that stays is a wrong page. Missing bits are safe: a vacuum sets them
+	// again.
 	Extra, Missing []VMBits
 }
 
@@ -39,16 +41,16 @@ type VMBits struct {
 	Bits uint8 // 1 all-visible, 2 all-frozen
 }
 
-// CheckScratch is what CheckImage needs besides its arguments. It is not safe for concurrent use.
+// CheckScratch holds reusable buffers for CheckImage. It is not safe for concurrent use.
 type CheckScratch struct {
 	Ours, Image    [pg.BlockSize]byte // the pages as they were compared, masked; valid until the next check
 	unpack         wal.Scratch
 	extra, missing []VMBits
 }
 
-// CheckImage holds our page, as it is after the whole record, against the primary's own that the record bears under
-// wal_consistency_checking (verifyBackupPageConsistency). Only images that aren't applied are compared; they never repair a page.
-// Images show a page before the record's LSN was set, so the LSN is masked.
+// CheckImage compares a page, after redo of the whole record, with the image that the primary logged under
+// wal_consistency_checking (verifyBackupPageConsistency). Only images that are not applied are compared; they never
+// repair a page. Images show a page before the record's LSN was set, so the LSN is masked.
 //
 // Pages of the visibility map, which PostgreSQL masks whole, are compared bit by bit.
 func CheckImage(rec *wal.Record, blk *wal.Block, ours pg.Page, s *CheckScratch) (Check, error) {
@@ -116,8 +118,8 @@ func (s *CheckScratch) checkVM(block pg.BlockNumber, ours, image pg.Page) Check 
 // errNoMask tells that a resource manager's pages can't be compared.
 var errNoMask = errors.New("this resource manager masks no pages")
 
-// Mask clears what may differ between a primary's page and redo's without either being wrong: hint bits, unused space and their like
-// (rm_mask of the resource manager that owns the page). A manager without a mask is an error.
+// Mask clears what may differ between a primary's page and redo's without either being wrong: hint bits, unused space
+// and their like (rm_mask of the resource manager that owns the page). A manager without a mask is an error.
 func Mask(rmgr wal.Rmgr, page pg.Page, key pg.PageKey) error {
 	m := managerOf(rmgr)
 	if m == nil || m.mask == nil {

@@ -8,13 +8,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// Reach says how far the effects of a record may go that redo can't handle.
+// Reach bounds the possible effects of a record that redo cannot handle.
 type Reach uint8
 
-// The reaches, each with all of those before it.
+// Each Reach includes the preceding ones.
 const (
-	ReachPages    Reach = iota // the pages in Changes.Pages, the forks in Changes.Lost, and nothing else that is kept
-	ReachMetadata              // sizes, small objects, pages of SLRUs, control state: no data directory can be made any more
+	ReachPages    Reach = iota // only Changes.Pages and the forks in Changes.Lost
+	ReachMetadata              // sizes, metadata, SLRUs and control state; no data directory can be built
 	ReachAll                   // any page
 )
 
@@ -23,9 +23,10 @@ const maxKeptMain = 16 << 20
 
 // Contain fills ch with what is known of a record that Extract could not handle for the reason cause.
 //
-// Each page that the record names, and each that it may change without naming it, gets a delta that keeps the record itself (PartRecord). Redo tries again
-// whenever such a page is read, so a release that knows the record repairs the page by being started. Until then the page can't be read, unless a later record replaces it.
-// No release will ever know the records of an extension's resource manager: their pages are damaged, and nothing is kept for them.
+// Each page that the record names, and each that it may change without naming it, gets a delta that keeps the record
+// itself (PartRecord). Redo tries again whenever such a page is read, so upgrading to a release that supports the
+// record repairs the page. Until then the page cannot be read, unless a later record replaces it. No release will ever
+// know the records of an extension's resource manager: their pages are damaged, and nothing is kept for them.
 func Contain(rec *wal.Record, st *ControlState, cause error, ch *Changes) {
 	ch.Reset()
 	ch.LSN, ch.Unredone = rec.End, cause

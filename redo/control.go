@@ -5,8 +5,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// ControlState is what pg_control says of a cluster at an LSN, as far as WAL changes it. It is exact at every LSN, not only at checkpoints:
-// a server started from it must find every counter beyond what the pages use.
+// ControlState is the part of pg_control that WAL changes, as of an LSN. It is exact at every LSN, not only at
+// checkpoints: a server started from it must find every counter beyond what the pages use.
 type ControlState struct {
 	// Group ControlXID: moves with every transaction.
 	NextXID        pg.FullTransactionID
@@ -40,7 +40,8 @@ type ControlState struct {
 	DataChecksums bool
 }
 
-// ControlGroup is a part of the control state that is versioned by itself. The numbers are part of the store's key format.
+// ControlGroup is a part of the control state that is versioned by itself. The numbers are part of the store's key
+// format.
 type ControlGroup uint8
 
 // The groups.
@@ -56,12 +57,13 @@ type ControlGroups uint8
 // AllControlGroups has every group.
 const AllControlGroups = ControlGroups(1<<ControlXID | 1<<ControlMulti | 1<<ControlRest)
 
-// Has tells whether g is in the set.
+// Has reports whether g is in the set.
 func (s ControlGroups) Has(g ControlGroup) bool { return s>>g&1 != 0 }
 
-// NewControlState is the state with which recovery starts: the counters of the checkpoint record cp, which begins at at and whose redo pointer
-// is where replay begins, and the settings of pg_control (StartupXLOG). Of pg_control itself only the settings are used: in a copy of a
-// running server's directory its checkpoint may be a later one than the backup's.
+// NewControlState returns the state with which recovery starts: the counters of the checkpoint record cp, which begins
+// at at and whose redo pointer is where replay begins, and the settings of pg_control (StartupXLOG). Of pg_control
+// itself only the settings are used: in a copy of a running server's directory its checkpoint may be a later one than
+// the backup's.
 func NewControlState(cp pg.CheckPoint, at pg.LSN, ctl *pg.ControlFile) ControlState {
 	s := ControlState{
 		NextXID: cp.NextXID, NewestCommitTs: cp.NewestCommitTs,
@@ -79,7 +81,8 @@ func NewControlState(cp pg.CheckPoint, at pg.LSN, ctl *pg.ControlFile) ControlSt
 	return s
 }
 
-// Fill sets those fields of pg_control and of its checkpoint copy that the state knows. The positions are those of the last checkpoint record.
+// Fill sets those fields of pg_control and of its checkpoint copy that the state knows. The positions are those of the
+// last checkpoint record.
 func (s *ControlState) Fill(ctl *pg.ControlFile) {
 	ctl.CheckPoint = s.CheckPoint
 	ctl.WALLevel, ctl.WALLogHints, ctl.TrackCommitTimestamp = s.WALLevel, s.WALLogHints, s.TrackCommitTimestamp
@@ -93,9 +96,9 @@ func (s *ControlState) Fill(ctl *pg.ControlFile) {
 	cp.OldestCommitTs, cp.NewestCommitTs = s.OldestCommitTs, s.NewestCommitTs
 }
 
-// Redo changes the state as a stock server's recovery does at this record, and tells which groups it changed. Every record must be given to it,
-// in order. It is the part of xlog_redo and its like that doesn't concern pages. An error means that the record is malformed; s is then
-// as it was.
+// Redo changes the state as a stock server's recovery does at this record, and returns the groups it changed. Every
+// record must be passed to it, in order. It is the part of xlog_redo and its like that does not concern pages. An error
+// means that the record is malformed; s is then unchanged.
 func (s *ControlState) Redo(rec *wal.Record) (ControlGroups, error) {
 	before := s.NextXID
 	s.advancePast(rec.XID)
@@ -115,7 +118,8 @@ func (s *ControlState) Redo(rec *wal.Record) (ControlGroups, error) {
 	return s.diff(&old), nil
 }
 
-// RedoHeader is what is left of Redo where a record can't be redone: the transaction ids in its header are in use, and must never be given out again.
+// RedoHeader is the part of Redo that applies even to a record that cannot be redone: it marks the transaction IDs in
+// the header as used, so that they are never reassigned.
 func (s *ControlState) RedoHeader(rec *wal.Record) ControlGroups {
 	before := s.NextXID
 	s.advancePast(rec.XID)

@@ -31,7 +31,8 @@ const (
 	controlBits = controlFullPageWrites | controlLogHints | controlTrackCommitTs | controlChecksums
 )
 
-// AppendGroup appends one group, encoded: a version byte, then its fields in the order of the struct, little-endian and fixed in width.
+// AppendGroup appends one group, encoded: a version byte, then its fields in the order of the struct, little-endian and
+// fixed in width.
 func (s *ControlState) AppendGroup(b []byte, g ControlGroup) []byte {
 	le := binary.LittleEndian
 	if g == ControlMulti && s.NextMultiOffset > 0xFFFFFFFF {

@@ -9,8 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// ErrNewPage is Apply's answer to a page that was never written, where the delta needs the version before: what PostgreSQL's recovery calls
-// a reference to an invalid page.
+// ErrNewPage is returned by Apply if a delta needs a previous version but the page was never initialized. PostgreSQL's
+// recovery calls this a reference to an invalid page.
 var ErrNewPage = errors.New("the page was never initialised")
 
 // What a manager's apply answers instead of nil where PostgreSQL's redo leaves the page's LSN alone. Neither reaches the caller of Apply.
@@ -19,7 +19,8 @@ var (
 	errNoChange = errors.New("nothing to change")           // nothing was changed
 )
 
-// UnknownRecordError tells that nobody here knows what a record does to the pages it names, or whether it does more.
+// UnknownRecordError indicates a record whose effects, on its referenced pages or elsewhere, are unknown to this
+// release.
 type UnknownRecordError struct {
 	LSN  pg.LSN // the record's end
 	Rmgr wal.Rmgr
@@ -301,17 +302,17 @@ func settle(err error) (bool, error) {
 	return false, err
 }
 
-// Redoer redoes encoded deltas of one major. Its zero value is of no major.
+// Redoer applies encoded deltas of one major version. Major must be set.
 type Redoer struct{ Major pg.Major }
 
-// Redo applies an encoded delta of the record that ends at lsn (see Apply). It may be called by many goroutines at once.
+// Redo applies an encoded delta of the record that ends at lsn (see Apply). It is safe for concurrent use.
 func (r Redoer) Redo(page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, delta []byte) (changed bool, err error) {
 	d := deltas.Get().(*Delta)
 	defer deltas.Put(d)
 	return r.RedoWith(d, page, key, lsn, init, delta)
 }
 
-// RedoWith is Redo for a caller that has room for the decoded delta. That is quicker for long chains.
+// RedoWith is like Redo, but decodes into d, which is faster for long chains of deltas.
 func (r Redoer) RedoWith(d *Delta, page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, delta []byte) (changed bool, err error) {
 	defer recovered(&err)
 	if err := DecodeDelta(delta, d); err != nil {

@@ -37,7 +37,7 @@ const (
 // deltas are decoded deltas in between, for the memory of their tags.
 var deltas = sync.Pool{New: func() any { return new(Delta) }}
 
-// AppendDelta appends d, encoded. Major, LSN and Key aren't part of it.
+// AppendDelta appends d, encoded. Major, LSN and Key are not part of it.
 func AppendDelta(dst []byte, d *Delta) []byte {
 	var flags uint8
 	if d.HintLSN {
@@ -79,7 +79,8 @@ func AppendDelta(dst []byte, d *Delta) []byte {
 
 var errDeltaShort = errors.New("encoded delta ends early")
 
-// DecodeDelta reads what AppendDelta wrote. Main and Data borrow b; the memory of d.Tags is used again. Major, LSN and Key become zero.
+// DecodeDelta reads what AppendDelta wrote. Main and Data borrow b; the memory of d.Tags is used again. Major, LSN and
+// Key become zero.
 func DecodeDelta(b []byte, d *Delta) error {
 	tags := d.Tags[:0]
 	*d = Delta{Tags: tags}

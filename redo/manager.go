@@ -23,7 +23,7 @@ type manager struct {
 	name func(major pg.Major, info uint8) string
 }
 
-// Managers is how many resource managers PostgreSQL itself has.
+// Managers is the number of built-in resource managers.
 const Managers = 22
 
 // managers is indexed by wal.Rmgr. A nil entry is a manager whose redo doesn't exist (yet): its pages are damaged by its records, loudly.

@@ -10,7 +10,7 @@ import (
 // initBit is the bit of xl_info by which Heap, Heap2 and BRIN say that a page is initialised (XLOG_HEAP_INIT_PAGE, XLOG_BRIN_INIT_PAGE).
 const initBit = 0x80
 
-// RecordName is the record's name as pg_waldump prints it (rm_identify), "+INIT" included.
+// RecordName returns the record's name as pg_waldump prints it (rm_identify), "+INIT" included.
 func RecordName(major pg.Major, rmgr wal.Rmgr, info uint8) string {
 	info &= 0xF0
 	name := ""

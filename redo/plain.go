@@ -5,8 +5,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// Plain is a short cut beside Extract for the most frequent records. A plain record makes a delta of the one page that it names, and changes nothing else
-// but the next transaction id (ControlState.RedoHeader). That delta is of KindDelta, and main is its main data. For all other records ok is false.
+// Plain is a fast alternative to Extract for the most frequent records. A plain record makes a delta of the one page
+// that it names, and changes nothing else but the next transaction id (ControlState.RedoHeader). That delta is of
+// KindDelta, and main is its main data. For all other records ok is false.
 func Plain(rec *wal.Record) (main []byte, ok bool) {
 	if len(rec.Blocks) != 1 || refused(rec) != nil {
 		return nil, false

@@ -7,8 +7,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// RareForm says what is seldom about a record beside its type, "" for nothing: what a test has to be made for, since ordinary load doesn't reach it. The
-// same type's other records prove nothing for these, so that they are counted by themselves.
+// RareForm names the rare variant of its type that a record is, or returns "". Ordinary workloads do not produce these
+// variants, and other records of the type do not exercise them, so tests count them separately.
 func RareForm(rec *wal.Record) string {
 	switch op := rec.Op(); rec.Rmgr {
 	case wal.RmGin:

@@ -14,16 +14,16 @@ import (
 
 // Removal is the value of a MetaRemoval.
 type Removal struct {
-	Start pg.LSN // of the record: at and below it nothing is gone
+	Start pg.LSN // start of the record; nothing is removed at or below it
 	XID   pg.TransactionID
-	Name  []byte // of the database, in the server's own bytes; nil if the record doesn't say
+	Name  []byte // database name in the server's encoding; nil if not in the record
 }
 
 // The steps of a removal, the first part of a MetaRemoval's ID. The second one is the object's OID.
 const (
 	RemovalMarked     = 0 // a database was marked as invalid (dropdb, since the minor releases of August 2023)
-	RemovalDatabase   = 1 // a database's files went
-	RemovalTablespace = 2 // a tablespace's directory went
+	RemovalDatabase   = 1 // a database's files were removed
+	RemovalTablespace = 2 // a tablespace's directory was removed
 )
 
 func (c *Changes) addRemoval(rec *wal.Record, step, oid uint32, name []byte) {
@@ -33,7 +33,7 @@ func (c *Changes) addRemoval(rec *wal.Record, step, oid uint32, name []byte) {
 	c.Meta = append(c.Meta, MetaChange{Kind: MetaRemoval, ID: [2]uint32{step, oid}, Value: append(value, name...)})
 }
 
-// DecodeRemoval reads the value of a MetaRemoval. ok is false if it is none.
+// DecodeRemoval reads the value of a MetaRemoval. ok is false if it is malformed.
 func DecodeRemoval(value []byte) (r Removal, ok bool) {
 	if len(value) < 12 {
 		return r, false

@@ -5,7 +5,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// EndOf tells which transaction a record ends, and its subtransactions. ok is false for all other records.
+// EndOf returns the transaction that a record ends, and its subtransactions. ok is false for all other records.
 func EndOf(rec *wal.Record) (end TransactionEnd, subxacts []pg.TransactionID, ok bool, err error) {
 	if rec.Rmgr != wal.RmTransaction {
 		return end, nil, false, nil
@@ -22,7 +22,8 @@ func EndOf(rec *wal.Record) (end TransactionEnd, subxacts []pg.TransactionID, ok
 	return TransactionEnd{Commit: e.commit, XID: e.xid, Time: e.time, Origin: rec.Origin}, subxacts, true, err
 }
 
-// ChangesRows tells whether a record may add, change or remove rows of a table. Most others only tidy up, also in the name of a transaction that reads.
+// ChangesRows reports whether a record may add, change or remove rows of a table. Most others are cleanup, which even a
+// reading transaction may perform.
 func ChangesRows(rec *wal.Record) bool {
 	switch rec.Rmgr {
 	case wal.RmHeap:

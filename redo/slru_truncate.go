@@ -5,8 +5,9 @@ import "everpage/wal/pg"
 // memberSegments is the number of segments of pg_multixact/members before 19: member offsets are 32 bits and the last segment is cut short by that.
 const memberSegments = 0xFFFFFFFF/pg.MembersPerPage/pg.SLRUPagesPerSegment + 1
 
-// PagePrecedes tells whether page a wholly precedes page b in the SLRU's circular order. It is CLOGPagePrecedes, CommitTsPagePrecedes,
-// MultiXactOffsetPagePrecedes or MultiXactMemberPagePrecedes: the first entry of a precedes both the first and the last entry of b.
+// PagePrecedes reports whether page a wholly precedes page b in the SLRU's circular order. It is CLOGPagePrecedes,
+// CommitTsPagePrecedes, MultiXactOffsetPagePrecedes or MultiXactMemberPagePrecedes: the first entry of a precedes both
+// the first and the last entry of b.
 func PagePrecedes(m pg.Major, s pg.SLRU, a, b uint32) bool {
 	switch s {
 	case pg.Xact:
@@ -31,13 +32,15 @@ func firstPrecedes(a, b, perPage, bias uint32) bool {
 	return multiPrecedes(first, other) && multiPrecedes(first, other+perPage-1)
 }
 
-// MayDeleteSegment tells whether a truncation to cutoffPage removes a segment (SlruMayDeleteSegment): all its pages precede cutoffPage.
+// MayDeleteSegment reports whether a truncation to cutoffPage removes a segment (SlruMayDeleteSegment): all its pages
+// precede cutoffPage.
 func MayDeleteSegment(m pg.Major, s pg.SLRU, segment, cutoffPage uint32) bool {
 	first := segment * pg.SLRUPagesPerSegment
 	return PagePrecedes(m, s, first, cutoffPage) && PagePrecedes(m, s, first+pg.SLRUPagesPerSegment-1, cutoffPage)
 }
 
-// Deletes tells whether the truncation removes an existing segment of t.SLRU. Which segments exist, the store knows.
+// Deletes reports whether the truncation removes an existing segment of t.SLRU. The page store tracks which segments
+// exist.
 func (t *SLRUTruncate) Deletes(segment uint32) bool {
 	switch {
 	case t.All:

@@ -4,8 +4,8 @@ package redo
 
 import "everpage/wal"
 
-// Version counts what redo has learned: raise it with each release whose redo can handle records that the one before could not. What an older version
-// could not handle is tried again.
+// Version must be incremented by each release that can redo records that its predecessor could not. Records that failed
+// under an older version are retried.
 const Version = 1
 
 // refused is of the builds that tests make with the tag refuse.

@@ -9,11 +9,11 @@ import (
 	"everpage/wal"
 )
 
-// Version is that of a release that does not know some records yet.
+// Version simulates an older release that does not support some records.
 const Version = 0
 
-// Names of record types that this release does not know, as pg_waldump prints them, between commas: Heap/DELETE,Storage/TRUNCATE. Of RefusedPages it does not notice that
-// before it makes a page.
+// RefusedRecords and RefusedPages list record types to treat as unsupported, by their comma-separated pg_waldump names:
+// Heap/DELETE,Storage/TRUNCATE. Those in RefusedPages fail only when a page is reconstructed.
 var RefusedRecords, RefusedPages string
 
 var errRefused = errors.New("this release does not know the record")

@@ -71,7 +71,8 @@ func (c *Changes) vmEntries(page pg.BlockNumber, bits uint8, a, b pg.BlockNumber
 	return main
 }
 
-// VMCleared are the entries {uint32 heap block, uint8 bits} of what the change clears in a page of the visibility map, nil if it clears nothing.
+// VMCleared returns the entries {uint32 heap block, uint8 bits} that the change clears in a visibility map page, or
+// nil.
 func (c *PageChange) VMCleared() []byte {
 	d := &c.Delta
 	named := c.Key.Fork == pg.VMFork && (d.Rmgr == wal.RmHeap || d.Rmgr == wal.RmHeap2 && d.Info&heapOpMask != heap2Visible)

@@ -30,10 +30,10 @@ const (
 	imageHole = 0x01 // BKPIMAGE_HAS_HOLE, in all majors
 )
 
-// MaxRecordLength is the longest record that any server can read back (MaxAllocSize), bytes.
+// MaxRecordLength is the length in bytes of the longest record that a server can read (MaxAllocSize).
 const MaxRecordLength = 1<<30 - 1
 
-// RecordCRC is the CRC-32C of a whole record, as its header should bear it. raw is at least RecordHeaderSize long.
+// RecordCRC computes the CRC-32C for the header of a whole record. raw must be at least RecordHeaderSize bytes long.
 func RecordCRC(raw []byte) uint32 {
 	return pg.CRC32C(pg.CRC32C(0, raw[RecordHeaderSize:]), raw[:offCRC])
 }
@@ -68,9 +68,9 @@ func (b imageBits) compression(info uint8) (c Compression, ok bool) {
 	return NoCompression, false
 }
 
-// Decode fills rec from the bytes of one whole record (raw, header first), mirroring DecodeXLogRecord. It checks every length and flag, so that
-// the parts add up to the record exactly; it checks neither the CRC nor xl_prev, which the Reader does. Timeline, Start and End are
-// left as they are. rec borrows raw; rec.Blocks is reused.
+// Decode fills rec from the bytes of one whole record (raw, header first), mirroring DecodeXLogRecord. It checks every
+// length and flag, so that the parts add up to the record exactly; it checks neither the CRC nor xl_prev, which the
+// Reader does. Timeline, Start and End are left as they are. rec borrows raw; rec.Blocks is reused.
 func Decode(rec *Record, major pg.Major, raw []byte) error {
 	if len(raw) < RecordHeaderSize {
 		return fmt.Errorf("record of %d bytes is shorter than its header", len(raw))

@@ -13,8 +13,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Dir is a Source over a directory of finished segment files, such as pg_wal or an archive. It holds one file open at a time and is not
-// safe for concurrent use. Close it.
+// Dir is a Source over a directory of finished segment files, such as pg_wal or an archive. It holds one file open at a
+// time and is not safe for concurrent use. The caller must close it.
 type Dir struct {
 	path    string
 	size    SegmentSize
@@ -26,8 +26,8 @@ type Dir struct {
 	length int64
 }
 
-// ListDir reads which segments and histories a directory holds. Other files are left out; a file whose name is that of no segment of this size is
-// an error, as is a segment file longer than that.
+// ListDir lists the segments and history files in a directory, ignoring other files. It fails if the name or length of
+// a segment file is impossible for the given size.
 func ListDir(path string, size SegmentSize) (segments []Segment, histories []pg.TimelineID, err error) {
 	entries, err := os.ReadDir(path)
 	if err != nil {
@@ -70,7 +70,7 @@ func compareAt(a, b Segment) int {
 	return cmp.Or(cmp.Compare(b.Timeline, a.Timeline), cmp.Compare(partial(a), partial(b)))
 }
 
-// DetectSegmentSize finds a directory's segment size in the first header of any of its segments that bears one.
+// DetectSegmentSize returns the segment size from the long header of any segment in a directory.
 func DetectSegmentSize(path string) (SegmentSize, error) {
 	entries, err := os.ReadDir(path)
 	if err != nil {
@@ -112,7 +112,7 @@ func ReadSegmentHeader(file string) (PageHeader, error) {
 	return h, nil
 }
 
-// ReadHistory reads a timeline's .history file from a directory. Timeline 1 needs none; another one's must be there.
+// ReadHistory reads a timeline's .history file from a directory. The file must exist, except for timeline 1.
 func ReadHistory(path string, tli pg.TimelineID) (History, error) {
 	b, err := os.ReadFile(filepath.Join(path, HistoryName(tli)))
 	if errors.Is(err, os.ErrNotExist) && tli == 1 {
@@ -124,7 +124,8 @@ func ReadHistory(path string, tli pg.TimelineID) (History, error) {
 	return ParseHistory(tli, b)
 }
 
-// OpenDir opens a directory of segments for reading along a history. For one timeline without its file give History{Timeline: n}.
+// OpenDir opens a directory of segments for reading along a history. To read one timeline without a history file, pass
+// History{Timeline: n}.
 func OpenDir(path string, size SegmentSize, history History) (*Dir, error) {
 	if !size.Valid() {
 		return nil, fmt.Errorf("WAL segment size %d is not a power of 2 from 1 MB to 1 GB", size)
@@ -146,7 +147,8 @@ func OpenDir(path string, size SegmentSize, history History) (*Dir, error) {
 	return d, nil
 }
 
-// OpenFile opens one segment file for reading. Its header says where it belongs; a segment's name must agree.
+// OpenFile opens one segment file for reading. Its header determines its position; if the file has a segment name, the
+// two must agree.
 func OpenFile(file string) (*Dir, error) {
 	h, err := ReadSegmentHeader(file)
 	if err != nil {
@@ -169,10 +171,10 @@ func (d *Dir) belongs(g Segment) bool {
 	return ok && begin < start+pg.LSN(d.size) && (end == 0 || start < end)
 }
 
-// SegmentSize is the size of the directory's segments.
+// SegmentSize returns the size of the directory's segments.
 func (d *Dir) SegmentSize() SegmentSize { return d.size }
 
-// Bounds are the starts of the first segment and of the one behind the last. Gaps may lie between.
+// Bounds returns the start of the first segment and the end of the last. There may be gaps between them.
 func (d *Dir) Bounds() (first, end pg.LSN) {
 	lo, hi := ^uint64(0), uint64(0)
 	for n := range d.files {
@@ -235,7 +237,8 @@ func (d *Dir) Close() error {
 	return f.Close()
 }
 
-// WALFollows implements Follower: it looks at the rest of the segment that holds after, then at the first pages of all later ones.
+// WALFollows implements Follower: it looks at the rest of the segment that holds after, then at the first pages of all
+// later ones.
 func (d *Dir) WALFollows(after pg.LSN) (pg.LSN, bool, error) {
 	segment := d.size.Floor(after)
 	for page := after&^(pg.BlockSize-1) + pg.BlockSize; page < segment+pg.LSN(d.size); page += pg.BlockSize {

@@ -7,10 +7,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// ErrMore says that the bytes asked for, or the rest of the record being read, were not written yet. Asking again later goes on where it stopped.
+// ErrMore indicates that the requested bytes, or the rest of the current record, have not been written yet. A later
+// call resumes at the same position.
 var ErrMore = errors.New("WAL not written yet")
 
-// CorruptError says that WAL which should be there and valid is not.
+// CorruptError indicates that WAL that must exist is missing or invalid.
 type CorruptError struct {
 	LSN    pg.LSN // of the record, page or byte at fault
 	Reason string
@@ -18,15 +19,15 @@ type CorruptError struct {
 
 func (e *CorruptError) Error() string { return fmt.Sprintf("invalid WAL at %s: %s", e.LSN, e.Reason) }
 
-// EndError says that WAL ends here, as far as can be known: nothing that is valid follows.
+// EndError indicates the apparent end of WAL: nothing valid follows.
 type EndError struct {
 	LSN    pg.LSN // where the next record would start
-	Reason string // what stands there instead
+	Reason string // what was found instead
 }
 
 func (e *EndError) Error() string { return fmt.Sprintf("WAL ends at %s: %s", e.LSN, e.Reason) }
 
-// IsEnd tells whether err is the clean end of WAL.
+// IsEnd reports whether err is the clean end of WAL.
 func IsEnd(err error) bool {
 	if err == nil { // the usual case, where errors.As's target need not be allocated
 		return false

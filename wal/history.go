@@ -9,7 +9,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// History is a timeline's descent: what a .history file says. Timeline 1 has no file and no parents.
+// History is a timeline's ancestry, as recorded in its .history file. Timeline 1 has no file and no parents.
 type History struct {
 	Timeline pg.TimelineID
 	Parents  []HistoryEntry // oldest first; timelines and switch points ascend
@@ -22,7 +22,7 @@ type HistoryEntry struct {
 	Reason   string        `json:"reason,omitempty"`
 }
 
-// HistoryName is the name of a timeline's .history file.
+// HistoryName returns the name of a timeline's .history file.
 func HistoryName(tli pg.TimelineID) string { return fmt.Sprintf("%08X.history", tli) }
 
 // ParseHistoryName reads the name of a .history file.
@@ -34,8 +34,8 @@ func ParseHistoryName(name string) (pg.TimelineID, error) {
 	return hex8(base), nil
 }
 
-// ParseHistory reads the .history file of timeline tli (readTimeLineHistory): a line per parent with its number, the LSN it was left at and
-// a reason, behind tabs or blanks; comments start with #. Numbers must ascend and stay below tli.
+// ParseHistory reads the .history file of timeline tli (readTimeLineHistory): a line per parent with its number, switch
+// point and reason, separated by white space; comments start with #. Numbers must ascend and stay below tli.
 func ParseHistory(tli pg.TimelineID, data []byte) (History, error) {
 	h := History{Timeline: tli}
 	for n, line := range strings.Split(string(data), "\n") {
@@ -73,7 +73,7 @@ func cutBlank(s string) (word, rest string, found bool) {
 	return s[:i], strings.TrimLeft(s[i:], " \t"), true
 }
 
-// Check tells what is wrong with a history: timelines must ascend, switch points must not descend.
+// Check verifies that timelines increase and switch points do not decrease.
 func (h History) Check() error {
 	if h.Timeline == 0 {
 		return errors.New("timeline 0 has no history")
@@ -100,7 +100,7 @@ func (h History) Format() []byte {
 	return []byte(b.String())
 }
 
-// TimelineAt is the timeline that WAL starting at lsn belongs to (tliOfPointInHistory).
+// TimelineAt returns the timeline that WAL starting at lsn belongs to (tliOfPointInHistory).
 func (h History) TimelineAt(lsn pg.LSN) pg.TimelineID {
 	for _, e := range h.Parents {
 		if lsn < e.Switch {
@@ -110,14 +110,14 @@ func (h History) TimelineAt(lsn pg.LSN) pg.TimelineID {
 	return h.Timeline
 }
 
-// Member tells whether tli is this timeline or an ancestor (tliInHistory).
+// Member reports whether tli is this timeline or an ancestor (tliInHistory).
 func (h History) Member(tli pg.TimelineID) bool {
 	_, _, ok := h.Range(tli)
 	return ok
 }
 
-// Range is the part of the WAL that timeline tli gave to this history: from begin up to end. end is 0 for the newest timeline, which
-// has none yet. ok is false if tli is no member.
+// Range returns the range of WAL that timeline tli contributes to the history. end is 0 for the newest timeline. ok is
+// false if tli is not in the history.
 func (h History) Range(tli pg.TimelineID) (begin, end pg.LSN, ok bool) {
 	for _, e := range h.Parents {
 		if e.Timeline == tli {
@@ -128,14 +128,14 @@ func (h History) Range(tli pg.TimelineID) (begin, end pg.LSN, ok bool) {
 	return begin, 0, tli == h.Timeline
 }
 
-// ContainsBranch tells whether this history goes through the point lsn of timeline tli: whether WAL received on tli up to lsn is this history's
-// own. It is what must hold before a follower of tli at lsn goes on with a server of this history.
+// ContainsBranch reports whether the WAL of timeline tli up to lsn is part of this history. This must hold before a
+// follower at that position resumes from a server with this history.
 func (h History) ContainsBranch(tli pg.TimelineID, lsn pg.LSN) bool {
 	_, end, ok := h.Range(tli)
 	return ok && (end == 0 || lsn <= end)
 }
 
-// SwitchFrom is where timeline tli was left and which timeline followed. ok is false if tli is no ancestor.
+// SwitchFrom returns the switch point and the successor of timeline tli. ok is false if tli is not an ancestor.
 func (h History) SwitchFrom(tli pg.TimelineID) (at pg.LSN, next pg.TimelineID, ok bool) {
 	for i, e := range h.Parents {
 		if e.Timeline != tli {

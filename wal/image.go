@@ -10,14 +10,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// Scratch is what unpacking images needs besides their bytes, to be reused from one to the next. It is not safe for concurrent use.
+// Scratch holds reusable state for decompressing images. It is not safe for concurrent use.
 type Scratch struct {
 	raw  [pg.BlockSize]byte
 	zstd *zstd.Decoder // made with the first zstd image
 }
 
-// Restore unpacks the image to dst, which is one page, and fills its hole with zeros (RestoreBlockImage). It does not touch pd_lsn. On error dst's
-// contents are undefined.
+// Restore decompresses the image to dst, which is one page, and fills its hole with zeros (RestoreBlockImage). It does
+// not touch pd_lsn. On error dst's contents are undefined.
 func (img *Image) Restore(dst []byte, s *Scratch) error {
 	if len(dst) != pg.BlockSize {
 		return fmt.Errorf("an image unpacks to %d bytes, not %d", pg.BlockSize, len(dst))

@@ -7,14 +7,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// Tail is the end of a line of history that goes on elsewhere.
+// Tail is the final WAL before a fork, from which a new timeline continues.
 type Tail struct {
-	Last pg.LSN // start of the last record: its successor names it
+	Last pg.LSN // start of the last record, for its successor's xl_prev
 	End  pg.LSN // where that record ends
-	Data []byte // all bytes from the start of End's segment to End; none where End is a segment's start
+	Data []byte // bytes from the start of End's segment to End; empty at a segment boundary
 }
 
-// ReadTail reads up to the end of the last record that ends at or before an LSN. The Source must have WAL up to there, and from the start of the record's segment on.
+// ReadTail reads up to the end of the last record that ends at or before an LSN. The Source must have WAL up to there,
+// and from the start of the record's segment on.
 func ReadTail(src Source, opts ReaderOptions, at pg.LSN) (*Tail, error) {
 	t, err := lastRecord(src, opts, at)
 	if err != nil {

@@ -19,8 +19,8 @@ const (
 // knownPageFlags tells whether a page header has no other flags than those of its major.
 func knownPageFlags(m pg.Major, info uint16) bool { return info < PageOverwrites(m)<<1 }
 
-// PageOverwrites is the flag that the record before was never completed (XLP_FIRST_IS_OVERWRITE_CONTRECORD). It is a major's highest: 19 dropped
-// XLP_BKP_REMOVABLE, which stood below it, and gave it that bit.
+// PageOverwrites returns the flag that marks the preceding record as incomplete (XLP_FIRST_IS_OVERWRITE_CONTRECORD). It
+// is always the highest flag; PostgreSQL 19 moved it to the bit of the removed XLP_BKP_REMOVABLE.
 func PageOverwrites(m pg.Major) uint16 {
 	if m >= 19 {
 		return 0x0004
@@ -41,10 +41,10 @@ type PageHeader struct {
 	BlockSize   uint32
 }
 
-// Long tells whether the header is a segment's first.
+// Long reports whether the header is a segment's first.
 func (h *PageHeader) Long() bool { return h.Info&PageLongHeader != 0 }
 
-// Size is the header's length in bytes.
+// Size returns the header's length in bytes.
 func (h *PageHeader) Size() int {
 	if h.Long() {
 		return LongPageHeaderSize
@@ -52,7 +52,7 @@ func (h *PageHeader) Size() int {
 	return ShortPageHeaderSize
 }
 
-// ParsePageHeader reads a page's header without judging it. b holds at least 24 bytes, 40 if the header is long.
+// ParsePageHeader reads a page's header without validating it. b holds at least 24 bytes, 40 if the header is long.
 func ParsePageHeader(b []byte) (PageHeader, error) {
 	if len(b) < ShortPageHeaderSize {
 		return PageHeader{}, fmt.Errorf("%d bytes are too short for a WAL page header", len(b))
@@ -87,7 +87,7 @@ func (h *PageHeader) parseLong(b []byte) {
 	h.BlockSize = le.Uint32(b[36:])
 }
 
-// Append writes the header as a server of its magic does.
+// Append appends the encoded header to b.
 func (h *PageHeader) Append(b []byte) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint16(b, h.Magic)

@@ -9,34 +9,36 @@ import (
 	"everpage/wal/pg"
 )
 
-// Source hands out the bytes of one line of history.
+// Source provides the WAL of one lineage.
 type Source interface {
-	// ReadWAL fills p with the WAL that starts at LSN at. It may fill less than p, but at least one byte where it returns no error.
-	// ErrMore: these bytes are not written yet, ask again later. *EndError: there are none. Any other error is a failure to read,
-	// which the Reader passes on; the call may be repeated.
+	// ReadWAL reads WAL starting at the LSN at into p. It reads at least one byte unless it returns an error: ErrMore
+	// if the bytes are not written yet, or an *EndError if the WAL has ended. The Reader passes any other error on, and
+	// the call may be retried.
 	ReadWAL(p []byte, at pg.LSN) (n int, err error)
 }
 
 // Follower is a Source that can look past invalid bytes.
 type Follower interface {
-	// WALFollows finds the first page behind LSN after that bears a valid header of its own address, which tells corruption from the end.
+	// WALFollows finds the first page beyond after whose header is valid for its address. Such a page distinguishes
+	// corruption from the end of WAL.
 	WALFollows(after pg.LSN) (at pg.LSN, found bool, err error)
 }
 
-// ReaderOptions say what a Reader holds WAL against. The zero value of every field but SegmentSize means that there is nothing known.
+// ReaderOptions specifies what a Reader validates WAL against. Except for SegmentSize, a zero field means unknown.
 type ReaderOptions struct {
-	SegmentSize SegmentSize // must be given
-	Major       pg.Major    // 0: what the first page says
-	SystemID    uint64      // 0: what the first segment says
-	History     *History    // each page's timeline must be the one this history has there. nil: timelines must not descend
+	SegmentSize SegmentSize // required
+	Major       pg.Major    // 0: taken from the first page
+	SystemID    uint64      // 0: taken from the first segment
+	History     *History    // gives each page's expected timeline; nil: timelines must not decrease
 
-	// End is an LSN up to which WAL is known to exist: whatever is missing or invalid before it is an error. Records that end behind it are
-	// not returned. 0: the first invalid byte is the end, unless the Source is a Follower and valid pages follow.
+	// End is an LSN up to which valid WAL must exist. Records that end after it are not returned. If it is 0, the WAL
+	// ends at the first invalid byte, unless the Source is a Follower and valid pages follow.
 	End pg.LSN
-	// Growing says that the Source is being written to and holds WAL only: ErrMore ends it for now, anything invalid is an error.
+	// Growing indicates that the Source is still being written and holds only WAL. ErrMore marks its current end, and
+	// any invalid data is an error.
 	Growing bool
 
-	BufferSize int // the most bytes asked from the Source at once, 0: 256 KiB
+	BufferSize int // maximum size of a read from the Source; default 256 KiB
 }
 
 const (
@@ -45,8 +47,8 @@ const (
 	keepAssembly      = 4 << 20 // a larger buffer, grown for one giant record, is given back
 )
 
-// Reader decodes records one after another. It keeps one window of WAL and, for records that cross pages, one assembly buffer that grows
-// only as their bytes arrive. It is not safe for concurrent use.
+// Reader decodes records one after another. It keeps one window of WAL and, for records that cross pages, one assembly
+// buffer that grows only as their bytes arrive. It is not safe for concurrent use.
 type Reader struct {
 	src   Source
 	opts  ReaderOptions
@@ -84,7 +86,7 @@ type Reader struct {
 	err    error // final
 }
 
-// NewReader makes a reader of src. Seek or Find must come before Next.
+// NewReader returns a Reader for src. Call Seek or Find before Next.
 func NewReader(src Source, opts ReaderOptions) (*Reader, error) {
 	if !opts.SegmentSize.Valid() {
 		return nil, fmt.Errorf("WAL segment size %d is not a power of 2 from 1 MB to 1 GB", opts.SegmentSize)
@@ -105,7 +107,8 @@ func NewReader(src Source, opts ReaderOptions) (*Reader, error) {
 // Seek positions the reader at a record boundary (XLogBeginRead): the start of a record, or the end of the one before.
 func (r *Reader) Seek(at pg.LSN) { r.position(at, 0) }
 
-// Find positions the reader anywhere: Next then returns the first record that starts at or behind at (XLogFindNextRecord).
+// Find positions the reader anywhere: Next then returns the first record that starts at or after at
+// (XLogFindNextRecord).
 func (r *Reader) Find(at pg.LSN) { r.position(at, at) }
 
 func (r *Reader) position(at, find pg.LSN) {
@@ -124,20 +127,23 @@ func (r *Reader) position(at, find pg.LSN) {
 	}
 }
 
-// Position is where the next record starts: the End of the last one returned. All records that end at or before it were returned.
+// Position returns the start of the next record: the End of the last one returned. All records that end at or before it
+// were returned.
 func (r *Reader) Position() pg.LSN { return r.next }
 
-// Received is the end of the bytes taken from the Source so far. After ErrMore, every record that ends at or before it was returned.
+// Received returns the end of the bytes taken from the Source so far. After ErrMore, every record that ends at or
+// before it was returned.
 func (r *Reader) Received() pg.LSN { return max(r.base+pg.LSN(r.filled), r.next) }
 
-// Major is the server's major, 0 before the first page was read.
+// Major returns the server's major, 0 before the first page was read.
 func (r *Reader) Major() pg.Major { return r.opts.Major }
 
-// SystemID is the cluster's system identifier, 0 before a segment's first page was read.
+// SystemID returns the cluster's system identifier, 0 before a segment's first page was read.
 func (r *Reader) SystemID() uint64 { return r.opts.SystemID }
 
-// Next returns the next record, which is valid until the next call. ErrMore: it is not complete yet, call again when the Source has grown. *EndError
-// and *CorruptError are final; so is any other error of the Source, except that Next may be called again after it.
+// Next returns the next record, which is valid until the next call. It returns ErrMore if the record is incomplete;
+// call it again when the Source has grown. *EndError and *CorruptError are final. After any other error from the
+// Source, Next may be retried.
 func (r *Reader) Next() (*Record, error) {
 	if rec := r.follow(); rec != nil {
 		return rec, nil

@@ -1,4 +1,5 @@
-// Package wal reads PostgreSQL's write-ahead log: segments, pages, records, block references and images, of all supported majors.
+// Package wal reads PostgreSQL's write-ahead log: segments, pages, records, block references and images, of all
+// supported majors.
 package wal
 
 import "everpage/wal/pg"
@@ -9,14 +10,17 @@ const (
 	MaxBlockID       = 32 // XLR_MAX_BLOCK_ID
 )
 
-// Record is one decoded WAL record. All slices borrow the reader's memory and are valid until its next call; what is kept must be copied.
+// Record is one decoded WAL record. All slices borrow the reader's memory and are valid until its next call; copy them
+// to retain them.
 type Record struct {
 	Major    pg.Major
 	Timeline pg.TimelineID // of the page on which the record starts
 
 	Start pg.LSN // first byte of its header (ReadRecPtr)
-	End   pg.LSN // MAXALIGN of its last byte + 1 (EndRecPtr), the LSN of every version it makes; an XLOG_SWITCH ends with its segment
-	Prev  pg.LSN // xl_prev: Start of the record before
+	// End is the MAXALIGNed end of the record (EndRecPtr), and the LSN of every version that it creates. An XLOG_SWITCH
+	// ends with its segment.
+	End  pg.LSN
+	Prev pg.LSN // xl_prev: Start of the record before
 
 	Rmgr        Rmgr
 	Info        uint8 // xl_info, both nibbles
@@ -31,11 +35,12 @@ type Record struct {
 	Main   []byte  // main data
 	Raw    []byte  // the whole record, header first and page headers left out: TotalLength bytes
 
-	// Undecoded tells why the record's parts are not known, though its CRC is right: a later minor release may have written it. Blocks and Main are empty then.
+	// Undecoded is the reason why a record with a valid CRC could not be decoded; a later minor release may have
+	// written it. If it is set, Blocks and Main are empty.
 	Undecoded error
 }
 
-// Op is the resource manager's own nibble of Info (xl_info & ~XLR_INFO_MASK).
+// Op returns the resource manager's own nibble of Info (xl_info & ~XLR_INFO_MASK).
 func (r *Record) Op() uint8 { return r.Info & 0xF0 }
 
 // Block finds the reference with this ID, nil if the record has none.
@@ -55,14 +60,14 @@ type Block struct {
 	HasImage bool
 	HasData  bool // BKPBLOCK_HAS_DATA
 	pg.PageKey
-	Image Image  // where HasImage
+	Image Image  // valid if HasImage
 	Data  []byte // the block's own data; to be ignored where the image is applied
 }
 
 // Compression of a block image.
 type Compression uint8
 
-// How an image's bytes are packed. Bits differ between 14 and 15; the decoder maps both to these.
+// Compression methods. The decoder maps the differing flag bits of PostgreSQL 14 and 15 to these.
 const (
 	NoCompression Compression = iota
 	PGLZ
@@ -70,12 +75,14 @@ const (
 	Zstd
 )
 
-// Image is a full-page image, still packed.
+// Image is a full-page image as stored in the record, possibly compressed.
 type Image struct {
-	Apply       bool // BKPIMAGE_APPLY: it replaces the page. Without it the image is a consistency check's and never enters the store
+	// Apply (BKPIMAGE_APPLY) is set if the image replaces the page. Otherwise it is for consistency checks only, and is
+	// never stored.
+	Apply       bool
 	Compression Compression
 	HoleOffset  uint16
 	HoleLength  uint16 // bytes left out at HoleOffset, all zero
-	Info        uint8  // bimg_info as the record bears it
+	Info        uint8  // raw bimg_info
 	Data        []byte
 }

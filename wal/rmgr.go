@@ -2,7 +2,8 @@ package wal
 
 import "fmt"
 
-// Rmgr is a resource manager's number, the same in all supported majors (rmgrlist.h). Numbers from 128 are extensions' (15 and later).
+// Rmgr is a resource manager's number, the same in all supported majors (rmgrlist.h). Numbers from 128 are extensions'
+// (15 and later).
 type Rmgr uint8
 
 // The built-in resource managers.
@@ -37,7 +38,7 @@ const FirstCustomRmgr Rmgr = 128
 var rmgrNames = [...]string{"XLOG", "Transaction", "Storage", "CLOG", "Database", "Tablespace", "MultiXact", "RelMap", "Standby", "Heap2", "Heap",
 	"Btree", "Hash", "Gin", "Gist", "Sequence", "SPGist", "BRIN", "CommitTs", "ReplicationOrigin", "Generic", "LogicalMessage"}
 
-// String is the name that pg_waldump prints.
+// String returns the name that pg_waldump prints.
 func (r Rmgr) String() string {
 	if int(r) < len(rmgrNames) {
 		return rmgrNames[r]

@@ -17,21 +17,21 @@ const (
 // SegmentSize is a cluster's wal_segment_size in bytes.
 type SegmentSize uint32
 
-// Valid tells whether a server can have this segment size: a power of 2 from 1 MB to 1 GB.
+// Valid reports whether a server can have this segment size: a power of 2 from 1 MB to 1 GB.
 func (s SegmentSize) Valid() bool {
 	return s >= MinSegmentSize && s <= MaxSegmentSize && s&(s-1) == 0
 }
 
-// Number is the number of the segment that holds lsn.
+// Number returns the number of the segment that holds lsn.
 func (s SegmentSize) Number(lsn pg.LSN) uint64 { return uint64(lsn) / uint64(s) }
 
-// Start is the first LSN of a segment.
+// Start returns the first LSN of a segment.
 func (s SegmentSize) Start(segno uint64) pg.LSN { return pg.LSN(segno * uint64(s)) }
 
-// Offset is lsn's byte offset in its segment.
+// Offset returns lsn's byte offset in its segment.
 func (s SegmentSize) Offset(lsn pg.LSN) uint32 { return uint32(uint64(lsn) % uint64(s)) }
 
-// Floor is the start of the segment that holds lsn.
+// Floor returns the start of the segment that holds lsn.
 func (s SegmentSize) Floor(lsn pg.LSN) pg.LSN { return lsn - pg.LSN(s.Offset(lsn)) }
 
 // perXlogID is the number of segments in 4 GB of WAL (XLogSegmentsPerXLogId).
@@ -41,10 +41,10 @@ func (s SegmentSize) perXlogID() uint64 { return (1 << 32) / uint64(s) }
 type Segment struct {
 	Timeline pg.TimelineID
 	Number   uint64
-	Partial  bool // the file's name ends with .partial: the last segment of a timeline that was left, or one still being received
+	Partial  bool // the name ends in .partial: the last segment of an ended timeline, or one being received
 }
 
-// Name is the segment's file name (XLogFileName).
+// Name returns the segment's file name (XLogFileName).
 func (g Segment) Name(size SegmentSize) string {
 	n := fmt.Sprintf("%08X%08X%08X", g.Timeline, g.Number/size.perXlogID(), g.Number%size.perXlogID())
 	if g.Partial {

@@ -14,26 +14,26 @@ import (
 	"everpage/wal/pg"
 )
 
-// SpoolOptions describe a spool. All but FS, From, Reserve, AtLeast and History.Parents must be given.
+// SpoolOptions configures a Spool. FS, From, Reserve, AtLeast and History.Parents are optional.
 type SpoolOptions struct {
-	FS          vfs.FS // nil: the disk
-	Dir         string // made if absent; spools of other timelines may share it
+	FS          vfs.FS // nil: the operating system's file system
+	Dir         string // created if absent; spools of other timelines may share it
 	SegmentSize SegmentSize
 	Major       pg.Major
 	SystemID    uint64
-	History     History // the spool's own timeline and its descent: every page must be of the timeline that this has there
+	History     History // the spool's timeline and its ancestry, which every page must match
 
-	From    pg.LSN // record boundary from which the WAL held is checked when the spool is opened. 0: all of it
-	Reserve int64  // bytes of a segment whose disk space is taken together, before they are written. 0: all of the segment
-	AtLeast pg.LSN // an end that the spool must still have, or opening fails: up to there its WAL was relied on
+	From    pg.LSN // record boundary from which OpenSpool validates the WAL; 0: the start
+	Reserve int64  // bytes of a segment to preallocate at a time; 0: the whole segment
+	AtLeast pg.LSN // WAL up to here has been relied on; OpenSpool fails if it is missing
 }
 
-// Spool is a node's own WAL of one timeline: segment files that are fsynced before anything is acknowledged, with the server's own names
-// and contents. One goroutine may Append while others read, Sync and Trim.
+// Spool is a node's copy of the WAL of one timeline. Its segment files have the same names and contents as the
+// server's, and are fsynced before anything is acknowledged. One goroutine may Append while others read, Sync and Trim.
 //
-// What Sync has returned is found again after any crash. To that end each segment is fsynced before the next is created, so only the
-// last one can be torn; opening cuts the WAL behind the last record that is complete, with nothing behind it trusted. An fsync that fails poisons the
-// spool: every later call fails, because what the kernel still holds of the file is unknown.
+// WAL up to the LSN that Sync returns survives any crash. Each segment is fsynced before the next is created, so only
+// the last can be torn; OpenSpool discards everything after the last complete record. A failed fsync poisons the spool:
+// every later call fails, because the state of the file in the kernel is unknown.
 type Spool struct {
 	opts SpoolOptions
 	fs   vfs.FS
@@ -68,17 +68,17 @@ type spoolFile struct {
 // maxSpoolFiles bounds the segment files held open for reading.
 const maxSpoolFiles = 16
 
-// TrimmedError says that WAL asked for is older than what a spool still has.
+// TrimmedError indicates that the requested WAL has been trimmed from the spool.
 type TrimmedError struct {
 	LSN   pg.LSN
-	First pg.LSN // start of what is left
+	First pg.LSN // start of the remaining WAL
 }
 
 func (e *TrimmedError) Error() string {
 	return fmt.Sprintf("WAL at %s was trimmed from the spool, which starts at %s", e.LSN, e.First)
 }
 
-// GapError says that WAL was offered which doesn't join what a spool has.
+// GapError indicates that appended WAL is not contiguous with the spool.
 type GapError struct {
 	Want pg.LSN // 0: the start of any segment
 	Got  pg.LSN
@@ -91,23 +91,24 @@ func (e *GapError) Error() string {
 	return fmt.Sprintf("WAL appended to the spool starts at %s, but the spool ends at %s", e.Got, e.Want)
 }
 
-// DivergedError says that WAL was offered which differs from the same WAL held already: the sender's history is another one.
+// DivergedError indicates that appended WAL differs from the spool's at the same LSN, so the sender has a different
+// history.
 type DivergedError struct{ LSN pg.LSN }
 
 func (e *DivergedError) Error() string {
 	return fmt.Sprintf("WAL appended to the spool differs at %s from the WAL received before", e.LSN)
 }
 
-// ErrSpoolClosed is what calls of a closed spool return.
+// ErrSpoolClosed is returned by operations on a closed spool.
 var ErrSpoolClosed = errors.New("the WAL spool is closed")
 
-// Timeline is the spool's own timeline.
+// Timeline returns the spool's own timeline.
 func (s *Spool) Timeline() pg.TimelineID { return s.opts.History.Timeline }
 
-// SegmentSize is the size of its segments.
+// SegmentSize returns the size of its segments.
 func (s *Spool) SegmentSize() SegmentSize { return s.opts.SegmentSize }
 
-// First is the start of the WAL held, 0 if there is none.
+// First returns the start of the WAL held, 0 if there is none.
 func (s *Spool) First() pg.LSN {
 	if s.Written() == 0 {
 		return 0
@@ -115,14 +116,15 @@ func (s *Spool) First() pg.LSN {
 	return pg.LSN(s.first.Load())
 }
 
-// Written is the end of the bytes appended, 0 if there are none. They may end inside a record and may not survive a crash.
+// Written returns the end of the bytes appended, 0 if there are none. They may end inside a record and may not survive
+// a crash.
 func (s *Spool) Written() pg.LSN { return pg.LSN(s.written.Load()) }
 
-// Durable is the end of the last record that is complete, valid and fsynced, or the spool's start if there is none yet; 0 if the spool is
-// empty. It never moves back, not even over a crash, and is what may be acknowledged.
+// Durable returns the end of the last record that is complete, valid and fsynced, or the spool's start if there is none
+// yet; 0 if the spool is empty. It never decreases, even across a crash, and is safe to acknowledge.
 func (s *Spool) Durable() pg.LSN { return pg.LSN(s.durable.Load()) }
 
-// Err is why every call fails, nil while they don't.
+// Err returns the error that makes the spool unusable, or nil.
 func (s *Spool) Err() error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -141,8 +143,9 @@ func (s *Spool) fail(err error) error {
 	return err
 }
 
-// Append adds the WAL p that starts at LSN at. Bytes held already must be the same (*DivergedError); a gap is refused (*GapError). The first bytes
-// of an empty spool must start a segment. On any other error, such as a full disk, nothing more is held than Written says, and the call can be repeated from there.
+// Append writes the WAL p, which starts at the LSN at. Overlapping bytes must match (*DivergedError), and gaps are
+// rejected (*GapError). An empty spool must start at a segment boundary. After any other error, such as a full disk,
+// the spool ends at Written, and the call can be retried from there.
 func (s *Spool) Append(at pg.LSN, p []byte) error {
 	s.appending.Lock()
 	defer s.appending.Unlock()
@@ -224,8 +227,8 @@ func (s *Spool) write(at pg.LSN, p []byte) (int, error) {
 	return n, nil
 }
 
-// Sync makes what is written durable and checks it: it returns the new Durable. Invalid WAL is an error that poisons the spool, as a failed
-// fsync does, since it was received but must never be acknowledged.
+// Sync fsyncs and validates the appended WAL, and returns the new Durable. Like a failed fsync, invalid WAL poisons the
+// spool, because it must never be acknowledged.
 func (s *Spool) Sync() (pg.LSN, error) {
 	s.syncing.Lock()
 	defer s.syncing.Unlock()
@@ -293,7 +296,7 @@ func (s *Spool) announce() {
 	}
 }
 
-// WaitDurable waits until Durable is behind LSN at. It ends with an error when ctx does, or when the spool is poisoned or closed.
+// WaitDurable blocks until Durable is greater than at. It fails if ctx is done, or the spool is poisoned or closed.
 func (s *Spool) WaitDurable(ctx context.Context, at pg.LSN) error {
 	for {
 		s.waiting.Lock()

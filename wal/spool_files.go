@@ -117,11 +117,13 @@ func (s *Spool) hold(f *spoolFile, tail bool) {
 	}
 }
 
-// ReadWAL implements Source: bytes up to Written can be read while others are appended. Any number of goroutines may call it.
+// ReadWAL implements Source: bytes up to Written can be read while others are appended. Any number of goroutines may
+// call it.
 func (s *Spool) ReadWAL(p []byte, at pg.LSN) (int, error) { return s.readUpTo(p, at, s.Written()) }
 
-// DurableWAL shows the spool up to Durable only: whole records that are checked, fsynced and will be found again after a crash. Who keeps what it made
-// of WAL must read this, or hold it back until the spool is durable as far, so as never to be ahead of its own log. WaitDurable tells of more.
+// DurableWAL returns a view of the spool that ends at Durable. A consumer that persists derived data must read this
+// view, or delay persisting until the spool is durable that far, so that it is never ahead of the log. Use WaitDurable
+// to wait for more.
 func (s *Spool) DurableWAL() Source { return durableSource{s} }
 
 type durableSource struct{ s *Spool }
@@ -181,8 +183,8 @@ func (s *Spool) openForReading(number uint64) error {
 	return nil
 }
 
-// LastPage is the page that holds the end of the durable WAL, from its start up to that end: what a server that claims to go on
-// from here must have too. It is nil if nothing is durable yet.
+// LastPage returns the last page of durable WAL, truncated at Durable, or nil if nothing is durable. A server that
+// continues this WAL must have the same bytes.
 func (s *Spool) LastPage() (at pg.LSN, page []byte, err error) {
 	end := s.Durable()
 	if end == 0 || end == s.First() {
@@ -200,7 +202,8 @@ func (s *Spool) LastPage() (at pg.LSN, page []byte, err error) {
 	return at, page, nil
 }
 
-// Trim removes the segments that end at or before LSN before, oldest first, and returns how many. What is durable last always stays.
+// Trim removes the segments that end at or before LSN before, oldest first, and returns how many. The newest durable
+// WAL is always kept.
 func (s *Spool) Trim(before pg.LSN) (int, error) {
 	if err := s.Err(); err != nil {
 		return 0, err
@@ -238,7 +241,7 @@ func (s *Spool) Trim(before pg.LSN) (int, error) {
 	return removed, nil
 }
 
-// Close ends all waits and closes the files. It does not sync: what was not acknowledged may be lost.
+// Close wakes all waiters and closes the files. It does not sync, so unacknowledged WAL may be lost.
 func (s *Spool) Close() error {
 	_ = s.fail(ErrSpoolClosed)
 	s.appending.Lock()

@@ -13,8 +13,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// OpenSpool opens a timeline's spool, empty or as a crash left it: it finds the last complete record behind opts.From, cuts off what is behind, and fails where
-// WAL that was durable is missing or damaged.
+// OpenSpool creates or recovers the spool of a timeline. It scans from opts.From and truncates the WAL after the last
+// complete record. It fails if previously durable WAL is missing or damaged.
 func OpenSpool(opts SpoolOptions) (*Spool, error) {
 	if opts.FS == nil {
 		opts.FS = vfs.Default

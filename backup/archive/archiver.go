@@ -18,7 +18,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// Spool is where an Archiver takes WAL from: only what is durable there.
+// Spool provides an Archiver with durable WAL.
 type Spool interface {
 	First() pg.LSN
 	Durable() pg.LSN
@@ -26,30 +26,31 @@ type Spool interface {
 	WaitDurable(ctx context.Context, at pg.LSN) error
 }
 
-// Options describe an Archiver. All but Log and Advance must be given.
+// Options configures an Archiver. Log, Advance and FromPeers are optional.
 type Options struct {
 	Store   store.Store
 	ID      ID
 	History wal.History   // of the timeline that is archived
-	Every   time.Duration // how long the newest WAL may be missing in the store
-	Dir     string        // for what is being compressed
+	Every   time.Duration // maximum delay before new WAL is archived
+	Dir     string        // temporary directory for compression
 	Log     *slog.Logger
-	// Advance is told where the store's gap-free WAL ends after that has moved. An error is shown and the call repeated with the next move.
+	// Advance is called when the end of the contiguous archived WAL advances. If it fails, the error is reported and
+	// the call is repeated at the next advance.
 	Advance func(ctx context.Context, end pg.LSN) error
-	// FromPeers reads WAL, from one LSN to another and in order, that is missing in the store and that this spool no longer has or never had. done ends it.
-	// ErrNowhere says that nobody can have it.
+	// FromPeers returns a sequential source for a range of WAL that is in neither the store nor this spool. done
+	// releases the source. It returns ErrNowhere if no node can have the WAL.
 	FromPeers func(ctx context.Context, from, to pg.LSN) (src wal.Source, done func(), err error)
 }
 
-// ErrNowhere says that WAL which is missing is lost.
+// ErrNowhere indicates that missing WAL is permanently lost.
 var ErrNowhere = errors.New("no other node can have the WAL")
 
 // gapPatience is how long others are asked for WAL until it is given up for lost and archiving goes on behind it.
 const gapPatience = 10 * time.Minute
 
-// Status is how archiving goes.
+// Status is the progress of an Archiver.
 type Status struct {
-	Begin, End pg.LSN // of the gap-free WAL in the store that reaches the newest; 0: not known yet
+	Begin, End pg.LSN // the newest contiguous range of archived WAL; 0: not known yet
 	Durable    pg.LSN // of the spool
 	Gaps       []Gap  // what is missing before Begin
 	Segments   uint64 // uploaded since the start
@@ -60,7 +61,7 @@ type Status struct {
 	Moved      time.Time
 }
 
-// Lag is how many bytes of durable WAL the store does not have.
+// Lag returns how many bytes of durable WAL the store does not have.
 func (s Status) Lag() uint64 {
 	if s.Durable < s.End {
 		return 0
@@ -68,7 +69,8 @@ func (s Status) Lag() uint64 {
 	return uint64(s.Durable - s.End)
 }
 
-// Archiver uploads one timeline's WAL out of a spool. Any number of them, on any nodes, may archive the same WAL: they write the same objects.
+// Archiver uploads one timeline's WAL out of a spool. Any number of them, on any nodes, may archive the same WAL: they
+// write the same objects.
 type Archiver struct {
 	opt   Options
 	mu    sync.Mutex
@@ -80,7 +82,7 @@ type Archiver struct {
 	hurry  chan struct{}
 }
 
-// New makes an Archiver.
+// New creates an Archiver.
 func New(opt Options) *Archiver {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
@@ -94,7 +96,7 @@ func New(opt Options) *Archiver {
 	return &Archiver{opt: opt, hurry: make(chan struct{}, 1)}
 }
 
-// Hurry makes what is durable now due at once.
+// Hurry requests immediate archiving of all durable WAL. It does not block.
 func (a *Archiver) Hurry() {
 	select {
 	case a.hurry <- struct{}{}:
@@ -102,7 +104,7 @@ func (a *Archiver) Hurry() {
 	}
 }
 
-// Status is how archiving goes now.
+// Status returns the current progress.
 func (a *Archiver) Status() Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -126,7 +128,8 @@ func (a *Archiver) update(fn func(s *Status)) {
 
 var backoff = retry.Backoff{Min: 200 * time.Millisecond, Max: 15 * time.Second}
 
-// Run archives until ctx ends, the spool fails or the store proves to hold another history (ErrDiverged). All else is tried again for as long as it takes.
+// Run archives until ctx is done, the spool fails or the store proves to hold another history (ErrDiverged). Other
+// errors are retried indefinitely.
 func (a *Archiver) Run(ctx context.Context, spool Spool) error {
 	a.use(spool)
 	defer a.use(nil)

@@ -12,12 +12,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Inventory is what an archive holds, as a listing found it.
+// Inventory is a listing of an archive.
 type Inventory struct {
 	ID        ID
 	segments  map[key][]object // the whole segment, if there is one, then pieces in order
 	histories map[pg.TimelineID]bool
-	Strange   []string // objects among the WAL that are none
+	Strange   []string // unrecognized objects under the WAL prefix
 	Objects   int
 	Bytes     int64
 }
@@ -27,12 +27,13 @@ type key struct {
 	number   uint64
 }
 
-// List reads what an archive holds. It lists, so it is for starts, recovery and scrubbing.
+// List lists the whole archive. It is intended only for startup, recovery and scrubbing.
 func List(ctx context.Context, s store.Store, id ID) (*Inventory, error) {
 	return list(ctx, s, id, id.dir())
 }
 
-// ListSegment is List for the one segment of a timeline that holds an LSN. It takes one request, however large the archive is.
+// ListSegment is like List for the one segment of a timeline that holds an LSN. It takes one request, however large the
+// archive is.
 func ListSegment(ctx context.Context, s store.Store, id ID, tli pg.TimelineID, at pg.LSN) (*Inventory, error) {
 	return list(ctx, s, id, id.segmentName(tli, id.SegmentSize.Number(at)))
 }
@@ -86,8 +87,8 @@ func (inv *Inventory) Timelines() []pg.TimelineID {
 	return slices.Compact(out)
 }
 
-// Ratio is how many bytes the objects take for each byte of WAL in them, or 0 if there are none. It ignores the pieces
-// of finished segments, which are about to be deleted.
+// Ratio returns how many bytes the objects take for each byte of WAL in them, or 0 if there are none. It ignores the
+// pieces of finished segments, which are about to be deleted.
 func (inv *Inventory) Ratio() float64 {
 	var stored, covered float64
 	for k := range inv.segments {
@@ -133,7 +134,7 @@ func (inv *Inventory) cover(k key) []object {
 	return out
 }
 
-// First is the start of the first segment of a timeline that the archive has any WAL of.
+// First returns the start of the first segment of a timeline that the archive has any WAL of.
 func (inv *Inventory) First(tli pg.TimelineID) (pg.LSN, bool) {
 	first, found := pg.LSN(0), false
 	for k := range inv.segments {
@@ -164,7 +165,7 @@ func (g Gap) String() string {
 	return fmt.Sprintf("timeline %d from %s to %s", g.Timeline, g.Begin, g.End)
 }
 
-// Gaps lists what is missing between the WAL that there is of a timeline from an LSN on.
+// Gaps lists the gaps in a timeline's archived WAL, starting at from.
 func (inv *Inventory) Gaps(tli pg.TimelineID, from pg.LSN) []Gap {
 	size := inv.ID.SegmentSize
 	last, any := uint64(0), false
@@ -208,7 +209,8 @@ func mergeGaps(gaps []Gap) []Gap {
 	return out
 }
 
-// End is where the gap-free WAL of a history ends that begins at from: what recovery can read up to. It follows the timelines of the history.
+// End returns the end of the contiguous WAL that starts at from, following the timelines of history. Recovery can read
+// up to there.
 func (inv *Inventory) End(history wal.History, from pg.LSN) pg.LSN {
 	at := from
 	for {

@@ -1,6 +1,6 @@
-// Package archive keeps a cluster's WAL in a store: each segment once, compressed, and the newest one in pieces until it is whole. Objects are named
-// by system identifier, timeline and segment, pieces also by their bounds and content, so that no name ever stands for two contents, whoever
-// uploads and however often.
+// Package archive keeps a cluster's WAL in a store: each segment once, compressed, and the newest one in pieces until
+// it is whole. Objects are named by system identifier, timeline and segment, pieces also by their bounds and content,
+// so that no name ever stands for two contents, even with concurrent or repeated uploads.
 package archive
 
 import (
@@ -22,15 +22,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// ID says whose WAL an archive holds.
+// ID identifies the system whose WAL an archive holds.
 type ID struct {
 	SystemID    uint64
 	SegmentSize wal.SegmentSize
-	// Place tells the histories of one server apart that may have other WAL under the same timeline and LSN; 0: the first.
+	// Place distinguishes histories of one server, which may have different WAL at the same timeline and LSN. The first
+	// is 0.
 	Place uint32
 }
 
-// ErrDiverged means that the store holds other WAL under the same name: another server of the same system identifier and timeline was archived there.
+// ErrDiverged means that the store holds other WAL under the same name: another server of the same system identifier
+// and timeline was archived there.
 var ErrDiverged = errors.New("the object store has different WAL for the same timeline")
 
 // Every object is a head and a zstd frame. The head: magic, system identifier, timeline, segment size, first LSN, length, CRC-32C of the WAL and of the head.

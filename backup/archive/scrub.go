@@ -13,13 +13,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// Damage is an object that can't be read as what its name says.
+// Damage is an object that is unreadable or does not match its name.
 type Damage struct {
 	Name string
 	Err  error
 }
 
-// Scrub reads every object of an inventory and holds it against its checksums and name. The error is of the store or of ctx: the scrub didn't end.
+// Scrub verifies every object of an inventory against its checksums and name. An error comes from the store or ctx, and
+// means that the scrub did not finish.
 func (inv *Inventory) Scrub(ctx context.Context, s store.Store) ([]Damage, error) {
 	var objects []object
 	for _, l := range inv.segments {
@@ -130,7 +131,7 @@ func (inv *Inventory) covers(k key, o object) bool {
 	return at >= end
 }
 
-// Obsolete names the objects that nobody reads any more: pieces of segments that are there as a whole.
+// Obsolete lists the pieces of segments that have since been archived whole.
 func (inv *Inventory) Obsolete() []string {
 	var out []string
 	for _, l := range inv.segments {
@@ -145,8 +146,9 @@ func (inv *Inventory) Obsolete() []string {
 	return out
 }
 
-// Before lists the objects of segments that lie before the one with the last byte before an LSN, and obsolete pieces, all older than a time. Whoever goes on at the
-// LSN, which may be where a segment ends, shows by that byte's page that the primary is the same.
+// Before lists obsolete pieces and the objects of segments that precede the one containing lsn-1, if they predate
+// older. That segment is kept even if it ends at lsn, because a node that resumes there compares its last page to
+// verify the primary.
 func Before(ctx context.Context, s store.Store, id ID, lsn pg.LSN, older time.Time) (list []store.Info, err error) {
 	inv := &Inventory{ID: id, segments: map[key][]object{}, histories: map[pg.TimelineID]bool{}}
 	infos := map[string]store.Info{}
@@ -197,7 +199,7 @@ func KeptFrom(ctx context.Context, s store.Store, id ID, period time.Duration) (
 	return from, err
 }
 
-// Others lists the objects of all histories but those that are known, older than a time.
+// Others lists the objects that predate older and belong to none of the known histories.
 func Others(ctx context.Context, s store.Store, known []ID, older time.Time) (list []store.Info, err error) {
 	err = s.List(ctx, dir, func(i store.Info) error {
 		if i.Modified.Before(older) && !slices.ContainsFunc(known, func(id ID) bool { return strings.HasPrefix(i.Name, id.dir()) }) {

@@ -13,7 +13,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Source reads a history's WAL out of the store, for a wal.Reader. The segment that comes next is read ahead. It is not safe for concurrent use. Close it.
+// Source reads a history's WAL out of the store, for a wal.Reader. The segment that comes next is read ahead. It is not
+// safe for concurrent use. The caller must close it.
 type Source struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -41,13 +42,14 @@ func (g *segment) close() {
 	}
 }
 
-// NewSource reads along a history what an inventory found. Two segments at a time lie in files without a name in dir.
+// NewSource returns a Source for the WAL in inv along history. It buffers two segments at a time in unlinked files in
+// dir.
 func NewSource(ctx context.Context, s store.Store, inv *Inventory, history wal.History, dir string) *Source {
 	ctx, cancel := context.WithCancel(ctx)
 	return &Source{ctx: ctx, cancel: cancel, store: s, inv: inv, history: history, dir: dir}
 }
 
-// Close ends what is read ahead.
+// Close stops reading ahead.
 func (s *Source) Close() {
 	s.cancel()
 	s.wg.Wait()

@@ -18,7 +18,7 @@ func isArchiveClass(class string) bool {
 }
 
 // ReviewBucket looks for settings of the bucket that endanger the objects below dirs or keep deleted ones. Settings
-// that the keys may not read are passed over. Call it after Examine, whose writes show whether there are versions.
+// that the keys may not read are skipped. Call it after Examine, whose writes show whether there are versions.
 func (s *S3) ReviewBucket(ctx context.Context, dirs []string) (problems []Problem) {
 	var rules []types.LifecycleRule
 	lifecycle, err := call(ctx, s.conn, func(c *s3.Client) (*s3.GetBucketLifecycleConfigurationOutput, error) {

@@ -7,16 +7,16 @@ import (
 	"sync/atomic"
 )
 
-// Usage is what was asked of a store.
+// Usage counts the calls to a store and the bytes transferred.
 type Usage struct {
 	Puts, Gets, Stats, Deletes, Lists, Failures uint64
 	Uploaded, Downloaded                        uint64 // bytes
 }
 
-// Requests is the number of calls.
+// Requests returns the number of calls.
 func (u Usage) Requests() uint64 { return u.Puts + u.Gets + u.Stats + u.Deletes + u.Lists }
 
-// Counter is a store that counts what is asked of another one. A call is one, however many requests the service needs for it.
+// Counter wraps a Store and counts its usage. Each call counts once, regardless of how many service requests it needs.
 type Counter struct {
 	Store
 	puts, gets, stats, deletes, lists, failures, up, down atomic.Uint64
@@ -25,7 +25,7 @@ type Counter struct {
 // Count counts the calls to s.
 func Count(s Store) *Counter { return &Counter{Store: s} }
 
-// Usage is what was counted so far.
+// Usage returns the current counts.
 func (c *Counter) Usage() Usage {
 	return Usage{
 		Puts: c.puts.Load(), Gets: c.gets.Load(), Stats: c.stats.Load(), Deletes: c.deletes.Load(), Lists: c.lists.Load(), Failures: c.failures.Load(),

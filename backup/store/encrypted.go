@@ -18,15 +18,15 @@ import (
 	"github.com/minio/sio"
 )
 
-// Encrypted is a store whose objects are encrypted in another one. Names stay as they are, and so do sizes and ranges, but for sizes in listings: these are what the
-// objects take. Objects that were written without a key are read as they are.
+// Encrypted wraps a Store and encrypts its objects. Names are unchanged. Sizes and ranges refer to the plaintext,
+// except that List reports stored sizes. Unencrypted objects remain readable.
 //
-// An encrypted object is a header and frames of 64 KiB in the DARE 2.0 format, each with a tag of its own, so that a range costs the frames that it touches. Each
-// object has a key of its own, made of the named key, a random salt, the object's name and its size: what was copied to another name, cut off or put together out of
-// two objects is refused.
+// An encrypted object is a header followed by individually authenticated 64 KiB frames in the DARE 2.0 format, so a
+// range read fetches only the frames that it overlaps. Each object's key is derived from the named key, a random salt,
+// and the object's name and size. Renamed, truncated and spliced objects are therefore rejected.
 //
-// For each key that encrypts there is an object below keys/ that bears its name. Whoever lacks one of these keys is refused everything: it would read too little,
-// and write what others can't read.
+// Each key used for encryption has a marker object under keys/. If any of these keys is missing locally, all operations
+// fail: the process would read incomplete data, and write objects that others cannot read.
 type Encrypted struct {
 	Store
 	keys Keys
@@ -37,7 +37,7 @@ type Encrypted struct {
 	heads     map[string]head // of objects that were read or written
 }
 
-// ErrKey means that a key is missing or is another one.
+// ErrKey indicates a missing or wrong key.
 var ErrKey = errors.New("wrong or missing encryption key for the object store")
 
 const (
@@ -57,7 +57,7 @@ const (
 	maxHeads   = 4096
 )
 
-// Encrypt encrypts what is put into s.
+// Encrypt returns a store that encrypts the objects written to s.
 func Encrypt(s Store, keys Keys) *Encrypted {
 	return &Encrypted{Store: s, keys: keys, heads: map[string]head{}}
 }
@@ -118,7 +118,8 @@ func (e *Encrypted) missing(names ...string) error {
 	return fmt.Errorf("objects in %s are encrypted with the key %s, which is not in %s; add it to that file", e.Store, strings.Join(names, ", "), e.keys.file)
 }
 
-// Check finds out whether all keys in use are here. It costs requests only until they are, and for whoever has no keys one a minute.
+// Check verifies that all keys in use are available. Success is cached indefinitely, or for a minute if no keys are
+// configured.
 func (e *Encrypted) Check(ctx context.Context) error {
 	e.mu.Lock()
 	checked := e.checked
@@ -402,7 +403,7 @@ func (e *Encrypted) Delete(ctx context.Context, name string) error {
 	return e.Store.Delete(ctx, name)
 }
 
-// List implements Store. Sizes are what the objects take: a listing does not tell which ones are encrypted.
+// List implements Store. It reports stored sizes, because a listing does not show which objects are encrypted.
 func (e *Encrypted) List(ctx context.Context, prefix string, fn func(Info) error) error {
 	if err := e.Check(ctx); err != nil {
 		return err

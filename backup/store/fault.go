@@ -7,22 +7,23 @@ import (
 	"time"
 )
 
-// Fault is what goes wrong with one call. The zero value: nothing.
+// Fault describes the failure to inject into one call. The zero value injects none.
 type Fault struct {
 	Delay    time.Duration
-	Err      error // what the call fails with, without anything done
-	After    error // what the call fails with although it was done: its answer was lost
-	Truncate bool  // half of a body is read, then it ends
-	Flip     bool  // one bit of a body that is read is another
+	Err      error // returned without performing the call
+	After    error // returned after performing the call, as if the response were lost
+	Truncate bool  // end the body halfway through a read
+	Flip     bool  // flip one bit of the body that is read
 }
 
-// Faulty is a store that fails on purpose, for tests and drills. Decide is asked before every call; calls are counted from 0.
+// Faulty wraps a Store and injects faults, for tests and drills. Decide runs before every call; calls are numbered from
+// 0.
 type Faulty struct {
 	Store
 	Decide func(op, name string) Fault
 }
 
-// ErrInjected is what a call fails with on purpose.
+// ErrInjected is the error of an injected fault.
 var ErrInjected = errors.New("injected fault")
 
 func (f *Faulty) before(ctx context.Context, op, name string) (Fault, error) {

@@ -66,7 +66,8 @@ func fileError(op, name string, err error) error {
 	return e
 }
 
-// Put implements Store: a file that is written and fsynced elsewhere gets its name by a link, which fails where the name is taken.
+// Put implements Store. It writes and fsyncs a temporary file, then links it into place, which fails if the name
+// exists.
 func (f *File) Put(ctx context.Context, name string, body Body) error {
 	return fileError("put", name, f.put(ctx, name, body))
 }

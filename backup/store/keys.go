@@ -19,7 +19,7 @@ import (
 	"everpage/wal/disk"
 )
 
-// Keys encrypt objects. Each has a name, which the objects that it encrypted bear. The zero value has none: nothing is encrypted.
+// Keys is a set of named encryption keys. Each object records the name of its key. The zero value disables encryption.
 type Keys struct {
 	file    string            // where they come from, for messages
 	write   string            // the key that encrypts; "": what is written stays plain
@@ -35,7 +35,8 @@ const (
 
 var keyNameRE = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,23}$`)
 
-// ReadKeys reads a key file. Each line has a key's name and 32 bytes in base64 or hex. The first key encrypts, all of them decrypt.
+// ReadKeys reads a key file. Each line has a key's name and 32 bytes in base64 or hex. The first key encrypts, all of
+// them decrypt.
 func ReadKeys(path string) (Keys, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -56,7 +57,7 @@ func ReadKeys(path string) (Keys, error) {
 	return k, nil
 }
 
-// Fingerprint tells key files apart without telling what is in them; "" where there is no key.
+// Fingerprint identifies the keys without revealing them. It returns "" if there are none.
 func (k Keys) Fingerprint() string {
 	if len(k.secrets) == 0 {
 		return ""
@@ -128,8 +129,8 @@ func decodeSecret(text string) ([]byte, error) {
 	return nil, fmt.Errorf("it must be %d bytes in base64 or hex", secretSize)
 }
 
-// AddKey makes a key and writes it behind those in a file, which is made where there is none. So a new file's key encrypts, and a further one only decrypts until
-// somebody moves it to the top.
+// AddKey generates a key and appends it to a key file, creating the file if needed. Only the first key encrypts, so an
+// additional key only decrypts until it is moved to the top.
 func AddKey(path, name string) error {
 	var old []byte
 	k, err := ReadKeys(path)

@@ -8,19 +8,19 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Limited is a store whose uploads and downloads together take no more than a number of bytes a second, on average over a few seconds.
+// Limited wraps a Store and limits its combined upload and download rate, averaged over a few seconds.
 type Limited struct {
 	Store
 	limiter *rate.Limiter
 }
 
-// Limit caps what goes to s and comes from it; 0: it doesn't. What was not used in one second may be used in the next.
+// Limit limits the transfer rate of s, allowing a burst of one second's worth. 0 means no limit.
 func Limit(s Store, bytesPerSecond int64) Store { return NewRate(bytesPerSecond).Limit(s) }
 
 // Rate is a limit that several stores can share. The zero value is no limit.
 type Rate struct{ limiter *rate.Limiter }
 
-// NewRate makes a limit of so many bytes a second; 0 is no limit.
+// NewRate returns a limit in bytes per second; 0 means no limit.
 func NewRate(bytesPerSecond int64) Rate {
 	if bytesPerSecond <= 0 {
 		return Rate{}
@@ -28,7 +28,7 @@ func NewRate(bytesPerSecond int64) Rate {
 	return Rate{rate.NewLimiter(rate.Limit(bytesPerSecond), int(bytesPerSecond))}
 }
 
-// Limit counts what goes to s and comes from it against the rate.
+// Limit returns a store whose transfers to and from s count against r.
 func (r Rate) Limit(s Store) Store {
 	if r.limiter == nil {
 		return s

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Memory is a store that ends with the process: for tests, and to look at what an upload would write.
+// Memory is an in-memory Store, for tests and for inspecting what an upload would write.
 type Memory struct {
 	mu      sync.Mutex
 	objects map[string]memoryObject
@@ -22,7 +22,7 @@ type memoryObject struct {
 	at   time.Time
 }
 
-// NewMemory makes an empty store.
+// NewMemory creates an empty store.
 func NewMemory() *Memory { return &Memory{objects: map[string]memoryObject{}} }
 
 func (m *Memory) String() string { return "memory" }
@@ -114,7 +114,7 @@ func (m *Memory) List(ctx context.Context, prefix string, fn func(Info) error) e
 	return nil
 }
 
-// Flip changes one bit of an object, as a medium that decays does.
+// Flip flips one bit of an object, to simulate media corruption.
 func (m *Memory) Flip(name string, offset int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-// Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the options endpoint, provider, region, path-style, profile, ca,
-// storage-class, sse and sse-key behind a question mark. Errors do not quote the URL, which may contain keys by mistake.
+// Open opens the store that a URL names: file:///DIR, or s3://BUCKET/PREFIX with the query parameters endpoint,
+// provider, region, path-style, profile, ca, storage-class, sse and sse-key. Errors do not quote the URL, which may
+// contain keys by mistake.
 func Open(ctx context.Context, text string) (Store, error) {
 	u, err := url.Parse(text)
 	switch {

@@ -13,7 +13,7 @@ type prefixed struct {
 	dir   string
 }
 
-// Below is the part of s whose names start with dir, which is empty or ends with a slash. Its names leave dir out.
+// Below returns the part of s whose names start with dir, which is empty or ends with a slash. Its names leave dir out.
 func Below(s Store, dir string) Store {
 	if dir == "" {
 		return s
@@ -58,7 +58,7 @@ type prefixedSweeper struct {
 	dir   string
 }
 
-// SweeperBelow is the Sweeper of Below(s, dir); nil if s is no Sweeper.
+// SweeperBelow returns the Sweeper of Below(s, dir); nil if s is no Sweeper.
 func SweeperBelow(s Store, dir string) Sweeper {
 	if whole, ok := s.(Sweeper); ok {
 		return prefixedSweeper{whole, dir}

@@ -10,16 +10,16 @@ import (
 	"everpage/wal/retry"
 )
 
-// Retrying is a store whose calls are made again for as long as they fail for a reason that may pass, with longer and longer waits in between. Bodies that end
-// early are read on from where they ended. It is for what can't go on without an answer, as a recovery can't. One of its puts may find what an attempt of its
-// own wrote, whose answer was lost: ErrExists.
+// Retrying wraps a Store and retries temporary errors with exponential backoff, for callers such as recovery that
+// cannot proceed without a result. It resumes truncated reads. Put may return ErrExists if the response to its own
+// earlier attempt was lost.
 type Retrying struct {
 	Store
-	// For bounds how long one call is tried; 0: until its ctx ends.
+	// For bounds how long one call is tried; 0: until its ctx is done.
 	For time.Duration
 	// Told is called before each wait.
 	Told func(err error, wait time.Duration)
-	// Backoff says how long the waits are; default 200 ms to 15 s.
+	// Backoff sets the delays; the default is 200 ms to 15 s.
 	Backoff retry.Backoff
 }
 
@@ -149,7 +149,7 @@ func (p *Retrying) Delete(ctx context.Context, name string) error {
 	return p.persist(ctx, func() error { return p.Store.Delete(ctx, name) })
 }
 
-// List implements Store. What is listed is held in memory until all of it has come.
+// List implements Store. It buffers the whole listing in memory.
 func (p *Retrying) List(ctx context.Context, prefix string, fn func(Info) error) error {
 	var list []Info
 	if err := p.persist(ctx, func() error {

@@ -17,25 +17,26 @@ import (
 	"github.com/aws/smithy-go"
 )
 
-// S3Options describe a bucket. Only Bucket must be given; keys come from where the AWS tools look for them: environment, shared files, roles.
+// S3Options configures an S3 store. Only Bucket is required. Credentials come from the standard AWS sources: the
+// environment, shared files and roles.
 type S3Options struct {
 	Bucket    string
 	Prefix    string   // of all names, "" or ending with a slash
-	Endpoint  string   // URL of a service that isn't AWS
-	Provider  Provider // "": recognised by Endpoint
-	Region    string   // us-east-1 where nothing else names one; corrected if the service names another
+	Endpoint  string   // URL of a service that is not AWS
+	Provider  Provider // "": recognized by Endpoint
+	Region    string   // default us-east-1; corrected if the service reports another
 	PathStyle bool     // the bucket in the path instead of in the host's name
 	Profile   string   // of the shared files
-	CA        string   // file with certificates to trust beside the system's
+	CA        string   // file with certificates to trust besides the system's
 
 	StorageClass string
 	SSE          string // AES256 or aws:kms
 	SSEKey       string // KMS key id
 
-	Attempts int           // of one request, 5
-	Backoff  time.Duration // at most, between two of them, 5 s
-	Stall    time.Duration // without progress until an attempt is given up, 60 s
-	PartSize int64         // bodies above it go in parts, 32 MiB
+	Attempts int           // attempts per request; default 5
+	Backoff  time.Duration // maximum delay between attempts; default 5 s
+	Stall    time.Duration // time without progress after which an attempt is aborted; default 60 s
+	PartSize int64         // larger bodies use multipart upload; default 32 MiB
 }
 
 // S3 is a store in a bucket.
@@ -53,7 +54,7 @@ type S3 struct {
 
 const minPart = 5 << 20 // what S3 takes
 
-// OpenS3 makes a client. It asks the service nothing yet.
+// OpenS3 creates a client without contacting the service.
 func OpenS3(ctx context.Context, opt S3Options) (*S3, error) {
 	if opt.Bucket == "" {
 		return nil, errors.New("store: the bucket is missing: use the form s3://BUCKET/PREFIX")

@@ -1,5 +1,5 @@
-// Package store keeps objects for good: in a bucket of an S3 service or in a directory. Objects are written once, read by ranges and deleted; nothing
-// is ever written over.
+// Package store provides durable object storage in an S3 bucket or a directory. Objects are written once, read by
+// ranges and deleted; they are never overwritten.
 package store
 
 import (
@@ -12,45 +12,47 @@ import (
 	"time"
 )
 
-// Store is a place for objects. All calls may be made from any goroutine, take as long as ctx allows and return *Error for what went wrong.
+// Store is an object store. Its methods are safe for concurrent use, may block until ctx is done, and report failures
+// as *Error.
 //
 // Names are relative paths of a-z, A-Z, 0-9, '.', '_' and '-' between single slashes.
 type Store interface {
-	// Put writes an object that must not exist yet: ErrExists if it does, and what is there stays as it was. A call that returned no error has made the
-	// object durable, whole and readable for everyone. After any other error it may be there as a whole or not at all. body is read from its start,
-	// more than once where an attempt is repeated. An attempt whose outcome is unknown counts as successful if the object
-	// then equals body, so writers that compete for a name must write distinct bodies.
+	// Put creates an object. If the name exists, it returns ErrExists and changes nothing. On success, the object is
+	// durable and visible to all readers. After any other error, it is either complete or absent. Each attempt reads
+	// body from the start. An attempt with an unknown outcome counts as successful if the object then equals body, so
+	// writers that compete for a name must write distinct bodies.
 	Put(ctx context.Context, name string, body Body) error
-	// Get reads length bytes from an offset on; a length below 0 means the rest. The reader fails with ErrTruncated where fewer bytes come than were asked for.
+	// Get reads length bytes at offset, or the rest of the object if length is negative. The reader fails with
+	// ErrTruncated if it receives fewer bytes than requested.
 	Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error)
-	// Stat tells an object's size.
+	// Stat returns an object's size.
 	Stat(ctx context.Context, name string) (Info, error)
-	// Delete removes an object. One that doesn't exist is no error.
+	// Delete removes an object. A missing object is not an error.
 	Delete(ctx context.Context, name string) error
-	// List calls fn for every object whose name starts with prefix, in name order. It is for inventories and recovery, never for the everyday. Sizes are what the
-	// objects take, which may be more than what Stat says.
+	// List calls fn for every object whose name starts with prefix, in name order. It is for inventories and recovery,
+	// not for routine operations. It reports stored sizes, which may exceed those from Stat.
 	List(ctx context.Context, prefix string, fn func(Info) error) error
-	// String is the place for messages, without secrets.
+	// String returns the store's location for messages, without secrets.
 	String() string
 }
 
-// Body is what Put writes.
+// Body is the content of an object for Put.
 type Body interface {
 	io.ReaderAt
 	Size() int64
 }
 
-// Bytes is a Body in memory.
+// Bytes returns a Body in memory.
 func Bytes(b []byte) Body { return bytes.NewReader(b) }
 
-// Info is what is known of an object.
+// Info describes an object.
 type Info struct {
 	Name     string
 	Size     int64
 	Modified time.Time
 }
 
-// What a call can fail for.
+// Kinds of failure, as reported in Error.Kind.
 var (
 	ErrNotExist    = errors.New("object does not exist")
 	ErrExists      = errors.New("object already exists")
@@ -64,11 +66,11 @@ var (
 	ErrName        = errors.New("invalid object name")
 )
 
-// Error is why a call failed: one of the errors above, where it is known, and what the service said.
+// Error describes a failed call, with its kind, if known, and the underlying cause.
 type Error struct {
 	Op   string // put, get, stat, delete, list
 	Name string
-	Kind error // one of the errors above, or nil
+	Kind error // one of this package's Err values, or nil
 	Err  error // the cause
 }
 
@@ -83,7 +85,7 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("store: %s %s: %v: %v", e.Op, e.Name, e.Kind, e.Err)
 }
 
-// Unwrap gives kind and cause.
+// Unwrap returns the kind and the cause.
 func (e *Error) Unwrap() []error {
 	var all []error
 	for _, err := range []error{e.Kind, e.Err} {
@@ -94,7 +96,8 @@ func (e *Error) Unwrap() []error {
 	return all
 }
 
-// Temporary tells whether a call that failed with err may succeed when it is made again later. Denied access counts: keys are mended without us.
+// Temporary reports whether a retry may succeed. This includes denied access, because credentials can be fixed
+// externally.
 func Temporary(err error) bool {
 	for _, permanent := range []error{ErrNotExist, ErrExists, ErrCorrupt, ErrName} {
 		if errors.Is(err, permanent) {

@@ -1,5 +1,6 @@
-// Package catalog is the inventory of all chunks that a cluster agrees on: it tells a chunk that is missing from one that never was. It holds no page and is pure:
-// the same changes make the same catalog on every node, in whatever order and however often they are reported.
+// Package catalog is the replicated inventory of chunks, which distinguishes a missing chunk from one that never
+// existed. It holds no pages. Updates are deterministic, commutative and idempotent, so the same reports yield the same
+// catalog on every node. Branch numbers identify lineages.
 package catalog
 
 import (
@@ -11,60 +12,61 @@ import (
 	"everpage/wal/pg"
 )
 
-// Key names a chunk of one branch.
+// Key names a chunk of one lineage.
 type Key struct {
 	Branch uint32
 	placement.Chunk
 }
 
-// Compare orders by branch, then as chunks are.
+// Compare orders by lineage, then by chunk.
 func (k Key) Compare(o Key) int {
 	return cmp.Or(cmp.Compare(k.Branch, o.Branch), k.Chunk.Compare(o.Chunk))
 }
 
-// Entry is what is known of a chunk, or what one report adds. What a report doesn't know it leaves zero.
+// Entry is the state of a chunk, or one report about it. A report leaves unknown fields zero.
 //
-// Reports are merged field by field so that order and repetition don't matter: each field only ever grows in an order of its own. Which replicas a chunk has of its
-// own is not here but in placement.Layout: few have any.
+// Reports are merged field by field. Each field is monotonic in its own order, so the order and repetition of reports
+// do not matter. Per-chunk replicas are rare, and are kept in placement.Layout instead.
 type Entry struct {
 	Key
 	Born Birth
-	// Last is when the chunk was last born or dropped: a number may be used again. The latest event holds.
+	// Last is the chunk's latest creation or drop; relation numbers can be reused. The latest event wins.
 	Last Event
-	// Backed is the interval that the store has. The report that reaches furthest holds.
+	// Backed is the range in the object store. The report that reaches furthest wins.
 	Backed Interval
-	// Damaged and Unproven count changes: odd is yes. Whoever reports one names the next number, so that owners which report the same agree.
+	// Damaged and Unproven count state changes; odd means true. A report carries the next count, so that owners that
+	// report the same change agree.
 	Damaged, Unproven Toggle
 }
 
-// Birth is the LSN with which a chunk began; the earliest report holds. 0 is unknown.
+// Birth is the LSN at which a chunk was created, or 0 if unknown. The earliest report wins.
 type Birth pg.LSN
 
-// Event is a birth or a drop at an LSN. Of both at the same LSN the drop holds.
+// Event is a creation or drop at an LSN. At equal LSNs, the drop wins.
 type Event uint64
 
-// BornAt is the event of a birth. LSNs have a bit to spare: WAL ends at 2^63.
+// BornAt returns a creation event. The encoding relies on LSNs being below 2^63.
 func BornAt(l pg.LSN) Event { return Event(l) << 1 }
 
-// DroppedAt is the event of a drop.
+// DroppedAt returns the event of a drop.
 func DroppedAt(l pg.LSN) Event { return Event(l)<<1 | 1 }
 
-// LSN is when it was.
+// LSN returns the event's LSN.
 func (e Event) LSN() pg.LSN { return pg.LSN(e >> 1) }
 
-// Dropped tells whether it was a drop.
+// Dropped reports whether it was a drop.
 func (e Event) Dropped() bool { return e&1 == 1 }
 
-// Interval is of LSNs, (From, To].
+// Interval is the LSN range (From, To].
 type Interval struct{ From, To pg.LSN }
 
-// Toggle is a yes or no that changes: odd is yes. It stays yes once it can't be counted any further.
+// Toggle is a boolean encoded as a change count; odd means true. It saturates at true.
 type Toggle uint8
 
-// On tells whether it is yes.
+// On reports whether the toggle is true.
 func (t Toggle) On() bool { return t&1 == 1 }
 
-// Set is the toggle with which a change to on is reported.
+// Set returns the next toggle with the value on, or t if it already has that value or is saturated.
 func (t Toggle) Set(on bool) Toggle {
 	if t.On() == on || t == 255 {
 		return t
@@ -109,7 +111,8 @@ func (r *record) entry() Entry {
 // blockRecords bounds how much a change copies.
 const blockRecords = 256
 
-// Catalog is a set of entries by key. It never changes: With makes the next one, which shares all blocks that the changes don't touch. The zero Catalog is empty.
+// Catalog is a set of entries by key. It is immutable: With returns a new one, which shares all blocks that the changes
+// do not touch. The zero Catalog is empty.
 type Catalog struct {
 	blocks [][]record // each sorted and not empty, all of them in order
 	n      int
@@ -159,7 +162,7 @@ func (c *Catalog) All(from Key) iter.Seq[Entry] {
 	}
 }
 
-// With is the catalog with reports merged into it. They are sorted by key, each key once, as Decode gives them.
+// With returns the catalog with reports merged in. They must be sorted by key and unique, as Decode returns them.
 func (c *Catalog) With(reports []Entry) *Catalog {
 	next := &Catalog{blocks: make([][]record, 0, len(c.blocks)+len(reports)/blockRecords+1), n: c.n}
 	rest := reports
@@ -218,7 +221,8 @@ func appendBlocks(blocks [][]record, records []record) [][]record {
 	return blocks
 }
 
-// Without is the catalog without the chunks for which forget says so: those of a branch that is gone, or that were dropped below the horizon.
+// Without returns the catalog without the entries for which forget is true, such as chunks of a deleted lineage or
+// those dropped below the horizon.
 func (c *Catalog) Without(forget func(Entry) bool) *Catalog {
 	next := &Catalog{}
 	gone := func(r record) bool { return forget(r.entry()) }

@@ -28,7 +28,7 @@ const (
 	hasToggles
 )
 
-// ErrMalformed says that bytes are no entries.
+// ErrMalformed indicates an invalid encoding of entries.
 var ErrMalformed = errors.New("catalog: malformed chunk list")
 
 // appendRecord writes a record after the one before it.
@@ -156,7 +156,7 @@ func (b *Batch) Add(e Entry) {
 // Len counts the chunks of which there are reports.
 func (b *Batch) Len() int { return len(b.entries) }
 
-// Encode packs all reports into pieces of at most limit bytes each (at least one report a piece), as one command of the log takes them.
+// Encode packs the reports into pieces, one per log command. A piece has at most limit bytes, but at least one report.
 func (b *Batch) Encode(limit int) [][]byte {
 	keys := slices.SortedFunc(maps.Keys(b.entries), Key.Compare)
 	var pieces [][]byte
@@ -215,7 +215,7 @@ func decode(in io.ByteReader, each func(record)) error {
 	return nil
 }
 
-// WriteTo writes the whole catalog, as a snapshot takes it.
+// WriteTo writes the whole catalog, for a Raft snapshot.
 func (c *Catalog) WriteTo(w io.Writer) (int64, error) {
 	out := bufio.NewWriterSize(w, 1<<16)
 	head := binary.AppendUvarint([]byte{encodingVersion}, uint64(c.n))

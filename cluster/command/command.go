@@ -1,7 +1,12 @@
-// Package command has the changes that a cluster's nodes agree on: a closed set of typed, versioned commands, and how they stand in the Raft log.
+// Package command defines the closed set of typed, versioned commands that change the cluster state, and their encoding
+// in the Raft log.
 //
-// An entry is the byte Version, the command's kind and the version of its body as uvarints, then the body: JSON. A number is never given to another kind. What only a
-// newer release knows is never skipped: nodes that skip a change no longer agree. What no release can know is skipped by all of them.
+// An entry consists of the byte Version, the command's kind and body version as uvarints, and a JSON body. Kind numbers
+// are never reused. An entry that needs a newer release is never skipped, because nodes would diverge. An entry that no
+// release can decode is skipped by all nodes.
+//
+// Branch numbers identify lineages, the numbered lines of history. A branch that a user creates is a [NamedBranch], and
+// has a lineage of its own.
 package command
 
 import (
@@ -18,15 +23,15 @@ import (
 // Version is the version of the envelope.
 const Version = 1
 
-// Kind tells commands apart.
+// Kind identifies the type of a command.
 type Kind uint64
 
-// Command is one change. The types of this package are all that there are.
+// Command is one state change. Only the types in this package implement it.
 type Command interface{ kind() Kind }
 
-// UnknownError says that the log has a command of a newer release.
+// UnknownError indicates that the log has a command of a newer release.
 type UnknownError struct {
-	What  string // what of it is unknown
+	What  string // the unknown part
 	Got   uint64
 	Known uint64 // the newest that is known; 0: not comparable
 }
@@ -38,13 +43,13 @@ func (e *UnknownError) Error() string {
 	return fmt.Sprintf("the cluster's Raft log has a command with %s %d, but this release supports up to %d; run the newer release on this node", e.What, e.Got, e.Known)
 }
 
-// ErrMalformed says that an entry is not a command at all.
+// ErrMalformed indicates that an entry is not a command at all.
 var ErrMalformed = errors.New("not a command")
 
 // bodyVersion is the version that a kind's body has now.
 const bodyVersion = 1
 
-// Encode makes a log entry.
+// Encode encodes a command as a log entry.
 func Encode(c Command) ([]byte, error) {
 	b := []byte{Version}
 	b = binary.AppendUvarint(b, uint64(c.kind()))
@@ -56,7 +61,8 @@ func Encode(c Command) ([]byte, error) {
 	return append(b, body...), nil
 }
 
-// Decode reads a log entry. An *UnknownError says that it needs a newer release, ErrMalformed that none can read it.
+// Decode reads a log entry. An *UnknownError indicates that it needs a newer release, ErrMalformed that none can read
+// it.
 func Decode(b []byte) (Command, error) {
 	if len(b) == 0 {
 		return nil, fmt.Errorf("%w: empty", ErrMalformed)
@@ -113,7 +119,8 @@ func decodeBody(kind Kind, b []byte) (Command, error) {
 	return c, nil
 }
 
-// DecodeJSON reads JSON whose fields must all be known. newer tells that only this is wrong with it: a newer release wrote it.
+// DecodeJSON decodes JSON, rejecting unknown fields. newer reports that unknown fields are the only error, which means
+// that a newer release wrote it.
 func DecodeJSON(b []byte, v any) (newer bool, err error) {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
@@ -127,7 +134,7 @@ func DecodeJSON(b []byte, v any) (newer bool, err error) {
 // MaxBytes bounds an entry. Package pageapi takes no larger requests.
 const MaxBytes = 512 << 10
 
-// IsReport tells whether a log entry is a ReportChunks.
+// IsReport reports whether a log entry is a ReportChunks.
 func IsReport(b []byte) bool {
 	if len(b) == 0 || b[0] != Version {
 		return false
@@ -136,5 +143,5 @@ func IsReport(b []byte) bool {
 	return Kind(kind) == kindReportChunks
 }
 
-// Name is the command's name, for logs and messages.
+// Name returns the command's name, for logs and messages.
 func Name(c Command) string { return reflect.TypeOf(c).Elem().Name() }

@@ -14,7 +14,7 @@ type SetHost struct {
 	Replaces string `json:",omitempty"` // a host that is leaving from now on
 }
 
-// RemoveHost ends the stay of a leaving host. That host proposes it, once the others have all its WAL.
+// RemoveHost removes a leaving host. That host proposes it, once the others have all its WAL.
 type RemoveHost struct {
 	Node  string
 	Epoch uint64 // of the source's map, from before the host compared its WAL
@@ -23,12 +23,12 @@ type RemoveHost struct {
 // SetLead makes a host the source's lead.
 type SetLead struct {
 	Node string
-	Term uint64 // of the lead until now
-	// Handover says that the lead until now gives up because it cannot do its duties.
+	Term uint64 // term of the outgoing lead
+	// Handover indicates that the outgoing lead is stepping down because it cannot perform its duties.
 	Handover bool `json:",omitempty"`
 }
 
-// SetStandbys records whom the primary's commits wait for.
+// SetStandbys records the primary's synchronous standbys.
 type SetStandbys struct{ Standbys }
 
 // SetSize records the size of one replica of all shards of the source.

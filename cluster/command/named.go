@@ -6,22 +6,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// NamedBranch is a branch whose server Everpage runs. In a state it must not be changed.
+// NamedBranch is a branch whose server Everpage runs. It is immutable once it is part of a state.
 type NamedBranch struct {
 	Name string
-	From string `json:",omitempty"` // the named branch that it was made from; empty: the source
+	From string `json:",omitempty"` // the branch that it was made from; empty: the source
 
 	Owner      string `json:",omitempty"` // empty in a cluster without certificates
 	Restricted bool   `json:",omitempty"` // a developer made it, so its login is no superuser
 	Masked     bool   `json:",omitempty"` // a superuser's script has run in Database, here or in an ancestor
 	Database   string
-	Init       string `json:",omitempty"` // SQL that runs before anybody is let in
+	Init       string `json:",omitempty"` // SQL that runs before clients are admitted
 	Password   string `json:",omitempty"`
 	CreatedUS  int64  // µs since 1970, of the last reset
 	ExpiresUS  int64  `json:",omitempty"` // 0: never
 
-	Number   uint32 // changes with each reset
-	Parent   uint32 // that has the versions at Fork, which is a pin there
+	Number   uint32 // its lineage; changes with each reset
+	Parent   uint32 // lineage that holds the versions at Fork, which is pinned there
 	Fork     pg.LSN
 	Timeline pg.TimelineID
 	History  []byte // the .history file of Timeline
@@ -37,8 +37,8 @@ type NamedBranch struct {
 	Backup []BranchLayer `json:",omitempty"` // consecutive, from Fork on
 }
 
-// Epoch is the life of one server of a named branch. Its WAL starts with the segment after Base, so it never overlaps
-// what an earlier server wrote but did not have acknowledged.
+// Epoch is the life of one server of a branch. Its WAL starts with the segment after Base, so it never overlaps what an
+// earlier server wrote but did not have acknowledged.
 type Epoch struct {
 	ID        uint64   // random
 	Door      string   // address of the SQL endpoint that runs the server
@@ -48,16 +48,16 @@ type Epoch struct {
 	End       pg.LSN   `json:",omitempty"` // 0 while it is open
 }
 
-// Majority is the smallest number of nodes that is more than half of n.
+// Majority returns the smallest number of nodes that is more than half of n.
 func Majority(n int) int { return n/2 + 1 }
 
-// Quorum is how many acceptors must have synced a commit.
+// Quorum returns how many acceptors must have synced a commit.
 func (e *Epoch) Quorum() int { return Majority(len(e.Acceptors)) }
 
-// Witnesses is how many acceptors include one of every quorum.
+// Witnesses returns the smallest number of acceptors that intersects every quorum.
 func (e *Epoch) Witnesses() int { return len(e.Acceptors) - e.Quorum() + 1 }
 
-// BranchLayer is an object with all versions of a named branch in (Lo, Hi].
+// BranchLayer is an object with all versions of a branch in (Lo, Hi].
 type BranchLayer struct {
 	Object string
 	Length int64
@@ -65,10 +65,10 @@ type BranchLayer struct {
 	Lo, Hi pg.LSN
 }
 
-// Login is the role that clients of the branch use.
+// Login returns the role that clients of the branch use.
 func (b *NamedBranch) Login() string { return "branch_" + b.Name }
 
-// Open is the epoch that has not ended; nil if the branch is asleep.
+// Open returns the epoch that has not ended; nil if the branch is asleep.
 func (b *NamedBranch) Open() *Epoch {
 	if n := len(b.Epochs); n > 0 && b.Epochs[n-1].End == 0 {
 		return &b.Epochs[n-1]
@@ -86,7 +86,7 @@ func (b *NamedBranch) Epoch(id uint64) *Epoch {
 	return nil
 }
 
-// BackedUp is up to where the object store has the branch.
+// BackedUp returns the LSN up to which the branch is backed up.
 func (b *NamedBranch) BackedUp() pg.LSN {
 	if len(b.Backup) == 0 {
 		return b.Fork
@@ -97,7 +97,7 @@ func (b *NamedBranch) BackedUp() pg.LSN {
 // Expired reports whether the branch's time has run out, in µs since 1970.
 func (b *NamedBranch) Expired(nowUS int64) bool { return b.ExpiresUS != 0 && nowUS >= b.ExpiresUS }
 
-// MaxInit bounds the script of a named branch, in bytes.
+// MaxInit bounds the script of a branch, in bytes.
 const MaxInit = 64 << 10
 
 // CheckBranchName refuses a name that no branch can have. Branches and sources share their names.
@@ -108,16 +108,16 @@ func CheckBranchName(name string) error {
 	return nil
 }
 
-// PutNamedBranch creates a named branch, resets one, or recovers one that has a Number already. It raises the cluster to
+// PutNamedBranch creates a branch, resets one, or recovers one that has a Number already. It raises the cluster to
 // fsm.NamedFormat.
 type PutNamedBranch struct {
 	NamedBranch
-	FromNumber uint32 `json:",omitempty"` // that From must still have
+	FromNumber uint32 `json:",omitempty"` // the number that From must still have
 	Replaces   uint32 `json:",omitempty"` // the number that a branch which is reset has had
 	Quota      int    `json:",omitempty"` // of restricted branches that Owner may have
 }
 
-// DropNamedBranch deletes a named branch.
+// DropNamedBranch deletes a branch.
 type DropNamedBranch struct{ Branch uint32 }
 
 // StartEpoch gives a sleeping branch a server. Its Base is filled in.
@@ -132,7 +132,7 @@ type FenceEpoch struct {
 	Epoch  uint64
 }
 
-// EndEpoch says where a fenced epoch's WAL ends. The first one counts.
+// EndEpoch records where a fenced epoch's WAL ends. Only the first one takes effect.
 type EndEpoch struct {
 	Branch uint32
 	Epoch  uint64
@@ -154,7 +154,7 @@ type ReleaseWAL struct {
 	Bytes  uint64
 }
 
-// SetBranchBackup replaces the layers of a named branch, provided that they still end with the object Last.
+// SetBranchBackup replaces the layers of a branch, provided that they still end with the object Last.
 type SetBranchBackup struct {
 	Branch   uint32
 	Last     string

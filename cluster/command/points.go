@@ -18,7 +18,7 @@ type Point struct {
 	Time   pg.Timestamp `json:",omitempty"` // of the last commit or abort at the LSN; 0: there is none
 }
 
-// PointKind tells who keeps a point: the retention policy, or a user.
+// PointKind identifies what retains a point: the retention policy, or a user.
 type PointKind string
 
 // The name of a daily or monthly point is its kind, a hyphen and its date, so that these names sort by age.
@@ -71,8 +71,8 @@ func (*RemovePoint) kind() Kind { return kindRemovePoint }
 type Keep struct {
 	Daily   int           `json:",omitempty"` // how many points at the ends of days
 	Monthly int           `json:",omitempty"`
-	Zone    string        `json:",omitempty"` // IANA name of the time zone in which they end; "": none was chosen, which means UTC
-	WAL     time.Duration `json:",omitempty"` // for which WAL stays in the object store, although layers cover it
+	Zone    string        `json:",omitempty"` // IANA time zone in which the periods end; "": not set, which means UTC
+	WAL     time.Duration `json:",omitempty"` // retention of WAL in the object store, even if layers cover it
 }
 
 // KeepFields is a set of the fields of Keep.
@@ -108,7 +108,7 @@ func (k Keep) With(from Keep, fields KeepFields) Keep {
 // Forever is the longest Keep.WAL.
 const Forever = math.MaxInt64 / time.Second * time.Second
 
-// Count is how many points of a kind are kept at most.
+// Count returns how many points of a kind are kept at most.
 func (k Keep) Count(kind PointKind) int {
 	switch kind {
 	case Daily:

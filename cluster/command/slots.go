@@ -14,7 +14,7 @@ type SlotServer struct {
 type ServerSlots struct {
 	SlotServer
 	Conninfo string   // may hold a password, and may name other hosts too
-	Backend  string   `json:",omitempty"` // the server's own address, which tells apart the servers behind a proxy
+	Backend  string   `json:",omitempty"` // the server's own address, which distinguishes the servers behind a proxy
 	Slots    []string // sorted
 }
 

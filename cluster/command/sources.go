@@ -28,18 +28,18 @@ type AddSource struct {
 	Hosts []string // node IDs; the first one leads the source
 	// Attach is nil only for a source that is being recovered.
 	Attach *Attach `json:",omitempty"`
-	// Purging recovers a source that was being deleted, so that its remaining objects are.
+	// Purging recovers a source that was being deleted, so that its remaining objects are deleted too.
 	Purging bool `json:",omitempty"`
 	// NextBranch is as in SetBranch.
 	NextBranch uint32 `json:",omitempty"`
 }
 
-// RemoveSource marks a detached source as removed, or takes that back. It is deleted after DroppedHours.
+// RemoveSource marks a detached source as removed, or undoes that. It is deleted after DroppedHours.
 type RemoveSource struct {
 	Undo bool `json:",omitempty"`
 }
 
-// ForgetSource says that the objects of a removed source are deleted. Its name is then free again.
+// ForgetSource records that the objects of a removed source are deleted. Its name is then free again.
 type ForgetSource struct{ ID string }
 
 // InSource applies a command to a source other than the default one.

@@ -107,132 +107,137 @@ type MakeCluster struct {
 	Format        uint32
 	Shards        uint32
 	SegmentBlocks uint32
-	Replicas      int // 0: as many as there are nodes, at most 3
+	Replicas      int // 0: one per node, at most 3
 	// RequireTLS and Digest are as in the commands of these names.
 	RequireTLS bool   `json:",omitempty"`
 	Digest     string `json:",omitempty"`
 }
 
-// PutNode adds a node, or says where a known one is now.
+// PutNode adds a node, or updates the addresses of an existing one.
 type PutNode struct {
 	ID, Name, Zone             string
 	PageAddress, RaftAddress   string
 	GossipAddress              string
 	Format                     uint32
-	ReplacesDeadNodeOfSameName bool // its id is gone for good: its replicas are lost
-	// Secrets is the version of the secrets that it has; 0: none, and it takes no TLS. Nodes of older releases don't know this field.
+	ReplacesDeadNodeOfSameName bool // the old node's ID is removed, and its replicas are lost
+	// Secrets is the version of the node's secrets; 0 means that it has none and accepts no TLS. Older releases do not
+	// know this field.
 	Secrets uint64 `json:",omitempty"`
 }
 
-// NodeState is what the cluster wants of a node.
+// NodeState is the desired state of a node.
 type NodeState string
 
 // The states of a node.
 const (
 	Active   NodeState = "active"
-	Draining NodeState = "draining" // its shards go elsewhere
+	Draining NodeState = "draining" // its shards are moving to other nodes
 )
 
-// SetNodeState drains a node, or takes that back.
+// SetNodeState drains a node, or undoes that.
 type SetNodeState struct {
 	ID    string
 	State NodeState
 }
 
-// RemoveNode takes a node out of the cluster for good. Its replicas are lost.
+// RemoveNode permanently removes a node. Its replicas are lost.
 type RemoveNode struct {
 	ID string
 	// Force removes a node that still has the only full replica of a shard.
 	Force bool
-	Slot  string // that the node has on the followed primary, to be dropped
+	Slot  string // the node's slot on the primary, to be dropped
 }
 
-// SetReplicas says how many replicas each shard is to have. 0: as many as there are nodes, at most 3.
+// SetReplicas sets the number of replicas per shard. 0 means one per node, at most 3.
 type SetReplicas struct{ Replicas int }
 
-// Attach says which primary to follow.
+// Attach sets the primary to follow.
 type Attach struct {
 	Conninfo         string
-	Primary          string // where and as whom, for people
+	Primary          string // server and role, for display
 	SystemIdentifier uint64
 	Major            pg.Major
 	WALSegmentSize   uint32
 	Importer         string   // node id that takes the base backup, if one is needed
-	Slots            []string // that the nodes have or make there: those of them that were left are in use again
-	// Former are slots there of a cluster that this one took the place of, and that nobody uses any more.
+	Slots            []string // the nodes' slots on the primary; cancels any pending drop of them
+	// Former lists the unused slots of a cluster that this one replaced.
 	Former []string `json:",omitempty"`
 }
 
-// System says whose history it is, and where its WAL is kept.
+// System identifies the PostgreSQL system of a history and the location of its WAL.
 type System struct {
 	SystemIdentifier uint64
 	Major            pg.Major
 	WALSegmentSize   uint32
-	// Place tells the WAL of several histories apart, in spools and in the object store: LSNs and timelines may be the same. 0: that of a cluster's first history.
+	// Place distinguishes the WAL of several histories in spools and the object store, since their LSNs and timelines
+	// may coincide. It is 0 for a cluster's first history.
 	Place uint32 `json:",omitempty"`
 }
 
-// BeginHistory has a new history begin with a base backup, beside those that there are. What main is now stays readable, and main until that is complete.
-// Without an importer the history goes on that the server had before.
+// BeginHistory starts an additional history with a base backup. The current main stays readable, and remains main until
+// the import completes. Without an importer, the server's earlier history is resumed.
 type BeginHistory struct {
 	Attach
-	Timeline pg.TimelineID // of the server: older ones that the conninfo names are passed over
-	Reason   string        // why main goes no further
-	Epoch    uint64        // of what is followed, as whoever proposes it knows
+	Timeline pg.TimelineID // the server's timeline; hosts on older ones are skipped
+	Reason   string        // why main cannot continue
+	Epoch    uint64        // Follow.Epoch as seen by the proposer
 }
 
-// DropHistory marks a branch as deleted, with all that forked off it, or takes that back.
+// DropHistory marks a lineage and its descendants as deleted, or undoes that.
 type DropHistory struct {
 	Branch uint32
 	Undo   bool `json:",omitempty"`
 }
 
-// AgeDropped says that a leader has run for another hour. What was marked as deleted for more than DroppedHours of these is forgotten.
+// AgeDropped records another hour of leader uptime. Deletions become final after more than DroppedHours such hours.
 type AgeDropped struct{}
 
-// RaiseFormat gives the cluster a newer format, which all members must know. No node of an older release can be a member afterwards.
+// RaiseFormat gives the cluster a newer format, which all members must know. No node of an older release can be a
+// member afterwards.
 type RaiseFormat struct{ Format uint32 }
 
-// KeepFiles says which configuration files a server has from an LSN on. Those that are as they were before are left out.
+// KeepFiles records a server's configuration files as of an LSN. Unchanged files are omitted.
 type KeepFiles struct{ FilesVersion }
 
-// RequireTLS says whether nodes refuse connections without TLS.
+// RequireTLS sets whether nodes refuse connections without TLS.
 type RequireTLS struct{ Required bool }
 
-// KeepSecrets says which secrets the nodes are to have. The secrets themselves go from node to node.
+// KeepSecrets sets the version of the secrets that all nodes must have. The secrets themselves are transferred directly
+// between nodes.
 type KeepSecrets struct {
 	Version uint64
 	Digest  string
 }
 
-// PutToken lets nodes in that have the token.
+// PutToken registers a join token.
 type PutToken struct {
 	Hash    string // of the token
 	Expires int64  // seconds since 1970
-	Nodes   int    // how many
+	Nodes   int    // number of nodes it admits
 }
 
-// UseToken lets a node in by a token. The same node may say it again.
+// UseToken redeems a join token. It is idempotent for the same node.
 type UseToken struct {
 	Hash string
-	By   string // what the new node calls itself while it joins
-	Now  int64  // seconds since 1970, by the clock of the node that was asked
+	By   string // identifies the joining node
+	Now  int64  // seconds since 1970, by the clock of the responding node
 }
 
-// PutCertificate remembers a certificate, so that it can be listed and revoked.
+// PutCertificate records a certificate, so that it can be listed and revoked.
 type PutCertificate struct {
 	Certificate
 	Now int64 // seconds since 1970, by the clock of the node that made it
 }
 
-// Certificate is one that was given to a client.
+// Certificate describes a certificate issued to a client.
 type Certificate struct {
 	Serial  string
 	Name    string
 	Role    string
 	Expires int64 // seconds since 1970
 	Revoked bool  `json:",omitempty"`
-	// Sources repeats the limit in the certificate, separated by spaces. A limit raises the cluster to fsm.SourcesFormat.
+	// Sources repeats the limit in the certificate, separated by spaces. A limit raises the cluster to
+	// fsm.SourcesFormat.
 	Sources string `json:",omitempty"`
 	Quota   int    `json:",omitempty"` // of a developer's branches
 }
@@ -240,35 +245,35 @@ type Certificate struct {
 // RevokeCertificate revokes the certificate with a serial, or all with a name.
 type RevokeCertificate struct{ Serial, Name string }
 
-// SealConninfo puts the encrypted conninfo in the place of the same in clear text.
+// SealConninfo replaces the plaintext conninfo with its encrypted form.
 type SealConninfo struct {
 	Conninfo string
-	Epoch    uint64 // of what is followed
+	Epoch    uint64 // Follow.Epoch as seen by the proposer
 }
 
-// KeepProof remembers whether a server was started as of some moment, and found right.
+// KeepProof records a Proof.
 type KeepProof struct{ Proof }
 
-// Proof is one attempt to get a moment back.
+// Proof is the result of starting and checking a server at a point in history.
 type Proof struct {
-	Began     int64 // µs since 1970, by the clock of whoever tried
+	Began     int64 // µs since 1970, by the reporting client's clock
 	Branch    uint32
 	LSN       pg.LSN
 	Took      time.Duration
-	Relations uint64 // that were checked
-	Bytes     uint64 // of them
+	Relations uint64 // number of relations checked
+	Bytes     uint64 // their total size
 	By        string
-	Failure   string `json:",omitempty"` // what was wrong; empty: nothing
+	Failure   string `json:",omitempty"` // empty on success
 }
 
-// FilesVersion is one version of a branch's configuration files.
+// FilesVersion is one version of a lineage's configuration files.
 type FilesVersion struct {
 	Branch uint32
 	LSN    pg.LSN
 	Files  []File `json:",omitempty"`
-	// Partly says that the server told its settings only, and not what else is in the files.
+	// Partly indicates that only the server's settings are known, not the full files.
 	Partly bool `json:",omitempty"`
-	// Since is set where versions between there and LSN were given up for want of room.
+	// Since is set if the versions between it and LSN were discarded to save space.
 	Since pg.LSN `json:",omitempty"`
 }
 
@@ -283,16 +288,17 @@ type File struct {
 // DroppedHours is how long a deletion can be undone.
 const DroppedHours = 24
 
-// Detach ends following. The slots that nodes have there are to be dropped.
+// Detach stops following the primary, and schedules the nodes' slots there to be dropped.
 type Detach struct{ Slots []string }
 
-// TakeImport gives the import to another node, whose predecessor is gone or lost it. Everything imported so far is void.
+// TakeImport reassigns the import after the importer has failed or lost its data. The partial import is discarded.
 type TakeImport struct {
 	Importer string
-	From     string // the importer until now
+	From     string // the previous importer
 }
 
-// SetBranch makes a branch or changes it. All but Number, Parent and Fork may change later. An import that was not completed vanishes with the next one.
+// SetBranch creates or updates a lineage. Number, Parent and Fork are immutable. An incomplete import is discarded when
+// the next one starts.
 type SetBranch struct {
 	Number   uint32 // 0: the next one
 	Parent   uint32
@@ -302,46 +308,49 @@ type SetBranch struct {
 	Start    pg.LSN // of its base backup; 0: it has a parent
 	Imported bool   // the base backup is complete
 	Importer string // node id; must be the one that the state names
-	Main     bool   // main is this branch from now on
-	// NextTimeline is at least the next timeline id to give out, where a cluster is recovered.
+	Main     bool   // make this lineage main
+	// NextTimeline is, during recovery, a lower bound for the next timeline ID to allocate.
 	NextTimeline pg.TimelineID
-	Begin        pg.LSN `json:",omitempty"` // where the timeline's WAL begins, if that is behind Fork
-	// System is whose history begins with the branch, where a cluster with several histories is recovered.
+	Begin        pg.LSN `json:",omitempty"` // start of the timeline's WAL, if after Fork
+	// System identifies the system whose history begins with this lineage, when a cluster with several histories is
+	// recovered.
 	System *System `json:",omitempty"`
-	// NextBranch is at least the next branch number to give out, where a cluster is recovered. The numbers of sources
-	// interleave, so Number may then be any lower one that no source has.
+	// NextBranch is, during recovery, a lower bound for the next lineage number to allocate. The numbers of different
+	// sources interleave, so Number may then be any lower one that no source uses.
 	NextBranch uint32 `json:",omitempty"`
 }
 
-// ForkBranch makes the branch of a timeline that the primary went over to, and lets main be it. The result is its number. Every node that sees the switch says
-// so: the first one makes the branch. With the parent's own timeline WAL is read again from Fork on.
+// ForkBranch creates a lineage for the timeline to which the primary switched, and makes it main. The result is its
+// number. Every node that sees the switch proposes it, and the first proposal creates the lineage. If Timeline is the
+// parent's own, WAL is ingested again from Fork.
 type ForkBranch struct {
-	Parent   uint32 // main until now
+	Parent   uint32 // the previous main
 	Fork     pg.LSN // where the parent's timeline was left
 	Timeline pg.TimelineID
 	History  []byte // the .history file of Timeline
 }
 
-// DropBranches forgets all history: the data of every branch and what was followed. Timeline ids given out stay so.
+// DropBranches discards all lineages and the record of the followed primary. Allocated timeline IDs stay reserved.
 type DropBranches struct{}
 
-// SetHole says that history has a hole which only a new import mends.
+// SetHole records a gap in the WAL that only a new import can bridge.
 //
-// With an Importer that node takes the new base backup at once. What main is now stays readable, and main until the import is complete.
+// If Importer is set, that node takes the base backup immediately. The current main stays readable, and remains main
+// until the import completes.
 type SetHole struct {
 	Hole     string
-	Branch   uint32 // main, as whoever proposes it knows
+	Branch   uint32 // main as seen by the proposer
 	Importer string
 }
 
-// ReserveTimeline gives out a timeline id that was never given before. The result is the id. Where it is for a restored copy of a branch it says where that begins:
-// its server may be followed one day.
+// ReserveTimeline allocates an unused timeline ID, which is its result. For a restored copy it also records the fork
+// point, so that the copy's server can be followed later.
 type ReserveTimeline struct {
 	Branch  uint32 `json:",omitempty"`
-	Fork    pg.LSN `json:",omitempty"` // where it leaves the branch's timeline
+	Fork    pg.LSN `json:",omitempty"` // where it leaves the lineage's timeline
 	Begin   pg.LSN `json:",omitempty"` // where its WAL begins; 0: at Fork
-	Seconds uint32 `json:",omitempty"` // of a lease of Fork, which ends once the timeline is followed; 0: none
-	Changed bool   `json:",omitempty"` // its pages are not those of the branch: only a base backup can follow it
+	Seconds uint32 `json:",omitempty"` // duration of a lease on Fork, released once the timeline is followed; 0: none
+	Changed bool   `json:",omitempty"` // its pages differ from the lineage's, so following it needs a base backup
 	// Reclaim lets a restore in place take a number that an older release gave to a clone, and keeps its record in
 	// preference to those of other copies. Only nodes of fsm.TimelineFormat know it.
 	Reclaim bool `json:",omitempty"`
@@ -353,7 +362,7 @@ type Of struct {
 	Chunk *placement.Chunk `json:",omitempty"`
 }
 
-// Place is the same in the words of package placement.
+// Place converts o to a placement.Place.
 func (o Of) Place() placement.Place {
 	p := placement.Place{Shard: o.Shard}
 	if o.Chunk != nil {
@@ -362,7 +371,7 @@ func (o Of) Place() placement.Place {
 	return p
 }
 
-// OfPlace is the opposite of Place.
+// OfPlace is the inverse of Of.Place.
 func OfPlace(p placement.Place) Of {
 	o := Of{Shard: p.Shard}
 	if p.Chunk != (placement.Chunk{}) {
@@ -371,37 +380,37 @@ func OfPlace(p placement.Place) Of {
 	return o
 }
 
-// AddReplica has a node take up a shard or chunk.
+// AddReplica assigns a shard or chunk to a node.
 type AddReplica struct {
 	Of
 	Node  string
-	Epoch uint64 // of the place, as the planner saw it; 0 fits any, here and below
-	// Replaces leaves when this one is full; empty: none.
+	Epoch uint64 // the place's epoch as the planner saw it; in all replica commands, 0 matches any
+	// Replaces optionally names the node whose replica leaves once this one is full.
 	Replaces string
 }
 
-// ReplicaReady says that a joining replica has all.
+// ReplicaReady reports that a joining replica is complete.
 type ReplicaReady struct {
 	Of
 	Node  string
 	Since uint64 // the place's epoch with which the replica was added
 }
 
-// DropReplica takes a shard or chunk from a node.
+// DropReplica removes a node's replica of a shard or chunk.
 type DropReplica struct {
 	Of
 	Node  string
 	Epoch uint64
 }
 
-// CancelRemoval has a replica stay that was to leave.
+// CancelRemoval keeps a replica that was marked as leaving.
 type CancelRemoval struct {
 	Of
 	Node  string
 	Epoch uint64
 }
 
-// LoseReplica says that a node no longer has what it had: its disk was replaced or damaged. It is joining again.
+// LoseReplica returns a replica to the joining role after its disk was replaced or damaged.
 type LoseReplica struct {
 	Of
 	Node string
@@ -418,7 +427,7 @@ type OrderReplicas struct {
 type SplitChunk struct {
 	Chunk  placement.Chunk
 	Epoch  uint64 // of its shard
-	Pinned bool   // somebody asked for it: it is not taken back because the chunk has cooled down
+	Pinned bool   // placed manually, so not undone when the chunk's load drops
 }
 
 // UnsplitChunk gives a chunk back to its shard.
@@ -427,34 +436,36 @@ type UnsplitChunk struct {
 	Epoch uint64 // of the chunk
 }
 
-// SetManifest names the manifest of a shard's backup. It is refused unless Old is the one until now and the shard has Epoch.
+// SetManifest installs the manifest of a shard's backup. It is rejected unless Old and Epoch are current.
 type SetManifest struct {
 	Branch   uint32
-	Shard    placement.Shard // shards and above: the small classes
+	Shard    placement.Shard // values from the shard count up denote unsharded metadata
 	Epoch    uint64
 	Old, New string
-	LSN      pg.LSN // up to which the store has the shard
-	// OldestUS is when the first of the objects that New needs and Old doesn't was written, in µs since 1970 by the store's clock; 0: there is none. It is refused
-	// where CollectObjects said that objects of that age go.
+	LSN      pg.LSN // end of the shard's backup
+	// OldestUS is the earliest write time of the objects that New adds to Old, in µs since 1970 by the store's clock,
+	// or 0 if there are none. The command is rejected if CollectObjects has covered that time.
 	OldestUS int64 `json:",omitempty"`
 }
 
-// CollectObjects announces that objects which were written to the store before then, by its clock, are deleted unless a manifest that is current now needs them.
+// CollectObjects announces that objects written before BeforeUS, by the store's clock, will be deleted unless a
+// manifest that is current now needs them.
 type CollectObjects struct{ BeforeUS int64 }
 
-// SetRetention sets how long history is kept, or how many bytes of WAL it spans: one of the two. Both 0: for ever. Horizons that are planned and not yet final
-// are withdrawn, and the daily and monthly points that Keep has no room for are removed.
+// SetRetention sets how long history is kept, or how many bytes of WAL it spans: one of the two. If both are 0, history
+// is kept forever. Horizons that are planned and not yet final are withdrawn, and the daily and monthly points that
+// Keep has no room for are removed.
 type SetRetention struct {
 	Retention time.Duration
 	Bytes     uint64
 
-	// Only a cluster of fsm.PointsFormat knows the rest.
+	// The remaining fields require fsm.PointsFormat.
 	Keep       Keep       `json:",omitzero"`
 	Changes    KeepFields `json:",omitempty"` // the fields of Keep that are set; the others keep their values
 	SameWindow bool       `json:",omitempty"` // Retention and Bytes keep their values
 }
 
-// String is the retention in the words that everpage retention set takes.
+// String formats the retention as an argument of everpage retention set.
 func (c *SetRetention) String() string {
 	switch {
 	case c.Retention != 0:
@@ -465,11 +476,12 @@ func (c *SetRetention) String() string {
 	return pg.FormatSize(c.Bytes) + " of WAL" + c.Keep.flags()
 }
 
-// PlanHorizon announces that LSNs below are about to be no longer answered; leases below are refused from then on.
+// PlanHorizon announces a new horizon. From then on, new leases below it are rejected.
 type PlanHorizon struct {
 	Branch uint32
 	LSN    pg.LSN
-	// For is the retention that the LSN was worked out for, nil: none. The plan is refused where another one has been set since.
+	// For is the retention from which the LSN was computed, or nil. The plan is rejected if the retention has since
+	// changed.
 	For *SetRetention `json:",omitempty"`
 }
 
@@ -485,31 +497,31 @@ type Lease struct {
 	LSN     pg.LSN
 	Seconds uint32
 	Renew   uint64 // the lease to extend; 0: a new one
-	Holder  string `json:",omitempty"` // for people
+	Holder  string `json:",omitempty"` // for display
 
-	// Only nodes of fsm.LeaseFormat know the rest.
-	Number    uint64 `json:",omitempty"` // of one that a recovery brings back; 0: the next
-	Moment    bool   `json:",omitempty"` // it needs its LSN only. A renewal can set this, but never takes it back
+	// The remaining fields require fsm.LeaseFormat.
+	Number    uint64 `json:",omitempty"` // number of a recovered lease; 0: allocate one
+	Moment    bool   `json:",omitempty"` // retain only this LSN; a renewal can set this, but not clear it
 	Owner     string `json:",omitempty"` // of a new one
-	ExpiresUS int64  `json:",omitempty"` // µs since 1970 by the proposer's clock, for people
+	ExpiresUS int64  `json:",omitempty"` // µs since 1970 by the proposer's clock, for display
 }
 
-// EndLeases ends leases that the leader found expired, or that were given back.
+// EndLeases ends leases that the leader found expired, or that were released.
 type EndLeases struct {
 	Leases []uint64
-	Before uint64 // spares leases that were made or renewed at or behind this index; 0: none
+	Before uint64 // spares leases that were made or renewed at or after this index; 0: none
 }
 
-// ForgetSlot says that a slot that was left on a primary is gone.
+// ForgetSlot records that a leftover slot on a primary has been dropped.
 type ForgetSlot struct{ Slot string }
 
-// Sync changes nothing: whoever sees it applied sees all that was agreed before it was proposed.
+// Sync is a no-op barrier: a node that has applied it has applied everything committed before it was proposed.
 type Sync struct{}
 
-// ReportChunks tells what the owners of chunks have seen of them: reports as package catalog packs them, sorted, each chunk once.
+// ReportChunks carries chunk reports from their owners, sorted, unique and encoded by package catalog.
 type ReportChunks struct{ Reports []byte }
 
-// SetStore is not proposed any more, and changes nothing. Its kind keeps its number, and a log that has one can be read.
+// SetStore is obsolete and has no effect. Its kind stays reserved so that old logs remain readable.
 type SetStore struct{ URL string }
 
 func (*MakeCluster) kind() Kind       { return kindMakeCluster }

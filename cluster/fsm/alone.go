@@ -7,8 +7,8 @@ import (
 	"everpage/cluster/command"
 )
 
-// Alone is the state of the cluster that one node makes of what it has, when so many others were lost that nothing can be agreed on any more. It has another
-// id: whoever was lost and comes back all the same is refused, and must not write where this cluster writes. slot names the replication slot of a node.
+// Alone returns the state of a single-node cluster formed after the loss of a quorum. It has a new ID, so that lost
+// nodes that return are rejected and cannot write where it writes. slot returns the name of a node's replication slot.
 func (s *State) Alone(node, id string, slot func(name string) (string, error)) (*State, error) {
 	next := *s
 	me := s.Node(node)
@@ -56,7 +56,8 @@ func (s *State) Alone(node, id string, slot func(name string) (string, error)) (
 	return &next, nil
 }
 
-// Abandon is the state without some sources that a node cannot continue alone. Their objects stay in the object store.
+// Abandon returns the state without some sources that a node cannot continue alone. Their objects stay in the object
+// store.
 func Abandon(s *State, node string, sources []string) (*State, error) {
 	next := *s
 	for _, name := range sources {

@@ -9,10 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// RejectedError is why a command was not carried out. The state is as before, on every node.
+// RejectedError indicates that a command was rejected. The state is unchanged on every node.
 type RejectedError struct {
 	Reason string
-	Never  bool // it was not only the state that it didn't fit: the command should not have been proposed
+	Never  bool // the command is invalid in any state, and should not have been proposed
 }
 
 func (r *RejectedError) Error() string { return r.Reason }
@@ -25,8 +25,8 @@ func never(format string, args ...any) error {
 	return &RejectedError{Reason: fmt.Sprintf(format, args...), Never: true}
 }
 
-// Apply is the state after a command, and the command's result, if it has one. On a RejectedError nothing but Index changes. Any other error means that this
-// release can't carry the command out.
+// Apply returns the state after a command, and the command's result, if it has one. On a RejectedError nothing but
+// Index changes. Any other error means that this release cannot apply the command.
 func (s *State) Apply(index uint64, c command.Command) (*State, any, error) {
 	next := *s
 	next.Index = index

@@ -7,7 +7,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Line lists a branch and those that it descends from, the oldest first; 0 is main.
+// Line returns the ancestry of a lineage (0 for main), oldest first and including itself.
 func (s *State) Line(branch uint32) []*Branch {
 	var line []*Branch
 	for b := s.Branch(branch); b != nil && len(line) <= len(s.Branches)+len(s.Named); b = s.Branch(b.Parent) {
@@ -20,7 +20,7 @@ func (s *State) Line(branch uint32) []*Branch {
 	return line
 }
 
-// MainBranch is the number of the branch that the alias main names, 0 if there is none yet.
+// MainBranch returns the number of the main lineage, or 0 if there is none yet.
 func (s *State) MainBranch() uint32 {
 	if b := s.Branch(0); b != nil {
 		return b.Number
@@ -28,7 +28,7 @@ func (s *State) MainBranch() uint32 {
 	return 0
 }
 
-// OnTimeline finds the newest branch with a timeline that is of the same history as a branch; nil if there is none.
+// OnTimeline returns the newest lineage on timeline tli in the same history as the given one, or nil.
 func (s *State) OnTimeline(branch uint32, tli pg.TimelineID) (found *Branch) {
 	of := s.Branch(branch)
 	for i := range s.Branches {
@@ -39,7 +39,8 @@ func (s *State) OnTimeline(branch uint32, tli pg.TimelineID) (found *Branch) {
 	return found
 }
 
-// MainLeft tells where main left a branch that it descends from. What lies beyond is on that branch only, unless main has read the same WAL again.
+// MainLeft returns the LSN at which main's ancestry forks from a lineage. Later WAL belongs to that lineage only,
+// unless main ingested it again.
 func (s *State) MainLeft(branch uint32) (at pg.LSN, left bool) {
 	for _, b := range s.Line(s.Main) {
 		if b.Parent == branch {
@@ -49,7 +50,7 @@ func (s *State) MainLeft(branch uint32) (at pg.LSN, left bool) {
 	return 0, false
 }
 
-// ReadAgain tells whether main, or a branch that it descends from, has read a branch's WAL again from where it forked off.
+// ReadAgain reports whether main or one of its ancestors forked from a lineage to ingest the same WAL again.
 func (s *State) ReadAgain(branch uint32) bool {
 	for _, b := range s.Line(s.Main) {
 		if parent := s.Branch(b.Parent); b.Parent == branch && parent != nil {
@@ -59,7 +60,7 @@ func (s *State) ReadAgain(branch uint32) bool {
 	return false
 }
 
-// SameOnMain tells whether main has a branch's versions at an LSN: it is that branch, or forked off it later.
+// SameOnMain reports whether main has a lineage's versions at an LSN: it is that lineage, or forked off it later.
 func (s *State) SameOnMain(branch uint32, at pg.LSN) bool {
 	if branch == s.Main {
 		return true
@@ -68,8 +69,8 @@ func (s *State) SameOnMain(branch uint32, at pg.LSN) bool {
 	return left && at != 0 && at <= fork
 }
 
-// BranchesAnd lists the branches that the cluster knows and those that a node has. The node need not have all of them yet, nor has the object store what the cluster
-// dropped.
+// BranchesAnd returns the sorted union of the cluster's lineages and those in here, which a node has. The node may lack
+// new ones, and may still have some that were dropped from the cluster and the object store.
 func (s *State) BranchesAnd(here []uint32) []uint32 {
 	all := slices.Clone(here)
 	for _, b := range s.Branches {
@@ -79,7 +80,7 @@ func (s *State) BranchesAnd(here []uint32) []uint32 {
 	return slices.Compact(all)
 }
 
-// BackedUp is up to where the object store has all of a branch; any tells whether it has something of it.
+// BackedUp returns the LSN up to which a lineage is completely backed up, and whether any part of it is.
 func (s *State) BackedUp(branch uint32) (at pg.LSN, any bool) {
 	have := map[placement.Shard]pg.LSN{}
 	for _, m := range s.Manifests {

@@ -11,10 +11,10 @@ import (
 
 // The configuration files of a server are in its base backup. What they are later no WAL tells: nodes ask the server, and agree on it here.
 
-// FilesFormat is the format of nodes that know KeepFiles.
+// FilesFormat is the first cluster format that supports KeepFiles.
 const FilesFormat = 3
 
-// The bounds of what is kept, in compressed bytes.
+// Size limits for stored configuration files, in compressed bytes.
 const (
 	MaxFilesVersion = 256 << 10 // of one version
 	maxFiles        = 512 << 10 // of all of them
@@ -89,8 +89,9 @@ func overlay(old, newer []command.File) []command.File {
 	return out
 }
 
-// FilesAt are the configuration files that differ at an LSN from those of the base backup. known tells whether the server was asked at all, partly that it told its
-// settings only, or that the files of just that time were given up.
+// FilesAt returns the configuration files that differ at an LSN from those of the base backup. known reports whether
+// the server was ever asked. partly is set if only its settings are known, or if the version for that LSN was
+// discarded.
 func (s *State) FilesAt(branch uint32, at pg.LSN) (files []command.File, known, partly bool) {
 	line := s.Line(branch)
 	for i, b := range line {

@@ -16,7 +16,7 @@ import (
 	"everpage/cluster/command"
 )
 
-// FSM holds the newest State of this node and is what Raft drives.
+// FSM is the Raft state machine. It holds this node's newest State.
 type FSM struct {
 	state atomic.Pointer[State]
 
@@ -28,10 +28,10 @@ type FSM struct {
 	skipped Skipped
 }
 
-// Skipped are the commands in the log that no release can carry out. All nodes pass them over.
+// Skipped describes the log entries that no release can apply. All nodes skip them.
 type Skipped struct {
 	Commands uint64 // since the start
-	Last     string // why, of the last one
+	Last     string // reason for skipping the last one
 }
 
 // New starts from a state; nil is the empty one.
@@ -44,17 +44,18 @@ func New(s *State) *FSM {
 	return f
 }
 
-// State is the newest state, which never changes itself.
+// State returns the newest state. The result is immutable.
 func (f *FSM) State() *State { return f.state.Load() }
 
-// Watch is the newest state and a channel that is closed when there is a newer one.
+// Watch returns the newest state and a channel that is closed when there is a newer one.
 func (f *FSM) Watch() (*State, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state.Load(), f.changed
 }
 
-// WatchSource is Watch for the source with an ID: the channel is closed only when its view changes in more than Index.
+// WatchSource is like Watch for the source with an ID: the channel is closed only when its view changes in more than
+// Index.
 func (f *FSM) WatchSource(id string) (*State, <-chan struct{}) {
 	if id == "" {
 		return f.Watch()
@@ -64,7 +65,7 @@ func (f *FSM) WatchSource(id string) (*State, <-chan struct{}) {
 	return f.state.Load(), f.sources.watch(id)
 }
 
-// Skipped tells of commands that were passed over.
+// Skipped reports the skipped commands.
 func (f *FSM) Skipped() Skipped {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -79,11 +80,11 @@ func (f *FSM) skip(index uint64, reason string) Outcome {
 	return Outcome{Index: index, Refused: reason}
 }
 
-// Failed is closed when the log has something that only a newer release can apply. The state then stays as it was before, as on a node that is cut off from the
-// others. Err says what it was.
+// Failed returns a channel that is closed when the log contains an entry that needs a newer release. The state then
+// stops advancing, as on a partitioned node. Err returns the cause.
 func (f *FSM) Failed() <-chan struct{} { return f.failed }
 
-// Err is why Failed is closed.
+// Err returns the reason why Failed was closed.
 func (f *FSM) Err() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -95,10 +96,11 @@ type Outcome struct {
 	Index   uint64
 	Result  []byte
 	Refused string
-	Err     error // the command can't be carried out by this release
+	Err     error // this release cannot apply the command
 }
 
-// Admit tells why an entry must not enter the log. A *RejectedError is what each state would say of it.
+// Admit returns an error if an entry must not enter the log. It returns a *RejectedError only if every state would
+// reject the entry.
 func (f *FSM) Admit(entry []byte) error {
 	if len(entry) > command.MaxBytes {
 		return never("a command of %d bytes, %d are allowed", len(entry), command.MaxBytes)
@@ -120,7 +122,8 @@ func (f *FSM) Admit(entry []byte) error {
 	return err
 }
 
-// Apply implements raft.FSM. No entry ends the node: one that no release can read or carry out changes nothing on any node.
+// Apply implements raft.FSM. No entry terminates the node: one that no release can decode or apply is a no-op on all
+// nodes.
 func (f *FSM) Apply(l *raft.Log) any {
 	if err := f.Err(); err != nil { // nothing is applied behind what was not
 		return Outcome{Index: l.Index, Err: err}
@@ -171,10 +174,11 @@ func (f *FSM) fail(err error) error {
 	return f.err
 }
 
-// Snapshot implements raft.FSM. States don't change, so it is free.
+// Snapshot implements raft.FSM. It copies nothing, because states are immutable.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return snapshot{f.State()}, f.Err() }
 
-// Restore implements raft.FSM. A snapshot of a newer release is like a command of one: Raft would end the node if it were an error.
+// Restore implements raft.FSM. A snapshot from a newer release closes Failed instead of returning an error, on which
+// Raft would terminate the node.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	s, err := Read(r)
@@ -224,7 +228,7 @@ func (s *State) Write(w io.Writer) error {
 	return nil
 }
 
-// Read reads what Write wrote, or an older release.
+// Read decodes the output of Write, from this or an older release.
 func Read(in io.Reader) (*State, error) {
 	r := bufio.NewReaderSize(in, 1<<16)
 	head, err := r.ReadString('\n')
@@ -267,7 +271,7 @@ func Read(in io.Reader) (*State, error) {
 	return s, nil
 }
 
-// Encode is Write into memory.
+// Encode is like Write into memory.
 func (s *State) Encode() ([]byte, error) {
 	var b bytes.Buffer
 	err := s.Write(&b)

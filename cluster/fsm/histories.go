@@ -10,18 +10,18 @@ import (
 // A history begins with a base backup, and has all branches that forked off there. A cluster may have several: of a server whose WAL was lost or reset, of one that was
 // upgraded to another major, of another one at the same address. One is followed at most; the others stay as they are.
 
-// SeveralFormat is the format of nodes that know several histories.
+// SeveralFormat is the first cluster format that supports several histories.
 const SeveralFormat = 2
 
-// ReturnFormat is the format of nodes that know a BeginHistory without an importer.
+// ReturnFormat is the first cluster format that supports a BeginHistory without an importer.
 const ReturnFormat = 4
 
-// AllKnow tells whether all nodes know a format. What is older can't read what it brings.
+// AllKnow reports whether all nodes support a format. Older releases cannot read the data that it introduces.
 func (s *State) AllKnow(format uint32) bool {
 	return !slices.ContainsFunc(s.Whole().Nodes, func(n Node) bool { return n.Format < format })
 }
 
-// SystemOf is whose history a branch belongs to; 0 is main. Where there is none yet, it is what is followed.
+// SystemOf returns the system of a lineage (0 for main), or the followed system if there is no lineage yet.
 func (s *State) SystemOf(branch uint32) System {
 	if line := s.Line(branch); len(line) > 0 && line[0].System != nil {
 		return *line[0].System
@@ -29,16 +29,16 @@ func (s *State) SystemOf(branch uint32) System {
 	return System{SystemIdentifier: s.Follow.SystemIdentifier, Major: s.Follow.Major, WALSegmentSize: s.Follow.WALSegmentSize}
 }
 
-// SameHistory tells whether two branches began with the same base backup.
+// SameHistory reports whether two lineages began with the same base backup.
 func (s *State) SameHistory(a, b uint32) bool {
 	x, y := s.Line(a), s.Line(b)
 	return len(x) > 0 && len(y) > 0 && x[0].Number == y[0].Number
 }
 
-// Beginning tells whether a base backup is taken of what is followed while main is another history still.
+// Beginning reports whether a new history is being imported while main still belongs to another.
 func (s *State) Beginning() bool { return s.Follow.Several && s.Phase() == Reimporting }
 
-// Offspring lists a branch and all that forked off it, by number.
+// Offspring lists a lineage and its descendants, by number.
 func (s *State) Offspring(branch uint32) (list []uint32) {
 	for _, b := range s.Branches { // a branch has a higher number than its parent
 		if b.Number == branch || slices.Contains(list, b.Parent) {
@@ -112,7 +112,8 @@ func (s *State) beginHistory(c *command.BeginHistory) error {
 	return nil
 }
 
-// Earlier is the branch with which a server's history ended; nil: there is none, or it can't go on with that timeline.
+// Earlier returns the last lineage of a server's earlier history, or nil if there is none or it cannot continue on the
+// timeline.
 func (s *State) Earlier(system uint64, major pg.Major, timeline pg.TimelineID) *Branch {
 	for i := range slices.Backward(s.Branches) {
 		b := &s.Branches[i]
@@ -224,7 +225,7 @@ func (s *State) ageDropped() {
 	s.Follow.Epoch++
 }
 
-// FollowedTimeline is the oldest timeline that a server may be on to be followed; 0: any.
+// FollowedTimeline returns the oldest timeline that a server may be on to be followed; 0: any.
 func (s *State) FollowedTimeline() pg.TimelineID {
 	if s.Beginning() {
 		return s.Follow.Timeline

@@ -10,7 +10,7 @@ import (
 
 // The horizon of a branch moves in two steps: once it is planned nothing new may rely on what lies below, and only when it is applied the nodes take it away.
 
-// LeaseFormat is the format of nodes that know leases of one moment, and owners of leases.
+// LeaseFormat is the first cluster format that supports leases of one moment, and owners of leases.
 const LeaseFormat = 6
 
 func (s *State) setRetention(c *command.SetRetention) error {
@@ -32,12 +32,13 @@ func (s *State) setRetention(c *command.SetRetention) error {
 	return nil
 }
 
-// Kept is the retention that is in force.
+// Kept returns the retention that is in force.
 func (s *State) Kept() *command.SetRetention {
 	return &command.SetRetention{Retention: s.Retention, Bytes: s.RetentionBytes, Keep: s.Keep}
 }
 
-// Keeper is the branch that has the versions of another one at an LSN: below the LSN where a branch forked off that is the one it comes from.
+// Keeper returns the lineage that stores the given lineage's versions at an LSN. Below the fork point, that is an
+// ancestor.
 func (s *State) Keeper(branch uint32, at pg.LSN) uint32 {
 	for range len(s.Branches) + len(s.Named) { // a bound, should parents ever go in a circle
 		b := s.Branch(branch)
@@ -60,8 +61,9 @@ func (s *State) forkable(parent uint32, at pg.LSN) error {
 	return nil
 }
 
-// OldestFork is the oldest LSN at which a branch forked off another one whose own history does not begin later by now, 0 if none did. Where it does, nobody reads
-// what lies before the fork through it, and of the other one's versions there it needs no more than each page's newest, which stays.
+// OldestFork returns the oldest fork point on a lineage, or 0 if there is none. It ignores descendants whose own
+// horizon has passed the fork: they serve no earlier reads, and need only each page's newest version at the fork, which
+// is retained anyway.
 func (s *State) OldestFork(branch uint32) pg.LSN {
 	var oldest pg.LSN
 	for _, b := range s.Branches {
@@ -120,7 +122,7 @@ func (s *State) applyHorizon(c *command.ApplyHorizon) error {
 	return nil
 }
 
-// Applicable is up to where a planned horizon can be made final: leases that were there before it hold it back.
+// Applicable returns the LSN up to which a planned horizon can be applied. Leases that predate the plan hold it back.
 func (s *State) Applicable(h Horizon) pg.LSN {
 	if pin := s.OldestLease(h.Branch); pin != 0 {
 		return min(h.Planned, pin)
@@ -128,7 +130,8 @@ func (s *State) Applicable(h Horizon) pg.LSN {
 	return h.Planned
 }
 
-// OldestLease is the oldest LSN of a branch at which a lease holds the horizon, 0 if there is none. A lease of a branch that forked off later counts.
+// OldestLease returns the oldest LSN of a lineage at which a lease holds the horizon, 0 if there is none. A lease of a
+// lineage that forked off later counts.
 func (s *State) OldestLease(branch uint32) pg.LSN {
 	var oldest pg.LSN
 	for _, l := range s.Leases {
@@ -139,8 +142,8 @@ func (s *State) OldestLease(branch uint32) pg.LSN {
 	return oldest
 }
 
-// Pins are the LSNs of leases, kept points and named branches whose versions a branch keeps, in order. Below the horizon
-// they can begin only where there is one already, so the pins there only ever become fewer.
+// Pins returns the sorted LSNs of the leases, kept points and branches whose versions a lineage stores. Below the
+// horizon, a new pin must coincide with an existing one, so the set there only shrinks.
 func (s *State) Pins(branch uint32) []pg.LSN {
 	pins := s.Named.pins(branch)
 	for _, l := range s.Leases {
@@ -157,7 +160,8 @@ func (s *State) Pins(branch uint32) []pg.LSN {
 	return slices.Compact(pins)
 }
 
-// LeastFormat is the format that a member must know. An older release would take a lease of one moment for one that holds the horizon.
+// LeastFormat returns the format that a member must know. An older release would take a lease of one moment for one
+// that holds the horizon.
 func (s *State) LeastFormat() uint32 {
 	if slices.ContainsFunc(s.Leases, func(l Lease) bool { return l.Moment }) {
 		return max(s.Format, LeaseFormat)

@@ -10,7 +10,7 @@ import (
 // A source other than the default one always has a host, and its lead is one of its hosts. Its replicas and its importer
 // are on hosts only. The functions of this file that take a view change it.
 
-// HasHistory reports whether a base backup among the branches is complete. Until then a source has nothing to lose.
+// HasHistory reports whether a base backup among the lineages is complete. Until then a source has nothing to lose.
 func HasHistory(branches []Branch) bool {
 	return slices.ContainsFunc(branches, func(b Branch) bool { return b.Imported })
 }
@@ -23,8 +23,8 @@ func Serves(shards []Assignment, node string) bool {
 	})
 }
 
-// Retired reports whether a node is a leaving host that the source no longer needs, except for its WAL. Such a host does
-// not stream from the primary.
+// Retired reports whether a node is a leaving host that the source no longer needs, except for its WAL. Such a host
+// does not stream from the primary.
 func Retired(view *State, node string) bool {
 	h := view.Source.Host(node)
 	return h != nil && h.Leaving && view.Source.Lead != node && view.Follow.Importer != node && !view.Source.Standbys.Lists(view.Node(node).Name) &&

@@ -88,7 +88,7 @@ func (s *State) inherited(branch uint32, c placement.Chunk) (catalog.Entry, bool
 	return e, ok && at(e, b.Fork)
 }
 
-// Chunk is what is known of a branch's chunk, be it from its parent.
+// Chunk returns the catalog entry of a chunk in a lineage, which may be inherited from its parent.
 func (s *State) Chunk(branch uint32, c placement.Chunk) (catalog.Entry, bool) {
 	own, ok := s.inventory().Get(catalog.Key{Branch: branch, Chunk: c})
 	old, inherited := s.inherited(branch, c)
@@ -101,7 +101,7 @@ func (s *State) Chunk(branch uint32, c placement.Chunk) (catalog.Entry, bool) {
 	return own, true
 }
 
-// ChunksOf walks what is known of a branch's chunks from one on, in their order, those that are dropped too.
+// ChunksOf iterates in order over a lineage's chunks, including dropped ones, starting at from.
 func (s *State) ChunksOf(branch uint32, from placement.Chunk) iter.Seq[catalog.Entry] {
 	b := s.Branch(branch)
 	own := func(yield func(catalog.Entry) bool) {

@@ -12,10 +12,10 @@ import (
 // A named branch belongs to a source, and has a branch number. State.Branch finds it, but it is not among State.Branches,
 // so the code that follows a primary and places shards never meets one.
 
-// NamedFormat is the format of clusters that can have named branches.
+// NamedFormat is the format of clusters that can have branches.
 const NamedFormat = 8
 
-// Named are the named branches of a source, by number.
+// Named lists the branches of a source, by number.
 type Named []*command.NamedBranch
 
 func (l Named) search(number uint32) (int, bool) {
@@ -38,7 +38,7 @@ func (l Named) Name(name string) *command.NamedBranch {
 	return nil
 }
 
-// Children lists the names of the branches that were made from a named branch.
+// Children lists the names of the branches that were made from a branch.
 func (l Named) Children(name string) (names []string) {
 	for _, b := range l {
 		if b.From == name {
@@ -48,7 +48,7 @@ func (l Named) Children(name string) (names []string) {
 	return names
 }
 
-// FindNamed finds a named branch of any source; nil if there is none.
+// FindNamed finds a branch of any source; nil if there is none.
 func FindNamed(s *State, name string) (*command.NamedBranch, SourceInfo) {
 	s = s.Whole()
 	if b := s.Named.Name(name); b != nil {
@@ -62,7 +62,8 @@ func FindNamed(s *State, name string) (*command.NamedBranch, SourceInfo) {
 	return nil, SourceInfo{}
 }
 
-// NamedView is the view of a source in which main is one of its named branches. If that does not exist, there is no main.
+// NamedView returns the view of a source in which main is one of its branches. If that does not exist, there is no
+// main.
 func NamedView(source *State, name string) *State {
 	v := *source
 	v.whole, v.Source.Name, v.Main, v.Points, v.Left = source.Whole(), name, 0, nil, nil

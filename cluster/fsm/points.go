@@ -61,7 +61,7 @@ func (l Points) reread(by Branch) Points {
 	return l
 }
 
-// IsPoint reports whether a point is kept at an LSN of a branch.
+// IsPoint reports whether a point is kept at an LSN of a lineage.
 func (s *State) IsPoint(branch uint32, at pg.LSN) bool {
 	branch = s.Keeper(branch, at)
 	return slices.ContainsFunc(s.Points, func(p command.Point) bool { return p.Branch == branch && p.LSN == at })

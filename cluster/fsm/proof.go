@@ -8,7 +8,7 @@ import (
 
 const maxProofs = 10
 
-// LastProof is the newest proof; nil: there was none yet.
+// LastProof returns the newest proof; nil: there was none yet.
 func (s *State) LastProof() *command.Proof {
 	if len(s.Proofs) == 0 {
 		return nil
@@ -16,7 +16,7 @@ func (s *State) LastProof() *command.Proof {
 	return &s.Proofs[len(s.Proofs)-1]
 }
 
-// LastSuccess is the newest proof that found nothing wrong; nil: there was none yet.
+// LastSuccess returns the newest successful proof, or nil.
 func (s *State) LastSuccess() *command.Proof {
 	for i := range slices.Backward(s.Proofs) {
 		if s.Proofs[i].Failure == "" {

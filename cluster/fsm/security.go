@@ -7,12 +7,12 @@ import (
 	"everpage/cluster/command"
 )
 
-// SecureFormat is the format of nodes that know certificates.
+// SecureFormat is the first cluster format that supports certificates.
 const SecureFormat = 5
 
-// Security is what the nodes agreed on about certificates. The secrets themselves are not in it.
+// Security is the replicated state of certificates and tokens. It contains no secrets.
 type Security struct {
-	// Required says that nodes refuse connections without TLS.
+	// Required indicates that nodes refuse connections without TLS.
 	Required bool `json:",omitempty"`
 	// Secrets and Digest name the version that all nodes are to have; 0: the cluster has no certificates.
 	Secrets      uint64                `json:",omitempty"`
@@ -21,11 +21,11 @@ type Security struct {
 	Certificates []command.Certificate `json:",omitempty"` // given to clients, oldest first
 }
 
-// Token is one that lets nodes in, or did.
+// Token is a join token, which may be used up or expired.
 type Token struct {
 	Hash    string
 	Expires int64
-	Nodes   int      // how many
+	Nodes   int      // number of nodes it admits
 	By      []string `json:",omitempty"` // which nodes used it
 }
 
@@ -34,7 +34,7 @@ const (
 	maxCertificates = 10000
 )
 
-// Revoked are the serials of the certificates that count no more.
+// Revoked returns the serial numbers of the revoked certificates.
 func (s *State) Revoked() (list []string) {
 	for _, c := range s.Security.Certificates {
 		if c.Revoked {
@@ -44,7 +44,7 @@ func (s *State) Revoked() (list []string) {
 	return list
 }
 
-// NextExpiry is when the next certificate of a client expires; zero if none is valid.
+// NextExpiry returns the earliest expiry time of the valid client certificates, or zero if there are none.
 func (s *State) NextExpiry(now time.Time) (next time.Time) {
 	for _, c := range s.Security.Certificates {
 		if at := time.Unix(c.Expires, 0); !c.Revoked && at.After(now) && (next.IsZero() || at.Before(next)) {
@@ -102,7 +102,7 @@ func (s *State) token(hash string) int {
 	return slices.IndexFunc(s.Security.Tokens, func(t Token) bool { return t.Hash == hash })
 }
 
-// KnowsToken tells whether the cluster made a token, used or not.
+// KnowsToken reports whether the cluster made a token, used or not.
 func (s *State) KnowsToken(hash string) bool { return s.token(hash) >= 0 }
 
 func (s *State) useToken(c *command.UseToken) error {

@@ -7,7 +7,7 @@ import (
 	"everpage/cluster/placement"
 )
 
-// Layout is the map as package placement sees it. It shares the state's slices: neither changes them.
+// Layout returns the shard map as a placement.Layout. It shares the state's slices, which must not be modified.
 func (s *State) Layout() *placement.Layout {
 	l := &placement.Layout{Epoch: s.MapEpoch, Replicas: s.Replicas, Shards: s.Map, Chunks: s.Chunks, Members: make([]placement.Member, len(s.Nodes))}
 	for i, n := range s.Nodes {
@@ -16,7 +16,8 @@ func (s *State) Layout() *placement.Layout {
 	return l
 }
 
-// LayoutWith is the map with what is known of the nodes: those that were given up are dead, unless they are drained, which needs no more.
+// LayoutWith is like Layout, but adds each node's liveness. Only active nodes are marked dead; a draining node's
+// replicas move anyway.
 func (s *State) LayoutWith(known func(id string) (alive, dead bool)) *placement.Layout {
 	layout := s.Layout()
 	for i := range layout.Members {

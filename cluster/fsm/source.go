@@ -18,11 +18,11 @@ import (
 // SourcesFormat is the format of clusters that can have several sources.
 const SourcesFormat = 8
 
-// SourceInfo says which source a view is of.
+// SourceInfo identifies the source of a view.
 type SourceInfo struct {
 	Name string `json:",omitempty"` // empty for the default source; see State.SourceName
 	ID   string `json:",omitempty"` // empty for the default source
-	// Removed is set once the source was removed: 1 and the hours for which its leaders have run since.
+	// Removed is 0 for a live source, and otherwise 1 plus the hours of leader uptime since its removal.
 	Removed int `json:",omitempty"`
 
 	// The default source lives on all nodes, and the Raft leader leads it. Any other source has these.
@@ -39,7 +39,7 @@ type SourceInfo struct {
 type Host struct {
 	Node    string // ID
 	Leaving bool   `json:",omitempty"` // its shards move to the other hosts
-	Since   uint64 `json:",omitempty"` // Index at which it was added, which tells this stay from earlier ones
+	Since   uint64 `json:",omitempty"` // Index at which it was added, which distinguishes it from earlier assignments
 }
 
 // Source is the stored form of a source other than the default one. Its fields are described in State.
@@ -84,7 +84,7 @@ const (
 	Purging     Phase = "purging"     // its data is being deleted
 )
 
-// Phase is the phase of the view's source.
+// Phase returns the phase of the view's source.
 func (s *State) Phase() Phase {
 	switch main := s.Branch(0); {
 	case s.Source.Purging():
@@ -107,10 +107,10 @@ func (i SourceInfo) Purging() bool { return expired(i.Removed) }
 // expired reports whether something that was marked as deleted is past its day. The first hour was not a whole one.
 func expired(mark int) bool { return mark > command.DroppedHours+1 }
 
-// SourceName is the name of the view's source.
+// SourceName returns the name of the view's source.
 func (s *State) SourceName() string { return cmp.Or(s.Source.Name, command.DefaultSource) }
 
-// SlotOwner is what the names of the source's replication slots have in place of the cluster's name.
+// SlotOwner returns the owner part of the source's replication slot names.
 func SlotOwner(cluster, source string) string {
 	if source == command.DefaultSource {
 		return cluster
@@ -118,10 +118,11 @@ func SlotOwner(cluster, source string) string {
 	return cluster + "_" + source
 }
 
-// Whole is the state of the whole cluster, which is also the view of the default source.
+// Whole returns the state of the whole cluster, which is also the view of the default source.
 func (s *State) Whole() *State { return cmp.Or(s.whole, s) }
 
-// View is the view of the source with an ID. That of a source that does not exist is empty, and in the phase Purging.
+// View returns the view of the source with an ID. That of a source that does not exist is empty, and in the phase
+// Purging.
 func (s *State) View(id string) *State {
 	s = s.Whole()
 	if id == "" {
@@ -165,8 +166,8 @@ func (s *State) FindSource(name string) (SourceInfo, bool) {
 	return SourceInfo{}, false
 }
 
-// Candidates lists the sources that a caller may mean who names none, among those that it may see: the default source if
-// that is in use, else all others that are not removed.
+// Candidates lists the visible sources that a call without a source name may refer to: the default source if it is in
+// use, and otherwise all others that are not removed.
 func (s *State) Candidates(visible func(name string) bool) (names []string) {
 	s = s.Whole()
 	if s.InUse() && s.Source.Removed == 0 && visible(command.DefaultSource) {
@@ -186,7 +187,7 @@ func (s *State) sourceIndex(id string) int {
 	return slices.IndexFunc(s.Sources, func(src *Source) bool { return src.ID == id })
 }
 
-// Host finds a node among the hosts; nil if it is none.
+// Host finds a node among the hosts; nil if there is none.
 func (i SourceInfo) Host(node string) *Host {
 	if at := slices.IndexFunc(i.Hosts, func(h Host) bool { return h.Node == node }); at >= 0 {
 		return &i.Hosts[at]

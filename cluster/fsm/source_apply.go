@@ -8,7 +8,7 @@ import (
 	"everpage/cluster/command"
 )
 
-// MaxSources bounds the sources of a cluster beside the default one.
+// MaxSources bounds the sources of a cluster besides the default one.
 const MaxSources = 1000
 
 // changeSource lets change work on the view of a source, and keeps the result unless it fails.
@@ -112,7 +112,7 @@ func (s *State) removeSource(c *command.RemoveSource) error {
 	return nil
 }
 
-// RefuseRemoval is why a source with named branches cannot be removed; nil if it has none.
+// RefuseRemoval returns an error if the source has branches, which prevent its removal.
 func RefuseRemoval(s *State) error {
 	if err := refuseNeeded(s, func(uint32) bool { return true }); err != nil {
 		return refuse("cannot remove source %q, because %v", s.SourceName(), err)

@@ -1,5 +1,9 @@
-// Package fsm is the state that a cluster's nodes agree on, and how commands change it. A State never changes once it is published: Apply makes
-// the next one, and gives the same for the same state and command on every node. It knows no clock, no network and no randomness.
+// Package fsm defines the replicated state of a cluster, and how commands change it. A published [State] is immutable,
+// and so safe for concurrent reads. [State.Apply] returns the next state deterministically: it uses no clock, network
+// or randomness.
+//
+// A [Branch] is a lineage, a numbered line of history, and branch numbers are lineage numbers. The branches that users
+// create are in [Named].
 package fsm
 
 import (
@@ -13,12 +17,19 @@ import (
 	"everpage/wal/pg"
 )
 
-// Format is the newest format of cluster state that this release knows. A cluster keeps its format until RaiseFormat. 2 knows several histories, 3 newer
-// configuration files than those of the base backup, 4 goes on with an older history, 5 has certificates and proofs, 6 leases of one moment, 7 compressed images,
-// 8 reclaims the timelines of clones, and has kept points, several sources and named branches, 9 records slots by server.
+// Format is the newest cluster format that this release supports. A cluster keeps its format until it is raised. The
+// formats add:
+//   - 2: multiple histories
+//   - 3: configuration files newer than the base backup
+//   - 4: resuming an earlier history
+//   - 5: certificates and proofs
+//   - 6: single-LSN leases
+//   - 7: compressed images
+//   - 8: reclaiming the timelines of clones, kept points, multiple sources, and branches
+//   - 9: replication slots recorded by server
 const Format = SlotsFormat
 
-// TimelineFormat is the format of nodes that know ReserveTimeline.Reclaim.
+// TimelineFormat is the first cluster format that supports ReserveTimeline.Reclaim.
 const TimelineFormat = 8
 
 // PointsFormat is the format of clusters that can have kept points and keep WAL.
@@ -27,10 +38,10 @@ const PointsFormat = 8
 // CompressedFormat is the format of clusters whose page stores compress images.
 const CompressedFormat = 7
 
-// MaxReplicas bounds replicas where nobody says how many there are to be.
+// MaxReplicas caps the default number of replicas.
 const MaxReplicas = 3
 
-// State is all that the nodes agree on, or the view of one source: see Source. It must not be changed.
+// State is the replicated state of the cluster, or the view of one source; see Source. It must not be modified.
 type State struct {
 	Index uint64 // of the last command applied
 
@@ -43,45 +54,47 @@ type State struct {
 
 	Nodes    []Node // by name
 	Map      []Assignment
-	MapEpoch uint64 // grows with every change of what clients are told
+	MapEpoch uint64 // increases with every change of the clients' shard map
 
 	Follow       Follow
 	Branches     []Branch // by number
 	Named        Named    `json:",omitempty"`
-	Main         uint32   // the branch that the alias main names, 0: none yet
+	Main         uint32   // the lineage that the alias main names, 0: none yet
 	NextBranch   uint32
 	NextTimeline pg.TimelineID
 	Left         []LeftSlot
 
-	Store     string     // of older releases; kept as it is
-	Manifests []Manifest // by branch and shard
-	// CollectedUS is the age, in µs since 1970 by the store's clock, up to which objects may be gone that no current manifest needs.
+	Store     string     // written by older releases; preserved unchanged
+	Manifests []Manifest // by lineage and shard
+	// CollectedUS is the garbage collection cutoff, in µs since 1970 by the store's clock. Older objects that no
+	// current manifest needs may have been deleted.
 	CollectedUS int64 `json:",omitempty"`
 	Retention   time.Duration
-	// RetentionBytes of WAL are kept where Retention is 0. Both 0: everything is.
+	// RetentionBytes is the amount of WAL whose history is kept if Retention is 0. If both are 0, everything is kept.
 	RetentionBytes uint64
-	Horizons       []Horizon // by branch
+	Horizons       []Horizon // by lineage
 	Leases         []Lease   // by number
 	NextLease      uint64
 	Keep           command.Keep `json:",omitzero"`
 	Points         Points       `json:",omitempty"`
 
-	// Chunks are those, in their order, that clients read from replicas of their own. Their shards' replicas keep them all the same: backups, moves of shards and
-	// copied databases need no more than the shard.
+	// Chunks lists, in order, the chunks that clients read from dedicated replicas. Their shards' replicas keep them
+	// too, so that backups, shard moves and database copies need only the shard.
 	Chunks []Override `json:",omitempty"`
 
-	// Inventory are all chunks of all branches, as their owners reported them; nil: none. It has an encoding of its own.
+	// Inventory holds the chunks of all lineages as reported by their owners, or is nil. It is encoded separately.
 	Inventory *catalog.Catalog `json:"-"`
 
 	Restored []Restored `json:",omitempty"` // the newest ones, oldest first
 
-	Files []command.FilesVersion `json:",omitempty"` // configuration files behind the base backup's: of each branch by LSN
+	// Files holds the configuration files newer than the base backup, by LSN within each lineage.
+	Files []command.FilesVersion `json:",omitempty"`
 
 	Security Security `json:",omitzero"`
 
-	Proofs []command.Proof `json:",omitempty"` // the newest ones, and the last that found nothing wrong; oldest first
+	Proofs []command.Proof `json:",omitempty"` // the newest proofs and the last successful one, oldest first
 
-	Former []string `json:",omitempty"` // ids that the cluster had before one node went on alone, oldest first
+	Former []string `json:",omitempty"` // cluster IDs from before each use of Alone, oldest first
 
 	Source  SourceInfo `json:",omitzero"`
 	Sources []*Source  `json:",omitempty"` // all but the default source, by name; nil in their views
@@ -101,10 +114,10 @@ type Node struct {
 	GossipAddress string
 	Format        uint32
 	State         command.NodeState
-	Secrets       uint64 `json:",omitempty"` // the version that it has; 0: it takes no TLS
+	Secrets       uint64 `json:",omitempty"` // version of its secrets; 0: it accepts no TLS
 }
 
-// What the nodes keep of shards is in the words of package placement.
+// Replica assignments use the types of package placement.
 type (
 	Assignment = placement.Assignment
 	Replica    = placement.Replica
@@ -118,21 +131,22 @@ const (
 
 // Follow is the followed primary. Conninfo is empty while none is followed.
 type Follow struct {
-	Epoch            uint64 // grows with every change
+	Epoch            uint64 // increases with every change
 	Conninfo         string // may hold a password
-	Primary          string // where and as whom, for people
+	Primary          string // server and role, for display
 	SystemIdentifier uint64
 	Major            pg.Major
 	WALSegmentSize   uint32
-	Importer         string // node id that takes the base backup of the branch that is not there yet
+	Importer         string // ID of the node that takes the pending base backup
 	Hole             string
-	// Several is set once the cluster has or had several histories: those that begin from then on say themselves whose they are.
+	// Several is set once the cluster has had more than one history. Later histories record their own System.
 	Several bool `json:",omitempty"`
-	// Timeline is that of the server at the start of a new history: older ones that Conninfo names are passed over.
+	// Timeline is the server's timeline at the start of a new history. Hosts in Conninfo on older timelines are
+	// skipped.
 	Timeline pg.TimelineID `json:",omitempty"`
 }
 
-// Branch is one line of history.
+// Branch is a lineage: one numbered line of history.
 type Branch struct {
 	Number   uint32
 	Parent   uint32 // 0: it began with an import
@@ -142,15 +156,16 @@ type Branch struct {
 	Start    pg.LSN
 	Imported bool
 	Importer string // node id
-	Hole     string `json:",omitempty"` // why it goes no further, where main is another import since
-	Begin    pg.LSN `json:",omitempty"` // where the timeline's WAL begins, if that is behind Fork; there is none between
-	// System is whose history begins with this branch; nil: that of what is followed.
+	Hole     string `json:",omitempty"` // why it ended, if another history has replaced it as main
+	Begin    pg.LSN `json:",omitempty"` // start of the timeline's WAL, if there is a gap after Fork
+	// System identifies the system whose history begins with this lineage; nil means the followed one.
 	System *System `json:",omitempty"`
-	// Dropped is set where it was deleted: 1 and the hours for which leaders have run since.
+	// Dropped is 0 for a live lineage, and otherwise 1 plus the hours of leader uptime since its deletion.
 	Dropped int `json:",omitempty"`
 }
 
-// Restored is a copy of a branch that was written as a data directory. Whoever starts it in the primary's place goes on with that timeline.
+// Restored records a data directory restored from a lineage. If its server replaces the primary, it continues on this
+// timeline.
 type Restored struct {
 	Timeline pg.TimelineID
 	Branch   uint32
@@ -160,7 +175,7 @@ type Restored struct {
 	Changed  bool   `json:",omitempty"`
 }
 
-// System is whose history it is.
+// System identifies the PostgreSQL system of a history.
 type System = command.System
 
 // LeftSlot is a replication slot that still has to be dropped: until then its server keeps WAL for it.
@@ -168,7 +183,7 @@ type LeftSlot struct {
 	Slot     string
 	Conninfo string
 	Primary  string
-	// Former tells that it was of a cluster that this one took the place of, whose nodes may still be there.
+	// Former marks a slot of a cluster that this one replaced, whose nodes may still be running.
 	Former bool `json:",omitempty"`
 }
 
@@ -177,29 +192,29 @@ type Manifest struct {
 	Branch uint32
 	Shard  placement.Shard
 	Name   string
-	LSN    pg.LSN // up to which the store has the shard
+	LSN    pg.LSN // end of the shard's backup
 	Epoch  uint64 // of the shard, when it was written
 }
 
-// Horizon is how far a branch's history was or is about to be cut off.
+// Horizon holds the planned and applied start of a lineage's retained history.
 type Horizon struct {
 	Branch  uint32
 	Planned pg.LSN
 	Applied pg.LSN
 }
 
-// Lease pins an LSN against the horizon. The leader ends it: Renewed says, in commands, when it was last extended.
+// Lease protects an LSN from garbage collection until it is released or the leader expires it.
 type Lease struct {
 	Number  uint64
 	Branch  uint32
 	LSN     pg.LSN
 	Seconds uint32
 	Renewed uint64 // index of the command that made or renewed it
-	Holder  string `json:",omitempty"` // who wants it, for people
+	Holder  string `json:",omitempty"` // description of the holder, for display
 
 	Moment    bool   `json:",omitempty"` // it needs its LSN only, so the horizon passes it
-	Owner     string `json:",omitempty"` // who may end it, beside admins; "": that is not known
-	ExpiresUS int64  `json:",omitempty"` // µs since 1970, for people: the leader does not go by it; 0: not known
+	Owner     string `json:",omitempty"` // who may release it besides administrators; empty if unknown
+	ExpiresUS int64  `json:",omitempty"` // µs since 1970, for display only; 0 if unknown
 }
 
 // Node finds a member by id.
@@ -221,7 +236,7 @@ func (s *State) NodeNamed(name string) *Node {
 	return &s.Nodes[i]
 }
 
-// Branch finds a branch by number, be it a named one; 0 is main.
+// Branch finds a lineage by number, including that of a branch; 0 is main.
 func (s *State) Branch(number uint32) *Branch {
 	if number == 0 {
 		number = s.Main
@@ -237,7 +252,7 @@ func (s *State) Branch(number uint32) *Branch {
 	return nil
 }
 
-// WantReplicas is how many replicas each shard is to have now.
+// WantReplicas returns how many replicas each shard is to have now.
 func (s *State) WantReplicas() int {
 	active := 0
 	for _, n := range s.Nodes {
@@ -252,7 +267,7 @@ func (s *State) WantReplicas() int {
 	return max(1, min(want, active))
 }
 
-// Horizon is the planned and applied horizon of a branch.
+// Horizon returns the planned and applied horizon of a lineage.
 func (s *State) Horizon(branch uint32) Horizon {
 	for _, h := range s.Horizons {
 		if h.Branch == branch {
@@ -262,7 +277,7 @@ func (s *State) Horizon(branch uint32) Horizon {
 	return Horizon{Branch: branch}
 }
 
-// Manifest is the newest manifest of a shard.
+// Manifest returns the newest manifest of a shard.
 func (s *State) Manifest(branch uint32, shard placement.Shard) (Manifest, bool) {
 	for _, m := range s.Manifests {
 		if m.Branch == branch && m.Shard == shard {
@@ -272,7 +287,8 @@ func (s *State) Manifest(branch uint32, shard placement.Shard) (Manifest, bool) 
 	return Manifest{}, false
 }
 
-// ClientMap is what clients are told: only full replicas. nil before the cluster is made.
+// ClientMap returns the shard map for clients, which has only complete replicas. It is nil before the cluster is
+// created.
 func (s *State) ClientMap() *placement.Map {
 	if len(s.Map) == 0 {
 		return nil
@@ -327,7 +343,7 @@ func (s *State) OwnedChunks(node string) []Override {
 	return out
 }
 
-// ChunkPlace is a chunk as a place: by itself if it has replicas of its own, else its shard.
+// ChunkPlace returns the chunk's own place if it has dedicated replicas, and otherwise its shard's.
 func (s *State) ChunkPlace(c placement.Chunk) placement.Place {
 	p := placement.Place{Shard: placement.ShardOf(c, uint32(len(s.Map)))}
 	if s.Layout().Override(c) != nil {

@@ -14,24 +14,25 @@ import (
 
 // Dialer connects to nodes.
 type Dialer struct {
-	// Own are what is shown; nil, or a function that gives nil: there are none.
+	// Own returns the credentials to present. It may be nil or return nil.
 	Own func() *pki.Credentials
-	// Obtain gets credentials where there are none; nil: it can't be done. They are asked for again once they have expired.
+	// Obtain optionally acquires credentials if there are none. It is called again when they expire.
 	Obtain func(context.Context) (*pki.Credentials, error)
-	// Plain tells which addresses are reached without TLS; nil: none.
+	// Plain reports whether to connect to an address without TLS; nil means never.
 	Plain func(address string) bool
 
 	mu       sync.Mutex
 	obtained *pki.Credentials
 }
 
-// Showing is the Own of somebody whose credentials don't change.
+// Showing returns an Own function for fixed credentials.
 func Showing(c *pki.Credentials) func() *pki.Credentials { return func() *pki.Credentials { return c } }
 
-// ErrNoCertificate says that a node on another machine can't be asked without one.
+// ErrNoCertificate indicates that a certificate is required to reach a node on another machine.
 var ErrNoCertificate = errors.New("a client certificate is required")
 
-// Dial connects to the node at an address. Whoever has no credentials reaches a node on the same machine by its socket.
+// Dial connects to the node at an address. Without credentials, it reaches a node on this machine through its Unix
+// socket.
 func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	plain := d.Plain != nil && d.Plain(address)
 	var own *pki.Credentials
@@ -97,7 +98,7 @@ func DialLocal(ctx context.Context, address string) (net.Conn, error) {
 	return nil, fmt.Errorf("no trusted node is listening at %s on this machine", address)
 }
 
-// Reachable tells whether anybody listens at an address.
+// Reachable reports whether an address accepts connections.
 func Reachable(ctx context.Context, address string) bool {
 	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -107,7 +108,7 @@ func Reachable(ctx context.Context, address string) bool {
 	return true
 }
 
-// Access is how somebody reaches a cluster, as it is written down for a process that does so later.
+// Access holds connection settings in a form that can be saved for another process.
 type Access struct {
 	TLS      pki.Files `json:"tls,omitzero"`
 	Insecure bool      `json:"insecure,omitempty"` // without TLS

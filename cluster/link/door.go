@@ -12,17 +12,18 @@ import (
 	"everpage/cluster/pki"
 )
 
-// Door lets connections in.
+// Door authenticates incoming connections. It is unrelated to the SQL endpoint.
 type Door struct {
-	// Own are what the node shows; nil: it takes no TLS.
+	// Own returns the node's credentials. Without them, the node accepts no TLS.
 	Own func() *pki.Credentials
-	// Plain tells whether connections without TLS are taken. Who comes that way may do all, as no one knows who it is.
+	// Plain reports whether connections without TLS are accepted. Such clients cannot be identified, and get the almost
+	// unrestricted role pki.Anybody.
 	Plain func() bool
-	// Local are the roles of accounts on this machine, by name. Root and the node's own account may do everything.
+	// Local maps local account names to roles. Root and the node's own account may do everything.
 	Local map[string]pki.Role
 }
 
-// ErrPlain says that a connection without TLS came to a node that wants it.
+// ErrPlain indicates a connection without TLS to a node that requires it.
 var ErrPlain = errors.New("this node requires TLS with a client certificate")
 
 // tlsHandshake is the first byte of TLS. Neither HTTP/2 nor Raft's greeting begins with it.
@@ -32,7 +33,7 @@ const tlsHandshake = 0x16
 // keeps a Unix socket's smaller than one answer of 32 pages.
 const socketBuffer = 1 << 20
 
-// Admit says who a client is. The caller bounds how long that may take, by a deadline of the connection, and closes that on an error.
+// Admit authenticates a client. The caller sets the connection's deadline, and closes it on error.
 func (d *Door) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 	if u, ok := raw.(*net.UnixConn); ok {
 		_ = u.SetWriteBuffer(socketBuffer) // else answers are only slower
@@ -114,7 +115,7 @@ func (c *begun) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// Nodes is how Raft connects: to nodes, and from nodes only.
+// Nodes restricts Raft's incoming and outgoing connections to nodes.
 type Nodes struct {
 	Door   *Door
 	Dialer *Dialer

@@ -1,4 +1,5 @@
-// Package link makes and accepts the connections of a cluster: mutual TLS between machines, and a socket for the accounts of the same machine, whom the kernel names.
+// Package link dials and accepts a cluster's connections: mutual TLS between machines, and a Unix socket with
+// kernel-verified peer credentials for local accounts.
 package link
 
 import (
@@ -13,7 +14,8 @@ import (
 // The socket of a node is in Linux's abstract namespace. It needs no directory, leaves nothing behind, and can't be reached from the networks that clones have.
 func socketOf(address string) string { return "@everpage/" + address }
 
-// ListenLocal lets accounts of this machine in that ask for one of the addresses. The error is about those that somebody else has.
+// ListenLocal listens on the Unix socket of each address. It returns the listeners that it could open, and the joined
+// errors of the others, such as sockets already in use.
 func ListenLocal(addresses ...string) (list []net.Listener, err error) {
 	for _, a := range addresses {
 		l, lerr := net.Listen("unix", socketOf(a))
@@ -57,7 +59,7 @@ func dialLocal(ctx context.Context, address string) (c net.Conn, impostor string
 	return nil, accountName(uid)
 }
 
-// RunsAs tells whether the node at an address runs on this machine as an account.
+// RunsAs reports whether the node at an address runs on this machine as an account.
 func RunsAs(ctx context.Context, address string, uid int) bool {
 	conn, owner, err := dialSocket(ctx, address)
 	if err != nil {

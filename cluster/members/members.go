@@ -1,4 +1,5 @@
-// Package members says which nodes of the cluster are there and where: hashicorp's memberlist, encrypted where there is a key.
+// Package members tracks the liveness and addresses of a cluster's nodes with HashiCorp's memberlist. Gossip is
+// encrypted if a key is configured.
 package members
 
 import (
@@ -22,7 +23,7 @@ import (
 	"everpage/cluster/ratelog"
 )
 
-// Meta is what a node tells of itself.
+// Meta is the metadata that a node advertises.
 type Meta struct {
 	ID      string `json:"-"`
 	Name    string `json:"n"`
@@ -35,16 +36,17 @@ type Meta struct {
 	Version string `json:"v,omitempty"`
 }
 
-// Options say how a node gossips.
+// Options configures [Start].
 type Options struct {
 	Self   Meta
 	Listen string // host:port; port 0 is any free one
-	// Advertise is the host at which the others reach it, where it isn't the one listened on.
+	// Advertise is the host at which other nodes reach this one, if it differs from the listen host.
 	Advertise string
-	// Keys are of 16, 24 or 32 bytes. The first encrypts, all decrypt; none: not encrypted. SetKeys changes them.
+	// Keys are 16, 24 or 32 bytes long. The first encrypts, all decrypt; without keys, gossip is unencrypted. SetKeys
+	// changes them.
 	Keys   [][]byte
 	Logger *slog.Logger
-	// Fast makes failures known sooner, for tests.
+	// Fast speeds up failure detection, for tests.
 	Fast bool
 }
 
@@ -64,7 +66,7 @@ type gossip interface {
 	Shutdown() error
 }
 
-// Members is this node's part in the gossip.
+// Members is this node's gossip instance.
 type Members struct {
 	opt  Options
 	list gossip
@@ -132,7 +134,7 @@ func Start(o Options) (*Members, error) {
 	return m, nil
 }
 
-// SetKeys has the first key encrypt and all of them decrypt. Once there are keys, what is not encrypted is not heard.
+// SetKeys replaces the keys. The first encrypts, and all decrypt. Once keys are set, unencrypted messages are ignored.
 func (m *Members) SetKeys(keys [][]byte) error {
 	for i, k := range keys {
 		if err := m.keys.AddKey(k); err != nil {
@@ -176,10 +178,10 @@ func (m *Members) address() string {
 	return net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)))
 }
 
-// Address is where this node gossips.
+// Address returns this node's gossip address.
 func (m *Members) Address() string { return m.address() }
 
-// Join contacts others; one that answers is enough. It is harmless to repeat.
+// Join contacts other nodes, and succeeds if any responds. It is idempotent.
 func (m *Members) Join(addresses []string) error {
 	addresses = slices.DeleteFunc(slices.Clone(addresses), func(a string) bool { return a == "" || a == m.address() })
 	if len(addresses) == 0 {
@@ -192,7 +194,7 @@ func (m *Members) Join(addresses []string) error {
 	return err
 }
 
-// List is every node that was seen since the start, in the order of their ids.
+// List returns every node that was seen since the start, in the order of their ids.
 func (m *Members) List() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -212,21 +214,22 @@ func (m *Members) Get(id string) (Member, bool) {
 	return k, ok
 }
 
-// Changed is closed at the next change of any node.
+// Changed returns a channel that is closed at the next change of any node.
 func (m *Members) Changed() <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.changed
 }
 
-// Close stops gossiping without a word, as a crash would: the others find out by themselves. A node that leaves for good calls Leave before.
+// Close stops gossiping without notifying the others, which detect it as a failure. To leave permanently, call Leave
+// first.
 func (m *Members) Close() error {
 	err := m.list.Shutdown()
 	m.out.close()
 	return err
 }
 
-// Leave tells the others that this node goes.
+// Leave announces that this node is leaving.
 func (m *Members) Leave(timeout time.Duration) error { return m.list.Leave(timeout) }
 
 func (m *Members) seen(n *memberlist.Node, isAlive bool) {

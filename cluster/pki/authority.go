@@ -27,7 +27,7 @@ const organisation = "Everpage"
 
 const (
 	authorityLife = 10 * 365 * 24 * time.Hour
-	// NodeLife is for how long a node's certificate is valid. It renews itself after half of that.
+	// NodeLife is the lifetime of a node's certificate. The node renews it halfway through.
 	NodeLife = 90 * 24 * time.Hour
 	// skew is how far the clocks of two machines may differ.
 	skew = 10 * time.Minute
@@ -37,11 +37,11 @@ const (
 type Authority struct {
 	Certificate []byte // DER
 	Key         []byte // PKCS #8
-	// Until is when it is no longer trusted, because a newer one took its place; zero: as long as it is valid.
+	// Until is when trust in a rotated authority ends. If zero, it is trusted until it expires.
 	Until time.Time `json:",omitzero"`
 }
 
-// NewAuthority makes an authority for a cluster.
+// NewAuthority creates an authority for a cluster.
 func NewAuthority(cluster string, now time.Time) (Authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -85,8 +85,8 @@ func IdentityOf(c *x509.Certificate) Identity {
 	return who
 }
 
-// IssueFor is Issue for an identity that may be limited to sources. If the identity was proven by a certificate, the new
-// one expires no later than that one and is revoked with it.
+// IssueFor is like Issue for an identity that may be limited to sources. If the identity was proven by a certificate,
+// the new one expires no later than that one and is revoked with it.
 func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Duration, now time.Time) (*x509.Certificate, error) {
 	if err := who.CheckLimit(); err != nil {
 		return nil, err
@@ -138,7 +138,7 @@ func serial() *big.Int {
 	return new(big.Int).SetBytes(b)
 }
 
-// Serial is how a certificate is named where it is listed and revoked.
+// Serial returns the serial number by which a certificate is listed and revoked.
 func Serial(c *x509.Certificate) string {
 	return fmt.Sprintf("%032x", c.SerialNumber) // other authorities use up to 20 bytes
 }
@@ -157,7 +157,7 @@ func Fingerprint(der []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// NewKey makes a private key, and the request that asks for a certificate for it.
+// NewKey generates a private key and a certificate signing request for it.
 func NewKey() (key *ecdsa.PrivateKey, request []byte, err error) {
 	if key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
 		return nil, nil, err
@@ -166,7 +166,7 @@ func NewKey() (key *ecdsa.PrivateKey, request []byte, err error) {
 	return key, request, err
 }
 
-// RequestedKey is the public key of a request, whose sender has shown to have the private one.
+// RequestedKey verifies the signature of a certificate signing request, and returns its public key.
 func RequestedKey(request []byte) (crypto.PublicKey, error) {
 	r, err := x509.ParseCertificateRequest(request)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"everpage/wal/disk"
 )
 
-// Credentials are what one end of a connection shows, and whom it trusts. They may change while they are in use.
+// Credentials holds an endpoint's certificate and trusted authorities. They may be updated while in use.
 type Credentials struct {
 	now atomic.Pointer[material]
 	// Clock is the time by which certificates expire.
@@ -44,16 +44,17 @@ func newCredentials(m *material) *Credentials {
 	return c
 }
 
-// Pinned are those of a node that has a token, and nothing else yet.
+// Pinned returns credentials without a certificate that trust one authority by its fingerprint, for a node that joins
+// with a token.
 func Pinned(authority string) *Credentials { return newCredentials(&material{pinned: authority}) }
 
-// ForNode are a node's own, with a fresh certificate.
+// ForNode returns credentials for a node, with a new certificate.
 func (s *Secrets) ForNode(name string, now time.Time) (*Credentials, error) {
 	c := newCredentials(&material{})
 	return c, c.Renew(s, name, now)
 }
 
-// Renew makes a node's certificate anew, and trusts those authorities that are trusted now.
+// Renew reissues a node's certificate and updates the trusted authorities.
 func (c *Credentials) Renew(s *Secrets, name string, now time.Time) error {
 	key, _, err := NewKey()
 	if err != nil {
@@ -96,7 +97,7 @@ func (c *Credentials) change(fn func(*material) error) error {
 	}
 }
 
-// Revoke says which certificates count no more, by their serials.
+// Revoke sets the serial numbers of the revoked certificates.
 func (c *Credentials) Revoke(serials []string) {
 	revoked := map[string]bool{}
 	for _, s := range serials {
@@ -105,12 +106,12 @@ func (c *Credentials) Revoke(serials []string) {
 	_ = c.change(func(m *material) error { m.revoked = revoked; return nil }) // fn never fails
 }
 
-// Expires is when the own certificate does.
+// Expires returns the expiry time of the endpoint's own certificate.
 func (c *Credentials) Expires() time.Time { return c.now.Load().own.Leaf.NotAfter }
 
 // Files name certificates on disk. All three may be the same file.
 type Files struct {
-	Authority   string `json:",omitempty"` // whom to trust
+	Authority   string `json:",omitempty"` // trusted CA certificates
 	Certificate string `json:",omitempty"`
 	Key         string `json:",omitempty"`
 }
@@ -168,7 +169,7 @@ func (f Files) load() (own *tls.Certificate, trusted []*x509.Certificate, err er
 	return own, trusted, nil
 }
 
-// New are the credentials of a client whose certificate was just signed.
+// New returns client credentials for a newly issued certificate.
 func New(key *ecdsa.PrivateKey, certificate []byte, authorities [][]byte) (*Credentials, error) {
 	m := &material{roots: x509.NewCertPool()}
 	leaf, err := x509.ParseCertificate(certificate)
@@ -187,7 +188,7 @@ func New(key *ecdsa.PrivateKey, certificate []byte, authorities [][]byte) (*Cred
 	return newCredentials(m), err
 }
 
-// Load reads a client's certificate, and whom it trusts.
+// Load reads a client's certificate and trusted authorities.
 func Load(f Files) (*Credentials, error) {
 	own, trusted, err := f.load()
 	if err != nil {
@@ -200,7 +201,8 @@ func Load(f Files) (*Credentials, error) {
 	return newCredentials(m), nil
 }
 
-// Outside has a node show an organisation's own certificate to clients, and take those that are listed by their common names. It may be called again when files change.
+// Outside makes a node present an organization's own certificate to clients, and accept that organization's client
+// certificates whose common names are in roles. Call it again to reload the files.
 func (c *Credentials) Outside(f Files, roles map[string]Role) error {
 	own, trusted, err := f.load()
 	if err != nil {
@@ -213,11 +215,11 @@ func (c *Credentials) Outside(f Files, roles map[string]Role) error {
 	return c.change(func(m *material) error { m.outside = o; return nil })
 }
 
-// ServerName is the DNS name in the certificate of every node. A client with a certificate of the cluster sends it as SNI,
-// which selects the cluster's own certificate on a node that also has an organization's.
+// ServerName is the DNS name in the certificate of every node. A client with a certificate of the cluster sends it as
+// SNI, which selects the cluster's own certificate on a node that also has an organization's.
 const ServerName = "everpage.internal"
 
-// Client is how to connect to a node at a host.
+// Client returns the TLS configuration for connecting to a node at host.
 func (c *Credentials) Client(host string) *tls.Config {
 	m := c.now.Load()
 	name := ServerName
@@ -254,7 +256,7 @@ func (m *material) ofCluster() bool {
 	return len(m.trusted) > 0 && slices.Contains(m.trusted[0].Subject.Organization, organisation)
 }
 
-// Server is how to answer. Who shows no certificate is Nobody.
+// Server returns the TLS configuration for accepting connections. A client without a certificate gets the role Nobody.
 func (c *Credentials) Server() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, ClientAuth: tls.RequestClientCert, SessionTicketsDisabled: true,
@@ -268,7 +270,7 @@ func (c *Credentials) Server() *tls.Config {
 	}
 }
 
-// Peer is who a client is that was answered.
+// Peer returns the identity of the client of an accepted connection.
 func (c *Credentials) Peer(s tls.ConnectionState) (Identity, error) {
 	if len(s.PeerCertificates) == 0 {
 		return Identity{}, nil

@@ -1,4 +1,4 @@
-// Package pki makes and checks the certificates by which nodes, administrators and readers know each other. It knows no network.
+// Package pki issues and verifies the certificates that authenticate nodes and clients. It performs no network I/O.
 package pki
 
 import (
@@ -7,25 +7,25 @@ import (
 	"slices"
 )
 
-// Role is what somebody may do. Package access has the table of what each role may call.
+// Role is a set of privileges. Package access has the table of what each role may call.
 type Role string
 
-// The roles. A certificate of a cluster's own authority bears one as its organisational unit.
+// The roles. A certificate from the cluster's own authority carries one as its organizational unit.
 const (
-	Nobody Role = ""       // who showed nothing: may use a token, and no more
-	Status Role = "status" // sees how the nodes and the backup are, but no data and no configuration
+	Nobody Role = ""       // presented no certificate; may only redeem a join token
+	Status Role = "status" // reads node and backup status, but no data or configuration
 	Reader Role = "reader" // reads all data of all databases, password hashes included
 	Admin  Role = "admin"  // reads and changes everything
 	// Developer makes branches of the parents in its Sources, and reads them by SQL only.
 	Developer Role = "developer"
-	Node      Role = "node" // is one of the nodes
-	// Owner may read the data directory anyway: root and the node's account on its own machine.
+	Node      Role = "node" // a member of the cluster
+	// Owner is root or the node's account on the node's machine, which can read the data directory anyway.
 	Owner Role = "owner"
-	// Anybody connects without TLS to a node that takes that: may do everything but get certificates.
+	// Anybody is a client without TLS on a node that allows that. It may do everything except obtain credentials.
 	Anybody Role = "anybody"
 )
 
-// ParseRole reads a role that people may have.
+// ParseRole parses a role that can be granted to users.
 func ParseRole(s string) (Role, error) {
 	if r := Role(s); slices.Contains([]Role{Status, Developer, Reader, Admin}, r) {
 		return r, nil
@@ -33,7 +33,7 @@ func ParseRole(s string) (Role, error) {
 	return Nobody, fmt.Errorf("invalid role %q: must be status, developer, reader or admin", s)
 }
 
-// Identity is who is at the other end of a connection.
+// Identity identifies the peer of a connection.
 type Identity struct {
 	Role Role
 	Name string // of the node, of the certificate or of the account on this machine
@@ -45,15 +45,15 @@ type Identity struct {
 	shown *x509.Certificate
 }
 
-// Known is somebody who was recognised without a certificate.
+// Known returns an identity that was authenticated without a certificate.
 func Known(role Role, name string) Identity { return Identity{Role: role, Name: name} }
 
-// While is somebody for as long as check does not fail.
+// While returns an identity that is valid as long as check succeeds.
 func While(role Role, name string, check func() error) Identity {
 	return Identity{Role: role, Name: name, ended: check}
 }
 
-// Refused is somebody who showed what does not count. Check tells why.
+// Refused returns the identity of a peer whose credentials were rejected. Its Check returns why.
 func Refused(why error) Identity { return Identity{ended: func() error { return why }} }
 
 // Check fails once the certificate has expired or was revoked.
@@ -88,7 +88,7 @@ func (i Identity) CheckLimit() error {
 	return nil
 }
 
-// String names somebody for logs and errors.
+// String describes the identity for logs and errors.
 func (i Identity) String() string {
 	if i.Role == Nobody {
 		return "a client without a certificate"

@@ -19,19 +19,20 @@ import (
 	"everpage/wal/disk"
 )
 
-// Secrets are what all nodes of a cluster know, and nobody else. They are handed from node to node, and are in no log, snapshot or backup.
+// Secrets holds the keys that only a cluster's nodes share. They are transferred directly between nodes, and never
+// appear in a log, snapshot or backup.
 type Secrets struct {
-	Version     uint64      // grows with every change
+	Version     uint64      // increases with every change
 	Authorities []Authority // newest first; all are trusted. The first signs for clients, the last for nodes
 	Gossip      [][]byte    // keys, the first encrypts
-	Seal        []byte      // the key for what the Raft log must not show
+	Seal        []byte      // encrypts confidential values in the Raft log
 	OldSeals    [][]byte    `json:",omitempty"` // newest first; they only decrypt
 }
 
 // keptSeals is how many old keys are kept for what is still encrypted by them.
 const keptSeals = 8
 
-// NewSecrets are those of a new cluster.
+// NewSecrets generates the secrets of a new cluster.
 func NewSecrets(cluster string, now time.Time) (*Secrets, error) {
 	a, err := NewAuthority(cluster, now)
 	if err != nil {
@@ -46,7 +47,7 @@ func random(n int) []byte {
 	return b
 }
 
-// RotateAuthority has a new authority sign. The old ones are trusted for a while longer.
+// RotateAuthority returns secrets with a new signing authority. The old ones stay trusted for up to keep.
 func (s *Secrets) RotateAuthority(cluster string, keep time.Duration, now time.Time) (*Secrets, error) {
 	a, err := NewAuthority(cluster, now)
 	if err != nil {
@@ -66,7 +67,8 @@ func (s *Secrets) RotateAuthority(cluster string, keep time.Duration, now time.T
 	return &next, nil
 }
 
-// RotateKeys has new keys encrypt gossip and what the Raft log must not show. The gossip key before is still understood, until the next rotation.
+// RotateKeys returns secrets with new gossip and sealing keys. The previous gossip key is accepted until the next
+// rotation.
 func (s *Secrets) RotateKeys() *Secrets {
 	next := *s
 	next.Version++
@@ -75,7 +77,7 @@ func (s *Secrets) RotateKeys() *Secrets {
 	return &next
 }
 
-// Trusted are the certificates of the authorities to trust.
+// Trusted returns the certificates of the authorities to trust.
 func (s *Secrets) Trusted(now time.Time) (list [][]byte) {
 	for _, a := range s.Authorities {
 		if a.Until.IsZero() || a.Until.After(now) {
@@ -96,7 +98,8 @@ func (s *Secrets) ofNodes(now time.Time) Authority {
 	return oldest
 }
 
-// NextChange is when an authority stops being trusted, and nodes need other certificates; zero: at no time.
+// NextChange returns the next time at which an authority stops being trusted and nodes need new certificates, or zero
+// if there is none.
 func (s *Secrets) NextChange(now time.Time) (next time.Time) {
 	for _, a := range s.Authorities {
 		if a.Until.After(now) && (next.IsZero() || a.Until.Before(next)) {
@@ -106,10 +109,10 @@ func (s *Secrets) NextChange(now time.Time) (next time.Time) {
 	return next
 }
 
-// Encode and Digest are for handing secrets to another node, which holds them against the digest that the cluster agreed on.
+// Encode serializes the secrets for another node, which verifies them against the Digest in the cluster state.
 func (s *Secrets) Encode() ([]byte, error) { return json.MarshalIndent(s, "", "  ") }
 
-// Digest tells two versions apart.
+// Digest returns a hash that identifies this version of the secrets.
 func (s *Secrets) Digest() (string, error) {
 	b, err := s.Encode()
 	sum := sha256.Sum256(b)
@@ -131,7 +134,7 @@ func DecodeSecrets(b []byte) (*Secrets, error) {
 // sealed is what a sealed text begins with. No conninfo does.
 const sealed = "sealed:"
 
-// SealText encrypts a text for the Raft log. The same text becomes the same, so that the state machine can compare.
+// SealText encrypts text for the Raft log. It is deterministic, so that the state machine can compare sealed values.
 func (s *Secrets) SealText(text string) (string, error) {
 	if text == "" {
 		return "", nil
@@ -146,7 +149,7 @@ func (s *Secrets) SealText(text string) (string, error) {
 	return sealed + base64.RawURLEncoding.EncodeToString(aead.Seal(nonce, nonce, []byte(text), nil)), nil
 }
 
-// OpenText decrypts what SealText made. Another text stays as it is.
+// OpenText decrypts the output of SealText, and returns any other text unchanged.
 func (s *Secrets) OpenText(text string) (string, error) {
 	rest, ok := strings.CutPrefix(text, sealed)
 	if !ok {
@@ -171,7 +174,7 @@ func (s *Secrets) OpenText(text string) (string, error) {
 	return "", errors.New("a value was encrypted with a key that this cluster does not have")
 }
 
-// IsSealed tells whether a text is encrypted.
+// IsSealed reports whether a text is encrypted.
 func IsSealed(text string) bool { return strings.HasPrefix(text, sealed) }
 
 func sealer(secret []byte) (aead cipher.AEAD, mac []byte, err error) {
@@ -187,24 +190,25 @@ func sealer(secret []byte) (aead cipher.AEAD, mac []byte, err error) {
 	return aead, key[32:], err
 }
 
-// Token lets one node in. It has the fingerprint of the authority, so that the new node gives it to nobody else.
+// Token admits a new node. It includes the authority's fingerprint, so that the node reveals the secret only to the
+// right cluster.
 type Token struct {
 	Secret    string // 32 hexadecimal digits
 	Authority string // fingerprint
 }
 
-// NewToken makes a token for a cluster with these secrets.
+// NewToken creates a token for a cluster with these secrets.
 func (s *Secrets) NewToken(now time.Time) Token {
 	return Token{Secret: hex.EncodeToString(random(16)), Authority: Fingerprint(s.ofNodes(now).Certificate)}
 }
 
-// String is the token as people copy it.
+// String returns the text form that ParseToken reads.
 func (t Token) String() string { return t.Secret + "." + t.Authority }
 
-// Hash is what the cluster remembers of a token.
+// Hash returns the hash under which the cluster stores the token.
 func (t Token) Hash() string { return HashToken(t.Secret) }
 
-// HashToken is the hash of a token's secret.
+// HashToken returns the hash of a token's secret.
 func HashToken(secret string) string {
 	sum := sha256.Sum256([]byte("everpage token " + secret))
 	return hex.EncodeToString(sum[:])

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// What a transition is refused for. The errors that bear them say of what, and what to do.
+// Reasons for rejecting a transition. The errors that wrap them add the subject and a remedy.
 var (
 	ErrNoPlace         = errors.New("no such shard or chunk")
 	ErrNoNode          = errors.New("no such node")
@@ -65,8 +65,8 @@ func (l *Layout) name(id string) string {
 	return id
 }
 
-// Add has a node take up a place. replaces, if not empty, names the node whose replica leaves once the new one is full. role is Joining, but Full while there
-// is nothing to have yet.
+// Add assigns a place to a node. replaces, if not empty, names the node whose replica leaves once the new one is full.
+// role is Joining, or Full if there is no data yet.
 func (l *Layout) Add(p Place, epoch uint64, node, replaces string, role Role) (*Layout, error) {
 	m := l.Member(node)
 	if m == nil {
@@ -93,7 +93,7 @@ func (l *Layout) Add(p Place, epoch uint64, node, replaces string, role Role) (*
 	})
 }
 
-// Promote says that a joining replica has all. since tells which stay of the node is meant.
+// Promote marks a joining replica as full. since must match Replica.Since.
 func (l *Layout) Promote(p Place, node string, since uint64) (*Layout, error) {
 	return l.change(p, 0, func(a *Assignment) error {
 		r := a.Replica(node)
@@ -107,7 +107,7 @@ func (l *Layout) Promote(p Place, node string, since uint64) (*Layout, error) {
 	})
 }
 
-// Lose says that a node no longer has what it had: its replica is joining again.
+// Lose returns a replica that lost its data to the Joining role.
 func (l *Layout) Lose(p Place, node string) (*Layout, error) {
 	return l.change(p, 0, func(a *Assignment) error {
 		r := a.Replica(node)
@@ -122,7 +122,7 @@ func (l *Layout) Lose(p Place, node string) (*Layout, error) {
 	})
 }
 
-// Leave marks a full replica as one that goes once enough others are full. stay takes the mark back.
+// Leave marks a full replica for removal once enough others are full. stay clears the mark.
 func (l *Layout) Leave(p Place, epoch uint64, node string, stay bool) (*Layout, error) {
 	from, to := Full, Leaving
 	if stay {
@@ -138,7 +138,7 @@ func (l *Layout) Leave(p Place, epoch uint64, node string, stay bool) (*Layout, 
 	})
 }
 
-// Remove takes a replica from a node. The last complete one stays, unless force says that it is lost anyway.
+// Remove removes a node's replica. Removing the last complete one requires force.
 func (l *Layout) Remove(p Place, epoch uint64, node string, force bool) (*Layout, error) {
 	return l.change(p, epoch, func(a *Assignment) error {
 		r := a.Replica(node)
@@ -185,7 +185,8 @@ func (l *Layout) Split(c Chunk, epoch uint64, pinned bool) (*Layout, error) {
 	return next, nil
 }
 
-// Unsplit gives a chunk back to its shard, each of whose replicas must have both. epoch is the chunk's.
+// Unsplit returns a chunk to its shard. Each of the shard's nodes must have complete replicas of both. epoch is the
+// chunk's.
 func (l *Layout) Unsplit(c Chunk, epoch uint64) (*Layout, error) {
 	own := l.Override(c)
 	if own == nil {
@@ -208,7 +209,7 @@ func (l *Layout) Unsplit(c Chunk, epoch uint64) (*Layout, error) {
 	return next, nil
 }
 
-// SetReplicas says how many replicas each place is to have. 0: as many as there are nodes, at most MaxReplicas.
+// SetReplicas sets the number of replicas per place. 0 means one per node, at most MaxReplicas.
 func (l *Layout) SetReplicas(n int) (*Layout, error) {
 	active := 0
 	for _, m := range l.Members {
@@ -225,7 +226,8 @@ func (l *Layout) SetReplicas(n int) (*Layout, error) {
 	return &next, nil
 }
 
-// With is the layout with one node in another state. A node that is removed loses its replicas in the same change; force lets the last complete ones go.
+// With returns the layout with one node in another state. A node that is removed loses its replicas in the same change;
+// force allows losing the last complete ones.
 func (l *Layout) With(node string, state NodeState, force bool) (*Layout, error) {
 	m := l.Member(node)
 	if m == nil {

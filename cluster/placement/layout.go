@@ -5,44 +5,46 @@ import (
 	"slices"
 )
 
-// Role is what a replica is good for.
+// Role is the state of a replica.
 type Role string
 
 // The roles of a replica.
 const (
-	Joining Role = "joining" // it keeps what is new, what is old is still on the way
+	Joining Role = "joining" // ingests new versions while older ones are being copied
 	Full    Role = "full"
-	Leaving Role = "leaving" // as good as full, until another replica has taken its place
+	Leaving Role = "leaving" // serves like a full replica until it is replaced
 )
 
-// Complete tells whether a replica in this role has all: clients may be sent to it.
+// Complete reports whether a replica in this role has all data and can serve clients.
 func (r Role) Complete() bool { return r == Full || r == Leaving }
 
-// NodeState is what is wanted or known of a node.
+// NodeState is the desired or observed state of a node.
 type NodeState string
 
-// The states of a node. A layout that the cluster agrees on says active or draining; whoever plans says dead of those that it gave up.
+// The states of a node. A committed layout has only Active and Draining; the planner's caller marks failed nodes as
+// Dead.
 const (
 	Active   NodeState = "active"
-	Draining NodeState = "draining" // its replicas go elsewhere, and serve until they have
-	Dead     NodeState = "dead"     // gone for longer than one waits: its replicas count as lost
-	Removed  NodeState = "removed"  // gone for good
+	Draining NodeState = "draining" // its replicas serve until they have moved
+	Dead     NodeState = "dead"     // unreachable beyond the timeout; its replicas count as lost
+	Removed  NodeState = "removed"  // permanently removed
 )
 
 // Replica is a node that keeps a place.
 type Replica struct {
 	Node  string // id
 	Role  Role
-	Since uint64 // the place's epoch with which it was added: tells it from an earlier stay of the same node
+	Since uint64 // the place's epoch when it was added; distinguishes earlier replicas on the same node
 }
 
-// Assignment says which nodes keep a place, in order of preference. The first replica that is full is the primary: it uploads backups.
+// Assignment lists the replicas of a place, in order of preference. The first replica that is full is the primary: it
+// uploads backups.
 type Assignment struct {
-	Epoch    uint64 // grows with every change
+	Epoch    uint64 // increases with every change
 	Replicas []Replica
 }
 
-// Replica is the node's replica, nil if it has none.
+// Replica returns the node's replica, nil if it has none.
 func (a Assignment) Replica(node string) *Replica {
 	for i := range a.Replicas {
 		if a.Replicas[i].Node == node {
@@ -55,7 +57,8 @@ func (a Assignment) Replica(node string) *Replica {
 // Full lists the nodes whose replica is full, in order of preference.
 func (a Assignment) Full() []string { return a.nodes(func(r Role) bool { return r == Full }) }
 
-// Serving lists the nodes that clients may be sent to, in order of preference: the full replicas, then those that leave.
+// Serving lists the nodes that clients may be sent to, in order of preference: the full replicas, then those that
+// leave.
 func (a Assignment) Serving() []string {
 	return append(a.Full(), a.nodes(func(r Role) bool { return r == Leaving })...)
 }
@@ -70,16 +73,16 @@ func (a Assignment) nodes(want func(Role) bool) []string {
 	return out
 }
 
-// Place is what replicas are kept of: a shard, or one chunk of it that has replicas of its own.
+// Place is the unit of replication: a shard, or one chunk of it that has replicas of its own.
 type Place struct {
 	Shard Shard
 	Chunk Chunk // zero: the shard, without the chunks that have replicas of their own
 }
 
-// Override gives one chunk, on every branch, replicas of its own instead of its shard's.
+// Override gives one chunk, on every lineage, replicas of its own instead of its shard's.
 type Override struct {
 	Chunk  Chunk
-	Pinned bool // somebody asked for it: the plan doesn't take it back
+	Pinned bool // placed manually; Plan does not undo it
 	Assignment
 }
 
@@ -88,23 +91,23 @@ type Member struct {
 	ID, Name string
 	Zone     string
 	State    NodeState
-	Silent   bool // it doesn't answer now, and may do so again: it takes up nothing
+	Silent   bool // currently unreachable; receives no new replicas
 }
 
-// Layout says which nodes keep which place, and in what role: the full map, as the cluster agrees on it. A layout never changes; every transition makes
-// the next one and leaves what it doesn't touch shared between the two.
+// Layout is the full replicated map of places to nodes and roles. It is immutable: each transition returns a new Layout
+// that shares the unchanged parts.
 type Layout struct {
-	Epoch    uint64 // grows with every change
+	Epoch    uint64 // increases with every change
 	Replicas int    // wanted of each place; 0: as many as there are active nodes, at most MaxReplicas
 	Members  []Member
 	Shards   []Assignment
 	Chunks   []Override // by chunk
 }
 
-// MaxReplicas bounds replicas where nobody says how many there are to be.
+// MaxReplicas caps the default number of replicas.
 const MaxReplicas = 3
 
-// Member finds a node by id, nil if it is none.
+// Member finds a node by id, nil if there is none.
 func (l *Layout) Member(id string) *Member {
 	i := slices.IndexFunc(l.Members, func(m Member) bool { return m.ID == id })
 	if i < 0 {
@@ -113,7 +116,7 @@ func (l *Layout) Member(id string) *Member {
 	return &l.Members[i]
 }
 
-// Want is how many replicas each place is to have now: never more than there are active nodes.
+// Want returns how many replicas each place is to have now: never more than there are active nodes.
 func (l *Layout) Want() int {
 	active := 0
 	for _, m := range l.Members {
@@ -142,7 +145,7 @@ func (l *Layout) Override(c Chunk) *Override {
 	return &l.Chunks[i]
 }
 
-// Assignment is where a place is now, nil if there is no such place.
+// Assignment returns the replicas of a place, or nil if it does not exist.
 func (l *Layout) Assignment(p Place) *Assignment {
 	if p.Chunk != (Chunk{}) {
 		if o := l.Override(p.Chunk); o != nil {
@@ -156,7 +159,7 @@ func (l *Layout) Assignment(p Place) *Assignment {
 	return &l.Shards[p.Shard]
 }
 
-// Of is the assignment that holds for a chunk: its own, or its shard's.
+// Of returns the assignment that applies to a chunk: its own, or its shard's.
 func (l *Layout) Of(c Chunk) *Assignment {
 	if o := l.Override(c); o != nil {
 		return &o.Assignment

@@ -7,14 +7,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// Map says which nodes clients may ask for which shard. A newer map has a higher epoch.
+// Map lists the nodes that serve each shard to clients. A newer map has a higher epoch.
 type Map struct {
 	Epoch         uint64
 	SegmentBlocks uint32
 	Nodes         []Node
 	Replicas      [][]int         // by shard: indexes into Nodes, in order of preference
 	Chunks        []ChunkReplicas // by chunk: those that have replicas of their own
-	Others        []string        // addresses of the members that do not host the source, but can tell a newer map
+	Others        []string        // addresses of the members that do not host the source, but can supply a newer map
 }
 
 // Node is one member of the cluster as clients reach it.
@@ -30,7 +30,7 @@ type ChunkReplicas struct {
 	Replicas []int // indexes into the map's nodes, in order of preference
 }
 
-// Single is the map of a cluster of one node, which keeps every shard.
+// Single returns the map of a cluster of one node, which keeps every shard.
 func Single(n Node, shards, segmentBlocks uint32) *Map {
 	m := &Map{Epoch: 1, SegmentBlocks: segmentBlocks, Nodes: []Node{n}, Replicas: make([][]int, shards)}
 	for i := range m.Replicas {
@@ -39,12 +39,13 @@ func Single(n Node, shards, segmentBlocks uint32) *Map {
 	return m
 }
 
-// Shard is the bucket of a page.
+// Shard returns the shard of a page.
 func (m *Map) Shard(key pg.PageKey) Shard {
 	return ShardOf(ChunkOf(key, m.SegmentBlocks), uint32(len(m.Replicas)))
 }
 
-// ReplicasOf are the nodes that keep a page, as indexes into Nodes, in order of preference. The map's own: not to be changed.
+// ReplicasOf returns the nodes that keep a page, as indexes into Nodes, in order of preference. The caller must not
+// modify the result.
 func (m *Map) ReplicasOf(key pg.PageKey) []int {
 	c := ChunkOf(key, m.SegmentBlocks)
 	if len(m.Chunks) > 0 {
@@ -55,7 +56,7 @@ func (m *Map) ReplicasOf(key pg.PageKey) []int {
 	return m.Replicas[ShardOf(c, uint32(len(m.Replicas)))]
 }
 
-// Owners are the nodes that keep a page, in order of preference.
+// Owners returns the nodes that keep a page, in order of preference.
 func (m *Map) Owners(key pg.PageKey) []Node {
 	replicas := m.ReplicasOf(key)
 	owners := make([]Node, len(replicas))
@@ -65,7 +66,7 @@ func (m *Map) Owners(key pg.PageKey) []Node {
 	return owners
 }
 
-// OwnersNear are the nodes that keep a page, those of a zone first.
+// OwnersNear returns the nodes that keep a page, those of a zone first.
 func (m *Map) OwnersNear(key pg.PageKey, zone string) []Node {
 	owners := m.Owners(key)
 	slices.SortStableFunc(owners, func(a, b Node) int {
@@ -80,7 +81,7 @@ func (m *Map) OwnersNear(key pg.PageKey, zone string) []Node {
 	return owners
 }
 
-// Valid tells what is wrong with a map that came from elsewhere.
+// Valid validates a map received from another process.
 func (m *Map) Valid() error {
 	if m.SegmentBlocks == 0 || len(m.Replicas) == 0 {
 		return fmt.Errorf("shard map of epoch %d has no shards or no segment size", m.Epoch)

@@ -2,13 +2,13 @@ package placement
 
 import "fmt"
 
-// Load is what one replica of something costs the node that keeps it.
+// Load is the cost of one replica to its node.
 type Load struct {
 	Bytes uint64
-	Work  uint64 // versions written and pages read a second, or any other measure that is the same everywhere
+	Work  uint64 // versions written and pages read per second, or any other uniform measure
 }
 
-// Usage is what was measured. What is missing counts as nothing; without any of it replicas are spread by number.
+// Usage holds measured loads. Missing entries count as zero; with none, replicas are balanced by count.
 type Usage struct {
 	Shards []Load         // by shard, with all chunks of it
 	Chunks map[Chunk]Load // the chunks that stand out
@@ -16,43 +16,43 @@ type Usage struct {
 
 // Policy bounds what a plan does.
 type Policy struct {
-	PerNode int     // moves that one node takes part in at a time
-	Total   int     // moves in flight at a time
-	Slack   float64 // how far two nodes may differ, as a part of the mean, before something moves for balance alone
+	PerNode int     // maximum concurrent moves per node
+	Total   int     // maximum concurrent moves in all
+	Slack   float64 // tolerated imbalance between two nodes, as a fraction of the mean
 
-	// A chunk that makes more than Apart of a node's mean bytes or work, and at least the minimum, gets replicas of its own; at half of it the chunk
-	// goes back to its shard. Apart 0: never.
+	// Apart is the fraction of a node's mean bytes or work above which a chunk gets dedicated replicas, if it also
+	// reaches the minimum. At half that load, it returns to its shard. 0 disables splitting.
 	Apart    float64
 	MinBytes uint64
 	MinWork  uint64
 }
 
-// DefaultPolicy is cautious: moves are copies of data, and what they cost is taken from those that read and write.
+// DefaultPolicy returns a conservative policy, because moves copy data and compete with reads and ingest.
 func DefaultPolicy() Policy {
 	return Policy{PerNode: 2, Total: 64, Slack: 0.15, Apart: 0.25, MinBytes: 4 << 30, MinWork: 2000}
 }
 
-// Kind is what a move does.
+// Kind is the type of a move.
 type Kind string
 
 // The kinds of moves. Only MoveAdd carries data.
 const (
-	MoveAdd       Kind = "add"     // Node takes the place up; Replaces, if not empty, leaves once it has it
-	MoveRemove    Kind = "remove"  // Node gives the place up
+	MoveAdd       Kind = "add"     // add a replica on Node; Replaces, if set, leaves once it is full
+	MoveRemove    Kind = "remove"  // remove the replica on Node
 	CancelRemoval Kind = "stay"    // Node no longer leaves
 	MovePrefer    Kind = "prefer"  // Node is asked first, and is the primary
 	MoveSplit     Kind = "split"   // the chunk gets replicas of its own
 	MoveUnsplit   Kind = "unsplit" // the chunk goes back to its shard
 )
 
-// Move is one change of a layout that a plan wants now.
+// Move is one planned change to a layout.
 type Move struct {
 	Kind     Kind
 	Place    Place
 	Epoch    uint64 // of the place, or of the shard where it is to be split, as the plan saw it
 	Node     string // id
 	Replaces string // id
-	Bytes    uint64 // that are copied
+	Bytes    uint64 // amount of data to copy
 	Why      string
 }
 
@@ -86,12 +86,13 @@ func (m Move) Apply(l *Layout) (*Layout, error) {
 	return nil, fmt.Errorf("unknown kind of move %q", m.Kind)
 }
 
-// Plan says which changes bring a layout nearer to what it should be: every place with as many replicas as wanted, on active nodes, in as many zones as there
-// are, evenly by number, bytes and work. It is called again whenever the layout or the usage changed, and sees in the layout which moves are still in flight.
+// Plan returns moves toward the desired layout: every place has the wanted number of replicas, on active nodes, spread
+// over all zones, and balanced by count, bytes and work. Call it again whenever the layout or the usage changes; it
+// infers the moves in flight from the layout.
 //
-// The same input gives the same moves. A move for balance alone makes the sum of squares of the nodes' loads smaller, so that plans under the same usage come
-// to an end; nothing moves while nodes differ by less than the policy's slack, so that usage that varies a little moves nothing. No place is named twice: the
-// moves of a plan can be proposed in any order, and one that is refused spoils no other.
+// Plan is deterministic. Each rebalancing move reduces the sum of squares of the nodes' loads, so plans converge under
+// constant usage. Differences within the policy's slack cause no moves, so small fluctuations are ignored. No place
+// appears twice, so the moves can be proposed in any order, and rejecting one does not affect the others.
 func Plan(l *Layout, u Usage, policy Policy) []Move {
 	p := newPlanner(l, u, policy)
 	if p.active == 0 {

@@ -1,4 +1,5 @@
-// Package placement decides which shard a chunk belongs to and which nodes keep a shard. It is pure: no clock, no network, no state of its own.
+// Package placement decides which shard a chunk belongs to and which nodes keep a shard. It is pure: no clock, no
+// network, no state of its own.
 package placement
 
 import (
@@ -11,19 +12,21 @@ import (
 // Shard is a bucket that chunks hash into, from 0 to the cluster's number of shards.
 type Shard uint32
 
-// DefaultShards is the number of shards of a cluster that is made without naming one.
+// DefaultShards is the default number of shards of a new cluster.
 const DefaultShards = 64
 
-// Metadata is the shard under which all goes that every node keeps whole of a branch: sizes, control state, the commit index, damage marks. It is no bucket.
+// Metadata is the pseudo-shard for the data of a lineage that every node keeps: sizes, control state, the commit index
+// and damage marks. No chunk hashes to it.
 const Metadata Shard = 65535
 
 // Chunk names one relation segment, or one SLRU segment, with all its versions.
 type Chunk struct {
 	pg.RelFork        // an SLRU's as pg.SLRUPage makes it
-	Segment    uint32 // block / blocks a segment
+	Segment    uint32 // block number divided by blocks per segment
 }
 
-// ChunkOf is the chunk that holds a page. segmentBlocks is the cluster's segment size in blocks (131072 but in tests).
+// ChunkOf returns the chunk that holds a page. segmentBlocks is the cluster's segment size in blocks (131072 except in
+// tests).
 func ChunkOf(key pg.PageKey, segmentBlocks uint32) Chunk {
 	if _, slru := key.SLRU(); slru {
 		return Chunk{key.RelFork, key.Block / pg.SLRUPagesPerSegment}
@@ -34,7 +37,7 @@ func ChunkOf(key pg.PageKey, segmentBlocks uint32) Chunk {
 	return Chunk{key.RelFork, key.Block / segmentBlocks}
 }
 
-// String is the chunk's relation fork and segment, or its SLRU and segment.
+// String returns the chunk's relation fork and segment, or its SLRU and segment.
 func (c Chunk) String() string {
 	if s, ok := (pg.PageKey{RelFork: c.RelFork}).SLRU(); ok {
 		return fmt.Sprintf("%s/%s", s, pg.SLRUSegmentName(c.Segment))
@@ -42,8 +45,9 @@ func (c Chunk) String() string {
 	return fmt.Sprintf("%s.%d", c.RelFork, c.Segment)
 }
 
-// ShardOf hashes a chunk into one of shards buckets. A relation's chunk hashes by relation number and segment alone, without tablespace, database
-// and fork, so that what copies a database or moves it between tablespaces stays within a shard; an SLRU's by its kind and segment.
+// ShardOf hashes a chunk into one of shards buckets. A relation's chunk hashes by relation number and segment alone,
+// without tablespace, database and fork, so that copying a database or moving it between tablespaces stays within a
+// shard; an SLRU's by its kind and segment.
 //
 // The function is part of the cluster's format: it never changes.
 func ShardOf(c Chunk, shards uint32) Shard {
@@ -59,8 +63,8 @@ func ShardOf(c Chunk, shards uint32) Shard {
 	return Shard(h % uint64(shards))
 }
 
-// Finder finds the shards of pages, one after the other. It remembers the last chunks, since WAL names the same few again and again. It serves one
-// goroutine.
+// Finder maps pages to shards. It caches recent chunks, because WAL refers to the same few repeatedly. It is not safe
+// for concurrent use.
 type Finder struct {
 	segmentBlocks, shards uint32
 	recent                [16]struct {
@@ -69,14 +73,14 @@ type Finder struct {
 	}
 }
 
-// NewFinder makes a Finder. segmentBlocks is the cluster's segment size in blocks.
+// NewFinder creates a Finder. segmentBlocks is the cluster's segment size in blocks.
 func NewFinder(segmentBlocks, shards uint32) *Finder {
 	f := &Finder{segmentBlocks: segmentBlocks, shards: shards}
 	f.recent[0].shard = ShardOf(Chunk{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1}}}, shards) // an unused entry says relation 0, segment 0
 	return f
 }
 
-// Shard is the shard of a page's chunk, as ShardOf tells it.
+// Shard returns the shard of a page's chunk, as computed by ShardOf.
 func (f *Finder) Shard(key pg.PageKey) Shard {
 	c := ChunkOf(key, f.segmentBlocks)
 	if key.Spc == 0 {

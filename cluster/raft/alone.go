@@ -11,8 +11,8 @@ import (
 	"everpage/cluster/fsm"
 )
 
-// MakeAlone makes the node the only server of the log in a directory, which nobody may have open. All that stands in the log counts as agreed, and change
-// makes of that state the one to go on with.
+// MakeAlone makes the node the only server of the Raft log in o.Dir, which must not be open. All entries are treated as
+// committed, and change derives the new state from the result.
 func MakeAlone(o Options, change func(*fsm.State) (*fsm.State, error)) (_ *fsm.State, err error) {
 	log := &hclogger{log: o.Logger.With("part", "raft")}
 	store, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(o.Dir, "log.db")})

@@ -1,4 +1,5 @@
-// Package raft runs the cluster's log: hashicorp's Raft over TCP, with its log in bbolt and its state machine in package fsm.
+// Package raft runs the cluster's log: hashicorp's Raft over TCP, with its log in bbolt and its state machine in
+// package fsm.
 package raft
 
 import (
@@ -20,30 +21,30 @@ import (
 	"everpage/cluster/ratelog"
 )
 
-// Options say how a node takes part.
+// Options configures a node's Raft instance.
 type Options struct {
 	ID     string
-	Dir    string // of log and snapshots; made if absent
+	Dir    string // of log and snapshots; created if absent
 	Listen net.Listener
-	// Advertise is the host at which the others reach Listen, where it isn't the one it listens on.
+	// Advertise is the host at which other nodes reach this one, if it differs from the listen host.
 	Advertise string
-	// Bootstrap makes a new cluster of this node alone, where the directory has none yet.
+	// Bootstrap creates a single-node cluster if the directory has no cluster yet.
 	Bootstrap bool
 	// AddressOf finds where a node listens for Raft now; "" if it is not known.
 	AddressOf func(id string) string
-	// Timeout is how long a leader may be silent until another one stands; 0: 1.5 seconds.
+	// Timeout is how long a leader may be silent before an election starts. The default is 1.5 seconds.
 	Timeout time.Duration
-	// Cluster is the id of the cluster, "" while it is not known: nodes of others are not heard.
+	// Cluster returns the cluster ID, or "" while it is unknown. Nodes of other clusters are rejected.
 	Cluster func() string
-	// Security makes and takes the connections; nil: without TLS.
+	// Security dials and accepts connections; nil disables TLS.
 	Security Security
 	Logger   *slog.Logger
 }
 
-// MaxVoters bounds the nodes whose disks a change waits for.
+// MaxVoters limits the number of voters, and so the disks that a commit waits for.
 const MaxVoters = 5
 
-// Raft is this node's part in the log.
+// Raft is this node's Raft instance.
 type Raft struct {
 	opt       Options
 	raft      *raft.Raft
@@ -64,7 +65,7 @@ const (
 	requestsInFlight = 1
 )
 
-// Start starts it. A node that is its cluster's only voter leads at once.
+// Start starts Raft. A sole voter becomes the leader immediately.
 func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	if o.Timeout == 0 {
 		o.Timeout = 1500 * time.Millisecond
@@ -129,10 +130,10 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	return r, nil
 }
 
-// Fresh tells whether the directory had no log before.
+// Fresh reports whether the directory had no log before.
 func (r *Raft) Fresh() bool { return r.fresh }
 
-// Alone tells whether this node is the only voter.
+// Alone reports whether this node is the only voter.
 func (r *Raft) Alone() bool {
 	servers, err := r.Servers()
 	if err != nil {
@@ -161,10 +162,11 @@ func (r *Raft) stand() {
 	}
 }
 
-// ErrNotLeader says that another node leads, or none.
+// ErrNotLeader indicates that this node is not the leader.
 var ErrNotLeader = errors.New("this node does not lead the cluster")
 
-// Apply puts an entry into the log and waits until it is applied here. Only the leader can. What no state would take does not get into the log.
+// Apply puts an entry into the log and waits until it is applied here. It must be called on the leader. Entries that
+// every state would reject are not appended.
 func (r *Raft) Apply(ctx context.Context, entry []byte) (fsm.Outcome, error) {
 	if err := r.machine.Err(); err != nil {
 		return fsm.Outcome{}, fmt.Errorf("%w: %w", ErrNotLeader, err)
@@ -190,7 +192,7 @@ func (r *Raft) Apply(ctx context.Context, entry []byte) (fsm.Outcome, error) {
 	return f.Response().(fsm.Outcome), nil
 }
 
-// Barrier waits until all that was agreed before is applied here. Only the leader can.
+// Barrier waits until all previously committed entries are applied here. It must be called on the leader.
 func (r *Raft) Barrier(ctx context.Context) error {
 	return leadership(wait(ctx, r.raft.Barrier(transportTimeout)))
 }
@@ -215,16 +217,16 @@ func wait(ctx context.Context, f raft.Future) error {
 	}
 }
 
-// Leader is the id of the node that leads, "" if none is known.
+// Leader returns the id of the node that leads, "" if none is known.
 func (r *Raft) Leader() string {
 	_, id := r.raft.LeaderWithID()
 	return string(id)
 }
 
-// Leads tells whether this node leads.
+// Leads reports whether this node leads.
 func (r *Raft) Leads() bool { return r.raft.State() == raft.Leader }
 
-// LastContact is when this node last heard from the leader; now if it leads.
+// LastContact returns the time of the last contact with the leader, or the current time on the leader.
 func (r *Raft) LastContact() time.Time {
 	if r.Leads() {
 		return time.Now()
@@ -232,22 +234,22 @@ func (r *Raft) LastContact() time.Time {
 	return r.raft.LastContact()
 }
 
-// Term is the current term.
+// Term returns the current term.
 func (r *Raft) Term() uint64 { return r.raft.CurrentTerm() }
 
-// LeaderChanges tells when this node begins (true) or ends to lead.
+// LeaderChanges returns a channel that receives true when this node becomes the leader, and false when it steps down.
 func (r *Raft) LeaderChanges() <-chan bool { return r.raft.LeaderCh() }
 
-// Applied is the index of the last entry that the state machine has.
+// Applied returns the index of the last entry that the state machine has.
 func (r *Raft) Applied() uint64 { return r.raft.AppliedIndex() }
 
-// Server is a node as the log knows it.
+// Server is a member of the Raft configuration.
 type Server struct {
 	ID, Address string
 	Voter       bool
 }
 
-// Servers lists the nodes that take part.
+// Servers returns the Raft configuration.
 func (r *Raft) Servers() ([]Server, error) {
 	f := r.raft.GetConfiguration()
 	if err := f.Error(); err != nil {
@@ -260,7 +262,7 @@ func (r *Raft) Servers() ([]Server, error) {
 	return out, nil
 }
 
-// Put adds a node or changes its address or vote. Only the leader can.
+// Put adds a node or changes its address or vote. It must be called on the leader.
 func (r *Raft) Put(ctx context.Context, s Server) error {
 	id, address := raft.ServerID(s.ID), raft.ServerAddress(s.Address)
 	if s.Voter {
@@ -269,22 +271,22 @@ func (r *Raft) Put(ctx context.Context, s Server) error {
 	return leadership(wait(ctx, r.raft.AddNonvoter(id, address, 0, transportTimeout)))
 }
 
-// Demote takes a node's vote. Only the leader can.
+// Demote makes a node a nonvoter. It must be called on the leader.
 func (r *Raft) Demote(ctx context.Context, id string) error {
 	return leadership(wait(ctx, r.raft.DemoteVoter(raft.ServerID(id), 0, transportTimeout)))
 }
 
-// Remove takes a node out. Only the leader can.
+// Remove removes a node. It must be called on the leader.
 func (r *Raft) Remove(ctx context.Context, id string) error {
 	return leadership(wait(ctx, r.raft.RemoveServer(raft.ServerID(id), 0, transportTimeout)))
 }
 
-// Transfer hands the lead to another voter, if there is one.
+// Transfer transfers leadership to another voter, if there is one.
 func (r *Raft) Transfer(ctx context.Context) error {
 	return wait(ctx, r.raft.LeadershipTransfer())
 }
 
-// TransferTo hands the lead to one voter.
+// TransferTo transfers leadership to the given voter.
 func (r *Raft) TransferTo(ctx context.Context, id string) error {
 	servers, err := r.Servers()
 	if err != nil {
@@ -297,10 +299,10 @@ func (r *Raft) TransferTo(ctx context.Context, id string) error {
 	return leadership(wait(ctx, r.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(servers[i].Address))))
 }
 
-// Address is where the others reach this node for Raft.
+// Address returns this node's advertised Raft address.
 func (r *Raft) Address() string { return string(r.transport.LocalAddr()) }
 
-// Close ends this node's part.
+// Close shuts down this node's Raft instance.
 func (r *Raft) Close() error {
 	r.stop()
 	r.running.Wait()

@@ -57,7 +57,8 @@ func (r *reserving) StoreLogs(list []*raft.Log) error {
 	return err
 }
 
-// DiskError says why this node cannot append to its log, if the disk is the cause. Raft itself only gives up the lead.
+// DiskError returns the disk error, if any, that prevents this node from appending to its log. Raft itself only steps
+// down.
 func (r *Raft) DiskError() error {
 	r.store.mu.Lock()
 	defer r.store.mu.Unlock()

@@ -42,9 +42,9 @@ type conn struct {
 	place    *list.Element // in s.accepted, unless it was evicted or closed; nil if this node dialed
 }
 
-// Security makes and takes connections of nodes only.
+// Security authenticates connections between nodes.
 type Security interface {
-	// Admit says whether the other end is a node, and gives the connection that decrypts. The caller bounds the time.
+	// Admit verifies that the peer is a node, and returns the secured connection. The caller sets the deadline.
 	Admit(raw net.Conn) (net.Conn, error)
 	// Dial connects to a node.
 	Dial(ctx context.Context, address string) (net.Conn, error)

@@ -18,8 +18,8 @@ const (
 	countedFor = time.Minute
 )
 
-// New returns a logger that writes to l at a limited rate. Lines over the limit are counted, and once a minute the first
-// of them is written with the count.
+// New returns a logger that writes to l at a limited rate. Lines over the limit are counted, and once a minute the
+// first of them is written with the count.
 func New(l *slog.Logger) *slog.Logger {
 	return slog.New(&lines{l.Handler(), &lineQuota{full: rate.NewLimiter(rate.Every(lineEvery), fullLines)}})
 }

@@ -1,4 +1,4 @@
-// Package access says who may call which method of a node. What isn't in the table may be called by nobody.
+// Package access defines which roles may call each RPC of a node. Methods that are not in [Table] are denied.
 package access
 
 import (
@@ -8,25 +8,25 @@ import (
 	"everpage/cluster/pki"
 )
 
-// Rule is who may call a method.
+// Rule is the access policy of a method.
 type Rule struct {
 	Roles []pki.Role
-	// Changes tells that the method changes something, which the log names.
+	// Changes marks a mutating method, whose calls are logged.
 	Changes bool
-	// Secret tells that the answer lets somebody in later. It is for nobody who came without TLS.
+	// Secret marks a method that returns credentials. It is denied to unauthenticated callers without TLS.
 	Secret bool
 	Scope  Scope
-	// PerHost tells that the method is about one host's own copy of a source. A host never forwards it, because the
+	// PerHost marks a method that concerns one host's own copy of a source. A host never forwards it, because the
 	// caller would take another host's answer for this one's.
 	PerHost bool
-	// Branch tells that a call may name a named branch in place of a source.
+	// Branch indicates that a call may name a branch in place of a source.
 	Branch bool
 }
 
 // Forwardable reports whether a node that cannot answer for a source may pass the call on to a host.
 func (r Rule) Forwardable() bool { return r.Scope == OneSource || r.Scope == SourceOrCluster }
 
-// Scope says what a method is about.
+// Scope is what a method applies to.
 type Scope int
 
 // The scopes of methods.
@@ -134,7 +134,7 @@ var Table = map[string]Rule{
 	"NodeService/FetchSecrets":  {Roles: []pki.Role{pki.Node, pki.Nobody}, Changes: true, Secret: true, Scope: WholeCluster}, // a new node has nothing but its token
 }
 
-// DeniedError says that somebody may not call a method.
+// DeniedError indicates that the caller may not call a method.
 type DeniedError struct {
 	Who    pki.Identity
 	Method string
@@ -151,11 +151,12 @@ func (e *DeniedError) Error() string {
 	return fmt.Sprintf("%s may not call %s: a certificate with another role is required", e.Who, e.Method)
 }
 
-// Unwrap gives the reason.
+// Unwrap returns the reason.
 func (e *DeniedError) Unwrap() error { return e.Why }
 
-// Delegate returns whom a call counts as that peer has forwarded for client. Only a node is believed. Where TLS is not
-// required that is anybody, who may do as much anyway, except for using the files of the node's account as an owner can.
+// Delegate returns the effective identity of a call that peer forwarded for client. Only nodes may forward calls. If
+// TLS is not required, so may unauthenticated peers, which have those privileges anyway; but they cannot claim the
+// owner's access to the files of the node's account.
 func Delegate(peer, client pki.Identity, method string) (pki.Identity, error) {
 	if err := peer.Check(); err != nil {
 		return peer, &DeniedError{peer, method, err}
@@ -169,7 +170,7 @@ func Delegate(peer, client pki.Identity, method string) (pki.Identity, error) {
 	return client, nil
 }
 
-// Check fails with a *DeniedError where somebody may not call a method.
+// Check returns a *DeniedError if who may not call method.
 func Check(who pki.Identity, method string) error {
 	if err := who.Check(); err != nil {
 		return &DeniedError{who, method, err}

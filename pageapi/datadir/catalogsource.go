@@ -8,15 +8,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// Catalogs is what the catalogs are read from without a server. Its methods are like those of Source.
+// Catalogs provides the data for reading system catalogs without a server. Its methods behave like those of Source.
 type Catalogs interface {
 	Cluster(ctx context.Context, at pg.LSN) (*Cluster, error)
 	ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error
-	// Blocks is the size of a relation fork.
+	// Blocks returns the size of a relation fork.
 	Blocks(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.BlockNumber, error)
 }
 
-// Past reads a branch at any LSN. It is pgcatalog.History in the types of this package.
+// Past reads a lineage at any LSN. It is pgcatalog.History in the types of this package.
 type Past interface {
 	Catalogs
 	Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(end pg.LSN, record string) bool) error

@@ -29,11 +29,12 @@ const guardDirectory = "subscriptions_are_disabled_in_this_copy"
 const SubscriptionGuardReason = "it keeps the server from connecting for replication, because DROP SUBSCRIPTION and ALTER SUBSCRIPTION would change the slots " +
 	"that the source uses on its publishers (to drop a subscription here, first DISABLE it and SET (slot_name = NONE))"
 
-// SubscriptionGuard returns a file and a value of dynamic_library_path with which a server cannot connect to a publisher.
+// SubscriptionGuard returns a file and a value of dynamic_library_path with which a server cannot connect to a
+// publisher.
 //
 // No setting stops DROP SUBSCRIPTION from dropping the remote slot, and changing pg_subscription would make the copy's
-// pages differ from its WAL. But every such connection first loads libpqwalreceiver by dynamic_library_path, which fails
-// if an empty file of that name comes first. The path must be absolute; a server's working directory is its data
+// pages differ from its WAL. But every such connection first loads libpqwalreceiver by dynamic_library_path, which
+// fails if an empty file of that name comes first. The path must be absolute; a server's working directory is its data
 // directory, wherever that is moved.
 func SubscriptionGuard(source map[string]string) (file ConfigFile, libraryPath string) {
 	return ConfigFile{Path: guardDirectory + "/libpqwalreceiver"}, "/proc/self/cwd/" + guardDirectory + ":" + cmp.Or(source["dynamic_library_path"], "$libdir")

@@ -95,7 +95,7 @@ func (b *builder) control(context.Context) error {
 	return b.history(b.o.Timeline, history)
 }
 
-// NextSegment is the start of the first segment beyond an LSN.
+// NextSegment returns the start of the first segment beyond an LSN.
 func NextSegment(at pg.LSN, size uint32) pg.LSN {
 	return pg.LSN((uint64(at)/uint64(size) + 1) * uint64(size))
 }

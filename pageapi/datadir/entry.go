@@ -9,7 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Entry is one file, directory or symbolic link of a tree. Its content is made when it is read. It may be read concurrently.
+// Entry is one file, directory or symbolic link of a tree. Its content is generated on demand. It may be read
+// concurrently.
 type Entry struct {
 	Path string // below the data directory, with slashes
 	Mode fs.FileMode
@@ -24,8 +25,8 @@ type content interface {
 	read(ctx context.Context, offset int64, dst []byte) error
 }
 
-// ReadAt fills dst from the offset. It is short at the end of the file only, with io.EOF. Reads of whole pages at page boundaries are the fast
-// ones.
+// ReadAt reads into dst at offset. A short read occurs only at the end of the file, with io.EOF. Aligned reads of whole
+// pages are fastest.
 func (e *Entry) ReadAt(ctx context.Context, dst []byte, offset int64) (int, error) {
 	if e.content == nil {
 		return 0, fmt.Errorf("%s is not a regular file", e.Path)
@@ -147,12 +148,12 @@ func finish(pages []byte, first pg.BlockNumber, at pg.LSN, checksums bool) error
 	return nil
 }
 
-// BlockReader reads pages of relations: what Source.ReadBlocks does.
+// BlockReader reads relation pages, as Source.ReadBlocks does.
 type BlockReader interface {
 	ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error
 }
 
-// ReadPages fills dst with consecutive pages of a relation fork as a data directory has them: it is for Tree.Forks.
+// ReadPages fills dst with consecutive pages of a relation fork in their on-disk form. Use it to read Tree.Forks.
 func ReadPages(ctx context.Context, src BlockReader, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, checksums bool, dst []byte) error {
 	if err := src.ReadBlocks(ctx, fork, first, at, dst); err != nil {
 		return err

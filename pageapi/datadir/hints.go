@@ -9,17 +9,18 @@ import (
 	"everpage/wal/pg"
 )
 
-// HintSource is what Hinter reads from. It waits for the page servers until the context ends.
+// HintSource supplies the data for a Hinter. It waits for the page servers until the context is done.
 type HintSource interface {
 	BlockReader
 	Cluster(ctx context.Context, at pg.LSN) (*Cluster, error)
 }
 
-// Hinter reads pages at one LSN and sets the hint bits of heap tuples, as the first query would (SetHintBits). WAL has no hint bits, so without
-// this a server writes most pages that it has only read.
+// Hinter reads pages at one LSN and sets the hint bits of heap tuples, as the first query would (SetHintBits). WAL has
+// no hint bits, so without this a server writes most pages that it has only read.
 //
-// A transaction gets a hint only if pg_xact says at the LSN that it committed or aborted. Running, prepared and sub-committed ones get none, nor do
-// multixacts and locks. The same page always gets the same bits: the kernel may read its halves at different times.
+// A transaction gets a hint only if pg_xact says at the LSN that it committed or aborted. Running, prepared and
+// sub-committed ones get none, nor do multixacts and locks. The same page always gets the same bits: the kernel may
+// read its halves at different times.
 type Hinter struct {
 	src HintSource
 
@@ -29,7 +30,7 @@ type Hinter struct {
 	clog    map[uint32][]byte // the segments of pg_xact that were needed, by number: 256 KiB for a million transactions
 }
 
-// NewHinter makes a Hinter. It may be used by many goroutines.
+// NewHinter creates a Hinter. It is safe for concurrent use.
 func NewHinter(src HintSource) *Hinter {
 	return &Hinter{src: src, heaps: map[pg.RelFileLocator]bool{}, clog: map[uint32][]byte{}}
 }

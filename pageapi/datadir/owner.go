@@ -14,7 +14,7 @@ import (
 	"everpage/wal/disk"
 )
 
-// Owner is an account.
+// Owner identifies an operating system account.
 type Owner struct{ UID, GID int }
 
 // as runs fn with the owner's rights to files. Whoever owns a directory may swap a folder of it for a link at any moment: so the link leads nowhere that the owner

@@ -1,6 +1,6 @@
-// Package datadir makes a PostgreSQL data directory out of page versions: first a Tree, which describes every file of PGDATA at an LSN without
-// holding its content, then a renderer of that tree. Write is the renderer that makes a plain directory. A server started on it is one that was
-// shut down cleanly just then: it does no recovery.
+// Package datadir builds a PostgreSQL data directory from page versions. [Plan] returns a [Tree], which describes every
+// file of PGDATA at an LSN without holding its content. [Write] renders the tree as a plain directory. To a server, the
+// result looks cleanly shut down at that LSN, so it starts without recovery.
 package datadir
 
 import (
@@ -11,20 +11,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// Source reads a branch at an LSN. "At L" is the state after every record that ends at or before L. All methods may be called concurrently, and
-// all answers at one LSN belong together. A source that cannot answer for all of the branch gives an error, never a part.
+// Source reads a lineage at an LSN. "At L" is the state after every record that ends at or before L. Methods may be
+// called concurrently, and all results for one LSN must be consistent. A Source that lacks part of the lineage must
+// return an error, never a partial result.
 type Source interface {
-	// Cluster tells all that is neither a page of a relation nor of an SLRU.
+	// Cluster returns everything other than relation and SLRU pages.
 	Cluster(ctx context.Context, at pg.LSN) (*Cluster, error)
 	// Relations calls fn for every fork of every relation that exists at the LSN, in any order, until fn fails.
 	Relations(ctx context.Context, at pg.LSN, fn func(Relation) error) error
 	// SLRUSegments lists the segments of an SLRU that exist at the LSN, in any order.
 	SLRUSegments(ctx context.Context, at pg.LSN, s pg.SLRU) ([]SLRUSegment, error)
-	// ReadBlocks fills dst, whole pages, with consecutive pages of a relation fork or SLRU (whose RelFork is that of pg.SLRUPage). A page
-	// below the fork's size that was never written is zero. pd_checksum may be stale: it is stamped here.
+	// ReadBlocks fills dst, whole pages, with consecutive pages of a relation fork or SLRU (whose RelFork is that of
+	// pg.SLRUPage). A page below the fork's size that was never written is zero. pd_checksum may be stale; this package
+	// recomputes it.
 	ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error
-	// Damaged calls fn for every relation fork of which some page cannot be read at the LSN, with the reason, until fn fails. A fork may
-	// come several times. Forks that come here need not come from Relations.
+	// Damaged calls fn for every relation fork of which some page cannot be read at the LSN, with the reason, until fn
+	// fails. A fork may be reported more than once, and need not be listed by Relations.
 	Damaged(ctx context.Context, at pg.LSN, fn func(Damage) error) error
 }
 
@@ -40,17 +42,17 @@ type SLRUSegment struct {
 	Pages  uint32 // from the segment's start to the last page that exists, at most pg.SLRUPagesPerSegment
 }
 
-// Damage is a relation fork, or an SLRU, that cannot be read whole.
+// Damage is a relation fork, or an SLRU, that has unreadable pages.
 type Damage struct {
 	pg.RelFork
 	Err error
 }
 
-// Cluster is what a data directory holds beside the pages of relations and SLRUs.
+// Cluster is what a data directory holds besides the pages of relations and SLRUs.
 type Cluster struct {
-	// Control is pg_control as the base had it, with everything that WAL changes as it is at the LSN: the counters of Control.Copy exact,
-	// wal_level and its like as last set. Copy.Timeline is the timeline that the LSN lies on. State, Time, the checkpoint's own
-	// position, UnloggedLSN and the recovery and backup fields don't count.
+	// Control is the base backup's pg_control, updated with all WAL up to the LSN: the counters in Control.Copy are
+	// exact, and settings such as wal_level have their latest values. Copy.Timeline is the timeline of the LSN. State,
+	// Time, the checkpoint location, UnloggedLSN and the recovery and backup fields are ignored.
 	Control pg.ControlFile
 	// Databases are the directories of databases that have a PG_VERSION.
 	Databases   []Database
@@ -62,15 +64,15 @@ type Cluster struct {
 	FilesKnown  FilesKnown
 }
 
-// FilesKnown tells of which time configuration files are.
+// FilesKnown describes how current the configuration files are.
 type FilesKnown uint32
 
-// What is known of them.
+// Values of FilesKnown.
 const (
-	FilesOfBackup  FilesKnown = iota // they are those of the base backup
-	SettingsKnown                    // settings are those of the LSN; other files may be older
-	AllFilesKnown                    // they are those of the LSN
-	LastFilesKnown                   // they are the last that the primary reported, and it could not be asked for newer ones
+	FilesOfBackup  FilesKnown = iota // as of the base backup
+	SettingsKnown                    // settings are as of the LSN; other files may be older
+	AllFilesKnown                    // as of the LSN
+	LastFilesKnown                   // as last reported by the primary, which could not be asked again
 )
 
 // Database is a database's directory in its default tablespace.
@@ -85,7 +87,7 @@ type RelMap struct {
 	Data    []byte
 }
 
-// Tablespace is a tablespace that a user made. Its Location is empty for one that lies in pg_tblspc itself.
+// Tablespace is a user-defined tablespace. Location is empty for an in-place tablespace.
 type Tablespace struct {
 	Oid      pg.Oid
 	Location string
@@ -110,7 +112,7 @@ type ConfigFile struct {
 	Content []byte
 }
 
-// DamagedError tells that relations cannot be restored. Nothing was written.
+// DamagedError indicates that relations cannot be restored. Nothing was written.
 type DamagedError struct {
 	At        pg.LSN
 	Relations []DamagedRelation
@@ -121,7 +123,7 @@ type DamagedRelation struct {
 	pg.RelFileLocator
 	Fork pg.ForkNumber
 	Path string // below PGDATA
-	// Name and Kind are what pg_class says of the relation, empty where it could not be asked.
+	// Name and Kind come from pg_class. They are empty if it could not be read.
 	Name string
 	Kind string
 	Err  error

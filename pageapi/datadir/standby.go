@@ -8,8 +8,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Standby makes the tree that of a new standby. Its server reads the WAL of its primary from a checkpoint on, as after a base backup of another standby, and stays on
-// the primary's timeline.
+// Standby configures a tree for a new standby. The server replays its primary's WAL from a checkpoint, as after a base
+// backup taken from another standby, and stays on the primary's timeline.
 type Standby struct {
 	CheckPoint pg.LSN // where the checkpoint's record starts; its redo pointer is Options.At
 	// History is that of a timeline that contains the checkpoint. It may be omitted unless the checkpoint is the first
@@ -18,9 +18,9 @@ type Standby struct {
 	// Overflowed reports that a transaction with many subtransactions was open at the checkpoint. The server accepts
 	// connections only after that has ended.
 	Overflowed bool
-	// Settings tell the server where its WAL comes from: primary_conninfo, restore_command and their like.
+	// Settings configure the server's WAL source, such as primary_conninfo and restore_command.
 	Settings [][2]string
-	// Backup leaves it to others whether the server becomes a standby, as a base backup does: there is no standby.signal.
+	// Backup omits standby.signal, as a base backup does.
 	Backup bool
 }
 

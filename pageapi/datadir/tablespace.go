@@ -9,7 +9,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// CheckMapping refuses a mapping of a location that no tablespace has, and lists those there are.
+// CheckMapping returns an error that lists the tablespace locations if mapping names an unknown one.
 func CheckMapping(mapping map[string]string, spaces []Tablespace) error {
 	var have []string
 	for _, t := range spaces {
@@ -30,8 +30,8 @@ func CheckMapping(mapping map[string]string, spaces []Tablespace) error {
 	return nil
 }
 
-// TablespacesBeside places the tablespaces of a directory: at the new path where mapping has the location, else in dir.tablespaces/OID. They go to where the source
-// has them only if the mapping says that.
+// TablespacesBeside returns a function that places a tablespace at its mapped location, or else in dir.tablespaces/OID.
+// The source's location is used only if mapping names it as the target.
 func TablespacesBeside(dir string, mapping map[string]string) func(Tablespace) (string, error) {
 	return func(t Tablespace) (string, error) {
 		target := filepath.Join(filepath.Clean(dir)+".tablespaces", fmt.Sprint(t.Oid))
@@ -50,7 +50,8 @@ func TablespacesBeside(dir string, mapping map[string]string) func(Tablespace) (
 	}
 }
 
-// ParseTablespaceMapping reads OLD=NEW, both absolute paths; an equals sign in a path is written \=, as pg_basebackup has it.
+// ParseTablespaceMapping reads OLD=NEW, both absolute paths; an equals sign in a path is written \=, as in
+// pg_basebackup.
 func ParseTablespaceMapping(s string) (from, to string, err error) {
 	var parts [2]strings.Builder
 	n := 0

@@ -14,48 +14,56 @@ import (
 	"everpage/wal/pg"
 )
 
-// ControlPath is pg_control's path. A renderer that writes must write it last: without it no server starts.
+// ControlPath is the path of pg_control. It must be written last, so that no server starts on a partial directory.
 const ControlPath = "global/pg_control"
 
-// Options say which tree to make.
+// Options configures [Plan].
 type Options struct {
 	At pg.LSN
-	// Timeline is the new timeline that the server will write. If the server may become the primary, it must be above every timeline that a primary has used.
+	// Timeline is the new timeline that the server will write. If the server may become the primary, it must be above
+	// every timeline that a primary has used.
 	Timeline pg.TimelineID
-	// Continue has the server stay on the timeline that At lies on, with the next segment. Timeline must be that one.
+	// Continue keeps the server on the timeline of At, starting at the next segment. Timeline must be that timeline.
 	Continue bool
 	// Parents is the content of the history file of the timeline that At lies on; empty on timeline 1.
 	Parents []byte
-	// WAL is what the new timeline begins with. Nil: it is nowhere any more, and the timeline begins with the next segment, so that no standby can cross the switch.
+	// WAL is the initial WAL of the new timeline, or nil if it is no longer available. The timeline then begins at the
+	// next segment, and no standby can follow the switch.
 	WAL *wal.Tail
-	// InPlace keeps the settings with which a primary serves others: its addresses, archiving, standbys and subscriptions.
+	// InPlace keeps the settings with which a primary serves others: its addresses, archiving, standbys and
+	// subscriptions.
 	InPlace bool
-	// Standby, if set, makes the tree that of a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories don't count.
+	// Standby, if set, plans a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories are
+	// ignored.
 	Standby *Standby
-	// Histories are the history files of the timelines that primaries of the system have used, as far as they are known.
+	// Histories are the history files of the timelines that primaries of the system have used, as far as they are
+	// known.
 	Histories map[pg.TimelineID][]byte
 	// Planned are the history files of earlier restores in place that the cluster has not followed. Their servers may
 	// have been started elsewhere, and have archived them.
 	Planned map[pg.TimelineID][]byte
-	// Reason stands in the new history file, for people.
+	// Reason is the human-readable reason in the new history file.
 	Reason string
-	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs Configuration.
+	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs
+	// Configuration.
 	Begun func(*Tree) error
-	// Now is the time that pg_control bears.
+	// Now is the timestamp for pg_control.
 	Now time.Time
-	// TablespaceTarget tells where the link of a tablespace points. Nil makes directories in pg_tblspc of all tablespaces.
+	// TablespaceTarget returns the target of a tablespace's link. If nil, all tablespaces become directories in
+	// pg_tblspc.
 	TablespaceTarget func(Tablespace) (string, error)
-	// PathExists tells whether an absolute path outside of the data directory exists where the server will run, for settings that name one.
-	// Nil takes none to exist.
+	// PathExists reports whether an absolute path outside of the data directory exists where the server will run, for
+	// settings that name one. If nil, no such path is assumed to exist.
 	PathExists func(string) bool
-	// LocaleExists tells whether the machine that will run the server has a locale. Nil assumes that it has all.
+	// LocaleExists reports whether the machine that will run the server has a locale. Nil assumes that it has all.
 	LocaleExists func(string) bool
 	// Current is the source at its newest LSN. A standby takes its configuration from it. Nil: from the LSN At.
 	Current *Cluster
-	// Configuration makes the configuration files of a server that is not like its source. It gets the source's settings, as far as its files tell. Nil keeps the
-	// source's files, but for what a copy can't have.
+	// Configuration generates the configuration files from the settings found in the source's files. If nil, the
+	// source's files are kept, except for settings that are unsuitable for a copy.
 	Configuration func(c *Cluster, source map[string]string) ([]ConfigFile, error)
-	// AllowMissing leaves out damaged indexes of users and marks them invalid. Without it, and for all other relations, damage is an error.
+	// AllowMissing omits damaged user indexes and marks them invalid. Without it, and for all other relations, damage
+	// is an error.
 	AllowMissing bool
 }
 
@@ -64,21 +72,22 @@ type Tree struct {
 	At         pg.LSN
 	Major      pg.Major
 	Timeline   pg.TimelineID
-	CheckPoint pg.LSN // where the crafted checkpoint record starts; the server's WAL goes on behind it
-	WALEnd     pg.LSN // where the WAL in it ends; 0 for a standby
+	CheckPoint pg.LSN // start of the generated checkpoint record, after which the server writes
+	WALEnd     pg.LSN // end of the included WAL; 0 for a standby
 	Bytes      int64  // the sum of all files' sizes
 	Files      int
 	// Missing are the indexes that were left out.
 	Missing []DamagedRelation
-	// Notes tell what was changed in the configuration, one sentence each.
+	// Notes describe the changes to the configuration, one sentence each.
 	Notes []string
-	// Settings are those of the source's configuration files that stay.
+	// Settings are the settings retained from the source's configuration files.
 	Settings map[string]string
 
-	// Checksums tells that pages bear checksums.
+	// Checksums reports whether data checksums are enabled.
 	Checksums bool
 
-	// Forks are those whose files have just the pages that the source has, in order. They become entries only when somebody asks for Entries.
+	// Forks are the forks whose files consist of exactly the source's pages, in order. Their entries are created lazily
+	// by Entries.
 	Forks []Relation
 
 	src     Source
@@ -88,7 +97,7 @@ type Tree struct {
 	rest    bool
 }
 
-// InHead tells whether a server reads a path before it sets up its shared memory (PostmasterMain).
+// InHead reports whether a server reads a path before it sets up its shared memory (PostmasterMain).
 func InHead(path string) bool {
 	switch path {
 	case "PG_VERSION", mainConf, autoConf, "global", ControlPath:
@@ -97,13 +106,14 @@ func InHead(path string) bool {
 	return false
 }
 
-// Head is the part of the tree that is InHead, and apart from it pg_control. Write writes it like a whole tree.
+// Head returns the part of the tree that satisfies InHead, and pg_control separately. Write accepts the part like a
+// whole tree.
 func (t *Tree) Head() (part *Tree, control *Entry) {
 	control = t.entries[slices.IndexFunc(t.entries, func(e *Entry) bool { return e.Path == ControlPath })]
 	return t.only(func(e *Entry) bool { return InHead(e.Path) && e != control }), control
 }
 
-// Rest is the tree without its Head and the files of Forks. Write adds it to the directory that has the Head.
+// Rest returns the tree without its Head and the files of Forks. Write adds it to the directory that has the Head.
 func (t *Tree) Rest() *Tree {
 	p := t.only(func(e *Entry) bool { return !InHead(e.Path) })
 	p.rest = true
@@ -127,7 +137,7 @@ func (t *Tree) only(wanted func(*Entry) bool) *Tree {
 	return &p
 }
 
-// Entries are all files, directories and links, each directory before what is in it.
+// Entries returns all files, directories and links. A directory precedes its contents.
 func (t *Tree) Entries() []*Entry { return t.all() }
 
 func (t *Tree) list() []*Entry {
@@ -187,7 +197,8 @@ type builder struct {
 	subscriptions bool // pg_subscription has pages
 }
 
-// Plan reads all but the pages of a branch at an LSN and makes the tree. It fails with a *DamagedError if relations cannot be restored.
+// Plan builds the tree of a lineage at an LSN; page contents are read later. It returns a *DamagedError if relations
+// cannot be restored.
 func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	c, err := src.Cluster(ctx, o.At)
 	if err != nil {

@@ -19,21 +19,22 @@ import (
 	"everpage/wal/disk"
 )
 
-// WriteOptions say how a directory is written.
+// WriteOptions configures [Write].
 type WriteOptions struct {
-	// Workers is how many parts of large files are read at a time, 2 MiB each. As many workers again write small files; 0 means 4.
+	// Workers is the number of 2 MiB parts of large files that are read concurrently. The same number of workers write
+	// small files. The default is 4.
 	Workers int
-	// Progress is called now and then, and at the end, by one goroutine at a time.
+	// Progress is called periodically and at the end, never concurrently.
 	Progress func(Progress)
-	// Every is the least time between two calls of Progress; 0 means a second.
+	// Every is the minimum interval between calls of Progress. The default is one second.
 	Every time.Duration
-	// Owner is whom all that is made belongs to; nil: whoever runs this. Only root may name another.
+	// Owner owns the created files; nil means the current user. Only root may specify another.
 	Owner *Owner
-	// Unsynced leaves it to the caller to make all durable before anybody relies on it.
+	// Unsynced skips fsync. The caller must make the directory durable before it is relied on.
 	Unsynced bool
 }
 
-// IncompleteError says that a directory was begun and not finished: it has no pg_control, so no server starts on it.
+// IncompleteError indicates that a directory was only partly written. It has no pg_control, so no server starts on it.
 type IncompleteError struct {
 	Dir string
 	Err error
@@ -45,12 +46,12 @@ func (e *IncompleteError) Error() string {
 
 func (e *IncompleteError) Unwrap() error { return e.Err }
 
-// Progress tells how far a directory is written.
+// Progress reports how much of a directory has been written.
 type Progress struct {
 	Files, TotalFiles int
 	Bytes, TotalBytes int64
 	Elapsed           time.Duration
-	// Left is the time that the rest takes at the speed so far; negative while that is not known.
+	// Left is the estimated remaining time, or negative if unknown.
 	Left time.Duration
 }
 
@@ -63,9 +64,9 @@ const (
 	readsAtOnce  = 16       // of which so many are read side by side
 )
 
-// Write writes a tree to a directory, which must be absent or empty, and to the targets of its tablespaces' links, which must be so too. All is
-// on disk when it returns, unless Unsynced says otherwise. pg_control comes last: after an error, or when ctx ends, no server starts on the directory, and the error is an
-// *IncompleteError if anything was written.
+// Write writes a tree to dir and to its tablespace locations, all of which must be absent or empty. The result is
+// durable on return unless o.Unsynced is set. pg_control is written last, so no server can start on the directory after
+// an error or cancellation. The error is an *IncompleteError if anything was written.
 func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {

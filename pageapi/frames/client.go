@@ -15,10 +15,11 @@ import (
 // mostAnswer is the longest answer that a client takes, bytes.
 const mostAnswer = 16 << 20
 
-// Conn is a client's connection. It may be used by many goroutines.
+// Conn is a client connection. It is safe for concurrent use.
 //
-// One goroutine at a time reads it. Who has the only request under way does so itself: it has its answer without another goroutine being woken. Where there are more
-// requests, a goroutine of the connection reads for all. That also reads while nobody asks for anything, to learn when the connection ends.
+// One goroutine at a time reads from the connection. If a single request is in flight, its caller reads the response,
+// which avoids a goroutine wakeup. Otherwise a background goroutine reads for all callers. It also reads while the
+// connection is idle, to detect when it closes.
 type Conn struct {
 	c    net.Conn
 	w    *writer
@@ -46,7 +47,8 @@ type partly struct {
 	n  int     // bytes that have come
 }
 
-// Greet begins to speak in frames on a new connection. ErrOther: the server does not know them. The caller closes the connection on an error, and bounds the time.
+// Greet performs the client handshake on a new connection. It returns ErrOther if the server does not support the
+// protocol. The caller sets the deadline, and closes the connection on error.
 func Greet(c net.Conn) (*Conn, error) {
 	if _, err := io.WriteString(c, Greeting); err != nil {
 		return nil, err
@@ -72,14 +74,15 @@ func Greet(c net.Conn) (*Conn, error) {
 	return k, nil
 }
 
-// Close ends the connection, and all requests under way.
+// Close closes the connection and fails all requests in flight.
 func (k *Conn) Close() error {
 	k.end(net.ErrClosed)
 	k.done.Wait()
 	return nil
 }
 
-// Ended is closed when the connection has ended. While nobody asks for anything, that may be noticed a moment later: within twice quiet.
+// Ended returns a channel that is closed when the connection ends. On an idle connection, detection may take up to two
+// seconds.
 func (k *Conn) Ended() <-chan struct{} { return k.ended }
 
 func (k *Conn) end(err error) {
@@ -202,7 +205,8 @@ func (k *Conn) next() (id uint64, b *[]byte, err error) {
 	return id, b, nil
 }
 
-// Do sends a request and calls use with its answer, which is valid until use returns. It fails with the reason that ctx or the connection has ended.
+// Do sends a request and calls use with the response, which is valid until use returns. If ctx or the connection ends
+// first, Do returns the cause.
 func (k *Conn) Do(ctx context.Context, request []byte, use func(answer []byte) error) error {
 	answer := make(chan *[]byte, 1)
 	k.mu.Lock()

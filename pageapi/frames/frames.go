@@ -1,8 +1,9 @@
-// Package frames carries requests and answers over one connection, many of them at once, in any order. It does of gRPC what reads of pages need, in a fraction of
-// its time.
+// Package frames multiplexes requests and out-of-order responses over one connection. It provides the subset of gRPC
+// that page reads need, at a fraction of the cost.
 //
-// Both sides begin with Greeting. Then each message follows a header: its length (uint32) and the number of its request (uint64), little endian. A message of a
-// client is a request, or gives one up where it is empty. A message of a server is the answer to the request with that number.
+// Both sides first send [Greeting]. Each message then has a little-endian header with its length (uint32) and request
+// ID (uint64). A client message is a request or, if empty, a cancellation. A server message is the response to the
+// request with that ID.
 package frames
 
 import (
@@ -17,7 +18,8 @@ import (
 	"time"
 )
 
-// Greeting is what both sides say first. HTTP/2 begins with another letter, and is as long, so that a server which knows nothing else is not left waiting for more.
+// Greeting is the handshake that both sides send. It differs from the HTTP/2 preface in its first byte but has the same
+// length, so that a server that speaks only HTTP/2 does not wait for more.
 const Greeting = "EVERPAGE PAGES 1\r\n\r\n\r\n\r\n"
 
 const headerLen = 12
@@ -28,7 +30,7 @@ const buffered = 64 << 10
 // past is a deadline that is over.
 var past = time.Unix(1, 0)
 
-// ErrOther says that the other side does not know frames.
+// ErrOther indicates that the peer does not support the frame protocol.
 var ErrOther = errors.New("the peer does not support the frame protocol")
 
 // writer sends the messages of several goroutines, in one piece where they come together.

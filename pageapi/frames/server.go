@@ -19,14 +19,15 @@ const mostRequest = 16 << 10
 // mostUnderWay is how many requests of a connection are worked on at once. More are not read until some are done.
 const mostUnderWay = 1024
 
-// Handler answers a request, which is its to keep. The context ends when the client gives the request up or is gone. answer sends the answer, which may come in
-// parts and is the handler's again afterwards. An error of the handler ends the connection.
+// Handler serves a request, and may retain its bytes. ctx is canceled when the client cancels or disconnects. answer
+// sends the concatenated parts as the response, and does not retain them. Returning an error closes the connection.
 type Handler func(ctx context.Context, request []byte, answer func(parts ...[]byte) error) error
 
-// Quick answers a request if that takes no waiting, neither for a disk nor for anybody else; else it returns false. The request is valid until it returns.
+// Quick serves a request if it can do so without blocking, and otherwise returns false. It must not retain request.
 type Quick func(request []byte, answer func(parts ...[]byte) error) (done bool, err error)
 
-// Accept answers the greeting of a client whose first byte is Greeting's. The caller bounds the time, and closes the connection on an error.
+// Accept performs the server handshake with a client whose first byte matches Greeting. The caller sets the deadline,
+// and closes the connection on error.
 func Accept(c net.Conn) error {
 	var said [len(Greeting)]byte
 	if _, err := io.ReadFull(c, said[:]); err != nil {
@@ -60,8 +61,9 @@ type session struct {
 // grace is how long requests under way may take when the server stops.
 const grace = 2 * time.Second
 
-// Serve answers requests until the client hangs up, a handler fails or ctx ends. What quick (nil: nothing) does not answer gets a goroutine of its own, so that it keeps
-// nobody waiting. In the end Serve takes no new requests, and gives those under way a moment. It closes the connection.
+// Serve serves requests until the client disconnects, a handler fails or ctx is done. Requests that quick (which may be
+// nil) does not serve run in their own goroutines, so that they do not block others. On shutdown, Serve stops accepting
+// requests, waits briefly for those in flight, and closes the connection.
 func Serve(ctx context.Context, c net.Conn, quick Quick, handle Handler) error {
 	s := &session{c: c, w: newWriter(c), quick: quick, handle: handle, under: map[uint64]context.CancelFunc{}, slots: make(chan struct{}, mostUnderWay), work: make(chan func())}
 	var cancel context.CancelFunc

@@ -14,8 +14,8 @@ import (
 	"everpage/pageapi/overlay"
 )
 
-// Connect mounts a file system that nobody serves yet, and returns the kernel's connection for Options.Connection.
-// Only root may call it.
+// Connect mounts a file system without serving it, and returns the kernel's connection for Options.Connection. Only
+// root may call it.
 //
 // Deprecated: Call Mount, and start the server when it has returned.
 func Connect(mountpoint string) (*os.File, error) {

@@ -35,7 +35,7 @@ const (
 	maxBackground = 64
 )
 
-// Mount serves the overlay at the mount point, until it is unmounted or ctx ends. It is ready when Mount returns.
+// Mount serves the overlay at the mount point, until it is unmounted or ctx is done. It is ready when Mount returns.
 func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, error) {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -91,19 +91,19 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	return f, nil
 }
 
-// Wait returns when the overlay is not mounted any more, and all that was written to it is durable.
+// Wait blocks until the overlay is unmounted and all writes to it are durable.
 func (f *FS) Wait() error {
 	f.served.Wait()
 	return f.err
 }
 
-// Hydrate makes all pages local, while the server goes on. The overlay is then an ordinary data directory.
+// Hydrate makes all pages local while the server keeps running. The overlay is then an ordinary data directory.
 func (f *FS) Hydrate(ctx context.Context, progress func(done, total int64)) error {
 	return f.dir.Hydrate(ctx, progress)
 }
 
-// Abort removes what a dead process left at a mount point: whoever waits for it gets an error, and the directory can be mounted again. It touches no file there. It
-// does nothing where nothing is mounted.
+// Abort removes the stale mount of a dead process, so that blocked operations fail and the directory can be mounted
+// again. It accesses no file in the mount, and does nothing if there is none.
 func Abort(mountpoint string) error {
 	point, err := filepath.Abs(mountpoint)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Await returns when another process has begun an overlay, or when ctx ends.
+// Await blocks until another process has begun an overlay, or ctx is done.
 //
 // Deprecated: Open an overlay after Create has returned.
 func Await(ctx context.Context, dir string) error {
@@ -20,7 +20,7 @@ func Await(ctx context.Context, dir string) error {
 	})
 }
 
-// AwaitFinished returns when another process has finished an overlay that was opened as Begun, or when ctx ends.
+// AwaitFinished blocks until another process has finished an overlay that was opened as Begun, or ctx is done.
 //
 // Deprecated: Open an overlay after Create has returned.
 func (d *Dir) AwaitFinished(ctx context.Context) error { return await(ctx, d.loadRelations) }

@@ -13,7 +13,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// File is a regular file of an overlay. There is one for each, however often it is open.
+// File is a regular file in an overlay. All opens of a file share one File.
 type File struct {
 	dir  *Dir
 	refs int // by dir.mu
@@ -117,7 +117,7 @@ func (o *opened) add(f *File) {
 	}
 }
 
-// Stat tells the file's attributes.
+// Stat returns the file's attributes.
 func (f *File) Stat() (syscall.Stat_t, error) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -142,7 +142,7 @@ func (f *File) stat() (st syscall.Stat_t, err error) {
 	return st, err
 }
 
-// ReadAt is short at the end of the file only, with io.EOF.
+// ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF.
 func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
@@ -231,7 +231,7 @@ func (f *File) readBase(dst []byte, offset int64, blocks, first, n pg.BlockNumbe
 	return nil
 }
 
-// WriteAt fetches a page first that is not local yet and not written whole.
+// WriteAt implements io.WriterAt. A partial write to a remote page fetches the page first.
 func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
@@ -372,7 +372,7 @@ func (f *File) make() error {
 	return nil
 }
 
-// Truncate sets the size. What is cut off is gone: when the file grows again, its pages are zero there.
+// Truncate sets the file's size. Truncated pages read as zeros if the file grows again.
 func (f *File) Truncate(size int64) error {
 	return f.with(func() error {
 		if err := f.grows(size); err != nil {
@@ -441,7 +441,7 @@ func (f *File) with(fn func() error) error {
 	return fn()
 }
 
-// Allocate reserves space for a part of the file, and lets it grow unless keepSize is set.
+// Allocate reserves space for a part of the file, and extends it unless keepSize is set.
 func (f *File) Allocate(offset, n int64, keepSize bool) error {
 	return f.with(func() error { return f.allocate(offset, n, keepSize) })
 }
@@ -469,8 +469,8 @@ func (f *File) allocate(offset, n int64, keepSize bool) error {
 	return nil
 }
 
-// Sync makes all that was written durable: first the pages, then the map that says that they are local. After the disk has failed to take pages no sync succeeds
-// until the overlay is opened again: it then has what the last successful one left.
+// Sync makes all writes durable: first the pages, then the map that marks them as local. After a failure to persist
+// pages, every Sync fails until the overlay is reopened, which restores the state of the last successful one.
 func (f *File) Sync(dataOnly bool) error {
 	f.syncing.Lock()
 	defer f.syncing.Unlock()

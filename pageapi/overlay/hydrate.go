@@ -18,8 +18,9 @@ const (
 	hydrateBatch  = 512 // files whose ends are made durable together
 )
 
-// Hydrate makes all pages local, while a server may be running. Then the overlay is an ordinary data directory, which needs no page server. progress is told the bytes
-// that were looked after, by one goroutine at a time. What was done before an error stays done.
+// Hydrate fetches all remote pages, which turns the overlay into an ordinary data directory that needs no page server.
+// A server may be running on it. progress is called serially with the bytes processed. Work completed before an error
+// is kept.
 func (d *Dir) Hydrate(ctx context.Context, progress func(done, total int64)) error {
 	var todo []segment
 	var total, done int64

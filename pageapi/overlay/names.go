@@ -14,7 +14,7 @@ import (
 // Name is an entry of a directory.
 type Name struct {
 	Name string
-	Mode uint32 // only its type counts
+	Mode uint32 // only the file type bits are meaningful
 }
 
 // give hands a new file to an account.
@@ -25,7 +25,7 @@ func give(f file, uid, gid int) error {
 	return f.Chown(uid, gid)
 }
 
-// Lookup finds what has a name. For a regular file it returns the File, which is to be released.
+// Lookup returns the attributes of a path. For a regular file it also returns the File, which the caller must release.
 func (d *Dir) Lookup(p string) (syscall.Stat_t, *File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -106,7 +106,7 @@ func (f *File) load() error {
 	return errors.Join(err, local.Close())
 }
 
-// Release gives back a File that Lookup or Create returned.
+// Release releases a File that Lookup or Create returned.
 func (d *Dir) Release(f *File) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -128,7 +128,7 @@ func (d *Dir) drop(f *File) {
 // ReadDir lists a directory.
 func (d *Dir) ReadDir(dir string) ([]Name, error) { return d.List(dir, true) }
 
-// List is ReadDir. Without remote it leaves out the files that have pages at the page servers.
+// List is like ReadDir, but omits files with remote pages unless remote is set.
 func (d *Dir) List(dir string, remote bool) (names []Name, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -182,7 +182,7 @@ func (d *Dir) freeAll(dir string, list ...segment) error {
 	return d.ends.sync()
 }
 
-// Create makes a regular file that does not exist yet. It is to be released.
+// Create creates a regular file, which must not exist. The caller must release it.
 func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -205,7 +205,7 @@ func (d *Dir) Create(p string, mode uint32, uid, gid int) (*File, error) {
 	return f, nil
 }
 
-// Mkdir makes a directory.
+// Mkdir creates a directory.
 func (d *Dir) Mkdir(p string, mode uint32, uid, gid int) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -222,7 +222,7 @@ func (d *Dir) chown(p string, uid, gid int) error {
 	return d.disk.chown(p, uid, gid)
 }
 
-// Symlink makes a symbolic link.
+// Symlink creates a symbolic link.
 func (d *Dir) Symlink(target, p string, uid, gid int) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -241,7 +241,7 @@ func (d *Dir) Symlink(target, p string, uid, gid int) error {
 // Readlink reads a symbolic link.
 func (d *Dir) Readlink(p string) (string, error) { return d.disk.readlink(p) }
 
-// Lstat tells the attributes of a directory or link.
+// Lstat returns the attributes of a directory or link.
 func (d *Dir) Lstat(p string) (syscall.Stat_t, error) { return d.disk.lstat(p) }
 
 // Chmod sets the permissions of a directory.
@@ -250,7 +250,7 @@ func (d *Dir) Chmod(p string, mode uint32) error { return d.disk.chmod(p, fs.Fil
 // Chown sets the owner of a directory or link; -1 leaves one as it is.
 func (d *Dir) Chown(p string, uid, gid int) error { return d.disk.chown(p, uid, gid) }
 
-// Remove removes a file or link. Whoever has it open goes on reading and writing.
+// Remove removes a file or link. An open File remains readable and writable.
 func (d *Dir) Remove(p string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -302,7 +302,8 @@ func (d *Dir) Rmdir(p string) error {
 	return d.disk.remove(p)
 }
 
-// Rename gives something another name, in place of what has it. A directory with files of the page servers can't be renamed: EXDEV tells to copy it.
+// Rename renames a path, replacing an existing target if replace is set. It fails with EXDEV for a directory that
+// contains remote files, which must be copied instead.
 func (d *Dir) Rename(from, to string, replace bool) error {
 	for _, p := range []string{from, to} {
 		if err := d.localize(p); err != nil {
@@ -386,7 +387,7 @@ func (d *Dir) SyncDir(p string) error {
 	return d.disk.syncDir(p)
 }
 
-// Statfs tells the space of the overlay's file system.
+// Statfs returns statistics of the underlying file system.
 func (d *Dir) Statfs() (st syscall.Statfs_t, err error) {
 	return st, syscall.Fstatfs(int(d.lock.Fd()), &st)
 }

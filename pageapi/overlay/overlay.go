@@ -1,9 +1,11 @@
-// Package overlay keeps a data directory of which a part is local and the rest lies at page servers. It is laid out like PGDATA: what a server writes is in files of
-// their usual names, sparse where a page is still at the page servers. Once all pages are local, the directory is an ordinary data directory.
+// Package overlay implements a data directory that is partly local and partly on page servers. It is laid out like
+// PGDATA: a server's writes go to files with their usual names, which are sparse where pages are still remote. Once all
+// pages are local, it is an ordinary data directory.
 //
-// What was synced survives every crash; what was not is as it was before, page by page. The order that ensures it: data first, then what tells of the data. The
-// folder .everpage tells it: where the pages lie (origin.json), which relations there are (relations), which of them don't count any more (ends), and which
-// pages are local (pages). It also keeps pg_control as long as pages are missing, so that no server starts on the directory itself.
+// Synced writes survive any crash; unsynced pages may individually revert. To ensure this, data is persisted before the
+// metadata that refers to it. The metadata is in .everpage: the location of the remote pages (origin.json), the remote
+// relations (relations), those that are obsolete (ends), and which pages are local (pages). pg_control is also kept
+// there while pages are missing, so that no server starts on the unmounted directory.
 package overlay
 
 import (
@@ -37,14 +39,14 @@ const (
 	controlFile   = metaDir + "/pg_control"
 )
 
-// Origin tells where the pages lie that are not local.
+// Origin identifies where an overlay's remote pages come from.
 type Origin struct {
 	// Wait is the Options.Wait that a mount should use; nil: its default.
 	Wait *time.Duration `json:"wait,omitempty"`
 
 	Format    int         `json:"format"` // set by Begin
 	Servers   []string    `json:"servers"`
-	Access    link.Access `json:"access,omitzero"`  // how they are reached
+	Access    link.Access `json:"access,omitzero"`  // how to connect to the servers
 	Source    string      `json:"source,omitempty"` // empty: the default source
 	Branch    uint32      `json:"branch"`
 	LSN       pg.LSN      `json:"lsn"`
@@ -73,14 +75,14 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	return o, nil
 }
 
-// Complete tells whether all pages of an overlay are local, so that a server can start on the directory itself.
+// Complete reports whether all pages of an overlay are local, so that a server can start on the directory itself.
 func Complete(dir string) bool {
 	_, err := os.Stat(path.Join(dir, datadir.ControlPath))
 	return err == nil
 }
 
-// Create writes all of a tree but the pages of relations. dir must be absent or empty. Nothing is synced: the caller
-// does that, before anybody relies on the overlay. owner is that of datadir.WriteOptions.
+// Create writes a tree without its relation pages. dir must be absent or empty. The caller must sync the overlay before
+// it is relied on. owner is as in datadir.WriteOptions.
 func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
 	if err := Begin(ctx, t, from, dir, owner); err != nil {
 		return err
@@ -88,7 +90,7 @@ func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner
 	return Finish(ctx, t, dir, owner)
 }
 
-// Begin is the first half of Create: it writes the configuration, pg_control and the origin.
+// Begin returns the first half of Create: it writes the configuration, pg_control and the origin.
 func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
 	part, control := t.Head()
 	if err := datadir.Write(ctx, part, dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
@@ -123,7 +125,7 @@ func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
 	return replaceFile(d, originFile, origin)
 }
 
-// Finish is the second half of Create: it writes the other files, and last the list of relations.
+// Finish returns the second half of Create: it writes the other files, and last the list of relations.
 func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
 	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
 		return err
@@ -136,16 +138,17 @@ func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Own
 	return errors.Join(replaceFile(unsyncedDisk{disk}, relationsFile, rels.encode()), disk.close())
 }
 
-// Options say how an overlay is served.
+// Options configures [Open].
 type Options struct {
-	UID, GID int           // whom new files of relations belong to
-	Wait     time.Duration // bounds how long a page is waited for; 0: as long as it takes
-	Log      *slog.Logger  // is told why a page could not be read
-	// Begun leaves it to AwaitFinished to read the list of relations. It is for callers of earlier releases.
+	UID, GID int           // owner of new relation files
+	Wait     time.Duration // timeout for fetching a page; 0 means none
+	Log      *slog.Logger  // receives page read errors
+	// Begun defers reading the list of relations to AwaitFinished. It exists for compatibility with earlier releases.
 	Begun bool
 }
 
-// Dir is an open overlay. Paths are below it, with slashes; "." is itself. It may be used by many goroutines, but only by one process.
+// Dir is an open overlay. Paths are slash-separated and relative to its root, ".". A Dir is safe for concurrent use,
+// but only one process may open an overlay.
 type Dir struct {
 	disk   disk
 	lock   *os.File // nil in tests
@@ -168,7 +171,7 @@ type Dir struct {
 	hidden   atomic.Bool        // pg_control is in the folder that only this package knows
 }
 
-// Open opens an overlay. pages reads what is not local.
+// Open opens an overlay that fetches remote pages from pages.
 func Open(dir string, pages datadir.BlockReader, o Options) (*Dir, error) {
 	origin, err := ReadOrigin(dir)
 	if err != nil {
@@ -253,7 +256,7 @@ func (d *Dir) load() (err error) {
 	return d.settle()
 }
 
-// Close makes durable what only this process knows. No File may be in use any more.
+// Close persists in-memory state and closes the overlay. No File may be in use.
 func (d *Dir) Close() error {
 	d.cancel()
 	d.mu.Lock()

@@ -1,5 +1,6 @@
-// Package quota shares a server's memory, streams and connections out among its clients, whatever protocol they speak: a client that dies, stands still or wants
-// everything costs the others nothing. Whoever serves says when a connection, a stream and an answer begin and end.
+// Package quota divides a server's memory, streams and connections among its clients, so that a dead, stalled or greedy
+// client cannot starve the others. It is independent of the protocol: the server reports when each connection, stream
+// and response begins and ends.
 package quota
 
 import (
@@ -12,19 +13,19 @@ import (
 	"time"
 )
 
-// Limits are a server's, all connections together. No connection gets more bytes or streams than it leaves free for the others. Where others want something all the
-// same, those that have more than an equal share and stand still are closed.
+// Limits apply to all connections of a server together. No connection gets more bytes or streams than it leaves free.
+// Under contention, stalled connections that hold more than an equal share are closed.
 type Limits struct {
-	Bytes   int64         // of answers that are being made, or wait until the client reads them
-	Streams int           // that are open, idle ones too
-	Conns   int           // beyond these the one that was silent for the longest time is closed
-	Unread  time.Duration // for which a client may read nothing of an answer until its connection is closed
+	Bytes   int64         // total size of responses being built or not yet read
+	Streams int           // open streams, including idle ones
+	Conns   int           // connections; beyond this, the longest idle one is closed
+	Unread  time.Duration // how long a client may stall on a response before it is disconnected
 }
 
-// ErrExhausted says that the server has as much under way as it may.
+// ErrExhausted indicates that the server is at its limit of concurrent work.
 var ErrExhausted = errors.New("the server is at its limit of concurrent work")
 
-// Quota is what is in use. Connections, streams and bytes of it may be used by many goroutines.
+// Quota tracks resource usage against Limits. It and its connections and streams are safe for concurrent use.
 type Quota struct {
 	limits Limits
 
@@ -37,16 +38,16 @@ type Quota struct {
 	every   time.Duration // after which it does
 }
 
-// New has everything free.
+// New returns a Quota with the given limits.
 func New(l Limits) *Quota { return &Quota{limits: l} }
 
-// Usage is what is in use.
+// Usage is a snapshot of the resources in use.
 type Usage struct {
 	Bytes          int64
 	Streams, Conns int
 }
 
-// Usage tells what is in use now.
+// Usage returns the current usage.
 func (q *Quota) Usage() Usage {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -65,7 +66,7 @@ type Conn struct {
 	waits   *list.Element        // nil while there are none
 }
 
-// Connect counts a connection until its End. close ends it from outside.
+// Connect registers a connection until its End is called. The quota calls close to evict it.
 func (q *Quota) Connect(close func()) *Conn {
 	c := &Conn{q: q, close: close, unread: map[*Stream]struct{}{}}
 	var silent *Conn
@@ -82,7 +83,7 @@ func (q *Quota) Connect(close func()) *Conn {
 	return c
 }
 
-// Active says that the client has said something.
+// Active records activity from the client.
 func (c *Conn) Active() {
 	c.q.mu.Lock()
 	defer c.q.mu.Unlock()
@@ -95,7 +96,7 @@ func (c *Conn) active() {
 	}
 }
 
-// End gives back all that the connection had.
+// End releases all resources of the connection.
 func (c *Conn) End() {
 	c.q.mu.Lock()
 	defer c.q.mu.Unlock()
@@ -113,7 +114,8 @@ func (q *Quota) end(c *Conn) {
 	q.grant()
 }
 
-// Stream is one exchange on a connection. What it has under way counts until it is given back, or the stream or its connection is gone.
+// Stream is one exchange on a connection. Its bytes stay charged until they are released, or the stream or connection
+// is gone.
 type Stream struct {
 	conn  *Conn
 	bytes int64
@@ -123,7 +125,7 @@ type Stream struct {
 	gone  bool
 }
 
-// Open counts a stream until its End.
+// Open registers a stream until its End is called. It fails with ErrExhausted at the limit.
 func (c *Conn) Open() (*Stream, error) {
 	q := c.q
 	var silent *Conn
@@ -161,7 +163,8 @@ func (q *Quota) crowding(c *Conn) *Conn {
 	return nil
 }
 
-// End ends a stream. gone says that its client reads nothing more of it; else what was sent counts until it is read.
+// End ends the stream. Sent bytes stay charged until they are read, unless gone reports that the client will read no
+// more.
 func (s *Stream) End(gone bool) {
 	c, q := s.conn, s.conn.q
 	q.mu.Lock()
@@ -179,7 +182,7 @@ func (s *Stream) End(gone bool) {
 	}
 }
 
-// Take waits until n bytes may be under way for the stream, at most for wait and as long as ctx allows.
+// Take reserves n bytes for the stream. It fails with ErrExhausted if wait elapses or ctx is done first.
 func (s *Stream) Take(ctx context.Context, n int64, wait time.Duration) error {
 	q := s.conn.q
 	q.mu.Lock()
@@ -274,14 +277,14 @@ func (q *Quota) grant() {
 	}
 }
 
-// Drop gives back bytes that were taken and not sent.
+// Drop releases reserved bytes that were not sent.
 func (s *Stream) Drop(n int64) {
 	s.conn.q.mu.Lock()
 	defer s.conn.q.mu.Unlock()
 	s.give(n, 0)
 }
 
-// Send says that bytes that were taken are the client's to read from now on.
+// Send marks reserved bytes as sent and waiting to be read.
 func (s *Stream) Send(n int64) {
 	c, q := s.conn, s.conn.q
 	q.mu.Lock()
@@ -299,7 +302,7 @@ func (s *Stream) Send(n int64) {
 	}
 }
 
-// Free gives back bytes that the client has read.
+// Free releases bytes that the client has read.
 func (s *Stream) Free(n int64) {
 	s.conn.q.mu.Lock()
 	defer s.conn.q.mu.Unlock()

@@ -12,11 +12,13 @@ type Flags uint8
 
 // How Add places an item (PAI_OVERWRITE, PAI_IS_HEAP).
 const (
-	Overwrite Flags = 1 << iota // take line pointer off, which must be unused or the next one; without it later line pointers move up
-	Heap                        // refuse offsets beyond MaxHeapTuples
+	// Overwrite reuses line pointer off, which must be unused or the next one. Without it, later line pointers move up.
+	Overwrite Flags = 1 << iota
+	Heap            // refuse offsets beyond MaxHeapTuples
 )
 
-// Add puts an item on the page at line pointer off; 0 takes the first free one (PageAddItemExtended). It returns the item's offset number.
+// Add puts an item on the page at line pointer off; 0 takes the first free one (PageAddItemExtended). It returns the
+// item's offset number.
 func Add(p pg.Page, item []byte, off pg.OffsetNumber, flags Flags) (pg.OffsetNumber, error) {
 	off, dst, err := Reserve(p, len(item), off, flags)
 	if err != nil {
@@ -26,8 +28,8 @@ func Add(p pg.Page, item []byte, off pg.OffsetNumber, flags Flags) (pg.OffsetNum
 	return off, nil
 }
 
-// Reserve is Add without the copy: it returns the place of an item of size bytes, for the caller to fill. The place holds old bytes.
-// Bytes of alignment behind it stay as they were, as in PostgreSQL. No item that is already on the page moves.
+// Reserve is like Add, but returns size uninitialized bytes of the page for the caller to fill. As in PostgreSQL, the
+// alignment padding is left unchanged. Existing items do not move.
 func Reserve(p pg.Page, size int, off pg.OffsetNumber, flags Flags) (pg.OffsetNumber, []byte, error) {
 	if len(p) != pg.BlockSize {
 		return 0, nil, fmt.Errorf("%w: %d bytes, want %d", ErrHeader, len(p), pg.BlockSize)

@@ -87,8 +87,8 @@ func moveUnsorted(p pg.Page, pieces []piece) {
 	p.SetUpper(uint16(upper))
 }
 
-// RepairFragmentation closes the gaps that unused items left on a heap page (PageRepairFragmentation). From 15 on it also cuts unused
-// line pointers off the array's end; 14 leaves them, without any sign of it in the record.
+// RepairFragmentation closes the gaps that unused items left on a heap page (PageRepairFragmentation). From 15 on it
+// also cuts unused line pointers off the array's end; 14 leaves them, without any sign of it in the record.
 func RepairFragmentation(p pg.Page, major pg.Major) error {
 	if err := CheckHeader(p); err != nil {
 		return err

@@ -58,7 +58,8 @@ func IndexDelete(p pg.Page, off pg.OffsetNumber) error {
 	return closeGap(p, id.Offset(), pg.MaxAlign(id.Length()), false)
 }
 
-// IndexDeleteNoCompact removes item off; its line pointer becomes unused, or goes if it is the last (PageIndexTupleDeleteNoCompact).
+// IndexDeleteNoCompact removes item off; its line pointer becomes unused, or is removed if it is the last
+// (PageIndexTupleDeleteNoCompact).
 func IndexDeleteNoCompact(p pg.Page, off pg.OffsetNumber) error {
 	if err := CheckHeader(p); err != nil {
 		return err
@@ -75,8 +76,8 @@ func IndexDeleteNoCompact(p pg.Page, off pg.OffsetNumber) error {
 	return closeGap(p, id.Offset(), pg.MaxAlign(id.Length()), true)
 }
 
-// IndexMultiDelete removes several items, whose numbers ascend, and their line pointers (PageIndexMultiDelete). Up to two go one by one,
-// which keeps the order of the items' data; more repack the page in line pointer order.
+// IndexMultiDelete removes several items, whose numbers ascend, and their line pointers (PageIndexMultiDelete). Up to
+// two are removed one by one, which keeps the order of the items' data; more repack the page in line pointer order.
 func IndexMultiDelete(p pg.Page, offs []pg.OffsetNumber) error {
 	if len(offs) <= 2 {
 		for i := len(offs) - 1; i >= 0; i-- {
@@ -119,8 +120,8 @@ func IndexMultiDelete(p pg.Page, offs []pg.OffsetNumber) error {
 	return compactify(p, pieces[:n], sorted)
 }
 
-// IndexOverwrite replaces item off by another of any size, in its place; what lies below it moves (PageIndexTupleOverwrite).
-// The line pointer's flags stay. A page without the space is ErrSpace.
+// IndexOverwrite replaces item off by another of any size, in its place; data at lower offsets moves
+// (PageIndexTupleOverwrite). The line pointer's flags are preserved. It returns ErrSpace if the item does not fit.
 func IndexOverwrite(p pg.Page, off pg.OffsetNumber, item []byte) error {
 	if err := CheckHeader(p); err != nil {
 		return err

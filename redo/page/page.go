@@ -1,6 +1,6 @@
-// Package page has the item operations of PostgreSQL's standard page layout (bufpage.c), as redo needs them: the same bytes at the same
-// places as PostgreSQL leaves them. Every operation checks what it reads and reports a page that makes no sense as an error; it never panics
-// on a page of 8192 bytes, and allocates nothing.
+// Package page implements the item operations of PostgreSQL's standard page layout (bufpage.c), as redo needs them,
+// with results that are byte-identical to PostgreSQL's. Every operation checks what it reads and reports a corrupt page
+// as an error; it never panics on a page of 8192 bytes, and allocates nothing.
 //
 // After an error the page's content is undefined.
 package page
@@ -13,13 +13,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// Most items that fit on a page.
+// Maximum numbers of items on a page.
 const (
 	MaxHeapTuples  = 291 // MaxHeapTuplesPerPage
 	MaxIndexTuples = 408 // MaxIndexTuplesPerPage
 )
 
-// What can be wrong with a page or with what is asked of it. The errors of this package wrap one of these.
+// Every error of this package wraps one of these.
 var (
 	ErrHeader = errors.New("corrupt page pointers")
 	ErrItem   = errors.New("corrupt line pointer")
@@ -27,7 +27,8 @@ var (
 	ErrSpace  = errors.New("not enough space on the page")
 )
 
-// CheckHeader tells whether the page's pointers are in order, as each operation here checks first (PageRepairFragmentation's paranoia).
+// CheckHeader verifies the page's header pointers, as PageRepairFragmentation does. Each operation in this package
+// starts with this check.
 func CheckHeader(p pg.Page) error {
 	if len(p) != pg.BlockSize {
 		return fmt.Errorf("%w: %d bytes, want %d", ErrHeader, len(p), pg.BlockSize)
@@ -47,7 +48,7 @@ func Item(p pg.Page, off pg.OffsetNumber) (pg.ItemID, error) {
 	return p.Item(off), nil
 }
 
-// Tuple is the storage of line pointer off, which must be in the page's item area. It borrows the page.
+// Tuple returns the storage of line pointer off, which must be in the page's item area. It borrows the page.
 func Tuple(p pg.Page, off pg.OffsetNumber) ([]byte, error) {
 	id, err := Item(p, off)
 	if err != nil {
@@ -56,7 +57,7 @@ func Tuple(p pg.Page, off pg.OffsetNumber) ([]byte, error) {
 	return Storage(p, id)
 }
 
-// Storage is what id points to (PageGetItem). It borrows the page.
+// Storage returns the item that id points to (PageGetItem). It borrows the page.
 func Storage(p pg.Page, id pg.ItemID) ([]byte, error) {
 	start, end := id.Offset(), id.Offset()+id.Length()
 	if id.Length() == 0 || start < int(p.Upper()) || start < pg.PageHeaderSize || end > int(p.Special()) || end > len(p) {
@@ -65,7 +66,8 @@ func Storage(p pg.Page, id pg.ItemID) ([]byte, error) {
 	return p[start:end:end], nil
 }
 
-// Special is the access method's own area at the page's end, at least size bytes (PageGetSpecialPointer). It borrows the page.
+// Special returns the access method's own area at the page's end, at least size bytes (PageGetSpecialPointer). It
+// borrows the page.
 func Special(p pg.Page, size int) ([]byte, error) {
 	sp := int(p.Special())
 	if len(p) != pg.BlockSize || sp < pg.PageHeaderSize || sp > pg.BlockSize-size {
@@ -74,8 +76,8 @@ func Special(p pg.Page, size int) ([]byte, error) {
 	return p[sp:], nil
 }
 
-// DecodeOffsets appends to dst the packed offset numbers of a record (two bytes each, any alignment). An odd last byte is ignored:
-// the caller has checked the length.
+// DecodeOffsets appends to dst the packed offset numbers of a record (two bytes each, any alignment). An odd last byte
+// is ignored: the caller has checked the length.
 func DecodeOffsets(dst []pg.OffsetNumber, raw []byte) []pg.OffsetNumber {
 	for ; len(raw) >= 2; raw = raw[2:] {
 		dst = append(dst, binary.LittleEndian.Uint16(raw))
@@ -83,7 +85,7 @@ func DecodeOffsets(dst []pg.OffsetNumber, raw []byte) []pg.OffsetNumber {
 	return dst
 }
 
-// FreeSpace is the space left for one item's data, its line pointer taken off (PageGetFreeSpace).
+// FreeSpace returns the space left for one item's data, excluding its line pointer (PageGetFreeSpace).
 func FreeSpace(p pg.Page) int {
 	space := int(p.Upper()) - int(p.Lower())
 	if space < pg.ItemIDSize {
@@ -92,5 +94,5 @@ func FreeSpace(p pg.Page) int {
 	return space - pg.ItemIDSize
 }
 
-// ExactFreeSpace is the space between the line pointers and the items (PageGetExactFreeSpace).
+// ExactFreeSpace returns the space between the line pointers and the items (PageGetExactFreeSpace).
 func ExactFreeSpace(p pg.Page) int { return max(0, int(p.Upper())-int(p.Lower())) }

@@ -1,4 +1,4 @@
-// Package disk replaces files durably, and measures what lies on disk.
+// Package disk replaces files durably, and measures disk usage.
 package disk
 
 import (
@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-// Sync fsyncs a directory: what was made, renamed or removed in it stays so over a power loss.
+// Sync fsyncs a directory, making creations, renames and removals in it durable.
 func Sync(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -19,8 +19,8 @@ func Sync(dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// Replace gives a file new content, as a whole: whatever goes wrong, the file has either all of the old content or all of the new. Once Replace has returned
-// without an error, the new content survives a power loss. The file may hold a password, so nobody else may read it.
+// Replace atomically replaces the content of a file. On success, the new content survives a power loss. The file is
+// readable only by its owner, because it may hold a password.
 func Replace(path string, b []byte) error {
 	if err := swap(path, b, (*os.File).Sync); err != nil {
 		return err
@@ -28,7 +28,7 @@ func Replace(path string, b []byte) error {
 	return Sync(filepath.Dir(path))
 }
 
-// Swap does the same for a file that is of no use after a power loss: it may be damaged then.
+// Swap is like Replace, but not durable: a power loss may corrupt the file.
 func Swap(path string, b []byte) error {
 	return swap(path, b, func(*os.File) error { return nil })
 }
@@ -48,7 +48,8 @@ func swap(path string, b []byte, flush func(*os.File) error) error {
 // syncAtOnce is how many files are synced at a time: most of it is waiting, and the file system writes its log once for several.
 const syncAtOnce = 16
 
-// SyncAll fsyncs a directory with all that is in it. What vanishes meanwhile doesn't count. It follows no link out of the directory.
+// SyncAll fsyncs a directory recursively. It ignores files that are removed concurrently, and follows no link out of
+// the directory.
 func SyncAll(dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -90,21 +91,21 @@ func syncIn(root *os.Root, name string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Free is the space that is left where a path lies.
+// Free returns the available bytes on the file system that contains path.
 func Free(path string) (uint64, error) {
 	var fs syscall.Statfs_t
 	err := syscall.Statfs(path, &fs)
 	return fs.Bavail * uint64(fs.Bsize), err
 }
 
-// Size is that of the file system where a path lies.
+// Size returns the size of the file system that contains path.
 func Size(path string) (uint64, error) {
 	var fs syscall.Statfs_t
 	err := syscall.Statfs(path, &fs)
 	return fs.Blocks * uint64(fs.Bsize), err
 }
 
-// Length adds up the files of a directory; what vanishes meanwhile doesn't count.
+// Length returns the total length of the files in a directory, ignoring those that are removed concurrently.
 func Length(dir string) int64 {
 	var sum int64
 	filepath.WalkDir(dir, func(_ string, d os.DirEntry, err error) error {
@@ -119,7 +120,7 @@ func Length(dir string) int64 {
 	return sum
 }
 
-// Used is the disk space that a directory takes.
+// Used returns the disk space that a directory takes.
 func Used(dir string) (sum int64) {
 	seen := map[uint64]bool{} // files with several names
 	filepath.WalkDir(dir, func(_ string, d os.DirEntry, err error) error {
@@ -144,10 +145,11 @@ func Used(dir string) (sum int64) {
 	return sum
 }
 
-// Barriers make durable all that is written to some file systems after they were opened. For many files that takes a fraction of the time of an fsync of each.
+// Barriers sync whole file systems, covering all writes made since they were opened. For many files, this is much
+// faster than an fsync of each.
 type Barriers []*os.File
 
-// Close ends their use.
+// Close releases the barriers.
 func (b Barriers) Close() {
 	for _, d := range b {
 		_ = d.Close() // nothing was written through it

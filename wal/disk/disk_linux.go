@@ -12,7 +12,8 @@ import (
 // tellsAll are the file systems of which syncfs tells each error, as Linux does since 5.8.
 var tellsAll = map[int64]bool{unix.EXT4_SUPER_MAGIC: true, unix.XFS_SUPER_MAGIC: true, unix.BTRFS_SUPER_MAGIC: true}
 
-// OpenBarriers opens those of the file systems that directories lie on; nil where an error of one might stay unheard, so that each file must be synced.
+// OpenBarriers opens barriers for the file systems that contain dirs. It returns nil if syncfs might not report a write
+// error; the caller must then sync each file.
 func OpenBarriers(dirs ...string) (b Barriers, err error) {
 	var system unix.Utsname
 	if err := unix.Uname(&system); err != nil {
@@ -37,7 +38,7 @@ func OpenBarriers(dirs ...string) (b Barriers, err error) {
 	return b, nil
 }
 
-// Sync waits until all is on disk.
+// Sync blocks until all writes are durable.
 func (b Barriers) Sync() (err error) {
 	for _, d := range b {
 		err = errors.Join(err, unix.Syncfs(int(d.Fd())))
@@ -45,8 +46,9 @@ func (b Barriers) Sync() (err error) {
 	return err
 }
 
-// Direct reserves the space of a new file, and has writes to it bypass the page cache. It tells whether it could. Offsets, lengths and the addresses of buffers
-// must then be multiples of 4 KiB. It leaves alone what is not on ext4 or XFS: other file systems stop compressing such files, or get slower.
+// Direct preallocates a new file and enables direct I/O on it, and reports whether it succeeded. Offsets, lengths and
+// buffer addresses must then be multiples of 4 KiB. It applies only to ext4 and XFS: other file systems stop
+// compressing such files, or become slower.
 func Direct(f *os.File, size int64) bool {
 	var st unix.Statfs_t
 	if unix.Fstatfs(int(f.Fd()), &st) != nil || st.Type != unix.EXT4_SUPER_MAGIC && st.Type != unix.XFS_SUPER_MAGIC || st.Bsize > 4<<10 {
@@ -59,8 +61,8 @@ func Direct(f *os.File, size int64) bool {
 	return err == nil
 }
 
-// DirectBuffer makes a buffer of n bytes for files that are Direct. It lies in huge pages where the kernel has some. A write then reaches the disk in one piece instead of
-// one for each 4 KiB, which took a virtual disk four times as long.
+// DirectBuffer allocates n bytes for direct I/O, in huge pages if available. A write then reaches the disk as one piece
+// instead of one per 4 KiB, which was four times slower on a virtual disk.
 func DirectBuffer(n int) []byte {
 	const huge = 2 << 20
 	b := make([]byte, n+2*huge)

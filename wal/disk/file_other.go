@@ -13,8 +13,8 @@ func Allocate(*os.File, int64, int64, bool) error { return errors.ErrUnsupported
 // SyncData makes a file durable.
 func SyncData(f *os.File) error { return f.Sync() }
 
-// StartWriteback is advice that only Linux takes.
+// StartWriteback does nothing on this platform.
 func StartWriteback(*os.File, int64, int64) {}
 
-// Uncache is advice that only Linux takes.
+// Uncache does nothing on this platform.
 func Uncache(*os.File) {}

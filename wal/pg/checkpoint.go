@@ -43,10 +43,10 @@ func (m Major) checkPoint() checkPointLayout {
 	return checkPointLayout{next: 24, oldest: 44, time: 64, size: 88}
 }
 
-// CheckPointSize is the size in bytes of this major's CheckPoint struct, in a checkpoint record and in pg_control.
+// CheckPointSize returns the size in bytes of this major's CheckPoint struct, in a checkpoint record and in pg_control.
 func (m Major) CheckPointSize() int { return m.checkPoint().size }
 
-// Values of wal_level (xlog.h's WalLevel), as pg_control and WAL bear them.
+// Values of wal_level (xlog.h's WalLevel), as stored in pg_control and WAL.
 const (
 	WALLevelMinimal int32 = 0
 	WALLevelReplica int32 = 1
@@ -60,7 +60,7 @@ type CheckPoint struct {
 	PrevTimeline   TimelineID // the one before, if the record begins a timeline; equal to Timeline otherwise
 	FullPageWrites bool
 	WALLevel       int32 // 17 and later; 0 before
-	// LogicalDecoding tells that WAL bears what logical decoding needs, whatever wal_level says; 19 and later.
+	// LogicalDecoding reports whether the WAL supports logical decoding, regardless of wal_level (19 and later).
 	LogicalDecoding bool
 
 	NextXID         FullTransactionID
@@ -77,7 +77,7 @@ type CheckPoint struct {
 	OldestActiveXID TransactionID // 0 in a shutdown checkpoint
 }
 
-// DecodeCheckPoint reads the CheckPoint struct at the start of b. What follows it is not looked at.
+// DecodeCheckPoint reads the CheckPoint struct at the start of b. Trailing bytes are ignored.
 func DecodeCheckPoint(major Major, b []byte) (CheckPoint, error) {
 	if major < MajorFirst || major > MajorLast {
 		return CheckPoint{}, fmt.Errorf("checkpoint of unsupported PostgreSQL %d: supported versions are %s", major, MajorRange())
@@ -116,7 +116,7 @@ func DecodeCheckPoint(major Major, b []byte) (CheckPoint, error) {
 	return c, nil
 }
 
-// Append adds the struct as this major lays it out, padding zero, to b: CheckPointSize bytes.
+// Append appends CheckPointSize bytes to b, in the layout of the given major version with zeroed padding.
 func (c *CheckPoint) Append(major Major, b []byte) []byte {
 	at := major.checkPoint()
 	start := len(b)
@@ -151,5 +151,5 @@ func (c *CheckPoint) Append(major Major, b []byte) []byte {
 	return b
 }
 
-// Encode is Append to nothing.
+// Encode is like Append, but returns a new slice.
 func (c *CheckPoint) Encode(major Major) []byte { return c.Append(major, nil) }

@@ -13,8 +13,8 @@ var checksumSeeds = [32]uint32{
 	0x783125BB, 0x6CA8EAA2, 0xE407EAC6, 0x4B5CFC3E, 0x9FBF8C76, 0x15CA20BE, 0xF2CA9FD3, 0x959BD756,
 }
 
-// Checksum computes what pd_checksum of the page must be at this block of its fork, counted over all segments (pg_checksum_page).
-// It reads the page only. A new page (IsNew) bears no checksum: it must be written as it is.
+// Checksum computes pd_checksum for a page without modifying it (pg_checksum_page). block is relative to the fork, not
+// the segment. A new page (IsNew) has no checksum, and must be written unchanged.
 func Checksum(page Page, block BlockNumber) uint16 {
 	return uint16((checksumBlock((*[BlockSize]byte)(page))^block)%65535 + 1)
 }
@@ -58,7 +58,7 @@ func checksumPortable(p *[BlockSize]byte) uint32 {
 // mix is one FNV-1a step with the high bits shifted back in, after the value was XORed in.
 func mix(v uint32) uint32 { return v*checksumPrime ^ v>>17 }
 
-// SetChecksum stamps the page for this block if it is not new (PageSetChecksumInplace).
+// SetChecksum computes and sets pd_checksum, unless the page is new (PageSetChecksumInplace).
 func (p Page) SetChecksum(block BlockNumber) {
 	if !p.IsNew() {
 		p.SetStoredChecksum(Checksum(p, block))

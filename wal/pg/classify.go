@@ -6,18 +6,20 @@ import (
 	"strings"
 )
 
-// LeftOut stands in configuration files where the source has a password.
+// LeftOut is the placeholder for passwords in stored configuration files.
 const LeftOut = "left_out"
 
-// FileKind is what a file of a PGDATA is to us.
+// FileKind classifies a file in PGDATA.
 type FileKind uint8
 
 // The kinds of files in a PGDATA.
 const (
-	// FileUnknown is a file that PostgreSQL did not make: logs, a file left by a tool, another major's tablespace directory.
+	// FileUnknown is a file that PostgreSQL did not make: logs, a file left by a tool, another major's tablespace
+	// directory.
 	FileUnknown FileKind = iota
-	// FileIgnored is PostgreSQL's own, but rebuilt at start or without meaning in a copy: temporary files and relations, pg_internal.init,
-	// statistics, pg_notify, pg_subtrans, replication slots, postmaster.pid and their like.
+	// FileIgnored is PostgreSQL's own, but rebuilt at start or without meaning in a copy: temporary files and
+	// relations, pg_internal.init, statistics, pg_notify, pg_subtrans, replication slots, postmaster.pid and their
+	// like.
 	FileIgnored
 	FileRelation       // a segment of a relation fork: Rel, Segment
 	FileSLRU           // a segment of a persistent SLRU: SLRU, Segment
@@ -42,7 +44,7 @@ func (k FileKind) String() string {
 	return fmt.Sprintf("kind%d", uint8(k))
 }
 
-// File tells what one file of a PGDATA is. Which fields are set stands with the kinds.
+// File describes a file in PGDATA. Each FileKind documents which fields are set.
 type File struct {
 	Kind    FileKind
 	Rel     RelFork           // FileRelation
@@ -53,11 +55,12 @@ type File struct {
 	Major   Major             // the major whose directory in a user tablespace the file is in; 0 elsewhere
 }
 
-// Classify tells what a file is by its path below PGDATA, with slashes. Files of a user tablespace come as pg_tblspc/OID/PG_…/…, wherever
-// the tablespace lies. Only files and symbolic links are classified: a directory's path yields nothing useful but FileTablespaceLink.
+// Classify classifies a file by its slash-separated path relative to PGDATA. Files in a user tablespace must be given
+// as pg_tblspc/OID/PG_…/…, regardless of its location. For a directory, the only meaningful result is
+// FileTablespaceLink.
 //
-// An error means that the path is not one below PGDATA. A name that PostgreSQL does not use is FileUnknown, without an error: what to do
-// with it is the caller's choice.
+// It returns an error if the path is outside PGDATA. A name that PostgreSQL does not use yields FileUnknown and no
+// error.
 func Classify(p string) (File, error) {
 	if p == "" || path.IsAbs(p) || path.Clean(p) != p || p == "." || p == ".." || strings.HasPrefix(p, "../") {
 		return File{}, fmt.Errorf("%q is not the path of a file in a data directory", p)

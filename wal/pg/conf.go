@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// ParseSetting reads one line of a configuration file (guc-file.l): name = 'value', where the equals sign and the quotes
-// are optional. The name is returned in lower case. ok is false for comments, blank lines and malformed lines.
+// ParseSetting reads one line of a configuration file (guc-file.l): name = 'value', where the equals sign and the
+// quotes are optional. The name is returned in lower case. ok is false for comments, blank lines and malformed lines.
 func ParseSetting(line string) (name, value string, ok bool) {
 	s := strings.TrimSpace(line)
 	end := strings.IndexFunc(s, func(c rune) bool {
@@ -81,10 +81,12 @@ func SettingLine(name, value string) string {
 	return fmt.Sprintf("%s = '%s'\n", name, settingQuoter.Replace(value))
 }
 
-// ReportFile is the name under which a Report is kept among a server's configuration files. The server has no such file.
+// ReportFile is the name under which a Report is kept among a server's configuration files. The server has no such
+// file.
 const ReportFile = "everpage.report.conf"
 
-// ReportedSection begins the part of postgresql.auto.conf that is made from pg_settings, where the files cannot be read.
+// ReportedSection begins the part of postgresql.auto.conf that is made from pg_settings, where the files cannot be
+// read.
 const ReportedSection = "# What the server ran with. The role that follows it may not read its files.\n"
 
 // Origins of a ReportedSetting other than a file.
@@ -103,8 +105,8 @@ type Report struct {
 	CustomUnknown bool
 	// PendingRestart names the settings whose value in the files takes effect only when the server restarts.
 	PendingRestart []string
-	// Unloaded names the files that were changed after the server had loaded them, relative to the data directory. What was
-	// loaded can no longer be read from them, so Settings decides.
+	// Unloaded names the files that were changed after the server had loaded them, relative to the data directory. What
+	// was loaded can no longer be read from them, so Settings decides.
 	Unloaded []string
 	Settings []ReportedSetting
 }

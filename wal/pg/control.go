@@ -10,10 +10,10 @@ import (
 // ControlFileSize is the size of pg_control in bytes, most of them zero (PG_CONTROL_FILE_SIZE).
 const ControlFileSize = 8192
 
-// ChecksumVersion is what DataChecksumVersion says in a cluster with data checksums (PG_DATA_CHECKSUM_VERSION).
+// ChecksumVersion is the value of DataChecksumVersion in a cluster with data checksums (PG_DATA_CHECKSUM_VERSION).
 const ChecksumVersion = 1
 
-// DBState is the state of a cluster as pg_control tells it.
+// DBState is the state of a cluster in pg_control.
 type DBState uint32
 
 // The states of a cluster.
@@ -91,7 +91,8 @@ func (m Major) crcOffset() int {
 	return 288
 }
 
-// ControlFile is the content of global/pg_control. What it lacks is the same in every supported build, and checked on reading.
+// ControlFile is the content of global/pg_control. Omitted fields are the same in every supported build, and checked on
+// reading.
 type ControlFile struct {
 	Major                 Major
 	SystemID              uint64
@@ -115,7 +116,7 @@ type ControlFile struct {
 	TrackCommitTimestamp  bool
 	WALSegmentSize        uint32 // bytes
 	DataChecksumVersion   uint32 // 0: no data checksums
-	InitialChecksums      uint32 // 19 and later: the same as initdb chose it, which nobody goes by
+	InitialChecksums      uint32 // 19 and later: the version chosen by initdb; informational only
 	DefaultCharSignedness bool   // 18 and later
 	MockAuthNonce         [nonceSize]byte
 }
@@ -140,8 +141,8 @@ const controlFloat = 1234567.0 // FLOATFORMAT_VALUE
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ReadControl reads the content of pg_control and checks its CRC, its version and that the build is one that is supported.
-// Bytes behind the struct don't count, so a backup's short copy is read too.
+// ReadControl decodes pg_control, and verifies its CRC, version and build options. Bytes after the struct are ignored,
+// so the short copy in a backup is accepted.
 func ReadControl(b []byte) (ControlFile, error) {
 	if len(b) < offCtlNonce {
 		return ControlFile{}, fmt.Errorf("pg_control has %d bytes, expected %d: the file is truncated", len(b), ControlFileSize)
@@ -228,7 +229,8 @@ func (c *ControlFile) validate() error {
 	return nil
 }
 
-// Encode makes the content of pg_control, ControlFileSize bytes with the CRC. It fails for values that no server writes.
+// Encode returns the content of pg_control, ControlFileSize bytes with the CRC. It fails for values that no server
+// writes.
 func (c *ControlFile) Encode() ([]byte, error) {
 	if err := c.validate(); err != nil {
 		return nil, err

@@ -2,8 +2,8 @@ package pg
 
 import "hash/crc32"
 
-// CRC32C adds b to a CRC-32C, which is 0 at first, as crc32.Update does. Most records and versions are short, and on short input the library is much
-// slower: it takes the bytes that fill no word one by one.
+// CRC32C updates a CRC-32C with b, like crc32.Update; the initial value is 0. It is much faster on short input, such as
+// most records and versions, because the standard library processes partial words byte by byte.
 func CRC32C(crc uint32, b []byte) uint32 {
 	if n := len(b); n > 0 && n <= shortCRC {
 		return shortCastagnoli(crc, &b[0], n)

@@ -28,7 +28,8 @@ type HBALine struct {
 	Missing bool // it is an include directive whose file or directory could not be read
 }
 
-// HBAFiles reads the files of a pg_hba.conf. An error that wraps fs.ErrNotExist says that the file is known to be absent.
+// HBAFiles reads the files of a pg_hba.conf. An error that wraps fs.ErrNotExist says that the file is known to be
+// absent.
 type HBAFiles interface {
 	ReadFile(name string) ([]byte, error)
 	// List returns the names of the files in a directory.

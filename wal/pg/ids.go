@@ -18,7 +18,7 @@ type FullTransactionID uint64
 // Epoch counts the wraparounds of the 32-bit counter.
 func (f FullTransactionID) Epoch() uint32 { return uint32(f >> 32) }
 
-// XID is the 32-bit half that tuples bear.
+// XID returns the lower 32 bits, as stored in tuples.
 func (f FullTransactionID) XID() TransactionID { return TransactionID(f) }
 
 // Fixed sizes of every supported server. A server built with others is refused when its pg_control or WAL is read.
@@ -38,7 +38,7 @@ const (
 // Major is a PostgreSQL major version, MajorFirst to MajorLast.
 type Major uint8
 
-// The majors Everpage knows.
+// The supported major versions.
 const (
 	MajorFirst Major = 14
 	MajorLast  Major = 19
@@ -72,19 +72,20 @@ var majors = map[Major]majorFacts{
 	19: {0xD122, 1905, 202610061},
 }
 
-// PageMagic is the XLOG_PAGE_MAGIC that this major writes.
+// PageMagic returns the XLOG_PAGE_MAGIC that this major writes.
 func (m Major) PageMagic() uint16 { return majors[m].pageMagic }
 
-// ControlVersion is the pg_control version that this major writes.
+// ControlVersion returns the pg_control version that this major writes.
 func (m Major) ControlVersion() uint32 { return majors[m].controlVersion }
 
-// CatalogVersion is the catalog version of this major's releases.
+// CatalogVersion returns the catalog version of this major's releases.
 func (m Major) CatalogVersion() uint32 { return majors[m].catalogVersion }
 
-// TablespaceVersionDir names the directory that a tablespace's location holds for this major (TABLESPACE_VERSION_DIRECTORY).
+// TablespaceVersionDir names the directory that a tablespace's location holds for this major
+// (TABLESPACE_VERSION_DIRECTORY).
 func (m Major) TablespaceVersionDir() string { return fmt.Sprintf("PG_%d_%d", m, m.CatalogVersion()) }
 
-// MajorOfMagic tells the major that writes WAL pages with this magic.
+// MajorOfMagic returns the major that writes WAL pages with this magic.
 func MajorOfMagic(magic uint16) (Major, error) {
 	for m, f := range majors {
 		if f.pageMagic == magic {
@@ -94,7 +95,7 @@ func MajorOfMagic(magic uint16) (Major, error) {
 	return 0, fmt.Errorf("WAL page magic %04X does not match any of PostgreSQL %s", magic, MajorRange())
 }
 
-// MajorOfCatalog tells the major whose releases bear this catalog version.
+// MajorOfCatalog returns the major whose releases have this catalog version.
 func MajorOfCatalog(version uint32) (Major, error) {
 	for m, f := range majors {
 		if f.catalogVersion == version {

@@ -19,7 +19,7 @@ const (
 // Forks lists every fork in number order.
 func Forks() []ForkNumber { return []ForkNumber{MainFork, FSMFork, VMFork, InitFork} }
 
-// String is the fork's name as the command line and pg_relation_filepath's callers know it.
+// String returns the fork's name, as used by PostgreSQL and the command line.
 func (f ForkNumber) String() string {
 	switch f {
 	case MainFork:
@@ -52,7 +52,7 @@ type RelFileLocator struct {
 	Rel Oid `json:"rel"`
 }
 
-// String is spc/db/rel, which ParseRel reads back.
+// String returns spc/db/rel, which ParseRel reads back.
 func (r RelFileLocator) String() string { return fmt.Sprintf("%d/%d/%d", r.Spc, r.DB, r.Rel) }
 
 // Compare orders by tablespace, database, relation number.
@@ -66,7 +66,7 @@ type RelFork struct {
 	Fork ForkNumber `json:"fork"`
 }
 
-// String is spc/db/rel, with the fork's name behind an underscore where it is not main.
+// String returns spc/db/rel, followed by an underscore and the fork's name unless it is the main fork.
 func (r RelFork) String() string {
 	if r.Fork == MainFork {
 		return r.RelFileLocator.String()
@@ -74,7 +74,7 @@ func (r RelFork) String() string {
 	return r.RelFileLocator.String() + "_" + r.Fork.String()
 }
 
-// PageKey names one page of a relation fork or of an SLRU, without branch and LSN.
+// PageKey names one page of a relation fork or of an SLRU, without lineage and LSN.
 //
 // An SLRU page has Spc 0 (no tablespace has that OID), DB = its SLRU kind, Rel 0, Fork main, Block = the page number.
 type PageKey struct {
@@ -82,7 +82,7 @@ type PageKey struct {
 	Block BlockNumber `json:"block"`
 }
 
-// String is the fork's name and block number, or an SLRU's directory and page number.
+// String returns the fork's name and block number, or an SLRU's directory and page number.
 func (k PageKey) String() string {
 	if s, ok := k.SLRU(); ok {
 		return fmt.Sprintf("%s page %d", s, k.Block)
@@ -95,7 +95,7 @@ func (k PageKey) Compare(o PageKey) int {
 	return cmp.Or(k.RelFileLocator.Compare(o.RelFileLocator), cmp.Compare(k.Fork, o.Fork), cmp.Compare(k.Block, o.Block))
 }
 
-// SLRU tells whether the key names an SLRU page, and of which SLRU.
+// SLRU reports whether the key names an SLRU page, and of which SLRU.
 func (k PageKey) SLRU() (SLRU, bool) {
 	if k.Spc != 0 {
 		return 0, false

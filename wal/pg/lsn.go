@@ -1,5 +1,5 @@
-// Package pg is the vocabulary of Everpage: PostgreSQL's identifiers, positions and on-disk page and file formats.
-// It imports the standard library only and is imported by every other package.
+// Package pg defines PostgreSQL's identifiers, positions and on-disk page and file formats. It imports the standard
+// library only and is imported by every other package.
 package pg
 
 import (

@@ -14,7 +14,7 @@ func forkSuffix(f ForkNumber) string {
 	return "_" + f.String()
 }
 
-// DatabaseDir is the directory below PGDATA that holds a database's relations of one tablespace (GetDatabasePath).
+// DatabaseDir returns the directory below PGDATA that holds a database's relations of one tablespace (GetDatabasePath).
 // Shared relations have the database 0 and the tablespace GlobalTablespace.
 func (m Major) DatabaseDir(spc, db Oid) string {
 	switch spc {
@@ -26,12 +26,12 @@ func (m Major) DatabaseDir(spc, db Oid) string {
 	return fmt.Sprintf("pg_tblspc/%d/%s/%d", spc, m.TablespaceVersionDir(), db)
 }
 
-// RelationPath is the path below PGDATA of one segment of a relation fork (GetRelationPath and _mdfd_segpath).
+// RelationPath returns the path below PGDATA of one segment of a relation fork (GetRelationPath and _mdfd_segpath).
 func (m Major) RelationPath(r RelFork, segment uint32) string {
 	return m.DatabaseDir(r.Spc, r.DB) + "/" + RelationFileName(r, segment)
 }
 
-// RelationFileName is the last part of RelationPath.
+// RelationFileName returns the last part of RelationPath.
 func RelationFileName(r RelFork, segment uint32) string {
 	p := strconv.FormatUint(uint64(r.Rel), 10) + forkSuffix(r.Fork)
 	if segment == 0 {
@@ -40,7 +40,8 @@ func RelationFileName(r RelFork, segment uint32) string {
 	return p + "." + strconv.FormatUint(uint64(segment), 10)
 }
 
-// TwoPhaseName is the name of a prepared transaction's file in pg_twophase (TwoPhaseFilePath): since 17 it bears the epoch too.
+// TwoPhaseName returns the name of a prepared transaction's file in pg_twophase (TwoPhaseFilePath): since 17 it has the
+// epoch too.
 func (m Major) TwoPhaseName(xid FullTransactionID) string {
 	if m >= 17 {
 		return fmt.Sprintf("%08X%08X", xid.Epoch(), xid.XID())

@@ -33,7 +33,7 @@ type Page []byte
 // ZeroPage is a page never written. It must not be modified.
 var ZeroPage = Page(make([]byte, BlockSize))
 
-// LSN is pd_lsn: the end of the last record that changed the page.
+// LSN returns pd_lsn: the end of the last record that changed the page.
 func (p Page) LSN() LSN {
 	return LSN(uint64(binary.LittleEndian.Uint32(p[offPageLSN:]))<<32 | uint64(binary.LittleEndian.Uint32(p[offPageLSN+4:])))
 }
@@ -44,49 +44,49 @@ func (p Page) SetLSN(l LSN) {
 	binary.LittleEndian.PutUint32(p[offPageLSN+4:], uint32(l))
 }
 
-// StoredChecksum is pd_checksum as the page bears it.
+// StoredChecksum returns the stored pd_checksum.
 func (p Page) StoredChecksum() uint16 { return binary.LittleEndian.Uint16(p[offPageChecksum:]) }
 
 // SetStoredChecksum sets pd_checksum.
 func (p Page) SetStoredChecksum(v uint16) { binary.LittleEndian.PutUint16(p[offPageChecksum:], v) }
 
-// Flags is pd_flags.
+// Flags returns pd_flags.
 func (p Page) Flags() uint16 { return binary.LittleEndian.Uint16(p[offPageFlags:]) }
 
 // SetFlags sets pd_flags.
 func (p Page) SetFlags(v uint16) { binary.LittleEndian.PutUint16(p[offPageFlags:], v) }
 
-// Lower is pd_lower: the end of the line pointers.
+// Lower returns pd_lower: the end of the line pointers.
 func (p Page) Lower() uint16 { return binary.LittleEndian.Uint16(p[offPageLower:]) }
 
 // SetLower sets pd_lower.
 func (p Page) SetLower(v uint16) { binary.LittleEndian.PutUint16(p[offPageLower:], v) }
 
-// Upper is pd_upper: the start of the lowest tuple.
+// Upper returns pd_upper: the start of the lowest tuple.
 func (p Page) Upper() uint16 { return binary.LittleEndian.Uint16(p[offPageUpper:]) }
 
 // SetUpper sets pd_upper.
 func (p Page) SetUpper(v uint16) { binary.LittleEndian.PutUint16(p[offPageUpper:], v) }
 
-// Special is pd_special: the start of the access method's own area.
+// Special returns pd_special: the start of the access method's own area.
 func (p Page) Special() uint16 { return binary.LittleEndian.Uint16(p[offPageSpecial:]) }
 
 // SetSpecial sets pd_special.
 func (p Page) SetSpecial(v uint16) { binary.LittleEndian.PutUint16(p[offPageSpecial:], v) }
 
-// SizeVersion is pd_pagesize_version: the page size with the layout version in its low byte.
+// SizeVersion returns pd_pagesize_version: the page size with the layout version in its low byte.
 func (p Page) SizeVersion() uint16 { return binary.LittleEndian.Uint16(p[offPageVersion:]) }
 
 // SetSizeVersion sets pd_pagesize_version.
 func (p Page) SetSizeVersion(v uint16) { binary.LittleEndian.PutUint16(p[offPageVersion:], v) }
 
-// PruneXID is pd_prune_xid, a hint.
+// PruneXID returns pd_prune_xid, a hint.
 func (p Page) PruneXID() TransactionID { return binary.LittleEndian.Uint32(p[offPagePruneXID:]) }
 
 // SetPruneXID sets pd_prune_xid.
 func (p Page) SetPruneXID(x TransactionID) { binary.LittleEndian.PutUint32(p[offPagePruneXID:], x) }
 
-// IsNew tells whether the page was never initialised (PageIsNew: pd_upper is 0).
+// IsNew reports whether the page was never initialized (PageIsNew: pd_upper is 0).
 func (p Page) IsNew() bool { return p.Upper() == 0 }
 
 // Init makes the page empty with a special area of at least special bytes (PageInit). All other bytes become zero.
@@ -99,7 +99,7 @@ func (p Page) Init(special int) {
 	p.SetSizeVersion(BlockSize | PageLayoutVersion)
 }
 
-// Valid tells whether the header's pointers are in order, so that the item and special areas may be sliced
+// Valid reports whether the header's pointers are in order, so that the item and special areas may be sliced
 // (PageIsVerifiedExtended's checks, without the checksum). A new page is valid only if it is all zero.
 func (p Page) Valid() bool {
 	if len(p) != BlockSize {
@@ -112,7 +112,7 @@ func (p Page) Valid() bool {
 	return lo >= PageHeaderSize && lo <= up && up <= sp && sp <= BlockSize && sp%8 == 0 && p.SizeVersion() == BlockSize|PageLayoutVersion
 }
 
-// IsZero tells whether every byte is zero.
+// IsZero reports whether every byte is zero.
 func (p Page) IsZero() bool {
 	for i := 0; i+8 <= len(p); i += 8 {
 		if binary.LittleEndian.Uint64(p[i:]) != 0 {
@@ -122,7 +122,7 @@ func (p Page) IsZero() bool {
 	return true
 }
 
-// ItemCount is the number of line pointers (PageGetMaxOffsetNumber).
+// ItemCount returns the number of line pointers (PageGetMaxOffsetNumber).
 func (p Page) ItemCount() int {
 	if lo := p.Lower(); lo > PageHeaderSize {
 		return int(lo-PageHeaderSize) / ItemIDSize
@@ -146,13 +146,13 @@ func NewItemID(off, flags, length int) ItemID {
 	return ItemID(uint32(off)&0x7FFF | uint32(flags)&3<<15 | uint32(length)&0x7FFF<<17)
 }
 
-// Offset is lp_off: a byte offset in the page, or the target of a redirect.
+// Offset returns lp_off: a byte offset in the page, or the target of a redirect.
 func (i ItemID) Offset() int { return int(i & 0x7FFF) }
 
-// Flags is lp_flags.
+// Flags returns lp_flags.
 func (i ItemID) Flags() int { return int(i >> 15 & 3) }
 
-// Length is lp_len in bytes.
+// Length returns lp_len in bytes.
 func (i ItemID) Length() int { return int(i >> 17) }
 
 // Item reads line pointer off, counted from 1. The caller has checked off against ItemCount.

@@ -39,7 +39,7 @@ func ParseSize(text string) (int64, error) {
 	return 0, fmt.Errorf("invalid size %q: use a number of bytes, or a unit such as 50GB or 512MiB", text)
 }
 
-// PrettySize prints a size for people, rounded as pg_size_pretty does: at most five digits.
+// PrettySize formats a size for display, rounded as pg_size_pretty does: at most five digits.
 func PrettySize[T ~int | ~int64 | ~uint64](n T) string {
 	v, units := float64(n), []string{"bytes", "kB", "MB", "GB", "TB", "PB"}
 	i := 0

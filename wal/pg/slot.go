@@ -9,7 +9,8 @@ import (
 // MaxSlotName is NAMEDATALEN - 1.
 const MaxSlotName = 63
 
-// SlotName names a replication slot everpage_<owner>_<node>. A name that is too long is cut and ends with a hash of the whole.
+// SlotName names a replication slot everpage_<owner>_<node>. A name that is too long is cut and ends with a hash of the
+// whole.
 func SlotName(owner, node string) string {
 	name := "everpage_" + SlotPart(owner) + "_" + SlotPart(node)
 	if len(name) <= MaxSlotName {
@@ -20,7 +21,7 @@ func SlotName(owner, node string) string {
 	return fmt.Sprintf("%s_%08x", name[:MaxSlotName-9], h.Sum32())
 }
 
-// SlotPart keeps what ReplicationSlotValidateName allows.
+// SlotPart restricts s to the characters that ReplicationSlotValidateName allows.
 func SlotPart(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {

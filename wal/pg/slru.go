@@ -2,21 +2,22 @@ package pg
 
 import "fmt"
 
-// SLRU is one of the persistent simple-LRU areas. pg_subtrans, pg_notify and pg_serial are rebuilt at start and never kept.
+// SLRU is one of the persistent simple-LRU areas. pg_subtrans, pg_notify and pg_serial are rebuilt at start and never
+// kept.
 type SLRU uint8
 
 // The persistent SLRUs. The numbers are part of the store's key format.
 const (
-	Xact             SLRU = 1 // pg_xact: 2 bits a transaction
-	MultiXactOffsets SLRU = 2 // pg_multixact/offsets: 4 bytes a multixact, 8 since 19
+	Xact             SLRU = 1 // pg_xact: 2 bits per transaction
+	MultiXactOffsets SLRU = 2 // pg_multixact/offsets: 4 bytes per multixact, 8 since 19
 	MultiXactMembers SLRU = 3 // pg_multixact/members: 20 bytes per group of 4 members
-	CommitTs         SLRU = 4 // pg_commit_ts: 10 bytes a transaction
+	CommitTs         SLRU = 4 // pg_commit_ts: 10 bytes per transaction
 )
 
 // SLRUs lists the persistent SLRUs in number order.
 func SLRUs() []SLRU { return []SLRU{Xact, MultiXactOffsets, MultiXactMembers, CommitTs} }
 
-// Geometry of SLRU pages and segments, the same in all supported majors but for the offsets of multixacts.
+// Geometry of SLRU pages and segments, the same in all supported majors except for the offsets of multixacts.
 const (
 	SLRUPagesPerSegment = 32 // SLRU_PAGES_PER_SEGMENT
 
@@ -28,7 +29,7 @@ const (
 	CommitTsPerPage   = BlockSize / CommitTsEntrySize
 )
 
-// MultiXactOffsetSize is the size of an entry of pg_multixact/offsets in bytes (MultiXactOffset).
+// MultiXactOffsetSize returns the size of an entry of pg_multixact/offsets in bytes (MultiXactOffset).
 func (m Major) MultiXactOffsetSize() int {
 	if m >= 19 {
 		return 8
@@ -36,10 +37,10 @@ func (m Major) MultiXactOffsetSize() int {
 	return 4
 }
 
-// MultiXactOffsetsPerPage is how many multixacts' offsets are on a page (MULTIXACT_OFFSETS_PER_PAGE).
+// MultiXactOffsetsPerPage returns how many multixacts' offsets are on a page (MULTIXACT_OFFSETS_PER_PAGE).
 func (m Major) MultiXactOffsetsPerPage() uint32 { return uint32(BlockSize / m.MultiXactOffsetSize()) }
 
-// Dir is the SLRU's directory below PGDATA.
+// Dir returns the SLRU's directory below PGDATA.
 func (s SLRU) Dir() string {
 	switch s {
 	case Xact:
@@ -54,13 +55,13 @@ func (s SLRU) Dir() string {
 	return fmt.Sprintf("slru%d", uint8(s))
 }
 
-// String is the SLRU's directory.
+// String returns the SLRU's directory.
 func (s SLRU) String() string { return s.Dir() }
 
-// SLRUSegmentName is a segment's number as the names of most files have it: four hexadecimal digits, five where the number needs them.
+// SLRUSegmentName returns the short file name of a segment: at least four hexadecimal digits.
 func SLRUSegmentName(segment uint32) string { return fmt.Sprintf("%04X", segment) }
 
-// SLRUPath is the path below PGDATA of a segment (SlruFileName). Since 19 members of multixacts have long names.
+// SLRUPath returns the path below PGDATA of a segment (SlruFileName). Since 19 members of multixacts have long names.
 func (m Major) SLRUPath(s SLRU, segment uint32) string {
 	if m >= 19 && s == MultiXactMembers {
 		return fmt.Sprintf("%s/%0*X", s.Dir(), longSegmentName, segment)

@@ -7,9 +7,10 @@ import (
 	"unicode/utf8"
 )
 
-// Text shows bytes of a server as text. File names, database names and messages are in whatever encoding the server's users have, and JSON and protobuf's strings
-// take UTF-8 only. What is UTF-8 stays as it is. Other bytes stand as \xNN, and backslashes beside them are doubled, as $'…' of bash and E'…' of PostgreSQL read it.
-// Different bytes have different texts: one that has a \x is always such a notation.
+// Text converts bytes from a server to valid UTF-8, which JSON and protobuf require. File names, database names and
+// messages may be in any encoding. Valid UTF-8 is preserved. Other bytes are escaped as \xNN, and backslashes are then
+// doubled, as in bash's $'…' and PostgreSQL's E'…'. The mapping is injective: a result that contains \x is always in
+// escaped form.
 func Text(s string) string {
 	if utf8.ValidString(s) && !strings.Contains(s, `\x`) {
 		return s
@@ -30,8 +31,8 @@ func Text(s string) string {
 	return b.String()
 }
 
-// ValidText is v with every string in it made UTF-8 by Text that isn't yet: for what people read, and what else would be refused or changed without a word. Only
-// exported fields count. What v points at is changed in place.
+// ValidText applies Text to every string in v that is not valid UTF-8, so that it can be displayed, and encoders
+// neither reject nor silently alter it. It visits only exported fields, and modifies referenced values in place.
 func ValidText(v any) any {
 	if v == nil {
 		return nil

@@ -12,7 +12,7 @@ func (t Timestamp) Time() time.Time {
 	return time.Unix(epochOffset+int64(t)/1e6, int64(t)%1e6*1e3).UTC()
 }
 
-// TimestampOf converts from the standard library's type, cutting below a microsecond.
+// TimestampOf converts from the standard library's type, truncating to microseconds.
 func TimestampOf(t time.Time) Timestamp {
 	return Timestamp((t.Unix()-epochOffset)*1e6 + int64(t.Nanosecond()/1e3))
 }

@@ -1,4 +1,4 @@
-// Package retry paces attempts at what may succeed later.
+// Package retry provides backoff and timers for retry and polling loops.
 package retry
 
 import (
@@ -7,10 +7,11 @@ import (
 	"time"
 )
 
-// Backoff says how long to wait between attempts: Min after the first failure, then twice as long after each further one, up to Max.
+// Backoff is an exponential backoff: Min after the first failure, doubling with each further one up to Max.
 type Backoff struct{ Min, Max time.Duration }
 
-// After is the wait after n failures in a row, n ≥ 1. Up to half of it is taken off at random, so that nodes that lost the same server don't come back at once.
+// After returns the delay after n consecutive failures, n ≥ 1. Random jitter subtracts up to half, so that nodes that
+// lost the same server do not reconnect simultaneously.
 func (b Backoff) After(n int) time.Duration {
 	d := b.Min
 	for ; n > 1 && d < b.Max; n-- {
@@ -20,7 +21,7 @@ func (b Backoff) After(n int) time.Duration {
 	return d - rand.N(d/2+1)
 }
 
-// Sleep waits for d. If ctx ends first, it returns the cause.
+// Sleep waits for d. If ctx is done first, it returns the cause.
 func Sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// UntilTick is the time until the next multiple of a period on the clock. Pollers that wait for it wake up together,
-// which costs a process with many of them a fraction of separate wake-ups.
+// UntilTick returns the time until the next multiple of a period on the clock. Pollers that wait for it wake up
+// together, which costs a process with many of them a fraction of separate wake-ups.
 func UntilTick(period time.Duration) time.Duration {
 	return period - time.Duration(time.Now().UnixNano())%period
 }
 
-// Ticker is like time.Ticker, but ticks when UntilTick says. So the first tick may come at once.
+// Ticker is like time.Ticker, but aligned as by UntilTick, so the first tick may come immediately.
 type Ticker struct {
 	C <-chan struct{}
 
@@ -40,7 +40,7 @@ func NewTicker(period time.Duration) *Ticker {
 	return t
 }
 
-// Stop ends the ticks.
+// Stop stops the ticker.
 func (t *Ticker) Stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Address is the host and port, among those of the connection string, that the connection was made to.
+// Address returns the host and port, among those of the connection string, that the connection was made to.
 func (c *Conn) Address() string { return c.address }
 
 // AtAddress restricts a connection string to a Conn.Address. strict keeps target_session_attrs, which chooses among

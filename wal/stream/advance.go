@@ -7,8 +7,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// AdvanceSlot moves a physical slot that nobody streams from, over an SQL connection of a role that may replicate, so that the server may remove the WAL
-// before LSN to. It never moves a slot back, nor beyond what the server has flushed. ErrSlotMissing and ErrSlotLost say what is wrong with the slot.
+// AdvanceSlot advances an inactive physical slot, so that the server may remove the WAL before to. It needs an SQL
+// connection with the replication privilege. It never moves a slot backward, or beyond the server's flush position. It
+// returns ErrSlotMissing or ErrSlotLost for an unusable slot.
 func AdvanceSlot(ctx context.Context, c *Conn, name string, to pg.LSN) error {
 	if err := checkSlotName(name); err != nil {
 		return err

@@ -16,15 +16,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// BackupOptions say how to take a base backup.
+// BackupOptions configures [Backup].
 type BackupOptions struct {
 	Label         string                  // default "everpage base backup"
-	MaxRate       int                     // kB/s the server sends at most, 32 to 1048576; 0 is no limit
-	SkipChecksums bool                    // don't have the server verify page checksums
+	MaxRate       int                     // rate limit in kB/s, 32 to 1048576; 0 is no limit
+	SkipChecksums bool                    // disable the server's verification of page checksums
 	Begin         func(BackupStart) error // called before the first file
 	Progress      func(done, total int64) // bytes; called about every MB. total is the server's estimate
-	Warn          func(warning string)    // what the server warns of, as blocks with wrong checksums
-	StallTimeout  time.Duration           // a server that sends no data for so long is given up; default 2 minutes
+	Warn          func(warning string)    // receives server warnings, such as checksum failures
+	StallTimeout  time.Duration           // maximum time without data from the server; default 2 minutes
 }
 
 const (
@@ -51,11 +51,11 @@ type BackupResult struct {
 	Bytes int64       `json:"bytes"`
 }
 
-// Backup takes a base backup without WAL and hands each file to fn as it arrives; nothing is kept in memory or on disk. Tablespaces come
-// first, then PGDATA: backup_label before the others, global/pg_control last. Every file is held against the manifest
-// that the server sends behind the last one, so a file may still turn out damaged after fn got it: only a returned result is a backup.
+// Backup takes a base backup without WAL and hands each file to fn as it arrives; nothing is kept in memory or on disk.
+// Tablespaces come first, then PGDATA: backup_label before the others, global/pg_control last. Every file is verified
+// against the manifest that the server sends last, so the files passed to fn are valid only if Backup succeeds.
 //
-// The connection must be a replication connection. Backup uses it up: it is closed in every case.
+// The connection must be a replication connection. Backup always closes it.
 func Backup(ctx context.Context, c *Conn, o BackupOptions, fn func(BackupFile) error) (BackupResult, error) {
 	defer c.Close()
 	server, err := Identify(ctx, c)

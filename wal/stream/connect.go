@@ -15,7 +15,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Conn is a connection to a server, for one goroutine at a time.
+// Conn is a connection to a server. It is not safe for concurrent use.
 type Conn struct {
 	pgc     *pgconn.PgConn
 	where   string
@@ -25,9 +25,9 @@ type Conn struct {
 	major   pg.Major
 }
 
-// Connect opens a connection for SQL or replication. The application name is what pg_stat_replication shows and synchronous_standby_names
-// matches: a node's name when it streams WAL, and something else while it takes a base backup, so that no commit waits for a backup.
-// Errors are a *ConnectError.
+// Connect opens a connection for SQL or replication. The application name is what pg_stat_replication shows and
+// synchronous_standby_names matches: a node's name when it streams WAL, and something else while it takes a base
+// backup, so that no commit waits for a backup. Errors are a *ConnectError.
 func Connect(ctx context.Context, conninfo string, mode Mode, applicationName string) (*Conn, error) {
 	cfg, err := parseConninfo(conninfo, mode, applicationName)
 	if err != nil {
@@ -50,7 +50,8 @@ func connect(ctx context.Context, cfg *pgconn.Config, mode Mode) (*Conn, error) 
 	return c, nil
 }
 
-// ServerIdentity is what a server must be on that is one of several in a conninfo: the cluster, and a timeline that is not older than the one followed.
+// ServerIdentity selects among the hosts of a conninfo. A server must have this system identifier, and a timeline no
+// older than the one followed.
 type ServerIdentity struct {
 	SystemID uint64
 	Timeline pg.TimelineID
@@ -68,8 +69,8 @@ func (l ServerIdentity) check(systemID uint64, timeline pg.TimelineID) error {
 	return nil
 }
 
-// ConnectOne is Connect for a conninfo that may name several hosts: those that are not on the line are passed over, as an old primary is that came back. Where
-// there is one host only, it is for the caller to find out whose it is.
+// ConnectOne is like Connect, but skips hosts that do not match l, such as a former primary that has restarted. If
+// conninfo names only one host, the caller must verify its identity.
 func ConnectOne(ctx context.Context, conninfo string, mode Mode, applicationName string, l ServerIdentity) (*Conn, error) {
 	cfg, err := parseConninfo(conninfo, mode, applicationName)
 	if err != nil {
@@ -150,13 +151,13 @@ func parseMajor(version string) (pg.Major, error) {
 	return pg.Major(n), nil
 }
 
-// Major is the server's major version.
+// Major returns the server's major version.
 func (c *Conn) Major() pg.Major { return c.major }
 
 // Where names the server and the role, for messages.
 func (c *Conn) Where() string { return c.where }
 
-// LocalAddr is our own address on this connection, nil on a unix socket.
+// LocalAddr returns the local address of this connection, nil on a unix socket.
 func (c *Conn) LocalAddr() net.Addr {
 	if a, ok := c.pgc.Conn().LocalAddr().(*net.TCPAddr); ok {
 		return a
@@ -164,7 +165,7 @@ func (c *Conn) LocalAddr() net.Addr {
 	return nil
 }
 
-// Close says goodbye and closes the connection. It may be called more than once.
+// Close terminates the session and closes the connection. It may be called more than once.
 func (c *Conn) Close() {
 	if c.pgc == nil {
 		return

@@ -16,7 +16,7 @@ import (
 // connectTimeout bounds a connection attempt to one host whose conninfo doesn't say connect_timeout.
 const connectTimeout = 15 * time.Second
 
-// Mode says what a connection is for.
+// Mode is the kind of a connection.
 type Mode uint8
 
 const (
@@ -158,8 +158,9 @@ func describe(cfg *pgconn.Config) string {
 	return where + " as " + cfg.User
 }
 
-// ASCIIConninfo is the same conninfo in a form that JSON and protobuf keep. One that is not valid UTF-8, as with the
-// name of a LATIN1 role, becomes a URI with those bytes as %NN. A malformed one stays malformed, for the node to report.
+// ASCIIConninfo returns the same conninfo in a form that JSON and protobuf preserve. One that is not valid UTF-8, as
+// with the name of a LATIN1 role, becomes a URI with those bytes as %NN. A malformed one stays malformed, for the node
+// to report.
 func ASCIIConninfo(conninfo string) string {
 	if utf8.ValidString(conninfo) {
 		return conninfo
@@ -174,8 +175,8 @@ func ASCIIConninfo(conninfo string) string {
 // filesOf are the keywords that have the client read files, or become somebody by a socket.
 var filesOf = []string{"service", "servicefile", "passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "krbsrvname"}
 
-// FromElsewhere is a conninfo that came from another machine. It must not have this one read files, and this one's own password and .pgpass don't count for it: else
-// they would be sent to any server that a stranger names.
+// FromElsewhere sanitizes a conninfo received from another machine. It must not refer to local files, and the local
+// password and .pgpass are disabled for it. Otherwise a remote caller could have them sent to any server.
 func FromElsewhere(conninfo string) (string, error) {
 	refuse := func(err error) (string, error) {
 		return "", &ConnectError{Kind: ErrConninfo, Where: "conninfo", Err: err, Hint: `run "everpage attach" on the node's own machine`}

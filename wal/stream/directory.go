@@ -16,16 +16,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// DirectoryInfo is what a data directory is.
+// DirectoryInfo describes a data directory.
 type DirectoryInfo struct {
 	Major       pg.Major
 	Tablespaces []Tablespace
 	Label       *BackupLabel // of an unpacked base backup; nil for the directory of a server that was stopped
 }
 
-// Directory walks the data directory of a stopped server, or an unpacked base backup, and hands its files to fn in the order and choice of
-// Backup: tablespaces first (the links in pg_tblspc are followed), then PGDATA with backup_label first and global/pg_control last; no WAL,
-// no temporary files and nothing of unlogged relations but their init forks. Within a directory names ascend.
+// Directory walks the data directory of a stopped server, or an unpacked base backup, and hands its files to fn with
+// the same order and exclusions as Backup: tablespaces first (the links in pg_tblspc are followed), then PGDATA with
+// backup_label first and global/pg_control last; no WAL, no temporary files and nothing of unlogged relations but their
+// init forks. Within a directory names ascend.
 func Directory(ctx context.Context, dir string, fn func(BackupFile) error) (DirectoryInfo, error) {
 	d := &directory{ctx: ctx, root: dir, fn: fn}
 	if err := d.run(); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Why a connection failed. Each is the Kind of a *ConnectError, found by errors.Is.
+// Causes of connection failures. Each is the Kind of a *ConnectError; test for them with errors.Is.
 var (
 	ErrConninfo     = errors.New("invalid connection string")
 	ErrUnreachable  = errors.New("server unreachable")
@@ -27,11 +27,11 @@ var (
 	ErrConnectOther = errors.New("connection failed")
 )
 
-// ErrLost means that a connection ended that was in use.
+// ErrLost indicates that an established connection was lost.
 var ErrLost = errors.New("connection lost")
 
-// Passing tells whether an error goes away by itself: the connection was lost, the server starts or stops, or it still holds what our last connection used. Others
-// come again until somebody changes something.
+// Passing reports whether an error is transient: the connection was lost, the server is starting or stopping, or it
+// still holds resources of the previous connection. Other errors need intervention.
 func Passing(err error) bool {
 	for _, p := range []error{ErrLost, ErrUnreachable, ErrStarting, ErrShutdown, ErrSilent, ErrSlotActive, context.DeadlineExceeded, context.Canceled} {
 		if errors.Is(err, p) {
@@ -45,7 +45,7 @@ func Passing(err error) bool {
 	return false
 }
 
-// ConnectError is a connection that did not come about, with the next step.
+// ConnectError describes a failed connection attempt and its remedy.
 type ConnectError struct {
 	Kind  error  // one of the Err… above
 	Where string // server and role
@@ -62,7 +62,7 @@ func (e *ConnectError) Error() string {
 	return s
 }
 
-// Unwrap gives the kind and the cause.
+// Unwrap returns the kind and the cause.
 func (e *ConnectError) Unwrap() []error { return []error{e.Kind, e.Err} }
 
 // SQLSTATE codes that are told apart.

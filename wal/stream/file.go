@@ -14,8 +14,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// BackupFile is one regular file of a base backup or data directory. Reader gives exactly Size bytes and is valid until the function
-// that got the file returns; what it leaves unread is skipped.
+// BackupFile is one regular file of a base backup or data directory. Reader yields exactly Size bytes and is valid
+// until the callback returns; unread bytes are skipped.
 type BackupFile struct {
 	Tablespace pg.Oid // 0 for files of PGDATA itself
 	Path       string // below PGDATA, or below the tablespace's PG_<major>_<catalog> directory
@@ -28,7 +28,7 @@ type BackupFile struct {
 // Tablespace is a tablespace of a base backup or data directory.
 type Tablespace struct {
 	Oid      pg.Oid `json:"oid"`
-	Location string `json:"location"` // on the server, or the link's target; empty for one that lies in pg_tblspc itself
+	Location string `json:"location"` // path on the server, or the link's target; empty for an in-place tablespace
 	Size     int64  `json:"size"`     // bytes, an estimate; 0 if unknown
 }
 

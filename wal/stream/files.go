@@ -14,11 +14,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// ServerFiles are a server's configuration files, as far as a role may know them.
+// ServerFiles are a server's configuration files that are visible to a role.
 type ServerFiles struct {
-	Loaded pg.Timestamp      // when the server read them last
-	Files  map[string][]byte // by path below the data directory. One that lies elsewhere has its usual name there; nil: it is gone
-	Partly bool              // only settings are known, or not all files
+	Loaded pg.Timestamp // when the server last loaded them
+	// Files is keyed by path relative to the data directory; external files have their default names. A nil value marks
+	// a deleted file.
+	Files  map[string][]byte
+	Partly bool // only settings are known, or not all files
 
 	RejectedHBA bool // pg_hba.conf is invalid and so not in force; Files omits it
 }
@@ -36,14 +38,14 @@ var ownPlace = []string{"data_directory", "config_file", "hba_file", "ident_file
 // maxConfFile is how much is read of a file.
 const maxConfFile = 1 << 20
 
-// ReadFiles reads the configuration files over an SQL connection. known are those that there were, without which a role that may not read files is not told what they say.
-// Passwords are left out.
+// ReadFiles reads the configuration files over an SQL connection, and redacts passwords. known holds the previously
+// known files, which are needed to derive the contents if the role may not read files.
 func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFiles, error) {
 	return ReadCheckedFiles(ctx, c, known, nil)
 }
 
-// ReadCheckedFiles is ReadFiles with a check for the lines of pg_hba.conf, which is used if the role cannot ask the
-// server whether they are valid.
+// ReadCheckedFiles is like ReadFiles with a check for the lines of pg_hba.conf, which is used if the role cannot ask
+// the server whether they are valid.
 func ReadCheckedFiles(ctx context.Context, c *Conn, known map[string][]byte, checkHBA func(pg.HBALine, pg.Major) error) (ServerFiles, error) {
 	r := fileReader{c: c, known: known, checkHBA: checkHBA, out: ServerFiles{Files: map[string][]byte{}}}
 	// Paths and values are bytes: in this encoding the server sends them as they are. ALTER DATABASE SET role must not
@@ -98,7 +100,8 @@ func (r *fileReader) all(ctx context.Context) error {
 	return err
 }
 
-// FilesLoaded tells when a server read its configuration files last. What is in force does not change but then.
+// FilesLoaded returns the time at which the server last loaded its configuration files. The effective configuration
+// changes only at such times.
 func FilesLoaded(ctx context.Context, c *Conn) (pg.Timestamp, error) {
 	row, err := c.row(ctx, "SELECT (extract(epoch FROM pg_conf_load_time() - '2000-01-01 00:00:00+00') * 1000000)::bigint", 1)
 	if err != nil {

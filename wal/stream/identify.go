@@ -12,7 +12,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Server is what a server says about itself.
+// Server holds the identity and settings that a server reports.
 type Server struct {
 	SystemID    uint64          `json:"system_id,string"`
 	Timeline    pg.TimelineID   `json:"timeline"`
@@ -54,7 +54,7 @@ func identity(ctx context.Context, c *Conn) (Server, error) {
 	return s, s.readBasics(ctx, c)
 }
 
-// IdentifySystem is Identify without the settings that only attaching needs.
+// IdentifySystem is like Identify without the settings that only attaching needs.
 func IdentifySystem(ctx context.Context, c *Conn) (Server, error) { return identity(ctx, c) }
 
 // readBasics reads segment size, recovery and wal_level, over either kind of connection.
@@ -72,8 +72,8 @@ func (s *Server) readBasics(ctx context.Context, c *Conn) error {
 	return nil
 }
 
-// Identify asks a server for its identity and for the settings that matter to us. It needs a replication connection.
-// A server built with other block sizes than PostgreSQL's own is an error.
+// Identify returns a server's identity and relevant settings. It needs a replication connection, and fails for a server
+// built with nonstandard block sizes.
 func Identify(ctx context.Context, c *Conn) (Server, error) {
 	s, err := identity(ctx, c)
 	if err != nil {
@@ -117,7 +117,7 @@ func (s *Server) readSettings(ctx context.Context, c *Conn) error {
 	return nil
 }
 
-// Why a server cannot be what pages are imported from.
+// Reasons why a server cannot be a source.
 var (
 	ErrStandby  = errors.New("server is a standby")
 	ErrWALLevel = errors.New("wal_level is minimal")

@@ -11,7 +11,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// BackupLabel is what a backup_label file says.
+// BackupLabel is the content of a backup_label file.
 type BackupLabel struct {
 	Start       pg.LSN        `json:"start"` // START WAL LOCATION: the checkpoint's redo LSN, where replay begins
 	StartFile   string        `json:"start_file"`
@@ -27,7 +27,8 @@ type BackupLabel struct {
 // labelLimit bounds backup_label and tablespace_map, which are read whole.
 const labelLimit = 1 << 20
 
-// ParseBackupLabel reads a backup_label file (read_backup_label). Start, Checkpoint and Timeline must be there and agree.
+// ParseBackupLabel reads a backup_label file (read_backup_label). Start, Checkpoint and Timeline must be there and
+// agree.
 func ParseBackupLabel(b []byte) (BackupLabel, error) {
 	var l BackupLabel
 	var err error
@@ -80,8 +81,8 @@ func ParseBackupLabel(b []byte) (BackupLabel, error) {
 	return l, nil
 }
 
-// ParseTablespaceMap reads a tablespace_map file: lines of OID and location, where a backslash keeps the byte behind it, a newline too
-// (read_tablespace_map).
+// ParseTablespaceMap reads a tablespace_map file: lines of OID and location, where a backslash escapes the next byte,
+// including a newline (read_tablespace_map).
 func ParseTablespaceMap(b []byte) ([]Tablespace, error) {
 	var spaces []Tablespace
 	var line bytes.Buffer

@@ -63,7 +63,8 @@ func locate(pos Position, s Server, h wal.History, segment wal.SegmentSize) (ori
 	return o, nil
 }
 
-// ElsewhereError says that a server's history does not go through all of ours. It may be a copy that was restored from an earlier LSN, or the old primary.
+// ElsewhereError indicates that a server's history does not contain all of the followed history. It may be a copy that
+// was restored from an earlier LSN, or the old primary.
 type ElsewhereError struct {
 	History wal.History // of the server
 	Err     error       // an ErrTimeline

@@ -20,7 +20,7 @@ type PlanOptions struct {
 	Archives bool // the cluster has an object store, whose slot is advanced by SQL
 }
 
-// NeedState tells how a need is met.
+// NeedState is the status of a prerequisite.
 type NeedState string
 
 // The states of a need.
@@ -31,7 +31,7 @@ const (
 	Unknown NeedState = "unknown" // could not be seen with this role
 )
 
-// Need is one thing that following a server takes.
+// Need is one prerequisite for following a server.
 type Need struct {
 	What  string    `json:"what"`
 	State NeedState `json:"state"`
@@ -41,19 +41,19 @@ type Need struct {
 	Fix   []string  `json:"fix,omitempty"` // SQL, or a line for pg_hba.conf
 }
 
-// Plan is what following a server takes, and what of it is there.
+// Plan lists the prerequisites for following a server, with their status.
 type Plan struct {
 	Where         string       `json:"where"`
 	Role          string       `json:"role"`
 	Slot          string       `json:"slot"`
-	Server        Server       `json:"server"`         // as far as could be seen
-	DatabaseBytes int64        `json:"database_bytes"` // what the base backup will carry; -1 if unknown
+	Server        Server       `json:"server"`         // possibly incomplete
+	DatabaseBytes int64        `json:"database_bytes"` // expected size of the base backup; -1 if unknown
 	Databases     int          `json:"databases"`
 	Tablespaces   []Tablespace `json:"tablespaces,omitempty"`
 	Needs         []Need       `json:"needs"`
 }
 
-// Ready tells whether nothing is missing.
+// Ready reports whether nothing is missing.
 func (p Plan) Ready() bool {
 	for _, n := range p.Needs {
 		if n.State == Missing {
@@ -63,13 +63,14 @@ func (p Plan) Ready() bool {
 	return true
 }
 
-// Preflight finds out what following a server takes, without changing anything. It asks over a replication connection, and by SQL for
-// the rest, with whatever of the two it gets; what it could not see is Unknown. An error means that neither connection was had.
+// Preflight checks the prerequisites for following a server, without changing anything. It uses both a replication and
+// an SQL connection, and reports checks that it could not perform as Unknown. It returns an error if neither connection
+// succeeds.
 func Preflight(ctx context.Context, o PlanOptions) (Plan, error) {
 	return PreflightWithSlots(ctx, o, nil)
 }
 
-// PreflightWithSlots is Preflight for a cluster that needs otherSlots in addition to this node's slot.
+// PreflightWithSlots is like Preflight for a cluster that needs otherSlots in addition to this node's slot.
 func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string) (Plan, error) {
 	slot, err := NodeSlot(o.Cluster, o.Node)
 	if err != nil {

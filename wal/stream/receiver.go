@@ -20,7 +20,7 @@ const (
 	setupTimeout          = 30 * time.Second // connection to START_REPLICATION
 )
 
-// ReceiverOptions say what to follow. Conninfo, Name, Slot, SystemID, Major and SegmentSize are required.
+// ReceiverOptions configures a Receiver. Conninfo, Name, Slot, SystemID, Major and SegmentSize are required.
 type ReceiverOptions struct {
 	Conninfo    string
 	Name        string // application_name: what synchronous_standby_names and pg_stat_replication show
@@ -28,11 +28,13 @@ type ReceiverOptions struct {
 	SystemID    uint64
 	Major       pg.Major
 	SegmentSize wal.SegmentSize
-	Newest      pg.TimelineID // of several hosts those on an older timeline are passed over. 0: the one that the sink has
+	Newest      pg.TimelineID // with several hosts, skip those on an older timeline; 0: the sink's timeline
 
 	StatusInterval time.Duration // at most this long between status updates; default 10 s
-	ReceiveTimeout time.Duration // a server silent for so long is taken for dead, and pinged after half of it; default 60 s
-	StallTimeout   time.Duration // a sink that takes longer for one call loses the connection; default 30 s
+	// ReceiveTimeout is the silence after which the server is considered dead. It is pinged after half of that time.
+	// The default is 60 s.
+	ReceiveTimeout time.Duration
+	StallTimeout   time.Duration // disconnect if one call of the sink takes longer; default 30 s
 	Backoff        retry.Backoff // between attempts to connect; default 100 ms to 10 s
 	OnState        func(Status)  // called at every change of state, by the goroutine of Run; must not block
 }
@@ -53,14 +55,14 @@ func (o ReceiverOptions) withDefaults() ReceiverOptions {
 	return o
 }
 
-// State is what a Receiver does.
+// State is the state of a Receiver.
 type State string
 
 // The states of a Receiver.
 const (
 	Stopped    State = "stopped"
 	Connecting State = "connecting" // up to the server's answer to START_REPLICATION
-	Comparing  State = "comparing"  // the last page we hold is fetched again
+	Comparing  State = "comparing"  // refetching the sink's last page for comparison
 	Streaming  State = "streaming"
 	Waiting    State = "waiting" // for the next attempt
 )
@@ -94,7 +96,7 @@ type Receiver struct {
 // settled is how long WAL must have been kept for the next failure to do so to be another one.
 const settled = time.Minute
 
-// NewReceiver makes a receiver; Run starts it.
+// NewReceiver creates a receiver; Run starts it.
 func NewReceiver(o ReceiverOptions, sink Sink) (*Receiver, error) {
 	o = o.withDefaults()
 	if err := checkSlotName(o.Slot); err != nil {
@@ -106,8 +108,9 @@ func NewReceiver(o ReceiverOptions, sink Sink) (*Receiver, error) {
 	return &Receiver{o: o, expect: expect{o.SystemID, o.Major, o.SegmentSize}, sink: sink, kick: make(chan struct{}, 1), status: Status{State: Stopped}}, nil
 }
 
-// Run streams until ctx ends or something happens that needs a decision: the timeline's end (*EndOfTimeline) or an error for which Refused is
-// true. Everything else, from a lost connection to a full disk, is tried again after a wait. Run may be called again, one call at a time.
+// Run streams until ctx is done, the timeline ends (*EndOfTimeline), or an error occurs for which Refused is true. It
+// retries all other errors with backoff, including a lost connection and a full disk. Run may be called again, but not
+// concurrently.
 func (r *Receiver) Run(ctx context.Context) error {
 	for failures := 0; ; {
 		before, began := failures, time.Now()
@@ -132,7 +135,7 @@ func (r *Receiver) Run(ctx context.Context) error {
 	}
 }
 
-// Status tells how the receiver is doing.
+// Status returns the receiver's current status.
 func (r *Receiver) Status() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -143,8 +146,8 @@ func (r *Receiver) Status() Status {
 	return s
 }
 
-// Notify has a status update sent soon if something advanced: call it when Applied did, for the sake of synchronous_commit = remote_apply.
-// It does not block.
+// Notify schedules a status update if a position has advanced. Call it when Sink.Applied advances, to support
+// synchronous_commit = remote_apply. It does not block.
 func (r *Receiver) Notify() {
 	select {
 	case r.kick <- struct{}{}:

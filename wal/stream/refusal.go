@@ -10,7 +10,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Why a server is not streamed from, or no longer. ErrStandby and ErrWALLevel are of this list too.
+// Reasons for refusing to stream from a server, in addition to ErrStandby and ErrWALLevel.
 var (
 	ErrSystem     = errors.New("the server is a different database cluster")
 	ErrMajor      = errors.New("server has a different major version")
@@ -28,8 +28,8 @@ var (
 var refusals = []error{ErrSystem, ErrMajor, ErrSegment, ErrTimeline, ErrBehind, ErrDiverged, ErrWALRemoved, ErrWALLevel, ErrSlotMissing, ErrSlotLost, ErrSlotLogical,
 	ErrUnsupported, ErrConninfo}
 
-// Refused tells whether an error is one that trying again does not mend: another cluster, diverged WAL, a hole, or WAL that a sink found
-// invalid or different from what it holds.
+// Refused reports whether an error is permanent: another cluster, diverged WAL, a gap, or WAL that a sink found invalid
+// or different from what it holds.
 func Refused(err error) bool {
 	var corrupt *wal.CorruptError
 	var diverged *wal.DivergedError
@@ -44,18 +44,18 @@ func Refused(err error) bool {
 	return false
 }
 
-// EndOfTimeline ends a Run when the primary has gone on to another timeline, as after a promotion. All WAL of Timeline up to
-// min(Switch, End) is held and durable. What is held beyond Switch is not part of the new timeline.
+// EndOfTimeline ends a Run when the primary has switched to another timeline, as after a promotion. All WAL of Timeline
+// up to min(Switch, End) is held and durable. What is held beyond Switch is not part of the new timeline.
 type EndOfTimeline struct {
 	Timeline pg.TimelineID // the one that was followed
-	End      pg.LSN        // end of what is held of it
+	End      pg.LSN        // end of its WAL in the sink
 	Switch   pg.LSN        // where the primary's history left it
 	Next     pg.TimelineID // the one that follows it in the primary's history
 	Newest   pg.TimelineID // the one the primary is on
 	History  wal.History   // of Newest, as the primary has it
 }
 
-// NextHistory is the history of the timeline that follows.
+// NextHistory returns the history of the timeline that follows.
 func (e *EndOfTimeline) NextHistory() (wal.History, bool) {
 	for i, p := range e.History.Parents {
 		if p.Timeline == e.Timeline && p.Switch == e.Switch {
@@ -74,7 +74,8 @@ func (e *EndOfTimeline) Error() string {
 	return s
 }
 
-// SinkError is a failure to keep received WAL. The connection was closed, so that the server does not wait for acknowledgements.
+// SinkError is a failure to store received WAL. The connection was closed, so that the server does not wait for
+// acknowledgements.
 type SinkError struct {
 	Op  string // resume, read, append or flush
 	Err error
@@ -82,7 +83,7 @@ type SinkError struct {
 
 func (e *SinkError) Error() string { return "received WAL: " + e.Op + ": " + e.Err.Error() }
 
-// Unwrap gives the cause.
+// Unwrap returns the cause.
 func (e *SinkError) Unwrap() error { return e.Err }
 
 // adviseSlot adds the next step to an error that says that our slot is gone.

@@ -24,11 +24,11 @@ var (
 	settingsName     = regexp.MustCompile(`^[ \t#]*[A-Za-z_][\w.]*[ \t]*=?`)
 )
 
-// IsPrivateKey tells whether a file has a private key. Those stay on their server.
+// IsPrivateKey reports whether a file contains a private key. Such files are never copied from their server.
 func IsPrivateKey(b []byte) bool { return bytes.Contains(b, []byte("PRIVATE KEY-----")) }
 
-// WithoutSecrets is a configuration file without the passwords that lines of it have, comments included. The server still reads it. A password that has no name beside it
-// is not recognised.
+// WithoutSecrets redacts the passwords in a configuration file, including those in comments. The result is still valid.
+// A password is recognized only next to a keyword.
 func WithoutSecrets(b []byte) []byte {
 	if b == nil {
 		return nil

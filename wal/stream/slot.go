@@ -10,13 +10,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// What can be wrong with a slot.
+// Replication slot errors.
 var (
 	// ErrSlotMissing means that the slot does not exist, so the server may have removed WAL that is still needed.
 	ErrSlotMissing = errors.New("replication slot does not exist")
-	// ErrSlotLost means that the server gave the slot up, as max_slot_wal_keep_size has it.
+	// ErrSlotLost means that the server invalidated the slot, for example because of max_slot_wal_keep_size.
 	ErrSlotLost = errors.New("replication slot was invalidated by the server")
-	// ErrSlotActive means that another connection uses the slot, possibly our own last one, until the server notices its end.
+	// ErrSlotActive means that another connection uses the slot, possibly our own last one, until the server notices
+	// its end.
 	ErrSlotActive = errors.New("replication slot is in use")
 	// ErrSlotLogical means that a logical slot has the name.
 	ErrSlotLogical = errors.New("replication slot is logical")
@@ -25,8 +26,8 @@ var (
 // holdNode is the name that no node may have: its slot is the cluster's own.
 const holdNode = "hold"
 
-// NodeSlot names a node's slot, everpage_<cluster>_<node>: lower case, everything but letters and digits an underscore. A name that is too
-// long is cut and ends with a hash of the whole.
+// NodeSlot names a node's slot, everpage_<cluster>_<node>: lower case, everything but letters and digits an underscore.
+// A name that is too long is cut and ends with a hash of the whole.
 func NodeSlot(cluster, node string) (string, error) {
 	if cluster == "" || node == "" {
 		return "", errors.New("a slot name requires a cluster name and a node name")
@@ -37,7 +38,7 @@ func NodeSlot(cluster, node string) (string, error) {
 	return pg.SlotName(cluster, node), nil
 }
 
-// HoldSlot names the slot with which a cluster holds WAL until its store has it.
+// HoldSlot returns the name of the slot that retains WAL until it is in the cluster's object store.
 func HoldSlot(cluster string) (string, error) {
 	if cluster == "" {
 		return "", errors.New("a slot name requires a cluster name")
@@ -60,8 +61,8 @@ type Slot struct {
 	Timeline   pg.TimelineID `json:"restart_timeline,omitempty"`
 }
 
-// EnsureSlot makes the physical slot if it does not exist, with WAL reserved from the last checkpoint on. An existing slot that reserves
-// nothing, because the server gave it up or because it was made so, is made anew (15 and later show that).
+// EnsureSlot creates the physical slot if it does not exist, reserving WAL from the last checkpoint. On PostgreSQL 15
+// and later, it also recreates a slot that was invalidated or never reserved WAL.
 func EnsureSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	if err := checkSlotName(name); err != nil {
 		return Slot{}, err
@@ -98,8 +99,8 @@ func EnsureSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	return s, nil
 }
 
-// ReadSlot reads a physical slot over a replication connection, from a server of 15 or later. ErrSlotMissing, ErrSlotLost and ErrSlotLogical
-// say what is wrong with it.
+// ReadSlot reads a physical slot over a replication connection, from a server of 15 or later. It returns
+// ErrSlotMissing, ErrSlotLost or ErrSlotLogical for an unusable slot.
 func ReadSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	if err := checkSlotName(name); err != nil {
 		return Slot{}, err
@@ -129,7 +130,7 @@ func ReadSlot(ctx context.Context, c *Conn, name string) (Slot, error) {
 	return s, nil
 }
 
-// DropSlot drops a slot over a replication connection. A slot that does not exist is no error.
+// DropSlot drops a slot over a replication connection. A slot that does not exist is not an error.
 func DropSlot(ctx context.Context, c *Conn, name string) error {
 	if err := checkSlotName(name); err != nil {
 		return err
@@ -147,12 +148,12 @@ func DropSlot(ctx context.Context, c *Conn, name string) error {
 	return nil
 }
 
-// CreateSlotSQL is the SQL that makes a slot by hand as EnsureSlot does.
+// CreateSlotSQL returns SQL that creates a slot as EnsureSlot does.
 func CreateSlotSQL(name string) string {
 	return "SELECT pg_create_physical_replication_slot(" + quoteLiteral(name) + ", true);"
 }
 
-// DropSlotSQL is the SQL that drops slots by hand, those that exist.
+// DropSlotSQL returns SQL that drops the named slots if they exist.
 func DropSlotSQL(names ...string) string {
 	quoted := make([]string, len(names))
 	for i, n := range names {
@@ -174,10 +175,10 @@ type SlotStatus struct {
 	Invalidated string `json:"invalidation,omitempty"` // 17 and later: why it was invalidated
 }
 
-// Lost tells whether the server gave the slot up.
+// Lost reports whether the server invalidated the slot.
 func (s SlotStatus) Lost() bool { return s.WALStatus == "lost" || s.Invalidated != "" }
 
-// Slots reads slots over an SQL connection; any role may. Slots that don't exist are left out.
+// Slots reads slots over an SQL connection; any role may. Slots that do not exist are left out.
 func Slots(ctx context.Context, c *Conn, names ...string) ([]SlotStatus, error) {
 	quoted := make([]string, len(names))
 	for i, n := range names {

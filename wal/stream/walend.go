@@ -17,8 +17,8 @@ type WALEnd struct {
 	Flushed  pg.LSN // includes every synchronous commit that has returned; it can lie within a record
 	// Inserted also includes the asynchronous commits. It is 0 if it is not known.
 	Inserted pg.LSN
-	// A commit that has returned and follows the record at Checkpoint has a 64-bit transaction ID in [FirstXID, EndXID).
-	// All three are 0 over a replication connection.
+	// A commit that has returned and follows the record at Checkpoint has a 64-bit transaction ID in [FirstXID,
+	// EndXID). All three are 0 over a replication connection.
 	Checkpoint       pg.LSN
 	FirstXID, EndXID uint64
 	// FlushDelay is the time within which PostgreSQL promises to flush an asynchronous commit.

@@ -11,10 +11,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Namer gives the name of a record that pg_waldump prints (rm_identify): with "+INIT" where a page is initialised, or "UNKNOWN (f0)".
+// Namer gives the name of a record that pg_waldump prints (rm_identify): with "+INIT" where a page is initialized, or
+// "UNKNOWN (f0)".
 type Namer func(major pg.Major, rmgr wal.Rmgr, info uint8) string
 
-// Entry is what is printed of one record.
+// Entry is the printable summary of a record.
 type Entry struct {
 	Rmgr        string           `json:"rmgr"`
 	Record      string           `json:"record"`
@@ -32,7 +33,7 @@ type Entry struct {
 	Undecoded   string           `json:"undecoded,omitempty"` // why main data and block references are not known
 }
 
-// BlockRef is what is printed of one block reference.
+// BlockRef is the printable summary of a block reference.
 type BlockRef struct {
 	ID    uint8          `json:"id"`
 	Spc   pg.Oid         `json:"spc"`
@@ -40,23 +41,23 @@ type BlockRef struct {
 	Rel   pg.Oid         `json:"rel"`
 	Fork  string         `json:"fork"`
 	Block pg.BlockNumber `json:"block"`
-	Init  bool           `json:"init,omitempty"` // the page is made from nothing
+	Init  bool           `json:"init,omitempty"` // redo initializes the page
 	Data  int            `json:"data,omitempty"` // bytes of the block's own data
 	Image *ImageRef      `json:"image,omitempty"`
 }
 
-// ImageRef is what is printed of a full-page image.
+// ImageRef is the printable summary of a full-page image.
 type ImageRef struct {
 	Apply       bool   `json:"apply"` // false: only for WAL verification
 	Compression string `json:"compression,omitempty"`
-	Length      int    `json:"length"` // as packed, bytes
+	Length      int    `json:"length"` // stored size in bytes
 	HoleOffset  uint16 `json:"hole_offset"`
 	HoleLength  uint16 `json:"hole_length"`
 }
 
 var compressions = map[wal.Compression]string{wal.PGLZ: "pglz", wal.LZ4: "lz4", wal.Zstd: "zstd"}
 
-// Of takes from a record what is printed. Nothing of it borrows the record's memory.
+// Of summarizes a record. The result does not alias the record's memory.
 func Of(rec *wal.Record, name Namer) Entry {
 	e := Entry{
 		Rmgr: rec.Rmgr.String(), Record: name(rec.Major, rec.Rmgr, rec.Info), Length: rec.TotalLength, Total: rec.TotalLength, XID: rec.XID,
@@ -81,7 +82,7 @@ func Of(rec *wal.Record, name Namer) Entry {
 	return e
 }
 
-// AppendText appends the entry as a line of pg_waldump 15, without what that prints of a record's contents.
+// AppendText appends the entry in the format of pg_waldump 15, without the description of the record's contents.
 func (e *Entry) AppendText(b []byte) []byte {
 	b = fmt.Appendf(b, "rmgr: %-11s len (rec/tot): %6d/%6d, tx: %10d, lsn: %s, prev %s, desc: %s",
 		e.Rmgr, e.Length, e.Total, e.XID, padded(e.Start), padded(e.Prev), e.Record)
@@ -125,13 +126,13 @@ func (e *Entry) AppendJSON(b []byte) []byte {
 	return append(append(b, j...), '\n')
 }
 
-// Reader hands out records (wal.Reader).
+// Reader is a source of records, such as a wal.Reader.
 type Reader interface {
 	Next() (*wal.Record, error)
 }
 
-// Write prints records to w until r ends, as text or as JSON lines, and returns how many. The clean end of WAL is returned as *wal.EndError,
-// so that the caller can say where and why it ended.
+// Write prints records to w until r ends, as text or as JSON lines, and returns how many. The clean end of WAL is
+// returned as *wal.EndError, so that the caller can say where and why it ended.
 func Write(w io.Writer, r Reader, name Namer, asJSON bool) (records int, err error) {
 	var line []byte
 	for {

@@ -10,9 +10,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// Open makes a reader of one segment file or of a directory of them, positioned at the first record that starts at or behind start (0: at the
-// first there is). end, if not 0, is where records must no longer end behind, and up to which the WAL must be there and valid. In a
-// directory the newest timeline is followed, back through its .history file where there is one.
+// Open returns a reader for a segment file or a directory of segments, positioned at the first record that starts at or
+// after start (0 for the first available). If end is not 0, valid WAL must exist up to it, and records that end after
+// it are omitted. In a directory, it follows the newest timeline and, given a .history file, its ancestors.
 func Open(path string, start, end pg.LSN) (*wal.Reader, io.Closer, error) {
 	info, err := os.Stat(path)
 	if err != nil {

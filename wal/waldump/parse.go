@@ -16,7 +16,7 @@ var (
 	refForm  = regexp.MustCompile(`, blkref #(\d+): rel (\d+)/(\d+)/(\d+) (?:fork (\w+) )?blk (\d+)( FPW(?: for WAL verification)?)?`)
 )
 
-// Parse reads a line that pg_waldump 15 or AppendText printed. Fields that these don't print stay zero.
+// Parse reads a line that pg_waldump 15 or AppendText printed. Fields that these do not print stay zero.
 func Parse(line string) (Entry, error) {
 	m := lineForm.FindStringSubmatch(strings.TrimRight(line, "\n"))
 	if m == nil {
@@ -62,8 +62,9 @@ func (p *numbers) lsn(s string) pg.LSN {
 	return l
 }
 
-// Diff tells in what e differs from what pg_waldump says of the same record; "" if in nothing. It compares what pg_waldump prints of every record:
-// resource manager, lengths, tx, lsn, prev, the record's name, and each block reference with its fork and image.
+// Diff describes how e differs from pg_waldump's entry for the same record, or returns "" if they match. It compares
+// what pg_waldump prints of every record: resource manager, lengths, tx, lsn, prev, the record's name, and each block
+// reference with its fork and image.
 func (e *Entry) Diff(theirs *Entry) string {
 	var d []string
 	differ := func(what string, ours, theirs any) {

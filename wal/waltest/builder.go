@@ -1,5 +1,5 @@
-// Package waltest crafts WAL of any major for tests: records with right lengths, CRCs and back links, on pages and segments as a server lays
-// them out, and the faults that a reader must survive.
+// Package waltest crafts WAL of any major for tests: records with correct lengths, CRCs and back links, on pages and
+// segments as a server lays them out, and the faults that a reader must survive.
 package waltest
 
 import (
@@ -13,7 +13,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Options describe the WAL to craft. The zero value is PostgreSQL 15, timeline 1, 1 MB segments, starting with segment 1.
+// Options describe the WAL to craft. The zero value is PostgreSQL 15, timeline 1, 1 MB segments, starting with segment
+// 1.
 type Options struct {
 	Major       pg.Major
 	Timeline    pg.TimelineID
@@ -23,7 +24,8 @@ type Options struct {
 	Prev        pg.LSN // xl_prev of the first record
 }
 
-// Builder appends records to a run of WAL that starts with a segment. Its methods panic on arguments that no server could have logged: it is for tests only.
+// Builder appends records to a run of WAL that starts with a segment. Its methods panic on arguments that no server
+// could have logged: it is for tests only.
 type Builder struct {
 	opts Options
 	base pg.LSN
@@ -51,19 +53,19 @@ func New(opts Options) *Builder {
 	return &Builder{opts: opts, base: opts.SegmentSize.Start(opts.Segment), prev: opts.Prev}
 }
 
-// Options are those given, with defaults filled in.
+// Options returns the builder's options, with defaults filled in.
 func (b *Builder) Options() Options { return b.opts }
 
-// Base is the LSN of the first byte.
+// Base returns the LSN of the first byte.
 func (b *Builder) Base() pg.LSN { return b.base }
 
-// End is the LSN behind the last byte: the end of the last record.
+// End returns the LSN after the last byte: the end of the last record.
 func (b *Builder) End() pg.LSN { return b.base + pg.LSN(len(b.data)) }
 
-// Bytes is all WAL so far, from Base to End.
+// Bytes returns all WAL so far, from Base to End.
 func (b *Builder) Bytes() []byte { return b.data }
 
-// Next is where the next record will start, behind the page header if one comes before it.
+// Next returns the LSN at which the next record will start, after any page header.
 func (b *Builder) Next() pg.LSN {
 	end := b.End()
 	switch {
@@ -75,7 +77,7 @@ func (b *Builder) Next() pg.LSN {
 	return end
 }
 
-// Room is the number of bytes left on the page where the next record will start.
+// Room returns the number of bytes left on the page where the next record will start.
 func (b *Builder) Room() int { return int(pg.BlockSize - b.Next()%pg.BlockSize) }
 
 // AddRecord appends a record with these parts and returns its start and end.
@@ -83,7 +85,8 @@ func (b *Builder) AddRecord(rmgr wal.Rmgr, info uint8, xid pg.TransactionID, blo
 	return b.Add(&wal.Record{Rmgr: rmgr, Info: info, XID: xid, Blocks: blocks, Main: main})
 }
 
-// Add appends a record made of rec's Rmgr, Info, XID, Origin, TopLevelXID, Blocks and Main. An XLOG_SWITCH fills its segment.
+// Add appends a record made of rec's Rmgr, Info, XID, Origin, TopLevelXID, Blocks and Main. An XLOG_SWITCH fills its
+// segment.
 func (b *Builder) Add(rec *wal.Record) (start, end pg.LSN) {
 	start = b.Next()
 	b.write(Encode(b.opts.Major, b.prev, rec), 0, -1)
@@ -102,12 +105,13 @@ func (b *Builder) AddRaw(raw []byte) (start, end pg.LSN) {
 	return start, b.End()
 }
 
-// Filler appends a record without effect (XLOG_NOOP) that takes exactly size bytes of record, header included; at least 24, and neither 25 nor 26.
+// Filler appends a record without effect (XLOG_NOOP) that takes exactly size bytes of record, header included; at least
+// 24, and neither 25 nor 26.
 func (b *Builder) Filler(size int) (start, end pg.LSN) {
 	return b.AddRecord(wal.RmXLOG, 0x20, 0, nil, FillerMain(size))
 }
 
-// FillerMain is main data that makes a record without blocks exactly size bytes long.
+// FillerMain returns main data that makes a record without blocks exactly size bytes long.
 func FillerMain(size int) []byte {
 	switch n := size - wal.RecordHeaderSize; {
 	case n == 0:
@@ -120,7 +124,8 @@ func FillerMain(size int) []byte {
 	panic(fmt.Sprintf("no record of exactly %d bytes exists", size))
 }
 
-// FillPage appends fillers so that the next record starts with exactly room bytes left on its page: a multiple of 8, from 8 to 8096.
+// FillPage appends fillers so that the next record starts with exactly room bytes left on its page: a multiple of 8,
+// from 8 to 8096.
 func (b *Builder) FillPage(room int) {
 	if room%8 != 0 || room < 8 || room > 8096 {
 		panic(fmt.Sprintf("can't leave %d bytes on a page", room))
@@ -137,8 +142,8 @@ func (b *Builder) FillPage(room int) {
 // Switch appends an XLOG_SWITCH.
 func (b *Builder) Switch() (start, end pg.LSN) { return b.AddRecord(wal.RmXLOG, 0x40, 0, nil, nil) }
 
-// Abandon writes a record as far as its first page reaches and goes on, on the next one, as a server does that crashed within it: with a page
-// marked as overwriting and an XLOG_OVERWRITE_CONTRECORD. The record must be longer than the page has room.
+// Abandon simulates a crash within a record. It writes the part that fits on the current page, then a page marked as
+// overwriting, with an XLOG_OVERWRITE_CONTRECORD. The record must not fit on the current page.
 func (b *Builder) Abandon(rec *wal.Record) (aborted, start, end pg.LSN) {
 	aborted = b.Next()
 	raw := Encode(b.opts.Major, b.prev, rec)
@@ -154,17 +159,17 @@ func (b *Builder) Abandon(rec *wal.Record) (aborted, start, end pg.LSN) {
 	return aborted, start, b.End()
 }
 
-// Clone goes on from the same WAL independently.
+// Clone returns an independent copy of the builder.
 func (b *Builder) Clone() *Builder {
 	c := *b
 	c.data = slices.Clone(b.data)
 	return &c
 }
 
-// Promote makes the pages that start from here on of another timeline, as a promotion does.
+// Promote switches subsequent pages to another timeline, as a promotion does.
 func (b *Builder) Promote(tli pg.TimelineID) { b.opts.Timeline = tli }
 
-// Header starts the next page and writes nothing on it: a tail that is only a page header. Only at a page boundary.
+// Header appends only the header of the next page. The builder must be at a page boundary.
 func (b *Builder) Header() {
 	if b.End()%pg.BlockSize != 0 {
 		panic("not at a page boundary")
@@ -211,7 +216,7 @@ func (b *Builder) fillSegment() {
 	}
 }
 
-// Source is the WAL built so far as a finished, unpadded run.
+// Source returns the WAL built so far as a finished, unpadded run.
 func (b *Builder) Source() *Source {
 	return &Source{Base: b.base, Data: b.data, Limit: b.End()}
 }

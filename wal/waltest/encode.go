@@ -7,8 +7,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Encode makes the bytes of one record (XLogRecordAssemble) from rec's Rmgr, Info, XID, Origin, TopLevelXID, Blocks and Main, with its CRC. Of a
-// block, the image is written if it has Data or HasImage is set, and data if there are any.
+// Encode encodes one record (XLogRecordAssemble) from rec's Rmgr, Info, XID, Origin, TopLevelXID, Blocks and Main, with
+// its CRC. A block's image is written if it has Data or HasImage is set, and its data if not empty.
 func Encode(major pg.Major, prev pg.LSN, rec *wal.Record) []byte {
 	le := binary.LittleEndian
 	b := make([]byte, wal.RecordHeaderSize, 512)
@@ -67,7 +67,7 @@ func Encode(major pg.Major, prev pg.LSN, rec *wal.Record) []byte {
 	return b
 }
 
-// Seal writes the right CRC into a record's bytes.
+// Seal writes the correct CRC into a record's bytes.
 func Seal(raw []byte) { binary.LittleEndian.PutUint32(raw[20:], wal.RecordCRC(raw)) }
 
 func appendImageHeader(b []byte, major pg.Major, img *wal.Image) []byte {
@@ -99,7 +99,7 @@ func appendImageHeader(b []byte, major pg.Major, img *wal.Image) []byte {
 	return b
 }
 
-// PageImage makes a page's full image, unpacked, that leaves out the hole between pd_lower and pd_upper where there is one.
+// PageImage returns an uncompressed full-page image that omits any hole between pd_lower and pd_upper.
 func PageImage(page pg.Page, apply bool) wal.Image {
 	lower, upper := page.Lower(), page.Upper()
 	if lower < pg.PageHeaderSize || upper <= lower || upper > pg.BlockSize {

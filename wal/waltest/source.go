@@ -5,16 +5,16 @@ import (
 	"everpage/wal/pg"
 )
 
-// Source is WAL in memory. Bytes from Limit on count as not written yet if Growing, else as not there.
+// Source is WAL in memory. Bytes from Limit on count as not written yet if Growing, else as absent.
 type Source struct {
 	Base    pg.LSN
 	Data    []byte
 	Limit   pg.LSN
 	Growing bool
-	Chunk   int   // bytes handed out at once at most, 0: as many as asked for
+	Chunk   int   // maximum bytes per read; 0: unlimited
 	Err     error // if not nil, returned by the next read, once
 
-	Reads int64 // bytes handed out so far
+	Reads int64 // bytes read so far
 }
 
 // ReadWAL implements wal.Source.

@@ -25,8 +25,8 @@ type ActivityRequest struct {
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // 0: main
 	FromUs        int64                  `protobuf:"fixed64,2,opt,name=from_us,json=fromUs,proto3" json:"from_us,omitempty"`
 	ToUs          int64                  `protobuf:"fixed64,3,opt,name=to_us,json=toUs,proto3" json:"to_us,omitempty"`
-	Steps         uint32                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"`         // into which the time is divided, at most; the answer may have one more, which has just begun
-	Relations     uint32                 `protobuf:"varint,5,opt,name=relations,proto3" json:"relations,omitempty"` // that are told one by one, the busiest ones
+	Steps         uint32                 `protobuf:"varint,4,opt,name=steps,proto3" json:"steps,omitempty"`         // maximum number of intervals; the response may add a partial one
+	Relations     uint32                 `protobuf:"varint,5,opt,name=relations,proto3" json:"relations,omitempty"` // number of busiest relations to report individually
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,10 +101,10 @@ type ActivityResponse struct {
 	Branch         uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	FromUs         int64                  `protobuf:"fixed64,2,opt,name=from_us,json=fromUs,proto3" json:"from_us,omitempty"` // where the first step begins
 	StepSeconds    uint32                 `protobuf:"varint,3,opt,name=step_seconds,json=stepSeconds,proto3" json:"step_seconds,omitempty"`
-	UnknownMinutes []uint32               `protobuf:"varint,4,rep,packed,name=unknown_minutes,json=unknownMinutes,proto3" json:"unknown_minutes,omitempty"` // of each step: nobody counted then
+	UnknownMinutes []uint32               `protobuf:"varint,4,rep,packed,name=unknown_minutes,json=unknownMinutes,proto3" json:"unknown_minutes,omitempty"` // per step, the minutes without statistics
 	Kinds          []*KindActivity        `protobuf:"bytes,5,rep,name=kinds,proto3" json:"kinds,omitempty"`                                                 // most bytes first
 	Relations      []*RelationActivity    `protobuf:"bytes,6,rep,name=relations,proto3" json:"relations,omitempty"`                                         // most bytes first
-	Others         *WALAmounts            `protobuf:"bytes,7,opt,name=others,proto3" json:"others,omitempty"`                                               // of relations that are not told one by one
+	Others         *WALAmounts            `protobuf:"bytes,7,opt,name=others,proto3" json:"others,omitempty"`                                               // total of the remaining relations
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -308,7 +308,7 @@ func (x *RelationActivity) GetWal() *WALAmounts {
 	return nil
 }
 
-// WALAmounts have a number for each step.
+// WALAmounts has one value per step.
 type WALAmounts struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []uint64               `protobuf:"varint,1,rep,packed,name=records,proto3" json:"records,omitempty"`
@@ -371,10 +371,10 @@ func (x *WALAmounts) GetImageBytes() []uint64 {
 
 type AttachRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Conninfo      string                 `protobuf:"bytes,1,opt,name=conninfo,proto3" json:"conninfo,omitempty"` // a URI of libpq, with bytes that aren't UTF-8 as %NN, or keywords
+	Conninfo      string                 `protobuf:"bytes,1,opt,name=conninfo,proto3" json:"conninfo,omitempty"` // libpq keywords or URI, with non-UTF-8 bytes as %NN
 	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	NewHistory    bool                   `protobuf:"varint,3,opt,name=new_history,json=newHistory,proto3" json:"new_history,omitempty"`          // even where the one that is there could go on
-	Followed      bool                   `protobuf:"varint,4,opt,name=followed,proto3" json:"followed,omitempty"`                                // with dry_run: the primary that is followed now, not that of conninfo
+	NewHistory    bool                   `protobuf:"varint,3,opt,name=new_history,json=newHistory,proto3" json:"new_history,omitempty"`          // start a new history even if the current one could continue
+	Followed      bool                   `protobuf:"varint,4,opt,name=followed,proto3" json:"followed,omitempty"`                                // with dry_run: check the current primary instead of conninfo
 	SourceImplied bool                   `protobuf:"varint,5,opt,name=source_implied,json=sourceImplied,proto3" json:"source_implied,omitempty"` // the user named no source, so a source other than "default" takes no other server
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -497,7 +497,7 @@ func (x *AttachResponse) GetRecorded() bool {
 	return false
 }
 
-// Preflight is one thing that following a primary needs.
+// Preflight is one prerequisite for following a primary.
 type Preflight struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -568,8 +568,8 @@ func (x *Preflight) GetRemedy() string {
 
 type DetachRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	KeepData      bool                   `protobuf:"varint,1,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"` // must be set: nodes of older releases delete the history without it. Since then it stays in any case
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                       // though the primary's commits may wait for our nodes
+	KeepData      bool                   `protobuf:"varint,1,opt,name=keep_data,json=keepData,proto3" json:"keep_data,omitempty"` // must be set, or older releases delete the history; newer ones always keep it
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`                       // detach even if the primary's commits may wait for the nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -709,7 +709,7 @@ func (*DropHistoryResponse) Descriptor() ([]byte, []int) {
 type DetachResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DroppedSlots  []string               `protobuf:"bytes,1,rep,name=dropped_slots,json=droppedSlots,proto3" json:"dropped_slots,omitempty"`
-	Sql           string                 `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"` // what is left to do by hand, where the primary could not be reached
+	Sql           string                 `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"` // SQL to run manually if the primary was unreachable
 	Message       string                 `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -813,7 +813,7 @@ func (x *ForgetServerRequest) GetAddress() string {
 type ForgetServerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Slots         []string               `protobuf:"bytes,1,rep,name=slots,proto3" json:"slots,omitempty"`
-	Sql           string                 `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"` // drops them, should the server return
+	Sql           string                 `protobuf:"bytes,2,opt,name=sql,proto3" json:"sql,omitempty"` // SQL that drops the slots if the server returns
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -902,12 +902,12 @@ type StatusResponse struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Cluster         string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Nodes           []*NodeStatus          `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Follow          *FollowStatus          `protobuf:"bytes,3,opt,name=follow,proto3" json:"follow,omitempty"` // of the node that was asked
+	Follow          *FollowStatus          `protobuf:"bytes,3,opt,name=follow,proto3" json:"follow,omitempty"` // of the responding node
 	Leader          string                 `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"` // name; empty: none is known
 	Shards          uint32                 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
-	Replicas        uint32                 `protobuf:"varint,6,opt,name=replicas,proto3" json:"replicas,omitempty"`                                      // wanted of each shard now
-	MissingReplicas uint32                 `protobuf:"varint,7,opt,name=missing_replicas,json=missingReplicas,proto3" json:"missing_replicas,omitempty"` // how many less there are, over all shards
-	JoiningReplicas uint32                 `protobuf:"varint,8,opt,name=joining_replicas,json=joiningReplicas,proto3" json:"joining_replicas,omitempty"` // of these, how many are on their way
+	Replicas        uint32                 `protobuf:"varint,6,opt,name=replicas,proto3" json:"replicas,omitempty"`                                      // current target per shard
+	MissingReplicas uint32                 `protobuf:"varint,7,opt,name=missing_replicas,json=missingReplicas,proto3" json:"missing_replicas,omitempty"` // shortfall over all shards
+	JoiningReplicas uint32                 `protobuf:"varint,8,opt,name=joining_replicas,json=joiningReplicas,proto3" json:"joining_replicas,omitempty"` // missing replicas that are being copied
 	Leases          []*LeaseStatus         `protobuf:"bytes,9,rep,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -1013,7 +1013,7 @@ type LeaseStatus struct {
 	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	Holder        string                 `protobuf:"bytes,4,opt,name=holder,proto3" json:"holder,omitempty"`
 	Owner         string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`                            // empty: not known
-	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`                         // it keeps its LSN only, not the history since
+	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`                         // retains only its LSN, not later history
 	ExpiresUs     int64                  `protobuf:"fixed64,7,opt,name=expires_us,json=expiresUs,proto3" json:"expires_us,omitempty"` // as in LeaseLsnResponse; 0: not known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1111,20 +1111,20 @@ type NodeStatus struct {
 	Id            string                 `protobuf:"bytes,9,opt,name=id,proto3" json:"id,omitempty"`
 	Zone          string                 `protobuf:"bytes,10,opt,name=zone,proto3" json:"zone,omitempty"`
 	State         string                 `protobuf:"bytes,11,opt,name=state,proto3" json:"state,omitempty"`  // active, draining
-	Alive         bool                   `protobuf:"varint,12,opt,name=alive,proto3" json:"alive,omitempty"` // as far as the node that was asked can see
+	Alive         bool                   `protobuf:"varint,12,opt,name=alive,proto3" json:"alive,omitempty"` // as seen by the responding node
 	Leader        bool                   `protobuf:"varint,13,opt,name=leader,proto3" json:"leader,omitempty"`
 	Voter         bool                   `protobuf:"varint,14,opt,name=voter,proto3" json:"voter,omitempty"`
-	FullShards    uint32                 `protobuf:"varint,15,opt,name=full_shards,json=fullShards,proto3" json:"full_shards,omitempty"`          // of which it has all
-	JoiningShards uint32                 `protobuf:"varint,16,opt,name=joining_shards,json=joiningShards,proto3" json:"joining_shards,omitempty"` // that are on their way to it
+	FullShards    uint32                 `protobuf:"varint,15,opt,name=full_shards,json=fullShards,proto3" json:"full_shards,omitempty"`          // complete replicas
+	JoiningShards uint32                 `protobuf:"varint,16,opt,name=joining_shards,json=joiningShards,proto3" json:"joining_shards,omitempty"` // replicas being copied to the node
 	FollowState   string                 `protobuf:"bytes,17,opt,name=follow_state,json=followState,proto3" json:"follow_state,omitempty"`
 	FollowMessage string                 `protobuf:"bytes,18,opt,name=follow_message,json=followMessage,proto3" json:"follow_message,omitempty"`
 	DurableLsn    uint64                 `protobuf:"varint,19,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"` // of WAL in its spool, on main
 	ReadableLsn   uint64                 `protobuf:"varint,20,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"`
 	Warnings      []string               `protobuf:"bytes,21,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Collecting    *Collecting            `protobuf:"bytes,22,opt,name=collecting,proto3" json:"collecting,omitempty"`
-	Budget        *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // none: it may take what it needs
+	Budget        *DiskBudget            `protobuf:"bytes,23,opt,name=budget,proto3" json:"budget,omitempty"` // absent: unlimited
 	Health        *NodeHealth            `protobuf:"bytes,24,opt,name=health,proto3" json:"health,omitempty"`
-	LocalHistory  *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"` // none: it has all history, and keeps it
+	LocalHistory  *LocalHistory          `protobuf:"bytes,25,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"` // absent: the node keeps all history locally
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1345,7 +1345,7 @@ type FollowStatus struct {
 	Slot              string                 `protobuf:"bytes,7,opt,name=slot,proto3" json:"slot,omitempty"`
 	PrimaryLsn        uint64                 `protobuf:"varint,8,opt,name=primary_lsn,json=primaryLsn,proto3" json:"primary_lsn,omitempty"`
 	ReceivedLsn       uint64                 `protobuf:"varint,9,opt,name=received_lsn,json=receivedLsn,proto3" json:"received_lsn,omitempty"`
-	DurableLsn        uint64                 `protobuf:"varint,10,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"`    // fsynced in the spool: what was acknowledged
+	DurableLsn        uint64                 `protobuf:"varint,10,opt,name=durable_lsn,json=durableLsn,proto3" json:"durable_lsn,omitempty"`    // fsynced in the spool and acknowledged
 	ReadableLsn       uint64                 `protobuf:"varint,11,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"` // every record that ends at or below it is ingested
 	StoredLsn         uint64                 `protobuf:"varint,12,opt,name=stored_lsn,json=storedLsn,proto3" json:"stored_lsn,omitempty"`       // durable in the page store
 	ConsistentLsn     uint64                 `protobuf:"varint,13,opt,name=consistent_lsn,json=consistentLsn,proto3" json:"consistent_lsn,omitempty"`
@@ -1560,9 +1560,9 @@ func (x *RepairRequest) GetDryRun() bool {
 
 type RepairResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	FromLsn       uint64                 `protobuf:"varint,1,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // from where on WAL is read again; 0: that is not needed
-	Relations     []*DamagedRelation     `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`             // that can't be read whole
-	Unredone      []string               `protobuf:"bytes,3,rep,name=unredone,proto3" json:"unredone,omitempty"`               // what this release can't redo either
+	FromLsn       uint64                 `protobuf:"varint,1,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // where ingest restarts; 0: not needed
+	Relations     []*DamagedRelation     `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`             // relations with unreadable pages
+	Unredone      []string               `protobuf:"bytes,3,rep,name=unredone,proto3" json:"unredone,omitempty"`               // records that this release cannot redo either
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1618,11 +1618,11 @@ func (x *RepairResponse) GetUnredone() []string {
 	return nil
 }
 
-// DamagedRelation is a relation fork that can't be read whole.
+// DamagedRelation is a relation fork with unreadable pages.
 type DamagedRelation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // below PGDATA
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // database.schema.name, and what it belongs to; empty: the catalog doesn't tell
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // database.schema.name and the owning relation; empty: not in the catalog
 	Pages         uint64                 `protobuf:"varint,3,opt,name=pages,proto3" json:"pages,omitempty"`
 	SinceLsn      uint64                 `protobuf:"varint,4,opt,name=since_lsn,json=sinceLsn,proto3" json:"since_lsn,omitempty"`
 	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -1735,7 +1735,7 @@ type InfoResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	Branches      []*BranchInfo          `protobuf:"bytes,2,rep,name=branches,proto3" json:"branches,omitempty"`
-	Notes         []string               `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"` // where WAL ends on the nodes, and which can't be asked
+	Notes         []string               `protobuf:"bytes,3,rep,name=notes,proto3" json:"notes,omitempty"` // where each node's WAL ends, and which nodes are unreachable
 	Retention     string                 `protobuf:"bytes,4,opt,name=retention,proto3" json:"retention,omitempty"`
 	Proof         *Proof                 `protobuf:"bytes,5,opt,name=proof,proto3" json:"proof,omitempty"` // the newest; none: everpage prove never ran
 	unknownFields protoimpl.UnknownFields
@@ -1807,17 +1807,17 @@ func (x *InfoResponse) GetProof() *Proof {
 	return nil
 }
 
-// Proof tells whether a server could be started as of some moment, and was right.
+// Proof is the result of starting and checking a server at a point in history.
 type Proof struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	BeganUs       int64                  `protobuf:"fixed64,1,opt,name=began_us,json=beganUs,proto3" json:"began_us,omitempty"` // since 1970, by the clock of whoever tried
+	BeganUs       int64                  `protobuf:"fixed64,1,opt,name=began_us,json=beganUs,proto3" json:"began_us,omitempty"` // since 1970, by the reporting client's clock
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
 	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"`    // that it took
-	Relations     uint64                 `protobuf:"varint,5,opt,name=relations,proto3" json:"relations,omitempty"` // that were checked
-	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`         // of them
-	By            string                 `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`                // filled by the node that is told
-	Failure       string                 `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`      // empty: nothing was wrong
+	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"`    // duration
+	Relations     uint64                 `protobuf:"varint,5,opt,name=relations,proto3" json:"relations,omitempty"` // number of relations checked
+	Bytes         uint64                 `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`         // their total size
+	By            string                 `protobuf:"bytes,7,opt,name=by,proto3" json:"by,omitempty"`                // the reporting client; set by the node
+	Failure       string                 `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`      // empty on success
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2001,25 +2001,25 @@ type BranchInfo struct {
 	NewestTimeUs      *int64                 `protobuf:"fixed64,9,opt,name=newest_time_us,json=newestTimeUs,proto3,oneof" json:"newest_time_us,omitempty"`
 	Holes             []string               `protobuf:"bytes,10,rep,name=holes,proto3" json:"holes,omitempty"`
 	Unproven          []string               `protobuf:"bytes,11,rep,name=unproven,proto3" json:"unproven,omitempty"`
-	PlannedLsn        uint64                 `protobuf:"varint,12,opt,name=planned_lsn,json=plannedLsn,proto3" json:"planned_lsn,omitempty"` // the horizon is about to move there; 0: it was never moved
-	HorizonLsn        uint64                 `protobuf:"varint,13,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // that was agreed on
+	PlannedLsn        uint64                 `protobuf:"varint,12,opt,name=planned_lsn,json=plannedLsn,proto3" json:"planned_lsn,omitempty"` // planned horizon; 0: it has never moved
+	HorizonLsn        uint64                 `protobuf:"varint,13,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // agreed horizon
 	BackupLagBytes    uint64                 `protobuf:"varint,14,opt,name=backup_lag_bytes,json=backupLagBytes,proto3" json:"backup_lag_bytes,omitempty"`
-	BackupLagSeconds  float64                `protobuf:"fixed64,15,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3" json:"backup_lag_seconds,omitempty"` // age of the oldest commit that the object store's pages lack; 0: it has all
+	BackupLagSeconds  float64                `protobuf:"fixed64,15,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3" json:"backup_lag_seconds,omitempty"` // age of the oldest commit whose pages are not backed up; 0: none
 	ArchiveLagBytes   uint64                 `protobuf:"varint,16,opt,name=archive_lag_bytes,json=archiveLagBytes,proto3" json:"archive_lag_bytes,omitempty"`
 	ArchiveLagSeconds float64                `protobuf:"fixed64,17,opt,name=archive_lag_seconds,json=archiveLagSeconds,proto3" json:"archive_lag_seconds,omitempty"`
-	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                     // an object store is there; else the lags say nothing
-	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"` // what the object store alone gives back: from here
-	StoreNewestLsn    uint64                 `protobuf:"varint,20,opt,name=store_newest_lsn,json=storeNewestLsn,proto3" json:"store_newest_lsn,omitempty"` // to here
-	LocalBytes        uint64                 `protobuf:"varint,21,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`               // of the node that was asked
+	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                     // an object store is configured; otherwise the lags are meaningless
+	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"` // start of the range recoverable from the object store alone
+	StoreNewestLsn    uint64                 `protobuf:"varint,20,opt,name=store_newest_lsn,json=storeNewestLsn,proto3" json:"store_newest_lsn,omitempty"` // end of that range
+	LocalBytes        uint64                 `protobuf:"varint,21,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`               // of the responding node
 	StoreBytes        uint64                 `protobuf:"varint,22,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`               // of the layers that recovery needs
-	Parent            uint32                 `protobuf:"varint,30,opt,name=parent,proto3" json:"parent,omitempty"`                                         // 0: it began with an import
-	ForkLsn           uint64                 `protobuf:"varint,31,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                        // up to which it is its parent
-	LeftLsn           uint64                 `protobuf:"varint,32,opt,name=left_lsn,json=leftLsn,proto3" json:"left_lsn,omitempty"`                        // where main left it, 0: it did not
-	Lost              []*LostCommit          `protobuf:"bytes,33,rep,name=lost,proto3" json:"lost,omitempty"`                                              // commits beyond left_lsn, which main does not have: the first ones
-	LostCount         uint64                 `protobuf:"varint,34,opt,name=lost_count,json=lostCount,proto3" json:"lost_count,omitempty"`                  // all of them
+	Parent            uint32                 `protobuf:"varint,30,opt,name=parent,proto3" json:"parent,omitempty"`                                         // parent lineage; 0: it began with an import
+	ForkLsn           uint64                 `protobuf:"varint,31,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                        // end of the history shared with the parent
+	LeftLsn           uint64                 `protobuf:"varint,32,opt,name=left_lsn,json=leftLsn,proto3" json:"left_lsn,omitempty"`                        // where main forked away from it; 0: it has not
+	Lost              []*LostCommit          `protobuf:"bytes,33,rep,name=lost,proto3" json:"lost,omitempty"`                                              // the first commits after left_lsn, which main lacks
+	LostCount         uint64                 `protobuf:"varint,34,opt,name=lost_count,json=lostCount,proto3" json:"lost_count,omitempty"`                  // total number of such commits
 	Damaged           []*DamagedRelation     `protobuf:"bytes,35,rep,name=damaged,proto3" json:"damaged,omitempty"`                                        // of main
-	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`         // it was deleted: it goes for good once a leader has run for so long; 0: it was not
-	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`       // that can be restored: the newest ones, oldest first
+	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`         // hours of leader uptime until the deletion is final; 0: not deleted
+	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`       // the newest restorable ones, oldest first
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2266,7 +2266,7 @@ func (x *BranchInfo) GetRestorePoints() []*RestorePoint {
 
 type RestorePoint struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // in whatever encoding
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // in any encoding
 	TimeUs        int64                  `protobuf:"fixed64,2,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
 	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"` // end of its record
 	unknownFields protoimpl.UnknownFields
@@ -2488,14 +2488,15 @@ func (x *CheckResponse) GetDone() bool {
 	return false
 }
 
-// ReserveTimelineRequest says what a restored copy is, so that it can be followed. A node that reserves for anything else says nothing.
+// ReserveTimelineRequest describes a restored copy so that it can be followed later. It is empty for other
+// reservations.
 type ReserveTimelineRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
-	ForkLsn       uint64                 `protobuf:"varint,2,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                // where the copy's timeline leaves the branch's
-	BeginLsn      uint64                 `protobuf:"varint,3,opt,name=begin_lsn,json=beginLsn,proto3" json:"begin_lsn,omitempty"`             // where its WAL begins, if that is not fork_lsn: there is none between
-	LeaseSeconds  uint32                 `protobuf:"varint,4,opt,name=lease_seconds,json=leaseSeconds,proto3" json:"lease_seconds,omitempty"` // how long fork_lsn is kept from going out of the window, until the timeline is followed
-	Changed       bool                   `protobuf:"varint,5,opt,name=changed,proto3" json:"changed,omitempty"`                               // pages of the copy are not those of the branch
+	ForkLsn       uint64                 `protobuf:"varint,2,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                // where the copy's timeline leaves the lineage's
+	BeginLsn      uint64                 `protobuf:"varint,3,opt,name=begin_lsn,json=beginLsn,proto3" json:"begin_lsn,omitempty"`             // start of the copy's WAL, if there is a gap after fork_lsn
+	LeaseSeconds  uint32                 `protobuf:"varint,4,opt,name=lease_seconds,json=leaseSeconds,proto3" json:"lease_seconds,omitempty"` // how long to retain fork_lsn while the timeline is not yet followed
+	Changed       bool                   `protobuf:"varint,5,opt,name=changed,proto3" json:"changed,omitempty"`                               // the copy's pages differ from the lineage's
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2570,7 +2571,7 @@ type ReserveTimelineResponse struct {
 	Timeline      uint32                 `protobuf:"varint,1,opt,name=timeline,proto3" json:"timeline,omitempty"`
 	Histories     map[uint32][]byte      `protobuf:"bytes,2,rep,name=histories,proto3" json:"histories,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the .history files of the timelines that were followed
 	Planned       map[uint32][]byte      `protobuf:"bytes,3,rep,name=planned,proto3" json:"planned,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`     // those of earlier restores in place that were not
-	BelowHorizon  bool                   `protobuf:"varint,4,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`                                                 // no branch can fork at fork_lsn: following the copy takes a new base backup
+	BelowHorizon  bool                   `protobuf:"varint,4,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`                                                 // no lineage can fork at fork_lsn: following the copy takes a new base backup
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2748,9 +2749,9 @@ func (x *ReadTailResponse) GetData() []byte {
 
 type ReadWALFileRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // of whose history; 0: main
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // lineage; 0: main
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	FromLsn       uint64                 `protobuf:"varint,3,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // of a segment only what is there from here on; 0: all of it, with zeros behind its end
+	FromLsn       uint64                 `protobuf:"varint,3,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // where to start within a segment; 0: the whole segment, padded with zeros
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2808,10 +2809,10 @@ func (x *ReadWALFileRequest) GetFromLsn() uint64 {
 
 type ReadWALFileResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	EndLsn         uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // where the WAL in a segment ends as far as this node knows, if another one may have more; else 0
+	EndLsn         uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // end of this node's WAL in the segment, if another node may have more; else 0
 	Data           []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	AtLsn          uint64                 `protobuf:"varint,3,opt,name=at_lsn,json=atLsn,proto3" json:"at_lsn,omitempty"`                            // of the data, where from_lsn was given
-	AbandonedBytes uint32                 `protobuf:"varint,4,opt,name=abandoned_bytes,json=abandonedBytes,proto3" json:"abandoned_bytes,omitempty"` // at the end of a whole segment of main's history that are not on main's line
+	AbandonedBytes uint32                 `protobuf:"varint,4,opt,name=abandoned_bytes,json=abandonedBytes,proto3" json:"abandoned_bytes,omitempty"` // trailing bytes of a whole segment that are not in main's ancestry
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -3182,7 +3183,7 @@ type MoveShardRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	To            string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`     // node name
-	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // whose replica goes when the new one is full; empty: none
+	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // node whose replica is removed once the new one is full; empty: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3366,10 +3367,10 @@ type ListChunksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // 0: main
 	Rel           *RelFork               `protobuf:"bytes,2,opt,name=rel,proto3" json:"rel,omitempty"`        // only those of this fork; absent: all
-	One           bool                   `protobuf:"varint,3,opt,name=one,proto3" json:"one,omitempty"`       // of the fork only the segment below
+	One           bool                   `protobuf:"varint,3,opt,name=one,proto3" json:"one,omitempty"`       // only the given segment of the fork
 	Segment       uint32                 `protobuf:"varint,4,opt,name=segment,proto3" json:"segment,omitempty"`
 	Apart         bool                   `protobuf:"varint,5,opt,name=apart,proto3" json:"apart,omitempty"` // only those that have replicas of their own
-	After         *ChunkName             `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`  // go on behind this one
+	After         *ChunkName             `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`  // resume after this chunk
 	Limit         uint32                 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"` // 0: 1000
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3509,7 +3510,7 @@ func (x *ChunkName) GetSegment() uint32 {
 type ListChunksResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Chunks        []*ChunkInfo           `protobuf:"bytes,1,rep,name=chunks,proto3" json:"chunks,omitempty"`
-	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"` // there are others behind the last one
+	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"` // more chunks follow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3561,17 +3562,17 @@ func (x *ListChunksResponse) GetMore() bool {
 type ChunkInfo struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Chunk         *ChunkName             `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // for people
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // display name
 	Shard         uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
 	Apart         bool                   `protobuf:"varint,4,opt,name=apart,proto3" json:"apart,omitempty"`   // it has replicas of its own
-	Pinned        bool                   `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"` // because somebody asked for it
+	Pinned        bool                   `protobuf:"varint,5,opt,name=pinned,proto3" json:"pinned,omitempty"` // placed manually
 	Epoch         uint64                 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`   // of its replicas
 	Replicas      []*ShardReplica        `protobuf:"bytes,7,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Blocks        uint32                 `protobuf:"varint,8,opt,name=blocks,proto3" json:"blocks,omitempty"`                               // that the chunk has now
+	Blocks        uint32                 `protobuf:"varint,8,opt,name=blocks,proto3" json:"blocks,omitempty"`                               // current size
 	BornLsn       uint64                 `protobuf:"varint,9,opt,name=born_lsn,json=bornLsn,proto3" json:"born_lsn,omitempty"`              // 0: not known
-	BackedLsn     uint64                 `protobuf:"varint,10,opt,name=backed_lsn,json=backedLsn,proto3" json:"backed_lsn,omitempty"`       // up to where the object store has it; 0: not at all
-	Damaged       bool                   `protobuf:"varint,11,opt,name=damaged,proto3" json:"damaged,omitempty"`                            // some of its pages can't be made
-	UnprovenLsn   uint64                 `protobuf:"varint,12,opt,name=unproven_lsn,json=unprovenLsn,proto3" json:"unproven_lsn,omitempty"` // from here on nothing of the branch is proven; 0: all is
+	BackedLsn     uint64                 `protobuf:"varint,10,opt,name=backed_lsn,json=backedLsn,proto3" json:"backed_lsn,omitempty"`       // backed up to this LSN; 0: not backed up
+	Damaged       bool                   `protobuf:"varint,11,opt,name=damaged,proto3" json:"damaged,omitempty"`                            // some pages cannot be reconstructed
+	UnprovenLsn   uint64                 `protobuf:"varint,12,opt,name=unproven_lsn,json=unprovenLsn,proto3" json:"unproven_lsn,omitempty"` // from this LSN on, some effects of the lineage's WAL are unknown; 0: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3694,7 +3695,7 @@ type MoveChunkRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Chunk         *ChunkName             `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
 	To            string                 `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`     // node name; empty: the chunk goes back to its shard
-	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // whose replica goes when the new one is full; empty: none
+	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"` // node whose replica is removed once the new one is full; empty: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3788,8 +3789,8 @@ func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
 
 type MakeTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // for which it can be used
-	Nodes         uint32                 `protobuf:"varint,2,opt,name=nodes,proto3" json:"nodes,omitempty"`     // that it lets in; 0: one
+	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // lifetime
+	Nodes         uint32                 `protobuf:"varint,2,opt,name=nodes,proto3" json:"nodes,omitempty"`     // number of nodes it admits; 0: one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3883,13 +3884,14 @@ func (x *MakeTokenResponse) GetToken() string {
 }
 
 type IssueCertificateRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`        // empty: the caller's own
-	Role          string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`        // status, developer, reader or admin; empty: the caller's own
-	Seconds       uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // for which it is valid
-	Request       []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`  // PKCS #10, DER
-	Sources       []string               `protobuf:"bytes,5,rep,name=sources,proto3" json:"sources,omitempty"`  // the only ones that it may see; none: all. Older releases ignore this, so check the result
-	Quota         uint32                 `protobuf:"varint,6,opt,name=quota,proto3" json:"quota,omitempty"`     // of a developer's branches
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`        // empty: the caller's own
+	Role    string                 `protobuf:"bytes,2,opt,name=role,proto3" json:"role,omitempty"`        // status, developer, reader or admin; empty: the caller's own
+	Seconds uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // lifetime
+	Request []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`  // PKCS #10, DER
+	// The only sources that the certificate may see; none: all. Older releases ignore this, so check the result.
+	Sources       []string `protobuf:"bytes,5,rep,name=sources,proto3" json:"sources,omitempty"`
+	Quota         uint32   `protobuf:"varint,6,opt,name=quota,proto3" json:"quota,omitempty"` // of a developer's branches
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3969,7 +3971,7 @@ func (x *IssueCertificateRequest) GetQuota() uint32 {
 type IssueCertificateResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Certificate   []byte                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"` // DER
-	Authorities   [][]byte               `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"` // whom to trust, DER
+	Authorities   [][]byte               `protobuf:"bytes,2,rep,name=authorities,proto3" json:"authorities,omitempty"` // trusted CA certificates, DER
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4105,7 +4107,7 @@ type Certificate struct {
 	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	Expires       int64                  `protobuf:"varint,4,opt,name=expires,proto3" json:"expires,omitempty"` // seconds since 1970
 	Revoked       bool                   `protobuf:"varint,5,opt,name=revoked,proto3" json:"revoked,omitempty"`
-	Sources       []string               `protobuf:"bytes,6,rep,name=sources,proto3" json:"sources,omitempty"` // to which it is limited; none: it is not
+	Sources       []string               `protobuf:"bytes,6,rep,name=sources,proto3" json:"sources,omitempty"` // permitted sources; empty: all
 	Quota         uint32                 `protobuf:"varint,7,opt,name=quota,proto3" json:"quota,omitempty"`    // of a developer's branches
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4280,9 +4282,9 @@ func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
 
 type RotateSecretsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Authority     bool                   `protobuf:"varint,1,opt,name=authority,proto3" json:"authority,omitempty"`                        // else the gossip key
-	KeepSeconds   uint64                 `protobuf:"varint,2,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // for which the authority before is trusted still
-	First         bool                   `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`                                // only where there are no certificates yet
+	Authority     bool                   `protobuf:"varint,1,opt,name=authority,proto3" json:"authority,omitempty"`                        // rotate the certificate authority instead of the gossip key
+	KeepSeconds   uint64                 `protobuf:"varint,2,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // how long the previous authority stays trusted
+	First         bool                   `protobuf:"varint,3,opt,name=first,proto3" json:"first,omitempty"`                                // only if the cluster has no certificates yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

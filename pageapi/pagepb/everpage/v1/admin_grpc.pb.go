@@ -52,29 +52,31 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AdminService is what the command line's management commands call.
+// AdminService serves the management commands of the command line.
 type AdminServiceClient interface {
 	Attach(ctx context.Context, in *AttachRequest, opts ...grpc.CallOption) (*AttachResponse, error)
 	Detach(ctx context.Context, in *DetachRequest, opts ...grpc.CallOption) (*DetachResponse, error)
-	// DropHistory marks a branch as deleted, with all that forked off it, or takes that back. Its data goes after a day.
+	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(ctx context.Context, in *DropHistoryRequest, opts ...grpc.CallOption) (*DropHistoryResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	Info(ctx context.Context, in *InfoRequest, opts ...grpc.CallOption) (*InfoResponse, error)
-	// ReserveTimeline answers a timeline id that no other restore of this cluster gets.
+	// ReserveTimeline returns a timeline id that no other restore of this cluster gets.
 	ReserveTimeline(ctx context.Context, in *ReserveTimelineRequest, opts ...grpc.CallOption) (*ReserveTimelineResponse, error)
-	// ReadTail sends the WAL that a restored copy goes on from: the segment in which the last record before an LSN ends, up to that end.
+	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
+	// ends, up to that end.
 	ReadTail(ctx context.Context, in *ReadTailRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadTailResponse], error)
-	// ReadWALFile sends what an archive of the WAL would have under a name: a segment, or the history of a timeline. NotFound: there is no such WAL yet.
-	// OutOfRange: as far as this node knows, which does not hear from the primary now. FailedPrecondition: there was, and this node has it no more.
+	// ReadWALFile streams a segment or timeline history file by its archive name. NotFound means that the WAL does not
+	// exist yet. OutOfRange means the same, but from a node that is out of contact with the primary. FailedPrecondition
+	// means that this node no longer has it.
 	ReadWALFile(ctx context.Context, in *ReadWALFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadWALFileResponse], error)
 	// Check walks the node's page store and reports every broken invariant.
 	Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CheckResponse], error)
-	// Repair has WAL read again where an older release could not redo a record.
+	// Repair ingests WAL again from a record that an older release could not redo.
 	Repair(ctx context.Context, in *RepairRequest, opts ...grpc.CallOption) (*RepairResponse, error)
-	// SetNode drains a node, takes that back, or removes the node from the cluster.
+	// SetNode drains, undrains or removes a node.
 	SetNode(ctx context.Context, in *SetNodeRequest, opts ...grpc.CallOption) (*SetNodeResponse, error)
 	ListShards(ctx context.Context, in *ListShardsRequest, opts ...grpc.CallOption) (*ListShardsResponse, error)
-	// MoveShard gives a shard to a node, in place of another one's replica where one is named.
+	// MoveShard assigns a shard to a node, optionally replacing another node's replica.
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
 	// SetCluster changes a setting of the whole cluster.
 	SetCluster(ctx context.Context, in *SetClusterRequest, opts ...grpc.CallOption) (*SetClusterResponse, error)
@@ -82,26 +84,26 @@ type AdminServiceClient interface {
 	ForgetServer(ctx context.Context, in *ForgetServerRequest, opts ...grpc.CallOption) (*ForgetServerResponse, error)
 	// ListChunks lists chunks in the order of their names.
 	ListChunks(ctx context.Context, in *ListChunksRequest, opts ...grpc.CallOption) (*ListChunksResponse, error)
-	// MoveChunk gives a chunk replicas of its own, on a node in place of another's, or gives it back to its shard.
+	// MoveChunk places a chunk on a node independently of its shard, or returns it to its shard.
 	MoveChunk(ctx context.Context, in *MoveChunkRequest, opts ...grpc.CallOption) (*MoveChunkResponse, error)
-	// MakeToken makes a token that lets one new node in.
+	// MakeToken creates a join token for new nodes.
 	MakeToken(ctx context.Context, in *MakeTokenRequest, opts ...grpc.CallOption) (*MakeTokenResponse, error)
 	// IssueCertificate signs a certificate: with the caller's own role, or with any if an administrator asks.
 	IssueCertificate(ctx context.Context, in *IssueCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
 	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
-	// RotateSecrets has the nodes use a new authority or a new gossip key.
+	// RotateSecrets rotates the certificate authority or the gossip key.
 	RotateSecrets(ctx context.Context, in *RotateSecretsRequest, opts ...grpc.CallOption) (*RotateSecretsResponse, error)
-	// ReportProof keeps what everpage prove found, for Info, metrics and everpage doctor.
+	// ReportProof records the result of everpage prove, for Info, metrics and everpage doctor.
 	ReportProof(ctx context.Context, in *ReportProofRequest, opts ...grpc.CallOption) (*ReportProofResponse, error)
-	// Activity tells what the WAL of a span of time was made of, as the node counted it.
+	// Activity returns the node's WAL statistics for a time range.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(ctx context.Context, in *ListNotableRequest, opts ...grpc.CallOption) (*ListNotableResponse, error)
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error)
 	ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error)
-	// RemoveSource removes a detached source, or takes that back within a day.
+	// RemoveSource removes a detached source, or undoes the removal within a day.
 	RemoveSource(ctx context.Context, in *RemoveSourceRequest, opts ...grpc.CallOption) (*RemoveSourceResponse, error)
 }
 
@@ -424,29 +426,31 @@ func (c *adminServiceClient) RemoveSource(ctx context.Context, in *RemoveSourceR
 // All implementations must embed UnimplementedAdminServiceServer
 // for forward compatibility.
 //
-// AdminService is what the command line's management commands call.
+// AdminService serves the management commands of the command line.
 type AdminServiceServer interface {
 	Attach(context.Context, *AttachRequest) (*AttachResponse, error)
 	Detach(context.Context, *DetachRequest) (*DetachResponse, error)
-	// DropHistory marks a branch as deleted, with all that forked off it, or takes that back. Its data goes after a day.
+	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(context.Context, *DropHistoryRequest) (*DropHistoryResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	Info(context.Context, *InfoRequest) (*InfoResponse, error)
-	// ReserveTimeline answers a timeline id that no other restore of this cluster gets.
+	// ReserveTimeline returns a timeline id that no other restore of this cluster gets.
 	ReserveTimeline(context.Context, *ReserveTimelineRequest) (*ReserveTimelineResponse, error)
-	// ReadTail sends the WAL that a restored copy goes on from: the segment in which the last record before an LSN ends, up to that end.
+	// ReadTail sends the WAL that a restored copy continues from: the segment in which the last record before an LSN
+	// ends, up to that end.
 	ReadTail(*ReadTailRequest, grpc.ServerStreamingServer[ReadTailResponse]) error
-	// ReadWALFile sends what an archive of the WAL would have under a name: a segment, or the history of a timeline. NotFound: there is no such WAL yet.
-	// OutOfRange: as far as this node knows, which does not hear from the primary now. FailedPrecondition: there was, and this node has it no more.
+	// ReadWALFile streams a segment or timeline history file by its archive name. NotFound means that the WAL does not
+	// exist yet. OutOfRange means the same, but from a node that is out of contact with the primary. FailedPrecondition
+	// means that this node no longer has it.
 	ReadWALFile(*ReadWALFileRequest, grpc.ServerStreamingServer[ReadWALFileResponse]) error
 	// Check walks the node's page store and reports every broken invariant.
 	Check(*CheckRequest, grpc.ServerStreamingServer[CheckResponse]) error
-	// Repair has WAL read again where an older release could not redo a record.
+	// Repair ingests WAL again from a record that an older release could not redo.
 	Repair(context.Context, *RepairRequest) (*RepairResponse, error)
-	// SetNode drains a node, takes that back, or removes the node from the cluster.
+	// SetNode drains, undrains or removes a node.
 	SetNode(context.Context, *SetNodeRequest) (*SetNodeResponse, error)
 	ListShards(context.Context, *ListShardsRequest) (*ListShardsResponse, error)
-	// MoveShard gives a shard to a node, in place of another one's replica where one is named.
+	// MoveShard assigns a shard to a node, optionally replacing another node's replica.
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)
 	// SetCluster changes a setting of the whole cluster.
 	SetCluster(context.Context, *SetClusterRequest) (*SetClusterResponse, error)
@@ -454,26 +458,26 @@ type AdminServiceServer interface {
 	ForgetServer(context.Context, *ForgetServerRequest) (*ForgetServerResponse, error)
 	// ListChunks lists chunks in the order of their names.
 	ListChunks(context.Context, *ListChunksRequest) (*ListChunksResponse, error)
-	// MoveChunk gives a chunk replicas of its own, on a node in place of another's, or gives it back to its shard.
+	// MoveChunk places a chunk on a node independently of its shard, or returns it to its shard.
 	MoveChunk(context.Context, *MoveChunkRequest) (*MoveChunkResponse, error)
-	// MakeToken makes a token that lets one new node in.
+	// MakeToken creates a join token for new nodes.
 	MakeToken(context.Context, *MakeTokenRequest) (*MakeTokenResponse, error)
 	// IssueCertificate signs a certificate: with the caller's own role, or with any if an administrator asks.
 	IssueCertificate(context.Context, *IssueCertificateRequest) (*IssueCertificateResponse, error)
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)
 	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
-	// RotateSecrets has the nodes use a new authority or a new gossip key.
+	// RotateSecrets rotates the certificate authority or the gossip key.
 	RotateSecrets(context.Context, *RotateSecretsRequest) (*RotateSecretsResponse, error)
-	// ReportProof keeps what everpage prove found, for Info, metrics and everpage doctor.
+	// ReportProof records the result of everpage prove, for Info, metrics and everpage doctor.
 	ReportProof(context.Context, *ReportProofRequest) (*ReportProofResponse, error)
-	// Activity tells what the WAL of a span of time was made of, as the node counted it.
+	// Activity returns the node's WAL statistics for a time range.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error)
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error)
 	ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error)
-	// RemoveSource removes a detached source, or takes that back within a day.
+	// RemoveSource removes a detached source, or undoes the removal within a day.
 	RemoveSource(context.Context, *RemoveSourceRequest) (*RemoveSourceResponse, error)
 	mustEmbedUnimplementedAdminServiceServer()
 }

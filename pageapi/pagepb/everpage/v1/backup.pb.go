@@ -65,11 +65,11 @@ type BackupsResponse struct {
 	Usage           *StoreUsage            `protobuf:"bytes,5,opt,name=usage,proto3" json:"usage,omitempty"`
 	ShardsToRestore uint32                 `protobuf:"varint,6,opt,name=shards_to_restore,json=shardsToRestore,proto3" json:"shards_to_restore,omitempty"`
 	RestoreError    string                 `protobuf:"bytes,7,opt,name=restore_error,json=restoreError,proto3" json:"restore_error,omitempty"`
-	LagBytes        uint64                 `protobuf:"varint,8,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`               // of WAL between what can be read here and what the object store's layers have
+	LagBytes        uint64                 `protobuf:"varint,8,opt,name=lag_bytes,json=lagBytes,proto3" json:"lag_bytes,omitempty"`               // WAL that is readable here but not yet in the object store's layers
 	LastUploadUs    int64                  `protobuf:"varint,9,opt,name=last_upload_us,json=lastUploadUs,proto3" json:"last_upload_us,omitempty"` // unix time; 0: none since the start
 	Retention       string                 `protobuf:"bytes,10,opt,name=retention,proto3" json:"retention,omitempty"`
 	LagSeconds      float64                `protobuf:"fixed64,11,opt,name=lag_seconds,json=lagSeconds,proto3" json:"lag_seconds,omitempty"`   // age of the oldest commit that the object store's layers lack
-	LocalBytes      uint64                 `protobuf:"varint,12,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // of the node that was asked
+	LocalBytes      uint64                 `protobuf:"varint,12,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`    // of the responding node
 	ObjectBytes     uint64                 `protobuf:"varint,13,opt,name=object_bytes,json=objectBytes,proto3" json:"object_bytes,omitempty"` // of all layers that recovery needs
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -364,7 +364,7 @@ func (x *BranchBackup) GetBytes() uint64 {
 	return 0
 }
 
-// StoreUsage counts what this node asked of the object store since it started.
+// StoreUsage counts this node's object store requests since it started.
 type StoreUsage struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Puts            uint64                 `protobuf:"varint,1,opt,name=puts,proto3" json:"puts,omitempty"`
@@ -513,7 +513,8 @@ type SetRetentionRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Seconds  uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // one of the two; both 0: everything is kept
 	WalBytes uint64                 `protobuf:"varint,2,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
-	// Older releases ignore the rest: RetentionResponse.keep tells whether it may be used. What is absent keeps its value.
+	// Older releases ignore the rest: RetentionResponse.keep reports whether it may be used. What is absent keeps its
+	// value.
 	KeepWindow     bool    `protobuf:"varint,3,opt,name=keep_window,json=keepWindow,proto3" json:"keep_window,omitempty"` // ignore seconds and wal_bytes
 	Daily          *uint32 `protobuf:"varint,4,opt,name=daily,proto3,oneof" json:"daily,omitempty"`
 	Monthly        *uint32 `protobuf:"varint,5,opt,name=monthly,proto3,oneof" json:"monthly,omitempty"`
@@ -608,7 +609,7 @@ type KeepPolicy struct {
 	Daily         uint32                 `protobuf:"varint,1,opt,name=daily,proto3" json:"daily,omitempty"` // how many points at the ends of days
 	Monthly       uint32                 `protobuf:"varint,2,opt,name=monthly,proto3" json:"monthly,omitempty"`
 	TimeZone      string                 `protobuf:"bytes,3,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`        // IANA name of the zone in which they end; empty: none was chosen, which means UTC
-	WalSeconds    uint64                 `protobuf:"varint,4,opt,name=wal_seconds,json=walSeconds,proto3" json:"wal_seconds,omitempty"` // for which WAL stays in the object store
+	WalSeconds    uint64                 `protobuf:"varint,4,opt,name=wal_seconds,json=walSeconds,proto3" json:"wal_seconds,omitempty"` // retention of WAL in the object store
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -674,7 +675,7 @@ func (x *KeepPolicy) GetWalSeconds() uint64 {
 type SetRetentionResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Retention     string                 `protobuf:"bytes,1,opt,name=retention,proto3" json:"retention,omitempty"`
-	HorizonLsn    uint64                 `protobuf:"varint,2,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // where the window begins by it now
+	HorizonLsn    uint64                 `protobuf:"varint,2,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // the horizon that the policy currently implies
 	Seconds       uint64                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"`                         // the whole new policy; older releases leave it out
 	WalBytes      uint64                 `protobuf:"varint,4,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`
 	Keep          *KeepPolicy            `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
@@ -813,8 +814,8 @@ type CollectGarbageResponse struct {
 	Objects       []string               `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"` // removed, or to be removed
 	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Done          bool                   `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
-	Local         []*LocalGarbage        `protobuf:"bytes,5,rep,name=local,proto3" json:"local,omitempty"`  // by node and branch
-	Store         bool                   `protobuf:"varint,6,opt,name=store,proto3" json:"store,omitempty"` // there is one
+	Local         []*LocalGarbage        `protobuf:"bytes,5,rep,name=local,proto3" json:"local,omitempty"`  // by node and lineage
+	Store         bool                   `protobuf:"varint,6,opt,name=store,proto3" json:"store,omitempty"` // an object store is configured
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -891,13 +892,13 @@ func (x *CollectGarbageResponse) GetStore() bool {
 	return false
 }
 
-// LocalGarbage is what a node has that lies below the horizon and nothing needs.
+// LocalGarbage describes a node's unneeded versions below the horizon.
 type LocalGarbage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	Branch        uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`
 	HorizonLsn    uint64                 `protobuf:"varint,3,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"`
-	SeenBytes     uint64                 `protobuf:"varint,4,opt,name=seen_bytes,json=seenBytes,proto3" json:"seen_bytes,omitempty"` // of versions that were looked at
+	SeenBytes     uint64                 `protobuf:"varint,4,opt,name=seen_bytes,json=seenBytes,proto3" json:"seen_bytes,omitempty"` // size of the versions scanned
 	GoneBytes     uint64                 `protobuf:"varint,5,opt,name=gone_bytes,json=goneBytes,proto3" json:"gone_bytes,omitempty"`
 	GoneVersions  uint64                 `protobuf:"varint,6,opt,name=gone_versions,json=goneVersions,proto3" json:"gone_versions,omitempty"`
 	Error         string                 `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
@@ -1027,8 +1028,8 @@ type VerifyBackupResponse struct {
 	Objects       uint64                 `protobuf:"varint,3,opt,name=objects,proto3" json:"objects,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Layers        uint64                 `protobuf:"varint,5,opt,name=layers,proto3" json:"layers,omitempty"`
-	Pages         uint64                 `protobuf:"varint,6,opt,name=pages,proto3" json:"pages,omitempty"` // made twice, from two sources
-	Note          string                 `protobuf:"bytes,7,opt,name=note,proto3" json:"note,omitempty"`    // what is no problem but worth knowing, such as garbage that gc will remove
+	Pages         uint64                 `protobuf:"varint,6,opt,name=pages,proto3" json:"pages,omitempty"` // reconstructed in two ways and compared
+	Note          string                 `protobuf:"bytes,7,opt,name=note,proto3" json:"note,omitempty"`    // informational, such as garbage that gc will remove
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1115,7 +1116,7 @@ func (x *VerifyBackupResponse) GetNote() string {
 type DiskUsageRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
-	Local         bool                   `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"` // only of the shards that the node which is asked answers for first; not of the others'
+	Local         bool                   `protobuf:"varint,2,opt,name=local,proto3" json:"local,omitempty"` // only the shards for which this node is the preferred replica
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1171,7 +1172,7 @@ type DiskUsageResponse struct {
 	WalBytes      uint64                 `protobuf:"varint,3,opt,name=wal_bytes,json=walBytes,proto3" json:"wal_bytes,omitempty"`       // in the object store, of WAL
 	LocalBytes    uint64                 `protobuf:"varint,4,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"` // of the stores of all nodes that answered
 	SpoolBytes    uint64                 `protobuf:"varint,5,opt,name=spool_bytes,json=spoolBytes,proto3" json:"spool_bytes,omitempty"` // of their WAL
-	Silent        []string               `protobuf:"bytes,6,rep,name=silent,proto3" json:"silent,omitempty"`                            // nodes that did not answer: what they alone have is missing
+	Silent        []string               `protobuf:"bytes,6,rep,name=silent,proto3" json:"silent,omitempty"`                            // unresponsive nodes; data that only they hold is not counted
 	Branch        uint32                 `protobuf:"varint,7,opt,name=branch,proto3" json:"branch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1452,11 +1453,11 @@ func (x *RetentionResponse) GetWarning() string {
 	return ""
 }
 
-// Costs divides what the object store has by what it is kept for. Kept points have their own bytes.
+// Costs breaks down object store usage by purpose. Kept points report their own bytes.
 type Costs struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
-	NodeBytes      uint64                 `protobuf:"varint,1,opt,name=node_bytes,json=nodeBytes,proto3" json:"node_bytes,omitempty"`          // of the page store of the node that was asked
-	ObjectStore    bool                   `protobuf:"varint,2,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`    // there is one; otherwise the rest is empty
+	NodeBytes      uint64                 `protobuf:"varint,1,opt,name=node_bytes,json=nodeBytes,proto3" json:"node_bytes,omitempty"`          // of the page store of the responding node
+	ObjectStore    bool                   `protobuf:"varint,2,opt,name=object_store,json=objectStore,proto3" json:"object_store,omitempty"`    // an object store is configured; otherwise the rest is empty
 	Error          string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`                                    // why the rest is empty
 	PagesBytes     uint64                 `protobuf:"varint,4,opt,name=pages_bytes,json=pagesBytes,proto3" json:"pages_bytes,omitempty"`       // one version of each page, where the history starts
 	HistoryBytes   uint64                 `protobuf:"varint,5,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"` // the versions since
@@ -1466,7 +1467,7 @@ type Costs struct {
 	OtherBytes     uint64                 `protobuf:"varint,9,opt,name=other_bytes,json=otherBytes,proto3" json:"other_bytes,omitempty"`                // layers and WAL of histories that are no longer attached
 	HistoryRatio   float64                `protobuf:"fixed64,10,opt,name=history_ratio,json=historyRatio,proto3" json:"history_ratio,omitempty"`        // bytes of history for each byte of WAL
 	WalRatio       float64                `protobuf:"fixed64,11,opt,name=wal_ratio,json=walRatio,proto3" json:"wal_ratio,omitempty"`                    // bytes of archived WAL for each byte of WAL
-	RecentWalBytes uint64                 `protobuf:"varint,12,opt,name=recent_wal_bytes,json=recentWalBytes,proto3" json:"recent_wal_bytes,omitempty"` // that the primary wrote in the last recent_seconds
+	RecentWalBytes uint64                 `protobuf:"varint,12,opt,name=recent_wal_bytes,json=recentWalBytes,proto3" json:"recent_wal_bytes,omitempty"` // WAL written in the last recent_seconds
 	RecentSeconds  float64                `protobuf:"fixed64,13,opt,name=recent_seconds,json=recentSeconds,proto3" json:"recent_seconds,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1604,7 +1605,7 @@ type KeptPoint struct {
 	BelowHorizon bool                   `protobuf:"varint,6,opt,name=below_horizon,json=belowHorizon,proto3" json:"below_horizon,omitempty"`
 	// Only with Costs. The versions of a shard count as history until its layers are merged.
 	Bytes         uint64  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`                                       // of the versions that stay for it and for no later moment
-	MeasuredShare float64 `protobuf:"fixed64,8,opt,name=measured_share,json=measuredShare,proto3" json:"measured_share,omitempty"` // of the branch's bytes, that of the shards which were merged
+	MeasuredShare float64 `protobuf:"fixed64,8,opt,name=measured_share,json=measuredShare,proto3" json:"measured_share,omitempty"` // fraction of the lineage's bytes that is in merged shards
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1975,15 +1976,15 @@ func (x *ListPointsResponse) GetPoints() []*KeptPoint {
 	return nil
 }
 
-// BranchHorizon is where a branch's history begins, and what keeps it from beginning later.
+// BranchHorizon describes the horizon of a lineage and what holds it back.
 type BranchHorizon struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Branch         uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
-	OldestLsn      uint64                 `protobuf:"varint,2,opt,name=oldest_lsn,json=oldestLsn,proto3" json:"oldest_lsn,omitempty"` // that the node which was asked answers
+	OldestLsn      uint64                 `protobuf:"varint,2,opt,name=oldest_lsn,json=oldestLsn,proto3" json:"oldest_lsn,omitempty"` // oldest LSN that the responding node can serve
 	PlannedLsn     uint64                 `protobuf:"varint,3,opt,name=planned_lsn,json=plannedLsn,proto3" json:"planned_lsn,omitempty"`
 	AppliedLsn     uint64                 `protobuf:"varint,4,opt,name=applied_lsn,json=appliedLsn,proto3" json:"applied_lsn,omitempty"`
-	TargetLsn      uint64                 `protobuf:"varint,5,opt,name=target_lsn,json=targetLsn,proto3" json:"target_lsn,omitempty"` // where it could begin now
-	HeldBy         string                 `protobuf:"bytes,6,opt,name=held_by,json=heldBy,proto3" json:"held_by,omitempty"`           // what keeps target from being what retention says; empty: nothing
+	TargetLsn      uint64                 `protobuf:"varint,5,opt,name=target_lsn,json=targetLsn,proto3" json:"target_lsn,omitempty"` // where the horizon could move now
+	HeldBy         string                 `protobuf:"bytes,6,opt,name=held_by,json=heldBy,proto3" json:"held_by,omitempty"`           // what holds target_lsn behind the retention policy; empty: nothing
 	Leases         uint32                 `protobuf:"varint,7,opt,name=leases,proto3" json:"leases,omitempty"`
 	OldestLeaseLsn uint64                 `protobuf:"varint,8,opt,name=oldest_lease_lsn,json=oldestLeaseLsn,proto3" json:"oldest_lease_lsn,omitempty"` // 0: there is none
 	unknownFields  protoimpl.UnknownFields
@@ -2123,7 +2124,7 @@ func (x *ProbeStoreRequest) GetExamine() bool {
 type ProbeStoreResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ReadableLsn   uint64                 `protobuf:"varint,1,opt,name=readable_lsn,json=readableLsn,proto3" json:"readable_lsn,omitempty"` // of the node
-	Examined      bool                   `protobuf:"varint,2,opt,name=examined,proto3" json:"examined,omitempty"`                          // older releases don't
+	Examined      bool                   `protobuf:"varint,2,opt,name=examined,proto3" json:"examined,omitempty"`                          // false in older releases
 	Problems      []*StoreProblem        `protobuf:"bytes,3,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -36,22 +36,22 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupService is what the command line's commands around the object store call.
+// BackupService serves the commands that manage the object store and retention.
 type BackupServiceClient interface {
 	Backups(ctx context.Context, in *BackupsRequest, opts ...grpc.CallOption) (*BackupsResponse, error)
-	// BackupNow returns when all that could be read at the call is in the object store.
+	// BackupNow returns once everything that was readable at the time of the call is in the object store.
 	BackupNow(ctx context.Context, in *BackupNowRequest, opts ...grpc.CallOption) (*BackupsResponse, error)
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
-	// CollectGarbage removes what nobody needs any more, or tells what that is.
+	// CollectGarbage removes unneeded data, or only reports it.
 	CollectGarbage(ctx context.Context, in *CollectGarbageRequest, opts ...grpc.CallOption) (*CollectGarbageResponse, error)
-	// VerifyBackup reads all of the backup and tells what is wrong with it.
+	// VerifyBackup reads the whole backup and reports its problems.
 	VerifyBackup(ctx context.Context, in *VerifyBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[VerifyBackupResponse], error)
 	DiskUsage(ctx context.Context, in *DiskUsageRequest, opts ...grpc.CallOption) (*DiskUsageResponse, error)
-	// Retention tells how long history is kept and what holds it.
+	// Retention returns the retention policy and what holds the horizon back.
 	Retention(ctx context.Context, in *RetentionRequest, opts ...grpc.CallOption) (*RetentionResponse, error)
-	// ProbeStore writes an object to the object store and removes it: whether this node can do what the leader has to.
+	// ProbeStore writes and deletes an object, to test that this node has the access that a leader needs.
 	ProbeStore(ctx context.Context, in *ProbeStoreRequest, opts ...grpc.CallOption) (*ProbeStoreResponse, error)
-	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
+	// ConfirmKeyCopy records on the node that the object store's keys have been backed up.
 	ConfirmKeyCopy(ctx context.Context, in *ConfirmKeyCopyRequest, opts ...grpc.CallOption) (*ConfirmKeyCopyResponse, error)
 	// AddPoint keeps one moment readable under a name, whatever the retention is.
 	AddPoint(ctx context.Context, in *AddPointRequest, opts ...grpc.CallOption) (*AddPointResponse, error)
@@ -200,22 +200,22 @@ func (c *backupServiceClient) ListPoints(ctx context.Context, in *ListPointsRequ
 // All implementations must embed UnimplementedBackupServiceServer
 // for forward compatibility.
 //
-// BackupService is what the command line's commands around the object store call.
+// BackupService serves the commands that manage the object store and retention.
 type BackupServiceServer interface {
 	Backups(context.Context, *BackupsRequest) (*BackupsResponse, error)
-	// BackupNow returns when all that could be read at the call is in the object store.
+	// BackupNow returns once everything that was readable at the time of the call is in the object store.
 	BackupNow(context.Context, *BackupNowRequest) (*BackupsResponse, error)
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
-	// CollectGarbage removes what nobody needs any more, or tells what that is.
+	// CollectGarbage removes unneeded data, or only reports it.
 	CollectGarbage(context.Context, *CollectGarbageRequest) (*CollectGarbageResponse, error)
-	// VerifyBackup reads all of the backup and tells what is wrong with it.
+	// VerifyBackup reads the whole backup and reports its problems.
 	VerifyBackup(*VerifyBackupRequest, grpc.ServerStreamingServer[VerifyBackupResponse]) error
 	DiskUsage(context.Context, *DiskUsageRequest) (*DiskUsageResponse, error)
-	// Retention tells how long history is kept and what holds it.
+	// Retention returns the retention policy and what holds the horizon back.
 	Retention(context.Context, *RetentionRequest) (*RetentionResponse, error)
-	// ProbeStore writes an object to the object store and removes it: whether this node can do what the leader has to.
+	// ProbeStore writes and deletes an object, to test that this node has the access that a leader needs.
 	ProbeStore(context.Context, *ProbeStoreRequest) (*ProbeStoreResponse, error)
-	// ConfirmKeyCopy has the node remember that somebody has a copy of the object store's keys.
+	// ConfirmKeyCopy records on the node that the object store's keys have been backed up.
 	ConfirmKeyCopy(context.Context, *ConfirmKeyCopyRequest) (*ConfirmKeyCopyResponse, error)
 	// AddPoint keeps one moment readable under a name, whatever the retention is.
 	AddPoint(context.Context, *AddPointRequest) (*AddPointResponse, error)

@@ -36,7 +36,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BranchService manages named branches, and takes the WAL of their servers. A call names its branch as it would a source,
+// BranchService manages branches, and accepts the WAL of their servers. A call names its branch as it would a source,
 // in the metadata "everpage-source". CreateBranch names the parent there.
 type BranchServiceClient interface {
 	CreateBranch(ctx context.Context, in *CreateBranchRequest, opts ...grpc.CallOption) (*Branch, error)
@@ -205,7 +205,7 @@ type BranchService_FetchBranchClient = grpc.ServerStreamingClient[FetchBranchRes
 // All implementations must embed UnimplementedBranchServiceServer
 // for forward compatibility.
 //
-// BranchService manages named branches, and takes the WAL of their servers. A call names its branch as it would a source,
+// BranchService manages branches, and accepts the WAL of their servers. A call names its branch as it would a source,
 // in the metadata "everpage-source". CreateBranch names the parent there.
 type BranchServiceServer interface {
 	CreateBranch(context.Context, *CreateBranchRequest) (*Branch, error)

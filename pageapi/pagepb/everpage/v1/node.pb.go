@@ -22,7 +22,7 @@ const (
 
 type JoinRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // made once, with the data directory
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // generated when the data directory is created
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Cluster       string                 `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"`                      // the cluster's name
 	ClusterId     string                 `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"` // empty: the node never was in a cluster
@@ -168,7 +168,7 @@ type JoinResponse struct {
 	SegmentBlocks   uint32                 `protobuf:"varint,4,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
 	Format          uint32                 `protobuf:"varint,5,opt,name=format,proto3" json:"format,omitempty"`
 	GossipAddresses []string               `protobuf:"bytes,6,rep,name=gossip_addresses,json=gossipAddresses,proto3" json:"gossip_addresses,omitempty"` // of the members alive
-	Refused         string                 `protobuf:"bytes,7,opt,name=refused,proto3" json:"refused,omitempty"`                                        // why the node can't be a member; empty where it is one now
+	Refused         string                 `protobuf:"bytes,7,opt,name=refused,proto3" json:"refused,omitempty"`                                        // why the node was rejected; empty on success
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -366,7 +366,7 @@ func (x *ProposeResponse) GetRefused() string {
 
 type StateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Sources       []string               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"` // if there are any, the response tells about these in place of progress
+	Sources       []string               `protobuf:"bytes,1,rep,name=sources,proto3" json:"sources,omitempty"` // if set, the response describes these sources in place of progress
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -460,7 +460,7 @@ func (x *StateResponse) GetSources() map[string]*SourceHost {
 	return nil
 }
 
-// NodeProgress is how far one node is.
+// NodeProgress is the progress and health of one node.
 type NodeProgress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -476,7 +476,7 @@ type NodeProgress struct {
 	Warnings      []string               `protobuf:"bytes,13,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Collecting    *Collecting            `protobuf:"bytes,14,opt,name=collecting,proto3" json:"collecting,omitempty"`
 	Budget        *DiskBudget            `protobuf:"bytes,15,opt,name=budget,proto3" json:"budget,omitempty"`
-	RedoVersion   uint32                 `protobuf:"varint,16,opt,name=redo_version,json=redoVersion,proto3" json:"redo_version,omitempty"` // grows with what the node's release can redo
+	RedoVersion   uint32                 `protobuf:"varint,16,opt,name=redo_version,json=redoVersion,proto3" json:"redo_version,omitempty"` // increases when a release can redo more records
 	Health        *NodeHealth            `protobuf:"bytes,17,opt,name=health,proto3" json:"health,omitempty"`
 	LocalHistory  *LocalHistory          `protobuf:"bytes,18,opt,name=local_history,json=localHistory,proto3" json:"local_history,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -631,8 +631,8 @@ type BranchProgress struct {
 	SpoolDurable    uint64                 `protobuf:"varint,4,opt,name=spool_durable,json=spoolDurable,proto3" json:"spool_durable,omitempty"`
 	Readable        uint64                 `protobuf:"varint,5,opt,name=readable,proto3" json:"readable,omitempty"`
 	Stored          uint64                 `protobuf:"varint,6,opt,name=stored,proto3" json:"stored,omitempty"`
-	UnredoneStart   uint64                 `protobuf:"varint,8,opt,name=unredone_start,json=unredoneStart,proto3" json:"unredone_start,omitempty"`       // the first record whose effects beside pages are not known; 0: there is none
-	UnredoneVersion uint32                 `protobuf:"varint,9,opt,name=unredone_version,json=unredoneVersion,proto3" json:"unredone_version,omitempty"` // that could not redo it
+	UnredoneStart   uint64                 `protobuf:"varint,8,opt,name=unredone_start,json=unredoneStart,proto3" json:"unredone_start,omitempty"`       // first record with unknown effects beyond pages; 0: none
+	UnredoneVersion uint32                 `protobuf:"varint,9,opt,name=unredone_version,json=unredoneVersion,proto3" json:"unredone_version,omitempty"` // the redo version that failed on it
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -714,7 +714,7 @@ type FetchWALRequest struct {
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	Timeline      uint32                 `protobuf:"varint,2,opt,name=timeline,proto3" json:"timeline,omitempty"`
 	From          uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
-	Follow        bool                   `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"` // go on as the spool grows; else the stream ends with what is durable now
+	Follow        bool                   `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"` // keep streaming as the spool grows, instead of ending at the durable LSN
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,7 +781,7 @@ type FetchWALResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            uint64                 `protobuf:"varint,1,opt,name=at,proto3" json:"at,omitempty"`
 	Wal           []byte                 `protobuf:"bytes,2,opt,name=wal,proto3" json:"wal,omitempty"`
-	Durable       uint64                 `protobuf:"varint,3,opt,name=durable,proto3" json:"durable,omitempty"` // the end of what the spool has
+	Durable       uint64                 `protobuf:"varint,3,opt,name=durable,proto3" json:"durable,omitempty"` // end of the spool's durable WAL
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1123,7 +1123,7 @@ func (x *FetchVersionsRequest) GetAt() uint64 {
 
 type FetchVersionsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Here          bool                   `protobuf:"varint,1,opt,name=here,proto3" json:"here,omitempty"`        // the node has the page for that LSN; else it can't say anything of it
+	Here          bool                   `protobuf:"varint,1,opt,name=here,proto3" json:"here,omitempty"`        // the node covers the page at that LSN; otherwise versions is meaningless
 	Versions      []*StoredVersion       `protobuf:"bytes,2,rep,name=versions,proto3" json:"versions,omitempty"` // newest first, down to the first base
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1306,14 +1306,14 @@ func (x *UsageResponse) GetPlaces() []*PlaceUsage {
 	return nil
 }
 
-// PlaceUsage is what a shard costs with all its chunks, or one chunk that stands out.
+// PlaceUsage is the usage of a shard with all its chunks, or of one exceptional chunk.
 type PlaceUsage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Rel           *RelFork               `protobuf:"bytes,2,opt,name=rel,proto3" json:"rel,omitempty"` // of the chunk; absent: the shard
 	Segment       uint32                 `protobuf:"varint,3,opt,name=segment,proto3" json:"segment,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // on disk, over all branches
-	Reads         uint64                 `protobuf:"varint,5,opt,name=reads,proto3" json:"reads,omitempty"` // pages read a second
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // on disk, over all lineages
+	Reads         uint64                 `protobuf:"varint,5,opt,name=reads,proto3" json:"reads,omitempty"` // pages read per second
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1386,7 +1386,7 @@ func (x *PlaceUsage) GetReads() uint64 {
 type FetchSecretsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // of a new node
-	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`       // what the new node calls itself while it joins, the same at each try
+	By            string                 `protobuf:"bytes,2,opt,name=by,proto3" json:"by,omitempty"`       // identifies the joining node; the same on each attempt
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

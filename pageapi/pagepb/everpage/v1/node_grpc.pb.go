@@ -33,25 +33,25 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// NodeService is what nodes of one cluster ask each other. Clients have no use for it.
+// NodeService is the internal protocol between the nodes of a cluster. It is not for clients.
 type NodeServiceClient interface {
-	// Join asks to become a member, or tells where a member is now. Any node takes it; the leader decides.
+	// Join adds a member or updates its addresses. Any node accepts the call; the leader decides.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// Propose has the leader put a command into the cluster's log.
+	// Propose asks the leader to append a command to the Raft log.
 	Propose(ctx context.Context, in *ProposeRequest, opts ...grpc.CallOption) (*ProposeResponse, error)
-	// State tells how far the node itself is.
+	// State returns the node's own progress.
 	State(ctx context.Context, in *StateRequest, opts ...grpc.CallOption) (*StateResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(ctx context.Context, in *FetchWALRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchWALResponse], error)
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(ctx context.Context, in *FetchLayerRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchLayerResponse], error)
-	// FetchSmall streams all that every node keeps whole: sizes, meta, the commit index, progress.
+	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
 	FetchSmall(ctx context.Context, in *FetchSmallRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchSmallResponse], error)
-	// FetchVersions answers what one page of a shard that the node keeps is made of, for a node that doesn't have it yet.
+	// FetchVersions returns the versions needed to reconstruct a page, for a node that does not have them yet.
 	FetchVersions(ctx context.Context, in *FetchVersionsRequest, opts ...grpc.CallOption) (*FetchVersionsResponse, error)
-	// Usage says what the shards cost that the node keeps.
+	// Usage returns the size and read load of the node's shards.
 	Usage(ctx context.Context, in *UsageRequest, opts ...grpc.CallOption) (*UsageResponse, error)
-	// FetchSecrets gives another node, or a new one that has a token, what only nodes know.
+	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(ctx context.Context, in *FetchSecretsRequest, opts ...grpc.CallOption) (*FetchSecretsResponse, error)
 }
 
@@ -184,25 +184,25 @@ func (c *nodeServiceClient) FetchSecrets(ctx context.Context, in *FetchSecretsRe
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
 //
-// NodeService is what nodes of one cluster ask each other. Clients have no use for it.
+// NodeService is the internal protocol between the nodes of a cluster. It is not for clients.
 type NodeServiceServer interface {
-	// Join asks to become a member, or tells where a member is now. Any node takes it; the leader decides.
+	// Join adds a member or updates its addresses. Any node accepts the call; the leader decides.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// Propose has the leader put a command into the cluster's log.
+	// Propose asks the leader to append a command to the Raft log.
 	Propose(context.Context, *ProposeRequest) (*ProposeResponse, error)
-	// State tells how far the node itself is.
+	// State returns the node's own progress.
 	State(context.Context, *StateRequest) (*StateResponse, error)
 	// FetchWAL streams durable WAL out of the node's spool.
 	FetchWAL(*FetchWALRequest, grpc.ServerStreamingServer[FetchWALResponse]) error
 	// FetchLayer streams all versions of one shard or chunk that are complete for an LSN interval, as a layer.
 	FetchLayer(*FetchLayerRequest, grpc.ServerStreamingServer[FetchLayerResponse]) error
-	// FetchSmall streams all that every node keeps whole: sizes, meta, the commit index, progress.
+	// FetchSmall streams the unsharded data that every node keeps: sizes, metadata, the commit index and progress.
 	FetchSmall(*FetchSmallRequest, grpc.ServerStreamingServer[FetchSmallResponse]) error
-	// FetchVersions answers what one page of a shard that the node keeps is made of, for a node that doesn't have it yet.
+	// FetchVersions returns the versions needed to reconstruct a page, for a node that does not have them yet.
 	FetchVersions(context.Context, *FetchVersionsRequest) (*FetchVersionsResponse, error)
-	// Usage says what the shards cost that the node keeps.
+	// Usage returns the size and read load of the node's shards.
 	Usage(context.Context, *UsageRequest) (*UsageResponse, error)
-	// FetchSecrets gives another node, or a new one that has a token, what only nodes know.
+	// FetchSecrets returns the cluster's secrets to a member, or to a new node with a join token.
 	FetchSecrets(context.Context, *FetchSecretsRequest) (*FetchSecretsResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }

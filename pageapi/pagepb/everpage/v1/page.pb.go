@@ -27,7 +27,7 @@ const (
 	Absence_ABSENCE_NONE    Absence = 0
 	Absence_ABSENCE_PENDING Absence = 1 // the node is still receiving history
 	Absence_ABSENCE_ENDED   Absence = 2 // its history ends before the position, and it knows of no more
-	Absence_ABSENCE_DELETED Absence = 3 // the position is below the horizon, or its branch was dropped
+	Absence_ABSENCE_DELETED Absence = 3 // the position is below the horizon, or its lineage was dropped
 )
 
 // Enum value maps for Absence.
@@ -158,16 +158,17 @@ func (x *GetPagesRequest) GetTimeoutMs() uint32 {
 }
 
 type GetPagesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Status        *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"` // of the request as a whole; where not OK pages is empty
-	Lsn           uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`      // the LSN that was read
-	Rel           *RelFork               `protobuf:"bytes,4,opt,name=rel,proto3" json:"rel,omitempty"`
-	Blocks        []uint32               `protobuf:"varint,5,rep,packed,name=blocks,proto3" json:"blocks,omitempty"`
-	Pages         []byte                 `protobuf:"bytes,6,opt,name=pages,proto3" json:"pages,omitempty"`        // 8192 bytes a block, in the order asked
-	Checksum      uint64                 `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 over branch, lsn, rel, blocks, pages and the source that the call names unless that is "default"
-	Map           *GetShardMapResponse   `protobuf:"bytes,8,opt,name=map,proto3" json:"map,omitempty"`            // with CODE_WRONG_OWNER
-	Readable      uint64                 `protobuf:"varint,9,opt,name=readable,proto3" json:"readable,omitempty"` // the newest LSN that this node can read of the branch
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Id     uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Status *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"` // of the whole request; pages is empty unless it is OK
+	Lsn    uint64                 `protobuf:"varint,3,opt,name=lsn,proto3" json:"lsn,omitempty"`      // the LSN that was read
+	Rel    *RelFork               `protobuf:"bytes,4,opt,name=rel,proto3" json:"rel,omitempty"`
+	Blocks []uint32               `protobuf:"varint,5,rep,packed,name=blocks,proto3" json:"blocks,omitempty"`
+	Pages  []byte                 `protobuf:"bytes,6,opt,name=pages,proto3" json:"pages,omitempty"` // 8192 bytes per block, in request order
+	// The xxhash64 over branch, lsn, rel, blocks, pages and the source that the call names unless that is "default".
+	Checksum      uint64               `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	Map           *GetShardMapResponse `protobuf:"bytes,8,opt,name=map,proto3" json:"map,omitempty"`            // with CODE_WRONG_OWNER
+	Readable      uint64               `protobuf:"varint,9,opt,name=readable,proto3" json:"readable,omitempty"` // newest LSN of the lineage that this node can read
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -389,7 +390,7 @@ type ListRelationsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	TimeoutMs     uint32                 `protobuf:"varint,2,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	Packed        bool                   `protobuf:"varint,3,opt,name=packed,proto3" json:"packed,omitempty"` // answer in the field packed, which is quicker. Older releases answer in relations all the same
+	Packed        bool                   `protobuf:"varint,3,opt,name=packed,proto3" json:"packed,omitempty"` // respond in the faster packed field; older releases still use relations
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -825,7 +826,7 @@ func (x *ListSlruSegmentsResponse) GetChecksum() uint64 {
 type SlruSegment struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint32                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Pages         uint32                 `protobuf:"varint,2,opt,name=pages,proto3" json:"pages,omitempty"` // that its file has
+	Pages         uint32                 `protobuf:"varint,2,opt,name=pages,proto3" json:"pages,omitempty"` // length of its file
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1087,15 +1088,16 @@ func (x *PageVersion) GetXid() uint32 {
 }
 
 type ListChangedBlocksRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
-	AfterLsn      uint64                 `protobuf:"varint,2,opt,name=after_lsn,json=afterLsn,proto3" json:"after_lsn,omitempty"` // the range is (after_lsn, at.lsn]
-	Files         []*RelFork             `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                        // none: all files
-	Shards        []uint32               `protobuf:"varint,4,rep,packed,name=shards,proto3" json:"shards,omitempty"`              // to search
-	Excluded      []*ChunkID             `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`                  // chunks of those shards to leave out, because they have replicas of their own
-	Chunks        []*ChunkID             `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                      // to search in addition
-	TimeoutMs     uint32                 `protobuf:"varint,7,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	WholeChunks   bool                   `protobuf:"varint,8,opt,name=whole_chunks,json=wholeChunks,proto3" json:"whole_chunks,omitempty"` // if the node owns a chunk but cannot get its versions, list all its blocks instead of failing
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	At        *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
+	AfterLsn  uint64                 `protobuf:"varint,2,opt,name=after_lsn,json=afterLsn,proto3" json:"after_lsn,omitempty"` // the range is (after_lsn, at.lsn]
+	Files     []*RelFork             `protobuf:"bytes,3,rep,name=files,proto3" json:"files,omitempty"`                        // none: all files
+	Shards    []uint32               `protobuf:"varint,4,rep,packed,name=shards,proto3" json:"shards,omitempty"`              // to search
+	Excluded  []*ChunkID             `protobuf:"bytes,5,rep,name=excluded,proto3" json:"excluded,omitempty"`                  // chunks of those shards to leave out, because they have replicas of their own
+	Chunks    []*ChunkID             `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                      // to search in addition
+	TimeoutMs uint32                 `protobuf:"varint,7,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// If the node owns a chunk but cannot get its versions, list all its blocks instead of failing.
+	WholeChunks   bool `protobuf:"varint,8,opt,name=whole_chunks,json=wholeChunks,proto3" json:"whole_chunks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1506,20 +1508,22 @@ func (x *GetClusterStateRequest) GetWithoutFiles() bool {
 type GetClusterStateResponse struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Lsn             uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	ControlFile     []byte                 `protobuf:"bytes,2,opt,name=control_file,json=controlFile,proto3" json:"control_file,omitempty"` // pg_control as a server that was stopped at the LSN would have it, but for the checkpoint's own position
+	ControlFile     []byte                 `protobuf:"bytes,2,opt,name=control_file,json=controlFile,proto3" json:"control_file,omitempty"` // pg_control of a server stopped at the LSN, except for the checkpoint location
 	Databases       []*DatabaseDir         `protobuf:"bytes,3,rep,name=databases,proto3" json:"databases,omitempty"`
 	RelationMaps    []*RelationMap         `protobuf:"bytes,6,rep,name=relation_maps,json=relationMaps,proto3" json:"relation_maps,omitempty"`
 	Tablespaces     []*Tablespace          `protobuf:"bytes,7,rep,name=tablespaces,proto3" json:"tablespaces,omitempty"`
 	TwoPhase        []*TwoPhase            `protobuf:"bytes,8,rep,name=two_phase,json=twoPhase,proto3" json:"two_phase,omitempty"`
 	Origins         []*Origin              `protobuf:"bytes,9,rep,name=origins,proto3" json:"origins,omitempty"`
 	Files           []*ConfigFile          `protobuf:"bytes,10,rep,name=files,proto3" json:"files,omitempty"`
-	Damage          []*Damage              `protobuf:"bytes,4,rep,name=damage,proto3" json:"damage,omitempty"`                                          // what can't be served at this LSN; at most a few hundred, else the first
+	Damage          []*Damage              `protobuf:"bytes,4,rep,name=damage,proto3" json:"damage,omitempty"`                                          // unreadable pages at this LSN, truncated to the first few hundred
 	TimelineHistory []byte                 `protobuf:"bytes,5,opt,name=timeline_history,json=timelineHistory,proto3" json:"timeline_history,omitempty"` // the .history file of the LSN's timeline, empty for 1
-	Branch          uint32                 `protobuf:"varint,11,opt,name=branch,proto3" json:"branch,omitempty"`                                        // that was read: main's number, where main was asked for
-	FilesKnown      uint32                 `protobuf:"varint,12,opt,name=files_known,json=filesKnown,proto3" json:"files_known,omitempty"`              // 0: the files are those of the base backup; 1: settings are newer, other files may not be; 2: they are those of the LSN
-	Checksum        uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	Branch          uint32                 `protobuf:"varint,11,opt,name=branch,proto3" json:"branch,omitempty"`                                        // the lineage that was read, with main resolved to its number
+	// 0: files as of the base backup; 1: settings are newer, other files may not be; 2: files as of the LSN; 3: the last
+	// files that the primary reported.
+	FilesKnown    uint32 `protobuf:"varint,12,opt,name=files_known,json=filesKnown,proto3" json:"files_known,omitempty"`
+	Checksum      uint64 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterStateResponse) Reset() {
@@ -1836,7 +1840,7 @@ func (x *RelationMap) GetData() []byte {
 type Tablespace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Oid           uint32                 `protobuf:"varint,1,opt,name=oid,proto3" json:"oid,omitempty"`
-	Location      []byte                 `protobuf:"bytes,2,opt,name=location,proto3" json:"location,omitempty"` // a path, in whatever encoding; empty for one that lies in pg_tblspc itself
+	Location      []byte                 `protobuf:"bytes,2,opt,name=location,proto3" json:"location,omitempty"` // a path in any encoding; empty for an in-place tablespace
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1993,7 +1997,7 @@ func (x *Origin) GetRemoteLsn() uint64 {
 // ConfigFile is a configuration file of the primary.
 type ConfigFile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // in whatever encoding
+	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // in any encoding
 	Mode          uint32                 `protobuf:"varint,2,opt,name=mode,proto3" json:"mode,omitempty"`
 	Content       []byte                 `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2104,7 +2108,7 @@ func (x *ResolveTargetRequest) GetCatchUpMs() uint32 {
 	return 0
 }
 
-// AmbiguousTarget is a detail of ResolveTarget's NOT_FOUND: the target is not on main, but on several other branches.
+// AmbiguousTarget is a detail of ResolveTarget's NOT_FOUND: the target is not on main, but on several other lineages.
 type AmbiguousTarget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2144,10 +2148,10 @@ func (*AmbiguousTarget) Descriptor() ([]byte, []int) {
 type ResolveTargetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	Note          string                 `protobuf:"bytes,2,opt,name=note,proto3" json:"note,omitempty"` // told to the user: that the target was clamped, for example
+	Note          string                 `protobuf:"bytes,2,opt,name=note,proto3" json:"note,omitempty"` // remark for the user, such as that the target was clamped
 	Around        []*CommitEntry         `protobuf:"bytes,3,rep,name=around,proto3" json:"around,omitempty"`
-	Branch        uint32                 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`    // that the LSN is of: main's number, where main was asked for
-	Major         uint32                 `protobuf:"varint,5,opt,name=major,proto3" json:"major,omitempty"`      // of PostgreSQL on that branch; 0: the node does not tell
+	Branch        uint32                 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`    // lineage of the LSN, with main resolved to its number
+	Major         uint32                 `protobuf:"varint,5,opt,name=major,proto3" json:"major,omitempty"`      // PostgreSQL version of the lineage; 0: not reported
 	Stale         *string                `protobuf:"bytes,6,opt,name=stale,proto3,oneof" json:"stale,omitempty"` // only with catch_up_ms: why commits may be missing, or empty if none is
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2240,7 +2244,7 @@ type CommitEntry struct {
 	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"` // commit, abort, restore point
 	Xid           uint32                 `protobuf:"varint,4,opt,name=xid,proto3" json:"xid,omitempty"`
 	TimeUs        int64                  `protobuf:"fixed64,5,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
-	Name          []byte                 `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"` // in whatever encoding
+	Name          []byte                 `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"` // in any encoding
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2323,7 +2327,7 @@ type LeaseLsnRequest struct {
 	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	Seconds       uint32                 `protobuf:"varint,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // from now; 0 ends the lease
 	Lease         uint64                 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`     // the one to renew or to end; 0 makes a new one
-	Holder        string                 `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`    // told to people who ask what holds history back
+	Holder        string                 `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`    // shown to users as the reason why history is retained
 	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`   // only this LSN is needed, not the history since
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2471,7 +2475,7 @@ func (x *LeaseLsnResponse) GetChecksum() uint64 {
 
 type GetFingerprintRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // with a branch number and an LSN
+	At            *Position              `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"` // with a lineage number and an LSN
 	TimeoutMs     uint32                 `protobuf:"varint,2,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2524,7 +2528,7 @@ func (x *GetFingerprintRequest) GetTimeoutMs() uint32 {
 type GetFingerprintResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`                           // as in GetShardMapResponse
-	SystemId      uint64                 `protobuf:"varint,2,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`        // of the branch; 0 if the branch is unknown
+	SystemId      uint64                 `protobuf:"varint,2,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`        // of the lineage; 0 if the lineage is unknown
 	State         uint64                 `protobuf:"fixed64,3,opt,name=state,proto3" json:"state,omitempty"`                             // hash of the last commit and of the control state
 	Wal           uint64                 `protobuf:"fixed64,4,opt,name=wal,proto3" json:"wal,omitempty"`                                 // hash of the last WAL bytes after that commit; 0 if the node no longer has them
 	Absence       Absence                `protobuf:"varint,5,opt,name=absence,proto3,enum=everpage.v1.Absence" json:"absence,omitempty"` // if set, state and wal are not
@@ -2650,20 +2654,23 @@ func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
 }
 
 type GetShardMapResponse struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Epoch          uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Shards         uint32                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
-	SegmentBlocks  uint32                 `protobuf:"varint,3,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
-	Nodes          []*Node                `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Replicas       []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`                                    // one a shard
-	Chunks         []*ChunkReplicas       `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`                                        // those that have replicas of their own, in the order of their spc, db, rel, fork and segment
-	Main           uint32                 `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"`                                           // the branch that main is, as far as the node has heard; 0: there is none yet
-	Cluster        string                 `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`                                      // its ID. Epochs compare only within one cluster; a recovered cluster has a new ID
-	MainEpoch      uint64                 `protobuf:"varint,9,opt,name=main_epoch,json=mainEpoch,proto3" json:"main_epoch,omitempty"`                // increases whenever main changes, which may be to a lower number
-	Source         string                 `protobuf:"bytes,10,opt,name=source,proto3" json:"source,omitempty"`                                       // that the map is of; empty until all nodes know of sources
-	SourceUnused   bool                   `protobuf:"varint,11,opt,name=source_unused,json=sourceUnused,proto3" json:"source_unused,omitempty"`      // it has neither a primary nor a history, so a call that names no source may soon mean another
-	OtherAddresses []string               `protobuf:"bytes,12,rep,name=other_addresses,json=otherAddresses,proto3" json:"other_addresses,omitempty"` // of the members that do not host the source; they can tell a newer map, too
-	Checksum       uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Shards        uint32                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
+	SegmentBlocks uint32                 `protobuf:"varint,3,opt,name=segment_blocks,json=segmentBlocks,proto3" json:"segment_blocks,omitempty"`
+	Nodes         []*Node                `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Replicas      []*ShardReplicas       `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"` // one per shard
+	// Chunks that have replicas of their own, in the order of their spc, db, rel, fork and segment.
+	Chunks []*ChunkReplicas `protobuf:"bytes,6,rep,name=chunks,proto3" json:"chunks,omitempty"`
+	Main   uint32           `protobuf:"varint,7,opt,name=main,proto3" json:"main,omitempty"` // the main lineage as known to the node; 0: none yet
+	// The cluster's ID. Epochs compare only within one cluster; a recovered cluster has a new ID.
+	Cluster   string `protobuf:"bytes,8,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	MainEpoch uint64 `protobuf:"varint,9,opt,name=main_epoch,json=mainEpoch,proto3" json:"main_epoch,omitempty"` // increases whenever main changes, which may be to a lower number
+	Source    string `protobuf:"bytes,10,opt,name=source,proto3" json:"source,omitempty"`                        // the map's source; empty until all nodes support sources
+	// The source has neither a primary nor a history, so a call that names no source may soon mean another.
+	SourceUnused   bool     `protobuf:"varint,11,opt,name=source_unused,json=sourceUnused,proto3" json:"source_unused,omitempty"`
+	OtherAddresses []string `protobuf:"bytes,12,rep,name=other_addresses,json=otherAddresses,proto3" json:"other_addresses,omitempty"` // members that do not host the source, but can also supply a newer map
+	Checksum       uint64   `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }

@@ -37,14 +37,18 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PageService answers reads of pages and relations at any LSN inside the recoverable window.
+// PageService serves pages and relations at any LSN in the retained history.
 //
-// Every answer carries a checksum. That of GetPagesResponse is told there; the others' is the xxhash64 of: the method's name and a zero byte, the length
-// of the request's serialisation as 8 bytes little-endian, the request, for a streamed answer the message's number from 0 as 8 bytes little-endian, the
-// answer without its checksum. Both are serialised with their fields in the order of their numbers. A streamed answer is whole only if its last message says so.
+// A numeric "branch" field is a lineage number. A lineage is a line of history: a failover or a restore in place forks
+// a new one, and main is the source's current one.
+//
+// Every response carries a checksum. GetPagesResponse documents its own. For the others it is the xxhash64 of: the
+// method name and a zero byte; the length of the serialized request as 8 little-endian bytes; the request; in a stream,
+// the zero-based message number as 8 little-endian bytes; and the response without its checksum. Messages are
+// serialized in field number order. A stream is complete only if its last message says so.
 type PageServiceClient interface {
-	// GetPages is batched and pipelined: any number of requests may be under way on one stream. Answers come in the order of the requests,
-	// each with its own status; only a broken stream ends with a gRPC error.
+	// GetPages is batched and pipelined: any number of requests may be in flight on one stream. Responses come in the
+	// order of the requests, each with its own status; only a broken stream ends with a gRPC error.
 	GetPages(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[GetPagesRequest, GetPagesResponse], error)
 	GetRelSize(ctx context.Context, in *GetRelSizeRequest, opts ...grpc.CallOption) (*GetRelSizeResponse, error)
 	// ListRelations streams every relation fork that exists at one LSN, or fails as a whole.
@@ -53,17 +57,20 @@ type PageServiceClient interface {
 	ListSlruSegments(ctx context.Context, in *ListSlruSegmentsRequest, opts ...grpc.CallOption) (*ListSlruSegmentsResponse, error)
 	// GetPageHistory streams the stored versions of one page, newest first.
 	GetPageHistory(ctx context.Context, in *GetPageHistoryRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[GetPageHistoryResponse], error)
-	// GetClusterState answers all that is not a page: control state, relation maps, prepared transactions, configuration.
+	// GetClusterState returns everything other than pages: control state, relation maps, prepared transactions,
+	// configuration.
 	GetClusterState(ctx context.Context, in *GetClusterStateRequest, opts ...grpc.CallOption) (*GetClusterStateResponse, error)
-	// ResolveTarget turns a target into an LSN, with the commits beside it.
+	// ResolveTarget turns a target into an LSN, with the neighboring commits.
 	ResolveTarget(ctx context.Context, in *ResolveTargetRequest, opts ...grpc.CallOption) (*ResolveTargetResponse, error)
 	// LeaseLsn pins an LSN against garbage collection until the lease expires, renews a lease, or ends it.
 	LeaseLsn(ctx context.Context, in *LeaseLsnRequest, opts ...grpc.CallOption) (*LeaseLsnResponse, error)
 	GetShardMap(ctx context.Context, in *GetShardMapRequest, opts ...grpc.CallOption) (*GetShardMapResponse, error)
-	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
+	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same lineage
+	// number and LSN.
 	GetFingerprint(ctx context.Context, in *GetFingerprintRequest, opts ...grpc.CallOption) (*GetFingerprintResponse, error)
-	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks that
-	// the request names. It may list more blocks, never fewer. A node that lacks one of them fails with CODE_WRONG_OWNER.
+	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks
+	// that the request names. It may list more blocks, never fewer. A node that lacks one of them fails with
+	// CODE_WRONG_OWNER.
 	ListChangedBlocks(ctx context.Context, in *ListChangedBlocksRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListChangedBlocksResponse], error)
 	// ListCommits streams the commits in a range of LSNs, in WAL order.
 	ListCommits(ctx context.Context, in *ListCommitsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListCommitsResponse], error)
@@ -250,14 +257,18 @@ type PageService_ListCommitsClient = grpc.ServerStreamingClient[ListCommitsRespo
 // All implementations must embed UnimplementedPageServiceServer
 // for forward compatibility.
 //
-// PageService answers reads of pages and relations at any LSN inside the recoverable window.
+// PageService serves pages and relations at any LSN in the retained history.
 //
-// Every answer carries a checksum. That of GetPagesResponse is told there; the others' is the xxhash64 of: the method's name and a zero byte, the length
-// of the request's serialisation as 8 bytes little-endian, the request, for a streamed answer the message's number from 0 as 8 bytes little-endian, the
-// answer without its checksum. Both are serialised with their fields in the order of their numbers. A streamed answer is whole only if its last message says so.
+// A numeric "branch" field is a lineage number. A lineage is a line of history: a failover or a restore in place forks
+// a new one, and main is the source's current one.
+//
+// Every response carries a checksum. GetPagesResponse documents its own. For the others it is the xxhash64 of: the
+// method name and a zero byte; the length of the serialized request as 8 little-endian bytes; the request; in a stream,
+// the zero-based message number as 8 little-endian bytes; and the response without its checksum. Messages are
+// serialized in field number order. A stream is complete only if its last message says so.
 type PageServiceServer interface {
-	// GetPages is batched and pipelined: any number of requests may be under way on one stream. Answers come in the order of the requests,
-	// each with its own status; only a broken stream ends with a gRPC error.
+	// GetPages is batched and pipelined: any number of requests may be in flight on one stream. Responses come in the
+	// order of the requests, each with its own status; only a broken stream ends with a gRPC error.
 	GetPages(grpc.BidiStreamingServer[GetPagesRequest, GetPagesResponse]) error
 	GetRelSize(context.Context, *GetRelSizeRequest) (*GetRelSizeResponse, error)
 	// ListRelations streams every relation fork that exists at one LSN, or fails as a whole.
@@ -266,17 +277,20 @@ type PageServiceServer interface {
 	ListSlruSegments(context.Context, *ListSlruSegmentsRequest) (*ListSlruSegmentsResponse, error)
 	// GetPageHistory streams the stored versions of one page, newest first.
 	GetPageHistory(*GetPageHistoryRequest, grpc.ServerStreamingServer[GetPageHistoryResponse]) error
-	// GetClusterState answers all that is not a page: control state, relation maps, prepared transactions, configuration.
+	// GetClusterState returns everything other than pages: control state, relation maps, prepared transactions,
+	// configuration.
 	GetClusterState(context.Context, *GetClusterStateRequest) (*GetClusterStateResponse, error)
-	// ResolveTarget turns a target into an LSN, with the commits beside it.
+	// ResolveTarget turns a target into an LSN, with the neighboring commits.
 	ResolveTarget(context.Context, *ResolveTargetRequest) (*ResolveTargetResponse, error)
 	// LeaseLsn pins an LSN against garbage collection until the lease expires, renews a lease, or ends it.
 	LeaseLsn(context.Context, *LeaseLsnRequest) (*LeaseLsnResponse, error)
 	GetShardMap(context.Context, *GetShardMapRequest) (*GetShardMapResponse, error)
-	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same branch number and LSN.
+	// GetFingerprint identifies the history up to a position. After a recovery, other WAL may have the same lineage
+	// number and LSN.
 	GetFingerprint(context.Context, *GetFingerprintRequest) (*GetFingerprintResponse, error)
-	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks that
-	// the request names. It may list more blocks, never fewer. A node that lacks one of them fails with CODE_WRONG_OWNER.
+	// ListChangedBlocks streams the main-fork blocks that have a version in a range of LSNs, for the shards and chunks
+	// that the request names. It may list more blocks, never fewer. A node that lacks one of them fails with
+	// CODE_WRONG_OWNER.
 	ListChangedBlocks(*ListChangedBlocksRequest, grpc.ServerStreamingServer[ListChangedBlocksResponse]) error
 	// ListCommits streams the commits in a range of LSNs, in WAL order.
 	ListCommits(*ListCommitsRequest, grpc.ServerStreamingServer[ListCommitsResponse]) error

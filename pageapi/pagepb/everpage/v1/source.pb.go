@@ -83,7 +83,7 @@ func (x *AddSourceRequest) GetDryRun() bool {
 type ListSourcesRequest struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	UnlessSoleDefault bool                   `protobuf:"varint,1,opt,name=unless_sole_default,json=unlessSoleDefault,proto3" json:"unless_sole_default,omitempty"` // list nothing, and ask no other node, if "default" is the only source and not removed
-	NamesOnly         bool                   `protobuf:"varint,2,opt,name=names_only,json=namesOnly,proto3" json:"names_only,omitempty"`                           // tell only the name and phase of each source, which takes no call to another node
+	NamesOnly         bool                   `protobuf:"varint,2,opt,name=names_only,json=namesOnly,proto3" json:"names_only,omitempty"`                           // return only the name and phase of each source, which takes no call to another node
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -196,7 +196,7 @@ type SourceStatus struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Phase           string                 `protobuf:"bytes,2,opt,name=phase,proto3" json:"phase,omitempty"`     // detached, importing, following, reimporting, removed or purging
-	Primary         string                 `protobuf:"bytes,3,opt,name=primary,proto3" json:"primary,omitempty"` // where and as whom, without secrets
+	Primary         string                 `protobuf:"bytes,3,opt,name=primary,proto3" json:"primary,omitempty"` // server and role, without secrets
 	Major           uint32                 `protobuf:"varint,4,opt,name=major,proto3" json:"major,omitempty"`
 	Retention       string                 `protobuf:"bytes,5,opt,name=retention,proto3" json:"retention,omitempty"`
 	Hosts           []*SourceHost          `protobuf:"bytes,6,rep,name=hosts,proto3" json:"hosts,omitempty"`
@@ -417,7 +417,7 @@ func (x *SourceHost) GetJoiningShards() uint32 {
 	return 0
 }
 
-// SourceProgress tells how far a source is followed and backed up, and what it occupies.
+// SourceProgress describes a source's ingest and backup progress, and its storage use.
 type SourceProgress struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	State             string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // as in FollowStatus
@@ -617,7 +617,7 @@ type RemoveSourceResponse struct {
 	Primary       string                 `protobuf:"bytes,2,opt,name=primary,proto3" json:"primary,omitempty"` // empty if it is detached
 	Points        []string               `protobuf:"bytes,3,rep,name=points,proto3" json:"points,omitempty"`   // the names of its kept points
 	Leases        uint32                 `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"`
-	Hours         uint32                 `protobuf:"varint,5,opt,name=hours,proto3" json:"hours,omitempty"` // for which the cluster must still run until a removal is final
+	Hours         uint32                 `protobuf:"varint,5,opt,name=hours,proto3" json:"hours,omitempty"` // cluster uptime left until a removal is final
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -20,7 +20,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Code says how one request went. A stream goes on after any of them.
+// Code is the outcome of one request. No code terminates a stream.
 type Code int32
 
 const (
@@ -31,9 +31,9 @@ const (
 	Code_CODE_OUT_OF_WINDOW Code = 4  // below the horizon, or the import is not consistent yet
 	Code_CODE_UNAVAILABLE   Code = 5  // the LSN was not reached in time, or no owner could be reached
 	Code_CODE_CORRUPT       Code = 6  // stored bytes or the page's history are damaged
-	Code_CODE_WRONG_OWNER   Code = 7  // this node doesn't keep the chunk; the answer carries the newer map
-	Code_CODE_EXHAUSTED     Code = 8  // this node has as much under way as it may: ask again in a while, or another replica
-	Code_CODE_MAIN_MOVED    Code = 9  // main is another branch by now than the position says
+	Code_CODE_WRONG_OWNER   Code = 7  // this node does not own the chunk; the response carries the newer map
+	Code_CODE_EXHAUSTED     Code = 8  // this node is overloaded; retry later or on another replica
+	Code_CODE_MAIN_MOVED    Code = 9  // main is no longer the lineage that the position names
 	Code_CODE_DENIED        Code = 10 // the caller's role does not allow it
 )
 
@@ -94,8 +94,8 @@ func (Code) EnumDescriptor() ([]byte, []int) {
 	return file_everpage_v1_types_proto_rawDescGZIP(), []int{0}
 }
 
-// RelFork names one fork of a relation: tablespace OID, database OID (0 for shared catalogs), relation number, fork number
-// (0 main, 1 fsm, 2 vm, 3 init).
+// RelFork names one fork of a relation: tablespace OID, database OID (0 for shared catalogs), relation number, fork
+// number (0 main, 1 fsm, 2 vm, 3 init).
 type RelFork struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Spc           uint32                 `protobuf:"varint,1,opt,name=spc,proto3" json:"spc,omitempty"`
@@ -218,10 +218,12 @@ func (x *Status) GetMessage() string {
 
 // Position chooses the state to read: an LSN, or (0) the newest readable one.
 type Position struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // 0 is main
-	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`
-	Main          bool                   `protobuf:"varint,3,opt,name=main,proto3" json:"main,omitempty"` // main is meant, and branch is what the client takes it to be: a node that knows better refuses, one that has not heard of it yet waits
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Branch uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // lineage; 0 is main
+	Lsn    uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	// The client wants main, and believes it to be branch. A node that knows otherwise rejects the request; one that does
+	// not know the lineage yet waits.
+	Main          bool `protobuf:"varint,3,opt,name=main,proto3" json:"main,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -277,16 +279,17 @@ func (x *Position) GetMain() bool {
 	return false
 }
 
-// Target names a point in a branch's history. Exactly one of lsn, time, xid and name is set, or none for the newest readable LSN.
+// Target names a point in a lineage's history. Exactly one of lsn, time, xid and name is set, or none for the newest
+// readable LSN.
 type Target struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Branch uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	Lsn    uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`
 	TimeUs *int64                 `protobuf:"fixed64,3,opt,name=time_us,json=timeUs,proto3,oneof" json:"time_us,omitempty"` // microseconds since 2000-01-01 UTC, PostgreSQL's TimestampTz
 	Xid    *uint32                `protobuf:"varint,4,opt,name=xid,proto3,oneof" json:"xid,omitempty"`
-	Name   []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`      // of a restore point, in whatever encoding its maker had
-	Before bool                   `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"` // leave the target itself out
-	// Another branch that has it will do where main has not. For people who name no branch.
+	Name   []byte                 `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`      // of a restore point, in the encoding it was created with
+	Before bool                   `protobuf:"varint,6,opt,name=before,proto3" json:"before,omitempty"` // exclude the target itself
+	// Search the other lineages if the target is not on main. Set when the user specified no lineage.
 	Anywhere      bool `protobuf:"varint,7,opt,name=anywhere,proto3" json:"anywhere,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -371,13 +374,13 @@ func (x *Target) GetAnywhere() bool {
 	return false
 }
 
-// Collecting is how the collection of what lies below the horizon goes on a node.
+// Collecting is the progress of garbage collection on a node.
 type Collecting struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Running        bool                   `protobuf:"varint,1,opt,name=running,proto3" json:"running,omitempty"`
-	Branch         uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`                           // of the pass that runs, or ran last
-	HorizonLsn     uint64                 `protobuf:"varint,3,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // that it collects up to
-	SeenBytes      uint64                 `protobuf:"varint,4,opt,name=seen_bytes,json=seenBytes,proto3" json:"seen_bytes,omitempty"`    // of versions, by it
+	Branch         uint32                 `protobuf:"varint,2,opt,name=branch,proto3" json:"branch,omitempty"`                           // lineage of the current or last pass
+	HorizonLsn     uint64                 `protobuf:"varint,3,opt,name=horizon_lsn,json=horizonLsn,proto3" json:"horizon_lsn,omitempty"` // horizon of that pass
+	SeenBytes      uint64                 `protobuf:"varint,4,opt,name=seen_bytes,json=seenBytes,proto3" json:"seen_bytes,omitempty"`    // size of the versions it has scanned
 	GoneBytes      uint64                 `protobuf:"varint,5,opt,name=gone_bytes,json=goneBytes,proto3" json:"gone_bytes,omitempty"`
 	Passes         uint64                 `protobuf:"varint,6,opt,name=passes,proto3" json:"passes,omitempty"` // since the start
 	TotalGoneBytes uint64                 `protobuf:"varint,7,opt,name=total_gone_bytes,json=totalGoneBytes,proto3" json:"total_gone_bytes,omitempty"`
@@ -472,17 +475,17 @@ func (x *Collecting) GetError() string {
 	return ""
 }
 
-// NodeHealth is what everpage doctor looks at.
+// NodeHealth is the input of everpage doctor's checks of a node.
 type NodeHealth struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ClockUs        int64                  `protobuf:"varint,1,opt,name=clock_us,json=clockUs,proto3" json:"clock_us,omitempty"`          // unix time on the node
 	DiskBytes      uint64                 `protobuf:"varint,2,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`    // size of the disk that has the data directory
 	VerifiedUs     int64                  `protobuf:"varint,3,opt,name=verified_us,json=verifiedUs,proto3" json:"verified_us,omitempty"` // unix time at which everpage verify last found nothing wrong there; 0: never
 	Slots          []*SlotHealth          `protobuf:"bytes,4,rep,name=slots,proto3" json:"slots,omitempty"`
-	WriteError     string                 `protobuf:"bytes,5,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // why the page store can't write
+	WriteError     string                 `protobuf:"bytes,5,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"` // why the page store cannot write
 	CorruptShards  uint32                 `protobuf:"varint,6,opt,name=corrupt_shards,json=corruptShards,proto3" json:"corrupt_shards,omitempty"`
 	StoreKey       string                 `protobuf:"bytes,7,opt,name=store_key,json=storeKey,proto3" json:"store_key,omitempty"`                      // fingerprint of the keys that encrypt the object store; empty: there are none
-	StoreKeyCopied bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"` // somebody has shown the node a copy of them
+	StoreKeyCopied bool                   `protobuf:"varint,8,opt,name=store_key_copied,json=storeKeyCopied,proto3" json:"store_key_copied,omitempty"` // a backup of the keys has been confirmed
 	SlotsError     string                 `protobuf:"bytes,9,opt,name=slots_error,json=slotsError,proto3" json:"slots_error,omitempty"`                // why the primary could not be asked for the slots
 	Store          *StoreHealth           `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`                                           // absent without an object store, and in older releases
 	Duties         []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                         // empty in older releases
@@ -842,7 +845,7 @@ type BackupStall struct {
 	What          string                 `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
 	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
 	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"` // without progress
-	Overdue       bool                   `protobuf:"varint,5,opt,name=overdue,proto3" json:"overdue,omitempty"`  // for longer than a passing error explains
+	Overdue       bool                   `protobuf:"varint,5,opt,name=overdue,proto3" json:"overdue,omitempty"`  // stalled for longer than a transient error explains
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -978,9 +981,9 @@ type SlotHealth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Missing       bool                   `protobuf:"varint,2,opt,name=missing,proto3" json:"missing,omitempty"`
-	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"` // the primary gave it up
+	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"` // invalidated by the primary
 	RetainedBytes uint64                 `protobuf:"varint,4,opt,name=retained_bytes,json=retainedBytes,proto3" json:"retained_bytes,omitempty"`
-	SafeBytes     *uint64                `protobuf:"varint,5,opt,name=safe_bytes,json=safeBytes,proto3,oneof" json:"safe_bytes,omitempty"` // that may be written until it is lost; absent: no limit
+	SafeBytes     *uint64                `protobuf:"varint,5,opt,name=safe_bytes,json=safeBytes,proto3,oneof" json:"safe_bytes,omitempty"` // WAL that can be written before the slot is lost; absent: no limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1050,7 +1053,7 @@ func (x *SlotHealth) GetSafeBytes() uint64 {
 	return 0
 }
 
-// LocalHistory tells which history is on a node's disk. Older history is read from the object store.
+// LocalHistory describes which history is on a node's disk. Older history is read from the object store.
 type LocalHistory struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Seconds       uint64                 `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"`                               // of --local-history; 0: not set
@@ -1119,15 +1122,15 @@ func (x *LocalHistory) GetError() string {
 	return ""
 }
 
-// DiskBudget is how a node keeps to what it may take on disk.
+// DiskBudget describes a node's disk limit and the evictions that enforce it.
 type DiskBudget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	UsedBytes     uint64                 `protobuf:"varint,2,opt,name=used_bytes,json=usedBytes,proto3" json:"used_bytes,omitempty"`             // of pages, and of WAL
-	EvictedChunks uint64                 `protobuf:"varint,3,opt,name=evicted_chunks,json=evictedChunks,proto3" json:"evicted_chunks,omitempty"` // that are answered from the object store now
+	EvictedChunks uint64                 `protobuf:"varint,3,opt,name=evicted_chunks,json=evictedChunks,proto3" json:"evicted_chunks,omitempty"` // chunks currently served from the object store
 	Evictions     uint64                 `protobuf:"varint,4,opt,name=evictions,proto3" json:"evictions,omitempty"`                              // since the start
-	Fills         uint64                 `protobuf:"varint,5,opt,name=fills,proto3" json:"fills,omitempty"`                                      // chunks that came back since then
-	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`                                       // why it takes more than it may
+	Fills         uint64                 `protobuf:"varint,5,opt,name=fills,proto3" json:"fills,omitempty"`                                      // chunks fetched back since the start
+	Error         string                 `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`                                       // why the budget is exceeded
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
