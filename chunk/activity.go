@@ -11,11 +11,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// What WAL is made of is counted by minute where it is ingested. A minute that is over is a version of two small objects, at the end of the record that began
-// the next one: so it goes where other metadata goes, and is collected like it. The minute at hand lies beside the progress that it belongs to. So each record
-// is counted once, however often it is read.
+// This file counts WAL by minute during ingest. A finished minute is stored as a version of two metadata objects, at
+// the end of the record that begins the next minute, and is replicated and collected like other metadata. The current
+// minute is guarded by Store.mu and persisted atomically with the progress, so a record is counted once even if it is
+// replayed.
 
-// metaActivity has the minutes: ID = {0} by kind, {1} by relation. Older releases pass over it.
+// metaActivity holds the finished minutes: ID {0} by resource manager, {1} by relation. Older releases ignore it.
 const metaActivity redo.MetaKind = 129
 
 var (
@@ -23,21 +24,21 @@ var (
 	activityRelations = [2]uint32{1}
 )
 
-// counters are what a writer has counted since its last commit.
+// counters holds what a writer has counted since its last commit.
 type counters struct {
-	from   pg.LSN // records up to here were counted before
+	from   pg.LSN // records up to this LSN were already counted
 	minute activity.Minute
-	begun  bool // since the last commit: what the branch has is over, and stored
+	begun  bool // a new minute began since the last commit, so branchState.minute is obsolete
 }
 
-// counters continue what was counted of a branch. Under Store.mu.
+// counters returns the initial counters of a new writer. Store.mu must be held.
 func (b *branchState) counters() (c counters) {
 	p := b.current()
 	if p == nil {
 		return c
 	}
 	if b.minute == nil {
-		// All nodes begin a branch at the same LSN. One that comes later leaves the minute at hand to the others.
+		// All nodes start a lineage at the same LSN. A node that joins later has only part of the current minute.
 		begins := p.Copied == 0 && (p.Resume == p.Start || p.Fork != 0 && p.Resume == p.Fork)
 		b.minute = &activity.Minute{}
 		b.minute.Reset(0, p.Resume, begins)
@@ -47,7 +48,7 @@ func (b *branchState) counters() (c counters) {
 	return c
 }
 
-// commit hands the branch what was counted. Under Store.mu.
+// commit moves the counts to the lineage's current minute. Store.mu must be held.
 func (c *counters) commit(b *branchState) {
 	m := b.minute
 	if m == nil || c.minute.Empty() && !c.begun {
@@ -63,7 +64,7 @@ func (c *counters) commit(b *branchState) {
 	c.minute.Reset(m.Number, m.End(), m.Whole)
 }
 
-// unfinished is the minute at hand as it is stored beside the branch's progress. Under Store.mu.
+// unfinished encodes the current minute for storedProgress. Store.mu must be held.
 func (b *branchState) unfinished() *activity.Unfinished {
 	if b.minute == nil {
 		return nil
@@ -71,7 +72,8 @@ func (b *branchState) unfinished() *activity.Unfinished {
 	return b.minute.Unfinished()
 }
 
-// Count adds a record to its minute, unless that was done before. ends are the commits and aborts in it, which tell the time.
+// Count adds a record to the WAL statistics, unless it was already counted. ends are the record's commits and aborts,
+// whose timestamps determine the minute.
 func (w *Writer) Count(rec *wal.Record, ends []redo.TransactionEnd) error {
 	c := &w.counted
 	if rec.End <= c.from {
@@ -92,7 +94,7 @@ func (w *Writer) Count(rec *wal.Record, ends []redo.TransactionEnd) error {
 	return nil
 }
 
-// endMinute stores the minute at hand at an LSN, and begins another.
+// endMinute stores the current minute at lsn, if all of it was counted, and starts minute next.
 func (c *counters) endMinute(w *Writer, next int64, lsn pg.LSN) error {
 	m := &c.minute
 	if !c.begun {
@@ -115,8 +117,9 @@ func (c *counters) endMinute(w *Writer, next int64, lsn pg.LSN) error {
 	return nil
 }
 
-// Activity calls fn with what a branch's WAL up to an LSN was, the newest minute first: by relation, or by kind. The minute is fn's until it returns. Minutes
-// that this store did not see whole are missing, but for the one at hand.
+// Activity calls fn with the statistics of each minute of WAL up to an LSN, newest first: by relation if relations is
+// set, and otherwise by resource manager. The Minute is valid only during the call. Minutes that were counted only in
+// part are omitted, except for the current one.
 func (s *Store) Activity(ctx context.Context, branch uint32, at pg.LSN, relations bool, fn func(*activity.Minute) error) error {
 	b := s.branch(branch)
 	s.mu.Lock()
@@ -152,7 +155,7 @@ func (s *Store) Activity(ctx context.Context, branch uint32, at pg.LSN, relation
 			err = m.DecodeKinds(format.Body(v.value))
 		}
 		if err != nil {
-			continue // its checksum is right: a later release wrote it
+			continue // the checksum is valid, so this is a later release's encoding
 		}
 		if err := fn(&m); err != nil {
 			return err

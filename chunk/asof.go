@@ -7,18 +7,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// asOf is what a reader keeps for reads of pages at a readable LSN. Clones and restores read many pages at the same one,
-// so it stays with the reader between reads. It is as old as the reader's own iterator, and goes with that.
+// This file speeds up repeated page reads at one LSN. All state belongs to one reader and needs no lock.
+
+// asOf caches an iterator and fork sizes for reads at a readable LSN. Clones and restores read many pages at the same
+// LSN, so it stays with the pooled reader. It sees the same tables as the reader's iterator and is closed with it.
 //
-// A seek reads a block of every table that has the page. Tables are written in the order of the WAL, so for an LSN in the
-// past many of them hold only newer versions. The iterator here skips those.
+// A seek reads a block of every table that has the page. Tables are written in WAL order, so for a past LSN many of
+// them hold only newer versions. This iterator skips those.
 type asOf struct {
-	on    bool   // readAsOf was called for the read under way
+	on    bool   // readAsOf was called for the current read
 	asked pg.LSN // the ceiling that would have suited the last read
 
-	it      iterator      // a copy of the reader's, with all page versions up to ceiling
+	it      iterator      // clone of reader.it that sees all page versions up to ceiling
 	ceiling pg.LSN        // at or above the LSN that is read
-	lo, hi  format.Prefix // bounds of it; zero: none
+	lo, hi  format.Prefix // the iterator's bounds; zero if it has none
 
 	sizes [8]forkSize
 }
@@ -55,8 +57,8 @@ func (r *reader) iteratorFor(p *format.Prefix, at pg.LSN) iterator {
 	if !a.on || a.it == nil || p.IsMetadata() || at > a.ceiling {
 		return r.it
 	}
-	// Without an upper bound, a seek goes on past all that the filter skips, and reads a block of unrelated pages. If that
-	// block were corrupt, this page would be blamed.
+	// Without an upper bound, a seek goes on past all that the filter skips, and reads a block of unrelated pages. If
+	// that block were corrupt, this page would be blamed.
 	if p.Compare(&a.lo) < 0 || p.Compare(&a.hi) >= 0 {
 		last := *p
 		last.SetBlock(max(r.scan.end, p.PageKey().Block+1) - 1)
@@ -66,7 +68,7 @@ func (r *reader) iteratorFor(p *format.Prefix, at pg.LSN) iterator {
 	return a.it
 }
 
-// reset ends a read, and reports whether the reader can be used again.
+// reset ends a read, and reports whether the reader can be reused.
 func (a *asOf) reset() bool {
 	a.on = false
 	if a.it == nil {
@@ -89,7 +91,7 @@ func (a *asOf) close() {
 	a.it, a.lo, a.hi = nil, format.Prefix{}, format.Prefix{}
 }
 
-// cachedSize is sizeAt for the pages of a read. Looking it up costs as much as the seek for a page.
+// cachedSize is sizeAt with a cache, since looking up a size costs as much as seeking a page.
 func (r *reader) cachedSize(b *branchState, fork pg.RelFork, at pg.LSN) (sizeEntry, error) {
 	if !r.asOf.on {
 		return r.sizeAt(b.num, fork, at)

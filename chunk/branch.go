@@ -21,36 +21,40 @@ import (
 	"everpage/wal/pg"
 )
 
-// branchState is one branch in memory.
+// This file keeps the in-memory state of each lineage, and commits, loads and drops lineages. A lineage exists once it
+// has a Progress. Data without one is left over from an interrupted operation, and Open deletes it. Changes take
+// Store.mu; deleting a lineage's data also takes Store.tables.
+
+// branchState is the in-memory state of one lineage.
 type branchState struct {
 	num      uint32
-	id       uint64                     // differs from that of a dropped branch of the same number, and from those of other stores
-	progress atomic.Pointer[Progress]   // nil: nothing was ever committed
-	cover    atomic.Pointer[cover]      // changed under Store.mu
-	at       atomic.Uint64              // the LSN of the record that the writer is in, or was in last
-	shrunk   map[placement.Shard]uint64 // how often something was given up; under Store.covering
-	loaded   map[placement.Shard]Coverage
+	id       uint64                       // page cache key; never reused, even by another store
+	progress atomic.Pointer[Progress]     // replaced under Store.mu; nil before the first commit
+	cover    atomic.Pointer[cover]        // replaced under Store.covering and Store.mu
+	at       atomic.Uint64                // LSN of the writer's current or last record
+	shrunk   map[placement.Shard]uint64   // counts removals, which invalidate imports; guarded by Store.covering
+	loaded   map[placement.Shard]Coverage // used only during Open
 
-	mu    sync.RWMutex
-	sizes map[pg.RelFork]sizeEntry // newest size of forks that were written to lately; only the writer changes it
+	mu    sync.RWMutex             // guards sizes; the writer, which alone modifies it, reads without the lock
+	sizes map[pg.RelFork]sizeEntry // latest sizes of recently written forks
 
-	_ cpu.CacheLinePad // the writer uses what is above for each record, and its batches what is below, on another core
+	_ cpu.CacheLinePad // the writer uses the fields above for each record, its batches those below on another core
 
-	// Under Store.mu:
-	durable *Progress
-	high    pg.LSN     // the highest LSN that a writer ever stored, durable or not, committed or not
-	reach   pg.LSN     // the highest LSN up to which versions were or may be imported
-	mem     *flushable // the memtable that took the last version
+	// The remaining fields are guarded by Store.mu.
+	durable *Progress  // the progress that was flushed last
+	high    pg.LSN     // highest LSN that a writer has stored, even if uncommitted
+	reach   pg.LSN     // highest LSN up to which versions were or may be imported
+	mem     *flushable // memtable that received the last version
 	runLSN  pg.LSN     // that version's LSN
-	before  pg.LSN     // high when memtable got its first version of this branch
-	writing bool
+	before  pg.LSN     // value of high when mem received its first version of this lineage
+	writing bool       // a Writer or an import has exclusive use of the lineage
 	dropped bool
-	dirty   bool // progress moved since a memtable was frozen
+	dirty   bool // progress or coverage changed since the last freeze
 	waiting []waiter
 
-	coverDirty map[format.CoverKey]bool // of coverage that no frozen memtable has yet
+	coverDirty map[format.CoverKey]bool // coverage that changed since the last freeze
 
-	minute *activity.Minute // what the last commit's WAL was, in the minute at hand; nil: nothing was counted since the start
+	minute *activity.Minute // committed statistics of the current minute, or nil
 }
 
 type waiter struct {
@@ -65,7 +69,7 @@ type branchProgress struct {
 	minute *activity.Unfinished
 }
 
-// storedProgress is Progress as a table holds it.
+// storedProgress is the persistent form of Progress, encoded as JSON.
 type storedProgress struct {
 	Progress
 	High   pg.LSN
@@ -74,7 +78,7 @@ type storedProgress struct {
 
 func (b *branchState) current() *Progress { return b.progress.Load() }
 
-// branch finds a branch, or makes one that nothing was committed to.
+// branch returns the state of a lineage. For an unknown number it creates one without progress.
 func (s *Store) branch(num uint32) *branchState {
 	if b, ok := s.branches.Load(num); ok {
 		return b.(*branchState)
@@ -85,7 +89,7 @@ func (s *Store) branch(num uint32) *branchState {
 	return b.(*branchState)
 }
 
-// Branches lists the sharded branches that have progress, in number order.
+// Branches returns the sharded lineages in ascending order. See also [Unsharded].
 func (s *Store) Branches() []uint32 { return listBranches(s, false) }
 
 func listBranches(s *Store, unsharded bool) []uint32 {
@@ -100,7 +104,8 @@ func listBranches(s *Store, unsharded bool) []uint32 {
 	return out
 }
 
-// Progress is what the last Commit of the branch said; after Open, what the last table says. ok is false if nothing was ever committed.
+// Progress returns the committed progress of a lineage, which after Open equals the durable one. ok is false if the
+// lineage does not exist. The caller must not modify the slices and pointers in the result.
 func (s *Store) Progress(branch uint32) (p Progress, ok bool) {
 	if b, ok := s.branches.Load(branch); ok {
 		if p := b.(*branchState).current(); p != nil {
@@ -110,7 +115,7 @@ func (s *Store) Progress(branch uint32) (p Progress, ok bool) {
 	return Progress{}, false
 }
 
-// Durable is the Progress that a crash now would leave.
+// Durable returns the progress that would survive a crash. ok is false if the lineage was never flushed.
 func (s *Store) Durable(branch uint32) (p Progress, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,7 +125,8 @@ func (s *Store) Durable(branch uint32) (p Progress, ok bool) {
 	return Progress{}, false
 }
 
-// Wait returns once Progress.Readable of the branch has reached lsn, or with ctx's error, or ErrClosed. The branch may be unknown as yet.
+// Wait blocks until the lineage's Progress.Readable reaches lsn. The lineage need not exist yet. It fails with the
+// context's error, or with ErrClosed if the store is closed or the lineage is dropped.
 func (s *Store) Wait(ctx context.Context, branch uint32, lsn pg.LSN) error {
 	b := s.branch(branch)
 	if p := b.current(); p != nil && p.Readable >= lsn {
@@ -156,7 +162,7 @@ func (s *Store) Wait(ctx context.Context, branch uint32, lsn pg.LSN) error {
 	}
 }
 
-// wake lets those go on who wait for an LSN that has come, or all. Under s.mu.
+// wake releases the waiters whose LSN is readable, or all of them. Store.mu must be held.
 func (b *branchState) wake(all bool) {
 	if len(b.waiting) == 0 {
 		return
@@ -174,7 +180,7 @@ func (b *branchState) wake(all bool) {
 	})
 }
 
-// commit moves a branch's progress, with what was counted of the WAL up to there.
+// commit advances a lineage's progress and WAL statistics together, and freezes the memtable if it is due.
 func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,7 +203,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 		}
 	}
 	if o := b.current(); o != nil && bytes.Equal(o.Note, p.Note) {
-		p.Note = o.Note // which a branch shares with its parent
+		p.Note = o.Note // keep sharing the slice with the parent
 	} else {
 		p.Note = slices.Clone(p.Note)
 	}
@@ -205,7 +211,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	b.dirty = true
 	counted.commit(b)
 	b.wake(false)
-	// WAL stays in the spool until its memtable is written. So what compression has saved counts, too: all of it where the disk is small.
+	// The spool retains WAL until the flush, so bytes saved by compression count too: in full with a disk budget.
 	size := max(s.active.Size, s.active.saved/savedPerByte)
 	if s.opt.DiskBytes != 0 {
 		size = s.active.Size + s.active.saved
@@ -229,7 +235,7 @@ func (p *branchProgress) encode() ([]byte, error) {
 	return out, nil
 }
 
-// loadBranches reads the progress of all branches.
+// loadBranches loads the progress and coverage of all lineages during Open.
 func (s *Store) loadBranches() error {
 	r, err := s.reader()
 	if err != nil {
@@ -238,7 +244,7 @@ func (s *Store) loadBranches() error {
 	defer r.release()
 	lo := format.MakePrefix(format.ClassProgress, 0, 0, 0, 0, 0, 0)
 	hi := format.MakePrefix(format.ClassProgress+1, 0, 0, 0, 0, 0, 0)
-	var note []byte // of the last branch; thousands may have inherited the same one
+	var note []byte // the previous lineage's, to be shared: thousands may have inherited the same note
 	if err := r.each(lo, hi, ^pg.LSN(0), func(p *format.Prefix, v version) error {
 		var sp storedProgress
 		if err := json.Unmarshal(format.Body(v.value), &sp); err != nil {
@@ -263,16 +269,16 @@ func (s *Store) loadBranches() error {
 		return err
 	}
 	s.branches.Range(func(_, v any) bool {
-		v.(*branchState).settleCoverage(s.opt.Shards)
+		v.(*branchState).applyLoadedCoverage(s.opt.Shards)
 		return true
 	})
-	s.relate(0, nil)
+	s.rebuildAncestry(0, nil)
 	return nil
 }
 
-// sweep takes away what lies there of branches that nothing was ever committed to: what was interrupted before that left it.
-func (s *Store) sweep() error {
-	it, _, done, err := s.walkers(0)
+// dropOrphans deletes the data of lineages that have no progress. It runs during Open.
+func (s *Store) dropOrphans() error {
+	it, _, done, err := s.tableIterators(0)
 	if err != nil {
 		return err
 	}
@@ -303,7 +309,7 @@ func (s *Store) sweep() error {
 	err = it.Error()
 	done()
 	if err != nil {
-		s.log.Warn("could not scan for leftover lineages", "err", err) // reads and Check will tell
+		s.log.Warn("could not scan for leftover lineages", "err", err) // reads and Check report the cause
 		return nil
 	}
 	for _, b := range orphans {
@@ -315,7 +321,8 @@ func (s *Store) sweep() error {
 	return nil
 }
 
-// DropBranch forgets a branch with all that it holds, durably. It must have no writer and no branch that forked off it. Reads that are under way may fail.
+// DropBranch durably deletes a lineage and all its data. It fails with ErrBusy if the lineage has a writer or a child.
+// Concurrent reads of the lineage may fail.
 func (s *Store) DropBranch(branch uint32) error {
 	b := s.branch(branch)
 	s.mu.Lock()
@@ -327,13 +334,13 @@ func (s *Store) DropBranch(branch uint32) error {
 		s.mu.Unlock()
 		return fmt.Errorf("could not drop lineage %d: it is %w", branch, ErrBusy)
 	}
-	for _, f := range s.lines() {
+	for _, f := range s.ancestry() {
 		if f.parent == branch {
 			s.mu.Unlock()
 			return fmt.Errorf("could not drop lineage %d: %w: a lineage forked from it at %s", branch, ErrBusy, f.at)
 		}
 	}
-	b.dropped = true // no writer, no reader from here on
+	b.dropped = true // rejects new writers; the nil progress rejects new reads
 	old := b.progress.Swap(nil)
 	b.dirty = false
 	b.wake(true)
@@ -348,20 +355,20 @@ func (s *Store) DropBranch(branch uint32) error {
 		return fmt.Errorf("could not drop lineage %d: %w", branch, err)
 	}
 	s.branches.Delete(branch)
-	s.relate(0, nil)
+	s.rebuildAncestry(0, nil)
 	for shard := range placement.Shard(s.opt.Shards) {
-		s.decayed.Delete(shardOf{branch, shard})
+		s.corruptShards.Delete(shardOf{branch, shard})
 	}
 	return nil
 }
 
 func (s *Store) dropBranch(branch uint32) error {
-	// What is in memory goes to tables first, so that the deletion covers it.
+	// Flush the memtables first, so that the deletion covers their versions.
 	if err := s.flush(true); err != nil {
 		return err
 	}
-	// A range that is written anew meanwhile would bring back what goes here. And of a table that comes in before the deletion is on disk, the database keeps in
-	// memory that it came.
+	// A concurrent rewrite of a range would restore deleted keys. Also, Pebble would queue a table that is ingested
+	// before the deletion is flushed, and would record that ingestion only in memory.
 	s.tables.Lock()
 	defer s.tables.Unlock()
 	batch := database(s).NewBatch()
@@ -381,7 +388,7 @@ func (s *Store) dropBranch(branch uint32) error {
 	return nil
 }
 
-// branchRange is where all keys of a class and branch lie.
+// branchRange returns the key range [lo, hi) of a class in a lineage.
 func branchRange(class uint8, branch uint32) (lo, hi format.Prefix) {
 	lo, hi = format.MakePrefix(class, branch, 0, 0, 0, 0, 0), format.MakePrefix(class, branch+1, 0, 0, 0, 0, 0)
 	if branch == ^uint32(0) {

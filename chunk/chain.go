@@ -5,9 +5,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// chain pushes the deltas of a page on r.stack, newest first, down to their base, which it puts into dst. copied says that
-// the page is read as the source of a database copy made at LSN at. If done is false, the page's database is itself a
-// copy, and the base is page next at LSN lsn in the database that it was copied from.
+// This file finds the chain of a page. Local versions are used only where the view's coverage guarantees that none is
+// missing, and versions that a truncation cut off are never used. It read-locks branchState.mu for sizes.
+
+// chain pushes the deltas of a page on r.stack, newest first, down to their base, which it puts into dst. copied says
+// that the page is read as the source of a database copy made at LSN at. If done is false, the page's database is
+// itself a copy, and the base is page next at LSN lsn in the database that it was copied from.
 func (r *reader) chain(view view, b *branchState, key pg.PageKey, at pg.LSN, copied bool, dst pg.Page) (next pg.PageKey, lsn pg.LSN, done bool, err error) {
 	w := versionWalk{r: r, view: view, b: b, key: key, at: at}
 	if err := w.start(copied); err != nil {
@@ -28,8 +31,8 @@ func (r *reader) chain(view view, b *branchState, key pg.PageKey, at pg.LSN, cop
 	}
 }
 
-// versionWalk yields the versions of one page from an LSN downward. It hides three things from its caller: older versions
-// may be in ancestor branches, may be on other nodes, and may have been cut off by a truncation.
+// versionWalk yields the versions of one page from an LSN downward. It hides three things from its caller: older
+// versions may be in an ancestor, may be remote, and may have been cut off by a truncation.
 type versionWalk struct {
 	r    *reader
 	view view
@@ -39,16 +42,16 @@ type versionWalk struct {
 	pos  pg.LSN // the next version is at or below it
 
 	// Ancestry.
-	line   uint32        // the branch that the walk is in
+	line   uint32        // the lineage that the walk is in
 	prefix format.Prefix // of the page in line
 	top    pg.LSN        // versions of line above it do not belong to b
-	up     []ancestor    // the branches that the walk may continue in
+	up     []ancestor    // the lineages that the walk may continue in
 
 	// Remote versions of line.
 	have    Coverage
 	limit   pg.LSN        // local versions at or below it do not count; 0: all count
 	remote  bool          // the walk has reached limit, and continues in fetched
-	fetched []PageVersion // what is left of the source's versions
+	fetched []PageVersion // remaining versions from the LayerSource
 
 	// Truncation.
 	fork     pg.RelFork
@@ -143,12 +146,12 @@ func (w *versionWalk) next() (v version, ok bool, err error) {
 	}
 }
 
-// fetchRest continues the walk with the source's versions at or below the limit.
+// fetchRest continues the walk with the LayerSource's versions at or below the limit.
 func (w *versionWalk) fetchRest() (err error) {
 	r := w.r
 	w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, w.limit, w.at)
 	if h := min(r.s.horizon(w.line), w.top); err != nil && h > w.limit {
-		// The source may have garbage-collected up to the horizon. Its versions then replace the local ones up to there.
+		// The source may have collected up to the horizon. Its versions then replace the local ones up to there.
 		if w.fetched, err = r.fetch(w.view, w.line, w.key, w.have, h, w.at); err == nil {
 			for n := len(r.stack); n > 0 && r.stack[n-1].lsn <= h; n = len(r.stack) {
 				r.stack = r.stack[:n-1]
@@ -167,7 +170,7 @@ func (w *versionWalk) enterParent() error {
 		return w.notHere()
 	}
 	if w.limit = w.have.limit(w.pos); w.have.Complete && !parent.pinned {
-		w.limit = 0 // what a sharded child branch needs is never removed
+		w.limit = 0 // versions that a sharded child needs are never removed
 	}
 	w.limit = max(w.limit, min(w.pos, w.view.distrust))
 	w.prefix, w.remote, w.fetched = w.r.s.pagePrefix(w.line, w.key), false, nil

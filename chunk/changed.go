@@ -17,10 +17,13 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file lists the blocks that changed in a range of WAL. The list may have extra blocks, but omits none unless an
+// error is returned. A search works on a view and holds no lock.
+
 // ChangeSource finds changes in history that the store has evicted or not received yet.
 type ChangeSource interface {
-	// ChangedBlocks lists the blocks of a chunk for which the branch itself has a version in (after, at], in any order.
-	// The list is complete, or there is an error.
+	// ChangedBlocks lists the blocks of a chunk for which the lineage itself has a version in (after, at], in any
+	// order. The list is complete, or there is an error.
 	ChangedBlocks(ctx context.Context, branch uint32, chunk placement.Chunk, after, at pg.LSN) ([]pg.BlockNumber, error)
 }
 
@@ -28,17 +31,18 @@ type ChangeSource interface {
 type ChangeQuery struct {
 	Branch    uint32
 	After, At pg.LSN
-	Files     []pg.RelFileLocator        // none: all
-	Wanted    func(placement.Chunk) bool // nil: all chunks
-	Source    ChangeSource               // nil: there is none
-	// WholeChunks lists all blocks of an owned chunk whose versions are neither here nor in Source. Without it, such a
-	// chunk is an ErrNotHere.
+	Files     []pg.RelFileLocator        // empty for all files
+	Wanted    func(placement.Chunk) bool // nil for all chunks
+	Source    ChangeSource               // optional
+	// WholeChunks reports all blocks of an owned chunk whose versions are neither local nor in Source. Without it, such
+	// a chunk causes ErrNotHere.
 	WholeChunks bool
 }
 
 // ChangedBlocks calls fn with runs of n changed blocks, in no particular order and possibly more than once. Besides the
 // blocks with a version in the range, it lists those that got other contents without one: by a database copy, or by
-// being truncated and added again. After an error the list is incomplete.
+// being truncated and added again. After an error the list is incomplete. All of the range must be retained, or the
+// error wraps ErrBelowHorizon.
 func (s *Store) ChangedBlocks(ctx context.Context, q ChangeQuery, fn func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error) error {
 	b, _, err := s.open(q.Branch, q.At)
 	if err != nil || q.After >= q.At {
@@ -86,20 +90,20 @@ type changeSearch struct {
 	fn  func(pg.RelFileLocator, pg.BlockNumber, uint32) error
 
 	r      *reader
-	it     iterator // skips what has no version in the range
+	it     iterator // skips table blocks without a version in the range
 	parts  []branchPart
 	chunks []placement.Chunk          // to search
-	blocks map[placement.Chunk]uint32 // the most that each of them had during the range
+	blocks map[placement.Chunk]uint32 // maximum size of each chunk during the range
 }
 
-// branchPart is the part (after, at] of the range that one branch or ancestor stores.
+// branchPart is the part (after, at] of the range that one lineage or ancestor stores.
 type branchPart struct {
 	branch    uint32
 	cover     *cover
 	after, at pg.LSN
 }
 
-// open takes a reader and an iterator that both have all that the coverage promises.
+// open acquires a reader and an iterator that both contain all versions within the coverage.
 func (x *changeSearch) open(b *branchState) (err error) {
 	var v view
 	for {
@@ -156,7 +160,8 @@ func (x *changeSearch) findChunks() error {
 	return nil
 }
 
-// addFile notes the chunks that a file had during the range, and reports the blocks that were replaced without a version.
+// addFile notes the chunks that a file had during the range, and reports the blocks that were replaced without a
+// version.
 func (x *changeSearch) addFile(fork pg.RelFork) error {
 	last, err := x.r.sizeAt(x.Branch, fork, x.At)
 	if err != nil {
@@ -195,7 +200,7 @@ func (x *changeSearch) addFile(fork pg.RelFork) error {
 	return x.ctx.Err()
 }
 
-// report passes on the blocks from lo up to but not including hi.
+// report passes the blocks [lo, hi) to the callback.
 func (x *changeSearch) report(k placement.Chunk, lo, hi pg.BlockNumber) error {
 	if lo >= hi {
 		return nil
@@ -203,8 +208,8 @@ func (x *changeSearch) report(k placement.Chunk, lo, hi pg.BlockNumber) error {
 	return x.fn(k.RelFileLocator, lo, hi-lo)
 }
 
-// listed returns a superset of the blocks that changed in a part of the range. It returns nil if the stored lists do not
-// cover that part, or if the chunks are smaller than its WAL, so that a scan of them is cheaper.
+// listed returns a superset of the blocks that changed in a part of the range. It returns nil if the stored lists do
+// not cover that part, or if the chunks are smaller than its WAL, so that a scan of them is cheaper.
 func (x *changeSearch) listed(part branchPart) (*blocklist.Union, error) {
 	sizes, total := map[pg.Oid]uint32{}, uint64(0)
 	for k, n := range x.blocks {
@@ -297,7 +302,7 @@ func (x *changeSearch) searchSource(part branchPart, k placement.Chunk, notHere 
 	return x.report(k, notHere.Key.Block, notHere.Key.Block+x.blocks[k])
 }
 
-// searchListed looks up some blocks of a page's file.
+// searchListed reports those of the candidate blocks that have a version in the part.
 func (x *changeSearch) searchListed(part branchPart, key pg.PageKey, blocks iter.Seq[pg.BlockNumber]) error {
 	for key.Block = range blocks {
 		p := x.s.pagePrefix(part.branch, key)

@@ -12,25 +12,30 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file verifies the invariants of the stored data. It scans a snapshot of the tables, and holds Store.mu only
+// while it checks the progress.
+
 // Violation is a broken invariant that Check found.
 type Violation struct {
 	Branch uint32
-	Key    string // what it is about
+	Key    string // the affected object
 	LSN    pg.LSN
 	Text   string
 }
 
-// Walked is what Check looked at.
+// Walked counts the data that Check examined.
 type Walked struct {
 	Keys     uint64
-	Versions uint64 // in them, repetitions included
+	Versions uint64 // including duplicates
 	Bytes    uint64 // of keys and values
 	Pages    uint64 // distinct
 }
 
-// Check flushes and walks the whole store and reports every broken invariant: shape and order of keys, checksums, lists of truncations, bases under
-// deltas, versions beyond their fork's size, the commit index, progress. Its error is that of the walk itself; a table that can't be read is a violation.
-// Writers may go on meanwhile.
+// Check flushes the store, scans all of it and calls report for each broken invariant. It verifies key format and
+// order, checksums, truncation lists, that deltas have a base, that versions lie within their fork, the commit index
+// and progress. An unreadable table is a violation; an error means that the scan itself failed.
+//
+// Writers may run concurrently. report may be called with the store locked, and must not call its methods.
 func (s *Store) Check(ctx context.Context, report func(Violation)) (Walked, error) {
 	if err := s.Flush(); err != nil {
 		return Walked{}, err
@@ -73,7 +78,7 @@ func (s *Store) Check(ctx context.Context, report func(Violation)) (Walked, erro
 	return c.walked, nil
 }
 
-// checkView takes what Check walks between two looks at the same coverage of all branches.
+// checkView returns a reader and an iterator that are consistent with the returned coverage of all lineages.
 func (s *Store) checkView() (*reader, iterator, map[uint32]*cover, error) {
 	for {
 		covers := map[uint32]*cover{}
@@ -112,13 +117,13 @@ type checker struct {
 	readable map[uint32]pg.LSN
 	progress map[uint32]bool
 	covers   map[uint32]*cover
-	horizon  map[uint32]pg.LSN // what lies at or below was collected: much of it is missing
+	horizon  map[uint32]pg.LSN // versions at or below it may have been collected
 	lastKey  []byte
 
 	// The object being walked, newest version first.
 	p        format.Prefix
 	any      bool
-	open     []*openPack // pairs whose versions were not all looked at
+	open     []*openPack // pairs with versions that are not yet checked
 	sizes    []sizeEntry
 	versions []pageVersion
 	commit   commitEntry // the next newer entry of the commit index
@@ -179,7 +184,8 @@ func (c *checker) visit(it iterator) {
 	c.open = append(c.open, o)
 }
 
-// drain looks at the versions at or beyond from in the pairs that were opened, newest first and each LSN once: pairs that follow have none there.
+// drain checks the versions at or above from in the open pairs, newest first and once for each LSN. Later pairs have no
+// such versions.
 func (c *checker) drain(from pg.LSN) {
 	for {
 		var next *openPack
@@ -202,7 +208,7 @@ func (c *checker) drain(from pg.LSN) {
 	c.open = slices.DeleteFunc(c.open, func(o *openPack) bool { return o.i == o.N })
 }
 
-// value looks at one value's shape and gathers what endGroup compares.
+// value checks one value, and records what endGroup needs.
 func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 	switch p.Class() {
 	case format.ClassPage:
@@ -271,7 +277,7 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 		}
 	case format.ClassDamage:
 		if lsn > c.readable[p.Branch()] {
-			return // of a record that is not committed a part may be there: it is fed again
+			return // an uncommitted record may be stored in part, and will be replayed
 		}
 		if have := c.coverage(p.Branch(), p.PageKey()); !have.Owned || lsn <= max(have.From, c.horizon[p.Branch()]) {
 			return
@@ -330,7 +336,7 @@ func (c *checker) checkCommit(older commitEntry) {
 	}
 }
 
-// endGroup looks at all versions of one object together.
+// endGroup checks the invariants that span all versions of the current object.
 func (c *checker) endGroup() {
 	if !c.any {
 		return
@@ -343,11 +349,11 @@ func (c *checker) endGroup() {
 	case format.ClassSize:
 		c.endSize()
 	case format.ClassCommit:
-		if _, ok := c.r.lines[c.p.Branch()]; ok {
-			break // it goes on in another branch
+		if _, ok := c.r.ancestry[c.p.Branch()]; ok {
+			break // the index continues in the parent
 		}
 		if c.horizon[c.p.Branch()] != 0 {
-			break // what came before was collected
+			break // earlier entries were collected
 		}
 		if c.commits && c.commit.maxTime != c.commit.Time {
 			c.violation(c.commit.End, "the first entry's running maximum commit time differs from its own time")
@@ -360,7 +366,7 @@ func (c *checker) endGroup() {
 func (c *checker) endSize() {
 	shrink := pg.LSN(0)
 	var older sizeEntry
-	if f, ok := c.r.lines[c.p.Branch()]; ok {
+	if f, ok := c.r.ancestry[c.p.Branch()]; ok {
 		var err error
 		if older, err = c.r.sizeAt(c.p.Branch(), c.p.PageKey().RelFork, f.at); err != nil {
 			c.violation(f.at, "could not read its fork's size at the start of the lineage: %v", err)
@@ -422,14 +428,14 @@ func (c *checker) endPage() {
 	fork, block := forkOf(key)
 	have := c.coverage(c.p.Branch(), key)
 	if !have.Owned {
-		return // left over: DropShard takes it away
+		return // leftover data that DropShard removes
 	}
 	for i, v := range c.versions {
 		if v.lsn > c.readable[c.p.Branch()] {
-			continue // of a batch that was never committed: it may lack its size
+			continue // uncommitted, so its size entry may be missing
 		}
 		if v.lsn <= c.horizon[c.p.Branch()] {
-			continue // its fork's size then is not known any more
+			continue // the size entry may have been collected
 		}
 		e, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn)
 		if err != nil {
@@ -463,22 +469,23 @@ func (c *checker) endPage() {
 			continue
 		}
 		if !have.Complete && floor.lsn <= have.From {
-			continue // what lies under it is still to come
+			continue // the base has not been imported yet
 		}
-		if f, ok := c.r.lines[c.p.Branch()]; ok && floor.lsn <= f.at {
-			continue // it may lie in the branch that this one comes from
+		if f, ok := c.r.ancestry[c.p.Branch()]; ok && floor.lsn <= f.at {
+			continue // the base may be in the parent
 		}
 		if i+1 < len(c.versions) && c.versions[i+1].lsn > floor.lsn || cut && floor.op == sizeCopy && block < floor.left {
 			continue
 		}
-		if !c.forgiven(fork, block, v.lsn) {
+		if !c.truncatedLater(fork, block, v.lsn) {
 			c.violation(v.lsn, "is a delta without a base image")
 		}
 	}
 }
 
-// forgiven tells whether a later truncation or drop, as far as the store knows, took away a block that WAL referred to when it was new.
-func (c *checker) forgiven(fork pg.RelFork, block uint32, lsn pg.LSN) bool {
+// truncatedLater reports whether a truncation or drop after lsn removed the block. That excuses a WAL reference to the
+// block while it was uninitialized.
+func (c *checker) truncatedLater(fork pg.RelFork, block uint32, lsn pg.LSN) bool {
 	e, err := c.r.sizeAt(c.p.Branch(), fork, c.high[c.p.Branch()])
 	if err != nil {
 		return false

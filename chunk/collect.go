@@ -17,37 +17,45 @@ import (
 	"everpage/wal/pg"
 )
 
-// Collection: of the versions at or below the horizon only those stay that reads at the horizon, at pins, at forks and just before database copies need:
-// of a page one image for each of these, at the LSN of its own version. The horizon is durable before anything goes, and a read looks at it once more when it
-// has its reader, so that it finds all it needs or is refused.
+// This file implements garbage collection. At or below the horizon, it keeps only what is needed for reads at the
+// horizon, at pins, at fork points and just before database copies. A page keeps one image for each of these, at the
+// LSN of the version that the image replaces. Pages whose coverage starts above the horizon (see Trim) are collected up
+// to that start by the same rules.
 //
-// Pages whose coverage begins above the horizon (see Trim) are collected up to there instead, by the same rules.
+// The horizon is durable before anything is deleted, and a read checks it again after acquiring its reader. A read
+// therefore finds all versions that it needs or is rejected.
 //
-// What is collected is a range of keys at a time: its objects are written anew into a table that takes the whole range's place in one step. Ranges with
-// little to collect are left alone. An entry of a fork's size that cut pages off goes where a newer one cut them off as well, as all reads see it that see the
-// older one; else it stays, since layers may bring such pages again. So of a fork that was dropped one entry is left.
+// The collector measures one key range at a time without locks. If enough is garbage, it writes the survivors to a
+// table that atomically replaces the range, holding Store.covering and Store.tables.
+//
+// A size entry that cut pages off is deleted only if a newer one cuts off the same pages for all remaining reads.
+// Otherwise it stays, because a layer may bring those pages back. A dropped fork thus keeps one entry.
 
-// CollectOptions bound what collection costs. The zero value of a field is the default that its comment names.
+// CollectOptions limits the cost of garbage collection. A zero field selects the default.
 type CollectOptions struct {
-	BytesPerSecond int64           // read at most; 32 MiB
-	Worth          float64         // the part of a range's bytes that must go for it to be written anew; 0.25
-	Note           func(Collected) // is told how far it is, from time to time; none
+	BytesPerSecond int64           // maximum scan rate; default 32 MiB
+	Worth          float64         // fraction of a key range that must be garbage for a rewrite; default 0.25
+	Note           func(Collected) // if set, receives the running totals after each key range
 }
 
-// Collected is what collection looked at and took away.
+// Collected holds the statistics of a garbage collection.
 type Collected struct {
-	Bytes, Versions uint64 // looked at
-	GoneBytes       uint64 // about so many of these went, or would go
+	Bytes, Versions uint64 // scanned
+	GoneBytes       uint64 // estimated bytes deleted, or deletable in a dry run
 	GoneVersions    uint64
-	Rewritten       int // ranges
+	Rewritten       int // key ranges replaced
 }
 
 const (
-	pieceBytes    = 8 << 20 // of values in a range
+	pieceBytes    = 8 << 20 // value bytes after which a key range ends
 	pieceVersions = 200_000
 )
 
-// SetHorizon makes an LSN the first that is answered, and pins the only ones below that are. Neither may lie below what was collected before.
+// SetHorizon sets the oldest readable LSN of a lineage, and the pins that remain readable below it. It takes effect
+// immediately and becomes durable with the next flush. Collect frees the space.
+//
+// It fails with ErrBelowHorizon if the horizon would move back or a pin is no longer retained, and with ErrNotYet if
+// the horizon is beyond the durable Progress.Resume or the lineage is not yet consistent.
 func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 	b := s.branch(branch)
 	fail := func(err error) error {
@@ -83,7 +91,8 @@ func (s *Store) SetHorizon(branch uint32, horizon pg.LSN, pins []pg.LSN) error {
 	return nil
 }
 
-// Collect takes away what lies below the horizon and nothing needs. Writers and readers go on meanwhile.
+// Collect deletes the versions below the horizon that no read needs. It skips incomplete shards, and key ranges with
+// little garbage. Writers and readers may run concurrently. It fails with ErrFull if there is no space for a rewrite.
 func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) (Collected, error) {
 	c, err := newCollector(ctx, s, branch, opt)
 	if err != nil {
@@ -94,13 +103,13 @@ func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) 
 
 // newCollector prepares a collection up to the durable horizon.
 func newCollector(ctx context.Context, s *Store, branch uint32, opt CollectOptions) (*collector, error) {
-	// The horizon and the coverage must be durable, and nothing at or below them in memory.
+	// Persist the horizon and the coverage, and move all versions below them out of the memtables.
 	b := s.branch(branch)
 	cover := b.cover.Load()
 	if err := s.flush(true); err != nil {
 		return nil, err
 	}
-	// Another one may have moved it since.
+	// Use the durable horizon, since SetHorizon may have advanced it after the flush.
 	p, ok := s.Durable(branch)
 	if _, here := s.Progress(branch); !ok || !here {
 		return nil, fmt.Errorf("garbage collection of lineage %d: %w", branch, ErrNoBranch)
@@ -108,7 +117,7 @@ func newCollector(ctx context.Context, s *Store, branch uint32, opt CollectOptio
 	return &collector{s: s, ctx: ctx, b: b, horizon: p.Horizon, pins: p.Pins, durable: cover, opt: opt, write: true}, nil
 }
 
-// CollectDry tells what Collect would take away at a horizon with pins.
+// CollectDry estimates the garbage for the given horizon and pins. It deletes nothing and is not rate-limited.
 func (s *Store) CollectDry(ctx context.Context, branch uint32, horizon pg.LSN, pins []pg.LSN) (Collected, error) {
 	if err := s.flush(true); err != nil {
 		return Collected{}, err
@@ -132,29 +141,30 @@ type collector struct {
 	total   Collected
 	began   time.Time
 
-	// Of the range at hand.
+	// State of the current key range.
 	r     *reader // walks versions in tables
-	pages *reader // makes pages
+	pages *reader // reconstructs pages
 	it    iterator
 	view  view
 	out   *sstable.Writer
 	pairs format.PairWriter
 	any   bool
 	piece Collected
-	forks []pg.LSN // where other branches forked off
-	upTo  pg.LSN   // the horizon of the object at hand
-	above bool     // that of some object lay above the branch's
+	forks []pg.LSN // fork points of sharded children
+	upTo  pg.LSN   // effective horizon of the current object
+	above bool     // upTo exceeded the lineage's horizon for some object
 	fork  pg.RelFork
-	have  Coverage // of the chunk of fork that extra is for
+	have  Coverage // coverage for which extra was computed
 	known bool
-	extra []pg.LSN    // needs of fork, upTo first
-	sizes []sizeEntry // of fork at these
-	low   uint64      // of a fork's size: the blocks from here on are cut off already, as reads see it
+	extra []pg.LSN    // cached result of needed for fork
+	sizes []sizeEntry // size of fork at each LSN in extra
+	low   uint64      // newer size entries already cut off the blocks from here on
 	buf   pg.Page
 	image []byte
 }
 
-// pagesOf collects the complete shards, and the complete chunks that are owned without their shards, that are wanted.
+// pagesOf collects the pages of the complete shards, and of the complete individually owned chunks, that wanted
+// accepts.
 func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
@@ -184,7 +194,7 @@ func (c *collector) run() (Collected, error) {
 	if c.horizon == 0 {
 		return c.total, nil
 	}
-	// The horizon frees nothing of shards that begin above it.
+	// Skip shards whose coverage starts above the horizon: it frees nothing there.
 	if err := c.pagesOf(func(_ placement.Shard, have Coverage) bool { return have.From <= c.horizon }); err != nil {
 		return c.total, err
 	}
@@ -197,7 +207,7 @@ func (c *collector) run() (Collected, error) {
 	return c.total, nil
 }
 
-// ranges goes through the keys from lo to hi, a range at a time.
+// ranges collects the keys [lo, hi), one range at a time.
 func (c *collector) ranges(lo, hi format.Prefix) error {
 	for lo.Compare(&hi) < 0 {
 		next, err := c.measure(lo, hi)
@@ -232,7 +242,7 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 	return nil
 }
 
-// pause keeps to the rate.
+// pause enforces the rate limit.
 func (c *collector) pause() error {
 	due := time.Duration(float64(c.total.Bytes) / float64(c.opt.BytesPerSecond) * float64(time.Second))
 	ahead := due - time.Since(c.began)
@@ -251,8 +261,8 @@ func (c *collector) pause() error {
 	}
 }
 
-// take makes the iterators for a range, newer than all tables.
-func (c *collector) take() error {
+// acquire opens iterators on the current tables. The caller must call release.
+func (c *collector) acquire() error {
 	s := c.s
 	s.iters.mu.Lock()
 	if s.iters.closed {
@@ -261,7 +271,7 @@ func (c *collector) take() error {
 	}
 	s.readers.Add(1)
 	s.iters.mu.Unlock()
-	lines := s.lines()
+	lines := s.ancestry()
 	c.view = view{ctx: c.ctx, cover: c.b.cover.Load(), up: s.ancestors(lines, c.b.num)}
 	s.iters.mu.Lock()
 	st := s.ref()
@@ -280,19 +290,19 @@ func (c *collector) take() error {
 		its[i] = it
 	}
 	c.it = its[0]
-	c.r = &reader{s: s, st: &readState{}, it: its[1]} // without memtables, and without the branch's parents
-	c.pages = &reader{s: s, st: st, it: its[2], lines: lines}
+	c.r = &reader{s: s, st: &readState{}, it: its[1]} // no memtables and no ancestors
+	c.pages = &reader{s: s, st: st, it: its[2], ancestry: lines}
 	c.piece, c.known, c.above = Collected{}, false, false
 	c.forks = lines.children(c.b.num)
-	// Another collection may have removed the sizes below a newer horizon. Asked after the iterators were made, the
-	// horizon is one whose sizes they have.
+	// A concurrent collection may have deleted the sizes below a newer horizon. Loading the horizon after opening the
+	// iterators guarantees that they contain its sizes.
 	if p, ok := s.Durable(c.b.num); ok && c.write {
 		c.horizon, c.pins = p.Horizon, p.Pins
 	}
 	return nil
 }
 
-func (c *collector) leave() {
+func (c *collector) release() {
 	c.it.Close()
 	c.r.it.Close()
 	c.pages.it.Close()
@@ -300,13 +310,13 @@ func (c *collector) leave() {
 	c.s.readers.Done()
 }
 
-// measure finds out what can go of the objects from lo on, and where a range that is worth a look ends.
+// measure estimates the garbage in the range that starts at lo, stores it in c.piece, and returns the range's end.
 func (c *collector) measure(lo, hi format.Prefix) (next format.Prefix, err error) {
-	if err := c.take(); err != nil {
+	if err := c.acquire(); err != nil {
 		return hi, err
 	}
-	defer c.leave()
-	if err := c.each(lo, hi, c.look); err != nil && !errors.Is(err, errPieceEnds) {
+	defer c.release()
+	if err := c.each(lo, hi, c.measureObject); err != nil && !errors.Is(err, errPieceEnds) {
 		return hi, err
 	} else if err == nil {
 		return hi, nil
@@ -339,8 +349,8 @@ func (c *collector) each(lo, hi format.Prefix, fn func(p *format.Prefix) error) 
 	return nil
 }
 
-// needed are the LSNs at which an object must be readable below its horizon and at it, newest first; none if all of it
-// stays. It sets upTo to that horizon.
+// needed returns the LSNs at or below an object's horizon at which it must stay readable, newest first, or nil if all
+// its versions are kept. It sets c.upTo to that horizon.
 func (c *collector) needed(p *format.Prefix) ([]pg.LSN, error) {
 	c.upTo = c.horizon
 	have := everything.rest
@@ -384,7 +394,8 @@ func (c *collector) needed(p *format.Prefix) ([]pg.LSN, error) {
 	return c.extra, nil
 }
 
-// sorted lists what is needed at or below upTo. A pin is needed if both the horizon and the coverage admit reads there.
+// sorted returns the needed LSNs at or below c.upTo. A pin is needed if both the horizon and the coverage allow reads
+// there.
 func (c *collector) sorted(have Coverage, copies []pg.LSN) []pg.LSN {
 	out := slices.DeleteFunc(slices.AppendSeq(slices.Clone(c.pins), have.pins.all), func(at pg.LSN) bool {
 		return !have.answers(at) || at < c.horizon && !slices.Contains(c.pins, at)
@@ -399,12 +410,12 @@ func (c *collector) sorted(have Coverage, copies []pg.LSN) []pg.LSN {
 	return slices.Compact(out)
 }
 
-// uncut is a collector's low where nothing is.
+// uncut is the value of collector.low when no block is cut off.
 const uncut = 1 << 32
 
-// stays tells which of an object's versions at or below the horizon stay as they are, pages apart. It is asked from the newest to the oldest, with the needs
-// that no newer one answers.
-func (c *collector) stays(p *format.Prefix, v version, needs []pg.LSN) bool {
+// keepsShrink reports whether v is a size entry that must be kept because it cuts off pages. It must be called from the
+// newest version to the oldest, with the needed LSNs that no newer version serves.
+func (c *collector) keepsShrink(p *format.Prefix, v version, needs []pg.LSN) bool {
 	if p.Class() != format.ClassSize {
 		return false
 	}
@@ -413,7 +424,7 @@ func (c *collector) stays(p *format.Prefix, v version, needs []pg.LSN) bool {
 		return true
 	}
 	if len(needs) > 0 && v.lsn <= needs[0] {
-		c.low = uncut // a read there doesn't see the newer ones
+		c.low = uncut // a read at that LSN does not see the newer entries
 	}
 	left := uint64(e.left)
 	if e.op == sizeCopy {
@@ -426,14 +437,14 @@ func (c *collector) stays(p *format.Prefix, v version, needs []pg.LSN) bool {
 	return true
 }
 
-// look measures one object.
-func (c *collector) look(p *format.Prefix) error {
+// measureObject adds one object to c.piece. It returns errPieceEnds when the range is large enough.
+func (c *collector) measureObject(p *format.Prefix) error {
 	needs, err := c.needed(p)
 	if err != nil {
 		return err
 	}
 	all := needs == nil
-	var gone, chain, base int64 // of bytes; chain: what an image would take the place of
+	var gone, chain, base int64 // chain: net bytes saved by replacing deltas with images
 	n := 0
 	c.low = uncut
 	for c.r.seek(p, ^pg.LSN(0)); ; {
@@ -449,7 +460,7 @@ func (c *collector) look(p *format.Prefix) error {
 		if all || v.lsn > c.upTo {
 			continue
 		}
-		if c.stays(p, v, needs) {
+		if c.keepsShrink(p, v, needs) {
 			needs = dropped(needs, v.lsn)
 			continue
 		}
@@ -460,7 +471,7 @@ func (c *collector) look(p *format.Prefix) error {
 		}
 		switch {
 		case first && (p.Class() != format.ClassPage || VersionKind(v.value[0]) == KindImage):
-		case first: // an image takes its place
+		case first: // an image will replace it
 			chain += int64(len(v.value)) - 4096
 			base = 1
 		default:
@@ -481,7 +492,7 @@ func (c *collector) look(p *format.Prefix) error {
 	return nil
 }
 
-// visible tells whether a page's version may show at an LSN, as far as its fork's size says.
+// visible reports whether the fork's size at LSN at allows a read there to see the page's version at lsn.
 func (c *collector) visible(p *format.Prefix, at, lsn pg.LSN) bool {
 	i := slices.Index(c.extra, at)
 	if i < 0 || i >= len(c.sizes) {
@@ -492,14 +503,14 @@ func (c *collector) visible(p *format.Prefix, at, lsn pg.LSN) bool {
 	return e.exists && block < e.blocks && (!e.shrinks() || e.left > block || e.lsn < lsn)
 }
 
-// rewrite writes the objects of a range anew, without what can go.
+// rewrite replaces the range [lo, hi) with a table of its surviving versions.
 func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 	s := c.s
 	if err := s.ballast.Room(2 * pieceBytes); err != nil {
 		return fmt.Errorf("%w: %w", ErrFull, err)
 	}
 	path := s.fs.PathJoin(s.opt.Dir, ingestDir, "collect.sst")
-	// The coverage decides what goes, so it must be durable and stay as it is.
+	// The coverage determines what is deleted, so it must be durable and must not change.
 	s.covering.Lock()
 	defer s.covering.Unlock()
 	if cover := c.b.cover.Load(); cover != c.durable {
@@ -508,13 +519,13 @@ func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 		}
 		c.durable = cover
 	}
-	// No table may come in between: it would go with the range.
+	// Block ingestion: the excise would delete a table that arrived after the scan.
 	s.tables.Lock()
 	defer s.tables.Unlock()
-	if err := c.take(); err != nil {
+	if err := c.acquire(); err != nil {
 		return err
 	}
-	defer c.leave()
+	defer c.release()
 	f, err := s.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -536,7 +547,7 @@ func (c *collector) rewrite(lo, hi format.Prefix) (err error) {
 	if c.any {
 		paths = append(paths, path)
 	}
-	if c.above { // an import that is under way may have brought some of what goes
+	if c.above { // invalidate running imports, whose versions may be among those deleted
 		c.b.shrink(placement.Shard(lo.Shard()))
 	}
 	if err := s.replace(lo, hi, paths...); err != nil {
@@ -550,7 +561,7 @@ func (c *collector) add(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 	return c.pairs.Add(p, lsn, sealed)
 }
 
-// keep writes what stays of one object.
+// keep writes the surviving versions of one object.
 func (c *collector) keep(p *format.Prefix) error {
 	needs, err := c.needed(p)
 	if err != nil {
@@ -558,14 +569,14 @@ func (c *collector) keep(p *format.Prefix) error {
 	}
 	all := needs == nil
 	last := ^pg.LSN(0)
-	verbatim := false // down to the next version that needs none under it
+	verbatim := false // copy versions unchanged down to the next base version
 	c.low = uncut
 	for c.r.seek(p, last); ; {
 		v, ok, err := c.r.next()
 		if err != nil || !ok {
 			return err
 		}
-		if all || v.lsn > c.upTo || c.stays(p, v, needs) {
+		if all || v.lsn > c.upTo || c.keepsShrink(p, v, needs) {
 			for len(needs) > 0 && v.lsn <= needs[0] {
 				needs = needs[1:]
 			}
@@ -607,7 +618,7 @@ func (c *collector) keep(p *format.Prefix) error {
 	}
 }
 
-// dropped leaves out the needs that a version at lsn answers.
+// dropped returns needs without the LSNs that a version at lsn serves.
 func dropped(needs []pg.LSN, lsn pg.LSN) []pg.LSN {
 	for len(needs) > 0 && needs[0] >= lsn {
 		needs = needs[1:]
@@ -616,15 +627,15 @@ func dropped(needs []pg.LSN, lsn pg.LSN) []pg.LSN {
 }
 
 const (
-	madeNothing = iota // the page is not there, or nothing of its own shows
+	madeNothing = iota // the page does not exist, or the version is cut off
 	madeImage
-	madeAsIs // it can't be made: its versions stay as they are
+	madeAsIs // the page cannot be reconstructed, so its chain is kept
 )
 
-// make finds out what a page is at an LSN, where v is its newest version, and makes the image that stands for it.
+// make reconstructs a page at an LSN where v is its newest version. If the result is madeImage, c.image replaces v.
 func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 	if VersionKind(v.value[0]) == KindMissing {
-		return madeAsIs, nil // it tells where the page comes into being by other means
+		return madeAsIs, nil // the marker applies if the fork later grows to include the page
 	}
 	if !c.visible(p, at, v.lsn) {
 		return madeNothing, nil
@@ -642,7 +653,7 @@ func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 		return 0, err
 	}
 	if c.pages.version != v.lsn {
-		return madeNothing, nil // something has cut it off
+		return madeNothing, nil // v was cut off
 	}
 	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, c.s.upgraded.Load())
 	return madeImage, nil

@@ -10,10 +10,13 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file has the bulk queries of the commit index (see commits.go). They hold a reader and no lock.
+
 // commitBatch is how many bytes of WAL CommitsBetween reverses at a time: the index is stored newest first.
 const commitBatch = 4 << 20
 
-// CommitsBetween calls fn for each commit and abort that ends in (after, at], in WAL order.
+// CommitsBetween calls fn for each commit and abort that ends in (after, at], in WAL order. It fails with
+// ErrBelowHorizon unless all of the range is retained.
 func (s *Store) CommitsBetween(ctx context.Context, branch uint32, after, at pg.LSN, fn func(Commit) error) error {
 	if _, _, err := s.open(branch, at); err != nil {
 		return err

@@ -15,19 +15,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// The commit index has one object whose versions are all the commits and aborts of a branch, by LSN. Each bears the maximum of all commit times
-// up to it: times are not monotonic in WAL order, but their running maximum is, so the first record beyond a time is found by bisection.
+// This file encodes and searches the commit index: one object whose versions are all commits and aborts of a lineage.
+// Commit times are not monotonic in WAL order, so each entry also stores their running maximum, which allows a binary
+// search by time. Queries see only readable entries, and hold a reader but no lock.
 
-// The index by transaction has an object for each group of transaction ids. It need not have every commit: one entry says that the commit index has more of the group in
-// the same span of WAL.
+// xidSpan is the granularity of the transaction index, in bytes of WAL. That index has one object for each group of
+// transaction IDs and is sparse: an entry means that transactions of the group ended in the same span.
 const xidSpan = 256 << 10
 
-// together tells whether two commits are of the same group and span.
-func together(a, b *Commit) bool {
+// sameXIDSpan reports whether one entry of the transaction index covers both commits.
+func sameXIDSpan(a, b *Commit) bool {
 	return a.XID/format.XIDsTogether == b.XID/format.XIDsTogether && a.End/xidSpan == b.End/xidSpan
 }
 
-// Commit is one entry of the commit index: a transaction's end.
+// Commit is an entry of the commit index: the commit or abort of a transaction.
 type Commit struct {
 	redo.TransactionEnd
 	Start, End pg.LSN // of the record
@@ -78,7 +79,7 @@ func restorePrefix(branch uint32, name string) format.Prefix {
 	return format.MakePrefix(format.ClassRestore, branch, binary.BigEndian.Uint32(h[0:]), binary.BigEndian.Uint32(h[4:]), binary.BigEndian.Uint32(h[8:]), 0, 0)
 }
 
-// readable is the last LSN of a branch that the indexes answer for.
+// readable returns the lineage's Progress.Readable.
 func (s *Store) readable(branch uint32) (pg.LSN, error) {
 	p := s.branch(branch).current()
 	if p == nil {
@@ -87,7 +88,7 @@ func (s *Store) readable(branch uint32) (pg.LSN, error) {
 	return p.Readable, nil
 }
 
-// commitAt is the newest entry of the commit index at or below lsn.
+// commitAt returns the newest entry of the commit index at or below lsn.
 func (r *reader) commitAt(branch uint32, lsn pg.LSN) (e commitEntry, ok bool, err error) {
 	p := format.CommitPrefix(branch)
 	v, ok, err := r.newest(&p, lsn)
@@ -100,12 +101,13 @@ func (r *reader) commitAt(branch uint32, lsn pg.LSN) (e commitEntry, ok bool, er
 	return e, true, nil
 }
 
-// FirstCommitAfter is the first commit or abort in WAL order whose time is beyond t (at or beyond, if orEqual). Commit times are not monotonic.
+// FirstCommitAfter returns the first commit or abort, in WAL order, whose time is later than t, or equal to t if
+// orEqual is set. ok is false if there is none. Later records may have earlier times.
 func (s *Store) FirstCommitAfter(branch uint32, t pg.Timestamp, orEqual bool) (c Commit, ok bool, err error) {
 	return s.firstCommit(branch, func(e *commitEntry) bool { return e.maxTime > t || orEqual && e.maxTime == t })
 }
 
-// firstCommit bisects for the first entry for which is holds, which holds for all after it.
+// firstCommit finds the first entry that satisfies a monotonic predicate, by binary search.
 func (s *Store) firstCommit(branch uint32, is func(e *commitEntry) bool) (c Commit, ok bool, err error) {
 	hi, err := s.readable(branch)
 	if err != nil {
@@ -116,7 +118,7 @@ func (s *Store) firstCommit(branch uint32, is func(e *commitEntry) bool) (c Comm
 		return c, false, err
 	}
 	defer r.release()
-	// No entry at or below lo is one; found, if any, is one and nothing beyond it is of interest.
+	// Invariant: no entry at or below lo matches, and c, if ok, is the first match above hi.
 	lo := pg.LSN(0)
 	for lo < hi {
 		mid := lo + (hi-lo+1)/2
@@ -134,7 +136,8 @@ func (s *Store) firstCommit(branch uint32, is func(e *commitEntry) bool) (c Comm
 	return c, ok, nil
 }
 
-// CommitOfXID is the newest commit or abort of a transaction. Subtransactions are not in the index.
+// CommitOfXID returns the newest commit or abort of a transaction. ok is false if the index has none, as for a
+// subtransaction that committed with its parent.
 func (s *Store) CommitOfXID(branch uint32, xid pg.TransactionID) (c Commit, ok bool, err error) {
 	hi, err := s.readable(branch)
 	if err != nil {
@@ -171,10 +174,11 @@ func (s *Store) CommitOfXID(branch uint32, xid pg.TransactionID) (c Commit, ok b
 	return c, false, nil
 }
 
-// spansOf lists the numbers of the spans up to an LSN in which a transaction may have ended, in order. Those with a horizon are among them: their entries may be collected.
+// spansOf returns the spans up to hi in which a transaction may have ended, in ascending order. Spans that contain a
+// horizon are always included, because their transaction index entries may have been collected.
 func (r *reader) spansOf(branch uint32, xid pg.TransactionID, hi pg.LSN) ([]pg.LSN, error) {
 	spans := []pg.LSN{r.s.horizon(branch) / xidSpan}
-	for f, ok := r.lines[branch]; ok; f, ok = r.lines[f.parent] {
+	for f, ok := r.ancestry[branch]; ok; f, ok = r.ancestry[f.parent] {
 		spans = append(spans, r.s.horizon(f.parent)/xidSpan)
 	}
 	p := format.XIDPrefix(branch, xid)
@@ -188,7 +192,7 @@ func (r *reader) spansOf(branch uint32, xid pg.TransactionID, hi pg.LSN) ([]pg.L
 	}
 }
 
-// Commits calls fn with each commit and abort of a branch that ends beyond an LSN, the newest first.
+// Commits calls fn for each retained commit and abort that ends after the given LSN, newest first.
 func (s *Store) Commits(ctx context.Context, branch uint32, beyond pg.LSN, fn func(Commit) error) error {
 	hi, err := s.readable(branch)
 	if err != nil {
@@ -215,7 +219,8 @@ func (s *Store) Commits(ctx context.Context, branch uint32, beyond pg.LSN, fn fu
 	}
 }
 
-// Neighbours are the last commit or abort that ends at or before lsn and the first one that ends after it; nil where there is none.
+// Neighbours returns the last commit or abort that ends at or before lsn, and the first that ends after it. Each is nil
+// if there is none.
 func (s *Store) Neighbours(branch uint32, lsn pg.LSN) (before, after *Commit, err error) {
 	hi, err := s.readable(branch)
 	if err != nil {

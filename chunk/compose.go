@@ -8,8 +8,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Compose makes a page of its versions alone, newest first as Versions and a LayerSource give them, into dst. whole is false where they don't reach down to
-// one that needs none under it, so that nobody can tell by them alone what the page is; pages of SLRUs begin as zeroes.
+// This file reconstructs and compares pages from chains that the caller supplies. It reads no table and takes no lock.
+
+// Compose reconstructs a page into dst from the given versions alone. They must be valid and ordered newest first, as
+// Versions returns them. whole is false if they include no base version, in which case dst is undefined. An SLRU page
+// needs none, because it starts as zeros. A damage marker or a redo failure results in a *DamagedError.
 func (s *Store) Compose(branch uint32, key pg.PageKey, versions []PageVersion, dst pg.Page) (whole bool, err error) {
 	b := s.branch(branch)
 	r := &reader{s: s}
@@ -40,9 +43,9 @@ func (s *Store) Compose(branch uint32, key pg.PageKey, versions []PageVersion, d
 	return true, r.redo(b, dst)
 }
 
-// SameVersions tells whether two lists of a page's versions, as Versions and a LayerSource give them, tell the same history. They are equal, but that a chain may be
-// cut short by an image in one of them, which another store has added elsewhere or could not add, since it had got the chain's beginning later. And one may have compressed an image
-// that the other has not.
+// SameVersions reports whether two chains, as Versions returns them, describe the same history. They must be identical
+// down to a version that is an image in at least one of them, and must yield the same page there. This allows for
+// stores that materialize images at different LSNs, or compress them differently.
 func (s *Store) SameVersions(branch uint32, key pg.PageKey, a, b []PageVersion) (bool, error) {
 	i := 0
 	for i < len(a) && i < len(b) && a[i].LSN == b[i].LSN && bytes.Equal(a[i].Value, b[i].Value) {

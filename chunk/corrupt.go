@@ -12,30 +12,32 @@ import (
 	"everpage/wal/pg"
 )
 
-// What is corrupt on disk is remembered by shard, once a read or Scrub has met it, until the shard is evicted: then the corrupt block is in no table any more, and
-// all of the shard comes again from where others have it.
+// This file finds corruption and tracks it by shard, in memory. A shard stays marked until EvictShards removes its
+// corrupt blocks from the tables, after which it can be imported again. Scans hold no lock; CorruptShards takes
+// Store.tables.
 
-// markCorrupt remembers where something corrupt was read. Metadata is not: nothing brings it again.
+// markCorrupt marks the shard of a corrupt local page. It ignores metadata, which cannot be fetched again.
 func (s *Store) markCorrupt(e *CorruptError) {
 	if e.at == nil {
 		return
 	}
 	shard := placement.Shard(e.at.Shard())
-	if _, known := s.decayed.LoadOrStore(shardOf{e.at.Branch(), shard}, struct{}{}); !known {
+	if _, known := s.corruptShards.LoadOrStore(shardOf{e.at.Branch(), shard}, struct{}{}); !known {
 		s.log.Error("a shard is corrupt on disk; its pages are read from other replicas or the object store, if they have them", "branch", e.at.Branch(), "shard", shard, "page", e.Key, "err", e.Err)
 	}
 }
 
-// ShardSpan are shards in a row.
+// ShardSpan is an inclusive range of shards.
 type ShardSpan struct {
 	First, Last placement.Shard
 }
 
-// CorruptShards lists the shards of a branch of which something corrupt was read, each with those beside it that share a corrupt block: they can be evicted together
-// only.
+// CorruptShards returns the shards of a lineage in which corruption was found. Each span includes the neighbors that
+// share a corrupt block, and must be evicted as a whole. Shards that cannot be repaired are reported in err; the spans
+// are valid even then.
 func (s *Store) CorruptShards(branch uint32) (spans []ShardSpan, err error) {
 	var shards []placement.Shard
-	s.decayed.Range(func(k, _ any) bool {
+	s.corruptShards.Range(func(k, _ any) bool {
 		if id := k.(shardOf); id.branch == branch {
 			shards = append(shards, id.shard)
 		}
@@ -47,7 +49,7 @@ func (s *Store) CorruptShards(branch uint32) (spans []ShardSpan, err error) {
 		if n := len(spans); n > 0 && shard <= spans[n-1].Last {
 			continue
 		}
-		span, err := s.around(branch, shard)
+		span, err := s.excisableSpan(branch, shard)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -61,19 +63,19 @@ func (s *Store) CorruptShards(branch uint32) (spans []ShardSpan, err error) {
 	return spans, errors.Join(errs...)
 }
 
-// CorruptCount is how many shards there are of which something corrupt was read.
+// CorruptCount returns the number of shards, of all lineages, that are marked corrupt.
 func (s *Store) CorruptCount() (n int) {
-	s.decayed.Range(func(any, any) bool { n++; return true })
+	s.corruptShards.Range(func(any, any) bool { n++; return true })
 	return n
 }
 
-// around widens a shard to what can be cut out of the tables.
-func (s *Store) around(branch uint32, shard placement.Shard) (ShardSpan, error) {
+// excisableSpan widens a shard to a span that has no corrupt block at either boundary.
+func (s *Store) excisableSpan(branch uint32, shard placement.Shard) (ShardSpan, error) {
 	span := ShardSpan{shard, shard}
 	for {
 		lo, _ := format.ShardRange(branch, span.First)
 		_, hi := format.ShardRange(branch, span.Last)
-		err := s.cuttable(lo, hi)
+		err := s.checkEdges(lo, hi)
 		var edge *EdgeError
 		if !errors.As(err, &edge) {
 			return span, err
@@ -90,8 +92,8 @@ func (s *Store) around(branch uint32, shard placement.Shard) (ShardSpan, error) 
 	}
 }
 
-// Locate finds the corrupt shards if Pebble has reported corruption since the last call. That may have been in a compaction
-// or an export, among versions that no read asks for. CorruptShards lists the shards afterwards.
+// Locate finds the corrupt shards if Pebble has reported corruption since the last call. That may have been in a
+// compaction or an export, among versions that no read asks for. CorruptShards lists the shards afterwards.
 func (s *Store) Locate(ctx context.Context) error {
 	if !s.suspect.Swap(false) {
 		return nil
@@ -107,9 +109,10 @@ func (s *Store) Locate(ctx context.Context) error {
 	return err
 }
 
-// Scrub reads all that is stored of the pages of a branch's owned shards, and reports what is corrupt, once for each shard. CorruptShards lists these then.
+// Scrub verifies the checksums of all page versions in a lineage's owned shards and chunks. It calls report once for
+// each corrupt shard, and marks the shard for CorruptShards. Corruption is not returned as an error.
 func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard placement.Shard, err error)) error {
-	if err := s.flush(true); err != nil && !errors.Is(err, ErrFull) { // the tables can be read all the same
+	if err := s.flush(true); err != nil && !errors.Is(err, ErrFull) { // a full disk does not prevent the scan
 		return err
 	}
 	b := s.branch(branch)
@@ -131,7 +134,7 @@ func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard plac
 	return nil
 }
 
-// ScrubUnsharded reads the pages of all unsharded branches, and reports each branch that has a corrupt one.
+// ScrubUnsharded reads the pages of all unsharded lineages, and reports each lineage that has a corrupt one.
 func ScrubUnsharded(ctx context.Context, s *Store, report func(branch uint32, err error)) error {
 	if err := s.flush(true); err != nil && !errors.Is(err, ErrFull) {
 		return err
@@ -149,7 +152,7 @@ func ScrubUnsharded(ctx context.Context, s *Store, report func(branch uint32, er
 }
 
 func (s *Store) scrub(ctx context.Context, lo, hi format.Prefix) error {
-	it, r, done, err := s.walkers(0)
+	it, r, done, err := s.tableIterators(0)
 	if err != nil {
 		return err
 	}

@@ -13,25 +13,28 @@ import (
 	"everpage/wal/pg"
 )
 
-// A node decodes all WAL and keeps of every branch all that is small; of pages it keeps those of the shards that it owns. Coverage says what is there
-// of a branch's shard, or of one chunk where that differs from its shard. It changes in the order that keeps reads right: data first when it grows,
-// coverage first when it shrinks. A read takes its iterator between two looks at the same coverage.
+// This file tracks coverage. A store keeps all metadata of a lineage, but only the pages of the shards that it owns.
+// Coverage is recorded for each shard, and for each chunk that differs from its shard.
+//
+// Coverage never claims more than is stored: it grows after the data is added, and shrinks, durably, before the data is
+// deleted. Changes hold Store.covering and Store.mu. Reads validate it without a lock; see Store.view.
 
-// Coverage is what a store has of one shard or chunk of a branch.
+// Coverage describes which versions of a shard or chunk are stored locally. The zero value means none.
 type Coverage struct {
-	Owned bool // versions are kept as WAL is ingested
-	// Complete: all that reads from From on need is here. Else only the versions beyond From are.
+	Owned bool // new versions are stored as WAL is ingested
+	// If Complete is set, the store has all versions that reads at or after From need. Otherwise it has only the
+	// versions after From.
 	Complete bool
 	From     pg.LSN
-	pins     pinSet // LSNs below From that are complete, too: a base layer brought them
+	pins     pinSet // LSNs below From at which reads are also complete
 }
 
-// answers tells whether reads at an LSN find all they need here.
+// answers reports whether local versions suffice for reads at an LSN.
 func (c Coverage) answers(at pg.LSN) bool {
 	return c.Owned && c.Complete && (at >= c.From || c.pins.has(at))
 }
 
-// limit is the LSN at or below which a read must not trust what it finds here; 0: it may trust everything.
+// limit returns the LSN at or below which a read must not use local versions, or 0 if it may use all of them.
 func (c Coverage) limit(at pg.LSN) pg.LSN {
 	if c.answers(at) {
 		return 0
@@ -42,14 +45,14 @@ func (c Coverage) limit(at pg.LSN) pg.LSN {
 	return min(at, c.From)
 }
 
-// cover is the coverage of a branch. It never changes: a change makes another one.
+// cover is the coverage of a lineage. It is immutable once published, so comparing pointers detects a change.
 type cover struct {
-	rest   Coverage   // of all shards, where shards is nil
+	rest   Coverage   // applies to all shards if shards is nil
 	shards []Coverage // by shard
 	chunks map[placement.Chunk]Coverage
 }
 
-// everything is the coverage of a branch that nobody restricted.
+// everything is the default coverage: all shards are owned and complete.
 var everything = &cover{rest: Coverage{Owned: true, Complete: true}}
 
 func (c *cover) shard(s placement.Shard) Coverage {
@@ -68,7 +71,7 @@ func (c *cover) chunk(chunk placement.Chunk, s placement.Shard) Coverage {
 	return c.shard(s)
 }
 
-// keeps tells whether versions of a shard's pages are stored.
+// keeps reports whether versions of a shard's pages are stored.
 func (c *cover) keeps(s placement.Shard) bool { return c.shard(s).Owned }
 
 func (c *cover) clone(shards uint32) *cover {
@@ -82,7 +85,7 @@ func (c *cover) clone(shards uint32) *cover {
 	return n
 }
 
-// forget drops what is said of single chunks of a shard.
+// forget removes the entries for individual chunks of a shard, and adds their keys to changed.
 func (c *cover) forget(s placement.Shard, shards uint32, changed map[format.CoverKey]bool) {
 	for k := range c.chunks {
 		if placement.ShardOf(k, shards) == s {
@@ -92,7 +95,7 @@ func (c *cover) forget(s placement.Shard, shards uint32, changed map[format.Cove
 	}
 }
 
-// NotHereError says that a store doesn't have what a read needs.
+// NotHereError reports that a read needs versions that are not stored locally.
 type NotHereError struct {
 	Branch uint32
 	Key    pg.PageKey
@@ -101,7 +104,7 @@ type NotHereError struct {
 	Have   Coverage // of the page's chunk
 }
 
-// Error names page, shard, LSN and what is there.
+// Error describes the page, its shard, the LSN and the local coverage.
 func (e *NotHereError) Error() string {
 	what := "this node has no replica of that shard"
 	switch {
@@ -113,10 +116,10 @@ func (e *NotHereError) Error() string {
 	return fmt.Sprintf("lineage %d at %s: %s of shard %d: %v: %s", e.Branch, e.At, e.Key, e.Shard, ErrNotHere, what)
 }
 
-// Is makes it an ErrNotHere.
+// Is reports whether target is ErrNotHere.
 func (e *NotHereError) Is(target error) bool { return target == ErrNotHere }
 
-// Coverage is what the store has of a branch's shard.
+// Coverage returns the coverage of a shard. Individual chunks may differ; see ChunkCoverage and Since.
 func (s *Store) Coverage(branch uint32, shard placement.Shard) Coverage {
 	if uint32(shard) >= s.opt.Shards {
 		return Coverage{}
@@ -127,7 +130,7 @@ func (s *Store) Coverage(branch uint32, shard placement.Shard) Coverage {
 	return Coverage{}
 }
 
-// ChunkCoverage is what the store has of one chunk.
+// ChunkCoverage returns the coverage of one chunk.
 func (s *Store) ChunkCoverage(branch uint32, chunk placement.Chunk) Coverage {
 	if b, ok := s.branches.Load(branch); ok {
 		return b.(*branchState).cover.Load().chunk(chunk, placement.ShardOf(chunk, s.opt.Shards))
@@ -144,8 +147,11 @@ func (s *Store) checkShards(shards []placement.Shard) error {
 	return nil
 }
 
-// Own makes the store keep all versions of these shards' pages from here on; the largest of the LSNs beyond which they are kept is returned. Shards that
-// it owns already are left as they are. Like data this is durable with the next table: after a crash it may have to be said again.
+// Own starts storing new versions of the given shards, and returns the highest Coverage.From among them. Older versions
+// must be supplied by an Import. Shards that are already owned are unchanged. It fails with ErrBusy if a shard is being
+// dropped.
+//
+// The change becomes durable with the next flush, so the call may have to be repeated after a crash.
 func (s *Store) Own(branch uint32, shards ...placement.Shard) (from pg.LSN, err error) {
 	if err := s.checkShards(shards); err != nil {
 		return 0, err
@@ -157,7 +163,7 @@ func (s *Store) Own(branch uint32, shards ...placement.Shard) (from pg.LSN, err 
 	return s.own(branch, keys...)
 }
 
-// own is Own for shards and single chunks.
+// own implements Own and OwnChunk.
 func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err error) {
 	b := s.branch(branch)
 	s.covering.Lock()
@@ -191,7 +197,8 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 	if len(fresh) == 0 {
 		return from, nil
 	}
-	// The writer may be inside a record that it filters by the old coverage. Whatever record it is in once the new one stands is the last of these.
+	// The writer may still be filtering a record by the old coverage. Publish ownership without claiming any version,
+	// then load the writer's LSN: all later records see the new coverage.
 	set := func(at pg.LSN) {
 		n, have := old.clone(s.opt.Shards), Coverage{Owned: true, From: at}
 		for _, k := range fresh {
@@ -212,8 +219,8 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 	return max(from, at), nil
 }
 
-// reached notes that imports bring versions up to at. They begin with a flush, so that what a table says of the branch's highest LSN is never below what
-// is in the tables, although the writer, which didn't keep these shards, may have stored nothing so far up. Under Store.mu.
+// reached records that imports may add versions up to at. An import begins with a flush, so the persisted highest LSN
+// is never below a stored version, even if the writer has stored nothing that recent. Store.mu must be held.
 func (b *branchState) reached(at pg.LSN) {
 	if at > b.reach && at != ^pg.LSN(0) {
 		b.reach = at
@@ -221,7 +228,8 @@ func (b *branchState) reached(at pg.LSN) {
 	}
 }
 
-// Disown makes the store keep no more versions of these shards' pages, and answer no reads of them. DropShard then frees their space.
+// Disown stops storing versions of the given shards and of their individually owned chunks, and stops serving them. The
+// change becomes durable with the next flush. DropShard frees the space.
 func (s *Store) Disown(branch uint32, shards ...placement.Shard) error {
 	if err := s.checkShards(shards); err != nil {
 		return err
@@ -256,7 +264,8 @@ type shardOf struct {
 	shard  placement.Shard
 }
 
-// DropShard frees what a shard that is not owned takes on disk.
+// DropShard deletes the pages of a shard. It fails if the shard or one of its chunks is owned, and with ErrBusy during
+// another drop or eviction in the shard.
 func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 	if err := s.checkShards([]placement.Shard{shard}); err != nil {
 		return err
@@ -288,7 +297,7 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 		delete(s.dropping, id)
 		s.mu.Unlock()
 	}()
-	// That it is not owned must be durable before the data goes; what is in memory of it goes to tables, so that the deletion covers it.
+	// Persist the loss of ownership before deleting data, and flush the memtables so that the deletion covers them.
 	if err := s.flush(true); err != nil {
 		return err
 	}
@@ -299,9 +308,9 @@ func (s *Store) DropShard(branch uint32, shard placement.Shard) error {
 	return nil
 }
 
-// Keys of ClassCoverage: the branch's default, one for each shard, one for each chunk that differs from its shard. The byte tells them apart.
+// Kinds and length of the values of format.ClassCoverage.
 const (
-	coverGone = 2 // a value's kind: nothing is said any more
+	coverGone = 2 // tombstone: the chunk has its shard's coverage again
 	coverSet  = 1
 	coverBody = 1 + 8 // flags and From; the pins follow
 )
@@ -314,7 +323,7 @@ type pair struct {
 	value []byte
 }
 
-// pair is what is stored for a key of coverage.
+// pair encodes one entry of the coverage.
 func (c *cover) pair(branch uint32, k format.CoverKey) pair {
 	p := k.Prefix(branch)
 	var e Coverage
@@ -362,7 +371,7 @@ func (c *cover) sortedPairs(branch uint32, changed map[format.CoverKey]bool) []p
 	return out
 }
 
-// loadCoverage reads the coverage of all branches.
+// loadCoverage loads the coverage of all lineages during Open. applyLoadedCoverage must follow.
 func (s *Store) loadCoverage(r *reader) error {
 	lo, hi := format.MakePrefix(format.ClassCoverage, 0, 0, 0, 0, 0, 0), format.MakePrefix(format.ClassCoverage+1, 0, 0, 0, 0, 0, 0)
 	return r.each(lo, hi, 0, func(p *format.Prefix, v version) error {
@@ -377,7 +386,7 @@ func (s *Store) loadCoverage(r *reader) error {
 			n.shards = nil
 			b.cover.Store(n)
 		}
-		switch k := format.CoverKeyOf(p); { // nobody sees it yet
+		switch k := format.CoverKeyOf(p); { // n has no readers yet
 		case gone:
 		case k.Rest:
 			n.rest = e
@@ -395,8 +404,8 @@ func (s *Store) loadCoverage(r *reader) error {
 	})
 }
 
-// settleCoverage lays what was loaded of single shards over the branch's default.
-func (b *branchState) settleCoverage(shards uint32) {
+// applyLoadedCoverage overlays the loaded entries of individual shards on the lineage's default.
+func (b *branchState) applyLoadedCoverage(shards uint32) {
 	old := b.cover.Load()
 	if len(b.loaded) == 0 && len(old.chunks) == 0 {
 		return

@@ -9,9 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// A store may own single chunks of shards that it doesn't own. What OwnChunk says is kept like what is said of shards, and ends when the shard is disowned.
+// This file handles chunks that are owned individually, without their shard. The invariants and locks are those of
+// cover.go. Disowning a shard also disowns its chunks.
 
-// ownsOther tells whether single chunks of a shard are owned.
+// ownsOther returns an owned chunk of the shard that has its own coverage entry, if there is one.
 func (c *cover) ownsOther(s placement.Shard, shards uint32) (placement.Chunk, bool) {
 	for k, have := range c.chunks {
 		if have.Owned && placement.ShardOf(k, shards) == s {
@@ -21,13 +22,13 @@ func (c *cover) ownsOther(s placement.Shard, shards uint32) (placement.Chunk, bo
 	return placement.Chunk{}, false
 }
 
-// OwnChunk makes the store keep all versions of one chunk's pages from here on, as Own does for shards. It is for chunks of shards that are not owned;
-// those of others are owned already.
+// OwnChunk is like Own for one chunk. It changes nothing if the chunk or its shard is already owned.
 func (s *Store) OwnChunk(branch uint32, chunk placement.Chunk) (from pg.LSN, err error) {
 	return s.own(branch, format.CoverKey{One: true, Chunk: chunk})
 }
 
-// DropChunk makes the store keep no more versions of a chunk that it owns without its shard, answer no reads of it, and frees what it takes on disk.
+// DropChunk disowns an individually owned chunk and deletes its pages. It fails if the chunk's shard is owned, and with
+// ErrBusy during another drop or eviction in the shard.
 func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 	shard := placement.ShardOf(chunk, s.opt.Shards)
 	b := s.branch(branch)
@@ -65,7 +66,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 		delete(s.dropping, id)
 		s.mu.Unlock()
 	}()
-	// As with shards: first nothing is claimed any more, durably, then the data goes.
+	// Persist the loss of ownership before deleting data.
 	if err := s.flush(true); err != nil {
 		return err
 	}
@@ -75,7 +76,7 @@ func (s *Store) DropChunk(branch uint32, chunk placement.Chunk) error {
 	return nil
 }
 
-// OwnedChunks are the chunks of a branch that are owned without their shards.
+// OwnedChunks returns the chunks that are owned without their shards, in no particular order.
 func (s *Store) OwnedChunks(branch uint32) []placement.Chunk {
 	var out []placement.Chunk
 	if b, ok := s.branches.Load(branch); ok {

@@ -10,18 +10,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// readState is what readers see: memtables, newest first, over the tables. A memtable leaves it only after its table is in the database, and a reader takes the
-// state before it opens its iterator, so it never misses a version; it may meet one twice.
+// This file implements readers, which merge the versions of an object from the memtables and the tables. Acquiring and
+// releasing a reader takes iterators.mu; using it takes no lock.
+
+// readState lists the memtables that readers see, newest first. A memtable is removed only after its tables are
+// ingested, and a reader acquires the state before its iterator. A reader may thus see a version twice, but never
+// misses one.
 type readState struct {
 	mems []*flushable
-	gen  uint64 // grows when a memtable has left
+	gen  uint64 // incremented when the store has added or removed tables
 
-	// Under iterators.mu. The memtables' memory is used again when they are part of no state that anyone looks at.
+	// Guarded by iterators.mu. A memtable's memory is reused once no current or referenced state contains it.
 	refs     int
-	replaced bool // another one has followed
+	replaced bool // a newer state has been installed
 }
 
-// install makes a state the one that is read.
+// install makes st the current readState.
 func (s *Store) install(st *readState) {
 	s.iters.mu.Lock()
 	defer s.iters.mu.Unlock()
@@ -34,14 +38,14 @@ func (s *Store) install(st *readState) {
 	}
 }
 
-// ref takes the state that is read, until unref. Under iterators.mu.
+// ref returns the current readState with a new reference. iterators.mu must be held.
 func (s *Store) ref() *readState {
 	st := s.state.Load()
 	st.refs++
 	return st
 }
 
-// unref ends ref: nothing that lies in the state's memtables is looked at after it.
+// unref releases a reference. The state's memtables must not be accessed afterwards.
 func (s *Store) unref(st *readState) {
 	s.iters.mu.Lock()
 	defer s.iters.mu.Unlock()
@@ -49,7 +53,7 @@ func (s *Store) unref(st *readState) {
 	s.free(st)
 }
 
-// free gives back the memory of memtables that only a state had that nobody reads any more. Under iterators.mu.
+// free releases the memtables of st if it is replaced and unreferenced. iterators.mu must be held.
 func (s *Store) free(st *readState) {
 	if !st.replaced || st.refs > 0 {
 		return
@@ -61,28 +65,29 @@ func (s *Store) free(st *readState) {
 	}
 }
 
-// reader is one read's means. It is pooled: nothing of it may be kept after release.
+// reader holds the resources of one read, for one goroutine. Readers are pooled, so nothing obtained from one may be
+// used after release.
 type reader struct {
-	s     *Store
-	st    *readState
-	lines lineage
-	it    iterator
-	gen   uint64 // it sees all that had left the memtables at this generation
-	cur   cursor
-	key   [format.KeyLen]byte
-	stack []delta
-	bytes []byte      // copies of what iterators lend
-	open  []*openPack // by the walk; behind its length are those to use again
+	s        *Store
+	st       *readState
+	ancestry ancestry
+	it       iterator
+	gen      uint64 // readState.gen when the iterator was opened
+	cur      cursor
+	key      [format.KeyLen]byte
+	stack    []delta
+	bytes    []byte      // copies of deltas read from tables
+	open     []*openPack // packs of the current walk; spare capacity holds reusable ones
 
-	version pg.LSN // of the page made last: its newest version; 0 if it has none of its own
-	fetched bool   // the source has given some of its versions
+	version pg.LSN // newest version of the last page reconstructed; 0 if it has none
+	fetched bool   // that page needed the LayerSource
 
-	asOf    asOf
-	scan    scan
-	settled []byte // the value that eachSettled lends
+	asOf     asOf
+	scan     scan
+	valueBuf []byte // backs the value that eachInTables passes to its callback
 }
 
-// openPack is a pack that a walk has reached: a copy, since the iterator moves on.
+// openPack is a pack that a walk has reached. It is a copy, because the iterator moves on.
 type openPack struct {
 	format.Pack
 	i   int // the next version
@@ -97,16 +102,16 @@ func (o *openPack) take(key []byte, hi pg.LSN, value []byte) (err error) {
 	return err
 }
 
-// better tells whether the next version needs nothing under it, unlike that of another pack.
+// better reports whether the next version of o is a base version and that of other is not.
 func (o *openPack) better(other *openPack) bool {
 	return endsWalk(o.Value(o.i)) && !endsWalk(other.Value(other.i))
 }
 
-// endsWalk tells whether a read needs nothing under a sealed value. One that is malformed does not: that shows when it is taken.
+// endsWalk reports whether a sealed value is a base version. An empty value is not; reader.next reports it as corrupt.
 func endsWalk(sealed []byte) bool { return len(sealed) > 0 && ends(sealed[0]) }
 
-// iterators keeps idle Pebble iterators: making one costs more than a seek. Each pins the tables that it was made over, so those that are out of
-// date are closed when a memtable or a compaction ends.
+// iterators pools idle readers, because opening a Pebble iterator costs more than a seek. An iterator keeps its tables
+// on disk, so the pool is emptied after each flush and compaction. mu guards all fields.
 type iterators struct {
 	mu     sync.Mutex
 	idle   []*reader
@@ -116,9 +121,10 @@ type iterators struct {
 
 const maxIdle = 16
 
-// maxOpen is how many packs' buffers an idle reader keeps. More than two are open only where WAL was ingested more than once.
+// maxOpen is the number of pack buffers that an idle reader keeps. More than two are needed only for replayed WAL.
 const maxOpen = 8
 
+// reader returns a reader that sees all versions committed so far. The caller must release it.
 func (s *Store) reader() (*reader, error) {
 	s.iters.mu.Lock()
 	if s.iters.closed {
@@ -148,7 +154,7 @@ func (s *Store) reader() (*reader, error) {
 		}
 		r.it = it
 	}
-	r.st, r.lines = st, s.lines()
+	r.st, r.ancestry = st, s.ancestry()
 	return r, nil
 }
 
@@ -157,7 +163,7 @@ func (r *reader) release() {
 	s, st := r.s, r.st
 	r.st = nil
 	r.cur = cursor{}
-	r.scan, r.settled = scan{}, nil
+	r.scan, r.valueBuf = scan{}, nil
 	r.open = r.open[:0]
 	if cap(r.open) > maxOpen {
 		r.open = nil
@@ -191,7 +197,8 @@ func (r *reader) close() {
 	r.it.Close()
 }
 
-// dropIdle closes the idle iterators, so that the tables that they pin can go.
+// dropIdle closes the idle readers, so that obsolete tables can be deleted. If closed is set, it also rejects new
+// readers.
 func (s *Store) dropIdle(closed bool) {
 	s.iters.mu.Lock()
 	idle := s.iters.idle
@@ -204,8 +211,8 @@ func (s *Store) dropIdle(closed bool) {
 	}
 }
 
-// cursor walks the versions of one object from newest to oldest, each LSN once, through memtables and tables. A reader has one: seeking again ends
-// the walk before.
+// cursor walks the versions of one object from newest to oldest, once for each LSN. A reader has one cursor, so a seek
+// ends the previous walk.
 type cursor struct {
 	prefix format.Prefix
 	it     iterator // chosen when the walk reaches the tables
@@ -213,14 +220,14 @@ type cursor struct {
 	merge  bool   // tables may hold versions newer than those in the memtables
 	table  int8   // the iterator: 0 not yet positioned, 1 on a pair, 2 at the end
 	from   pg.LSN // where the walk starts
-	last   pg.LSN // of the last version told; versions at or beyond it are repetitions
+	last   pg.LSN // last version returned, if any; versions at or above it are duplicates
 	any    bool
 	tlsn   pg.LSN    // of the newest version in the pair that the iterator is on
-	single bool      // that pair is one version
-	next   *openPack // the pack with the tables' next version; nil: it is the iterator's pair
+	single bool      // that pair holds a single version
+	next   *openPack // pack with the tables' next version; nil if that is the iterator's pair
 }
 
-// wanted tells whether a version has not been passed yet.
+// wanted reports whether a version has not been passed yet.
 func (c *cursor) wanted(lsn pg.LSN) bool {
 	if c.any {
 		return lsn < c.last
@@ -231,9 +238,9 @@ func (c *cursor) wanted(lsn pg.LSN) bool {
 // seek starts a walk at the object's newest version at or below lsn.
 func (r *reader) seek(p *format.Prefix, lsn pg.LSN) {
 	c := &r.cur
-	if len(r.lines) > 0 && p.Inherited() {
+	if len(r.ancestry) > 0 && p.Inherited() {
 		own := *p
-		for f, ok := r.lines[own.Branch()]; ok && lsn <= f.at; f, ok = r.lines[own.Branch()] {
+		for f, ok := r.ancestry[own.Branch()]; ok && lsn <= f.at; f, ok = r.ancestry[own.Branch()] {
 			own = own.InParent(f.parent)
 		}
 		p = &own
@@ -254,14 +261,15 @@ func (r *reader) seek(p *format.Prefix, lsn pg.LSN) {
 	}
 }
 
-// version is one version of an object. value is the sealed value; it is valid until the walk goes on or the reader seeks.
+// version is one version of an object. Its sealed value is valid until the reader's next step or seek.
 type version struct {
 	lsn   pg.LSN
 	value []byte
-	lent  bool // value belongs to the iterator: it changes when the walk goes on
+	lent  bool // value is in a buffer that the next step may overwrite
 }
 
-// next tells the next older version, its checksum verified; ok is false at the end.
+// next returns the next older version; ok is false at the end. It verifies the checksums of versions from tables.
+// Metadata continues in the parent lineage, but pages do not; see versionWalk.
 func (r *reader) next() (v version, ok bool, err error) {
 	c := &r.cur
 	best := -1
@@ -291,8 +299,8 @@ func (r *reader) next() (v version, ok bool, err error) {
 	}
 	switch {
 	case best < 0:
-		if len(r.lines) > 0 && c.prefix.Inherited() {
-			if f, ok := r.lines[c.prefix.Branch()]; ok {
+		if len(r.ancestry) > 0 && c.prefix.Inherited() {
+			if f, ok := r.ancestry[c.prefix.Branch()]; ok {
 				p := c.prefix.InParent(f.parent)
 				r.seek(&p, f.at)
 				return r.next()
@@ -311,20 +319,21 @@ func (r *reader) next() (v version, ok bool, err error) {
 		v.value = mem.Value(mem.Entry(c.pos[best]).Value)
 	}
 	c.last, c.any = v.lsn, true
-	// What is still in a memtable was sealed by this process and has not left its memory.
+	// Memtable values were sealed by this process and have not left its memory, so they are not verified.
 	if v.lent && !format.Sealed(c.prefix.AppendKey(r.key[:0], v.lsn), v.value) {
 		return v, false, r.corrupt(&c.prefix, v.lsn, format.ErrChecksum)
 	}
 	return v, true, nil
 }
 
-// better tells whether the tables' next version needs nothing under it, unlike another one of the same LSN. Where something was collected here or where it
-// came from, an image stands for what is elsewhere a delta, and what that delta needs may be gone.
+// better reports whether the tables' next version is a base version and other, which has the same LSN, is not. The base
+// version must win: garbage collection, here or in an exporting store, may have replaced the delta with an image and
+// deleted the versions that the delta needs.
 func (r *reader) better(other []byte) bool {
 	return !endsWalk(other) && endsWalk(r.table())
 }
 
-// table is the value of the tables' next version; nil if it can't be read, which shows when it is taken.
+// table returns the value of the tables' next version, or nil on an error, which next reports if it reads the value.
 func (r *reader) table() []byte {
 	if o := r.cur.next; o != nil {
 		return o.Value(o.i)
@@ -336,8 +345,8 @@ func (r *reader) table() []byte {
 	return v
 }
 
-// tableVersion finds the tables' newest version that the walk has not passed: pack.go tells why none can be missed. Of several of one LSN it is one that
-// needs nothing under it, if there is one.
+// tableVersion finds the newest version in the tables that the walk has not passed. Among versions with the same LSN it
+// prefers a base version. format/pack.go explains why none can be missed.
 func (r *reader) tableVersion() (lsn pg.LSN, ok bool, err error) {
 	c := &r.cur
 	c.next = nil
@@ -393,7 +402,7 @@ func (r *reader) tableVersion() (lsn pg.LSN, ok bool, err error) {
 	return lsn, c.next != nil, nil
 }
 
-// whole tells whether the pair that the iterator is on is one version that needs nothing under it: no other of its LSN can be better.
+// whole reports whether the iterator's pair is a single base version, which no duplicate can improve on.
 func (r *reader) whole() (bool, error) {
 	if !r.cur.single {
 		return false, nil
@@ -405,7 +414,7 @@ func (r *reader) whole() (bool, error) {
 	return endsWalk(v), nil
 }
 
-// pair takes note of the pair that the iterator was moved to.
+// pair updates the cursor after the iterator has moved.
 func (r *reader) pair(valid bool) error {
 	c := &r.cur
 	if !valid {
@@ -428,7 +437,7 @@ func (r *reader) pair(valid bool) error {
 	return nil
 }
 
-// unpack opens the pack that the iterator is on, at its first version that is wanted; nil if none is.
+// unpack opens the iterator's pair at its first wanted version. It returns nil if there is none.
 func (r *reader) unpack() (*openPack, error) {
 	c := &r.cur
 	v, err := c.it.ValueAndErr()
@@ -461,7 +470,7 @@ func (r *reader) unpack() (*openPack, error) {
 	return o, nil
 }
 
-// corrupt wraps an error of the database as it concerns an object. What it can't read is as bad as what fails its checksum.
+// corrupt returns a *CorruptError for an object. Read errors are treated like checksum mismatches.
 func (r *reader) corrupt(p *format.Prefix, lsn pg.LSN, err error) error {
 	e := &CorruptError{Branch: p.Branch(), Key: p.String(), LSN: lsn, Err: err}
 	if !p.IsMetadata() {
@@ -471,19 +480,20 @@ func (r *reader) corrupt(p *format.Prefix, lsn pg.LSN, err error) error {
 	return e
 }
 
-// newest is the newest version at or below lsn.
+// newest returns the newest version at or below lsn.
 func (r *reader) newest(p *format.Prefix, lsn pg.LSN) (version, bool, error) {
 	r.seek(p, lsn)
 	return r.next()
 }
 
-// each calls fn with the newest version at or below lsn of every small object with lo <= prefix < hi, in order. fn must not use the reader.
+// each calls fn with the newest version at or below lsn of every metadata object with lo <= prefix < hi, in order. fn
+// must not use the reader.
 func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) error {
 	defer func(on bool) { r.scan.on = on }(r.scan.on)
 	r.scan.on = true
 	branch, last := lo.Branch(), hi.Branch()
 	lines := []uint32{branch}
-	for f, ok := r.lines[branch]; ok && lo.Inherited(); f, ok = r.lines[f.parent] {
+	for f, ok := r.ancestry[branch]; ok && lo.Inherited(); f, ok = r.ancestry[f.parent] {
 		lines = append(lines, f.parent)
 	}
 	type line struct {
@@ -502,7 +512,7 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 		}
 	}
 	for at := lo; ; {
-		// The least prefix at or beyond at, from the memtables and from the tables, of the branch itself and of those that it comes from.
+		// Find the smallest prefix >= at in the memtables and tables, across the lineage and its ancestors.
 		found, best := false, hi
 		take := func(k int, p format.Prefix) {
 			if k > 0 {
@@ -548,7 +558,7 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 				}
 			}
 			var err error
-			if at, err = r.eachSettled(best, end, lsn, fn); err != nil {
+			if at, err = r.eachInTables(best, end, lsn, fn); err != nil {
 				return err
 			}
 			if at != best {
@@ -568,9 +578,10 @@ func (r *reader) each(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix
 	}
 }
 
-// eachSettled is each for a stretch of objects that no memtable and no parent branch has. The iterator is on the first pair at or behind lo. It stops at the first
-// object that needs a cursor, because it has changed since lsn, has its newest version twice or is damaged. It returns where each has to go on.
-func (r *reader) eachSettled(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) (format.Prefix, error) {
+// eachInTables is the fast path of each, for a run of objects that are in no memtable and no ancestor. The iterator
+// must be on the first pair at or after lo. It stops at the first object that needs a cursor because it changed after
+// lsn, has its newest version twice, or is corrupt. It returns the prefix at which each must continue.
+func (r *reader) eachInTables(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format.Prefix, v version) error) (format.Prefix, error) {
 	p := &r.cur.prefix
 	for valid := r.it.Valid(); valid; {
 		key, v, ok := r.it.Key(), version{lent: true}, false
@@ -587,8 +598,8 @@ func (r *reader) eachSettled(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format
 		if err != nil || !format.Sealed(key[:format.KeyLen], value) {
 			break
 		}
-		r.settled = append(r.settled[:0], value...)
-		v.value, r.scan.last = r.settled, *p
+		r.valueBuf = append(r.valueBuf[:0], value...)
+		v.value, r.scan.last = r.valueBuf, *p
 		valid = r.it.Next()
 		older := valid && bytes.HasPrefix(r.it.Key(), p[:])
 		if older {
@@ -601,7 +612,7 @@ func (r *reader) eachSettled(lo, hi format.Prefix, lsn pg.LSN, fn func(p *format
 		if err := fn(p, v); err != nil {
 			return lo, err
 		}
-		if lo = p.Next(); older { // each steps over these
+		if lo = p.Next(); older { // the caller skips the older versions
 			break
 		}
 	}

@@ -12,9 +12,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// DamagedPages calls fn for each page that can't be read at an LSN because of a record that can't be replayed or a reference to a missing page, in its
-// own database or in one that its database was copied from; and for those whose deltas can't be applied, as far as a read before saw that: it is not
-// told by what is stored. Pages whose shards this store doesn't own are not told. Where small objects are not known either, a page of pg_xact stands for them.
+// This file lists damaged pages. The damage index and the recorded redo failures only supply candidates; each is
+// confirmed by a read. It holds readers, and briefly takes redoFailures.mu.
+
+// DamagedPages calls fn for each page that is unreadable at an LSN because of a record that redo cannot handle or a
+// reference to a missing page, including damage inherited through a database copy. A page whose redo fails is included
+// only if a read has already encountered that, since the stored data does not show it.
+//
+// Pages that the store does not own are omitted. Unknown metadata is reported as damage to page 0 of pg_xact.
 func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn func(e *DamagedError) error) error {
 	b, p, err := s.open(branch, at)
 	if err != nil {
@@ -30,7 +35,7 @@ func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn f
 		return err
 	}
 	defer r.release()
-	pages, view, err := s.view(ctx, b) // each lends its reader's iterator
+	pages, view, err := s.view(ctx, b) // page reads need a reader with a view
 	if err != nil {
 		return err
 	}
@@ -45,7 +50,7 @@ func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn f
 			return err
 		}
 		var err error
-		if key.Block == pg.InvalidBlock { // of the fork as a whole
+		if key.Block == pg.InvalidBlock { // the marker applies to the whole fork
 			key.Block = 0
 			err = pages.lostSize(b, key, at)
 		} else {
@@ -57,7 +62,7 @@ func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn f
 		case errors.As(err, &damage):
 			err = fn(damage.of(key))
 		case errors.Is(err, ErrNotFound), errors.As(err, &away) && !away.Have.Owned:
-			err = nil // cut off since, or another node's
+			err = nil // truncated since, or not owned
 		}
 		if err != nil {
 			return err
@@ -66,7 +71,8 @@ func (s *Store) DamagedPages(ctx context.Context, branch uint32, at pg.LSN, fn f
 	return nil
 }
 
-// lostSize tells that some page of a fork may lie under a change of its size that is not known.
+// lostSize returns a *DamagedError if an unknown size change may affect pages of the fork, or of one it was copied
+// from.
 func (r *reader) lostSize(b *branchState, key pg.PageKey, at pg.LSN) error {
 	for fork := key.RelFork; ; {
 		e, err := r.sizeAt(b.num, fork, at)
@@ -86,7 +92,7 @@ func (r *reader) lostSize(b *branchState, key pg.PageKey, at pg.LSN) error {
 	}
 }
 
-// suspects are the pages that were damaged at some time up to an LSN and those that may have become copies of them, each before its copies.
+// suspects returns the pages that were damaged at any time up to an LSN, followed by their possible copies.
 func (s *Store) suspects(r *reader, branch uint32, at pg.LSN) (keys []pg.PageKey, err error) {
 	seen := map[pg.PageKey]bool{}
 	add := func(key pg.PageKey) {
@@ -138,8 +144,8 @@ func (s *Store) suspects(r *reader, branch uint32, at pg.LSN) (keys []pg.PageKey
 	return keys, nil
 }
 
-// Kept tells whether a page is kept as it is at an LSN however far its branch is collected, wherever its chunk is whole and in base layers: a database that it is
-// of was copied just behind, or a branch forked off there.
+// Kept reports whether a page's state at an LSN is retained regardless of the horizon, in complete chunks and in base
+// layers. That holds just before a copy of its database, and at the fork point of a sharded child.
 func (s *Store) Kept(branch uint32, key pg.PageKey, at pg.LSN) (bool, error) {
 	r, err := s.reader()
 	if err != nil {
@@ -147,10 +153,10 @@ func (s *Store) Kept(branch uint32, key pg.PageKey, at pg.LSN) (bool, error) {
 	}
 	defer r.release()
 	copies, err := r.copies(branch, key.Spc, key.DB)
-	return slices.Contains(copies, at+1) || slices.Contains(r.lines.children(branch), at), err
+	return slices.Contains(copies, at+1) || slices.Contains(r.ancestry.children(branch), at), err
 }
 
-// of is the error as it concerns a page that may have been copied from the one that is damaged.
+// of returns the error for key, which is the damaged page or a copy of it.
 func (e *DamagedError) of(key pg.PageKey) *DamagedError {
 	if e.Key == key {
 		return e

@@ -10,21 +10,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// For each package that uses a Store the compiler reads all that the types of its fields and methods lead to, unexported ones too, and compiles the generic code
-// there once more. With Pebble's databases, options, iterators and tables among them, that was most of what such a package consisted of. So they are named
-// elsewhere only.
+// This file keeps Pebble's types out of the type of Store, to shorten builds. For each importing package, the compiler
+// loads all types reachable from Store's fields and methods, including unexported ones, and compiles their generic code
+// again. Pebble's types would account for most of such a package's compiled code.
 
-// pebbleDB is what a Store has of Pebble.
+// pebbleDB is a store's Pebble database.
 type pebbleDB struct {
 	*pebble.DB
 	opt    *pebble.Options
-	before *pebble.Iterator // made before the step that is under way: see install.go. Under Store.opening
+	before *pebble.Iterator // set while tables change (see install.go); guarded by Store.opening
 }
 
-// database is no method, since a method's type is a part of Store's. The same goes for newTable and its like.
+// database returns the store's database. Like newTable, it is a function because method signatures are part of a type.
 func database(s *Store) *pebbleDB { return s.db.(*pebbleDB) }
 
-// iterator is what the store needs of a pebble.Iterator.
+// iterator is the subset of pebble.Iterator that the store uses.
 type iterator interface {
 	First() bool
 	Next() bool
@@ -40,7 +40,7 @@ type iterator interface {
 	Close() error
 }
 
-// table is a table that is read for itself.
+// table is an sstable that is read directly, outside the database.
 type table interface {
 	each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) error
 	seek(ctx context.Context, p *format.Prefix, q *pageQuery) error

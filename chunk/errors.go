@@ -9,53 +9,65 @@ import (
 	"everpage/wal/pg"
 )
 
-// What a read may be refused for. Errors that the page store returns wrap these with the page, the LSN and the limit.
+// Errors of the page store. They are usually wrapped with details, so test for them with errors.Is.
 var (
-	ErrNotFound      = errors.New("not found")                         // no such relation, block, segment or object at that LSN
-	ErrNoBranch      = errors.New("no such lineage")                    // nothing was ever committed for that branch
-	ErrBelowHorizon  = errors.New("below the horizon")                 // before the first LSN that the branch answers
-	ErrNotYet        = errors.New("not yet received")                  // beyond the last LSN that the branch answers
-	ErrNotConsistent = errors.New("not yet consistent")                // the base import has not reached its end LSN
-	ErrClosed        = errors.New("the page store is closed")          //
-	ErrNotHere       = errors.New("not on this node")                  // the page's versions are on other nodes or in the object store; a *NotHereError tells more
-	ErrBusy          = errors.New("already in use")                    // a second Writer for a branch, a shard that is being dropped
-	ErrLocked        = errors.New("in use by another server")          // the directory
-	ErrFormat        = errors.New("unknown page store format")         // the directory was written by another release
-	ErrFull          = errors.New("could not write to the page store") // tables can't be written (disk full, …); what is in the page store is still answered
+	// ErrNotFound means that the relation, block or segment does not exist at the LSN.
+	ErrNotFound = errors.New("not found")
+	// ErrNoBranch means that the store does not have the lineage.
+	ErrNoBranch = errors.New("no such lineage")
+	// ErrBelowHorizon means that the LSN precedes the retained history.
+	ErrBelowHorizon = errors.New("below the horizon")
+	// ErrNotYet means that the LSN is not yet readable, or not yet durable where that is required.
+	ErrNotYet = errors.New("not yet received")
+	// ErrNotConsistent means that ingest has not reached the end of the base backup.
+	ErrNotConsistent = errors.New("not yet consistent")
+	// ErrClosed means that the store or the writer has been closed.
+	ErrClosed = errors.New("the page store is closed")
+	// ErrNotHere means that required versions are not stored locally. See NotHereError.
+	ErrNotHere = errors.New("not on this node")
+	// ErrBusy means that the lineage or shard is in use by a writer, a child, a drop or an eviction.
+	ErrBusy = errors.New("already in use")
+	// ErrLocked means that the store's directory is already open.
+	ErrLocked = errors.New("in use by another server")
+	// ErrFormat means that this release cannot read the directory or layer.
+	ErrFormat = errors.New("unknown page store format")
+	// ErrFull means that tables cannot be written, usually because the disk is full. Reads still work.
+	ErrFull = errors.New("could not write to the page store")
 )
 
-// CorruptError says that what is stored for a key and LSN is not what was written. A page is never made of it.
+// CorruptError reports that a stored version is unreadable, malformed or fails its checksum. Such a version is never
+// used to reconstruct a page.
 type CorruptError struct {
 	Branch uint32
 	Key    string // the page or object
 	LSN    pg.LSN
 	Err    error
 
-	at *format.Prefix // of the page whose stored versions here are meant; nil: it is no page, or came from elsewhere
+	at *format.Prefix // the local page that is corrupt; nil for metadata and for fetched versions
 }
 
-// Error names key, LSN and cause.
+// Error describes the key, the LSN and the cause.
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("lineage %d: %s: stored version %s is corrupt: %v", e.Branch, e.Key, e.LSN, e.Err)
 }
 
-// Unwrap gives the cause.
+// Unwrap returns the cause.
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// DamagedError says that a page's content is not known at an LSN: a record that Everpage can't replay touched it, or WAL refers to a page that
-// does not exist. It heals with the next full image.
+// DamagedError reports that a page's content is unknown at an LSN, because a record that changed it cannot be replayed
+// or refers to a page that does not exist. The page is readable again from its next image or initialization.
 type DamagedError struct {
 	Branch uint32
 	Key    pg.PageKey
-	LSN    pg.LSN // of the version that can't be made
+	LSN    pg.LSN // of the version that cannot be reconstructed
 	Reason string
-	Err    error // of Redoer; nil if there was none
+	Err    error // the Redoer's error, if any
 }
 
-// Error names page, LSN and cause.
+// Error describes the page, the LSN and the cause.
 func (e *DamagedError) Error() string {
 	return fmt.Sprintf("lineage %d: %s is damaged since %s: %s", e.Branch, e.Key, e.LSN, e.Reason)
 }
 
-// Unwrap gives Redoer's error.
+// Unwrap returns the Redoer's error, if any.
 func (e *DamagedError) Unwrap() error { return e.Err }

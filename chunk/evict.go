@@ -16,17 +16,25 @@ import (
 	"everpage/wal/pg"
 )
 
-// Eviction gives up versions at or below an LSN up to which another place has them; what is newer stays, and is kept as WAL brings it. So a backup goes on
-// with the layer behind that LSN, and a read asks the source for what lies below only. Coverage says so durably before anything goes. A read that has its
-// iterator already goes on with it to its end.
+// This file implements eviction, which deletes all page versions up to an LSN that is available elsewhere. Newer
+// versions stay and ingest continues, so backups can go on with the next delta layer, and reads fetch only older
+// versions. Reads that already have their iterator are unaffected.
+//
+// The coverage is reduced under Store.covering and Store.mu, and is durable before anything is deleted. Each key range
+// is then replaced under Store.tables. Meanwhile Store.dropping keeps imports and drops out of the shards.
 
-// Eviction is what is to be given up of a chunk.
+// Eviction selects the versions of a chunk to evict.
 type Eviction struct {
 	Chunk placement.Chunk
-	UpTo  pg.LSN // versions at or below it
+	UpTo  pg.LSN // inclusive
 }
 
-// Evict gives up versions of chunks, and their disk space. It is for the caller to know that another place answers at those LSNs.
+// Evict deletes versions of chunks and leaves their coverage incomplete. The caller must ensure that the LayerSource
+// serves the deleted versions. Reclaim may be needed to free all of the space.
+//
+// It fails with ErrNotHere if a chunk is not owned or its coverage starts after UpTo, with ErrNotYet if UpTo is beyond
+// the durable Progress.Resume, with ErrBusy during another drop or eviction in the shard, and with an *EdgeError if
+// adjacent data is corrupt.
 func (s *Store) Evict(ctx context.Context, branch uint32, list ...Eviction) error {
 	var ranges []evictRange
 	for _, x := range list {
@@ -36,7 +44,7 @@ func (s *Store) Evict(ctx context.Context, branch uint32, list ...Eviction) erro
 	err := s.evict(ctx, branch, ranges, func(n *cover, changed map[format.CoverKey]bool) error {
 		for _, x := range list {
 			have := n.chunk(x.Chunk, placement.ShardOf(x.Chunk, s.opt.Shards))
-			if err := have.givesUp(x.UpTo); err != nil {
+			if err := have.checkEviction(x.UpTo); err != nil {
 				return fmt.Errorf("chunk %s up to %s: %w", x.Chunk, x.UpTo, err)
 			}
 			if have.Complete || have.From < x.UpTo {
@@ -52,7 +60,8 @@ func (s *Store) Evict(ctx context.Context, branch uint32, list ...Eviction) erro
 	return nil
 }
 
-// EvictShards is Evict for whole shards in a row, each with an LSN of its own. What isn't owned of them goes altogether.
+// EvictShards is like Evict for consecutive shards: shard first+i is evicted up to upTo[i]. Shards that are not owned
+// are deleted entirely. On success, the shards are no longer marked corrupt.
 func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.Shard, upTo []pg.LSN) error {
 	last := first + placement.Shard(len(upTo)) - 1
 	fail := func(err error) error {
@@ -77,14 +86,14 @@ func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.
 				upTo[i] = ^pg.LSN(0)
 				continue
 			}
-			if err := n.shard(shard).givesUp(at); err != nil {
+			if err := n.shard(shard).checkEviction(at); err != nil {
 				return err
 			}
 			for k, have := range n.chunks {
 				if placement.ShardOf(k, s.opt.Shards) != shard {
 					continue
 				}
-				if err := have.givesUp(at); err != nil {
+				if err := have.checkEviction(at); err != nil {
 					return err
 				}
 			}
@@ -98,7 +107,7 @@ func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.
 		return fail(err)
 	}
 	for i := range upTo {
-		if _, corrupt := s.decayed.LoadAndDelete(shardOf{branch, first + placement.Shard(i)}); corrupt {
+		if _, corrupt := s.corruptShards.LoadAndDelete(shardOf{branch, first + placement.Shard(i)}); corrupt {
 			s.unprobed.Store(false)
 			s.compactions.Resume()
 		}
@@ -106,8 +115,8 @@ func (s *Store) EvictShards(ctx context.Context, branch uint32, first placement.
 	return nil
 }
 
-// givesUp tells whether what is here may shrink to what lies beyond an LSN.
-func (c Coverage) givesUp(upTo pg.LSN) error {
+// checkEviction returns an error unless the coverage includes all versions after upTo.
+func (c Coverage) checkEviction(upTo pg.LSN) error {
 	switch {
 	case !c.Owned:
 		return ErrNotHere
@@ -117,7 +126,7 @@ func (c Coverage) givesUp(upTo pg.LSN) error {
 	return nil
 }
 
-// evictRange is a range of keys of pages, with an LSN for each shard from the one of lo on: what lies at or below goes.
+// evictRange is a range of page keys. upTo has the eviction LSN of each shard, starting with that of lo.
 type evictRange struct {
 	lo, hi format.Prefix
 	upTo   []pg.LSN
@@ -130,14 +139,14 @@ func (r *evictRange) shards(branch uint32) (ids []shardOf) {
 	return ids
 }
 
-// evict changes the coverage, then takes the versions away, a range of keys at a time. change may set what goes.
+// evict applies change to the coverage and then deletes the versions. change may modify the ranges' upTo.
 func (s *Store) evict(ctx context.Context, branch uint32, ranges []evictRange, change func(n *cover, changed map[format.CoverKey]bool) error) error {
 	b := s.branch(branch)
-	// While it lasts nothing is imported there, nor owned anew: that would go, too.
+	// These shards reject Import and Own until the eviction ends, since it would delete the new versions.
 	var ids []shardOf
 	for i := range ranges {
 		r := &ranges[i]
-		if err := s.cuttable(r.lo, r.hi); err != nil {
+		if err := s.checkEdges(r.lo, r.hi); err != nil {
 			return err
 		}
 		ids = append(ids, r.shards(branch)...)
@@ -195,7 +204,7 @@ func (s *Store) evict(ctx context.Context, branch uint32, ranges []evictRange, c
 			delete(s.dropping, id)
 		}
 	}()
-	// That less is here is durable before it goes, and nothing that goes is in memory.
+	// Persist the reduced coverage and flush the memtables before deleting versions.
 	if err := s.flush(true); err != nil {
 		return err
 	}
@@ -212,28 +221,28 @@ func (s *Store) evict(ctx context.Context, branch uint32, ranges []evictRange, c
 	return nil
 }
 
-// shrink counts that something of a shard was given up. Under Store.covering.
+// shrink records that versions of a shard are being removed, which fails running imports. Store.covering must be held.
 func (b *branchState) shrink(shard placement.Shard) {
 	b.shrunk[shard]++
 }
 
-// evictor writes what stays of a range of keys anew, in place of all of it.
+// evictor replaces a key range with its surviving versions.
 type evictor struct {
 	s     *Store
 	ctx   context.Context
-	upTo  func(p *format.Prefix) pg.LSN // what is at or below goes
-	least pg.LSN                        // of all upTo
+	upTo  func(p *format.Prefix) pg.LSN // versions at or below it are deleted
+	least pg.LSN                        // minimum of upTo
 	bytes int64
 	path  string
 	out   *sstable.Writer
 	pairs format.PairWriter
 }
 
-// piece does so from lo on, up to next.
+// piece replaces the range [lo, next) with at most one table, where next <= hi.
 func (e *evictor) piece(lo, hi format.Prefix) (next format.Prefix, err error) {
 	s := e.s
 	e.path, e.bytes, e.out = s.fs.PathJoin(s.opt.Dir, ingestDir, "evict.sst"), 0, nil
-	// No table may come in between: it would go with the range.
+	// Block ingestion: the excise would delete a table that arrived after the scan.
 	s.tables.Lock()
 	defer s.tables.Unlock()
 	defer func() { err = errors.Join(err, s.discard(e.path)) }()
@@ -259,10 +268,10 @@ func (e *evictor) piece(lo, hi format.Prefix) (next format.Prefix, err error) {
 	return next, nil
 }
 
-// write writes the versions that stay, as many as make a table.
+// write copies surviving versions until the table is full, and returns the prefix at which it stopped.
 func (e *evictor) write(lo, hi format.Prefix) (next format.Prefix, err error) {
 	s := e.s
-	it, r, done, err := s.walkers(e.least)
+	it, r, done, err := s.tableIterators(e.least)
 	if err != nil {
 		return hi, err
 	}
@@ -314,8 +323,9 @@ func (e *evictor) object(r *reader, p *format.Prefix) error {
 	}
 }
 
-// walkers are an iterator over the tables that finds objects, and a reader of their versions: without memtables, and without the branch's parents.
-func (s *Store) walkers(newer pg.LSN) (it iterator, r *reader, done func(), err error) {
+// tableIterators returns an iterator for finding objects and a reader for their versions. Both ignore memtables and
+// ancestors, and may skip versions at or below newer. The caller must call done.
+func (s *Store) tableIterators(newer pg.LSN) (it iterator, r *reader, done func(), err error) {
 	s.iters.mu.Lock()
 	if s.iters.closed {
 		s.iters.mu.Unlock()
@@ -340,10 +350,10 @@ func (s *Store) walkers(newer pg.LSN) (it iterator, r *reader, done func(), err 
 	}, nil
 }
 
-// edges makes sure that the database can read what lies around the ends of a range that is to be cut out of tables. Where it can't, it would take that for
-// the end of the table, and what lies beyond would be gone.
-func (s *Store) edges(lo, hi format.Prefix) error {
-	it, r, done, err := s.walkers(0)
+// checkEdgesLocked verifies that the keys on both sides of a range are readable. During an excise, Pebble would mistake
+// a read error there for the end of the table and lose the keys beyond it. s.tables must be held.
+func (s *Store) checkEdgesLocked(lo, hi format.Prefix) error {
+	it, r, done, err := s.tableIterators(0)
 	if err != nil {
 		return err
 	}
@@ -359,20 +369,20 @@ func (s *Store) edges(lo, hi format.Prefix) error {
 	return nil
 }
 
-// cuttable is edges, while no table comes in.
-func (s *Store) cuttable(lo, hi format.Prefix) error {
+// checkEdges calls checkEdgesLocked with s.tables held.
+func (s *Store) checkEdges(lo, hi format.Prefix) error {
 	s.tables.Lock()
 	defer s.tables.Unlock()
-	return s.edges(lo, hi)
+	return s.checkEdgesLocked(lo, hi)
 }
 
-// EdgeError says that a range can't be taken out of the tables, since what lies just before or after it is corrupt.
+// EdgeError reports that a key range cannot be deleted because the data just before it, or after it, is corrupt.
 type EdgeError struct {
 	After bool
 	Err   error
 }
 
-// Error says which side.
+// Error describes which side is corrupt.
 func (e *EdgeError) Error() string {
 	side := "before"
 	if e.After {
@@ -381,10 +391,11 @@ func (e *EdgeError) Error() string {
 	return fmt.Sprintf("the data immediately %s it is corrupt: %v", side, e.Err)
 }
 
-// Unwrap is what was found.
+// Unwrap returns the underlying *CorruptError.
 func (e *EdgeError) Unwrap() error { return e.Err }
 
-// Since is from where on the store has all versions of an owned shard's pages; whole tells that it has all that reads from there on need.
+// Since returns the highest Coverage.From of a shard and its chunks. whole reports whether the shard is owned and all
+// of them are complete.
 func (s *Store) Since(branch uint32, shard placement.Shard) (from pg.LSN, whole bool) {
 	b, ok := s.branches.Load(branch)
 	if !ok {
@@ -401,7 +412,7 @@ func (s *Store) Since(branch uint32, shard placement.Shard) (from pg.LSN, whole 
 	return have.From, have.Owned && have.Complete
 }
 
-// Evicted lists the chunks of a branch of which less is here than of their shard, in no order.
+// Evicted returns the incomplete chunks of complete shards, in no particular order.
 func (s *Store) Evicted(branch uint32) (list []placement.Chunk) {
 	if b, ok := s.branches.Load(branch); ok {
 		c := b.(*branchState).cover.Load()
@@ -414,14 +425,15 @@ func (s *Store) Evicted(branch uint32) (list []placement.Chunk) {
 	return list
 }
 
-// ChunkUsage is what a chunk takes on disk with all its versions.
+// ChunkUsage is the disk usage of all versions of a chunk.
 type ChunkUsage struct {
 	Chunk placement.Chunk
 	Shard placement.Shard
-	Bytes uint64 // about, as compressed
+	Bytes uint64 // estimated, after compression
 }
 
-// Usage calls fn for each chunk of a branch that the store has something of, shard by shard in key order. What is in memory is not counted.
+// Usage calls fn for each chunk that has versions on disk, in key order, which groups them by shard. Memtables are not
+// counted. It must not be called during or after Close.
 func (s *Store) Usage(ctx context.Context, branch uint32, fn func(u ChunkUsage) error) error {
 	it, err := s.iterator(0)
 	if err != nil {
@@ -453,7 +465,8 @@ func (s *Store) Usage(ctx context.Context, branch uint32, fn func(u ChunkUsage) 
 	return it.Error()
 }
 
-// BranchBytes is about how much disk space the versions of a branch take by themselves.
+// BranchBytes estimates the disk usage of a lineage, excluding its ancestors. It must not be called during or after
+// Close.
 func (s *Store) BranchBytes(branch uint32) (sum uint64) {
 	for class := uint8(format.ClassPage); class < format.ClassEnd; class++ {
 		lo, hi := branchRange(class, branch)

@@ -14,16 +14,21 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file freezes and flushes memtables. They are ingested in the order in which they were frozen, each atomically
+// with the progress and coverage at its freeze, so durable progress is never ahead of durable data. Store.mu guards the
+// queue. The flusher writes tables without a lock, and holds Store.tables to ingest them.
+
 // ingestDir holds tables that are being written.
 const ingestDir = "ingest"
 
-// room finds the memtable that takes a branch's version at lsn. Under s.mu; it may wait, with the lock given up meanwhile.
+// room returns the memtable for a lineage's version at lsn. s.mu must be held, and is released while waiting for a
+// flush.
 func (s *Store) room(b *branchState, lsn pg.LSN) (*flushable, error) {
 	for {
 		if s.closing {
 			return nil, ErrClosed
 		}
-		// Commit freezes full memtables, where possible between records. A memtable is frozen here if a batch is large or if the branch goes back.
+		// Normally commit freezes memtables, between records. Freeze here after a large batch or if the LSN decreases.
 		a := s.active
 		if a.Empty() {
 			s.share.Start(&a.Table)
@@ -47,21 +52,21 @@ func (s *Store) room(b *branchState, lsn pg.LSN) (*flushable, error) {
 	return s.active, nil
 }
 
-// freeze makes the active memtable one that becomes a table, with the progress that was committed so far. Under s.mu. It waits while there are too many
-// such memtables; if they can't be written it returns the error of a fresh attempt.
+// freeze queues the active memtable for flushing, with the progress committed so far. It waits while the queue is full,
+// and returns ErrFull if a flush fails meanwhile. s.mu must be held, and is released while waiting.
 func (s *Store) freeze() error {
 	if err := s.await(func() bool { return len(s.frozen) < maxFrozen }); err != nil {
 		return err
 	}
 	s.branches.Range(func(_, v any) bool {
 		if b := v.(*branchState); !b.dropped {
-			// There may be thousands of unsharded branches, most of them idle.
+			// There may be thousands of unsharded lineages, most of them idle.
 			if p := b.current(); p != nil && (!p.Unsharded || b.dirty || b.mem == s.active) {
 				s.active.progress = append(s.active.progress, branchProgress{b: b, p: p, high: max(b.high, b.reach), minute: b.unfinished()})
 				s.active.cover = append(s.active.cover, b.cover.Load().sortedPairs(b.num, b.coverDirty)...)
 				clear(b.coverDirty)
 			}
-			b.dirty, b.mem = false, nil // an idle branch must not keep the memtable alive
+			b.dirty, b.mem = false, nil // an idle lineage must not keep the memtable alive
 		}
 		return true
 	})
@@ -78,7 +83,8 @@ func (s *Store) freeze() error {
 	return nil
 }
 
-// await waits until ok or until an attempt to write a memtable has failed that began no earlier than now. Under s.mu.
+// await waits until ok returns true, a further flush attempt fails, or the store stops. s.mu must be held, and is
+// released while waiting.
 func (s *Store) await(ok func() bool) error {
 	failures := s.failures
 	for !ok() {
@@ -101,7 +107,8 @@ func (s *Store) await(ok func() bool) error {
 	return nil
 }
 
-// Flush makes everything that was committed durable. With it Progress.Resume of every branch is durable.
+// Flush makes all committed versions, progress and coverage durable. It fails with ErrFull if the tables cannot be
+// written; the store then keeps retrying in the background.
 func (s *Store) Flush() error { return s.flush(true) }
 
 func (s *Store) flush(open bool) error {
@@ -124,8 +131,7 @@ func (s *Store) flush(open bool) error {
 	return s.await(func() bool { return s.flushedN >= want })
 }
 
-// flushLoop writes frozen memtables, oldest first. While one waits for the disk, the next one is written. A failed attempt is repeated when someone waits, or
-// after a second.
+// flushLoop runs the flusher. It retries after a failure as soon as a goroutine waits for a flush, or after retryEvery.
 func (s *Store) flushLoop() {
 	defer s.flusher.Done()
 	for {
@@ -149,10 +155,11 @@ func (s *Store) flushLoop() {
 	}
 }
 
-// flushInTurn flushes memtables until the store stops or one of them fails. A memtable is ingested only after the one before it.
+// flushInTurn flushes memtables, oldest first, until the store stops or a flush fails. It writes the next memtable
+// while the previous one is synced and ingested.
 func (s *Store) flushInTurn() error {
 	var ingesting sync.WaitGroup
-	var failed error // under s.mu while ingesting
+	var failed error // guarded by s.mu while an ingestion runs
 	s.mu.Lock()
 	for next := s.flushedN; ; next++ {
 		for next == s.frozenN && !s.stop && failed == nil {
@@ -230,12 +237,13 @@ func (s *Store) discard(paths ...string) (err error) {
 	return err
 }
 
-// awaitCompactions holds a new table back while too many lie over each other and something is done about it. The database compacts by how many lie over one key,
-// which can be few though there are many sublevels: tables like steps of a stair, each over an end of the one before, need no compaction, and none would come.
+// awaitCompactions blocks while L0 has too many sublevels and a compaction is running or queued. The second condition
+// avoids waiting forever: Pebble compacts by the overlap at a single key, which stays low if each table overlaps only
+// the end of the previous one, however many sublevels that makes.
 func (s *Store) awaitCompactions() error {
 	for {
 		m := database(s).Metrics()
-		if m.Levels[0].Sublevels < int32(s.most) || m.Compact.NumInProgress == 0 && !s.compactions.Queued() {
+		if m.Levels[0].Sublevels < int32(s.sublevelLimit) || m.Compact.NumInProgress == 0 && !s.compactions.Queued() {
 			return nil
 		}
 		t := time.NewTimer(retryEvery)
@@ -250,7 +258,7 @@ func (s *Store) awaitCompactions() error {
 	}
 }
 
-// idleLoop lets go of the tables that idle iterators pin whenever a compaction has replaced some.
+// idleLoop closes the idle readers after each compaction, so that its input tables can be deleted.
 func (s *Store) idleLoop() {
 	defer s.flusher.Done()
 	for {

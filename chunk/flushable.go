@@ -6,16 +6,17 @@ import (
 	"everpage/chunk/memtable"
 )
 
-// flushable is a memtable, and what its table will tell beside versions.
+// flushable is a memtable with the state that is flushed along with it. It is modified under Store.mu while it is
+// active. Once it is frozen, only refs changes.
 type flushable struct {
 	memtable.Table
-	saved int64 // bytes by which its images are shorter than their pages; under Store.mu
-	refs  int   // states that it is part of; under iterators.mu
+	saved int64 // bytes saved by encoding its images
+	refs  int   // number of readStates that contain it; guarded by iterators.mu
 
-	// overlapping is set before the first entry that is not newer than everything in older memtables and tables of its branch: then readers must
-	// look into all of them, else they may stop at the first base that they meet.
+	// overlapping is set before adding a version that is not newer than all of its lineage's versions in older
+	// memtables and tables. Readers must then merge all of these, instead of reading them in turn.
 	overlapping atomic.Bool
-	resumed     bool             // a second writer of a branch went on: other versions may lie between those of the first and its own
+	resumed     bool             // a second writer of a lineage continued in it, so its versions may have gaps
 	progress    []branchProgress // set when the memtable is frozen
 	cover       []pair           // coverage that has changed, in key order; set when the memtable is frozen
 }

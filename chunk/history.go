@@ -12,32 +12,35 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file lists the versions of a page. It uses local versions only as far as they have no gaps, and the LayerSource
+// below that. It works on a view and holds no lock.
+
 // Version is one entry of a page's history.
 type Version struct {
 	LSN    pg.LSN
 	Kind   VersionKind
 	Origin Origin // the record that made it
-	Bytes  int    // of content, as stored before compression
-	Reason string // of damage
+	Bytes  int    // length of the stored content, before block compression
+	Reason string // set for KindDamaged and KindMissing
 	// XID is that of the record, possibly a subtransaction. It is 0 if the record has none, and for images.
 	XID pg.TransactionID
 }
 
-// VersionKind tells what a version is.
+// VersionKind is the type of a page version.
 type VersionKind uint8
 
 // The kinds of version. The numbers are part of the store's format.
 const (
 	KindImage    VersionKind = 1 // the whole page
-	KindDelta    VersionKind = 2 // needs the version before
+	KindDelta    VersionKind = 2 // a delta to the previous version
 	KindInit     VersionKind = 3 // a delta that starts from zeros
 	KindOptional VersionKind = 4 // a delta that is a no-op on a missing page
-	KindZeroed   VersionKind = 5 // a delta that makes a missing page of zeros
+	KindZeroed   VersionKind = 5 // a delta that treats a missing page as zeros
 	KindDamaged  VersionKind = 6 // content unknown
-	KindMissing  VersionKind = 7 // an invalid-page reference: a delta for a page that was not there
+	KindMissing  VersionKind = 7 // an invalid-page reference: a delta for a page that did not exist
 )
 
-// String names the kind as a page's history prints it.
+// String returns the name of the kind, as shown in a page's history.
 func (k VersionKind) String() string {
 	switch k {
 	case KindImage:
@@ -59,10 +62,9 @@ func (s *Store) History(ctx context.Context, branch uint32, key pg.PageKey, fn f
 	return s.HistoryAt(ctx, branch, key, math.MaxUint64, fn)
 }
 
-// HistoryAt calls fn for each retained version of a page at or below an LSN, newest first, also for those that a
-// truncation cut off (see Sizes) and those that the base import brought. Versions of a copied database's pages are those
-// of the copy only. Versions that were evicted, or have not arrived yet, come from the source; without an error, none
-// is missing.
+// HistoryAt calls fn for each retained version of a page at or below an LSN, newest first. That includes versions from
+// the base backup and those that a truncation cut off (see Sizes), but not those of a database that the page was copied
+// from. Versions that are not local come from the LayerSource. Unless an error is returned, none is missing.
 func (s *Store) HistoryAt(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN, fn func(v Version) error) error {
 	hi, err := s.readable(branch)
 	if err != nil {
@@ -75,7 +77,7 @@ func (s *Store) HistoryAt(ctx context.Context, branch uint32, key pg.PageKey, at
 	defer r.release()
 	h := &historyWalk{r: r, view: view, key: key, fn: fn, oldest: s.Oldest(branch), last: math.MaxUint64}
 	for _, line := range append([]ancestor{{b: s.branch(branch), at: hi, cover: view.cover}}, view.up...) {
-		if line.pinned { // the history of an unsharded branch starts at its fork
+		if line.pinned { // the history of an unsharded lineage starts at its fork
 			break
 		}
 		if err := h.walk(line.b.num, line.cover, min(at, line.at)); err != nil {
@@ -91,14 +93,14 @@ type historyWalk struct {
 	view   view
 	key    pg.PageKey
 	fn     func(Version) error
-	oldest pg.LSN // that is readable
+	oldest pg.LSN // oldest readable LSN
 	last   pg.LSN // of the version that was listed last
 	delta  redo.Delta
 }
 
-// walk lists the versions that one branch of the lineage has at or below an LSN.
+// walk lists the versions that one lineage of the ancestry has at or below hi.
 func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
-	r, fork := h.r, h.r.lines[branch].at
+	r, fork := h.r, h.r.ancestry[branch].at
 	if hi <= fork {
 		return nil
 	}
@@ -126,7 +128,7 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 		if !ok || v.lsn < trusted {
 			break
 		}
-		based = v.lsn <= have.From && ends(v.value[0]) // what lies below is not of this history, should it be here
+		based = v.lsn <= have.From && ends(v.value[0]) // older local versions may have gaps
 		if err := h.list(branch, v); err != nil {
 			return err
 		}
@@ -137,8 +139,8 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 	return h.fetch(branch, have, min(hi, max(have.From, h.oldest)))
 }
 
-// contiguous is the LSN from which on the versions that a store keeps for a read at an LSN have no gaps. Versions that
-// were cut off may be missing, while older ones were kept for a pin or a fork.
+// contiguous returns the LSN from which the versions kept for a read at the given LSN have no gaps. Versions that were
+// cut off may be missing, while older ones were kept for a pin or a fork point.
 func (h *historyWalk) contiguous(branch uint32, at pg.LSN) (pg.LSN, error) {
 	fork, _ := forkOf(h.key)
 	size, err := h.r.sizeAt(branch, fork, at)
@@ -148,10 +150,10 @@ func (h *historyWalk) contiguous(branch uint32, at pg.LSN) (pg.LSN, error) {
 	return size.lastShrink(), nil
 }
 
-// fetch continues a walk with the source's versions at or below an LSN.
+// fetch continues a walk with the LayerSource's versions at or below an LSN.
 func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
 	for h.last > h.oldest {
-		if at = min(at, h.last-1); at <= h.r.lines[branch].at {
+		if at = min(at, h.last-1); at <= h.r.ancestry[branch].at {
 			return nil
 		}
 		fetched, err := h.r.fetch(h.view, branch, h.key, have, at, at)

@@ -14,11 +14,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Chains are bounded: where more than MaxChain deltas or MaxChainBytes lie over a page's last image, the table that is being written bears an image
-// in place of the delta at that LSN, made by the same read that would have made it later. So no read applies more than that many deltas,
-// those of the memtables apart.
+// This file bounds the length of chains. When a page exceeds Options.MaxChain or MaxChainBytes, the flush writes an
+// image in place of the delta. The image must equal the result of a read at that LSN. Deltas in memtables are not
+// bounded. The code runs in the flusher's goroutines, which hold no lock and never wait for the LayerSource.
 
-// bound finds out which of an object's deltas are to be images, and makes these. versions are a page's, newest first.
+// bound chooses the deltas of a page to replace with images, and fills t.swaps. versions is ordered newest first.
 func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error {
 	t.swaps, t.image, t.made = t.swaps[:0], t.image[:0], -1
 	opt := &t.s.opt
@@ -47,13 +47,13 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 			continue
 		}
 		if VersionKind(kind) == KindInit {
-			continue // one long delta alone
+			continue // a chain of one large delta
 		}
 		if err := t.materialise(p, versions, i); err != nil {
 			return err
 		}
-		// Also where the page can't be made: reads will say why until something starts it anew, and to try with every further delta would walk
-		// down all of them each time.
+		// Reset the depth even if the page cannot be reconstructed. It stays unreadable until its next base version,
+		// and retrying at each further delta would walk the whole chain every time.
 		d = depths.Depth{}
 	}
 	if t.made >= 0 {
@@ -63,7 +63,7 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	return nil
 }
 
-// starts tells whether a walk down the versions of a page ends at one of this kind.
+// starts reports whether a version of this kind is a base version.
 func starts(kind uint8) bool {
 	switch VersionKind(kind) {
 	case KindImage, KindInit, KindDamaged, KindMissing:
@@ -72,7 +72,7 @@ func starts(kind uint8) bool {
 	return false
 }
 
-// below counts what lies over the last image at or below lsn.
+// below measures the page's chain at lsn.
 func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depths.Depth, err error) {
 	r, err := t.s.reader()
 	if err != nil {
@@ -96,7 +96,7 @@ func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depths.Depth, err e
 	}
 }
 
-// materialise makes the image of version i, or nothing where the page can't be made.
+// materialise adds an image for version i to t.swaps, unless the page cannot be reconstructed locally.
 func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version, i int) error {
 	if t.buf == nil {
 		t.buf = make(pg.Page, pg.BlockSize)
@@ -108,7 +108,7 @@ func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version,
 		return err
 	}
 	defer r.release()
-	view.src = nil // the writer of tables waits for nobody
+	view.src = nil // a flush must not wait for remote reads
 	ok, err := t.forward(r, &view, b, p.PageKey(), versions, i)
 	if err == nil && !ok {
 		t.made = -1
@@ -132,7 +132,7 @@ func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version,
 	return nil
 }
 
-// appendSealedImage appends the value of a version that is a whole page.
+// appendSealedImage appends the sealed value of a page image.
 func appendSealedImage(dst []byte, p *format.Prefix, lsn pg.LSN, origin Origin, page pg.Page, compress bool) []byte {
 	var key [format.KeyLen]byte
 	start := len(dst)
@@ -142,10 +142,11 @@ func appendSealedImage(dst []byte, p *format.Prefix, lsn pg.LSN, origin Origin, 
 	return dst
 }
 
-// forward makes the page of version i from that of version made, which is at hand, and the memtable's versions in between, as a read would: for a page that
-// changes often the walk down its versions costs more than their redo. ok is false where only a read can tell what lies between: where coverage has
-// changed while the memtable was filled, where a second writer went on in it, perhaps beyond where the first one ended, where the fork was cut off or copied, where
-// a version is none that always makes a page of the one before.
+// forward advances t.buf from version t.made to version i by applying the memtable's versions in between. For a hot
+// page, that is cheaper than looking up the chain again.
+//
+// ok is false if only a full read is reliable: the coverage changed while the memtable was active, a second writer may
+// have left a gap in it, the fork was truncated or copied, or a version cannot simply be applied to its predecessor.
 func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.PageKey, versions []memtable.Version, i int) (ok bool, err error) {
 	if t.made < 0 || len(t.mem.cover) > 0 || t.mem.resumed {
 		return false, nil
@@ -191,13 +192,13 @@ func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.Page
 			_, err = redoer.Redo(t.buf, key, versions[k].LSN, kind == KindInit, format.Body(v))
 		}
 		if err != nil {
-			return false, nil // the read will say why
+			return false, nil // the full read classifies the error
 		}
 	}
 	return true, nil
 }
 
-// unlessCorrupt leaves out what reads will report: a corrupt version below must not keep new ones from being stored.
+// unlessCorrupt suppresses a *CorruptError. A corrupt old version must not block a flush; reads will report it.
 func unlessCorrupt(err error) error {
 	var corrupt *CorruptError
 	if errors.As(err, &corrupt) {

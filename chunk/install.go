@@ -10,20 +10,22 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Tables come and go in steps, one at a time: those who make one hold Store.tables.
+// This file adds and removes tables. Store.tables serializes these changes.
 //
-// The database makes a step visible in two moves: first there are other tables, then iterators begin to see what the new ones hold. An iterator that is made
-// between the two misses what a new table took the place of: a range that was written anew, or a version that came in once more and whose older copy a compaction
-// has dropped. To it these were never written. So while a step lasts, all who need an iterator get a copy of one that was made before it.
+// Pebble publishes a change in two steps: it installs the new set of tables, and then makes their keys visible. An
+// iterator opened in between sees neither the new keys nor those that they replace: a rewritten range, or a duplicate
+// version whose older copy a compaction has dropped. During a change, new iterators are therefore cloned from one that
+// was opened before it. Store.opening guards that iterator.
 //
-// They need nothing that the step brings: a memtable stays in memory until its table is there, coverage grows after it, and what was replaced answers the same reads.
+// The older view is sufficient: a memtable stays readable until its tables are ingested, coverage grows only after an
+// ingestion, and a replaced range serves the same reads as its replacement.
 
-// iterator makes an iterator over the tables. It may pass over objects without a version beyond an LSN, unless that is 0.
+// iterator opens an iterator over the tables. Unless newer is 0, it may skip objects without a version after that LSN.
 func (s *Store) iterator(newer pg.LSN) (iterator, error) {
 	return filteredIterator(s, format.NewerThan(newer))
 }
 
-// filteredIterator is the only place that may make an iterator, but for changeTables.
+// filteredIterator opens an iterator. No other function may call Pebble's NewIter, except changeTables.
 func filteredIterator(s *Store, opt *pebble.IterOptions) (iterator, error) {
 	s.opening.RLock()
 	defer s.opening.RUnlock()
@@ -34,7 +36,7 @@ func filteredIterator(s *Store, opt *pebble.IterOptions) (iterator, error) {
 	return db.NewIter(opt)
 }
 
-// changeTables makes a step. Under s.tables.
+// changeTables runs step, and hides its effect from new iterators until it returns. s.tables must be held.
 func (s *Store) changeTables(step func() error) error {
 	db := database(s)
 	before, err := db.NewIter(nil)
@@ -52,14 +54,15 @@ func (s *Store) changeTables(step func() error) error {
 	return errors.Join(err, before.Close())
 }
 
-// ingest adds tables to the database, all or none. Under s.tables.
+// ingest atomically adds tables to the database. s.tables must be held.
 func (s *Store) ingest(paths ...string) error {
 	return s.changeTables(func() error { return database(s).Ingest(context.Background(), paths) })
 }
 
-// replace takes a range of keys out of the tables, durably and with its space, and puts a table there, if one is given. Under s.tables.
+// replace atomically and durably excises [lo, hi) and ingests the given table, if any. s.tables must be held, and s.mu
+// must not.
 func (s *Store) replace(lo, hi format.Prefix, path ...string) error {
-	if err := s.edges(lo, hi); err != nil {
+	if err := s.checkEdgesLocked(lo, hi); err != nil {
 		return err
 	}
 	err := s.changeTables(func() error {
@@ -73,14 +76,14 @@ func (s *Store) replace(lo, hi format.Prefix, path ...string) error {
 	return nil
 }
 
-// excise is replace with nothing.
+// excise durably deletes [lo, hi) from the tables.
 func (s *Store) excise(lo, hi format.Prefix) error {
 	s.tables.Lock()
 	defer s.tables.Unlock()
 	return s.replace(lo, hi)
 }
 
-// changed makes all reads from here on see what was done to the tables.
+// changed invalidates the pooled readers, so that later reads see the current tables. It takes s.mu.
 func (s *Store) changed() {
 	s.mu.Lock()
 	s.gen++

@@ -13,13 +13,19 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file defines the layer format and exports layers. An export contains only durable versions within the coverage.
+// It flushes if necessary, and then works on a view without holding a lock.
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// A layer carries versions between stores: of one shard, of one chunk, or all that is small of a branch. Its form is a stream: layerMagic, the length
-// (uint32, big-endian) and JSON of the Layer with its CRC-32C, then tables, then tagEnd with length, JSON and CRC of a layerEnd, that length once more, and
-// layerFoot. Whoever reads at random goes by what the two say, and would find nothing in the wrong place: hence their checksums. A table
-// is tagTable, the length and the bytes of an sstable, and tagWhole if the chunks in it end there, tagPart if the last one goes on in the next table. Keys
-// ascend throughout. The end lists the tables, so that a layer that lies in a file or an object is also read page by page.
+// A layer is encoded as follows. Lengths and checksums are big-endian uint32, and keys ascend across all tables.
+//
+//	header: layerMagic, length, Layer as JSON, CRC-32C
+//	tables: tagTable, length, sstable, tagWhole or tagPart
+//	footer: tagEnd, length, layerEnd as JSON, CRC-32C, the length again, layerFoot
+//
+// tagPart means that the table's last chunk may continue in the next table. The footer lists the tables for random
+// access. Header and footer have checksums because a reader that they misdirect would silently find no versions.
 const (
 	layerMagic = "everpage layer 4\n"
 	plainMagic = "everpage layer 2\n" // of a layer without compressed images
@@ -30,35 +36,36 @@ const (
 	tagPart    = 'P'
 	tagEnd     = 'E'
 
-	layerTable    = 4 << 20  // size from which a table ends with a chunk
-	layerTableMax = 16 << 20 // size from which it ends with a page
+	layerTable    = 4 << 20  // a table of this size ends at the next chunk boundary
+	layerTableMax = 16 << 20 // a table of this size ends at the next object
 	maxLayerJSON  = 64 << 20
 	maxTableBytes = 1 << 30
 )
 
-// Layer says what a layer holds.
+// Layer describes a layer: a stream that carries the versions of a shard, a chunk or a lineage's metadata between
+// stores.
 type Layer struct {
 	Branch        uint32
 	Shard         placement.Shard
-	Chunk         *placement.Chunk // only this one of the shard's chunks
-	Metadata      bool             `json:"Small"`      // sizes, control state, the commit index, damage marks: all but pages
+	Chunk         *placement.Chunk // if set, the layer has only this chunk of the shard
+	Metadata      bool             `json:"Small"`      // the layer has everything except pages
 	Unsharded     bool             `json:",omitempty"` // with Metadata: the pages of all shards, too
 	Shards        uint32
 	SegmentBlocks uint32
 
-	// A base layer has all that reads in [Lo, Hi] need; a delta layer has the versions in (Lo, Hi].
+	// A base layer has all versions that reads in [Lo, Hi] need. A delta layer has the versions in (Lo, Hi].
 	Delta  bool
 	Lo, Hi pg.LSN
 
-	Pins   []pg.LSN    `json:",omitempty"` // LSNs below Lo that a base layer serves, too: what leases and branches that forked off need
-	Leased []pg.LSN    `json:",omitempty"` // those of Pins that are for leases
-	Copies []LayerCopy `json:",omitempty"` // and those that it serves for the pages of one directory: what copies of databases need
+	Pins   []pg.LSN    `json:",omitempty"` // LSNs below Lo that a base layer also serves: pins and fork points
+	Leased []pg.LSN    `json:",omitempty"` // the subset of Pins that stems from Progress.Pins
+	Copies []LayerCopy `json:",omitempty"` // LSNs below Lo that it serves for one database directory
 
 	// Only ExportLayer and MergeLayers report these.
-	Empty bool       `json:"-"` // it has no version
+	Empty bool       `json:"-"` // a layer of pages has no version
 	Usage *BaseUsage `json:"-"` // of a base layer
 
-	Progress *Progress `json:",omitempty"` // small only: as of Hi
+	Progress *Progress `json:",omitempty"` // as of Hi; only in metadata layers
 }
 
 // LayerCopy is the LSN just before a database directory was copied.
@@ -67,22 +74,22 @@ type LayerCopy struct {
 	At      pg.LSN
 }
 
-// Serves tells whether a base layer has all that a read of a page at an LSN needs of it.
+// Serves reports whether l is a base layer that serves reads of the page at an LSN.
 func (l *Layer) Serves(key pg.PageKey, at pg.LSN) bool {
 	return !l.Delta && at <= l.Hi && (at >= l.Lo || slices.Contains(l.Pins, at) || slices.Contains(l.Copies, LayerCopy{key.Spc, key.DB, at}))
 }
 
-// LayerSpec says what is to be exported.
+// LayerSpec selects the contents of an exported layer.
 type LayerSpec struct {
 	Branch uint32
 	Shard  placement.Shard
-	Chunk  *placement.Chunk // only this chunk; Shard is found from it
-	From   pg.LSN           // of a base layer: at least; 0: as far down as the store goes. Of a delta layer: Lo
-	To     pg.LSN           // at most; 0: the newest that is durable
+	Chunk  *placement.Chunk // if set, export only this chunk and ignore Shard
+	From   pg.LSN           // Lo of a delta layer; for a base layer, a lower bound of Lo that may be 0
+	To     pg.LSN           // Hi; 0 for the newest readable LSN
 	Delta  bool
 }
 
-// layerEnd is what a layer's end says.
+// layerEnd is the footer of a layer.
 type layerEnd struct {
 	Tables   []layerPart
 	Versions uint64
@@ -91,10 +98,12 @@ type layerEnd struct {
 // layerPart is one table of a layer.
 type layerPart struct {
 	Offset, Length int64
-	First, Last    []byte // prefixes of the objects
+	First, Last    []byte // prefixes of its first and last object
 }
 
-// ExportLayer writes the layer of a shard or chunk to w, as of one moment, in bounded memory.
+// ExportLayer writes a layer of a shard or chunk to w, from a consistent snapshot and in bounded memory. It flushes the
+// store unless spec.To is already durable. It fails with ErrNotHere if the required versions are not all local, and
+// with ErrNotYet if spec.To is not yet readable. After an error, the output must be discarded.
 func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (Layer, error) {
 	if spec.Chunk != nil {
 		spec.Shard = placement.ShardOf(*spec.Chunk, s.opt.Shards)
@@ -118,7 +127,7 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 	if err != nil {
 		return l, fmt.Errorf("export of %s: %w", l.what(), err)
 	}
-	// Asked after the iterators were made: they have all from there on.
+	// Load the horizon after opening the iterators, so that they contain all that it retains.
 	horizon := *s.branch(spec.Branch).current()
 	l.Hi, l.Lo = x.hi, max(spec.From, x.progress.Start, horizon.Horizon)
 	if have.Complete {
@@ -133,7 +142,7 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if !spec.Delta {
-		if err := x.r.planBase(&l, have, &horizon, x.r.lines.children(spec.Branch)); err != nil {
+		if err := x.r.planBase(&l, have, &horizon, x.r.ancestry.children(spec.Branch)); err != nil {
 			return l, fmt.Errorf("export of %s: %w", l.what(), err)
 		}
 		x.filter = newBaseFilter(&l, x.r.shrinks)
@@ -160,7 +169,7 @@ func (l *Layer) what() string {
 	return fmt.Sprintf("shard %d of lineage %d", l.Shard, l.Branch)
 }
 
-// chunkRange is where the pages of a chunk lie.
+// chunkRange returns the key range [lo, hi) of a chunk's pages.
 func (c chunks) chunkRange(branch uint32, k placement.Chunk) (lo, hi format.Prefix) {
 	blocks := c.segmentBlocks
 	if k.Spc == 0 {
@@ -173,7 +182,9 @@ func (c chunks) chunkRange(branch uint32, k placement.Chunk) (lo, hi format.Pref
 	return lo, hi.Next()
 }
 
-// ExportMetadata writes all that is small of a branch, as of To (0: the newest that is durable), from the beginning or, beyond From, as a delta.
+// ExportMetadata writes a layer of the lineage's metadata in (from, to] to w. If from is 0, it is a base layer. If to
+// is 0, it ends at the newest readable LSN. It fails with ErrBelowHorizon if the layer would end, or a delta layer
+// would start, below the horizon. After an error, the output must be discarded.
 func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.LSN, w io.Writer) (Layer, error) {
 	l := Layer{Branch: branch, Metadata: true, Shards: s.opt.Shards, SegmentBlocks: s.opt.SegmentBlocks, Lo: from, Delta: from != 0}
 	x, err := s.export(ctx, branch, to, from)
@@ -191,7 +202,7 @@ func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.L
 		p.Unproven, p.UnprovenReason = 0, ""
 	}
 	p.Unredone = p.Unredone.At(l.Hi)
-	p.Copied = 0 // it says of this store how the branch came here
+	p.Copied = 0 // meaningful only in this store
 	l.Progress = &p
 	if l.Lo > l.Hi {
 		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
@@ -222,7 +233,8 @@ type exporter struct {
 	filter   *baseFilter // nil unless the layer is a base layer of pages
 }
 
-// export takes what a layer is made of: all versions up to hi are in tables by then. Objects without a version beyond LSN after need not be found.
+// export returns an exporter whose tables contain all versions up to to. It may skip objects that have no version newer
+// than after.
 func (s *Store) export(ctx context.Context, branch uint32, to, after pg.LSN) (*exporter, error) {
 	if d, ok := s.Durable(branch); !ok || to == 0 || d.Readable < to {
 		if err := s.flush(true); err != nil {
@@ -265,7 +277,7 @@ func (x *exporter) close() {
 	x.r.release()
 }
 
-// have is the coverage of all that is asked for.
+// have returns the coverage that all requested chunks have in common.
 func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 	if spec.Chunk != nil {
 		return x.cover.chunk(*spec.Chunk, spec.Shard), nil

@@ -8,21 +8,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// A base layer has every version above its Lo. At and below Lo it has only the versions that reads need at a few moments:
-// Lo itself, pins, forks of other branches, and the LSN before each copy of a database. This file has the rules, both
-// for layers that are exported from the page store and for layers that are merged from other layers.
+// This file selects the versions of a base layer, for both exports and merges. It holds no lock. A base layer has every
+// version above its Lo. At and below Lo it has only those that reads need at a few moments: Lo itself, pins, fork
+// points, and the LSN before each copy of a database.
 
-// BaseUsage says what the versions in a base layer are kept for, in bytes before the layer is compressed.
+// BaseUsage breaks down the size of a base layer by purpose, in bytes before block compression.
 type BaseUsage struct {
 	Total   int64
 	History int64            // versions above Lo
 	Moments map[pg.LSN]int64 // the others, by the newest moment that needs them
 }
 
-// planBase lists in a base layer the moments below its Lo that it serves. have is what the source of its versions covers,
-// and forks are the LSNs at which other branches forked off.
+// planBase fills in the moments below l.Lo that a base layer serves. have is the coverage of its input, and forks are
+// the fork points of child lineages.
 func (r *reader) planBase(l *Layer, have Coverage, progress *Progress, forks []pg.LSN) error {
-	// The source may have pins that this store's horizon has not passed yet.
+	// The input may have pins that this store's horizon has not passed yet.
 	for at := range pinSetOf(append(slices.Collect(have.pins.all), progress.Pins...)).all {
 		if at < l.Lo && have.answers(at) && progress.Retains(at) {
 			l.Leased = append(l.Leased, at)
@@ -87,9 +87,9 @@ type baseFilter struct {
 
 	// Of the current page.
 	block      uint32
-	nextMoment int    // the walk has passed the moments before it
-	nextShrink int    // and these shrinks
-	neededAt   pg.LSN // the newest moment whose read goes on below the walk's position; 0: none
+	nextMoment int    // index of the first moment that the walk has not passed
+	nextShrink int    // likewise for shrinks
+	neededAt   pg.LSN // newest moment that needs older versions; 0 if none
 }
 
 // newBaseFilter makes the filter for a layer that planBase has completed. It fills in l.Usage as it goes.
@@ -144,8 +144,8 @@ func (f *baseFilter) keeps(v version) bool {
 	return true
 }
 
-// descend passes the newest moment or shrink that lies above the version at lsn. It returns false if there is none. A read
-// at the LSN of a shrink sees that shrink, and a copy may have an image at its own LSN.
+// descend passes the newest moment or shrink that lies above the version at lsn. It returns false if there is none. A
+// read at the LSN of a shrink sees that shrink, and a copy may have an image at its own LSN.
 func (f *baseFilter) descend(lsn pg.LSN) bool {
 	var moment pg.LSN
 	var shrink sizeEntry

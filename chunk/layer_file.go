@@ -19,10 +19,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// LayerFile is a layer that is read at random, from a file or an object. Its methods may be called from any goroutine.
+// This file reads layers by random access, without a Store. Every version returned has a verified checksum. The only
+// locks are those of layerTableFile.
+
+// LayerFile provides random access to a layer in a file or an object store. It is safe for concurrent use, except that
+// Close and Store.MergeLayers need exclusive access.
 type LayerFile struct {
 	Layer
-	Versions uint64 // that it holds
+	Versions uint64 // number of versions in the layer
 
 	src   io.ReaderAt
 	parts []layerPart
@@ -38,7 +42,8 @@ const (
 	maxLayerHead   = 64 << 10
 )
 
-// OpenLayer opens a layer of size bytes. It reads its beginning and its end concurrently.
+// OpenLayer opens a layer of size bytes, reading its header and footer concurrently. It fails with ErrFormat if src is
+// not a layer in a known format.
 func OpenLayer(src io.ReaderAt, size int64) (*LayerFile, error) {
 	f := &LayerFile{src: src}
 	var footer errgroup.Group
@@ -122,12 +127,12 @@ func (f *LayerFile) footer(size int64) error {
 // Memory estimates the bytes that the layer holds in memory. It grows with each table that is read.
 func (f *LayerFile) Memory() int64 { return f.memory.Load() }
 
-// partOf is the index of the first table that may hold an object or later ones.
+// partOf returns the index of the first table whose last object is at or after p.
 func (f *LayerFile) partOf(p *format.Prefix) int {
 	return sort.Search(len(f.parts), func(i int) bool { return bytes.Compare(f.parts[i].Last, p[:]) >= 0 })
 }
 
-// tableOf is the table that may hold a page's versions; nil if there is none.
+// tableOf returns the table that may hold a page's versions, or nil.
 func (f *LayerFile) tableOf(p *format.Prefix) *layerTableFile {
 	if i := f.partOf(p); i < len(f.parts) && bytes.Compare(f.parts[i].First, p[:]) <= 0 {
 		return &f.tables[i]
@@ -158,7 +163,7 @@ func (f *LayerFile) Prepared(key pg.PageKey) bool {
 
 func (f *LayerFile) table(ctx context.Context, i int) (table, error) { return f.tables[i].open(ctx) }
 
-// Close lets go of what was opened; the layer's source stays open.
+// Close releases the open tables. It does not close the underlying io.ReaderAt.
 func (f *LayerFile) Close() (err error) {
 	for i := range f.tables {
 		err = errors.Join(err, f.tables[i].close())
@@ -166,19 +171,19 @@ func (f *LayerFile) Close() (err error) {
 	return err
 }
 
-// LayerVersions are what a layer tells of a page.
+// LayerVersions is the part of a page's chain that one layer holds.
 type LayerVersions struct {
-	// List are its versions at or below an LSN, newest first, down to the first that needs none under it, or to the last one.
+	// List has the versions at or below the requested LSN, newest first, down to the first base version, if any.
 	List []PageVersion
-	// Based tells that nothing below the layer is needed: it is a base layer that serves reads at that LSN, or such a version was found.
+	// Based is set if no older layer is needed: List ends with a base version, or this base layer serves the LSN.
 	Based bool
 }
 
-// maxPointReads is up to how many pages are looked up one by one, which uses the tables' filters.
+// maxPointReads is the largest number of pages that are looked up individually, using the Bloom filters.
 const maxPointReads = 8
 
-// PageVersions reads the versions of consecutive pages of a chunk at or below an LSN. skip has an element for each page.
-// Nothing is told of a page whose element is set.
+// PageVersions returns the chains at an LSN of len(skip) consecutive pages, which must lie in one chunk. Result i is
+// empty if skip[i] is set.
 func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []bool, at pg.LSN) ([]LayerVersions, error) {
 	n := len(skip)
 	out := make([]LayerVersions, n)
@@ -203,7 +208,7 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 		values = append(values, sealed...)
 		all = append(all, PageVersion{lsn, slices.Clip(values[len(values)-len(sealed):])})
 		v := &out[p.PageKey().Block-first.Block]
-		v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions come together
+		v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions are adjacent
 		v.Based = v.Based || ends(sealed[0])
 		return nil
 	}
@@ -214,7 +219,7 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 	if err := read(ctx, pageQuery{first, n, at, wanted, add}); err != nil {
 		return nil, fmt.Errorf("%s in a layer of %s: %w", first, f.what(), err)
 	}
-	for i := range out { // else the lists would keep each array that all has outgrown
+	for i := range out { // reslice, so that the lists do not retain outgrown arrays
 		k := len(out[i].List)
 		out[i].List, all = all[:k:k], all[k:]
 	}
@@ -226,8 +231,8 @@ type pageQuery struct {
 	first  pg.PageKey
 	n      int
 	at     pg.LSN
-	wanted func(*format.Prefix) bool                               // whether more versions of a page are needed
-	add    func(p *format.Prefix, lsn pg.LSN, sealed []byte) error // may also get versions that were not asked for
+	wanted func(*format.Prefix) bool                               // reports whether a page needs more versions
+	add    func(p *format.Prefix, lsn pg.LSN, sealed []byte) error // may also receive unwanted versions
 }
 
 // seekPages reads only the blocks that hold the versions that are needed.
@@ -266,7 +271,8 @@ func (f *LayerFile) scanPages(ctx context.Context, q pageQuery) error {
 	return nil
 }
 
-// Walk verifies the whole layer: order and checksums of all versions. fn, where set, is called for every version.
+// Walk verifies the order, bounds, checksums and number of all versions in the layer. If fn is not nil, it is called
+// for each page version. Unsharded layers are not supported.
 func (f *LayerFile) Walk(ctx context.Context, fn func(key pg.PageKey, lsn pg.LSN, bytes int) error) error {
 	versions := uint64(0)
 	for i := range f.parts {

@@ -21,31 +21,38 @@ import (
 	"everpage/wal/pg"
 )
 
-// Import takes layers of one shard or chunk into a store that owns it: a base layer, then delta layers that follow it. Its methods are for one goroutine.
+// This file imports layers. Each table is spooled and verified without a lock. It is then ingested atomically with the
+// coverage that it completes, under Store.covering and Store.tables. An import fails if versions of its shard were
+// removed since it began; see branchState.shrunk.
+
+// Import fills an owned shard or chunk from a base layer and the delta layers that follow it. Call Add for each layer,
+// and then Finish. An Import is not safe for concurrent use. Abandoning it is safe, and leaves the coverage correct.
 //
-// What the store has itself it keeps: only versions at or below the LSN beyond which it does are taken, so that the intervals meet. Coverage grows in the
-// same ingested table as the data that makes it true: chunk by chunk while the base layer goes on, if that reaches far enough, and as a whole at the end.
+// Local versions are kept, and only those at or below Coverage.From are imported. Once the layers reach that LSN,
+// chunks become complete as their tables arrive, and the whole shard does at Finish.
 //
-// A base layer that begins later than what the store has itself doesn't meet that: where the layer has an image, as what was collected leaves it, the store
-// has a delta, and nothing of what that delta needs is in either. Shards and chunks like that must be given up and owned anew first.
+// The base layer must not start after incomplete local versions do. Otherwise the store may have a delta where the
+// layer has an image, and neither has the versions that the delta needs. Such a shard or chunk must be dropped and
+// owned again.
 type Import struct {
 	s      *Store
 	b      *branchState
-	l      Layer  // branch, shard, chunk or small; Lo and Hi of what was added
-	shrunk uint64 // branchState.shrunk of the shard when it began
-	resume pg.LSN // from where WAL is read again after a crash, at the earliest
-	after  pg.LSN // of an unsharded branch: what it has up to here stays as it is
+	l      Layer  // the target, and the LSN range added so far
+	shrunk uint64 // branchState.shrunk of the shard at the start
+	resume pg.LSN // durable Progress.Resume at the start
+	after  pg.LSN // for an unsharded lineage: versions up to here are not imported
 	parts  int
-	last   format.Prefix // of the layer that is being added
+	last   format.Prefix // last object seen in the current layer
 
-	brings   Coverage  // what the layers answer, once they reach what the store has itself
-	base     *Progress // small only: that of the first layer
-	progress *Progress // small only
-	noted    pg.LSN    // small only: Progress.Noted of all layers together
+	brings   Coverage  // the coverage once the layers reach the local versions
+	base     *Progress // metadata only: from the first layer
+	progress *Progress // metadata only: from the last layer
+	noted    pg.LSN    // metadata only: Progress.Noted of all layers together
 	err      error
 }
 
-// Import begins to fill a shard, or one chunk of it, that the store owns.
+// Import starts an import into a shard, or into chunk if that is not nil. It fails with ErrNotHere if the target is not
+// owned, and with ErrBusy during a drop or eviction in the shard.
 func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Chunk) (*Import, error) {
 	if chunk != nil {
 		shard = placement.ShardOf(*chunk, s.opt.Shards)
@@ -57,7 +64,7 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 	if err := im.begin(); err != nil {
 		return nil, fmt.Errorf("import of %s: %w", im.l.what(), err)
 	}
-	// What Own has said must be durable, lest it come to the tables after what is said here.
+	// Flush the coverage that Own set, or a later flush would overwrite the coverage that the import writes.
 	if err := s.flush(true); err != nil {
 		return nil, err
 	}
@@ -69,7 +76,7 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 	return im, nil
 }
 
-// begin takes note of what is being given up, or was before.
+// begin checks that no removal is in progress, and records the shard's removal count.
 func (im *Import) begin() error {
 	s := im.s
 	s.covering.Lock()
@@ -88,7 +95,7 @@ func (im *Import) begin() error {
 	return nil
 }
 
-// have is what the store has of what is imported.
+// have returns the coverage of the import's target.
 func (im *Import) have(c *cover) Coverage {
 	if im.l.Chunk != nil {
 		return c.chunk(*im.l.Chunk, im.l.Shard)
@@ -96,7 +103,7 @@ func (im *Import) have(c *cover) Coverage {
 	return c.shard(im.l.Shard)
 }
 
-// ImportLayer takes one base layer that reaches far enough.
+// ImportLayer runs a complete Import of one base layer, which must reach the local versions.
 func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
 	l, err := readLayer(s, in)
@@ -116,7 +123,9 @@ func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	return l, im.Finish()
 }
 
-// ImportMetadata makes a branch of what is small in it, as ExportMetadata wrote it: whole, then deltas that follow. The store owns none of its shards.
+// ImportMetadata durably creates a lineage from layers that ExportMetadata wrote: a base layer, followed by delta
+// layers. The lineage must not exist, and its parent, if any, must have reached the fork point. The store initially
+// owns none of its shards. After an error the lineage does not exist.
 func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.Reader) (p Progress, err error) {
 	im := &Import{s: s, b: s.branch(branch), l: Layer{Branch: branch, Metadata: true}}
 	s.mu.Lock()
@@ -139,12 +148,12 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 		im.b.writing = false
 		s.mu.Unlock()
 	}()
-	if err := s.dropBranch(branch); err != nil { // what an interrupted one left
+	if err := s.dropBranch(branch); err != nil { // remove the remains of an interrupted import
 		return p, err
 	}
 	for _, r := range parts {
 		if _, err := im.Add(ctx, r); err != nil {
-			return p, errors.Join(err, s.dropBranch(branch)) // nobody would know what it belongs to
+			return p, errors.Join(err, s.dropBranch(branch)) // leave no data without progress
 		}
 	}
 	if err := im.finishMetadata(); err != nil {
@@ -153,7 +162,8 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 	return *im.progress, nil
 }
 
-// readLayer reads a layer's beginning. It upgrades the store if the layer may have compressed images: another node has heard of the new format first.
+// readLayer reads a layer's header. It upgrades the store if the layer may have compressed images, which means that the
+// exporting node learned of the new format first.
 func readLayer(s *Store, in *bufio.Reader) (l Layer, err error) {
 	magic := make([]byte, len(layerMagic))
 	if _, err := io.ReadFull(in, magic); err != nil {
@@ -190,7 +200,7 @@ func readJSON(in *bufio.Reader, v any) error {
 	return openJSON(b, v)
 }
 
-// openJSON reads JSON that its checksum follows.
+// openJSON verifies and decodes JSON that is followed by its checksum.
 func openJSON(b []byte, v any) error {
 	body, sum := b[:len(b)-crcBytes], b[len(b)-crcBytes:]
 	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(sum) {
@@ -214,7 +224,8 @@ func readLength(in *bufio.Reader, most uint32) (uint32, error) {
 	return n, nil
 }
 
-// Add takes the next layer: the base, or a delta layer that begins no later than where the one before ended.
+// Add imports the next layer: first the base layer, then delta layers that each start at or before the end of the
+// previous ones. After an error, start a new Import.
 func (im *Import) Add(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
 	l, err := readLayer(im.s, in)
@@ -241,7 +252,7 @@ func (im *Import) add(ctx context.Context, l Layer, in *bufio.Reader) error {
 	return im.err
 }
 
-// AddEmpty takes the place of Add for a delta layer that has no version in (lo, hi].
+// AddEmpty is equivalent to Add for a delta layer that has no version in (lo, hi].
 func (im *Import) AddEmpty(lo, hi pg.LSN) error {
 	l := im.l
 	l.Delta, l.Lo, l.Hi, l.Shards, l.SegmentBlocks = true, lo, hi, im.s.opt.Shards, im.s.opt.SegmentBlocks
@@ -254,7 +265,7 @@ func (im *Import) AddEmpty(lo, hi pg.LSN) error {
 	return im.err
 }
 
-// accept compares a layer with what was begun.
+// accept checks that a layer belongs to the import and continues it, and records its header.
 func (im *Import) accept(l Layer) error {
 	sameChunk := im.l.Chunk == nil && l.Chunk == nil || im.l.Chunk != nil && l.Chunk != nil && *im.l.Chunk == *l.Chunk
 	switch {
@@ -315,8 +326,8 @@ func (im *Import) tables(ctx context.Context, l Layer, in *bufio.Reader) error {
 	}
 }
 
-// AddFile takes the next layer, one of the whole shard that lies where it is read at random, into the import of a chunk: those of its tables that the chunk is in.
-// read gives the bytes of one.
+// AddFile is like Add, but imports one chunk from a layer of its whole shard. It reads only the tables that may contain
+// the chunk. read must return the given byte range of the layer; AddFile closes the result.
 func (im *Import) AddFile(ctx context.Context, f *LayerFile, read func(offset, length int64) io.ReadCloser) error {
 	if im.err != nil {
 		return im.err
@@ -346,7 +357,7 @@ func (im *Import) AddFile(ctx context.Context, f *LayerFile, read func(offset, l
 	return im.err
 }
 
-// partsOf are the tables that a chunk may be in.
+// partsOf returns the tables that may contain a chunk.
 func (f *LayerFile) partsOf(chunk placement.Chunk) (list []layerPart) {
 	lo, hi := chunks{f.SegmentBlocks, f.Shards}.chunkRange(f.Branch, chunk)
 	for _, p := range f.parts {
@@ -357,7 +368,7 @@ func (f *LayerFile) partsOf(chunk placement.Chunk) (list []layerPart) {
 	return list
 }
 
-// ChunkBytes is how many bytes of the layer are to be read for a chunk.
+// ChunkBytes returns the number of bytes that Import.AddFile reads for a chunk.
 func (f *LayerFile) ChunkBytes(chunk placement.Chunk) (n int64) {
 	for _, p := range f.partsOf(chunk) {
 		n += p.Length
@@ -365,7 +376,7 @@ func (f *LayerFile) ChunkBytes(chunk placement.Chunk) (n int64) {
 	return n
 }
 
-// table takes one table of a layer's stream.
+// table imports the next table of a layer's stream.
 func (im *Import) table(ctx context.Context, l Layer, in *bufio.Reader) (versions uint64, err error) {
 	n, err := readLength(in, maxTableBytes)
 	if err != nil {
@@ -379,7 +390,7 @@ func (im *Import) table(ctx context.Context, l Layer, in *bufio.Reader) (version
 	})
 }
 
-// take takes one table of size bytes into the store. read is called once it was read.
+// take imports a table of size bytes. It calls read after it has consumed them.
 func (im *Import) take(ctx context.Context, t *trimmer, size int64, in io.Reader, read func() error) (versions uint64, err error) {
 	s := im.s
 	name := s.fs.PathJoin(s.opt.Dir, ingestDir, fmt.Sprintf("layer-%d", s.imports.Add(1)))
@@ -411,13 +422,13 @@ func (im *Import) take(ctx context.Context, t *trimmer, size int64, in io.Reader
 	})
 }
 
-// lacksAll tells whether the store has nothing itself of what a layer reaches to. Then the layer's tables, which another store wrote as this one writes its own, are
-// taken as they are: to write them again costs as much as all else.
+// lacksAll reports whether the store needs every version in the layer. Its tables can then be ingested unchanged;
+// rewriting them would double the cost of the import.
 func (im *Import) lacksAll(l Layer) bool {
 	c := im.b.cover.Load()
 	lacks := func(have Coverage) bool { return l.Hi <= have.From && im.meets(have) }
 	if l.Metadata {
-		return l.Lo >= im.after // or the branch is new
+		return l.Lo >= im.after // after is 0 for a new lineage
 	}
 	if im.l.Chunk != nil || !lacks(c.shard(im.l.Shard)) {
 		return false
@@ -452,19 +463,19 @@ func (s *Store) spool(ctx context.Context, path string, in io.Reader, size int64
 	return nil
 }
 
-// trimmer writes what a store lacks of one table of a layer into a table of its own.
+// trimmer verifies one table of a layer, and copies the versions that the store lacks to a new table.
 type trimmer struct {
 	im       *Import
 	l        Layer
-	lo, hi   []byte // only what lies between; nil: all
-	asIs     bool   // nothing is to be left out: the table is only verified
+	lo, hi   []byte // key bounds; nil for the whole table
+	asIs     bool   // all versions are needed, so only verify the table
 	whole    bool
 	versions uint64
 	kept     uint64
 	chunk    placement.Chunk
 	any      bool
 	limit    pg.LSN
-	chunks   []placement.Chunk // that are complete with this table
+	chunks   []placement.Chunk // chunks that end in this table
 }
 
 func (t *trimmer) run(ctx context.Context, from, to string) (err error) {
@@ -476,7 +487,7 @@ func (t *trimmer) run(ctx context.Context, from, to string) (err error) {
 	in := tableReader{r}
 	defer func() { err = errors.Join(err, in.Close()) }()
 	if t.asIs {
-		if t.asIs, err = fits(ctx, s, r); err != nil {
+		if t.asIs, err = ingestible(ctx, s, r); err != nil {
 			return err
 		}
 	}
@@ -502,8 +513,9 @@ func (t *trimmer) run(ctx context.Context, from, to string) (err error) {
 	return err
 }
 
-// fits tells whether a table can be one of the database's: of a format that it knows, and with nothing but pairs, so that it hides none that others have.
-func fits(ctx context.Context, s *Store, t *sstable.Reader) (bool, error) {
+// ingestible reports whether a table can be ingested unchanged: the database must support its format, and it must have
+// no tombstones, range keys or merge operands, which could hide existing data.
+func ingestible(ctx context.Context, s *Store, t *sstable.Reader) (bool, error) {
 	f, err := t.TableFormat()
 	if err != nil || f > database(s).TableFormat() {
 		return false, err
@@ -512,7 +524,7 @@ func fits(ctx context.Context, s *Store, t *sstable.Reader) (bool, error) {
 	return err == nil && p.NumDeletions == 0 && p.NumRangeDeletions == 0 && p.NumRangeKeys() == 0 && p.NumMergeOperands == 0, err
 }
 
-// each verifies all versions of a table, and sets the pairs of those that are kept.
+// each verifies the versions of a table, and passes the pairs to keep to set.
 func (t *trimmer) each(ctx context.Context, in table, set func(key, value []byte) error) error {
 	pairs := format.PairWriter{Set: set}
 	if err := in.each(t.lo, t.hi, nil, func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
@@ -545,7 +557,7 @@ func (t *trimmer) version(pairs *format.PairWriter, p *format.Prefix, lsn pg.LSN
 	return pairs.Add(p, lsn, sealed)
 }
 
-// object finds out up to where the versions of an object are wanted.
+// object checks that an object belongs in the layer, and sets t.limit to the newest LSN to import.
 func (t *trimmer) object(p *format.Prefix) error {
 	im := t.im
 	if p.Branch() != im.l.Branch || p.IsMetadata() != im.l.Metadata && !im.l.Unsharded || p.Class() >= format.ClassProgress {
@@ -571,12 +583,13 @@ func (t *trimmer) object(p *format.Prefix) error {
 	return nil
 }
 
-// meets tells whether the layers begin no later than what the store has itself, or writes again after a crash, where that is incomplete.
+// meets reports whether the layers can be joined to the local versions. If those are incomplete, the layers must start
+// no later than they do, and no later than WAL replay would after a crash.
 func (im *Import) meets(have Coverage) bool {
 	return have.Complete || min(have.From, im.resume) >= im.l.Lo
 }
 
-// openTable opens a table that is not the database's.
+// openTable opens an sstable outside the database.
 func openTable(ctx context.Context, s *Store, path string) (*sstable.Reader, error) {
 	f, err := s.fs.Open(path)
 	if err != nil {
@@ -593,7 +606,7 @@ func openTable(ctx context.Context, s *Store, path string) (*sstable.Reader, err
 	return r, nil
 }
 
-// complete says that a chunk is complete from the first layer's Lo on, if what was added reaches what the store has itself.
+// complete marks a chunk as complete from the base layer's Lo, if the layers reach its local versions.
 func (im *Import) complete(n *cover, changed map[format.CoverKey]bool, k placement.Chunk) {
 	shard := n.shard(im.l.Shard)
 	have := n.chunk(k, im.l.Shard)
@@ -608,7 +621,8 @@ func (im *Import) complete(n *cover, changed map[format.CoverKey]bool, k placeme
 	changed[format.CoverKey{One: true, Chunk: k}] = true
 }
 
-// Finish says that all was added. What is here of the shard, or chunk, now begins where the first layer does.
+// Finish durably extends the coverage of the shard or chunk back to the start of the base layer. It fails with
+// ErrNotHere if the layers do not join the local versions, or if versions were removed during the import.
 func (im *Import) Finish() error {
 	if im.err != nil {
 		return im.err
@@ -634,7 +648,7 @@ func (im *Import) Finish() error {
 			}
 			if im.brings.includes(have) || c.includes(have) {
 				delete(n.chunks, k)
-			} else if !c.Complete || c.From > im.l.Lo { // it was given up, and the layer answers less than the shard does
+			} else if !c.Complete || c.From > im.l.Lo { // evicted, and the layers cover less than the shard does
 				n.chunks[k] = im.brings
 			}
 			changed[format.CoverKey{One: true, Chunk: k}] = true
@@ -657,7 +671,7 @@ func (im *Import) Finish() error {
 	return nil
 }
 
-// commit ingests a table together with what it does to the coverage.
+// commit ingests a table atomically with the change of coverage, and then publishes that coverage.
 func (im *Import) commit(path string, versions uint64, change func(n *cover, changed map[format.CoverKey]bool)) error {
 	s, b := im.s, im.b
 	s.covering.Lock()
@@ -671,7 +685,7 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 	old := b.cover.Load()
 	var n *cover
 	if !im.l.Metadata {
-		for _, at := range s.lines().children(im.l.Branch) {
+		for _, at := range s.ancestry().children(im.l.Branch) {
 			if at < im.l.Lo && !slices.Contains(im.l.Pins, at) {
 				return fmt.Errorf("%w: the layer lacks versions required by the lineage that forked at %s", ErrNotHere, at)
 			}
@@ -729,7 +743,7 @@ func (s *Store) writePairs(path string, list []pair) error {
 	return err
 }
 
-// finishMetadata makes the branch known.
+// finishMetadata persists and publishes the progress, which creates the lineage.
 func (im *Import) finishMetadata() error {
 	s, b := im.s, im.b
 	if im.progress == nil {
@@ -742,7 +756,7 @@ func (im *Import) finishMetadata() error {
 	}
 	p := *im.progress
 	p.Note, p.Copied, p.Noted = slices.Clone(p.Note), p.Resume, im.noted
-	// The last layer may come from a node that had not yet heard of a pin's end.
+	// The last layer may come from a node that still listed a pin that the base layer has dropped.
 	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), func(at pg.LSN) bool { return !im.base.Retains(at) })
 	bp := branchProgress{b: b, p: &p, high: p.Readable}
 	v, err := bp.encode()
@@ -753,7 +767,7 @@ func (im *Import) finishMetadata() error {
 	list := []pair{{format.ProgressPrefix(im.l.Branch), v}, n.pair(im.l.Branch, format.CoverKey{Rest: true})}
 	s.covering.Lock()
 	defer s.covering.Unlock()
-	if p.Fork != 0 { // durably before the branch exists
+	if p.Fork != 0 { // the parent's reduced coverage must be durable before the child exists
 		parent := s.branch(p.Parent)
 		s.mu.Lock()
 		parent.cutCoverage(p.Fork, s.opt.Shards)
@@ -781,7 +795,7 @@ func (im *Import) finishMetadata() error {
 	b.cover.Store(n)
 	b.high = p.Readable
 	b.durable = &p
-	s.relate(im.l.Branch, &p)
+	s.rebuildAncestry(im.l.Branch, &p)
 	b.progress.Store(&p)
 	b.wake(false)
 	im.progress = &p

@@ -15,7 +15,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// MergeInputError says that one of the layers given to MergeLayers could not be read.
+// This file merges layers. The result replaces its inputs, so they are verified as they are read. A merge holds no
+// lock, and acquires a reader only for brief metadata lookups.
+
+// MergeInputError reports that an input of MergeLayers could not be read.
 type MergeInputError struct {
 	Index int // of the layer
 	Err   error
@@ -24,22 +27,24 @@ type MergeInputError struct {
 func (e *MergeInputError) Error() string { return e.Err.Error() }
 func (e *MergeInputError) Unwrap() error { return e.Err }
 
-// MergeSpec adds to what a store knows of the base layer that MergeLayers is to write.
+// MergeSpec has options for the base layer that MergeLayers writes.
 type MergeSpec struct {
 	From  pg.LSN   // where the layer starts, if that is above the horizon
-	Forks []pg.LSN // where other branches forked off, including those that the store does not have yet
+	Forks []pg.LSN // fork points of child lineages, including those that the store does not have yet
 
-	// For a layer that fills a store, and replaces nothing:
+	// These options are for a layer that fills a store and does not replace its inputs.
 	Chunk       *placement.Chunk // only this chunk
 	WithoutPins bool
 }
 
-// MergeLayers writes one layer that replaces consecutive layers of a shard, given oldest first. Delta layers become a delta
-// layer with all their versions. If the first is a base layer, the result is a base layer that starts at the branch's
-// horizon, or at the end of the layers if that is earlier. The delta after an image layer may start below that.
+// MergeLayers writes one layer that replaces consecutive layers of a shard, given oldest first. Delta layers become a
+// delta layer with all their versions. If the first is a base layer, the result is a base layer that starts at the
+// lineage's horizon, or at the end of the layers if that is earlier. The delta after an image layer may start below
+// that.
 //
-// The store contributes only the branch's metadata, so it need not have any of the shard's pages. Versions are copied
-// without redo. Memory is bounded by one table of the output and a few blocks of each input.
+// The store contributes only the lineage's metadata, so it need not have any of the shard's pages. Versions are copied
+// without redo. Memory is bounded by one table of the output and a few blocks of each input. An unreadable input
+// results in a *MergeInputError. The inputs must not be used concurrently.
 func (s *Store) MergeLayers(ctx context.Context, layers []*LayerFile, spec MergeSpec, w io.Writer) (Layer, error) {
 	l, err := s.planMerge(layers, spec)
 	if err != nil {
@@ -116,7 +121,7 @@ func (s *Store) planMerge(layers []*LayerFile, spec MergeSpec) (l Layer, err err
 	}
 	defer r.release()
 	// Of the moments below the old base layer, the new one can serve only those that the old one does.
-	forks := slices.DeleteFunc(slices.Concat(spec.Forks, r.lines.children(l.Branch)), func(at pg.LSN) bool {
+	forks := slices.DeleteFunc(slices.Concat(spec.Forks, r.ancestry.children(l.Branch)), func(at pg.LSN) bool {
 		return at < first.Lo && !slices.Contains(first.Pins, at)
 	})
 	slices.Sort(forks)
@@ -171,9 +176,9 @@ func (m *merger) run(ctx context.Context) error {
 type mergeInput struct {
 	index  int
 	file   *LayerFile
-	lo, hi []byte                  // only the pages between these; nil: all
-	above  pg.LSN                  // only the versions above it: the layer before has the others
-	resume func() (struct{}, bool) // lets read go on to the next version
+	lo, hi []byte                  // key bounds; nil for all pages
+	above  pg.LSN                  // skip versions up to this LSN, which the previous layer has
+	resume func() (struct{}, bool) // advances read to the next version
 
 	valid   bool
 	page    format.Prefix
@@ -190,8 +195,8 @@ func (in *mergeInput) advance() error {
 
 var errMergeStopped = errors.New("the merge has stopped")
 
-// read yields at each version. The input is deleted after the merge, so everything about it is verified: checksums, order,
-// bounds and the number of versions.
+// read yields at each version. The input is deleted after the merge, so everything about it is verified: checksums,
+// order, bounds and the number of versions.
 func (in *mergeInput) read(ctx context.Context, yield func(struct{}) bool) {
 	f, versions := in.file, uint64(0)
 	for i, part := range f.parts {

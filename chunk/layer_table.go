@@ -17,15 +17,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// tableOptions are those of a table that belongs to no open database.
+// This file reads the tables of a LayerFile. Each table has two locks; opening is acquired before growing.
+
+// tableOptions returns the reader options for a table outside a database.
 var tableOptions = sync.OnceValue(func() sstable.ReaderOptions {
 	o := &pebble.Options{Comparer: format.Comparer, Filters: format.Filters()}
 	o.EnsureDefaults()
 	return o.MakeReaderOptions()
 })
 
-// cachedTableOptions are tableOptions for one more table, with a block cache that all layers share. Each part of a scan begins in the block where the one before has
-// ended, and would decompress it again.
+// cachedTableOptions returns tableOptions with a new file number in the block cache that all layers share. Each part of
+// a scan starts in the block where the previous one ended, and would otherwise decompress it again.
 func cachedTableOptions() sstable.ReaderOptions {
 	o := withLayerCache()
 	setNumber(&o.CacheOpts.FileNum, layerTables.Add(1))
@@ -38,7 +40,7 @@ var withLayerCache = sync.OnceValue(func() sstable.ReaderOptions {
 	return o
 })
 
-// layerTables counts the tables that were opened. The cache knows them by their numbers.
+// layerTables generates the file numbers for that cache.
 var layerTables atomic.Uint64
 
 // setNumber sets a number whose type Pebble does not export.
@@ -50,17 +52,17 @@ type layerTableFile struct {
 	layer        *LayerFile
 	offset, size int64
 
-	opening sync.Mutex
+	opening sync.Mutex // guards reader
 	reader  table
 	opened  atomic.Bool
 
-	growing sync.Mutex
+	growing sync.Mutex             // serializes growTail
 	tail    atomic.Pointer[[]byte] // the last bytes of the table; replaced, never modified
 }
 
 const (
 	minTableTail  = 16 << 10
-	tailShare     = 256 // the first read of a tail is one part in so many of the table, and at least minTableTail
+	tailShare     = 256 // the first read of a tail is 1/tailShare of the table, and at least minTableTail
 	tableOverhead = 256 // bytes of memory for a table that is not open
 	readerMemory  = 2 << 10
 )
@@ -97,7 +99,7 @@ func (t *layerTableFile) knownTail() []byte {
 	return nil
 }
 
-// growTail makes the tail reach down to an offset, and at least doubles it if it does not.
+// growTail extends the cached tail to include off. Each extension at least doubles it, up to the whole table.
 func (t *layerTableFile) growTail(off int64) error {
 	if off >= t.size-int64(len(t.knownTail())) {
 		return nil
@@ -144,7 +146,8 @@ func (r tableReadable) ReadAt(_ context.Context, b []byte, off int64) error {
 func (r tableReadable) Close() error { return nil }
 func (r tableReadable) Size() int64  { return r.t.size }
 
-// NewReadHandle tells reads of the tail from those of data blocks: Pebble asks to read before the former only.
+// NewReadHandle distinguishes reads of the tail from those of data blocks: Pebble requests read-before only for the
+// tail.
 func (r tableReadable) NewReadHandle(before objstorage.ReadBeforeSize) objstorage.ReadHandle {
 	h := objstorage.MakeNoopReadHandle(r)
 	if before == objstorage.NoReadBefore {
@@ -193,7 +196,8 @@ func (t tableReader) seek(ctx context.Context, p *format.Prefix, q *pageQuery) (
 	return it.Error()
 }
 
-// each calls fn with the versions in a table, verified, in the order of its pairs. wanted, where set, is asked before each pair.
+// each verifies the versions in [lo, hi) and passes them to fn in key order. If wanted is not nil, pairs that it
+// rejects are skipped.
 func (t tableReader) each(lo, hi []byte, wanted func(*format.Prefix) bool, fn func(p *format.Prefix, lsn pg.LSN, sealed []byte) error) (err error) {
 	it, err := t.NewIter(sstable.NoTransforms, lo, hi, sstable.AssertNoBlobHandles)
 	if err != nil {
@@ -201,7 +205,7 @@ func (t tableReader) each(lo, hi []byte, wanted func(*format.Prefix) bool, fn fu
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	var p format.Prefix
-	for kv := it.First(); kv != nil; kv = it.Next() { // First heeds lo
+	for kv := it.First(); kv != nil; kv = it.Next() { // First respects lo
 		var ok bool
 		if p, _, ok = format.SplitKey(kv.K.UserKey); ok && wanted != nil && !wanted(&p) {
 			continue

@@ -18,6 +18,8 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file encodes layers in the format that layer.go describes. An object never spans two tables. It takes no lock.
+
 // layerWriter encodes one layer: begin, then add for each version in key order, then end.
 type layerWriter struct {
 	s     *Store
@@ -25,8 +27,8 @@ type layerWriter struct {
 	out   *bufio.Writer
 	at    int64 // bytes written
 	err   error
-	buf   bytes.Buffer  // the table that is being made
-	first format.Prefix // of it
+	buf   bytes.Buffer  // the current table
+	first format.Prefix // its first object
 	table *sstable.Writer
 	pairs format.PairWriter
 	chunk placement.Chunk // of the last version
@@ -41,7 +43,7 @@ type layerWriter struct {
 // neither on redo nor on anything outside that block.
 const historyBlockSize = 128 << 10
 
-// hasHistory tells whether the layer is expected to have several images of a page.
+// hasHistory reports whether the layer is expected to have several images of a page.
 func (l *Layer) hasHistory() bool { return l.Unsharded || !l.Metadata && (l.Delta || len(l.Pins) > 0) }
 
 func (x *layerWriter) begin(w io.Writer, l *Layer) {
@@ -71,10 +73,10 @@ func (x *layerWriter) json(v any) {
 	x.write(binary.BigEndian.AppendUint32(nil, crc32.Checksum(b, castagnoli)))
 }
 
-// tableBytes gathers a table in memory.
+// tableBytes is an objstorage.Writable that buffers a table in memory.
 type tableBytes struct{ *bytes.Buffer }
 
-// Write implements objstorage.Writable, as do the others.
+// Write implements objstorage.Writable.
 func (w tableBytes) Write(b []byte) error {
 	w.Buffer.Write(b)
 	return nil

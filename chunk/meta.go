@@ -11,14 +11,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// Kinds of the values of small objects.
+// This file reads metadata objects and restore points. They do not depend on coverage. Reads hold a reader and no lock.
+
+// Kinds of the values of metadata objects.
 const (
 	metaSet  = 1
 	metaGone = 2
 )
 
-// Meta is a small object's value at an LSN and the LSN of that version; ok is false if it doesn't exist then. Small objects are answered from
-// Progress.Start on, also before the branch is consistent: the writer takes up its work with them.
+// Meta returns a copy of a metadata object's value at an LSN, and the LSN of that version. ok is false if the object
+// does not exist then. Unlike pages, metadata objects are readable from Progress.Start, even before the lineage is
+// consistent, because ingest needs them to resume.
 func (s *Store) Meta(branch uint32, kind redo.MetaKind, id [2]uint32, at pg.LSN) (value []byte, lsn pg.LSN, ok bool, err error) {
 	if err := s.openMeta(branch, at); err != nil {
 		return nil, 0, false, err
@@ -51,7 +54,8 @@ func (s *Store) openMeta(branch uint32, at pg.LSN) error {
 	return nil
 }
 
-// MetaAll calls fn for every object of a kind that exists at an LSN, in order of ID, under the same terms as Meta. value is fn's only until it returns.
+// MetaAll calls fn for each object of a kind that exists at an LSN, in ID order. It accepts the same LSNs as Meta.
+// value is valid only during the call.
 func (s *Store) MetaAll(branch uint32, kind redo.MetaKind, at pg.LSN, fn func(id [2]uint32, lsn pg.LSN, value []byte) error) error {
 	if err := s.openMeta(branch, at); err != nil {
 		return err
@@ -82,7 +86,7 @@ const (
 	restoreBody = 16
 )
 
-// RestorePoints lists the restore points of that name in WAL order.
+// RestorePoints returns the restore points with the given name, in WAL order.
 func (s *Store) RestorePoints(branch uint32, name string) ([]RestorePoint, error) {
 	p, err := s.readable(branch)
 	if err != nil {
@@ -121,7 +125,7 @@ func (s *Store) RestorePoints(branch uint32, name string) ([]RestorePoint, error
 	return out, nil
 }
 
-// AllRestorePoints lists the newest restore point of each name that a branch has.
+// AllRestorePoints returns the newest restore point of each name, in no particular order.
 func (s *Store) AllRestorePoints(branch uint32) ([]RestorePoint, error) {
 	at, err := s.readable(branch)
 	if err != nil {

@@ -11,19 +11,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// A copy of a database is made of what its source was, and that may be a copy itself, and so on: tools that keep a snapshot of a database as another database
-// make thousands. So that no read has to look at all of them, a copy under which maxNested others lie bears images of its pages, at its own LSN. A read finds
-// them instead of what the page is a copy of, or goes on if it doesn't: a store may lack them, as one does that got the pages later, or that an older release
-// wrote.
+// This file bounds the nesting of database copies. A read of a copy continues in the original, which may itself be a
+// copy; tools that snapshot databases this way create thousands of levels. After maxNested levels, the writer therefore
+// stores images of the copy's pages at the LSN of the copy. It holds no lock while it reads them.
+//
+// The images are optional, and a read that finds none continues in the original. A store lacks them if it received the
+// pages later or an older release wrote it.
 
-// maxNested is how many copies a page may lie under before it is stored anew: more make reads slower, fewer take more space.
+// maxNested is the maximum depth of copies without images. More slows reads; less takes more space.
 const maxNested = 32
 
-// metaNested tells of a database directory how many copies lie under it, down to one that bears its pages. ID = {tablespace, database}; value = uint32. Older releases
-// pass over it.
+// metaNested holds a database directory's depth of copies since the last one with images. The ID is {tablespace,
+// database} and the value a uint32. Older releases ignore it.
 const metaNested redo.MetaKind = 128
 
-// nest counts the copy at the writer's LSN, and tells whether it is to bear its pages.
+// nest records the depth of the copy at the writer's LSN, and reports whether the copy needs images.
 func (w *Writer) nest(from, to redo.DatabaseDir) (flat bool, err error) {
 	value, _, err := w.metaBefore(metaNested, [2]uint32{from.Spc, from.DB})
 	if err != nil {
@@ -42,10 +44,10 @@ func (w *Writer) nest(from, to redo.DatabaseDir) (flat bool, err error) {
 // copyOrigin is the record that copies a database.
 var copyOrigin = Origin{Rmgr: uint8(wal.RmDatabase)}
 
-// copyPages stores images of the pages that a fork gets as the copy of another one.
+// copyPages stores images of the pages of a copied fork.
 func (w *Writer) copyPages(from pg.RelFileLocator, to pg.RelFork, blocks uint32) error {
 	if !w.s.isRetained(w.b.current(), w.lsn-1) {
-		return nil // WAL is read again from where on much is collected
+		return nil // WAL is being replayed below the horizon
 	}
 	page := make(pg.Page, pg.BlockSize)
 	for block := range blocks {
@@ -69,19 +71,19 @@ func (w *Writer) copyPages(from pg.RelFileLocator, to pg.RelFork, blocks uint32)
 	return nil
 }
 
-// before makes a page as it is just before the writer's LSN; ok is false if it can't be made from what is here.
+// before reconstructs a page just before the writer's LSN. ok is false if local versions do not allow that.
 func (w *Writer) before(key pg.PageKey, page pg.Page) (ok bool, err error) {
 	r, view, err := w.s.view(context.Background(), w.b)
 	if err != nil {
 		return false, err
 	}
 	defer r.release()
-	view.src = nil // the writer waits for nobody
+	view.src = nil // ingest must not wait for remote reads
 	err = r.page(view, w.b, key, w.lsn-1, page)
 	var damage *DamagedError
 	var corrupt *CorruptError
 	if errors.As(err, &damage) || errors.As(err, &corrupt) || errors.Is(err, ErrNotHere) || errors.Is(err, ErrNotFound) {
-		return false, nil // reads go on there, and say why
+		return false, nil // reads will continue in the original and handle the error
 	}
 	return err == nil, err
 }

@@ -10,14 +10,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// Note describes a committed transaction that stands out.
+// This file reads the notes that ingest stores for notable transactions. Reads hold a reader and no lock.
+
+// Note describes a notable transaction: one that committed DDL or wrote many rows.
 type Note = notable.Note
 
-// NotedAfter returns the LSN after which the branch lacks none of its own notes.
+// NotedAfter returns the LSN after which the lineage lacks none of its own notes.
 func (p *Progress) NotedAfter() pg.LSN { return min(cmp.Or(p.Noted, p.Resume), p.Resume) }
 
-// Notes calls fn for the transactions that stand out and commit in (after, at], newest first, until it returns false.
-// Notes may be missing for the commits in (after, gap]; gap is 0 if there are no such commits.
+// Notes calls fn for the notable transactions that commit in (after, at], newest first, until it returns false. Notes
+// may be missing for the commits in (after, gap]; gap is 0 if there are no such commits. It fails with ErrBelowHorizon
+// if after precedes Oldest.
 func (s *Store) Notes(ctx context.Context, branch uint32, after, at pg.LSN, fn func(notable.Note) bool) (gap pg.LSN, err error) {
 	r, err := s.reader()
 	if err != nil {
@@ -31,7 +34,7 @@ func (s *Store) Notes(ctx context.Context, branch uint32, after, at pg.LSN, fn f
 	if oldest := s.Oldest(branch); after < oldest {
 		return 0, fmt.Errorf("lineage %d at %s: %w, which is %s", branch, after, ErrBelowHorizon, oldest)
 	}
-	for _, line := range append([]ancestor{{b: s.branch(branch), at: at}}, s.ancestors(r.lines, branch)...) {
+	for _, line := range append([]ancestor{{b: s.branch(branch), at: at}}, s.ancestors(r.ancestry, branch)...) {
 		p := line.b.current()
 		if p == nil {
 			return 0, fmt.Errorf("lineage %d: %w", line.b.num, ErrNoBranch)

@@ -7,7 +7,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// chunks tells how pages lie in chunks and chunks in shards.
+// chunks maps pages to chunks, shards and key prefixes. It never changes for a store or a layer.
 type chunks struct {
 	segmentBlocks, shards uint32
 }

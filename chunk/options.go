@@ -10,35 +10,39 @@ import (
 	"everpage/wal/pg"
 )
 
-// Options say where a store lives and how much it may use. The zero value of a field is the default that its comment names.
+// Options configures a Store. Dir and one of Redoer and RedoerOf are required. A zero field selects the default. All
+// callbacks must be safe for concurrent use.
 type Options struct {
 	Dir    string
-	FS     vfs.FS // vfs.Default
-	Redoer Redoer // how deltas are applied; required, unless RedoerOf is there
-	// RedoerOf is Redoer for a branch, where branches are of servers of several majors. It must not block.
+	FS     vfs.FS // default vfs.Default
+	Redoer Redoer // applies deltas; ignored if RedoerOf is set
+	// RedoerOf returns the Redoer of a lineage, for stores with several PostgreSQL major versions. It must not block.
 	RedoerOf func(branch uint32) Redoer
 	Logger   *slog.Logger
-	Shared   *Shared // with other stores, for which the six sizes below then hold together; nil: the store is alone
+	Shared   *Shared // if set, the six sizes below apply jointly to all stores that share it
 
-	CacheBytes     int64  // of Pebble's block cache; 56 MiB
-	MemtableBytes  int64  // size at which a memtable is frozen and becomes a table; 32 MiB. Up to 3 memtables exist at a time
-	PageCacheBytes int64  // of pages as they were read, kept for the next read; 48 MiB, negative for none
-	DepthBytes     int64  // of the table that knows how many deltas lie over a page's last image; 16 MiB
-	ReserveBytes   int64  // of disk space kept back for the database's own needs when the disk is full; 32 MiB, negative for none
-	DiskBytes      int64  // that the directory is to fit into: compactions, which take space beside what they replace, are kept small enough for it. 0: they are not
-	SegmentBlocks  uint32 // blocks in one chunk of a relation fork; pg.SegmentBlocks. A store keeps the number that it was made with
-	Shards         uint32 // that chunks hash into; placement.DefaultShards, at most MaxShards. A store keeps the number that it was made with
-	MaxChain       int    // deltas over an image before another image is added; 400, whose redo takes about 30 µs. Shorter chains make ingest slower, which pays for each image with a read
-	MaxChainBytes  int    // bytes of deltas over an image before another image is added; 32 KiB
-	// PlainImages keeps the store readable for releases that know no compressed images, until Store.Upgrade. The index by transaction
-	// has every commit until then.
+	CacheBytes     int64  // size of Pebble's block cache; default 56 MiB
+	MemtableBytes  int64  // size of each of up to three memtables; default 32 MiB, at most 512 MiB
+	PageCacheBytes int64  // size of the cache of reconstructed pages; default 48 MiB, negative for none
+	DepthBytes     int64  // size of the cache of chain lengths; default 16 MiB
+	ReserveBytes   int64  // space reserved for Pebble in case the disk fills up; default 32 MiB, negative for none
+	DiskBytes      int64  // disk budget, used to limit the temporary space of compactions; default none
+	SegmentBlocks  uint32 // blocks in a chunk; default pg.SegmentBlocks; fixed when the store is created
+	Shards         uint32 // default placement.DefaultShards, at most MaxShards; fixed when the store is created
+	// MaxChain is the number of deltas after which a flush materializes an image. The default is 400, whose redo takes
+	// about 30 µs. Shorter chains slow down ingest, since each image costs a read.
+	MaxChain      int
+	MaxChainBytes int // the same limit in bytes; default 32 KiB
+	// PlainImages keeps the store readable by releases that lack compressed images, until Store.Upgrade is called.
+	// Until then, the transaction index also has an entry for every commit.
 	PlainImages bool
-	// Checksum computes pd_checksum for the pages of branches whose Progress says DataChecksums (pg.Checksum). nil: a read of such a branch fails.
+	// Checksum computes pd_checksum, normally pg.Checksum. Without it, page reads fail in lineages that have
+	// Progress.DataChecksums set.
 	Checksum func(page pg.Page, block pg.BlockNumber) uint16
-	// Fatal is called where the database can't go on, as when its manifest can't be written; it must end the process. What was committed is
-	// fed again after the next Open. nil: panic.
+	// Fatal is called when Pebble cannot continue, for example after a failed manifest write. It must end the process;
+	// unflushed WAL is replayed after the next Open. The default panics.
 	Fatal func(msg string)
-	// Took is told of every page that Page made, and how long that took. It must be quick. nil: nobody is.
+	// Took, if set, receives the origin and duration of each successful page read. It must be fast.
 	Took func(from ReadFrom, d time.Duration)
 
 	testCompression *block.CompressionProfile
@@ -47,109 +51,117 @@ type Options struct {
 	testListStep    pg.LSN // blocklist.Step
 	testNested      uint32 // maxNested
 	testForward     func(b *branchState, key pg.PageKey, lsn pg.LSN, page pg.Page)
-	testStep        func() // is called whenever other tables are there, before iterators see what new ones hold; the database's lock is held
+	testStep        func() // called under Pebble's lock between the two steps that install.go describes
 }
 
-// ReadFrom tells where the versions of a page came from.
+// ReadFrom identifies where a read found a page.
 type ReadFrom uint8
 
-// Where a read may find a page.
+// The values of ReadFrom.
 const (
-	FromMemory    ReadFrom = iota // it was made before, and kept
-	FromDisk                      // the store's tables, which may be in a cache
+	FromMemory    ReadFrom = iota // the page cache
+	FromDisk                      // local memtables or tables, possibly through the block cache
 	FromElsewhere                 // the LayerSource
 )
 
-// Redoer changes page, which holds the version before, into the version that delta makes, and sets its LSN.
+// Redoer applies deltas. It must be safe for concurrent use.
 //
-// init tells that page is all zero and that delta starts from that. Otherwise page is never new (its pd_upper is not 0), unless key is an SLRU page.
-// A delta whose LSN is not beyond the page's own is left out, where the kind of change respects page LSNs; changed is false then.
-// page's content is undefined after an error.
+// Redo applies delta to page, which holds the previous version, and sets the page's LSN. If init is set, page is all
+// zeros. Otherwise it is initialized (pd_upper is not 0), unless it is an SLRU page. If the type of change respects
+// page LSNs and lsn is not after the page's, Redo skips the delta and returns false. page is undefined after an error.
 type Redoer interface {
 	Redo(page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, delta []byte) (changed bool, err error)
 }
 
-// Origin names the WAL record that made a version, for a page's history.
+// Origin is the type of the WAL record that produced a version, for a page's history.
 type Origin struct {
 	Rmgr uint8
 	Info uint8
 }
 
-// Base says what a delta needs under it.
+// Base specifies what a delta requires of the previous version of its page.
 type Base uint8
 
-// What a delta may need.
+// The values of Base.
 const (
-	// BaseRequired: the page must exist and not be new. If it doesn't, the delta is an invalid-page reference (log_invalid_page): the fork does not
-	// grow, and the page is damaged until an image or an initialising delta replaces it, or a truncation or drop takes it away.
+	// BaseRequired needs an existing, initialized page. Otherwise the delta is an invalid-page reference
+	// (log_invalid_page): the fork does not grow, and the page is damaged until it is replaced, truncated or dropped.
 	BaseRequired Base = iota
-	// BaseInit: the delta starts from a page of zeros whatever was there (WILL_INIT). The fork grows to hold it.
+	// BaseInit starts from a zeroed page, whatever the previous version is (WILL_INIT). It extends the fork if needed.
 	BaseInit
-	// BaseOptional: on a missing or new page the delta is a no-op.
+	// BaseOptional makes the delta a no-op on a missing or uninitialized page.
 	BaseOptional
-	// BaseZeroed: a missing page is made of zeros, and the fork grows to hold it (RBM_ZERO_ON_ERROR). Redoer gets init for a new page.
-	// Every delta of an SLRU page that is not BaseInit behaves like this, except that Redoer gets no init.
+	// BaseZeroed treats a missing page as zeros and extends the fork (RBM_ZERO_ON_ERROR). The Redoer gets init for an
+	// uninitialized page. All deltas of SLRU pages other than BaseInit behave like this, but without init.
 	BaseZeroed
 
-	// Suspect goes with any of them: Redoer may be unable to make the page, and DamagedPages looks at it.
+	// Suspect is a flag for any of the above. It marks a delta whose redo may fail, so that DamagedPages tests the
+	// page.
 	Suspect Base = 0x80
 )
 
-// Progress is where a branch stands. It becomes durable together with the data that it covers.
+// Progress is the ingest position and state of a lineage. It becomes durable atomically with the data that it covers.
+// Start <= Resume <= Readable, and none of them decreases.
 type Progress struct {
-	Start      pg.LSN // where the base import's pages lie: the backup's start (redo) LSN
-	Consistent pg.LSN // the backup's end: reads below are refused. 0: not reached yet, every read is refused
-	Readable   pg.LSN // all WAL up to here was received and every record ending at or before it is in the store
-	Resume     pg.LSN // where the WAL reader must start again after a crash: the start of the first record not wholly in the store
+	Start      pg.LSN // start (redo) LSN of the base backup, at which its pages are stored
+	Consistent pg.LSN // end of the base backup, before which pages are not readable; 0 until it is reached
+	Readable   pg.LSN // all records that end at or before it are stored
+	Resume     pg.LSN // where WAL replay restarts: the start of the first record that is not fully stored
 
-	// Parent and Fork, where Fork is not 0: at and below Fork the branch is what its parent is. See Store.Fork.
+	// If Fork is not 0, the lineage shares the history of Parent at and below that LSN. See Store.Fork.
 	Parent uint32 `json:",omitempty"`
 	Fork   pg.LSN `json:",omitempty"`
-	// Unsharded is set for a branch that ForkUnsharded made.
+	// Unsharded is set for a lineage that ForkUnsharded made.
 	Unsharded bool `json:",omitempty"`
 
-	// Horizon is the first LSN that is answered where versions were collected, 0 if none were; Pins are LSNs below it that are answered all the same.
-	// See Store.Collect.
+	// Horizon is the LSN below which versions may have been collected, or 0. Pins are the LSNs below it that remain
+	// readable. See Store.SetHorizon.
 	Horizon pg.LSN   `json:",omitempty"`
 	Pins    []pg.LSN `json:",omitempty"`
 
-	// Copied is the Resume with which the branch came from another store (Store.ImportMetadata): nothing of its WAL before that was relied on here. 0: it did not.
+	// Copied is the value of Resume at which Store.ImportMetadata created the lineage, or 0. This store has not read
+	// the WAL before it.
 	Copied pg.LSN `json:",omitempty"`
 
 	Timeline      pg.TimelineID
 	DataChecksums bool // pages are read with pd_checksum set
 
-	// Unproven is the LSN from which on nobody knows all that the WAL changed, and why; 0 if none.
+	// Unproven is the LSN from which the effects of the WAL are not fully known, or 0. The store only records it; the
+	// caller must reject reads from there on.
 	Unproven       pg.LSN
 	UnprovenReason string
 
-	// Unredone tells of records whose effects beyond pages are not known, nil if there were none.
+	// Unredone is set if a record had unknown effects on sizes or other metadata.
 	Unredone *Unredone `json:",omitempty"`
 
-	// Note is the writer's own: it comes back from Progress as it was committed.
+	// Note is opaque data that the writer commits along with the progress.
 	Note []byte
 
-	// Noted is the LSN after which no note of a transaction is missing; see NotedAfter. Older releases take no notes, and
-	// drop this field.
+	// Noted is the LSN after which no note of a transaction is missing; see NotedAfter. Older releases take no notes,
+	// and drop this field.
 	Noted pg.LSN `json:",omitempty"`
 
 	// Tracker is the state of the writer's notable.Tracker. Older releases drop it.
 	Tracker []byte `json:",omitempty"`
 }
 
-// Unredone says from where on sizes and small objects are not known, since redo could not handle a record.
+// Unredone describes the records whose effects on metadata are unknown because redo could not handle them.
 type Unredone struct {
-	Start    pg.LSN // where the first of these records begins: up to there all is known. A release that knows it reads WAL from here on again
-	Metadata pg.LSN `json:"Small,omitempty"` // the end of the first one that reaches beyond relations it names: no data directory can be made from there on. 0: none does
-	Reason   string // of Metadata's record, or of Start's
+	// Start is the start of the first such record. A release that supports it replays the WAL from here.
+	Start pg.LSN
+	// Metadata is the end of the first record whose effects reach beyond the relations that it names, or 0. No data
+	// directory can be built from there on.
+	Metadata pg.LSN `json:"Small,omitempty"`
+	Reason   string // describes the record at Metadata, or else the one at Start
 	Version  int    // redo.Version that could not handle them
 }
 
-// maxReread is how much WAL is kept, and history held back, for a release that can redo what this one could not: 64 GB.
+// maxReread limits the WAL and history that are retained for a replay by a later release.
 const maxReread = 64 << 30
 
-// RereadFrom is the LSN from which on WAL and history have to stay so that it can be read again. held is false where that is not needed, or would have
-// taken more than is kept for it: then only a new base backup makes the branch whole.
+// RereadFrom returns the LSN from which WAL and history must be retained so that a later release can replay the records
+// in Unredone. held is false if there are none, or if more than 64 GiB of WAL has followed. In the latter case, only a
+// new base backup repairs the lineage.
 func (p *Progress) RereadFrom() (from pg.LSN, held bool) {
 	if p.Unredone == nil || uint64(p.Readable-p.Unredone.Start) > maxReread {
 		return 0, false
@@ -157,7 +169,7 @@ func (p *Progress) RereadFrom() (from pg.LSN, held bool) {
 	return p.Unredone.Start, true
 }
 
-// At is what counts at an LSN.
+// At returns the state as of an LSN, or nil if no such record starts before it. u may be nil.
 func (u *Unredone) At(at pg.LSN) *Unredone {
 	if u == nil || u.Start >= at {
 		return nil

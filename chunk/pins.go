@@ -7,8 +7,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// A pin is a single LSN below the horizon that stays readable. A read there needs two things. Progress.Pins says that this store's collection has spared the
-// versions. Coverage says that they ever came here. Stores learn of a pin and of its end at different times, so neither follows from the other.
+// This file handles pins: single LSNs below the horizon that stay readable. A local read at a pin has two conditions.
+// Progress.Pins shows that garbage collection has spared the versions, and Coverage shows that the store ever received
+// them. Stores learn of a pin and of its end at different times, so neither implies the other. Both values are
+// immutable and read without a lock.
 
 // pinSet is a sorted list of LSNs. It is a string, so that coverages can be compared with ==.
 type pinSet string
@@ -39,7 +41,7 @@ func (p pinSet) has(at pg.LSN) bool {
 	return false
 }
 
-// includes tells whether c answers all reads that a complete coverage answers.
+// includes reports whether c serves all reads that the complete coverage other serves.
 func (c Coverage) includes(other Coverage) bool {
 	for at := range other.pins.all {
 		if !c.answers(at) {
@@ -49,26 +51,26 @@ func (c Coverage) includes(other Coverage) bool {
 	return c.Complete && c.From <= other.From
 }
 
-// within narrows c to the LSNs that another coverage has, too.
+// within restricts c to the LSNs that other also covers.
 func (c Coverage) within(other Coverage) Coverage {
 	both := slices.DeleteFunc(slices.Collect((c.pins + other.pins).all), func(at pg.LSN) bool { return !c.answers(at) || !other.answers(at) })
 	c.From, c.pins = max(c.From, other.From), pinSetOf(both)
 	return c
 }
 
-// Retains tells whether collection spares the branch's own versions at an LSN.
+// Retains reports whether an LSN is at or above the horizon, or is a pin. It does not consider ancestors.
 func (p *Progress) Retains(at pg.LSN) bool { return at >= p.Horizon || slices.Contains(p.Pins, at) }
 
-// keeper is the progress of the branch that has the versions at an LSN: p, or that of an ancestor.
-func (s *Store) keeper(p *Progress, at pg.LSN) *Progress {
+// progressAt returns the progress of the lineage that stores the versions at an LSN: p, or that of an ancestor.
+func (s *Store) progressAt(p *Progress, at pg.LSN) *Progress {
 	for p != nil && p.Fork != 0 && at <= p.Fork {
 		p = s.branch(p.Parent).current()
 	}
 	return p
 }
 
-// Pinned tells whether an LSN of a branch is a pin.
+// Pinned reports whether an LSN is a pin of the lineage, or of the ancestor that stores that LSN.
 func (s *Store) Pinned(branch uint32, at pg.LSN) bool {
-	p := s.keeper(s.branch(branch).current(), at)
+	p := s.progressAt(s.branch(branch).current(), at)
 	return p != nil && slices.Contains(p.Pins, at)
 }

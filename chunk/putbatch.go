@@ -8,34 +8,35 @@ import (
 	"everpage/wal/pg"
 )
 
-// A writer gathers versions before it puts them into a memtable: the store's lock is taken once for many, and what a memtable's table has to be asked for is asked for
-// together, so that the processor doesn't wait for memory once a version. Each full batch gets a goroutine. These compress images side by side, and
-// put their batches into the memtable in order.
+// This file batches a writer's versions, so that Store.mu is taken once for many and the cache misses of memtable
+// lookups overlap. Each full batch gets a goroutine. These compress images concurrently, but insert their batches in
+// WAL order, and none is inserted after one has failed.
 
-// A batch is full with so many versions or bytes.
+// A batch is full when it reaches either limit.
 const (
 	batchVersions = 2048
 	batchBytes    = 256 << 10
 )
 
-// touchAtOnce is for how many versions the memtable's memory is loaded together.
+// touchAtOnce is the number of versions whose memtable nodes are prefetched together.
 const touchAtOnce = 128
 
-// maxBatches is how many full batches may be under way.
+// maxBatches limits the batches in flight.
 const maxBatches = 4
 
-// batch is versions in the order in which they came.
+// batch is a sequence of versions in WAL order.
 type batch struct {
 	puts   []put
 	bytes  []byte
 	hashes []uint64 // of the prefixes, once prepare has run
-	err    error    // that kept it, or some of it, from the memtable
-	saved  int      // bytes by which images are shorter than their pages
+	err    error    // why the batch was not fully inserted
+	saved  int      // bytes saved by encoding its images
 
 	running sync.WaitGroup
 }
 
-// put is one version of a batch. Its value lies in the batch's bytes, without its checksum. An image's content is the page itself until prepare has run.
+// put is one version of a batch. Its value is in batch.bytes, without a checksum. An image is a raw page until prepare
+// encodes it.
 type put struct {
 	p      format.Prefix
 	kind   uint8
@@ -43,19 +44,19 @@ type put struct {
 	off, n uint32
 }
 
-// spareBatches are empty. A writer has no batch between a commit and its next version, so an idle one holds no memory.
+// spareBatches pools empty batches. A writer returns its batches at each commit, so an idle one holds no memory.
 var spareBatches = sync.Pool{New: func() any { return &batch{} }}
 
-// recycle ends the use of a batch.
+// recycle returns the batch to the pool.
 func (b *batch) recycle() {
 	b.puts, b.bytes, b.err, b.saved = b.puts[:0], b.bytes[:0], nil, 0
-	if cap(b.bytes) > 8*batchBytes { // it has grown for a giant value
+	if cap(b.bytes) > 8*batchBytes { // do not retain the buffer of an oversized value
 		b.bytes = nil
 	}
 	spareBatches.Put(b)
 }
 
-// add makes room for a version with n bytes of content. It returns the batch's copy of the prefix, too.
+// add appends a version. It returns the batch's copy of the prefix and n bytes for the content.
 func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n int) (*format.Prefix, []byte) {
 	n += format.ValueHead
 	off := len(b.bytes)
@@ -70,7 +71,7 @@ func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n i
 	return &u.p, v[format.ValueHead:]
 }
 
-// prepare does what needs neither a lock nor an order: it hashes prefixes and encodes images.
+// prepare hashes prefixes and encodes images. It needs no lock, and batches may be prepared in any order.
 func (b *batch) prepare(compress bool) {
 	b.hashes = slices.Grow(b.hashes[:0], len(b.puts))[:len(b.puts)]
 	for i := range b.puts {
@@ -86,7 +87,7 @@ func (b *batch) prepare(compress bool) {
 	}
 }
 
-// apply puts a prepared batch into the branch's memtable.
+// apply inserts a prepared batch into the memtable. It takes s.mu and may wait for a flush.
 func (s *Store) apply(br *branchState, b *batch) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,12 +107,12 @@ func (s *Store) apply(br *branchState, b *batch) error {
 	return nil
 }
 
-// batches is a writer's way to the memtable.
+// batches is a writer's pipeline of batches. Only the writer's goroutine accesses it.
 type batches struct {
-	full    int        // versions in a full batch
-	filling *batch     // nil if there is no version in it
-	under   []*batch   // each has a goroutine; oldest first
-	turn    chan error // gets the outcome of the batch that was handed over last
+	full     int        // versions in a full batch
+	filling  *batch     // nil if no version is pending
+	inFlight []*batch   // in flight, oldest first
+	turn     chan error // receives the result of the newest batch in flight
 }
 
 // batch returns the batch that takes the next version.
@@ -131,11 +132,11 @@ func (w *Writer) handIfFull() error {
 }
 
 func hand(w *Writer) error {
-	if err := w.back(maxBatches - 1); err != nil {
+	if err := w.awaitBatches(maxBatches - 1); err != nil {
 		return err
 	}
 	b, before, turn := w.filling, w.turn, make(chan error, 1)
-	w.filling, w.under, w.turn = nil, append(w.under, b), turn
+	w.filling, w.inFlight, w.turn = nil, append(w.inFlight, b), turn
 	b.running.Go(func() {
 		b.prepare(w.s.upgraded.Load())
 		if before != nil {
@@ -149,32 +150,32 @@ func hand(w *Writer) error {
 	return nil
 }
 
-// back waits until at most so many batches are under way. After a failure none is.
-func (w *Writer) back(most int) (err error) {
-	for len(w.under) > most {
-		b := w.under[0]
+// awaitBatches waits until no more than most batches are in flight. After a failure it waits for all of them.
+func (w *Writer) awaitBatches(most int) (err error) {
+	for len(w.inFlight) > most {
+		b := w.inFlight[0]
 		b.running.Wait()
 		if b.err != nil {
-			w.lost(b)
+			w.forgetSizes(b)
 			err, most = w.fail(b.err), 0
 		}
 		b.recycle()
-		w.under = slices.Delete(w.under, 0, 1)
+		w.inFlight = slices.Delete(w.inFlight, 0, 1)
 	}
 	return err
 }
 
-// gathered puts all that was gathered into the memtable: what the writer reads of the store has it then, and what it commits.
+// gathered inserts all batched versions into the memtable. It must precede a commit, and the writer's own reads.
 func (w *Writer) gathered() error {
 	if w.err != nil {
 		return w.err
 	}
 	b := w.filling
 	if b == nil {
-		return w.back(0)
+		return w.awaitBatches(0)
 	}
 	b.prepare(w.s.upgraded.Load())
-	if err := w.back(0); err != nil {
+	if err := w.awaitBatches(0); err != nil {
 		return err
 	}
 	if err := w.s.apply(w.b, b); err != nil {
@@ -185,16 +186,16 @@ func (w *Writer) gathered() error {
 	return nil
 }
 
-// end gives up what is not in the memtable yet.
+// end waits for the batches in flight and discards the unfinished one.
 func (w *Writer) end() {
-	_ = w.back(0) // the writer is closed; if it failed, that was told or is of what was not committed
+	_ = w.awaitBatches(0) // an error was already returned, or concerns uncommitted data
 	if w.filling != nil {
-		w.lost(w.filling)
+		w.forgetSizes(w.filling)
 	}
 }
 
-// lost makes the size cache forget what a batch says of sizes: it must not know what the store does not.
-func (w *Writer) lost(b *batch) {
+// forgetSizes removes the sizes in a discarded batch from the size cache, which must not be ahead of the store.
+func (w *Writer) forgetSizes(b *batch) {
 	w.b.mu.Lock()
 	defer w.b.mu.Unlock()
 	for i := range b.puts {

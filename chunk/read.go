@@ -12,7 +12,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// open checks that a branch answers at an LSN.
+// This file reconstructs pages. A read checks the progress, tries the page cache, acquires a view, checks the horizon
+// again and applies the page's chain. The second check proves that garbage collection had not deleted a needed version
+// when the iterator was opened. A read takes only locks that follow Store.mu in the lock order.
+
+// open checks that a lineage is readable at an LSN.
 func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) {
 	b := s.branch(branch)
 	p := b.current()
@@ -31,13 +35,14 @@ func (s *Store) open(branch uint32, at pg.LSN) (*branchState, *Progress, error) 
 	return b, p, nil
 }
 
-// isRetained tells whether a branch's versions at an LSN were not collected.
+// isRetained reports whether garbage collection preserves the versions that a read at an LSN needs.
 func (s *Store) isRetained(p *Progress, at pg.LSN) bool {
-	p = s.keeper(p, at)
+	p = s.progressAt(p, at)
 	return p == nil || p.Retains(at) && forksRetained(s, p)
 }
 
-// Oldest is the first LSN that a branch answers, 0 while it answers none.
+// Oldest returns the LSN from which a lineage's history is readable without gaps, or 0 if it is unknown or not yet
+// consistent. Pins may be older.
 func (s *Store) Oldest(branch uint32) pg.LSN {
 	p := s.branch(branch).current()
 	if p == nil || p.Consistent == 0 {
@@ -52,7 +57,7 @@ func (s *Store) Oldest(branch uint32) pg.LSN {
 	return max(p.Consistent, p.Horizon)
 }
 
-// horizon is that of a branch's own versions, 0 if it was never moved.
+// horizon returns the lineage's Progress.Horizon, or 0.
 func (s *Store) horizon(branch uint32) pg.LSN {
 	if p := s.branch(branch).current(); p != nil {
 		return p.Horizon
@@ -60,7 +65,7 @@ func (s *Store) horizon(branch uint32) pg.LSN {
 	return 0
 }
 
-// checkRetained tells, once a read has its reader, that nothing it may need was collected before it took it.
+// checkRetained returns ErrBelowHorizon unless the LSN is still retained. Call it after acquiring the reader.
 func (s *Store) checkRetained(b *branchState, at pg.LSN) error {
 	if p := b.current(); p != nil && !s.isRetained(p, at) {
 		return s.belowHorizon(b.num, p, at)
@@ -68,7 +73,7 @@ func (s *Store) checkRetained(b *branchState, at pg.LSN) error {
 	return nil
 }
 
-// readerAt takes a reader for a read at an LSN.
+// readerAt acquires a reader and then checks that the LSN is still retained.
 func (s *Store) readerAt(b *branchState, at pg.LSN) (*reader, error) {
 	r, err := s.reader()
 	if err != nil {
@@ -90,16 +95,18 @@ func (s *Store) belowHorizon(branch uint32, p *Progress, at pg.LSN) error {
 	return fmt.Errorf("lineage %d at %s: %w: the oldest readable LSN is %s", branch, at, ErrBelowHorizon, max(p.Horizon, p.Consistent))
 }
 
-// Page reads a page as it is at an LSN into dst, which holds pg.BlockSize bytes.
+// Page reads a page at an LSN into dst, which must have pg.BlockSize bytes. The result reflects all records that end at
+// or before that LSN. Versions of an owned page that are missing or corrupt locally are fetched from the LayerSource.
+// Page does not wait for WAL; see Wait.
 //
-// Errors wrap ErrNotFound (no such fork, or the block is past its end), ErrBelowHorizon, ErrNotYet, ErrNotConsistent, ErrNoBranch, or are a
-// *CorruptError, a *DamagedError or a *NotHereError. dst is undefined after an error.
+// Errors wrap ErrNotFound (no such fork, or the block is past its end), ErrBelowHorizon, ErrNotYet, ErrNotConsistent,
+// ErrNoBranch, a *CorruptError, a *DamagedError or a *NotHereError. dst is undefined after an error.
 func (s *Store) Page(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) error {
 	return s.timedPage(ctx, cacheOrDisk, branch, key, at, dst)
 }
 
-// CachedPage is Page for a page that is in the page cache. It never waits or reads from disk. If it returns false, dst is
-// undefined, and Page reads the page or says why it cannot be read.
+// CachedPage is like Page, but only consults the page cache and never waits for I/O. If it returns false, dst is
+// undefined, and the caller should call Page.
 func (s *Store) CachedPage(branch uint32, key pg.PageKey, at pg.LSN, dst pg.Page) bool {
 	return s.timedPage(context.Background(), cacheOnly, branch, key, at, dst) == nil
 }
@@ -127,7 +134,8 @@ func (s *Store) timedPage(ctx context.Context, mode readMode, branch uint32, key
 	return err
 }
 
-// openFork checks that a branch answers for a page's fork at an LSN. sums tells whether its pages bear pd_checksum.
+// openFork is like open, and also rejects SLRU pages while metadata is unknown. sums reports whether to set
+// pd_checksum.
 func (s *Store) openFork(branch uint32, key pg.PageKey, at pg.LSN) (b *branchState, sums bool, err error) {
 	b, p, err := s.open(branch, at)
 	if err != nil {
@@ -197,23 +205,24 @@ func (s *Store) makePage(ctx context.Context, mode readMode, branch uint32, key 
 	return from, nil
 }
 
-// delta is one delta of a chain that is being put together.
+// delta is one delta of the chain being read.
 type delta struct {
 	key     pg.PageKey
 	lsn     pg.LSN
 	kind    VersionKind
-	content []byte // of a memtable, or
-	off, n  int    // of reader.bytes
+	content []byte // nil if the content was copied to reader.bytes
+	off, n  int    // position of that copy
 }
 
-// expensiveDeltaCount is the chain length from which a page is expensive to rebuild, so that the cache prefers to keep it.
+// expensiveDeltaCount is the chain length from which a page is expensive to rebuild, so that the cache prefers to keep
+// it.
 const expensiveDeltaCount = 8
 
-// page makes a page as it is at an LSN, whatever the branch's progress is.
+// page reconstructs a page at an LSN, following database copies. It does not check the lineage's progress.
 func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst pg.Page) error {
 	r.stack, r.bytes, r.version, r.fetched = r.stack[:0], r.bytes[:0], 0, false
 	asked, own := key, pg.LSN(0)
-	for i := 0; ; i++ { // each copy was made before what was looked at of the one above it, so that this ends
+	for i := 0; ; i++ { // terminates, because each copy leads to a lower LSN
 		next, lsn, done, err := r.chain(view, b, key, at, i > 0, dst)
 		if i > 0 && errors.Is(err, ErrNotFound) {
 			err = &CorruptError{Branch: b.num, Key: asked.String(), LSN: at, Err: fmt.Errorf("is a copy of a page that does not exist: %v", err)}
@@ -227,7 +236,7 @@ func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst 
 		if i == 0 {
 			own = r.version
 			if own == 0 && !done {
-				own = lsn + 1 // it is the same since it was copied
+				own = lsn + 1 // unchanged since the copy
 			}
 		}
 		if r.version = own; done {
@@ -241,13 +250,13 @@ func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst 
 	}
 }
 
-// absent is the error for a page that its fork doesn't have: damaged if WAL refers to it, else not found.
+// absent returns the error for a page outside its fork: a *DamagedError if WAL refers to it, and otherwise ErrNotFound.
 func (r *reader) absent(b *branchState, key pg.PageKey, fork pg.RelFork, block uint32, size sizeEntry, at pg.LSN) error {
 	floor, _, err := r.floor(b.num, fork, size, block)
 	if err != nil {
 		return err
 	}
-	// Other damage made the fork hold the page, so that something has cut it off since.
+	// A marker above the floor must be an invalid-page reference, since other damage extends the fork.
 	mark := format.DamagePrefix(b.num, key)
 	v, ok, err := r.newest(&mark, at)
 	if err != nil {
@@ -280,7 +289,7 @@ func damaged(branch uint32, key pg.PageKey, v version) *DamagedError {
 	return e
 }
 
-// apply brings the base in dst forward through the chain, oldest delta first.
+// apply replays the chain onto the base in dst, and caches the result if the chain was long.
 func (r *reader) apply(b *branchState, dst pg.Page) error {
 	if err := r.redo(b, dst); err != nil {
 		return err

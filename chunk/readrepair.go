@@ -7,9 +7,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// readRepair makes a page once more with the source's versions where the read met something corrupt: all of its versions that a read needs, or, where the source
-// does not reach so far up, those from the corrupt one down. The read's own outcome stands where there is no source, or where that can't help: then it is an
-// error, as before. Metadata is not repaired so.
+// readRepair retries a read that failed with a *CorruptError, and passes any other result through. It first takes the
+// whole chain from the LayerSource. If that fails, for example because the source lags, it takes only the versions from
+// the corrupt one down. If neither works, the result includes the original error.
+//
+// It marks the shard as corrupt but changes no stored data, and cannot bypass corrupt metadata. It holds no lock.
 func (s *Store) readRepair(ctx context.Context, b *branchState, key pg.PageKey, at pg.LSN, dst pg.Page, version pg.LSN, err error) (pg.LSN, error) {
 	var corrupt *CorruptError
 	if !errors.As(err, &corrupt) {
@@ -42,7 +44,7 @@ func (s *Store) readRepair(ctx context.Context, b *branchState, key pg.PageKey, 
 		}
 		var damage *DamagedError
 		if errors.Is(err, ErrNotFound) || errors.As(err, &damage) || errors.Is(err, ErrBelowHorizon) {
-			return 0, err // an answer
+			return 0, err // a definitive result
 		}
 		errs = append(errs, err)
 	}

@@ -12,13 +12,15 @@ import (
 	"everpage/wal/pg"
 )
 
-// What is cut out of a table leaves the disk only when the rest of the table is written anew. The database does that by
-// itself in its upper levels as long as new tables arrive, and never in the lowest.
+// This file frees the space of excised keys, which stay on disk until the rest of their table is rewritten. Pebble does
+// that in the upper levels as long as new tables arrive, but never in the lowest. A rewrite keeps all versions, and
+// holds Store.tables for one key range at a time.
 
-// wastedShare is the part of the store's disk space that cut tables of level 0 may waste until they are compacted.
+// Partly excised L0 tables are compacted when they waste more than 1/wastedShare of the store's disk space.
 const wastedShare = 8
 
-// Reclaim frees the space of the tables of which less than half is left.
+// Reclaim frees disk space after evictions and drops, by rewriting tables of which less than half is still in use. It
+// must not be called during or after Close.
 func (s *Store) Reclaim(ctx context.Context) error {
 	levels, err := database(s).SSTables()
 	if err != nil {
@@ -41,7 +43,7 @@ func (s *Store) Reclaim(ctx context.Context) error {
 	return reclaimLevel0(ctx, s)
 }
 
-// reclaimLevel0 compacts cut tables of level 0. Their rests may span all keys, so they are not written anew one by one.
+// reclaimLevel0 compacts partly excised L0 tables. They may span all keys, so they are not rewritten individually.
 func reclaimLevel0(ctx context.Context, s *Store) error {
 	for before := ^uint64(0); ; {
 		levels, err := database(s).SSTables()
@@ -61,7 +63,7 @@ func reclaimLevel0(ctx context.Context, s *Store) error {
 	}
 }
 
-// cutTables selects the tables that are all that is left of a file, and less than half of it. wasted is what else their files hold.
+// cutTables returns the virtual tables that together use less than half of their backing file, and the unused bytes.
 func cutTables(s *Store, tables []pebble.SSTableInfo) (rests []pebble.SSTableInfo, wasted uint64) {
 	byFile := map[uint64][]pebble.SSTableInfo{}
 	for _, t := range tables {
@@ -76,7 +78,7 @@ func cutTables(s *Store, tables []pebble.SSTableInfo) (rests []pebble.SSTableInf
 		}
 		st, err := s.fs.Stat(s.fs.PathJoin(s.opt.Dir, "pebble", fmt.Sprintf("%06d.sst", number)))
 		if err != nil || 2*left >= uint64(st.Size()) {
-			continue // it has gone meanwhile, or is worth its space
+			continue // already deleted, or mostly in use
 		}
 		rests, wasted = append(rests, list...), wasted+uint64(st.Size())-left
 	}

@@ -10,17 +10,19 @@ import (
 	"everpage/wal/pg"
 )
 
-// maxRedoFailures bounds how many pages are remembered. Whoever has more has been told enough.
+// This file records the pages whose redo has failed, which only a read can discover. The list is a hint: it may be
+// incomplete, and a listed page may be readable at another LSN, so DamagedPages reads each one again.
+
+// maxRedoFailures limits the list. More entries would not help to diagnose the problem.
 const maxRedoFailures = 10_000
 
-// redoFailuresFile lists them, so that they are known after a start, too.
+// redoFailuresFile preserves the list across restarts.
 const redoFailuresFile = "BROKEN"
 
-// redoFailuresEvery is how often the list is written at most while reads find more.
+// redoFailuresEvery is the minimum interval at which reads rewrite the file.
 const redoFailuresEvery = time.Second
 
-// redoFailures remembers pages of which a read saw that redo of a version fails. Nothing in the tables tells that: whether a version can be made shows when it is
-// made. What is here need not be broken at another LSN, and is asked again.
+// redoFailures is the set of those pages. mu guards all fields, and is held while the file is written.
 type redoFailures struct {
 	mu    sync.Mutex
 	pages map[redoFailure]struct{}
@@ -50,7 +52,7 @@ func (s *Store) addRedoFailure(branch uint32, key pg.PageKey) {
 	}
 }
 
-// writeRedoFailures writes the list. Under redoFailures.mu.
+// writeRedoFailures saves the list if it has changed. redoFailures.mu must be held.
 func (s *Store) writeRedoFailures() {
 	b := &s.redoFailures
 	if !b.dirty {
@@ -68,14 +70,14 @@ func (s *Store) writeRedoFailures() {
 	b.dirty = false
 }
 
-// saveRedoFailures writes the list at the end.
+// saveRedoFailures saves the list during Close.
 func (s *Store) saveRedoFailures() {
 	s.redoFailures.mu.Lock()
 	defer s.redoFailures.mu.Unlock()
 	s.writeRedoFailures()
 }
 
-// loadRedoFailures reads the list, if there is one. One that can't be read is as good as none: reads find the pages again.
+// loadRedoFailures loads the list during Open. It ignores errors, since reads will find the pages again.
 func (s *Store) loadRedoFailures() {
 	f, err := s.fs.Open(s.fs.PathJoin(s.opt.Dir, redoFailuresFile))
 	if err != nil {
@@ -92,7 +94,7 @@ func (s *Store) loadRedoFailures() {
 	}
 }
 
-// of lists the pages of a branch in key order.
+// of lists the pages of a lineage in key order.
 func (b *redoFailures) of(branch uint32) (keys []pg.PageKey) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -11,8 +11,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// Pages reads consecutive pages of a fork into dst, each as Page does, in one pass over their versions. It keeps none of them for later reads: whoever reads all pages
-// seldom comes back.
+// This file implements sequential reads, which reuse one reader and step its iterator instead of seeking. The
+// invariants and locks are those of read.go.
+
+// Pages reads consecutive pages of a fork into dst, whose length must be a multiple of pg.BlockSize. Results and errors
+// are those of Page. It makes one pass over the versions, and caches only pages with long chains, since a scan is
+// rarely repeated.
 func (s *Store) Pages(ctx context.Context, branch uint32, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error {
 	n := len(dst) / pg.BlockSize
 	if len(dst)%pg.BlockSize != 0 || uint64(first)+uint64(n) > uint64(pg.InvalidBlock) {
@@ -47,7 +51,7 @@ func (s *Store) Pages(ctx context.Context, branch uint32, fork pg.RelFork, first
 	return nil
 }
 
-// pass makes pages one after another with the same reader.
+// pass reconstructs consecutive pages with one reader.
 type pass struct {
 	s  *Store
 	b  *branchState
@@ -96,20 +100,20 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 	return from, err
 }
 
-// ahead asks a source for the pages that a scan comes to next, too.
+// ahead adds read-ahead to a PagesSource.
 type ahead struct {
 	PagesSource
 	segment uint32         // blocks in a chunk
 	end     pg.BlockNumber // of the scan
 
 	branch uint32
-	first  pg.PageKey // what lists are of: this page, and those behind it
+	first  pg.PageKey // page of lists[0]
 	at     pg.LSN
 	lists  [][]PageVersion
-	asked  bool // the source itself was asked for the last page
+	asked  bool // the last page caused a request to the source
 }
 
-// maxAhead is how many pages a source is asked for at once. Each may have 32 KiB of deltas.
+// maxAhead is the maximum number of pages in one request. Each may have 32 KiB of deltas.
 const maxAhead = 128
 
 // Versions implements LayerSource.
@@ -121,31 +125,32 @@ func (a *ahead) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	n := min(uint32(a.end-key.Block), a.segment-key.Block%a.segment, maxAhead)
 	lists, err := a.VersionsFrom(ctx, branch, key, int(n), at)
 	if err != nil {
-		return a.PagesSource.Versions(ctx, branch, key, at) // it may be another page that can't be read
+		return a.PagesSource.Versions(ctx, branch, key, at) // the error may concern another page
 	}
 	a.branch, a.first, a.at, a.lists = branch, key, at, lists
 	return lists[0], nil
 }
 
-// scan is what a reader remembers that reads objects in their order.
+// scan is the state of a reader that visits objects in key order.
 type scan struct {
 	on   bool
-	end  pg.BlockNumber // behind the last page of a scan of pages
-	it   iterator       // that was moved last
-	last format.Prefix  // of the object that it was moved for: it is on that, or on the first pair behind it
+	end  pg.BlockNumber // exclusive end of a scan of pages
+	it   iterator       // the iterator that moved last
+	last format.Prefix  // the object it moved to; it is on that object or on the first pair after it
 }
 
-// nearPairs is how many pairs a scan steps over before it seeks. A step takes about a tenth of the time.
+// nearPairs is the number of pairs that a scan steps over before it seeks. A step costs about a tenth of a seek.
 const nearPairs = 8
 
-// find moves an iterator to the first pair of an object at or behind a key. In a scan that may be a pair of another object, where there is none.
+// find moves an iterator to the object's first pair at or after key. If there is none, a scan may stop on a later
+// object.
 func (r *reader) find(it iterator, p *format.Prefix, key []byte) bool {
 	if !r.scan.on {
 		r.scan.last = format.Prefix{}
-		// Pebble may step forward from the previous position, through a corrupt block of other pages. After an error it seeks.
+		// Pebble may step forward through a corrupt block of other pages. After an error it seeks, so retry once.
 		return it.SeekPrefixGE(key) || it.Error() != nil && it.SeekPrefixGE(key)
 	}
-	ahead := r.scan.it == it && r.scan.last != format.Prefix{} && r.scan.last.Compare(p) < 0 // all that the iterator has passed lies before the object
+	ahead := r.scan.it == it && r.scan.last != format.Prefix{} && r.scan.last.Compare(p) < 0 // p is not yet passed
 	r.scan.it, r.scan.last = it, *p
 	if ahead {
 		for range nearPairs {

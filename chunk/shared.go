@@ -14,6 +14,9 @@ import (
 	"everpage/chunk/pagecache"
 )
 
+// This file manages the resources that stores share. Shared.mu guards the fields of Shared and is taken only by Open
+// and Close. Each resource does its own synchronization.
+
 // Shared bounds the caches, memtables, open files, compactions and reserved disk space of several stores together. The
 // zero value is ready for use.
 //
@@ -22,19 +25,19 @@ import (
 type Shared struct {
 	mu     sync.Mutex
 	stores int
-	refund func() // gives the block cache back what charge has taken
+	refund func() // releases the block cache reservation that charge made
 	resources
 }
 
-// resources are what a store has in common with others.
+// resources are the objects that a store shares with others.
 type resources struct {
-	blocks, files interface{ Unref() } // a *pebble.Cache and a *pebble.FileCache: see database
+	blocks, files interface{ Unref() } // a *pebble.Cache and a *pebble.FileCache; see database.go
 	cache         *pagecache.Cache
 	depths        depths.Table
 	memory        *memtable.Budget
 	slots         *compactions.Slots
 	ballast       *ballast.File
-	// ids numbers the branches of all stores. Pages are cached under these numbers, and Pebble does the same for its
+	// ids numbers the lineages of all stores. Pages are cached under these numbers, and Pebble does the same for its
 	// databases, so no store finds what another one has cached, not even an earlier one in the same directory.
 	ids *atomic.Uint64
 }
@@ -76,10 +79,10 @@ func (sh *Shared) release() {
 	}
 }
 
-// storeOverhead is about the memory that an idle store and its writer take.
+// storeOverhead is the approximate memory usage of an idle store and its writer.
 const storeOverhead = 1 << 20
 
-// charge takes the overhead of all stores but one from the block cache, up to half of it.
+// charge takes the overhead of all stores but one from the block cache, up to half of it. sh.mu must be held.
 func (sh *Shared) charge() {
 	if sh.refund != nil {
 		sh.refund()

@@ -9,7 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// sizeAt is the newest size entry of a fork at or below lsn; the zero entry if there is none.
+// This file reads fork sizes, which are versioned like pages; see sizeEntry for the invariants. Reads hold a reader,
+// and read-lock branchState.mu for the size cache.
+
+// sizeAt returns the newest size entry of a fork at or below lsn, or the zero entry.
 func (r *reader) sizeAt(branch uint32, fork pg.RelFork, lsn pg.LSN) (e sizeEntry, err error) {
 	p := format.SizePrefix(branch, fork)
 	v, ok, err := r.newest(&p, lsn)
@@ -22,9 +25,9 @@ func (r *reader) sizeAt(branch uint32, fork pg.RelFork, lsn pg.LSN) (e sizeEntry
 	return e, nil
 }
 
-// floor finds, from a fork's size entry e, the newest shrink at or before it that cut block off. ok is false if there is none: then every version
-// counts. A copy cuts off everything; a block that the copied fork had goes on in source just before the copy. Of what was collected some entries of the list
-// are missing: newer ones cut off what these did.
+// floor returns the newest shrink at or before e that cut off the block. If ok is false, there is none and all versions
+// of the block count. A copy cuts off all blocks; those that the original had continue there, just before the copy.
+// Below the horizon the list may lack entries, but newer ones then cut off the same blocks.
 func (r *reader) floor(branch uint32, fork pg.RelFork, e sizeEntry, block uint32) (f sizeEntry, ok bool, err error) {
 	for at := e.lastShrink(); at != 0; at = e.link {
 		if e.lsn != at {
@@ -56,7 +59,7 @@ func (r *reader) floor(branch uint32, fork pg.RelFork, e sizeEntry, block uint32
 	return f, false, nil
 }
 
-// collected tells whether a branch's entries at an LSN were collected, those that no read needs.
+// collected reports whether garbage collection may have deleted entries at an LSN.
 func (s *Store) collected(branch uint32, at pg.LSN) bool {
 	p := s.branch(branch).current()
 	for p != nil && p.Fork != 0 && at <= p.Fork {
@@ -65,7 +68,7 @@ func (s *Store) collected(branch uint32, at pg.LSN) bool {
 	return p != nil && at <= p.Horizon
 }
 
-// currentSize answers from the writer's own state, if that is old enough to be what lsn sees.
+// currentSize returns the fork's latest size from the writer's cache, if it was already in effect at lsn.
 func (b *branchState) currentSize(fork pg.RelFork, lsn pg.LSN) (e sizeEntry, ok bool) {
 	b.mu.RLock()
 	e, ok = b.sizes[fork]
@@ -73,7 +76,8 @@ func (b *branchState) currentSize(fork pg.RelFork, lsn pg.LSN) (e sizeEntry, ok 
 	return e, ok && e.lsn <= lsn
 }
 
-// Size is the number of blocks of a fork at an LSN; ok is false if it doesn't exist then.
+// Size returns the number of blocks of a fork at an LSN. ok is false if the fork does not exist then. It returns a
+// *DamagedError if the size is unknown; see Writer.LoseSize.
 func (s *Store) Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, ok bool, err error) {
 	b, _, err := s.open(branch, at)
 	if err != nil {
@@ -90,7 +94,7 @@ func (s *Store) Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, 
 			return 0, false, err
 		}
 	}
-	if e.doubt {
+	if e.inexact {
 		return 0, false, &DamagedError{Branch: branch, Key: pg.PageKey{RelFork: fork}, LSN: e.lastShrink(), Reason: lostReason}
 	}
 	return e.blocks, e.exists, nil
@@ -98,7 +102,7 @@ func (s *Store) Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, 
 
 const lostReason = "a record that can't be redone changed the size of the relation"
 
-// Relations calls fn for every fork that exists at an LSN, from the given one on, in order. An error of fn ends the walk and is returned.
+// Relations calls fn for each relation fork that exists at an LSN, in key order, starting at from.
 func (s *Store) Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error {
 	if from.Spc == 0 {
 		from = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1}}
@@ -106,8 +110,8 @@ func (s *Store) Relations(ctx context.Context, branch uint32, at pg.LSN, from pg
 	return s.forks(ctx, branch, at, format.SizePrefix(branch, from), format.MakePrefix(format.ClassSize, branch+1, 0, 0, 0, 0, 0), fn)
 }
 
-// SLRUSegments calls fn for every segment of an SLRU that exists at an LSN, in order, with the number of pages that its file has.
-// Pages are read by Page with pg.SLRUPage; those never written inside that number are zero.
+// SLRUSegments calls fn for each segment of an SLRU that exists at an LSN, in order, with its number of pages. Use Page
+// with pg.SLRUPage to read them. Pages within that size that were never written are zero.
 func (s *Store) SLRUSegments(branch uint32, slru pg.SLRU, at pg.LSN, fn func(segment, pages uint32) error) error {
 	lo, hi := slruRange(branch, slru)
 	return s.forks(context.Background(), branch, at, lo, hi, func(fork pg.RelFork, blocks uint32) error { return fn(fork.Rel, blocks) })
@@ -146,16 +150,16 @@ func (s *Store) forks(ctx context.Context, branch uint32, at pg.LSN, lo, hi form
 	})
 }
 
-// ForkState is what the newest entry of a fork's size history says.
+// ForkState is the state of a fork according to its newest size entry.
 type ForkState struct {
-	Fork   pg.RelFork // an SLRU segment's: tablespace 0, database = the SLRU, relation = the segment
+	Fork   pg.RelFork // for an SLRU segment: tablespace 0, database = the SLRU, relation = the segment
 	LSN    pg.LSN
 	Exists bool
 	Blocks uint32
 	Shrunk pg.LSN // the latest truncation, drop or copy; 0: none
 }
 
-// Forks calls fn for every fork and SLRU segment of which something is known at an LSN, those that are gone too, in order.
+// Forks calls fn for each fork and SLRU segment that has a size entry at an LSN, including dropped ones, in key order.
 func (s *Store) Forks(ctx context.Context, branch uint32, at pg.LSN, fn func(f ForkState) error) error {
 	b, _, err := s.open(branch, at)
 	if err != nil {
@@ -184,11 +188,11 @@ type SizeVersion struct {
 	Op     string // grow, create, truncate, drop, copy, lost
 	Exists bool
 	Blocks uint32
-	Left   uint32            // versions of blocks from here on, at or before LSN, are cut off; truncate, drop and copy only
-	Source pg.RelFileLocator // copy only: what the fork is a copy of, as that was just before LSN
+	Left   uint32            // for truncate, drop and lost: the first block that is cut off; for copy: the size
+	Source pg.RelFileLocator // for copy: the original, as of just before LSN
 }
 
-// Cuts tells whether the entry cut off all older versions of a block.
+// Cuts reports whether the entry cut off all older versions of a block.
 func (v *SizeVersion) Cuts(block uint32) bool {
 	switch v.Op {
 	case sizeOps[sizeTruncate], sizeOps[sizeDrop], sizeOps[sizeLost]:
@@ -199,7 +203,7 @@ func (v *SizeVersion) Cuts(block uint32) bool {
 
 var sizeOps = [...]string{sizeGrow: "grow", sizeCreate: "create", sizeTruncate: "truncate", sizeDrop: "drop", sizeCopy: "copy", sizeAbsent: "absent", sizeLost: "lost"}
 
-// Sizes calls fn for each version of a fork's size that can be read, newest first.
+// Sizes calls fn for each retained version of a fork's size up to Progress.Readable, newest first.
 func (s *Store) Sizes(ctx context.Context, branch uint32, fork pg.RelFork, fn func(v SizeVersion) error) error {
 	b := s.branch(branch)
 	pr := b.current()

@@ -8,30 +8,33 @@ import (
 	"everpage/wal/pg"
 )
 
-// Operations of a size entry; its value's kind. The numbers are part of the store's format.
+// This file defines and encodes size entries. They are plain values and need no lock.
+
+// The operation of a size entry is stored as its value's kind. The numbers are part of the store's format.
 const (
 	sizeGrow     = 1 // also a fork's first appearance
 	sizeCreate   = 2
 	sizeTruncate = 3
 	sizeDrop     = 4
-	sizeCopy     = 5 // a database copy: the fork is what source was just before this LSN
-	sizeAbsent   = 6 // something referred to the absent fork
-	sizeLost     = 7 // a record that redo could not handle changed the fork's size: which of its older pages are still there is not known
+	sizeCopy     = 5 // a database copy: the fork equals source as of just before this LSN
+	sizeAbsent   = 6 // WAL referred to a fork that does not exist
+	sizeLost     = 7 // a record that redo could not handle changed the size, so it is unknown which pages remain
 )
 
 // sizeEntry is one version of a fork's size.
 //
-// Shrinks (truncate, drop, copy, lost) form a linked list: each entry knows the latest shrink at or before it, a shrink the one before itself. A version
-// of block b at or below the newest shrink that left at most b blocks is cut off for good, whatever the fork grows to later.
+// Shrinks (truncate, drop, copy, lost) form a linked list: each entry links to the latest shrink before it. A shrink
+// that leaves at most b blocks permanently cuts off the versions of block b at or below its LSN, even if the fork grows
+// again.
 type sizeEntry struct {
-	lsn    pg.LSN
-	op     uint8
-	exists bool
-	doubt  bool // blocks is an upper bound: sizeLost came before, and nothing since that tells the size
-	blocks uint32
-	left   uint32 // shrinks: versions of blocks from here on are cut off
-	link   pg.LSN // the latest shrink before this entry; 0 if none
-	source pg.RelFileLocator
+	lsn     pg.LSN
+	op      uint8
+	exists  bool
+	inexact bool // blocks is only an upper bound, because of an earlier sizeLost
+	blocks  uint32
+	left    uint32 // for a shrink: the first block that is cut off
+	link    pg.LSN // the latest shrink before this entry; 0 if none
+	source  pg.RelFileLocator
 }
 
 const sizeBody = 1 + 4 + 4 + 8 + 12
@@ -40,7 +43,7 @@ func (e *sizeEntry) shrinks() bool {
 	return e.op == sizeTruncate || e.op == sizeDrop || e.op == sizeCopy || e.op == sizeLost
 }
 
-// lastShrink is the latest shrink at or before the entry.
+// lastShrink returns the LSN of the latest shrink at or before the entry, or 0.
 func (e *sizeEntry) lastShrink() pg.LSN {
 	if e.shrinks() {
 		return e.lsn
@@ -53,7 +56,7 @@ func (e *sizeEntry) put(b []byte) {
 	if e.exists {
 		b[0] = 1
 	}
-	if e.doubt {
+	if e.inexact {
 		b[0] |= 2
 	}
 	binary.LittleEndian.PutUint32(b[1:], e.blocks)
@@ -70,18 +73,18 @@ func getSize(lsn pg.LSN, v []byte) (e sizeEntry, err error) {
 		return e, format.ErrShape
 	}
 	return sizeEntry{
-		lsn:    lsn,
-		op:     v[0],
-		exists: b[0]&1 != 0,
-		doubt:  b[0]&2 != 0,
-		blocks: binary.LittleEndian.Uint32(b[1:]),
-		left:   binary.LittleEndian.Uint32(b[5:]),
-		link:   pg.LSN(binary.LittleEndian.Uint64(b[9:])),
-		source: pg.RelFileLocator{Spc: binary.LittleEndian.Uint32(b[17:]), DB: binary.LittleEndian.Uint32(b[21:]), Rel: binary.LittleEndian.Uint32(b[25:])},
+		lsn:     lsn,
+		op:      v[0],
+		exists:  b[0]&1 != 0,
+		inexact: b[0]&2 != 0,
+		blocks:  binary.LittleEndian.Uint32(b[1:]),
+		left:    binary.LittleEndian.Uint32(b[5:]),
+		link:    pg.LSN(binary.LittleEndian.Uint64(b[9:])),
+		source:  pg.RelFileLocator{Spc: binary.LittleEndian.Uint32(b[17:]), DB: binary.LittleEndian.Uint32(b[21:]), Rel: binary.LittleEndian.Uint32(b[25:])},
 	}, nil
 }
 
-// forkOf is the fork whose size a page depends on, and its block number there. An SLRU segment stands as a fork of its own:
+// forkOf returns the fork that contains a page, and its block number there. Each SLRU segment is a fork of its own:
 // tablespace 0, database = the SLRU, relation = the segment.
 func forkOf(k pg.PageKey) (pg.RelFork, uint32) {
 	if k.Spc == 0 {

@@ -12,21 +12,25 @@ import (
 	"everpage/wal/pg"
 )
 
-// LayerSource is where versions come from that a store has not got yet, or no more: another node, or the backup store.
+// This file fetches versions that are not local, and serves local ones to other stores. Fetched versions are verified
+// for order and checksum, and are not stored. No lock is held during a fetch.
+
+// LayerSource supplies versions that a store has not yet imported or has removed, typically from another node or the
+// object store. It must be safe for concurrent use.
 type LayerSource interface {
-	// Versions are all of a page's versions that a read at an LSN needs: from the newest at or below it down to the first that needs none under it,
-	// or to where the page begins. Complete, or an error.
+	// Versions returns the lineage's own versions of a page at or below an LSN, newest first, down to the first base
+	// version, or all of them if there is none. It must return an error rather than an incomplete list.
 	Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error)
 }
 
-// PagesSource is a LayerSource that tells the versions of many pages as quickly as those of one.
+// PagesSource is a LayerSource that can fetch many pages at about the cost of one.
 type PagesSource interface {
 	LayerSource
-	// VersionsFrom are what Versions tells of up to n consecutive pages of a chunk, of the first one at least.
+	// VersionsFrom is like Versions for up to n consecutive pages of a chunk. It must return at least the first.
 	VersionsFrom(ctx context.Context, branch uint32, first pg.PageKey, n int, at pg.LSN) ([][]PageVersion, error)
 }
 
-// PageVersion is one version as it is stored and travels: its checksum binds it to page and LSN.
+// PageVersion is a version in its stored encoding. The checksum in Value also covers the page's key and the LSN.
 type PageVersion struct {
 	LSN   pg.LSN
 	Value []byte
@@ -34,20 +38,21 @@ type PageVersion struct {
 
 type sourceBox struct{ LayerSource }
 
-// SetSource says where owned pages come from whose versions are not here; nil: nowhere, reads of them fail with ErrNotHere.
+// SetSource sets the source for versions of owned pages that are not local. If src is nil, reads that need them fail
+// with ErrNotHere.
 func (s *Store) SetSource(src LayerSource) { s.source.Store(&sourceBox{src}) }
 
-// view is what a read may use: the coverage as it was before and after its reader was taken, and a source for what isn't covered.
+// view is the coverage of a lineage and its ancestors that is valid for one reader, with the source for other versions.
 type view struct {
 	ctx   context.Context
 	cover *cover
 	up    []ancestor
 	src   LayerSource
 
-	distrust pg.LSN // what is here of pages at or below it is not looked at, whatever is covered: some of it is corrupt
+	distrust pg.LSN // ignore local page versions at or below this LSN, because one is corrupt
 }
 
-// changed tells whether something of the coverage is another by now.
+// changed reports whether the coverage of b or of an ancestor has changed since the view was taken.
 func (v *view) changed(b *branchState) bool {
 	if b.cover.Load() != v.cover {
 		return true
@@ -60,14 +65,15 @@ func (v *view) changed(b *branchState) bool {
 	return false
 }
 
-// view takes a reader between two looks at the same coverage, so that all that is covered is in it.
+// view acquires a reader that contains all versions within the returned coverage. It loads the coverage before and
+// after acquiring the reader, and retries if the two differ.
 func (s *Store) view(ctx context.Context, b *branchState) (*reader, view, error) {
 	for {
 		v := view{ctx: ctx, cover: b.cover.Load()}
 		if box := s.source.Load(); box != nil {
 			v.src = box.LayerSource
 		}
-		if lines := s.lines(); len(lines) > 0 {
+		if lines := s.ancestry(); len(lines) > 0 {
 			v.up = s.ancestors(lines, b.num)
 		}
 		r, err := s.reader()
@@ -81,7 +87,7 @@ func (s *Store) view(ctx context.Context, b *branchState) (*reader, view, error)
 	}
 }
 
-// of is the coverage of a page.
+// coverageOf returns the coverage of a page and its shard. For the default coverage, the shard is not computed.
 func (s *Store) coverageOf(c *cover, key pg.PageKey) (Coverage, placement.Shard) {
 	if c == everything {
 		return c.rest, 0
@@ -91,7 +97,7 @@ func (s *Store) coverageOf(c *cover, key pg.PageKey) (Coverage, placement.Shard)
 	return c.chunk(chunk, shard), shard
 }
 
-// fetch gets the versions of a page at or below an LSN from the source.
+// fetch gets a page's chain at an LSN from the LayerSource and verifies it. All errors wrap a *NotHereError.
 func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at, asked pg.LSN) ([]PageVersion, error) {
 	notHere := &NotHereError{Branch: branch, Key: key, Shard: r.s.shard(key), At: asked, Have: have}
 	if v.src == nil || !have.Owned {
@@ -116,10 +122,11 @@ func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at,
 	return list, nil
 }
 
-// ends tells whether a read needs nothing under a version of this kind.
+// ends reports whether a version of this kind is a base version, which ends a walk.
 func ends(kind byte) bool { return starts(kind) }
 
-// Versions answers what a LayerSource is asked for, from what is here.
+// Versions implements LayerSource from local data only. It returns a *NotHereError if the coverage does not include the
+// LSN. Complete chunks also serve the LSNs for which Kept is true, even below the horizon.
 func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error) {
 	b := s.branch(branch)
 	pr := b.current()
@@ -137,12 +144,12 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	have, shard := s.coverageOf(v.cover, key)
 	above := s.isRetained(b.current(), at)
 	answers := have.answers(at) && above
-	if !answers && have.Complete { // what copies of its database need is here all the same
+	if !answers && have.Complete { // versions for database copies and fork points are always kept
 		copies, err := r.copies(branch, key.Spc, key.DB)
 		if err != nil {
 			return nil, err
 		}
-		answers = slices.Contains(copies, at+1) || slices.Contains(r.lines.children(branch), at)
+		answers = slices.Contains(copies, at+1) || slices.Contains(r.ancestry.children(branch), at)
 	}
 	if !answers && !above {
 		return nil, s.belowHorizon(branch, b.current(), at)
@@ -159,7 +166,7 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	for {
 		v, ok, err := r.next()
 		if err != nil || !ok {
-			return out, err // a branch that has a parent goes on there
+			return out, err // the caller continues in the parent, if any
 		}
 		out = append(out, PageVersion{v.lsn, append([]byte{}, v.value...)})
 		if ends(v.value[0]) {

@@ -25,82 +25,99 @@ import (
 	"everpage/wal/pg"
 )
 
-// memtables: one that is filled, and at most maxFrozen that become tables.
+// This file opens, configures and closes a Store.
+//
+// Lock order. A goroutine acquires the store's locks in this order, and may skip any of them:
+//
+//  1. Store.covering serializes changes of coverage.
+//  2. Store.tables serializes ingestions, excises and range deletions.
+//  3. Store.mu guards the memtables and the mutable state of each lineage.
+//  4. At most one of Store.opening, Store.upgrading, branchState.mu, iterators.mu and redoFailures.mu.
+//  5. The internal locks of Pebble and of the subpackages. Pebble's callbacks take none of the locks above.
+//
+// The flusher takes tables and mu, but never covering. A goroutine may therefore wait for a flush while it holds
+// covering, but not while it holds tables. Waiting on Store.cond releases mu.
+//
+// Page reads take none of the first three locks. Progress, coverage, ancestry and the list of memtables are immutable
+// values behind atomic pointers. Shared.mu and the locks of a LayerFile are independent of this order.
+
+// A store has one active memtable and at most maxFrozen that wait to be flushed.
 const (
 	maxFrozen    = 2
 	maxMemtables = maxFrozen + 1
 )
 
-// earlyMemtables is how many memtables are frozen before they are full after a writer was opened, each at twice the size of the one before, so that the first
-// table doesn't wait until a whole memtable was filled.
+// earlyMemtables is the number of memtables that are frozen early after a writer is opened, each at twice the size of
+// the previous one, so that the first flush does not wait for a full memtable.
 const earlyMemtables = 2
 
-// savedPerByte bounds how much compression may save in a memtable, in multiples of its size.
+// savedPerByte limits the bytes that image compression may save in one memtable, as a multiple of the memtable size.
 const savedPerByte = 4
 
-// maxSublevels is how many overlapping tables may lie on top of the database before new ones wait for compactions. Half as many are compacted.
+// maxSublevels is the number of L0 sublevels at which ingestion waits for compactions. Compaction starts at half of it.
 const maxSublevels = 60
 
-// Store is an open page store. Its methods may be called from any goroutine.
+// Store is an open page store. It is safe for concurrent use.
 type Store struct {
 	chunks
 	resources
-	opt          Options
-	fs           vfs.FS
-	log          *slog.Logger
-	db           any // a *pebbleDB: see database
-	lock         io.Closer
-	most         int // tables that may lie over each other on top: maxSublevels, or as many as Options.DiskBytes allows
-	redoFailures redoFailures
+	opt           Options
+	fs            vfs.FS
+	log           *slog.Logger
+	db            any // a *pebbleDB; database.go explains why it is untyped
+	lock          io.Closer
+	sublevelLimit int // maxSublevels, or fewer to fit Options.DiskBytes
+	redoFailures  redoFailures
 
 	compactions compactions.Scheduler
 	compacting  compactions.Running
-	// unprobed is set while memtables have to be ingested without reading older tables: see writeTables.
+	// unprobed is set while memtables must be ingested without reading older tables. See writeTables.
 	unprobed atomic.Bool
 
 	upgrading sync.Mutex
-	upgraded  atomic.Bool // the directory has FormatVersion
+	upgraded  atomic.Bool // the directory has FormatVersion; set under upgrading
 
-	branches sync.Map // uint32 → *branchState
-	state    atomic.Pointer[readState]
+	branches sync.Map                  // uint32 → *branchState
+	state    atomic.Pointer[readState] // replaced under mu and iters.mu
 	iters    iterators
-	readers  sync.WaitGroup
+	readers  sync.WaitGroup // Close waits for them; added to under iters.mu
 
-	// covering is held while coverage changes, before tables and mu.
-	covering sync.Mutex
-	imports  atomic.Uint64
-	tables   sync.Mutex // held while tables come in or go, the memtable's own among them
+	// The lock order is at the top of this file.
+	covering sync.Mutex    // held while coverage changes, or must not change
+	imports  atomic.Uint64 // numbers the temporary tables
+	tables   sync.Mutex    // held while tables are added or removed
 
-	opening sync.RWMutex // held for reading while an iterator is made
+	opening sync.RWMutex // guards pebbleDB.before; read-locked to open an iterator
 
+	// mu guards the fields from here to stop, and most of each branchState.
 	mu       sync.Mutex
-	dropping map[shardOf]bool
-	cond     *sync.Cond // memtables were frozen, written or failed
+	dropping map[shardOf]bool // shards with a drop or eviction in progress
+	cond     *sync.Cond       // signals a freeze, a finished or failed flush, and stop
 	share    memtable.Share
 	active   *flushable   // has no memory while it is empty
 	frozen   []*flushable // oldest first
-	gen      uint64
-	frozenN  uint64 // memtables ever frozen
-	early    int    // how many memtables more are frozen before they are full
-	flushedN uint64 // memtables ever written
-	failures uint64 // attempts to write a memtable that failed
-	writeErr error  // of the last attempt
-	closing  bool
-	stop     bool
+	gen      uint64       // see readState.gen
+	frozenN  uint64       // memtables frozen since Open
+	early    int          // remaining earlyMemtables
+	flushedN uint64       // memtables flushed since Open
+	failures uint64       // failed flush attempts
+	writeErr error        // result of the last flush attempt
+	closing  bool         // Close was called; writes are rejected
+	stop     bool         // the final flush is over; the flusher must exit
 
-	retry     chan struct{} // asks the flusher to try again
-	compacted chan struct{} // a compaction ended: for who waits with a table
-	replaced  chan struct{} // the same for idleLoop
-	quit      chan struct{}
-	flusher   sync.WaitGroup
-	waiting   atomic.Int32 // goroutines that wait for the flusher
-	images    atomic.Uint64
-	fetched   atomic.Uint64
-	repaired  atomic.Uint64
-	decayed   sync.Map    // shardOf → struct{}: those of which something corrupt was read
-	suspect   atomic.Bool // Pebble has found corruption since the last scrub of all branches began
-	lineage   atomic.Pointer[lineage]
-	source    atomic.Pointer[sourceBox]
+	retry         chan struct{} // asks the flusher to try again
+	compacted     chan struct{} // wakes awaitCompactions when a compaction ends
+	replaced      chan struct{} // wakes idleLoop when a compaction ends
+	quit          chan struct{}
+	flusher       sync.WaitGroup
+	waiting       atomic.Int32 // goroutines that wait for the flusher
+	images        atomic.Uint64
+	fetched       atomic.Uint64
+	repaired      atomic.Uint64
+	corruptShards sync.Map                 // set of shardOf in which corruption was found
+	suspect       atomic.Bool              // Pebble has reported corruption since Locate last began
+	forkPoints    atomic.Pointer[ancestry] // replaced under mu
+	source        atomic.Pointer[sourceBox]
 }
 
 func (o *Options) defaults() error {
@@ -157,8 +174,8 @@ func (o *Options) defaults() error {
 	return nil
 }
 
-// Open opens the store in opt.Dir, making it if the directory is empty or absent.
-// It fails with ErrLocked (naming the pid) if another process has it open, with ErrFormat if a newer release wrote it.
+// Open opens the store in opt.Dir, and creates it if the directory is empty or absent. It fails with ErrLocked, naming
+// the process, if the store is already open, and with ErrFormat if this release cannot read its format.
 func Open(opt Options) (_ *Store, err error) {
 	if err := opt.defaults(); err != nil {
 		return nil, err
@@ -186,7 +203,7 @@ func Open(opt Options) (_ *Store, err error) {
 	}()
 	s.share.Budget, s.compactions.Slots = s.memory, s.slots
 	s.cond = sync.NewCond(&s.mu)
-	s.lineage.Store(&lineage{})
+	s.forkPoints.Store(&ancestry{})
 	s.fs = vfs.OnDiskFull(opt.FS, s.ballast.Release)
 	if err := s.fs.MkdirAll(opt.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
@@ -213,13 +230,13 @@ func Open(opt Options) (_ *Store, err error) {
 	if db.DB, err = pebble.Open(s.fs.PathJoin(opt.Dir, "pebble"), db.opt); err != nil {
 		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
-	if err := syncDir(s.fs, opt.Dir); err != nil { // its database is new, perhaps
+	if err := syncDir(s.fs, opt.Dir); err != nil { // Pebble may have created its directory
 		return nil, errors.Join(fmt.Errorf("open page store: %w", err), db.Close())
 	}
 	s.publish()
 	err = s.loadBranches()
-	if err == nil { // else a branch whose progress can't be read would be taken for one that nothing was committed to
-		err = s.sweep()
+	if err == nil { // otherwise a lineage with unreadable progress would be deleted as an orphan
+		err = s.dropOrphans()
 	}
 	if err != nil {
 		s.dropIdle(true)
@@ -233,8 +250,9 @@ func Open(opt Options) (_ *Store, err error) {
 	return s, nil
 }
 
-// Close makes everything that was committed durable and closes the store. Writers fail from here on. The store is closed also after an error, which
-// tells that something committed is not durable and must be fed again.
+// Close flushes all committed data, waits for reads in progress and closes the store. Writers and further calls of
+// Close fail with ErrClosed. The store is closed even after an error, in which case committed WAL may have to be
+// replayed from Progress.Resume after the next Open.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closing {
@@ -265,7 +283,7 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.lock.Close())
 }
 
-// publish makes the memtables as they are now what readers see. Under s.mu, or before the store is shared.
+// publish installs a readState with the current memtables. s.mu must be held, except during Open.
 func (s *Store) publish() {
 	st := &readState{mems: make([]*flushable, 0, maxMemtables), gen: s.gen}
 	st.mems = append(st.mems, s.active)
@@ -278,23 +296,27 @@ func (s *Store) publish() {
 func pebbleOptions(s *Store) *pebble.Options {
 	tables := &badblocks.FS{FS: s.fs}
 	o := &pebble.Options{
-		Cache:                       s.blocks.(*pebble.Cache),
-		FileCache:                   s.files.(*pebble.FileCache),
-		Comparer:                    format.Comparer,
-		Filters:                     format.Filters(),
-		DisableWAL:                  true,
-		FS:                          tables,
-		FormatMajorVersion:          pebble.FormatTableFormatV6,
-		Logger:                      pebbleLog{s},
-		MemTableSize:                64 << 10,     // only deletions of branches pass through it, and it is taken from the block cache
-		L0CompactionThreshold:       maxSublevels, // twice the tables over each other at which they are compacted. Each time the level below is written again: rarer ones write less, and bloom filters keep reads from many tables cheap
-		L0StopWritesThreshold:       1000,         // memtables wait in flushLoop instead
-		LBaseMaxBytes:               2 << 30,      // about twice what a compaction of level 0 adds; a smaller level would pass all of it on at once
+		Cache:              s.blocks.(*pebble.Cache),
+		FileCache:          s.files.(*pebble.FileCache),
+		Comparer:           format.Comparer,
+		Filters:            format.Filters(),
+		DisableWAL:         true,
+		FS:                 tables,
+		FormatMajorVersion: pebble.FormatTableFormatV6,
+		Logger:             pebbleLog{s},
+		// It holds only the deletions of lineages, and is charged to the block cache.
+		MemTableSize: 64 << 10,
+		// Pebble compacts at half this depth. Each compaction rewrites the level below, so rare ones write less, and
+		// Bloom filters keep reads of many tables cheap.
+		L0CompactionThreshold: maxSublevels,
+		L0StopWritesThreshold: 1000, // see awaitCompactions
+		// About twice the output of an L0 compaction. A smaller level would pass all of it on at once.
+		LBaseMaxBytes:               2 << 30,
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
 		MaxManifestFileSize:         16 << 20,
 		MemTableStopWritesThreshold: 4,
 		EventListener: &pebble.EventListener{
-			// By default this ends the process. Whoever reads the table gets the error, and all other tables are still good.
+			// The default handler exits the process. Here only the affected reads fail; other tables remain usable.
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
 				tables.Report(i.Path, i.Details)
 				s.suspect.Store(true)
@@ -316,7 +338,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 		},
 	}
 	o.Experimental.CompactionScheduler = &s.compactions
-	// A read walks down an object's versions, so that older ones belong beside the newest, not in blocks of their own.
+	// A read walks an object's versions, so older ones belong next to the newest, not in value blocks.
 	o.Experimental.SpanPolicyFunc = func([]byte) (pebble.SpanPolicy, []byte, error) {
 		return pebble.SpanPolicy{ValueStoragePolicy: pebble.ValueStorageLowReadLatency, DisableValueSeparationBySuffix: true}, nil, nil
 	}
@@ -342,29 +364,29 @@ func pebbleOptions(s *Store) *pebble.Options {
 	for i := range o.TargetFileSizes {
 		o.TargetFileSizes[i] = 16 << 20
 	}
-	fit(s, o)
-	s.most = o.L0CompactionThreshold
+	fitDiskBudget(s, o)
+	s.sublevelLimit = o.L0CompactionThreshold
 	o.EnsureDefaults()
 	return o
 }
 
-// fit makes compactions so small that what one writes, while all that it replaces is still there, takes about a quarter of Options.DiskBytes at most: of the tables on
-// top, as of the level that they are merged into, there is less, and what is merged further down is a few tables at a time.
-func fit(s *Store, o *pebble.Options) {
+// fitDiskBudget limits compactions so that the output of one, which coexists with its input, takes at most about a
+// quarter of Options.DiskBytes. It reduces L0, the base level and the size of tables.
+func fitDiskBudget(s *Store, o *pebble.Options) {
 	d := s.opt.DiskBytes
 	if d == 0 {
 		return
 	}
-	// The first compactions take all tables on top; these may be twice as many until one ends.
+	// An L0 compaction takes all L0 tables, and their number may double before it ends.
 	o.L0CompactionThreshold = int(min(int64(o.L0CompactionThreshold), max(2*(d/8/s.opt.MemtableBytes), 4)))
 	o.LBaseMaxBytes = min(o.LBaseMaxBytes, max(d/16, 1<<20))
 	for i := range o.TargetFileSizes {
-		o.TargetFileSizes[i] = min(o.TargetFileSizes[i], max(d/256, 128<<10)) // up to 25 of them are merged at once
+		o.TargetFileSizes[i] = min(o.TargetFileSizes[i], max(d/256, 128<<10)) // a compaction takes up to 25
 	}
 	o.MaxManifestFileSize = min(o.MaxManifestFileSize, max(d/64, 256<<10))
 }
 
-// pebbleLog passes on what matters of the database's own log.
+// pebbleLog forwards Pebble's errors to the store's logger.
 type pebbleLog struct{ s *Store }
 
 func (l pebbleLog) Infof(string, ...any) {}
@@ -373,7 +395,7 @@ func (l pebbleLog) Errorf(format string, args ...any) {
 	l.s.log.Error("Pebble reported an error", "err", fmt.Sprintf(format, args...))
 }
 
-// Fatalf is called where the database can't go on, as when its manifest can't be written. It must not return.
+// Fatalf is called when Pebble cannot continue, for example after a failed manifest write. It must not return.
 func (l pebbleLog) Fatalf(format string, args ...any) {
 	msg := fmt.Sprintf(format, args...)
 	l.s.log.Error("Pebble reported a fatal error", "err", msg)
@@ -381,7 +403,7 @@ func (l pebbleLog) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// lockDir takes the directory for this process.
+// lockDir locks the directory and records the process ID in it.
 func lockDir(fs vfs.FS, dir string) (io.Closer, error) {
 	pidFile := fs.PathJoin(dir, "PID")
 	c, err := fs.Lock(fs.PathJoin(dir, "LOCK"))
@@ -399,16 +421,16 @@ func lockDir(fs vfs.FS, dir string) (io.Closer, error) {
 	return c, nil
 }
 
-// MaxShards is the greatest number of shards: keys bear it in two bytes.
+// MaxShards is the maximum number of shards. A key stores the shard in two bytes.
 const MaxShards = 1 << 16
 
-// Shards is the number of shards that chunks hash into.
+// Shards returns the number of shards that chunks hash into.
 func (s *Store) Shards() uint32 { return s.opt.Shards }
 
-// Shard is the shard of a page.
+// Shard returns the shard of a page.
 func (s *Store) Shard(key pg.PageKey) placement.Shard { return s.shard(key) }
 
-// SegmentBlocks is the number of blocks in one chunk of a relation fork.
+// SegmentBlocks returns the number of blocks in one chunk of a relation fork.
 func (s *Store) SegmentBlocks() uint32 { return s.opt.SegmentBlocks }
 
 func readFile(fs vfs.FS, name string) ([]byte, error) {
@@ -420,7 +442,7 @@ func readFile(fs vfs.FS, name string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, 1<<16))
 }
 
-// writeFile replaces a small file, durably.
+// writeFile replaces a small file atomically and durably.
 func writeFile(fs vfs.FS, dir, name, text string) error {
 	tmp, path := fs.PathJoin(dir, name+".tmp"), fs.PathJoin(dir, name)
 	f, err := fs.Create(tmp, vfs.WriteCategoryUnspecified)
@@ -448,27 +470,27 @@ func syncDir(fs vfs.FS, dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// Stats is what the store uses.
+// Stats describes a store's resource usage. Counters start at Open.
 type Stats struct {
-	MemtableBytes   int64  // of versions in memory, not yet in tables
-	FrozenMemtables int    // memtables waiting to become tables
-	Flushes         uint64 // memtables that became tables
-	Images          uint64 // images added to bound chains
-	Fetched         uint64 // reads that took versions from the source
-	Repaired        uint64 // of these, because what is here is corrupt
+	MemtableBytes   int64  // size of the unflushed memtables
+	FrozenMemtables int    // memtables waiting to be flushed
+	Flushes         uint64 // memtables flushed
+	Images          uint64 // images materialized to bound chains
+	Fetched         uint64 // chains fetched from the LayerSource
+	Repaired        uint64 // reads that bypassed local corruption that way
 	DiskBytes       uint64
-	Passing         uint64 // of these, what compactions write and what they have replaced: it goes by itself
+	Passing         uint64 // transient part of DiskBytes: obsolete tables and output of running compactions
 	Tables          int64
 	CacheHits       int64 // of the block cache, for all stores that share it
 	CacheMisses     int64
-	ReadAmp         int    // tables that a read may have to look into
-	Compacting      int64  // compactions under way
-	DebtBytes       uint64 // still to be compacted
+	ReadAmp         int    // tables that a read may have to consult
+	Compacting      int64  // compactions in progress
+	DebtBytes       uint64 // estimated compaction debt
 	Written         uint64 // bytes written by flushes and compactions
-	WriteErr        error  // why tables can't be written now, or nil
+	WriteErr        error  // error of the last flush attempt, or nil
 }
 
-// Stats tells what the store uses now.
+// Stats returns the current statistics. After Close, only Images, Fetched and Repaired are set.
 func (s *Store) Stats() Stats {
 	st := Stats{Images: s.images.Load(), Fetched: s.fetched.Load(), Repaired: s.repaired.Load()}
 	s.mu.Lock()

@@ -19,25 +19,27 @@ import (
 	"everpage/wal/pg"
 )
 
+// This file writes a frozen memtable as sorted tables. The memtable is immutable, so no lock is held.
+
 // A memtable of at least splitBytes becomes several tables, which up to maxWriters goroutines write concurrently.
 //
-// No such table crosses the boundary of one of the shardGroups. Pebble compacts at most 500 MB of level 0 at a time, and
-// rewrites all that these tables overlap in the level below. Narrow tables let a compaction take the full depth of level 0,
-// and leave groups alone that have not changed.
+// No such table crosses the boundary of one of the shardGroups. Pebble compacts at most 500 MB of level 0 at a time,
+// and rewrites all that these tables overlap in the level below. Narrow tables let a compaction take the full depth of
+// level 0, and leave groups alone that have not changed.
 const (
 	splitBytes  = 4 << 20
 	maxWriters  = 4
 	shardGroups = 8
 )
 
-// unsynced are the tables of a memtable between being written and being ingested. Their keys don't overlap, and the last one has the memtable's progress.
+// unsynced holds a memtable's tables between writing and ingestion. They do not overlap, and the last has the progress.
 type unsynced struct {
 	paths []string
 	files []vfs.File
-	err   error // why they are not whole
+	err   error // set if writing failed
 }
 
-// close closes the files, and makes them durable first if they are whole.
+// close closes the files. Unless writing failed, it syncs them first.
 func (u *unsynced) close() error {
 	var g errgroup.Group
 	for _, f := range u.files {
@@ -68,7 +70,7 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	if r.Size >= splitBytes && !unprobed {
 		n = runtime.GOMAXPROCS(0)
 		if s.waiting.Load() == 0 {
-			n-- // decoding is one goroutine, which all else waits for
+			n-- // leave a core for WAL decoding, which is the bottleneck
 		}
 		n = min(max(n, 1), maxWriters)
 		ends = tableEnds(o, n, s.opt.Shards)
@@ -92,7 +94,8 @@ func (s *Store) writeTables(r *flushable) *unsynced {
 	return u
 }
 
-// tableEnds tells where the tables of a memtable end: with each nth of its bytes, each group of shards, and its pages.
+// tableEnds returns the object indexes at which tables end: after each nth of the bytes, each shard group and the last
+// page.
 func tableEnds(o *memtable.Sorted, n int, shards uint32) []int {
 	group := func(i int) uint32 { return uint32(o.Nodes[i].Prefix.Shard()) * shardGroups / shards }
 	ends := o.Split(n)
@@ -133,8 +136,8 @@ func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, t
 	return nil
 }
 
-// overOlder tells whether most pages of a table go on from older versions. Such a table lies over others, so a compaction will write it again, and compress it then.
-// A table of new pages may stay as it is for ever.
+// overOlder reports whether most pages of a table continue older chains. Such a table overlaps others, so a compaction
+// will soon rewrite and compress it. A table of new pages may never be rewritten.
 func overOlder(o *memtable.Sorted, from, to int) bool {
 	n := 0
 	to = min(to, o.Pages)
@@ -162,7 +165,7 @@ type keptOpen struct{ vfs.File }
 func (keptOpen) Sync() error  { return nil }
 func (keptOpen) Close() error { return nil }
 
-// tableFile writes a table's file in large pieces.
+// tableFile buffers the writes to a table's file.
 type tableFile struct {
 	f   vfs.File
 	buf []byte
@@ -196,7 +199,7 @@ func (w *tableFile) flush() error {
 	return err
 }
 
-// Finish implements objstorage.Writable: the table is on disk afterwards.
+// Finish implements objstorage.Writable. It syncs and closes the file.
 func (w *tableFile) Finish() error {
 	err := w.flush()
 	if err == nil {
@@ -213,17 +216,17 @@ type tableWriter struct {
 	s     *Store
 	mem   *flushable
 	pairs format.PairWriter
-	image []byte // sealed images that take deltas' places
+	image []byte // sealed images that replace deltas
 	swaps []swap
 	buf   pg.Page
 	delta redo.Delta // scratch
-	made  int        // the version of the object at hand that buf is; -1: none
+	made  int        // index of the current page's version that buf holds, or -1
 }
 
-// prefetchAhead is how many versions before its turn a value is prefetched.
+// prefetchAhead is the prefetch distance, in versions.
 const prefetchAhead = 16
 
-// swap is an image that takes the place of version i.
+// swap is an image that replaces version i.
 type swap struct {
 	i        int
 	off, end int // of tableWriter.image

@@ -10,8 +10,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// DropTablespace drops all that lies in a tablespace: relations, relation maps and PG_VERSION of every database's directory there. The server refuses to drop one
-// that holds files, but somebody may have removed those that a crash left, of which no record tells.
+// This file drops tablespaces. The invariants and locks are those of writer.go.
+
+// DropTablespace drops the relations, relation maps and PG_VERSION files of all databases in a tablespace. PostgreSQL
+// only drops empty tablespaces, but an administrator may have deleted files that a crash left, which WAL does not
+// record.
 func (w *Writer) DropTablespace(spc uint32, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -52,8 +55,8 @@ func (w *Writer) DropTablespace(spc uint32, lsn pg.LSN) error {
 	return nil
 }
 
-// droppedSpaces tells where tablespaces were dropped last, up to an LSN. What is older in one of them is gone: releases before DropTablespace did not say so of
-// files that a crash had left.
+// droppedSpaces returns the LSN of each tablespace's latest drop at or before at. Older objects in it no longer exist,
+// but releases without DropTablespace did not record that for files that a crash had left.
 func (r *reader) droppedSpaces(branch uint32, at pg.LSN) (map[uint32]pg.LSN, error) {
 	var spaces []uint32
 	lo, hi := metaPrefix(branch, redo.MetaTablespace, [2]uint32{}), metaPrefix(branch, redo.MetaTablespace+1, [2]uint32{})

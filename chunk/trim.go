@@ -10,18 +10,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// Trimming gives up old versions and keeps the current pages, unlike eviction. It raises Coverage.From, so that older
-// reads go to the source, and then collects the shards as if their horizon were there. Metadata is not trimmed.
+// This file implements trimming, which removes old versions but, unlike eviction, keeps current pages readable locally.
+// It raises Coverage.From under Store.covering and Store.mu, so that older reads use the LayerSource. Once that is
+// durable, it collects the shards as if their horizon were there. Metadata is not trimmed.
 
-// Trimming says which history a store gives up.
+// Trimming selects the history that Trim removes.
 type Trimming struct {
 	Shards []placement.Shard
-	From   pg.LSN   // the oldest LSN that is still answered without the source
-	Pins   []pg.LSN // older LSNs that are still answered, where they are now
+	From   pg.LSN   // oldest LSN that remains readable locally
+	Pins   []pg.LSN // older LSNs that remain readable locally, if they are now
 }
 
-// Trim gives up the versions that only reads below an LSN need. It is for the caller to know that the source answers
-// those. Shards and chunks that are incomplete stay as they are. Writers and readers go on meanwhile.
+// Trim deletes the page versions that only reads below t.From need. The caller must ensure that the LayerSource serves
+// those reads. Incomplete shards and chunks are skipped. Writers and readers may run concurrently. It fails with
+// ErrNotYet if t.From is beyond the durable Progress.Resume.
 func (s *Store) Trim(ctx context.Context, branch uint32, t Trimming, opt CollectOptions) (Collected, error) {
 	if err := raiseCoverage(s, branch, t); err != nil {
 		return Collected{}, fmt.Errorf("could not trim lineage %d to %s: %w", branch, t.From, err)
@@ -74,7 +76,7 @@ func raiseCoverage(s *Store, branch uint32, t Trimming) error {
 	return nil
 }
 
-// trimmed is what is left of a coverage.
+// trimmed returns the coverage that remains after t.
 func (c Coverage) trimmed(t Trimming) Coverage {
 	if !c.Complete {
 		return c
@@ -85,7 +87,7 @@ func (c Coverage) trimmed(t Trimming) Coverage {
 	return c
 }
 
-// ShardBytes is about how much disk space a shard takes with all its versions. What is in memory is not counted.
+// ShardBytes estimates the disk usage of a shard, excluding memtables. It must not be called during or after Close.
 func (s *Store) ShardBytes(branch uint32, shard placement.Shard) (uint64, error) {
 	lo, hi := format.ShardRange(branch, shard)
 	return database(s).EstimateDiskUsage(lo[:], hi[:])

@@ -12,12 +12,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// An unsharded branch has all of its own versions in each store that has it, and moves between stores as one layer. It
-// reads its parent as any client does at a pin, so the parent's collection, trimming and layers know nothing of it.
-// Whoever makes one must keep the fork among the parent's pins; otherwise its reads fail.
+// This file handles unsharded lineages. Each store that has one has all of its own versions, and it moves between
+// stores as one layer. It reads its parent at a pin, like any client, so the parent's garbage collection, trimming and
+// layers ignore it. Its coverage never changes, so creating it takes only Store.mu.
 
-// ForkUnsharded makes an unsharded branch, which becomes durable with the next table. parent must be the branch that has
-// the versions at the LSN.
+// ForkUnsharded creates a child lineage whose own pages are all stored locally, whichever shards the store owns. It
+// becomes durable with the next flush. parent must itself store the LSN at, rather than inherit it. The caller must
+// keep at among the parent's pins, or reads of the child fail with ErrBelowHorizon once the horizon passes it.
 func ForkUnsharded(s *Store, parent, child uint32, at pg.LSN) error {
 	pb, b := s.branch(parent), s.branch(child)
 	s.mu.Lock()
@@ -37,16 +38,16 @@ func ForkUnsharded(s *Store, parent, child uint32, at pg.LSN) error {
 	n := p.forked(parent, at)
 	n.Unsharded, n.Tracker = true, nil
 	b.high, b.dirty = at, true
-	s.relate(child, &n)
+	s.rebuildAncestry(child, &n)
 	b.progress.Store(&n)
 	b.wake(false)
 	return nil
 }
 
-// Unsharded lists the unsharded branches of a store, in number order.
+// Unsharded returns the unsharded lineages of a store in ascending order.
 func Unsharded(s *Store) []uint32 { return listBranches(s, true) }
 
-// forksRetained reports whether the ancestors of a branch still answer at the pins that it depends on.
+// forksRetained reports whether the ancestors of an unsharded lineage still retain its fork points.
 func forksRetained(s *Store, p *Progress) bool {
 	for p.Unsharded {
 		parent := s.branch(p.Parent).current()
@@ -58,8 +59,8 @@ func forksRetained(s *Store, p *Progress) bool {
 	return true
 }
 
-// ExportUnsharded writes the durable versions of an unsharded branch beyond an LSN, as garbage collection has left them.
-// They complete any store that has the branch up to that LSN.
+// ExportUnsharded flushes the store, and writes a layer with the retained versions of an unsharded lineage after an
+// LSN. Any store that has the lineage up to that LSN can import it. It fails with ErrNotYet if there is nothing newer.
 func ExportUnsharded(ctx context.Context, s *Store, branch uint32, after pg.LSN, w io.Writer) (Layer, error) {
 	l := Layer{Branch: branch, Metadata: true, Unsharded: true, Delta: true, Lo: after, Shards: s.opt.Shards, SegmentBlocks: s.opt.SegmentBlocks}
 	x, err := s.export(ctx, branch, 0, after)
@@ -67,7 +68,7 @@ func ExportUnsharded(ctx context.Context, s *Store, branch uint32, after pg.LSN,
 		return l, fmt.Errorf("export of %s: %w", l.what(), err)
 	}
 	defer x.close()
-	p, now := x.progress, s.branch(branch).current() // asked after the iterators were made, which have all that it retains
+	p, now := x.progress, s.branch(branch).current() // load the horizon after opening the iterators
 	switch l.Hi = x.hi; {
 	case now == nil || !p.Unsharded:
 		err = ErrNoBranch
@@ -86,8 +87,9 @@ func ExportUnsharded(ctx context.Context, s *Store, branch uint32, after pg.LSN,
 	return l, x.end()
 }
 
-// ImportUnsharded durably extends an unsharded branch that has no writer by what ExportUnsharded wrote. Reads go on
-// meanwhile. An import that fails leaves true versions beyond the readable LSN, as a writer that crashes does.
+// ImportUnsharded durably extends an unsharded lineage with a layer that ExportUnsharded wrote. It fails with ErrBusy
+// if the lineage has a writer. Reads may run concurrently. Like a crashed writer, a failed import may leave valid
+// versions beyond the readable LSN.
 func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) error {
 	in := bufio.NewReaderSize(r, 64<<10)
 	l, err := readLayer(s, in)
@@ -116,7 +118,7 @@ func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) 
 	return s.flush(true)
 }
 
-// beginUnsharded checks that a layer continues a branch, and takes the place of its writer.
+// beginUnsharded checks that a layer continues a lineage, and excludes writers.
 func beginUnsharded(im *Import) error {
 	s, b, l := im.s, im.b, &im.l
 	s.mu.Lock()

@@ -6,15 +6,20 @@ import (
 	"os"
 )
 
-// FormatVersion is the version of all that a store's directory holds. A store refuses a directory with a later one.
+// This file manages the FORMAT file. A new version is durable before any data in that format is written.
+// Store.upgrading serializes upgrades.
+
+// FormatVersion is the newest format of a store's directory. Open rejects later ones with ErrFormat.
 const FormatVersion = 4
 
-// plainVersion is the version before images were compressed and the index by transaction became sparse. It is the oldest one that can be opened.
+// plainVersion is the format without compressed images and the sparse transaction index, and the oldest that Open
+// accepts.
 const plainVersion = 3
 
 const formatFile, formatText = "FORMAT", "everpage store %d\nsegment blocks %d\nshards %d\n"
 
-// Upgrade ends Options.PlainImages for good. Older releases can't open the store afterwards, nor read its layers. Images that are stored stay as they are.
+// Upgrade permanently raises the store to FormatVersion, overriding Options.PlainImages. Releases that lack that format
+// can then neither open the store nor read its new layers. Existing images are not rewritten. Upgrade is idempotent.
 func (s *Store) Upgrade() error {
 	s.upgrading.Lock()
 	defer s.upgrading.Unlock()

@@ -15,29 +15,35 @@ import (
 	"everpage/wal/pg"
 )
 
-// Writer puts versions into a branch, in WAL order: LSNs never decrease, and all changes of one record stand together. All arguments are copied.
-// An error is final for the writer: close it and start another at Progress.Resume.
+// This file implements Writer. Replaying WAL must produce the same versions, so all state is looked up as of the
+// current record. One coverage applies to a whole record. A writer holds no lock between calls; it takes Store.mu to
+// insert batches and to commit, and branchState.mu to update the size cache.
+
+// Writer adds versions to a lineage. Calls must be in WAL order: each lsn is the end of a record, and never decreases.
+// Arguments are copied. A Writer is not safe for concurrent use.
+//
+// After an error, close the writer, open a new one and replay the WAL from Progress.Resume.
 type Writer struct {
 	s      *Store
 	b      *branchState
 	err    error
 	lsn    pg.LSN // of the last change
-	high   pg.LSN // what the branch had reached before
+	high   pg.LSN // branchState.high when the writer was opened
 	closed bool
 	cover  *cover // as of the record at lsn
 	recent [16]recentChunk
 
-	// replay is the size cache while old WAL is fed again over what the store already holds: it has what each fork was as of lsn.
-	// nil while lsn is beyond everything stored: then the branch's own cache, which readers share, is right.
+	// replay caches fork sizes as of lsn while stored WAL is being replayed. It is nil once lsn is beyond high; the
+	// writer then uses branchState.sizes, which readers share.
 	replay map[pg.RelFork]sizeEntry
 	memo   sizeMemo
 
 	maxTime    pg.Timestamp // the running maximum of commit times
 	hasMaxTime bool
-	lastCommit Commit // of the branch itself; zero: there is none
+	lastCommit Commit // the lineage's own last commit or abort; zero if none
 
-	// What a record says of sizes and small objects is held back until the record is over, since it may say several things of one of them: a reader
-	// must not find the first ones while old WAL is fed again.
+	// Sizes and metadata objects are staged until the end of their record, which may change one several times. During
+	// replay the LSN is already readable, and readers must not see intermediate values.
 	held    []stagedValue
 	heldAt  map[format.Prefix]int
 	heldBuf []byte
@@ -53,14 +59,15 @@ type stagedValue struct {
 	off, n int // of Writer.heldBuf
 }
 
-// maxSearched is the number of held values up to which they are searched one by one.
+// maxSearched is the largest number of staged values that is searched linearly.
 const maxSearched = 8
 
-// maxSizes bounds the size cache, entries.
+// maxSizes limits the number of entries in the size cache.
 const maxSizes = 1 << 18
 
-// Writer opens the branch for writing. A branch has one writer at a time (else ErrBusy). It may start anywhere at or below Progress.Resume
-// and must then be fed everything in WAL order.
+// Writer opens a lineage for writing; the first commit creates it if necessary. It fails with ErrBusy if the lineage
+// already has a writer. The caller may start at any record at or before Progress.Resume, and must then write all
+// records in order.
 func (s *Store) Writer(branch uint32) (*Writer, error) {
 	b := s.branch(branch)
 	s.mu.Lock()
@@ -79,14 +86,15 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 	return &Writer{s: s, b: b, listed: blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)}, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions)}}, nil
 }
 
-// Close gives up the branch. What was not committed is not visible, and must be fed again.
+// Close releases the lineage without committing. Uncommitted changes stay invisible and must be written again. Close is
+// idempotent.
 func (w *Writer) Close() {
 	if w.closed {
 		return
 	}
 	w.closed = true
 	w.end()
-	// A record that ended halfway is fed again as an old one, whose sizes the branch's cache doesn't take.
+	// A partly written record will be replayed, and replay does not update the shared size cache.
 	w.b.mu.Lock()
 	w.b.sizes = map[pg.RelFork]sizeEntry{}
 	w.b.mu.Unlock()
@@ -98,7 +106,7 @@ func (w *Writer) Close() {
 	}
 }
 
-// forget makes the size cache forget what it knows of an object that is one fork's size. Under branchState.mu.
+// forget removes p from the size cache if it is a fork's size. branchState.mu must be held.
 func (w *Writer) forget(p *format.Prefix) {
 	if p.Class() == format.ClassSize {
 		delete(w.b.sizes, p.PageKey().RelFork)
@@ -123,7 +131,7 @@ func (w *Writer) at(lsn pg.LSN) error {
 		return err
 	}
 	w.lsn = lsn
-	w.b.at.Store(uint64(lsn)) // before the look at the coverage: Own relies on it
+	w.b.at.Store(uint64(lsn)) // must precede loading the coverage; see Store.own
 	w.cover = w.b.cover.Load()
 	if lsn <= w.high {
 		if w.replay == nil {
@@ -158,7 +166,7 @@ func (w *Writer) fail(err error) error {
 	return err
 }
 
-// stage keeps a small object's new value until the record is over; room for n bytes of content is returned.
+// stage buffers a metadata value until the end of the record, and returns n bytes for its content.
 func (w *Writer) stage(p *format.Prefix, kind uint8, n int) []byte {
 	h := stagedValue{p: *p, kind: kind, off: len(w.heldBuf), n: n}
 	if i := w.stagedAt(p); i >= 0 {
@@ -170,7 +178,7 @@ func (w *Writer) stage(p *format.Prefix, kind uint8, n int) []byte {
 	return w.heldBuf[h.off:]
 }
 
-// stagedAt finds what is held of an object; -1 if nothing. Most records hold one or two values, which need no map.
+// stagedAt returns the index of an object's staged value, or -1. Most records stage one or two, which need no map.
 func (w *Writer) stagedAt(p *format.Prefix) int {
 	if len(w.held) <= maxSearched {
 		return slices.IndexFunc(w.held, func(h stagedValue) bool { return h.p == *p })
@@ -184,7 +192,7 @@ func (w *Writer) stagedAt(p *format.Prefix) int {
 	return -1
 }
 
-// flushStaged stores what was held.
+// flushStaged moves the staged values to the batch.
 func (w *Writer) flushStaged() error {
 	if len(w.held) == 0 {
 		return nil
@@ -205,7 +213,7 @@ func (w *Writer) flushStaged() error {
 // put stores one version; fill writes its content.
 func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill func(b []byte)) error {
 	if n > memtable.MaxValue-format.ValueOver {
-		return w.fail(fmt.Errorf("lineage %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p.String(), w.lsn, n)) // p itself would have to live on the heap
+		return w.fail(fmt.Errorf("lineage %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p.String(), w.lsn, n)) // passing p would make it escape
 	}
 	if _, content := w.batch().add(p, kind, origin, w.lsn, n); fill != nil {
 		fill(content)
@@ -213,8 +221,8 @@ func (w *Writer) put(p *format.Prefix, kind uint8, origin Origin, n int, fill fu
 	return w.handIfFull()
 }
 
-// Keeps tells whether the version of a page that a record at lsn makes will be stored. If not, the content that Image and Delta are given does not matter;
-// they must be called all the same.
+// Keeps advances the writer to lsn, and reports whether that record's version of the page will be stored. If not, Image
+// or Delta must still be called to maintain the metadata, but the content is ignored.
 func (w *Writer) Keeps(key pg.PageKey, lsn pg.LSN) (bool, error) {
 	if err := w.at(lsn); err != nil {
 		return false, err
@@ -222,9 +230,9 @@ func (w *Writer) Keeps(key pg.PageKey, lsn pg.LSN) (bool, error) {
 	return w.chunkOf(&key).kept, nil
 }
 
-// recentChunk is what a writer has worked out about a chunk. Most WAL is about few chunks.
+// recentChunk caches a chunk's key prefix and ownership. Most WAL touches few chunks.
 type recentChunk struct {
-	cover  *cover // by which it is kept or not
+	cover  *cover // from which kept was computed
 	kept   bool
 	fork   pg.RelFork
 	first  pg.BlockNumber
@@ -251,13 +259,13 @@ func (w *Writer) chunkOf(key *pg.PageKey) *recentChunk {
 	return c
 }
 
-// sameFork compares field by field. The processor waits if it reads at once what was just written in pieces.
+// sameFork compares field by field, because a wide load of recently written fields stalls store forwarding.
 func sameFork(a, b *pg.RelFork) bool {
 	return a.Rel == b.Rel && a.Spc == b.Spc && a.Fork == b.Fork && a.DB == b.DB
 }
 
-// page stores a page version with content b, if the page's shard is kept. An image's b is the page.
-// The index of damage, which every node keeps, lists those that are suspect.
+// page stores a version with content b if the page is owned. For an image, b is the raw page. A suspect page is added
+// to the damage index whether it is owned or not.
 func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte, suspect bool) error {
 	if suspect {
 		if err := mark(w, *key, origin); err != nil {
@@ -271,7 +279,7 @@ func (w *Writer) page(key *pg.PageKey, kind VersionKind, origin Origin, b []byte
 	if !c.kept {
 		return nil
 	}
-	if len(b) > batchBytes { // put refuses what is too long
+	if len(b) > batchBytes { // put enforces the size limit
 		p := w.s.pagePrefix(w.b.num, *key)
 		return w.put(&p, uint8(kind), origin, len(b), func(v []byte) { copy(v, b) })
 	}
@@ -291,7 +299,7 @@ func (w *Writer) checkKey(key pg.PageKey) error {
 	return nil
 }
 
-// Image is a version that is the whole page. The fork grows to hold it.
+// Image stores a full image of a page, and extends the fork if needed.
 func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -308,12 +316,12 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 	return w.page(&key, KindImage, origin, page, false)
 }
 
-// Delta is a version that Redoer makes from the one before.
+// Delta stores a change that the Redoer applies when the page is read. base determines how a missing page is treated.
 func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, delta []byte) error {
 	if err := w.at(lsn); err != nil {
 		return err
 	}
-	if base == BaseRequired && w.memo.holds(&key) { // as for most deltas
+	if base == BaseRequired && w.memo.holds(&key) { // the common case
 		return w.page(&key, KindDelta, origin, delta, false)
 	}
 	suspect := base&Suspect != 0
@@ -346,7 +354,7 @@ func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, del
 	if kind == KindOptional {
 		return nil
 	}
-	// An invalid-page reference. The fork doesn't grow; a later truncation or drop cuts the mark off like any version.
+	// An invalid-page reference. The fork does not grow, and a later truncation or drop cuts off the marker.
 	if !e.exists {
 		if err := w.setSize(key.RelFork, sizeEntry{op: sizeAbsent, link: e.lastShrink()}); err != nil {
 			return err
@@ -355,7 +363,7 @@ func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, del
 	return w.page(&key, KindMissing, origin, nil, true)
 }
 
-// Damaged says that the page's content is unknown from lsn on. The fork grows to hold it.
+// Damaged marks the page's content as unknown from lsn until its next base version, and extends the fork if needed.
 func (w *Writer) Damaged(key pg.PageKey, lsn pg.LSN, origin Origin, reason string) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -369,13 +377,13 @@ func (w *Writer) Damaged(key pg.PageKey, lsn pg.LSN, origin Origin, reason strin
 	return w.page(&key, KindDamaged, origin, []byte(reason), true)
 }
 
-// mark enters a page into the index of damage.
+// mark adds a page to the damage index.
 func mark(w *Writer, key pg.PageKey, origin Origin) error {
 	p := format.DamagePrefix(w.b.num, key)
 	return w.put(&p, 1, origin, 0, nil)
 }
 
-// Meta is a new version of a small object; a nil value deletes it (an empty one does not).
+// Meta stores a version of a metadata object. A nil value deletes the object; an empty one does not.
 func (w *Writer) Meta(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -392,7 +400,7 @@ func (w *Writer) Meta(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte
 	return nil
 }
 
-// Transaction enters a commit or an abort into the commit index. start and lsn are the record's start and end.
+// Transaction adds a commit or an abort to the commit index. start and lsn are the record's start and end.
 func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -413,7 +421,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 			if e, err = getCommit(v.lsn, v.value); err == nil {
 				w.maxTime = e.maxTime
 			}
-			if e.End > r.lines[w.b.num].at {
+			if e.End > r.ancestry[w.b.num].at {
 				w.lastCommit = e.Commit
 			}
 		}
@@ -427,7 +435,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	e := commitEntry{Commit: Commit{TransactionEnd: end, Start: start, End: lsn}, maxTime: w.maxTime}
 	_, entry := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 	e.put(entry)
-	if w.lastCommit.End == 0 || !together(&w.lastCommit, &e.Commit) || !w.s.upgraded.Load() { // older releases need every entry
+	if w.lastCommit.End == 0 || !sameXIDSpan(&w.lastCommit, &e.Commit) || !w.s.upgraded.Load() { // older releases need every entry
 		p = format.XIDPrefix(w.b.num, end.XID)
 		_, again := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 		copy(again, entry)
@@ -436,7 +444,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	return w.handIfFull()
 }
 
-// RestorePoint enters a named restore point. start and lsn are the record's start and end.
+// RestorePoint stores a named restore point. start and lsn are the record's start and end.
 func (w *Writer) RestorePoint(name string, time pg.Timestamp, start, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -449,8 +457,12 @@ func (w *Writer) RestorePoint(name string, time pg.Timestamp, start, lsn pg.LSN)
 	})
 }
 
-// Commit makes everything up to p.Readable visible. Readable, Resume and Start never go back, Consistent and Unproven stay as first set.
-// It blocks while the memtables are full, and returns an error that wraps ErrFull if they can't be written.
+// Commit makes all changes up to p.Readable visible. They become durable with the next flush. It blocks while the
+// memtables are full, and fails with ErrFull if they cannot be flushed.
+//
+// Start, Readable and Resume never decrease, and Consistent and Unproven keep their first nonzero values. For an
+// existing lineage, Parent, Fork, Unsharded, Horizon, Pins and Copied are ignored. The store retains p.Tracker and
+// p.Unredone, which must not be modified afterwards.
 func (w *Writer) Commit(p Progress) error {
 	if w.err != nil {
 		return w.err

@@ -10,7 +10,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// sizeMemo knows the sizes of a few forks that were used last: most WAL is about few, and a map of all takes longer.
+// This file has the Writer's operations on fork sizes and database directories. A record stores at most one size entry
+// for each fork, whether or not its pages are owned. The locks are those of writer.go.
+
+// sizeMemo is a direct-mapped cache of recently used sizes. Most WAL touches few forks, and a map lookup is slower.
 type sizeMemo [16]sizeMemoSlot
 
 type sizeMemoSlot struct {
@@ -23,7 +26,7 @@ func (m *sizeMemo) slot(f pg.RelFork) *sizeMemoSlot {
 	return &m[(f.Rel^f.DB+uint32(f.Fork)*5)%uint32(len(m))]
 }
 
-// holds tells whether a page of a relation is known to exist.
+// holds reports whether a page of a relation is known to exist.
 func (m *sizeMemo) holds(key *pg.PageKey) bool {
 	s := m.slot(key.RelFork)
 	return s.ok && key.Spc != 0 && sameFork(&s.fork, &key.RelFork) && s.size.exists && key.Block < s.size.blocks
@@ -31,8 +34,8 @@ func (m *sizeMemo) holds(key *pg.PageKey) bool {
 
 func (m *sizeMemo) clear() { *m = sizeMemo{} }
 
-// size is a fork's size as the record being written finds it, its own changes so far included. It is looked up as of that record, not the newest,
-// so that feeding old WAL again gives the same entries again.
+// size returns a fork's size as of the current record, including that record's changes so far. It ignores newer
+// entries, so that replaying WAL produces the same entries again.
 func (w *Writer) size(fork pg.RelFork) (e sizeEntry, err error) {
 	m := w.memo.slot(fork)
 	if m.ok && m.fork == fork {
@@ -83,7 +86,7 @@ func (w *Writer) setSize(fork pg.RelFork, e sizeEntry) error {
 	return nil
 }
 
-// cut stores a shrink. A second one by the same record takes the first one's place.
+// cut stores a shrink. A second shrink by the same record is merged with the first.
 func (w *Writer) cut(fork pg.RelFork, cur, e sizeEntry) error {
 	e.link = cur.lastShrink()
 	if cur.lsn == w.lsn && cur.shrinks() {
@@ -95,7 +98,7 @@ func (w *Writer) cut(fork pg.RelFork, cur, e sizeEntry) error {
 	return w.setSize(fork, e)
 }
 
-// raise makes a fork exist with at least so many blocks.
+// raise creates or extends a fork so that it has at least the given number of blocks.
 func (w *Writer) raise(fork pg.RelFork, blocks uint32) error {
 	cur, err := w.size(fork)
 	if err != nil {
@@ -111,16 +114,16 @@ func (w *Writer) raise(fork pg.RelFork, blocks uint32) error {
 	if blocks == 0 {
 		op = sizeCreate
 	}
-	return w.setSize(fork, sizeEntry{op: op, exists: true, doubt: cur.doubt, blocks: blocks, link: cur.lastShrink()})
+	return w.setSize(fork, sizeEntry{op: op, exists: true, inexact: cur.inexact, blocks: blocks, link: cur.lastShrink()})
 }
 
-// grow makes a page's fork hold it.
+// grow extends a page's fork to include the page.
 func (w *Writer) grow(key pg.PageKey) error {
 	fork, block := forkOf(key)
 	return w.raise(fork, block+1)
 }
 
-// Create makes the fork exist with no block; one that exists is left alone (smgrcreate).
+// Create creates an empty fork, unless the fork exists (smgrcreate).
 func (w *Writer) Create(fork pg.RelFork, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -130,14 +133,15 @@ func (w *Writer) Create(fork pg.RelFork, lsn pg.LSN) error {
 		return err
 	}
 	if cur.lsn == lsn && cur.shrinks() {
-		// Cut off and made again by one record: the shrink stays, the fork is there, empty.
+		// One record dropped and recreated the fork: keep the shrink, but mark the fork as existing.
 		cur.exists, cur.blocks = true, 0
 		return w.setSize(fork, cur)
 	}
 	return w.setSize(fork, sizeEntry{op: sizeCreate, exists: true, link: cur.lastShrink()})
 }
 
-// Extend makes the fork exist with at least so many blocks; new ones are zero. Only the import needs it: growth otherwise follows from page keys.
+// Extend creates or extends a fork to at least the given number of blocks. New blocks are zero. Only a base backup
+// needs it, since writing a page extends its fork.
 func (w *Writer) Extend(fork pg.RelFork, lsn pg.LSN, blocks uint32) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -145,7 +149,7 @@ func (w *Writer) Extend(fork pg.RelFork, lsn pg.LSN, blocks uint32) error {
 	return w.raise(fork, blocks)
 }
 
-// Truncate cuts the fork to blocks; it never grows it. An absent one comes into being, empty (smgr_redo).
+// Truncate shortens a fork to at most the given number of blocks. A missing fork is created empty, as in smgr_redo.
 func (w *Writer) Truncate(fork pg.RelFork, lsn pg.LSN, blocks uint32) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -157,7 +161,8 @@ func (w *Writer) Truncate(fork pg.RelFork, lsn pg.LSN, blocks uint32) error {
 	return w.cut(fork, cur, sizeEntry{op: sizeTruncate, exists: true, blocks: min(cur.blocks, blocks), left: blocks})
 }
 
-// LoseSize says that the record at lsn changed the fork's size, and that nobody knows how: its pages can't be read until later records replace them.
+// LoseSize records that the record at lsn changed the fork's size in an unknown way. Its pages are unreadable until
+// later records replace them.
 func (w *Writer) LoseSize(fork pg.RelFork, lsn pg.LSN, origin Origin) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -166,13 +171,13 @@ func (w *Writer) LoseSize(fork pg.RelFork, lsn pg.LSN, origin Origin) error {
 	if err != nil || !cur.exists && fork.Fork != pg.MainFork {
 		return err
 	}
-	if err := w.cut(fork, cur, sizeEntry{op: sizeLost, exists: true, doubt: true, blocks: cur.blocks}); err != nil {
+	if err := w.cut(fork, cur, sizeEntry{op: sizeLost, exists: true, inexact: true, blocks: cur.blocks}); err != nil {
 		return err
 	}
 	return mark(w, pg.PageKey{RelFork: fork, Block: pg.InvalidBlock}, origin)
 }
 
-// Drop makes the fork absent.
+// Drop removes a fork as of lsn. Dropping a missing fork is not an error.
 func (w *Writer) Drop(fork pg.RelFork, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -217,13 +222,14 @@ func databaseRange(branch uint32, d redo.DatabaseDir) (lo, hi format.Prefix) {
 	return lo, hi
 }
 
-// directoryMeta are the small objects that lie in a database's directory.
+// directoryMeta lists the kinds of metadata objects that belong to a database directory.
 var directoryMeta = [...]redo.MetaKind{redo.MetaRelMap, redo.MetaDatabase}
 
-// CopyDatabase makes directory to what from is just before lsn: every fork with its pages (their page LSNs kept), relation map and PG_VERSION.
-// What was in to before is replaced whole.
+// CopyDatabase replaces the directory to with a copy of from as of just before lsn: all forks, the relation map and
+// PG_VERSION. Pages keep their page LSNs.
 //
-// No page is copied: each fork gets a size entry that says what it is a copy of, and reads go on there. See nested.go for copies of copies.
+// Normally no page is copied. Each fork gets a size entry that refers reads to the original. Only deeply nested copies
+// get images of their own.
 func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 	if err := w.at(lsn); err != nil {
 		return err
@@ -233,8 +239,8 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 	}
 	type fork struct {
 		pg.RelFork
-		blocks uint32
-		doubt  bool
+		blocks  uint32
+		inexact bool
 	}
 	flat, err := w.nest(from, to)
 	if err != nil {
@@ -245,7 +251,7 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 	lo, hi := databaseRange(w.b.num, from)
 	err = w.directory(lo, hi, func(f pg.RelFork, e sizeEntry) {
 		if e.exists {
-			forks = append(forks, fork{f, e.blocks, e.doubt})
+			forks = append(forks, fork{f, e.blocks, e.inexact})
 			f.Spc, f.DB = to.Spc, to.DB
 			target[f] = true
 		}
@@ -279,7 +285,7 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 		if err != nil {
 			return err
 		}
-		if err := w.cut(f.RelFork, cur, sizeEntry{op: sizeCopy, exists: true, doubt: f.doubt, blocks: f.blocks, left: f.blocks, source: source}); err != nil {
+		if err := w.cut(f.RelFork, cur, sizeEntry{op: sizeCopy, exists: true, inexact: f.inexact, blocks: f.blocks, left: f.blocks, source: source}); err != nil {
 			return err
 		}
 	}
@@ -301,10 +307,11 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 	return nil
 }
 
-// copyBody is tablespace and database of the copy.
+// copyBody is the length of a format.ClassCopy value: the tablespace and database of the copy.
 const copyBody = 4 + 4
 
-// copies lists the LSNs at which a database directory was copied, newest first: its pages are needed as they were just before each.
+// copies returns the LSNs at which a database directory was copied, newest first. Its pages must stay readable just
+// before each.
 func (r *reader) copies(branch, spc, db uint32) (list []pg.LSN, err error) {
 	if spc == 0 {
 		return nil, nil
@@ -319,7 +326,7 @@ func (r *reader) copies(branch, spc, db uint32) (list []pg.LSN, err error) {
 	}
 }
 
-// metaBefore is a small object's value just before the writer's LSN.
+// metaBefore returns a metadata object's value just before the writer's LSN.
 func (w *Writer) metaBefore(kind redo.MetaKind, id [2]uint32) (value []byte, ok bool, err error) {
 	if err := w.gathered(); err != nil {
 		return nil, false, err
@@ -363,7 +370,8 @@ func (w *Writer) DropDatabase(dir redo.DatabaseDir, lsn pg.LSN) error {
 	return nil
 }
 
-// TruncateSLRU forgets those existing segments of an SLRU for which remove is true. Segments come into being with the first page in them.
+// TruncateSLRU drops the existing segments of an SLRU for which remove returns true. Writing a page creates its
+// segment.
 func (w *Writer) TruncateSLRU(slru pg.SLRU, lsn pg.LSN, remove func(segment uint32) bool) error {
 	if err := w.at(lsn); err != nil {
 		return err

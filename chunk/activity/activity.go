@@ -1,4 +1,5 @@
-// Package activity counts what WAL is made of, a minute at a time: by resource manager, and by relation.
+// Package activity keeps WAL statistics for each minute, by resource manager and by relation. Its types are not safe
+// for concurrent use.
 package activity
 
 import (
@@ -11,11 +12,11 @@ import (
 )
 
 const (
-	// Busiest is how many relations a minute names. The others are summed.
+	// Busiest is the number of relations that a stored minute lists. The others are summed.
 	Busiest = 1000
-	// most bounds the relations that are told apart while a minute lasts. Of more, the busiest stay.
+	// most limits the relations tracked during a minute. Beyond it, only the busiest are kept.
 	most = 16 * Busiest
-	near = 64 // relations that are found without the map
+	near = 64 // size of the direct-mapped cache in front of the map
 )
 
 // Count is an amount of WAL.
@@ -38,33 +39,34 @@ type Kind struct {
 	Count
 }
 
-// Relation is the WAL about one relation: the records whose first page is in it, and the images of its pages.
+// Relation is the WAL of one relation: the records whose first block is in it, and the images of its pages.
 type Relation struct {
 	pg.RelFileLocator
 	Count
 }
 
-// Minute is what was counted in a minute of the primary's clock, which commits tell. WAL between two commits is in the minute of the first.
+// Minute holds the statistics of one minute of the primary's clock, as derived from commit timestamps. WAL between two
+// commits belongs to the minute of the first.
 type Minute struct {
-	Number   int64  // minutes since 2000-01-01 00:00 UTC; 0: no commit has told it yet
-	From, To pg.LSN // the records counted end behind From, up to To
+	Number   int64  // minutes since 2000-01-01 00:00 UTC; 0 until a commit is seen
+	From, To pg.LSN // the counted records end in (From, To]
 	Whole    bool   // all of the minute was counted
 
-	Kinds     []Kind     // in no order
-	Relations []Relation // in no order
+	Kinds     []Kind     // unordered
+	Relations []Relation // unordered
 	Rest      Count      // of relations that are not listed
 
 	index map[pg.RelFileLocator]int32
-	near  [near]int32 // by the relation's number: 1 + its place in Relations
+	near  [near]int32 // 1 + index into Relations, by relation number
 }
 
-// Empty tells whether nothing was counted.
+// Empty reports whether nothing was counted.
 func (m *Minute) Empty() bool { return m.To == 0 }
 
-// End is up to where WAL was counted.
+// End returns the LSN up to which WAL was counted.
 func (m *Minute) End() pg.LSN { return cmp.Or(m.To, m.From) }
 
-// Reset begins a minute, or what follows in the same one, behind an LSN. It keeps the memory, unless that is large.
+// Reset empties m to count the records after from. It reuses m's memory unless that is large.
 func (m *Minute) Reset(number int64, from pg.LSN, whole bool) {
 	if len(m.index) > Busiest {
 		m.index, m.Relations = nil, nil
@@ -121,7 +123,7 @@ func (m *Minute) relation(rel pg.RelFileLocator) *Count {
 	return &m.Relations[i].Count
 }
 
-// Merge adds what was counted right behind m in the same minute.
+// Merge adds o, which must directly follow m within the same minute.
 func (m *Minute) Merge(o *Minute) {
 	if o.Empty() {
 		return
@@ -139,7 +141,7 @@ func (m *Minute) Merge(o *Minute) {
 	}
 }
 
-// keep names the n busiest relations, and sums the others.
+// keep retains the n busiest relations, and adds the others to Rest.
 func (m *Minute) keep(n int) {
 	SortBusiest(m.Relations)
 	if len(m.Relations) > n {
@@ -155,14 +157,14 @@ func (m *Minute) keep(n int) {
 	}
 }
 
-// SortBusiest puts the relations with the most bytes first.
+// SortBusiest sorts relations by bytes, in descending order.
 func SortBusiest(list []Relation) {
 	slices.SortFunc(list, func(a, b Relation) int {
 		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Spc, b.Spc), cmp.Compare(a.DB, b.DB), cmp.Compare(a.Rel, b.Rel))
 	})
 }
 
-// Clone is a copy.
+// Clone returns a deep copy.
 func (m *Minute) Clone() *Minute {
 	c := *m
 	c.Kinds, c.Relations, c.index = slices.Clone(m.Kinds), slices.Clone(m.Relations), maps.Clone(m.index)
@@ -171,7 +173,7 @@ func (m *Minute) Clone() *Minute {
 
 const microseconds = 60_000_000 // of a minute
 
-// NumberOf is the minute of a time.
+// NumberOf returns the number of the minute that contains t.
 func NumberOf(t pg.Timestamp) int64 {
 	n := int64(t) / microseconds
 	if int64(t)%microseconds < 0 {
@@ -180,9 +182,9 @@ func NumberOf(t pg.Timestamp) int64 {
 	return n
 }
 
-// TimeOf is when a minute begins.
+// TimeOf returns the start of a minute.
 func TimeOf(number int64) pg.Timestamp { return pg.Timestamp(number * microseconds) }
 
-// Follows tells whether a commit begins another minute than the one at hand. Commits that run side by side may be a little out of order; a clock that was
-// set back is followed.
+// Follows reports whether a commit in minute next ends the current minute at. A step back by one minute does not, since
+// concurrent commits may be slightly out of order. A larger one means that the clock was set back.
 func Follows(at, next int64) bool { return next > at || next < at-1 }

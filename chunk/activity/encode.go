@@ -10,12 +10,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// A minute is stored as two values, so that rates over weeks are read without relations. All numbers are varints, each list has its length first:
+// A minute is stored as two values, so that weeks of rates can be read without the relations. All numbers are varints,
+// a list is preceded by its length, and a count consists of records, bytes and images:
 //
-//	kinds:      version, number, from, to, kinds (resource manager, records, bytes, images)
-//	relations:  version, number, from, to, records, bytes and images of the rest, relations (tablespace, database, relation - the one before, records, bytes, images)
+//	kinds:     version, number, from, to, list of (resource manager, count)
+//	relations: version, number, from, to, count of the rest, list of (tablespace, database, relation, count)
 //
-// Relations are in the order of their numbers. Their tablespace and database are 0, 0 where they are those of the relation before.
+// Relations are sorted. If tablespace and database equal those of the previous entry, both are stored as 0 and the
+// relation number as a difference.
 const version = 1
 
 var errShape = errors.New("malformed activity counters")
@@ -32,7 +34,7 @@ func (c *Count) append(b []byte) []byte {
 	return binary.AppendUvarint(b, c.Images)
 }
 
-// AppendKinds encodes what a minute has by resource manager.
+// AppendKinds sorts m.Kinds and appends their encoding to b.
 func (m *Minute) AppendKinds(b []byte) []byte {
 	slices.SortFunc(m.Kinds, func(a, b Kind) int { return cmp.Compare(a.Rmgr, b.Rmgr) })
 	b = binary.AppendUvarint(m.head(b), uint64(len(m.Kinds)))
@@ -43,7 +45,7 @@ func (m *Minute) AppendKinds(b []byte) []byte {
 	return b
 }
 
-// AppendRelations encodes what a minute has by relation, of the busiest ones.
+// AppendRelations appends the encoding of the busiest relations and the sum of the others to b.
 func (m *Minute) AppendRelations(b []byte) []byte {
 	c := m.Clone()
 	c.keep(Busiest)
@@ -68,7 +70,7 @@ func (m *Minute) AppendRelations(b []byte) []byte {
 	return b
 }
 
-// decoder reads varints. After the first one that is not there all are 0.
+// decoder reads varints. After a failure it returns zeros.
 type decoder struct {
 	b   []byte
 	bad bool
@@ -99,7 +101,7 @@ func (d *decoder) head(m *Minute) bool {
 	return !d.bad
 }
 
-// DecodeKinds reads a value of AppendKinds into m, which keeps its memory.
+// DecodeKinds decodes the output of AppendKinds into m, reusing its memory.
 func (m *Minute) DecodeKinds(b []byte) error {
 	d := decoder{b: b}
 	if !d.head(m) {
@@ -115,7 +117,7 @@ func (m *Minute) DecodeKinds(b []byte) error {
 	return nil
 }
 
-// DecodeRelations reads a value of AppendRelations into m, which keeps its memory.
+// DecodeRelations decodes the output of AppendRelations into m, reusing its memory.
 func (m *Minute) DecodeRelations(b []byte) error {
 	d := decoder{b: b}
 	if !d.head(m) {
@@ -137,10 +139,10 @@ func (m *Minute) DecodeRelations(b []byte) error {
 	return nil
 }
 
-// Unfinished is a minute that goes on, as it is stored beside the progress that it belongs to.
+// Unfinished is the encoding of the current minute, which is stored with the lineage's progress.
 type Unfinished struct{ Kinds, Relations []byte }
 
-// Unfinished encodes m; nil where nothing can go on with it after a restart.
+// Unfinished encodes m so that counting can resume after a restart. It returns nil unless m.Whole is set.
 func (m *Minute) Unfinished() *Unfinished {
 	if !m.Whole {
 		return nil
@@ -148,7 +150,7 @@ func (m *Minute) Unfinished() *Unfinished {
 	return &Unfinished{Kinds: m.AppendKinds(nil), Relations: m.AppendRelations(nil)}
 }
 
-// Minute is what Unfinished was made of; nil where another release wrote it in a way that is not known here: then that minute is not counted.
+// Minute decodes u. It returns nil for an unknown encoding, in which case that minute is not counted.
 func (u *Unfinished) Minute() *Minute {
 	m := &Minute{index: map[pg.RelFileLocator]int32{}}
 	if m.DecodeKinds(u.Kinds) != nil || m.DecodeRelations(u.Relations) != nil {

@@ -11,27 +11,27 @@ import (
 // Series has an amount for each step of a table.
 type Series []Count
 
-// Table is what the WAL of a span of time was, in steps of equal length. It is filled in three passes over the minutes, each from the newest to the oldest:
-// Kinds, then, to name the busiest relations, Rank and Relations.
+// Table aggregates minutes into steps of equal length. It is filled in up to three passes, each from the newest minute
+// to the oldest: Kinds followed by End, Rank followed by Choose, and Relations.
 type Table struct {
 	From, Step int64 // minutes; steps begin at multiples of their length
 	Steps      int
-	Unknown    []uint32 // minutes of each step that nobody counted
+	Unknown    []uint32 // number of uncounted minutes in each step
 
 	ByKind     map[wal.Rmgr]Series
 	ByRelation map[pg.RelFileLocator]Series
 	Rest       Series // of relations that are not in ByRelation
 
 	end   int64  // the last minute
-	known int64  // from here on it is known what was counted and what was not
-	from  pg.LSN // where the oldest minute so far begins; 0: there was none
+	known int64  // gaps from this minute on are recorded in Unknown
+	from  pg.LSN // start of the oldest minute seen; 0 if none
 	rank  map[pg.RelFileLocator]Count
 }
 
-// lengths of steps, minutes.
+// lengths are the possible step lengths, in minutes.
 var lengths = []int64{1, 2, 5, 10, 15, 30, 60, 2 * 60, 3 * 60, 6 * 60, 12 * 60, 24 * 60, 7 * 24 * 60}
 
-// NewTable is an empty table from one minute to another, in so many steps or fewer, and a last one that has just begun.
+// NewTable returns an empty table for the minutes [from, to], with no more than most steps plus a partial one.
 func NewTable(from, to int64, most int) *Table {
 	t := &Table{end: to, known: to + 1, ByKind: map[wal.Rmgr]Series{}, ByRelation: map[pg.RelFileLocator]Series{}, rank: map[pg.RelFileLocator]Count{}}
 	for i := 0; ; i++ {
@@ -50,28 +50,28 @@ func NewTable(from, to int64, most int) *Table {
 	return t
 }
 
-// step is where a minute counts; ok is false outside the table.
+// step returns the step that contains a minute. ok is false outside the table.
 func (t *Table) step(number int64) (i int64, ok bool) {
 	return (number - t.From) / t.Step, number >= t.From && number <= t.end
 }
 
-// Before tells whether a minute, and so all that follow it in a pass, is older than the table.
+// Before reports whether a minute precedes the table, in which case the pass can stop.
 func (t *Table) Before(m *Minute) bool { return m.Number < t.From }
 
-// missing notes that minutes were not counted: from one on, up to before another.
+// missing records that the minutes [from, to) were not counted.
 func (t *Table) missing(from, to int64) {
 	for n := max(from, t.From); n < min(to, t.end+1); n++ {
 		t.Unknown[(n-t.From)/t.Step]++
 	}
 }
 
-// Kinds takes a minute's counters by kind. It finds out what nobody counted: there the WAL of one minute does not go on where the one before ends.
+// Kinds adds a minute's counts by resource manager. A gap between the LSN ranges of two minutes is recorded in Unknown.
 func (t *Table) Kinds(m *Minute) {
 	if !m.Whole {
 		t.missing(m.Number, m.Number+1)
 	}
 	if t.from != 0 && m.To < t.from {
-		t.missing(min(m.Number+1, t.known-1), t.known) // at least one, of which a part is known
+		t.missing(min(m.Number+1, t.known-1), t.known) // at least one minute is incomplete
 	}
 	if m.Number != 0 {
 		t.known = min(t.known, m.Number)
@@ -85,14 +85,15 @@ func (t *Table) Kinds(m *Minute) {
 	}
 }
 
-// End ends the pass of Kinds. whole tells that the last minute was older than the table: else what is before it is not known.
+// End finishes the Kinds pass. whole means that the pass reached a minute before the table. Otherwise all minutes
+// before the oldest one seen are unknown.
 func (t *Table) End(whole bool) {
 	if !whole {
 		t.missing(t.From, t.known)
 	}
 }
 
-// Rank finds out how busy relations are.
+// Rank adds a minute to the totals by which Choose ranks relations.
 func (t *Table) Rank(m *Minute) {
 	if _, ok := t.step(m.Number); !ok {
 		return
@@ -104,7 +105,7 @@ func (t *Table) Rank(m *Minute) {
 	}
 }
 
-// Choose ends the pass of Rank: the busiest n relations are told one by one.
+// Choose finishes the Rank pass, and selects the n busiest relations for ByRelation.
 func (t *Table) Choose(n int) {
 	list := make([]Relation, 0, len(t.rank))
 	for rel, c := range t.rank {
@@ -116,7 +117,7 @@ func (t *Table) Choose(n int) {
 	}
 }
 
-// Relations takes a minute's counters by relation.
+// Relations adds a minute's counts to ByRelation and Rest.
 func (t *Table) Relations(m *Minute) {
 	i, ok := t.step(m.Number)
 	if !ok {
@@ -141,7 +142,7 @@ func add[K comparable](to map[K]Series, key K, steps int, i int64, c Count) {
 	s[i].Add(c)
 }
 
-// Sum is the amount of all steps.
+// Sum returns the total of all steps.
 func (s Series) Sum() (c Count) {
 	for _, x := range s {
 		c.Add(x)
@@ -149,7 +150,7 @@ func (s Series) Sum() (c Count) {
 	return c
 }
 
-// Busiest lists the relations that are told one by one, the busiest first.
+// Busiest returns the relations in ByRelation, busiest first.
 func (t *Table) Busiest() []pg.RelFileLocator {
 	list := make([]Relation, 0, len(t.ByRelation))
 	for _, rel := range slices.Collect(maps.Keys(t.ByRelation)) {

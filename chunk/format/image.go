@@ -12,17 +12,20 @@ import (
 
 // An image's content has one of two forms. Numbers are little-endian.
 //
-// A plain image lacks the free space between pd_lower and pd_upper where that is all zero: the hole's offset and length (two uint16), and the bytes outside it.
+// A plain image omits the hole between pd_lower and pd_upper if that is all zeros. It consists of the hole's offset and
+// length (two uint16) and the remaining bytes.
 //
-// A compressed image is compressedMark (uint16), the page's CRC-32C, and the page as a MinLZ block. The CRC catches a fault of the compressor itself.
+// A compressed image consists of compressedMark (uint16), the page's CRC-32C, and the page as a MinLZ block. The CRC
+// detects faults in the compressor.
 const (
 	plainHead      = 4
-	compressedMark = 0xFFFF // no offset of a hole
+	compressedMark = 0xFFFF // not a valid hole offset
 	compressedHead = 6
-	minCompressed  = 256 // bytes outside the hole; fewer stay plain
+	minCompressed  = 256 // pages with fewer bytes outside the hole stay plain
 )
 
-// AppendImage appends the content of a page's image. With compress, it is compressed if that saves an eighth. page must not overlap dst.
+// AppendImage appends the encoding of a page to dst, which must not overlap it. If compress is set, it uses the
+// compressed form where that saves at least an eighth.
 func AppendImage(dst []byte, page pg.Page, compress bool) []byte {
 	le := binary.LittleEndian
 	off, n := hole(page)
@@ -39,7 +42,7 @@ func AppendImage(dst []byte, page pg.Page, compress bool) []byte {
 
 var zeros [pg.BlockSize]byte
 
-// hole finds the zero bytes that needn't be stored.
+// hole returns the run of zeros that a plain image omits.
 func hole(page pg.Page) (off, n int) {
 	lo, up := int(page.Lower()), int(page.Upper())
 	if up == 0 && lo == 0 && page.IsZero() {
@@ -51,12 +54,12 @@ func hole(page pg.Page) (off, n int) {
 	return lo, up - lo
 }
 
-// IsCompressed tells which form an image's content has.
+// IsCompressed reports whether an encoded image is compressed.
 func IsCompressed(b []byte) bool {
 	return len(b) >= plainHead && binary.LittleEndian.Uint16(b) == compressedMark
 }
 
-// GetImage makes the page from an image's content. It fails with ErrShape or ErrChecksum.
+// GetImage decodes an image into dst, which must have pg.BlockSize bytes. It fails with ErrShape or ErrChecksum.
 func GetImage(dst pg.Page, b []byte) error {
 	if len(b) < plainHead {
 		return ErrShape

@@ -1,4 +1,5 @@
-// Package format is how the page store lays out what it keeps: keys, sealed values, images, and packs of several versions.
+// Package format defines the page store's encodings: keys, sealed (checksummed) values, images, and packs of several
+// versions. Its Branch numbers are lineages.
 package format
 
 import (
@@ -13,10 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// Every key of the store is class · branch · shard · four numbers and a byte that the class defines · ~LSN (pack.go: and a tail, if the pair
-// holds several versions), all big-endian and of fixed width, so that
-// byte order is the order of (class, branch, shard, object) and, within an object, newest first. Only pages have a shard: all that a shard keeps of a
-// branch is one range of keys. It is 0 elsewhere.
+// A key consists of class, lineage, shard, five class-specific fields and the inverted LSN. The key of a pack has a
+// further suffix; see PackBucket. All fields are big-endian and of fixed width, so keys sort by class, lineage, shard
+// and object, and then newest first. The pages of a shard thus form one key range. Other classes have shard 0.
 const (
 	PrefixLen = 1 + 4 + 2 + 4 + 4 + 4 + 1 + 4
 	KeyLen    = PrefixLen + 8
@@ -25,22 +25,22 @@ const (
 // Classes of key. The numbers are part of the store's format.
 const (
 	ClassPage     = 1  // shard, tablespace, database, relation, fork, block
-	ClassSize     = 2  // tablespace, database, relation, fork; an SLRU segment is tablespace 0, database = SLRU, relation = segment
+	ClassSize     = 2  // tablespace, database, relation, fork; for an SLRU segment: 0, SLRU, segment
 	ClassMeta     = 3  // kind, ID[0], ID[1]
-	ClassCommit   = 4  // all commits and aborts of a branch, by LSN
+	ClassCommit   = 4  // all commits and aborts of a lineage, by LSN
 	ClassXID      = 5  // transaction ID / XIDsTogether
 	ClassRestore  = 6  // hash of the restore point's name
-	ClassDamage   = 7  // as ClassPage, without the shard: where damage to a page begins
-	ClassCopy     = 8  // tablespace, database: as whose copies other databases were made
-	ClassProgress = 9  // the branch itself; LSN 0
-	ClassCoverage = 10 // what the store has of the branch: its default, of a shard, of a chunk; LSN 0. See CoverKey
+	ClassDamage   = 7  // like ClassPage, without the shard; marks possible damage to a page
+	ClassCopy     = 8  // tablespace, database; one version for each copy made of it
+	ClassProgress = 9  // one for each lineage, at LSN 0
+	ClassCoverage = 10 // see CoverKey; at LSN 0
 	ClassEnd      = 11
 )
 
 // Prefix is a key without its LSN: it names an object.
 type Prefix [PrefixLen]byte
 
-// MakePrefix puts a prefix together: a, b, c, d and e are what the class defines.
+// MakePrefix returns a prefix with shard 0. The class defines the meaning of a to e.
 func MakePrefix(class uint8, branch, a, b, c uint32, d uint8, e uint32) (p Prefix) {
 	p[0] = class
 	binary.BigEndian.PutUint32(p[1:], branch)
@@ -52,7 +52,7 @@ func MakePrefix(class uint8, branch, a, b, c uint32, d uint8, e uint32) (p Prefi
 	return p
 }
 
-// ShardRange is where the pages of a branch's shard lie.
+// ShardRange returns the key range [lo, hi) of a shard's pages.
 func ShardRange(branch uint32, shard placement.Shard) (lo, hi Prefix) {
 	lo = MakePrefix(ClassPage, branch, 0, 0, 0, 0, 0)
 	binary.BigEndian.PutUint16(lo[5:], uint16(shard))
@@ -61,52 +61,69 @@ func ShardRange(branch uint32, shard placement.Shard) (lo, hi Prefix) {
 	return lo, hi.Next()
 }
 
-// PagePrefix names a page, which lies in a shard.
+// PagePrefix returns the prefix of a page in the given shard.
 func PagePrefix(branch uint32, shard placement.Shard, k pg.PageKey) Prefix {
 	p := MakePrefix(ClassPage, branch, k.Spc, k.DB, k.Rel, uint8(k.Fork), k.Block)
 	binary.BigEndian.PutUint16(p[5:], uint16(shard))
 	return p
 }
 
+// DamagePrefix returns the prefix of a page's damage markers.
 func DamagePrefix(branch uint32, k pg.PageKey) Prefix {
 	return MakePrefix(ClassDamage, branch, k.Spc, k.DB, k.Rel, uint8(k.Fork), k.Block)
 }
 
+// SizePrefix returns the prefix of a fork's size.
 func SizePrefix(branch uint32, f pg.RelFork) Prefix {
 	return MakePrefix(ClassSize, branch, f.Spc, f.DB, f.Rel, uint8(f.Fork), 0)
 }
 
+// CopyPrefix returns the prefix that lists the copies of a database directory.
 func CopyPrefix(branch, spc, db uint32) Prefix {
 	return MakePrefix(ClassCopy, branch, spc, db, 0, 0, 0)
 }
 
+// CommitPrefix returns the prefix of the commit index.
 func CommitPrefix(branch uint32) Prefix { return MakePrefix(ClassCommit, branch, 0, 0, 0, 0, 0) }
 
-// XIDsTogether is how many transaction IDs in a row are one object, so that its versions share pairs.
+// XIDsTogether is the number of consecutive transaction IDs that share an object, so that their entries can be packed.
 const XIDsTogether = 256
 
+// XIDPrefix returns the prefix of a transaction's group in the transaction index.
 func XIDPrefix(branch uint32, xid pg.TransactionID) Prefix {
 	return MakePrefix(ClassXID, branch, xid/XIDsTogether, 0, 0, 0, 0)
 }
 
+// ProgressPrefix returns the prefix of a lineage's progress.
 func ProgressPrefix(branch uint32) Prefix { return MakePrefix(ClassProgress, branch, 0, 0, 0, 0, 0) }
 
-func (p *Prefix) Class() uint8          { return p[0] }
-func (p *Prefix) Branch() uint32        { return binary.BigEndian.Uint32(p[1:]) }
-func (p *Prefix) Shard() uint16         { return binary.BigEndian.Uint16(p[5:]) }
-func (p *Prefix) Num(i int) uint32      { return binary.BigEndian.Uint32(p[7+4*i:]) }
-func (p *Prefix) IsMetadata() bool      { return p[0] != ClassPage }
+// Class returns the key class.
+func (p *Prefix) Class() uint8 { return p[0] }
+
+// Branch returns the lineage.
+func (p *Prefix) Branch() uint32 { return binary.BigEndian.Uint32(p[1:]) }
+
+// Shard returns the shard of a page, or 0 for metadata.
+func (p *Prefix) Shard() uint16 { return binary.BigEndian.Uint16(p[5:]) }
+
+// Num returns class-specific field i, from 0 to 2.
+func (p *Prefix) Num(i int) uint32 { return binary.BigEndian.Uint32(p[7+4*i:]) }
+
+// IsMetadata reports whether the object is not a page.
+func (p *Prefix) IsMetadata() bool { return p[0] != ClassPage }
+
+// Compare returns -1, 0 or +1 according to key order.
 func (p *Prefix) Compare(o *Prefix) int { return bytes.Compare(p[:], o[:]) }
 
-// Equal is ==, which the compiler would make a call of.
+// Equal is equivalent to *p == *o, but avoids the runtime call that the compiler emits for that.
 func (p *Prefix) Equal(o *Prefix) bool {
 	return [8]byte(p[16:]) == [8]byte(o[16:]) && [16]byte(p[:16]) == [16]byte(o[:16])
 }
 
-// SetBlock makes a page's prefix that of another page of the same chunk.
+// SetBlock changes the block number of a page's prefix. The block must be in the same chunk.
 func (p *Prefix) SetBlock(block pg.BlockNumber) { binary.BigEndian.PutUint32(p[20:], block) }
 
-// PageKey is the page that a prefix of ClassPage or ClassDamage names, or of ClassSize with block 0.
+// PageKey returns the page of a ClassPage or ClassDamage prefix. For ClassSize, it returns block 0 of the fork.
 func (p *Prefix) PageKey() pg.PageKey {
 	return pg.PageKey{
 		RelFork: pg.RelFork{
@@ -155,7 +172,7 @@ func (p Prefix) String() string {
 	return fmt.Sprintf("key %x", p[:])
 }
 
-// Next is the smallest prefix beyond p.
+// Next returns the smallest prefix greater than p.
 func (p Prefix) Next() Prefix {
 	for i := PrefixLen - 1; i >= 0; i-- {
 		p[i]++
@@ -171,7 +188,7 @@ func (p *Prefix) AppendKey(dst []byte, lsn pg.LSN) []byte {
 	return binary.BigEndian.AppendUint64(append(dst, p[:]...), ^uint64(lsn))
 }
 
-// SplitKey takes a key of the database apart. lsn is that of the newest version in the pair.
+// SplitKey returns a key's prefix and the LSN of the newest version in its pair. ok is false if the length is invalid.
 func SplitKey(key []byte) (p Prefix, lsn pg.LSN, ok bool) {
 	if len(key) != KeyLen && len(key) != packKeyLen {
 		return p, 0, false
@@ -180,20 +197,21 @@ func SplitKey(key []byte) (p Prefix, lsn pg.LSN, ok bool) {
 	return p, pg.LSN(^binary.BigEndian.Uint64(key[PrefixLen:])), true
 }
 
-// Keys of ClassCoverage: the branch's default, one for each shard, one for each chunk that differs from its shard. The byte tells them apart.
+// In a ClassCoverage key, these values of the fork field distinguish the lineage's default and a shard from a chunk.
 const (
 	coverRest  = 0xFD
 	coverShard = 0xFE
 )
 
-// CoverKey names what a value of ClassCoverage is about.
+// CoverKey identifies a coverage entry: the lineage's default if Rest is set, Chunk if One is set, and otherwise Shard.
 type CoverKey struct {
 	Rest  bool
 	Shard placement.Shard
-	One   bool // chunk
+	One   bool
 	Chunk placement.Chunk
 }
 
+// Prefix returns the prefix of the entry in a lineage.
 func (k CoverKey) Prefix(branch uint32) Prefix {
 	switch {
 	case k.Rest:
@@ -204,6 +222,7 @@ func (k CoverKey) Prefix(branch uint32) Prefix {
 	return MakePrefix(ClassCoverage, branch, 0, 0, 0, coverShard, uint32(k.Shard))
 }
 
+// CoverKeyOf decodes a prefix of ClassCoverage.
 func CoverKeyOf(p *Prefix) CoverKey {
 	k := p.PageKey()
 	switch p[19] {
@@ -215,16 +234,17 @@ func CoverKeyOf(p *Prefix) CoverKey {
 	return CoverKey{One: true, Chunk: placement.Chunk{RelFork: k.RelFork, Segment: k.Block}}
 }
 
-// InParent is the prefix of the same object in the parent.
+// InParent returns the prefix of the same object in the given lineage.
 func (p Prefix) InParent(parent uint32) Prefix {
 	binary.BigEndian.PutUint32(p[1:], parent)
 	return p
 }
 
-// Inherited tells whether an object's history goes on in the parent by itself. Pages do so in chain, which knows what is covered.
+// Inherited reports whether a read of the object always continues in the parent lineage. It is false for pages, whose
+// reader must check the parent's coverage first.
 func (p *Prefix) Inherited() bool { return p.Class() > ClassPage && p.Class() < ClassProgress }
 
-// Hash finds an object in a memtable.
+// Hash returns a hash for in-memory tables.
 func (p *Prefix) Hash() uint64 {
 	a := binary.LittleEndian.Uint64(p[0:])
 	b := binary.LittleEndian.Uint64(p[8:])
@@ -234,8 +254,8 @@ func (p *Prefix) Hash() uint64 {
 	return h2 ^ l2
 }
 
-// Comparer orders keys by their bytes; its Split ends before the LSN, so that bloom filters and prefix seeks know whole objects.
-// Name and order are part of the store's format.
+// Comparer orders keys bytewise. It splits them before the LSN, so that Bloom filters and prefix seeks apply to whole
+// objects. Its name and order are part of the store's format.
 var Comparer = newComparer()
 
 func newComparer() *pebble.Comparer {

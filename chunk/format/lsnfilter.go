@@ -7,10 +7,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Every block of a table, and the table itself, bears the interval of its versions' LSNs, so that whoever looks for new versions passes over all that is
-// older. The name is part of the store's format.
+// lsnProperty records the LSN interval of the keys in each block and table, so that a search for recent versions can
+// skip older data. The name is part of the store's format.
 const lsnProperty = "everpage.lsn"
 
+// NewLSNCollector returns a collector of the property that NewerThan filters by.
 func NewLSNCollector() pebble.BlockPropertyCollector {
 	return sstable.NewBlockIntervalCollector(lsnProperty, lsnMapper{}, nil)
 }
@@ -26,12 +27,13 @@ func (lsnMapper) MapPointKey(key sstable.InternalKey, _ []byte) (sstable.BlockIn
 	return sstable.BlockInterval{Lower: uint64(lsn), Upper: uint64(lsn) + 1}, nil
 }
 
-// MapRangeKeys implements sstable.IntervalMapper: there are none.
+// MapRangeKeys implements sstable.IntervalMapper. The store has no range keys.
 func (lsnMapper) MapRangeKeys(sstable.Span) (sstable.BlockInterval, error) {
 	return sstable.BlockInterval{}, nil
 }
 
-// NewerThan makes an iterator that may pass over objects without a version beyond an LSN; nil for 0, where none may be.
+// NewerThan returns options for an iterator that may skip pairs without a version after lsn. It returns nil if lsn is
+// 0.
 func NewerThan(lsn pg.LSN) *pebble.IterOptions {
 	if lsn == 0 {
 		return nil

@@ -167,17 +167,17 @@ func ChangedIn(after, at pg.LSN) []pebble.BlockPropertyFilter {
 		lsnSetFilter{uint64(after+1) >> unitShift, uint64(at) >> unitShift})
 }
 
-// UnitEnd is the last LSN of the unit of WAL that holds lsn.
+// UnitEnd returns the last LSN of the 4 MiB unit of WAL that contains lsn.
 func UnitEnd(lsn pg.LSN) pg.LSN { return lsn | (1<<unitShift - 1) }
 
-// PagesUpTo makes an iterator that may skip blocks and tables without a page version at or below UnitEnd(lsn). The LSN
-// interval would not skip a table from a memtable, which also holds the progress at LSN 0.
+// PagesUpTo returns options for an iterator that may skip blocks and tables without a page version at or below
+// UnitEnd(lsn). The LSN interval could not skip a flushed table, which also holds the progress at LSN 0.
 func PagesUpTo(lsn pg.LSN) *pebble.IterOptions {
 	filters := make([]pebble.BlockPropertyFilter, 0, 2) // Pebble appends one of its own
 	return &pebble.IterOptions{PointKeyFilters: append(filters, lsnSetFilter{0, uint64(lsn) >> unitShift})}
 }
 
-// HasVersionIn reports whether a pair holds a version in (after, at]. It calls value only if the key does not tell.
+// HasVersionIn reports whether a pair holds a version in (after, at]. It calls value only if the key is inconclusive.
 func HasVersionIn(key []byte, newest, after, at pg.LSN, value func() ([]byte, error)) (bool, error) {
 	if newest <= at || oldestPossible(key, newest) > at {
 		return newest > after && newest <= at, nil

@@ -7,48 +7,52 @@ import (
 	"everpage/wal/pg"
 )
 
-// A pair of the database holds one version of an object, or a pack of several that one memtable (or layer) brought: most of what a pair costs, when it
-// is written and when it is compacted, does not depend on its length.
+// A key-value pair holds one version of an object, or a pack of several. Packing pays because most of the cost of
+// writing and compacting a pair is independent of its length.
 //
-// One version: key prefix · ~LSN, value sealed. A pack: key prefix · ~LSN of its newest version · number of versions · CRC-32C of their LSNs; value
-// packMark · sealed values, newest first · directory · number of versions · CRC-32C of (key, directory, number). The directory has, for each version, the
-// LSN's lower three bytes and where its value ends.
+//	single key:   prefix, ^LSN
+//	single value: sealed value
+//	pack key:     prefix, ^LSN of the newest version, count, CRC-32C of the LSNs
+//	pack value:   packMark, sealed values (newest first), directory, count, CRC-32C of key, directory and count
 //
-// Packs may overlap in any way: WAL that is ingested once more is cut into other packs, layers and memtables may share an interval. Two rules keep a read
-// at L, which must find the newest version at or below L whatever there is, right and quick:
+// For each version, the directory has the low three bytes of its LSN and the end offset of its value.
 //
-//   - All versions of a pack lie in one bucket, an aligned interval of PackBucket bytes of WAL. So every pair that may hold a version at or below L
-//     stands at or behind the key of the last LSN of L's bucket, where reads start; what starts later has only newer versions.
-//   - A pair's key is that of its newest version. So once the next pair's newest version is older than the newest one at hand, no other can be newer.
+// Packs may overlap arbitrarily, because replayed WAL is packed differently and layers may overlap memtables. Two
+// invariants let a read find the newest version at or below an LSN L efficiently:
 //
-// The number and the checksum in the key keep a pack from taking the place of one with other versions that ends at the same LSN: the database keeps one
-// pair a key. The same pack written twice is one pair.
+//   - All versions of a pack lie in one bucket, an aligned interval of PackBucket bytes of WAL. A read can therefore
+//     seek to the end of L's bucket: all earlier pairs have only newer versions.
+//   - A pair's key has its newest LSN. A read can therefore stop at the first key older than its best candidate.
+//
+// The count and checksum in the key prevent a pack from overwriting a different one with the same newest LSN. Identical
+// packs share a key.
 const (
-	PackBucket  = 1 << 24 // its bits are part of the format, what follows is not
-	PackBytes   = 4 << 10 // of sealed values; one of more than half stands alone
-	packMark    = 0xFF    // no kind of version
+	PackBucket  = 1 << 24 // part of the store's format, unlike PackBytes
+	PackBytes   = 4 << 10 // limit for a pack's sealed values; a value of more than half is not packed
+	packMark    = 0xFF    // not a valid version kind
 	packOver    = 1 + 2 + 4
 	packEntry   = 3 + 2
 	packKeyTail = 2 + 4
 	packKeyLen  = KeyLen + packKeyTail
-	MaxPack     = PackBytes + packOver + (PackBytes/ValueOver+1)*packEntry // bytes of a pack's value
+	MaxPack     = PackBytes + packOver + (PackBytes/ValueOver+1)*packEntry // maximum length of a pack's value
 )
 
-// BucketEnd is the last LSN of the bucket that holds lsn.
+// BucketEnd returns the last LSN of the bucket that contains lsn.
 func BucketEnd(lsn pg.LSN) pg.LSN { return lsn | (PackBucket - 1) }
 
-// PairWriter makes pairs of versions. They must come object by object in key order, each object's newest first and each LSN once.
+// PairWriter packs versions into pairs. Objects must be added in key order, and the versions of each in strictly
+// descending LSN order. It is not safe for concurrent use.
 type PairWriter struct {
-	Set    func(key, value []byte) error // it must not keep what it gets
+	Set    func(key, value []byte) error // receives each pair; must not retain its arguments
 	prefix Prefix
 	lsns   []pg.LSN
 	ends   []uint16
-	buf    []byte // packMark and what was gathered
+	buf    []byte // packMark and the pending values
 	low    []byte // scratch: the lower three bytes of each LSN
 	key    [packKeyLen]byte
 }
 
-// Add takes one version. Finish must follow the last one.
+// Add adds one sealed version. Finish must be called after the last one.
 func (w *PairWriter) Add(p *Prefix, lsn pg.LSN, sealed []byte) error {
 	n := len(w.lsns)
 	if n > 0 && (!w.prefix.Equal(p) || len(w.buf)-1+len(sealed) > PackBytes || BucketEnd(lsn) != BucketEnd(w.lsns[0])) {
@@ -76,7 +80,7 @@ func (w *PairWriter) Add(p *Prefix, lsn pg.LSN, sealed []byte) error {
 	return nil
 }
 
-// Finish writes what was gathered.
+// Finish writes the pending versions.
 func (w *PairWriter) Finish() error {
 	n := len(w.lsns)
 	if n == 0 {
@@ -104,15 +108,16 @@ func packSum(key, directory []byte) uint32 {
 	return pg.CRC32C(pg.CRC32C(0, key), directory)
 }
 
-// Pack is a stored pair opened: versions 0 to n-1, newest first. It refers to the pair's value.
+// Pack gives access to the versions 0 to N-1 of a pair, newest first. It aliases the pair's value.
 type Pack struct {
 	hi     pg.LSN // of version 0
 	N      int
-	dir    []byte // nil: the pair is one version
+	dir    []byte // nil for a single version
 	values []byte
 }
 
-// OpenPair opens a stored pair, whose key SplitKey has taken apart. It verifies the directory; each value bears its own checksum.
+// OpenPair opens a pair; hi is the LSN that SplitKey returned. It verifies the directory but not the values, and fails
+// with ErrShape or ErrChecksum.
 func OpenPair(key []byte, hi pg.LSN, value []byte) (Pack, error) {
 	if len(key) == KeyLen {
 		return Pack{hi: hi, N: 1, values: value}, nil
@@ -136,7 +141,7 @@ func OpenPair(key []byte, hi pg.LSN, value []byte) (Pack, error) {
 	return k, nil
 }
 
-// LSN is that of version i.
+// LSN returns the LSN of version i.
 func (k *Pack) LSN(i int) pg.LSN {
 	if k.dir == nil {
 		return k.hi
@@ -149,7 +154,7 @@ func (k *Pack) end(i int) int {
 	return int(binary.BigEndian.Uint16(k.dir[i*packEntry+3:]))
 }
 
-// Value is version i's sealed value, not yet verified; nil if the directory makes no sense.
+// Value returns the unverified sealed value of version i, or nil if its directory entry is invalid.
 func (k *Pack) Value(i int) []byte {
 	if k.dir == nil {
 		return k.values
@@ -164,7 +169,7 @@ func (k *Pack) Value(i int) []byte {
 	return k.values[start:end:end]
 }
 
-// Seek is the first version at or below lsn; n if there is none.
+// Seek returns the index of the first version at or below lsn, or N if there is none.
 func (k *Pack) Seek(lsn pg.LSN) int {
 	lo, hi := 0, k.N
 	for lo < hi {
@@ -177,8 +182,8 @@ func (k *Pack) Seek(lsn pg.LSN) int {
 	return lo
 }
 
-// VersionsOf calls fn with the LSN and the sealed value of each version in a stored pair, newest first, all of it verified. Pairs of one object may
-// overlap and repeat each other: versions of several pairs are not in order, and the same LSN may come again.
+// VersionsOf verifies each version of a pair and passes it to fn, newest first. It returns ErrShape, ErrChecksum or
+// fn's error. Pairs of one object may overlap, so across pairs versions can be out of order or repeated.
 func VersionsOf(key, value []byte, fn func(p *Prefix, lsn pg.LSN, sealed []byte) error) error {
 	p, hi, ok := SplitKey(key)
 	if !ok {

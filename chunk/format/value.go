@@ -8,18 +8,21 @@ import (
 	"everpage/wal/pg"
 )
 
-// A value is kind · rmgr · info · content · CRC-32C of all before, started from a hash of the key. The checksum binds the bytes to their key and LSN, so that a version
-// that turns up under another key is as corrupt as one with a flipped bit.
+// A sealed value consists of kind, resource manager, info byte, content and a CRC-32C of these. The CRC is seeded with
+// a hash of the key, so a valid value under the wrong key or LSN is detected as corrupt.
 const (
 	ValueHead = 3
 	ValueTail = 4
 	ValueOver = ValueHead + ValueTail
 )
 
+// ErrChecksum means that stored data does not match its checksum.
 var ErrChecksum = errors.New("checksum mismatch")
+
+// ErrShape means that stored data has an invalid structure.
 var ErrShape = errors.New("malformed content")
 
-// Seal writes the checksum of v, whose last four bytes are free, under the key.
+// Seal computes the checksum of v for a key, and stores it in the last ValueTail bytes of v.
 func Seal(key, v []byte) {
 	n := len(v) - 4
 	binary.LittleEndian.PutUint32(v[n:], pg.CRC32C(keySum(key), v[:n]))
@@ -28,7 +31,7 @@ func Seal(key, v []byte) {
 // SealCopy copies a value without its checksum to dst, which is ValueTail bytes longer, and seals it there.
 func SealCopy(p *Prefix, lsn pg.LSN, dst, v []byte) {
 	le := binary.LittleEndian
-	h := mix(mix(mix(mix(keySeed, le.Uint64(p[0:])), le.Uint64(p[8:])), le.Uint64(p[16:])), bits.ReverseBytes64(^uint64(lsn))) // keySum, without making the key
+	h := mix(mix(mix(mix(keySeed, le.Uint64(p[0:])), le.Uint64(p[8:])), le.Uint64(p[16:])), bits.ReverseBytes64(^uint64(lsn))) // keySum, unrolled
 	le.PutUint32(dst[copy(dst, v):], pg.CRC32C(uint32(h^h>>32), v))
 }
 
@@ -39,7 +42,7 @@ func mix(h, word uint64) uint64 {
 	return hi ^ lo ^ h<<29 ^ h>>35
 }
 
-// keySum is what the CRC of a value starts from: a hash of its key, cheaper than a CRC of so few bytes.
+// keySum returns the seed of a value's CRC. For so few bytes, this hash is cheaper than a CRC.
 func keySum(key []byte) uint32 {
 	h := uint64(keySeed)
 	for len(key) >= 8 {
@@ -53,11 +56,11 @@ func keySum(key []byte) uint32 {
 	return uint32(h ^ h>>32)
 }
 
-// Sealed tells whether v is what Seal made for key.
+// Sealed reports whether v has a valid checksum for key.
 func Sealed(key, v []byte) bool {
 	n := len(v) - 4
 	return n >= ValueHead && binary.LittleEndian.Uint32(v[n:]) == pg.CRC32C(keySum(key), v[:n])
 }
 
-// Body is a sealed value's content.
+// Body returns the content of a sealed value, without copying or verifying it.
 func Body(v []byte) []byte { return v[ValueHead : len(v)-4] }

@@ -1,4 +1,5 @@
-// Package importer makes the first versions of a branch from one base backup, or from a data directory that was stopped.
+// Package importer creates a lineage in the page store from a base backup or a cleanly stopped data directory. Its
+// Branch numbers are lineages.
 package importer
 
 import (
@@ -15,44 +16,47 @@ import (
 	"everpage/wal/stream"
 )
 
-// Options say what is imported.
+// Options describes the backup to import.
 type Options struct {
 	Branch        uint32
 	Major         pg.Major
-	Start         pg.LSN // the backup's start (redo) LSN, where all of its pages lie whatever their pd_lsn says
-	DataChecksums bool   // pages bear checksums: one that is wrong makes its page damaged until WAL replaces it
+	Start         pg.LSN // the backup's start (redo) LSN; all pages are stored at it, regardless of pd_lsn
+	DataChecksums bool   // verify checksums; a page that fails is damaged until WAL replaces it
 }
 
-// Importer writes a base backup into a branch that holds nothing. All its versions lie at Options.Start, so that no page outranks the
-// record that repairs it. Its methods are for one goroutine.
+// Importer writes a base backup into a new lineage. Call File for each file and Tablespaces once, then Finish and
+// Close. It is not safe for concurrent use.
+//
+// All versions are stored at Options.Start, so that a torn page is older than the record that repairs it.
 type Importer struct {
 	opts    Options
 	w       *chunk.Writer
-	control []byte // pg_control as the backup has it
+	control []byte // the backup's pg_control
 	buf     []byte
 	pending int64           // bytes since the last commit
-	spaces  map[pg.Oid]bool // tablespaces: true where Tablespaces named it, false where only files did
+	spaces  map[pg.Oid]bool // true if passed to Tablespaces, false if only seen in file names
 
-	Damaged []string // pages whose checksum is wrong, at most maxDamaged of them. Of a server that ran, WAL may yet replace them
+	Damaged []string // the first 100 pages with a wrong checksum; the WAL of an online backup may still replace them
 	Bytes   int64    // read so far
 }
 
 const (
 	maxDamaged   = 100
 	commitBytes  = 16 << 20
-	maxSmallFile = 64 << 20 // of files that are kept whole: configuration, relation maps, two-phase states
+	maxSmallFile = 64 << 20 // limit for configuration files, relation maps and two-phase state files
 	readPages    = 64
 )
 
-// importing is the note of a branch whose import has not finished: it must be dropped and made again.
+// importing is the Progress.Note of an unfinished import.
 const importing = "importing"
 
-// Unfinished tells whether a branch's note says that its import was interrupted.
+// Unfinished reports whether a Progress.Note belongs to an unfinished import. An import cannot be resumed.
 func Unfinished(note []byte) bool { return string(note) == importing }
 
 var importOrigin = chunk.Origin{Rmgr: ingest.ImportOrigin}
 
-// New starts an import. The branch must be empty: one that an interrupted import left is dropped first (chunk.Store.DropBranch).
+// New starts an import. It fails if the lineage exists, so the caller must first remove an interrupted import with
+// chunk.Store.DropBranch.
 func New(store *chunk.Store, opts Options) (*Importer, error) {
 	if _, ok := store.Progress(opts.Branch); ok {
 		return nil, fmt.Errorf("lineage %d already contains data", opts.Branch)
@@ -72,7 +76,7 @@ func New(store *chunk.Store, opts Options) (*Importer, error) {
 	return im, nil
 }
 
-// Close gives up the branch. An import that was not finished is found by Unfinished.
+// Close releases the lineage. Unless Finish has succeeded, the lineage remains Unfinished.
 func (im *Importer) Close() { im.w.Close() }
 
 func (im *Importer) progress() chunk.Progress {
@@ -85,8 +89,8 @@ func (im *Importer) commit() error {
 	return im.w.Commit(im.progress())
 }
 
-// Tablespaces records the user tablespaces of the backup. Those that lie in pg_tblspc itself may be missing from the list, as they are from a base
-// backup's: their files tell of them.
+// Tablespaces records the backup's user tablespaces. In-place tablespaces may be omitted, as a base backup does; they
+// are inferred from their files.
 func (im *Importer) Tablespaces(list []stream.Tablespace) error {
 	for _, t := range list {
 		if t.Oid == 0 {
@@ -100,7 +104,8 @@ func (im *Importer) Tablespaces(list []stream.Tablespace) error {
 	return nil
 }
 
-// File imports one file.
+// File imports one file. It ignores private keys and files that the store does not keep, and removes secrets from
+// configuration files.
 func (im *Importer) File(f stream.BackupFile) error {
 	kind, err := pg.Classify(f.Name)
 	if err != nil {
@@ -145,7 +150,7 @@ func (im *Importer) file(f stream.BackupFile, kind pg.File) error {
 		return im.w.Meta(redo.MetaRelMap, [2]uint32{kind.Spc, kind.DB}, at, b)
 	case pg.FileVersion:
 		if kind.DB == 0 {
-			return nil // the cluster's own
+			return nil // the top-level PG_VERSION
 		}
 		return im.w.Meta(redo.MetaDatabase, [2]uint32{kind.Spc, kind.DB}, at, b)
 	case pg.FileTwoPhase:
@@ -169,7 +174,7 @@ func small(f stream.BackupFile) ([]byte, error) {
 	return b, err
 }
 
-// fileID tells configuration files apart.
+// fileID returns the metadata object ID of a configuration file.
 func fileID(path string) [2]uint32 {
 	h := fnv.New64a()
 	io.WriteString(h, path)
@@ -177,7 +182,7 @@ func fileID(path string) [2]uint32 {
 	return [2]uint32{uint32(sum >> 32), uint32(sum)}
 }
 
-// relation imports one segment file of a fork. What a torn extension left behind the last whole block is not a block.
+// relation imports one segment file of a fork. It ignores a partial last block, which a concurrent extension can leave.
 func (im *Importer) relation(f stream.BackupFile, kind pg.File) error {
 	first := kind.Segment * pg.SegmentBlocks
 	blocks := uint32(f.Size / pg.BlockSize)
@@ -226,8 +231,9 @@ func (im *Importer) page(key pg.PageKey, page pg.Page) error {
 		return nil // inside the fork's size a page without a version is zero
 	}
 	if im.opts.DataChecksums && !page.IsNew() && page.StoredChecksum() != pg.Checksum(page, key.Block) {
-		// A page that changed since the backup began may be torn, whatever its LSN says. The image that repairs it is in the WAL then, as backups
-		// force images. Maps are read as zeros instead (vm_readbuf, fsm_readbuf): what clears bits of theirs is not logged for itself.
+		// A page that changed during the backup may be torn, regardless of its LSN. The WAL then has an image of it,
+		// since a backup forces full-page writes. Map pages are zeroed instead, as in vm_readbuf and fsm_readbuf,
+		// because clearing their bits logs no image.
 		if key.Fork == pg.VMFork || key.Fork == pg.FSMFork {
 			return nil
 		}
@@ -249,7 +255,7 @@ func (im *Importer) slru(f stream.BackupFile, kind pg.File) error {
 	})
 }
 
-// Control is the backup's pg_control, once its file was imported.
+// Control returns the backup's pg_control. It fails if that file has not been imported.
 func (im *Importer) Control() (pg.ControlFile, error) {
 	if im.control == nil {
 		return pg.ControlFile{}, errors.New("the backup has no global/pg_control")
@@ -257,10 +263,11 @@ func (im *Importer) Control() (pg.ControlFile, error) {
 	return pg.ReadControl(im.control)
 }
 
-// Finish makes the branch ready for ingest from Options.Start on. checkpoint is the start of the checkpoint record that the backup began with,
-// body what it says; end is the backup's stop LSN, from where on reads are answered.
+// Finish commits the import, after which ingest can begin at Options.Start. It does not flush the store. checkpoint and
+// body are the start LSN and contents of the backup's checkpoint record. end is the backup's stop LSN, from which pages
+// will be readable.
 //
-// The control state starts from that record and not from the copied pg_control, which may be of a later checkpoint.
+// The control state is taken from that record, because the copied pg_control may be from a later checkpoint.
 func (im *Importer) Finish(checkpoint pg.LSN, body pg.CheckPoint, end pg.LSN) error {
 	control, err := im.Control()
 	if err != nil {
@@ -287,7 +294,7 @@ func (im *Importer) Finish(checkpoint pg.LSN, body pg.CheckPoint, end pg.LSN) er
 	return im.w.Commit(p)
 }
 
-// CheckPointOf reads a checkpoint record.
+// CheckPointOf decodes a checkpoint record. It fails for any other record.
 func CheckPointOf(rec *wal.Record) (pg.CheckPoint, error) {
 	if rec.Rmgr != wal.RmXLOG || rec.Op() != xlogCheckpointShutdown && rec.Op() != xlogCheckpointOnline {
 		return pg.CheckPoint{}, fmt.Errorf("the record at %s is %s with info %02X, not a checkpoint", rec.Start, rec.Rmgr, rec.Info)

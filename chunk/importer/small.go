@@ -11,8 +11,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// inPlace records the tablespaces that nobody named but that files lie in: directories in pg_tblspc (allow_in_place_tablespaces), which come with
-// PGDATA and have no location.
+// inPlace records the tablespaces that have files but were not listed. They are directories in pg_tblspc
+// (allow_in_place_tablespaces), which arrive with PGDATA and have no location.
 func (im *Importer) inPlace() error {
 	for _, oid := range slices.Sorted(maps.Keys(im.spaces)) {
 		if im.spaces[oid] {
@@ -25,7 +25,8 @@ func (im *Importer) inPlace() error {
 	return nil
 }
 
-// replorigin_checkpoint (CheckPointReplicationOrigin): a magic, entries of {uint16 origin, 6 bytes padding, uint64 remote LSN}, a CRC-32C.
+// replorigin_checkpoint (CheckPointReplicationOrigin): a magic, entries of {uint16 origin, 6 bytes padding, uint64
+// remote LSN}, a CRC-32C.
 const (
 	originsMagic     = 0x1257DADE
 	originsEntrySize = 16

@@ -8,19 +8,20 @@ import (
 	"everpage/wal/pg"
 )
 
-// ImportOrigin is the resource manager number in the origin of versions that came from a base backup. No resource manager has it.
+// ImportOrigin is the resource manager number in the origin of versions that came from a base backup. No resource
+// manager has it.
 const ImportOrigin = 0xFF
 
-// ConfigFile is a configuration file of the base backup, as redo.MetaFile keeps it.
+// ConfigFile is a configuration file of the base backup, stored as a redo.MetaFile object.
 type ConfigFile struct {
-	Path    string `json:"path"` // below PGDATA
+	Path    string `json:"path"` // relative to PGDATA
 	Mode    uint32 `json:"mode"` // permission bits
 	Content []byte `json:"content"`
-	// Raw is the path where it isn't UTF-8, which JSON's strings can't hold. Only the encoding has it.
+	// Raw holds a path that is not valid UTF-8, which a JSON string cannot represent. It is set only in the encoding.
 	Raw []byte `json:"raw_path,omitempty"`
 }
 
-// EncodeFile makes the value of a redo.MetaFile.
+// EncodeFile encodes the value of a redo.MetaFile object.
 func EncodeFile(f ConfigFile) []byte {
 	if !utf8.ValidString(f.Path) {
 		f.Path, f.Raw = pg.Text(f.Path), []byte(f.Path)
@@ -32,7 +33,7 @@ func EncodeFile(f ConfigFile) []byte {
 	return b
 }
 
-// DecodeFile reads the value of a redo.MetaFile.
+// DecodeFile decodes the output of EncodeFile.
 func DecodeFile(b []byte) (ConfigFile, error) {
 	var f ConfigFile
 	if err := json.Unmarshal(b, &f); err != nil {

@@ -1,4 +1,5 @@
-// Package ingest turns WAL records into versions in the store: what redo.Extract says of each record, kept where this node owns the page.
+// Package ingest turns WAL records into versions in the page store. It stores all metadata that redo.Extract derives
+// from a record, and the pages that the store owns. Its Branch numbers are lineages.
 package ingest
 
 import (
@@ -15,42 +16,45 @@ import (
 	"everpage/wal/pg"
 )
 
-// Reader hands out records in WAL order (wal.Reader).
+// Reader supplies records in WAL order. *wal.Reader implements it.
 type Reader interface {
-	// Next is the next record. wal.ErrMore: there is none yet.
+	// Next returns the next record, or wal.ErrMore if none is available yet.
 	Next() (*wal.Record, error)
-	// Position is the end of the last record that Next returned.
+	// Position returns the end of the last record that Next returned.
 	Position() pg.LSN
-	// Received is the end of the bytes that were read. After wal.ErrMore every record that ends at or before it was returned.
+	// Received returns the end of the bytes read. After wal.ErrMore, all records that end at or before it were
+	// returned.
 	Received() pg.LSN
 }
 
-// Options say what a pipeline does with records.
+// Options configures a Pipeline. The callbacks are optional, and run in the goroutine that calls the pipeline.
 type Options struct {
 	Branch uint32
 	Major  pg.Major
-	// Watch, where set, is called for each record after its versions were written and before they are visible. It must not keep rec or ch.
+	// Watch is called for each record after it is written and before it is committed. It must not retain rec or ch.
 	Watch func(rec *wal.Record, ch *redo.Changes) error
-	// Committed, where set, is called after each commit, when all records that Watch saw can be read.
+	// Committed is called after each commit, when all records passed to Watch are readable.
 	Committed func() error
-	// From is where the pipeline starts instead of Progress.Resume: at the start of a record or the end of the one before, at or below Resume.
-	// All that follows is then ingested once more, which leaves the store as it is. 0: Resume.
+	// From is the record boundary at which to start, between Progress.Start and Progress.Resume, which is the default.
+	// Ingesting records again does not change the store's contents.
 	From pg.LSN
-	// Unredone, where set, is called for each record that redo can't handle, after what is known of it was written. It must not keep rec or ch.
+	// Unredone is called for each record that redo cannot handle, after its known effects are written. It must not
+	// retain rec or ch.
 	Unredone func(rec *wal.Record, ch *redo.Changes)
-	// Sample, where set, is called behind a commit with pages that types of record changed of which few were seen: whether redo knows them shows when they are read.
+	// Sample is called after a commit with the first few pages that each record type changed. Reading them shows
+	// whether redo supports the type.
 	Sample func([]Sample)
-	// Extract tells what records change; nil: redo.Plain and redo.Extract. Verification spoils it, to see that faults are found.
+	// Extract replaces redo.Plain and redo.Extract. Verification uses it to inject faults.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
-	// BatchBytes of WAL become visible together at most; 0: 4 MiB.
+	// BatchBytes is the amount of WAL after which Drain commits. The default is 4 MiB.
 	BatchBytes uint64
 }
 
-// ErrRestartImport says that the base import can't become consistent: a database was copied while the backup ran, and the copy's source is torn.
-// A new backup is needed.
+// ErrRestartImport means that the base backup cannot become consistent: a database was copied during the backup, when
+// the original's pages may be torn. A new backup is required.
 var ErrRestartImport = errors.New("a database directory was copied during the base backup, so the import must be restarted")
 
-// Pipeline writes one branch. Its methods are for one goroutine.
+// Pipeline ingests the WAL of one lineage. It is not safe for concurrent use.
 type Pipeline struct {
 	opts     Options
 	w        *chunk.Writer
@@ -64,9 +68,9 @@ type Pipeline struct {
 	changes redo.Changes
 	encoded []byte // scratch
 	batch   pg.LSN // where the uncommitted batch started
-	end     pg.LSN // of the record at hand
+	end     pg.LSN // of the current record
 
-	sampled [redo.Managers][16]uint8 // pages by type of record
+	sampled [redo.Managers][16]uint8 // number of samples for each record type
 	samples []Sample                 // of the batch
 
 	Records uint64 // read so far
@@ -82,7 +86,8 @@ type Sample struct {
 // samplesOfType is how many pages of each type of record are sampled.
 const samplesOfType = 3
 
-// Open continues a branch at its Progress.Resume.
+// Open starts a pipeline on an imported lineage, at opts.From or Progress.Resume. It holds the lineage's writer until
+// Close, and fails with chunk.ErrBusy if there already is one.
 func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
 	if opts.BatchBytes == 0 {
 		opts.BatchBytes = 4 << 20
@@ -139,7 +144,7 @@ func (p *Pipeline) load(store *chunk.Store) error {
 	})
 }
 
-// LoadState is the control state at an LSN.
+// LoadState returns the control state of a lineage at an LSN.
 func LoadState(store *chunk.Store, branch uint32, at pg.LSN) (*redo.ControlState, error) {
 	state := &redo.ControlState{}
 	for g := redo.ControlXID; g <= redo.ControlRest; g++ {
@@ -157,24 +162,24 @@ func LoadState(store *chunk.Store, branch uint32, at pg.LSN) (*redo.ControlState
 	return state, nil
 }
 
-// Close gives up the branch; what was not committed is read again next time.
+// Close releases the lineage. Uncommitted records must be ingested again.
 func (p *Pipeline) Close() { p.w.Close() }
 
-// Progress is what the last commit said.
+// Progress returns the progress as of the last commit.
 func (p *Pipeline) Progress() chunk.Progress { return p.progress }
 
-// State is the control state after the last record.
+// State returns the control state after the last record. Later records update it in place.
 func (p *Pipeline) State() *redo.ControlState { return &p.state }
 
-// Drain ingests all records that r has, and commits. It returns nil when r has no more for now, or r's final error; what was read before it is
-// committed even then.
+// Drain ingests and commits all records available from r. It returns nil at wal.ErrMore. If r fails, it commits the
+// preceding records and returns that error. Cancellation is checked after each batch.
 func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 	for {
 		rec, err := r.Next()
 		if err != nil {
 			readable := r.Position()
 			if errors.Is(err, wal.ErrMore) {
-				readable, err = p.behindHeader(r.Received()), nil
+				readable, err = p.skipPageHeader(r.Received()), nil
 			}
 			return errors.Join(err, p.commit(readable, r.Position()))
 		}
@@ -192,9 +197,9 @@ func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 	}
 }
 
-// behindHeader is the LSN behind the page header that starts at lsn, if lsn is where a page does: no record can end in between, and a server that has
-// just begun a page tells that LSN as its own position.
-func (p *Pipeline) behindHeader(lsn pg.LSN) pg.LSN {
+// skipPageHeader advances an LSN at a WAL page boundary past the page header. No record can end within the header, and
+// a server that has just begun a page reports the LSN after it as its position.
+func (p *Pipeline) skipPageHeader(lsn pg.LSN) pg.LSN {
 	switch {
 	case lsn%pg.BlockSize != 0:
 		return lsn
@@ -228,7 +233,8 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 	return nil
 }
 
-// Record writes all that a record changes. It becomes visible with the next commit.
+// Record writes the changes of one record. They become visible when Drain next commits. A record that redo cannot
+// handle is not an error; whatever it may have changed is marked as unknown.
 func (p *Pipeline) Record(rec *wal.Record) error {
 	p.Records++
 	if rec.Major != p.opts.Major {
@@ -278,7 +284,7 @@ func (p *Pipeline) Record(rec *wal.Record) error {
 	return nil
 }
 
-// plain is Record for one that redo.Plain knows.
+// plain is the fast path of Record, for records that redo.Plain accepts.
 func (p *Pipeline) plain(rec *wal.Record, main []byte) error {
 	key := &rec.Blocks[0].PageKey
 	p.encoded = redo.AppendPlain(p.encoded[:0], rec, main)
@@ -308,7 +314,7 @@ func recordError(rec *wal.Record, err error) error {
 	return fmt.Errorf("record %s/%s at %s: %w", rec.Rmgr, redo.RecordName(rec.Major, rec.Rmgr, rec.Info), rec.Start, err)
 }
 
-// wantsSample tells whether few pages of the record's type were sampled.
+// wantsSample reports whether the record's type needs more samples.
 func (p *Pipeline) wantsSample(rec *wal.Record) bool {
 	return p.opts.Sample != nil && p.sampled[rec.Rmgr][rec.Info>>4] < samplesOfType
 }
@@ -319,13 +325,14 @@ func (p *Pipeline) sample(rec *wal.Record, key pg.PageKey) {
 	p.samples = append(p.samples, Sample{key, rec.End, rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info)})
 }
 
-// skips tells that a page's content is not needed, since other nodes keep it. The writer repeats an error when it is given the record's changes.
+// skips reports whether a page is not owned, so that its content is not needed. The writer returns any error again on
+// its next call.
 func (p *Pipeline) skips(key pg.PageKey) bool {
 	kept, err := p.w.Keeps(key, p.end)
 	return err != nil || !kept
 }
 
-// unredone takes note of a record that redo can't handle: from where on what beside pages is not known.
+// unredone updates the progress for a record that redo cannot handle.
 func (p *Pipeline) unredone(rec *wal.Record, ch *redo.Changes) {
 	reason := fmt.Sprintf("record %s/%s at %s can't be redone: %v", rec.Rmgr, redo.RecordName(rec.Major, rec.Rmgr, rec.Info), rec.Start, ch.Unredone)
 	u := p.progress.Unredone
@@ -334,7 +341,7 @@ func (p *Pipeline) unredone(rec *wal.Record, ch *redo.Changes) {
 			u = &chunk.Unredone{Start: rec.Start, Reason: reason, Version: redo.Version}
 		}
 		if ch.Reach != redo.ReachPages && u.Metadata == 0 {
-			n := *u // readers have the old one
+			n := *u // copy, since readers share the committed value
 			n.Metadata, n.Reason = rec.End, reason
 			u = &n
 		}

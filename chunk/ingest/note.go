@@ -7,18 +7,18 @@ import (
 	"everpage/wal/pg"
 )
 
-// Note is what a branch's Progress.Note holds: what the pipeline must know of the import, and what never changes.
+// Note is the content of chunk.Progress.Note: the immutable properties of a lineage's base backup.
 type Note struct {
 	Major            pg.Major      `json:"major"`
 	SystemIdentifier uint64        `json:"system_identifier"`
 	WALSegmentSize   uint32        `json:"wal_segment_size"`
 	Timeline         pg.TimelineID `json:"timeline"`   // of the backup
 	Checkpoint       pg.LSN        `json:"checkpoint"` // the checkpoint record that the backup started from
-	BackupEnd        pg.LSN        `json:"backup_end"` // reads begin here
+	BackupEnd        pg.LSN        `json:"backup_end"` // the first consistent LSN
 	ControlFile      []byte        `json:"control_file"`
 }
 
-// Encode makes the bytes for Progress.Note.
+// Encode returns the value for Progress.Note.
 func (n Note) Encode() []byte {
 	b, err := json.Marshal(n)
 	if err != nil {
@@ -35,5 +35,5 @@ func decodeNote(b []byte) (Note, error) {
 	return n, nil
 }
 
-// NoteOf reads the note of a branch's progress.
+// NoteOf decodes a Progress.Note. It fails for an unfinished import.
 func NoteOf(b []byte) (Note, error) { return decodeNote(b) }

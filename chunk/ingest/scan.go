@@ -11,14 +11,14 @@ import (
 // Scanned counts what Scan has read.
 type Scanned struct {
 	Records uint64
-	Pages   uint64 // changes of pages
-	Owned   uint64 // those of pages that owns wants
+	Pages   uint64 // page changes
+	Owned   uint64 // changes of owned pages
 	End     pg.LSN // of the last record
 }
 
-// Scan decodes all records of r, checks their CRCs, keeps state, which is the control state where r stands, and finds out which pages each record
-// changes, as a node does with the WAL of pages that others keep: the content of pages for which owns is false is not looked at. It returns with
-// r's final error, or wal.ErrMore.
+// Scan decodes the records of r and counts their page changes without storing anything. Like ingest, it skips the
+// content of pages for which owns returns false. state must be the control state at r's position, and is updated. The
+// error is never nil; it is wal.ErrMore if r has no more records yet.
 func Scan(ctx context.Context, r Reader, state *redo.ControlState, owns func(pg.PageKey) bool) (s Scanned, err error) {
 	ch := redo.Changes{Skip: func(key pg.PageKey) bool { return !owns(key) }}
 	for {

@@ -14,10 +14,10 @@ type Budget struct {
 	size, most int64
 
 	writers atomic.Int64
-	written atomic.Int64 // bytes that were ever added
+	written atomic.Int64 // total bytes added
 	held    atomic.Int64 // of these, the bytes in memtables that have not been flushed
 
-	sorted atomic.Pointer[Sorted] // not in use
+	sorted atomic.Pointer[Sorted] // spare buffer for Sort
 }
 
 // NewBudget returns a budget for stores that have up to count memtables of the given size each.
@@ -27,7 +27,7 @@ func NewBudget(size int64, count int) *Budget {
 
 func (b *Budget) equalShare() int64 { return b.size / max(b.writers.Load(), 1) }
 
-// Sort returns a table in order. The caller passes the result to Recycle when it has no more use for it.
+// Sort returns the table's contents in key order. The caller passes the result to Recycle when done.
 func (b *Budget) Sort(t *Table) *Sorted {
 	o := b.sorted.Swap(nil)
 	if o == nil {
@@ -39,7 +39,7 @@ func (b *Budget) Sort(t *Table) *Sorted {
 
 // Recycle keeps the memory of a result of Sort for the next one.
 func (b *Budget) Recycle(o *Sorted) {
-	clear(o.Nodes) // they are the memtable's
+	clear(o.Nodes) // do not retain the memtable's nodes
 	b.sorted.Store(o)
 }
 
@@ -49,13 +49,13 @@ type Share struct {
 
 	writing  bool
 	held     int64 // this store's part of Budget.held
-	active   int64 // bytes that were counted of the memtable that was started last
+	active   int64 // counted size of the most recently started memtable
 	capacity int64 // of that memtable
 	began    int64 // Budget.written when it was started
 }
 
-// growth is how much larger than the one before a memtable can become. A table's index and slabs are sized for its
-// capacity, so a store that writes little must not get the full size.
+// growth limits a memtable's size relative to its predecessor. A table's index and slabs are sized for its capacity, so
+// a store that writes little must not get the full size.
 const growth = 4
 
 // Start gives a zero Table its memory, before the first Push. It becomes the active memtable.
@@ -81,7 +81,7 @@ func (s *Share) Count(t *Table) {
 	s.Budget.held.Add(n)
 }
 
-// Limit is the size that the active memtable may have now.
+// Limit returns the current size limit of the active memtable.
 func (s *Share) Limit() int64 {
 	if b := s.Budget; b.held.Load() >= b.most {
 		return min(s.capacity, b.equalShare())
@@ -89,7 +89,7 @@ func (s *Share) Limit() int64 {
 	return s.capacity
 }
 
-// Due reports whether the active memtable should be flushed, if its content counts as so many bytes.
+// Due reports whether the active memtable should be flushed, given its effective size.
 func (s *Share) Due(bytes int64) bool {
 	b := s.Budget
 	return bytes >= s.Limit() || bytes >= b.equalShare() && b.written.Load()-s.began >= b.size

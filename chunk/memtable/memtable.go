@@ -1,4 +1,4 @@
-// Package memtable holds the newest versions in memory, until they are sorted for a table.
+// Package memtable buffers the page store's newest versions in memory, and sorts them for a flush.
 package memtable
 
 import (
@@ -12,10 +12,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Table holds the newest versions in memory until they become a table. One goroutine at a time adds (under the store's lock), any number read
-// without locks: entries and nodes are written before an atomic store publishes them, and never change afterwards.
+// Table is a memtable. It allows one writer at a time and any number of lock-free readers: entries and nodes are
+// initialized before an atomic store publishes them, and entries are immutable.
 //
-// For each branch LSNs never decrease within a memtable: a writer that goes back gets a new memtable. So an object's entries are a stack in LSN order.
+// The writer must ensure that the LSNs of a lineage never decrease within a Table. The entries of an object thus form a
+// list in descending LSN order.
 type Table struct {
 	pool            *Pool
 	pages, metadata index
@@ -23,10 +24,10 @@ type Table struct {
 	nentries        uint32
 	slabs           [maxValueSlabs][]byte
 	nslabs          int
-	free            int // bytes that are left of slab number filling
+	free            int // unused bytes in slabs[filling]
 	filling         int
 	slabBytes       int
-	Size            int64 // bytes; not for those who read without a lock
+	Size            int64 // in bytes; not safe for lock-free readers
 }
 
 const (
@@ -35,30 +36,33 @@ const (
 	nodeSlab      = 4096
 	maxNodeSlabs  = 1024
 	maxValueSlabs = 2048
-	MaxValue      = 1<<28 - 1 // bytes of one value
+	MaxValue      = 1<<28 - 1 // maximum length of a sealed value
 )
 
-// Entry is one version. Entry numbers count from 1; 0 is none.
+// Entry is one version. Entries are numbered from 1, and 0 means none.
 //
-// Every laneStep-th entry of an object stands in its fast lane, too: jump leads to an older one of the lane such that a search is logarithmic
-// (skew-binary jump pointers).
+// Every laneStep-th entry of an object is also in an express lane, whose skew-binary jump pointers make a search
+// logarithmic.
 type Entry struct {
 	LSN   pg.LSN
 	Value Ref
 	Older uint32
 	jump  uint32 // in the lane: an older entry of the lane
-	depth uint32 // in the lane: how many entries of the lane are older
-	node  uint32 // whose it is: its number in its table, with metadataNode where that is the one of metadata
+	depth uint32 // in the lane: the number of older lane entries
+	node  uint32 // number of its node, with the metadataNode bit for the metadata index
 }
 
 const laneStep = 16
 
 const metadataNode = 1 << 31
 
-// Ref is where a value lies: kind << 59 | slab << 48 | offset << 28 | length. kind is the value's first byte.
+// Ref locates a value: kind << 59 | slab << 48 | offset << 28 | length.
 type Ref uint64
 
-func (v Ref) Kind() uint8    { return uint8(v >> 59) }
+// Kind returns the first byte of the value.
+func (v Ref) Kind() uint8 { return uint8(v >> 59) }
+
+// Length returns the length of the sealed value.
 func (v Ref) Length() uint32 { return uint32(v & (1<<28 - 1)) }
 
 // Node is one object with its newest entry.
@@ -66,8 +70,8 @@ type Node struct {
 	Prefix format.Prefix
 	chain  uint32 // the next node of the bucket, counted from 1
 	head   atomic.Uint32
-	count  uint32 // of entries; the writer's only
-	lane   uint32 // the newest entry in the lane; the writer's only
+	count  uint32 // number of entries; not for lock-free readers
+	lane   uint32 // newest lane entry; not for lock-free readers
 }
 
 // index finds nodes by prefix.
@@ -79,7 +83,8 @@ type index struct {
 
 func slabSize(tableBytes int64) int { return int(min(1<<20, max(tableBytes/16, 32<<10))) }
 
-// Init gives r memory for about so many bytes. It must precede the first Push; until then readers find r empty.
+// Init sizes the table for about the given number of bytes. It must precede the first Push, and may run concurrently
+// with readers, which find the table empty.
 func (r *Table) Init(bytes int64, mem *Pool) {
 	r.pool, r.slabBytes = mem, slabSize(bytes)
 	n := 1 << max(6, bits.Len64(uint64(bytes/256)))
@@ -94,12 +99,13 @@ func (r *Table) index(p *format.Prefix) *index {
 	return &r.pages
 }
 
-// Full tells that nothing more may be added, whatever its size.
+// Full reports whether the table has run out of entries, nodes or slabs. Push must not be called then.
 func (r *Table) Full() bool {
 	return r.nentries >= entrySlab*maxEntrySlabs-1 || r.nslabs >= maxValueSlabs-1 ||
 		r.pages.n.Load() >= nodeSlab*maxNodeSlabs-1 || r.metadata.n.Load() >= nodeSlab*maxNodeSlabs-1
 }
 
+// Empty reports whether the table has no entries. Only the writer may call it.
 func (r *Table) Empty() bool { return r.nentries == 0 }
 
 // alloc makes room for a value of n bytes.
@@ -122,20 +128,23 @@ func (r *Table) alloc(n int) (buf []byte, ref Ref) {
 	return buf, Ref(r.filling)<<48 | Ref(off)<<28 | Ref(n)
 }
 
+// Value returns a sealed value. It aliases the table's memory and is valid until Pool.Give.
 func (r *Table) Value(ref Ref) []byte {
 	off := ref >> 28 & (1<<20 - 1)
 	return r.slabs[ref>>48&(1<<11-1)][off : off+ref&(1<<28-1)]
 }
 
-// Prefetch says that a value will be needed soon. Values lie in the order in which they came, so in table order nearly each one misses the processor's cache.
+// Prefetch starts loading a value into the CPU cache. Values are stored in arrival order, so reading them in key order
+// would miss the cache almost every time.
 func (r *Table) Prefetch(ref Ref) { prefetch(r.Value(ref)) }
 
+// Entry returns entry number i, which must not be 0.
 func (r *Table) Entry(i uint32) *Entry { return &r.entries[(i-1)/entrySlab][(i-1)%entrySlab] }
 
 func (t *index) node(i uint32) *Node { return &t.nodes[(i-1)/nodeSlab][(i-1)%nodeSlab] }
 
-// Touch loads the memory by which pages with these hashes are found. It has no branch that depends on them, so the processor waits for many loads at once.
-// Only the goroutine that adds may call it.
+// Touch loads the index nodes for the given page hashes into the CPU cache. Its control flow does not depend on the
+// loaded data, so the cache misses overlap. Only the writer may call it.
 func (r *Table) Touch(hashes []uint64) {
 	t := &r.pages
 	if t.n.Load() == 0 {
@@ -158,7 +167,8 @@ func (t *index) find(p *format.Prefix, h uint64) (*Node, uint32) {
 	return nil, 0
 }
 
-// Push adds the newest version of an object, whose prefix has the hash h. It copies the value and seals the copy. The value's kind is below 32.
+// Push adds the newest version of an object; h must be p.Hash(). It copies the value and appends the checksum. The
+// value's kind must be below 32.
 func (r *Table) Push(p *format.Prefix, h uint64, lsn pg.LSN, value []byte) {
 	t := r.index(p)
 	n, number := t.find(p, h)
@@ -203,7 +213,7 @@ func (r *Table) Push(p *format.Prefix, h uint64, lsn pg.LSN, value []byte) {
 	}
 }
 
-// jump sets the jump of e, which comes on top of the lane's entry number top.
+// jump sets the jump pointer of e, which follows entry top in the lane.
 func (r *Table) jump(e *Entry, top uint32) {
 	o := r.Entry(top)
 	e.depth, e.jump = o.depth+1, top
@@ -214,7 +224,7 @@ func (r *Table) jump(e *Entry, top uint32) {
 	}
 }
 
-// Seek finds an object's newest entry at or below lsn.
+// Seek returns the number of an object's newest entry at or below lsn, or 0. h must be p.Hash().
 func (r *Table) Seek(p *format.Prefix, h uint64, lsn pg.LSN) uint32 {
 	t := r.index(p)
 	if t.n.Load() == 0 { // Init may be running
@@ -242,7 +252,7 @@ func (r *Table) descend(i uint32, lsn pg.LSN) uint32 {
 	return 0
 }
 
-// PagesChanged yields the pages of a branch that have a version in (after, at], in no particular order.
+// PagesChanged yields the pages of a lineage that have a version in (after, at], in no particular order.
 func (r *Table) PagesChanged(branch uint32, after, at pg.LSN) iter.Seq[*format.Prefix] {
 	return func(yield func(*format.Prefix) bool) {
 		for i := range r.pages.n.Load() {
@@ -257,7 +267,7 @@ func (r *Table) PagesChanged(branch uint32, after, at pg.LSN) iter.Seq[*format.P
 	}
 }
 
-// MetadataWithin lists the objects that are no pages, with lo <= prefix < hi, in key order.
+// MetadataWithin returns the metadata objects in [lo, hi), in key order.
 func (r *Table) MetadataWithin(lo, hi *format.Prefix) []*Node {
 	t := &r.metadata
 	var out []*Node

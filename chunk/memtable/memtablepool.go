@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Pool keeps what memtables that have left lay in, for those to come: fresh memory must be zeroed and its pages faulted in, 32 MiB of it many times a second.
-// Whoever knows that a memtable has no readers any more gives it back.
+// Pool recycles the memory of flushed memtables. Fresh memory would have to be zeroed and faulted in, 32 MiB at a time
+// and many times a second. It is safe for concurrent use.
 type Pool struct {
 	mu      sync.Mutex
-	limit   int64 // bytes that are kept at most; what is given back beyond it is the collector's
+	limit   int64 // maximum of kept; the excess is left to Go's garbage collector
 	kept    int64
-	slab    int // size of the values that are kept; smaller memtables have smaller ones
+	slab    int // size of pooled value slabs; those of smaller memtables are not pooled
 	values  [][]byte
 	entries []*[entrySlab]Entry
 	nodes   []*[nodeSlab]Node
@@ -20,7 +20,7 @@ type Pool struct {
 	expiry  *time.Timer // empties the pool
 }
 
-// keptFor is how long after the last memtable was given back the pool is emptied.
+// keptFor is the time after the last Give at which the pool is emptied.
 const keptFor = 10 * time.Second
 
 const (
@@ -28,17 +28,17 @@ const (
 	nodeSlabBytes  = nodeSlab * 40
 )
 
-// NewPool makes a pool for memtables of so many bytes.
+// NewPool returns a pool for memtables of the given size.
 func NewPool(bytes int64) *Pool { return &Pool{limit: bytes + bytes/2, slab: slabSize(bytes)} }
 
-// Bytes is what is kept now.
+// Bytes returns the amount of pooled memory.
 func (m *Pool) Bytes() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.kept
 }
 
-// pop takes the last of a list, which has nothing for a nil.
+// pop removes and returns the last element of a list. ok is false if it is empty.
 func pop[T any](list *[]T) (v T, ok bool) {
 	n := len(*list) - 1
 	if n < 0 {
@@ -51,7 +51,7 @@ func pop[T any](list *[]T) (v T, ok bool) {
 	return v, true
 }
 
-// value is a slab of n bytes, whose content is undefined.
+// value returns a slab of n bytes with undefined content.
 func (m *Pool) value(n int) []byte {
 	if n != m.slab {
 		return make([]byte, n)
@@ -65,7 +65,7 @@ func (m *Pool) value(n int) []byte {
 	return make([]byte, n)
 }
 
-// entry is a slab of entries, whose content is undefined.
+// entry returns a slab of entries with undefined content.
 func (m *Pool) entry() *[entrySlab]Entry {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -76,7 +76,7 @@ func (m *Pool) entry() *[entrySlab]Entry {
 	return new([entrySlab]Entry)
 }
 
-// node is a slab of nodes, whose content is undefined.
+// node returns a slab of nodes with undefined content.
 func (m *Pool) node() *[nodeSlab]Node {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -87,7 +87,7 @@ func (m *Pool) node() *[nodeSlab]Node {
 	return new([nodeSlab]Node)
 }
 
-// bucket is n buckets that are empty.
+// bucket returns n empty buckets.
 func (m *Pool) bucket(n int) []atomic.Uint32 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -111,7 +111,7 @@ func (m *Pool) empty() {
 	m.kept, m.values, m.entries, m.nodes, m.buckets = 0, nil, nil, nil, nil
 }
 
-// Give takes the memory of a memtable that nobody looks at any more.
+// Give recycles the memory of a memtable, which must have no readers and must not be used again.
 func (m *Pool) Give(r *Table) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -126,7 +126,7 @@ func (m *Pool) Give(r *Table) {
 		m.kept += int64(bytes)
 		return true
 	}
-	// The memtable loses all of it, so that whoever looks at it against the rules fails, and reads nothing that is another memtable's.
+	// Clear all references, so that a use after Give panics instead of reading another memtable's data.
 	for _, t := range []*index{&r.pages, &r.metadata} {
 		if t.buckets != nil && room(4*len(t.buckets)) {
 			m.buckets = append(m.buckets, t.buckets)

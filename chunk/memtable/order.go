@@ -10,18 +10,18 @@ import (
 	"everpage/wal/pg"
 )
 
-// Version is one version of a memtable in table order.
+// Version is one version in a Sorted.
 type Version struct {
 	LSN   pg.LSN
 	Value Ref
 }
 
-// Sorted is a memtable in table order: objects in key order, each one's versions newest first.
+// Sorted lists a memtable's objects in key order, and the versions of each newest first.
 type Sorted struct {
 	Nodes    []*Node
-	Starts   []uint32 // of each object's versions; one more at the end
+	Starts   []uint32 // index in Versions of each object's first version, followed by len(Versions)
 	Versions []Version
-	Pages    int // so many of the objects are pages; they come first
+	Pages    int // number of objects that are pages; they come first
 
 	items []orderItem // scratch
 	next  []uint32
@@ -32,8 +32,8 @@ type orderItem struct {
 	number  uint32
 }
 
-// Sort puts a memtable in table order. Entries lie in the order in which they came, far from their neighbours in a table, so they are dealt out to their
-// objects in one pass: following each object's chain would wait for memory at every step.
+// Sort fills o from a memtable that is no longer written to. It distributes the entries in one sequential pass, because
+// following each object's list would miss the CPU cache at every step.
 func (o *Sorted) Sort(r *Table) {
 	o.Nodes, o.Starts = o.Nodes[:0], o.Starts[:0]
 	pages, small := r.pages.n.Load(), r.metadata.n.Load()
@@ -77,7 +77,8 @@ func (o *Sorted) Sort(r *Table) {
 	}
 }
 
-// Of lists the versions of object i, newest first, each LSN once: the last written.
+// Of returns the versions of object i, newest first. Of several with the same LSN, it keeps the last written. It
+// removes the others in place, so it must be called only once for each object.
 func (o *Sorted) Of(i int) []Version {
 	v := o.Versions[o.Starts[i]:o.Starts[i+1]]
 	for k := 1; k < len(v); k++ {
@@ -88,7 +89,7 @@ func (o *Sorted) Of(i int) []Version {
 	return v
 }
 
-// Split cuts the objects into n ranges of about the same number of bytes and returns where they end.
+// Split divides the objects into at most n ranges of similar size in bytes, and returns their end indexes.
 func (o *Sorted) Split(n int) []int {
 	if n == 1 {
 		return []int{len(o.Nodes)}

@@ -1,6 +1,6 @@
 package memtable
 
-// prefetch has the processor load the first and the last byte of a value, and does not wait for them.
+// prefetch starts loading the first and last byte of a value into the CPU cache.
 //
 //go:noescape
 func prefetch(value []byte)

@@ -1,5 +1,5 @@
-// Package offline opens a data directory that was stopped, or an unpacked base backup, together with a directory of WAL segments: what a running
-// node gets from a primary, without one.
+// Package offline reads a cleanly stopped data directory or an unpacked base backup, together with a directory of WAL
+// segments. It fills a page store without a running primary.
 package offline
 
 import (
@@ -16,21 +16,22 @@ import (
 	"everpage/wal/stream"
 )
 
-// Source is a base and the WAL that follows it.
+// Source is a base directory and the WAL that follows it.
 type Source struct {
 	base, wal string
 
 	Control pg.ControlFile // of the base
-	History wal.History    // the line of timelines that the WAL goes along
+	History wal.History    // timeline history of the WAL
 
 	Redo       pg.LSN // where replay begins
-	Checkpoint pg.LSN // the checkpoint record that says so
-	End        pg.LSN // from where on reads are answered: the end of the backup, or Redo
+	Checkpoint pg.LSN // start of the checkpoint record for Redo
+	End        pg.LSN // first consistent LSN: the end of the backup, or Redo
 
 	size wal.SegmentSize
 }
 
-// Open finds out where the base begins: backup_label says it for a base backup, else pg_control. walDir must hold all segments from there on.
+// Open determines where replay starts, from backup_label or else from pg_control. walDir must hold all segments from
+// there on. It fails if base has no backup_label and was not shut down cleanly, or if the WAL lacks the backup's end.
 func Open(base, walDir string) (*Source, error) {
 	s := &Source{base: base, wal: walDir}
 	control, err := ReadControl(base)
@@ -74,7 +75,7 @@ func ReadControl(dir string) (pg.ControlFile, error) {
 	return c, nil
 }
 
-// newestHistory is the history of the newest timeline in the directory that descends from the base's.
+// newestHistory returns the history of the newest timeline in the directory that descends from base.
 func newestHistory(dir string, size wal.SegmentSize, base pg.TimelineID) (wal.History, error) {
 	h := wal.History{Timeline: base}
 	_, timelines, err := wal.ListDir(dir, size)
@@ -96,7 +97,7 @@ func newestHistory(dir string, size wal.SegmentSize, base pg.TimelineID) (wal.Hi
 	return h, nil
 }
 
-// Reader reads the WAL from an LSN on, where a record starts. The caller closes the directory.
+// Reader returns a WAL reader positioned at from, the start of a record. The caller must close the wal.Dir.
 func (s *Source) Reader(from pg.LSN) (*wal.Reader, *wal.Dir, error) {
 	src, err := wal.OpenDir(s.wal, s.size, s.History)
 	if err != nil {
@@ -132,7 +133,7 @@ func (s *Source) findBackupEnd() (pg.LSN, error) {
 	}
 }
 
-// backupStart is what an XLOG_BACKUP_END record says: where the backup started.
+// backupStart decodes the backup's start LSN from an XLOG_BACKUP_END record.
 func backupStart(main []byte) pg.LSN {
 	if len(main) < 8 {
 		return 0
@@ -140,7 +141,8 @@ func backupStart(main []byte) pg.LSN {
 	return pg.LSN(binary.LittleEndian.Uint64(main))
 }
 
-// Import writes the base into a branch of a store, ready for an ingest.Pipeline. The branch must be empty.
+// Import writes the base into a new lineage, ready for an ingest.Pipeline. The returned Importer is already closed, and
+// provides statistics.
 func (s *Source) Import(ctx context.Context, store *chunk.Store, branch uint32) (*importer.Importer, error) {
 	im, err := importer.New(store, importer.Options{
 		Branch: branch, Major: s.Control.Major, Start: s.Redo, DataChecksums: s.Control.DataChecksumVersion != 0,

@@ -1,4 +1,4 @@
-// Package pagecache keeps pages that were made from their versions.
+// Package pagecache caches reconstructed pages.
 package pagecache
 
 import (
@@ -8,13 +8,14 @@ import (
 	"everpage/wal/pg"
 )
 
-// ways is the number of pages whose keys hash to the same set. With few ways some sets overflow long before the cache is full.
+// ways is the associativity of the cache. With few ways, some sets overflow long before the cache is full.
 const ways = 32
 
-// Cache keeps pages as they were made, each under the version that it is: its newest delta or image. A read of the page at a later LSN starts from it.
+// Cache holds at most one version of each page, identified by the LSN of its newest delta or image. A read at a later
+// LSN can use it as its base. A Cache is safe for concurrent use, and copies pages in and out.
 //
-// Each page also bears the highest LSN that it was read at. What was readable then is complete, so the page is the same at every LSN between its version
-// and that one, and a read there needs nothing else.
+// An entry also records the highest LSN at which it was read. Readable history never changes, so the entry serves all
+// reads between the two LSNs. The first argument of each method is a lineage ID, which must never be reused.
 type Cache struct {
 	sets []set
 }
@@ -22,27 +23,28 @@ type Cache struct {
 type set struct {
 	mu     sync.Mutex
 	hand   uint8
-	blocks [ways]uint16 // the lower bits of each slot's block number: a search reads these first
+	blocks [ways]uint16 // low bits of each slot's block number, to speed up searches
 	ways   [ways]slot
 }
 
 type slot struct {
-	branch uint64 // the store's id of it: a branch that is made anew has another one
-	key    pg.PageKey
-	lsn    pg.LSN // 0: empty
-	upto   pg.LSN // the page is the same up to here
-	page   pg.Page
-	sum    uint16 // pd_checksum, which page doesn't have, where summed
-	summed bool
-	used   bool // since the hand passed
-	dear   bool
+	branch    uint64 // lineage ID
+	key       pg.PageKey
+	lsn       pg.LSN // 0: empty
+	upto      pg.LSN // the page is unchanged up to this LSN
+	page      pg.Page
+	sum       uint16 // pd_checksum, if summed; not stored in page
+	summed    bool
+	used      bool // referenced since the clock hand last passed
+	expensive bool
 }
 
+// New returns a cache of about the given size. A size of 0 disables caching.
 func New(bytes int64) *Cache {
 	return &Cache{sets: make([]set, max(0, (bytes/pg.BlockSize+ways-1)/ways))}
 }
 
-// lock locks the set that a page belongs to; nil where nothing is kept.
+// lock locks and returns the page's set, or returns nil if the cache is disabled.
 func (c *Cache) lock(branch uint64, key pg.PageKey) *set {
 	if len(c.sets) == 0 {
 		return nil
@@ -63,7 +65,7 @@ func (s *set) find(branch uint64, key pg.PageKey) *slot {
 	return nil
 }
 
-// Newest tells which version of the page is kept; 0 if none.
+// Newest returns the LSN of the page's cached version, or 0.
 func (c *Cache) Newest(branch uint64, key pg.PageKey) (lsn pg.LSN) {
 	s := c.lock(branch, key)
 	if s == nil {
@@ -76,7 +78,7 @@ func (c *Cache) Newest(branch uint64, key pg.PageKey) (lsn pg.LSN) {
 	return lsn
 }
 
-// Get copies the version at lsn.
+// Get copies the page to dst if exactly the version at lsn is cached, and reports whether it is.
 func (c *Cache) Get(branch uint64, key pg.PageKey, lsn pg.LSN, dst pg.Page) bool {
 	s := c.lock(branch, key)
 	if s == nil {
@@ -92,7 +94,8 @@ func (c *Cache) Get(branch uint64, key pg.PageKey, lsn pg.LSN, dst pg.Page) bool
 	return true
 }
 
-// At copies the page as it is at an LSN, if that is known without looking further. summed tells that dst has pd_checksum set.
+// At copies the page to dst if the cached version is known to be current at an LSN. summed reports whether dst has
+// pd_checksum set.
 func (c *Cache) At(branch uint64, key pg.PageKey, at pg.LSN, dst pg.Page) (ok, summed bool) {
 	s := c.lock(branch, key)
 	if s == nil {
@@ -111,13 +114,14 @@ func (c *Cache) At(branch uint64, key pg.PageKey, at pg.LSN, dst pg.Page) (ok, s
 	return true, w.summed
 }
 
-// Put keeps a version that was made.
+// Put caches a version that was expensive to reconstruct.
 func (c *Cache) Put(branch uint64, key pg.PageKey, lsn pg.LSN, page pg.Page) {
 	c.Keep(branch, key, lsn, lsn, true, page)
 }
 
-// Keep keeps a page that is the same from lsn up to another LSN. A page that is not dear takes no place of one that was used lately.
-func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, dear bool, page pg.Page) {
+// Keep offers the cache a page that is unchanged in [lsn, upto]. An expensive page is retained longer. Other pages may
+// be rejected in favor of recently used ones.
+func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, expensive bool, page pg.Page) {
 	s := c.lock(branch, key)
 	if s == nil {
 		return
@@ -126,13 +130,13 @@ func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, dear bool,
 	w := s.find(branch, key)
 	switch {
 	case w == nil:
-		if w = s.victim(key, dear); w == nil {
+		if w = s.victim(key, expensive); w == nil {
 			return
 		}
 	case w.lsn == lsn:
 		w.upto = max(w.upto, upto)
 		return
-	case w.lsn > lsn: // someone reads the past; the newer version serves the writer too
+	case w.lsn > lsn: // a read of the past; prefer the newer version, which flushes also use
 		if w.used {
 			w.used = false
 			return
@@ -141,33 +145,34 @@ func (c *Cache) Keep(branch uint64, key pg.PageKey, lsn, upto pg.LSN, dear bool,
 	if w.page == nil {
 		w.page = make(pg.Page, pg.BlockSize)
 	}
-	*w = slot{branch: branch, key: key, lsn: lsn, upto: upto, page: w.page, dear: dear, used: dear}
+	*w = slot{branch: branch, key: key, lsn: lsn, upto: upto, page: w.page, expensive: expensive, used: expensive}
 	copy(w.page, page)
 }
 
-// victim is the slot that a page is to fill. Each page that was used has a second chance, a dear one two.
-func (s *set) victim(key pg.PageKey, dear bool) *slot {
+// victim chooses a slot by the clock algorithm, or returns nil. A used page gets a second chance, and an expensive one
+// gets a further chance against a cheap page.
+func (s *set) victim(key pg.PageKey, expensive bool) *slot {
 	for range 2*ways + 1 {
 		i := s.hand % ways
 		w := &s.ways[i]
 		s.hand++
 		switch {
-		case w.lsn == 0 || !w.used && (dear || !w.dear):
+		case w.lsn == 0 || !w.used && (expensive || !w.expensive):
 			s.blocks[i] = uint16(key.Block)
 			return w
 		case w.used:
 			w.used = false
 		default:
-			w.dear = false
+			w.expensive = false
 		}
-		if !dear && s.hand%ways == 0 {
-			return nil // the hand went once around a set of pages that are in use
+		if !expensive && s.hand%ways == 0 {
+			return nil // a cheap page gives up when the hand wraps around
 		}
 	}
 	return nil
 }
 
-// Sum adds the page's pd_checksum to what is kept of it.
+// Sum records the pd_checksum of the version at lsn, if it is cached.
 func (c *Cache) Sum(branch uint64, key pg.PageKey, lsn pg.LSN, sum uint16) {
 	s := c.lock(branch, key)
 	if s == nil {

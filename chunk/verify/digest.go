@@ -14,10 +14,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// digestPoints is how many LSNs below the end Report.Digest looks at.
+// digestPoints is the number of LSNs before the end that Report.Digest covers.
 const digestPoints = 4
 
-// digestLSNs spreads LSNs evenly over what a branch answers; the last one is end.
+// digestLSNs returns evenly spaced LSNs from consistent to end.
 func digestLSNs(consistent, end pg.LSN) []pg.LSN {
 	var at []pg.LSN
 	for i := range pg.LSN(digestPoints) {
@@ -26,12 +26,12 @@ func digestLSNs(consistent, end pg.LSN) []pg.LSN {
 	return append(at, end)
 }
 
-// commitProbes is how many LSNs the commit index is asked about.
+// commitProbes is the number of LSNs at which the commit index is sampled.
 const commitProbes = 500
 
-// Digest hashes all that a branch of a store says at some LSNs, in ascending order: every relation fork's size and pages, every SLRU segment, every
-// small object, and commits between the first of the LSNs and the last. Two stores with one digest are the same to every reader, however they keep it.
-// A page that can't be made counts as what its damage says.
+// Digest hashes the contents of a lineage at the given LSNs, which must ascend: all fork sizes, pages, SLRU segments
+// and redo's metadata objects, and a sample of the commits in between. The result does not depend on how the versions
+// are stored. A damaged page contributes its error message.
 func Digest(ctx context.Context, store *chunk.Store, branch uint32, at []pg.LSN) (string, error) {
 	d := &digest{ctx: ctx, store: store, branch: branch, sum: sha256.New(), page: make([]byte, pg.BlockSize)}
 	for _, lsn := range at {

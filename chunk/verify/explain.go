@@ -10,29 +10,31 @@ import (
 	"everpage/wal/pg"
 )
 
-// lostBits explains visibility bits that only the primary has. Redo sets and clears bits where the primary does, so there is one reason only:
-// CREATE DATABASE … STRATEGY wal_log logs the new map's pages as pages with a standard header (RelationCopyStorageUsingBuffer), which makes their
-// whole body a hole. The primary keeps its bits; whoever replays that image has none, until they are set again.
+// lostBits explains visibility map bits that only the primary has. Redo sets and clears the same bits as the primary,
+// with one exception: CREATE DATABASE … STRATEGY wal_log logs map pages as standard pages
+// (RelationCopyStorageUsingBuffer), so their whole body is omitted as a hole. The primary keeps the bits, but replay
+// loses them.
 //
-// So a bit may be missing where the page's newest image or initialisation is an XLOG/FPI without a body, and our page has not had the bit since.
+// A bit may therefore be missing if the page's newest base version is an XLOG/FPI without a body, and the replayed page
+// has not had the bit since.
 type lostBits struct {
 	store *chunk.Store
 	pages map[pg.PageKey]*lostPage
 }
 
-// lostPage is what is known of one page of a map, up to an LSN.
+// lostPage summarizes the history of one visibility map page.
 type lostPage struct {
-	seen  pg.LSN // versions up to here were looked at
-	begin pg.LSN // of the image without a body; 0: the page does not begin with one
+	seen  pg.LSN // versions up to this LSN were examined
+	begin pg.LSN // of the image without a body; 0 if the chain does not start with one
 	had   [pg.BlockSize]byte
 }
 
-// xlogFPI is XLOG_FPI, full-page images that no other change comes with.
+// xlogFPI is XLOG_FPI, a record that has only full-page images.
 const xlogFPI = 0xB0
 
 var errSeen = errors.New("looked at before")
 
-// explained tells whether all those bits may be missing from page key at an LSN. Calls for one page come in the order of LSNs.
+// explained reports whether all the given bits may be missing at an LSN. Calls for one page must be in LSN order.
 func (l *lostBits) explained(ctx context.Context, key pg.PageKey, at pg.LSN, missing []redo.VMBits) (bool, error) {
 	p := l.pages[key]
 	if p == nil {
@@ -54,16 +56,16 @@ func (l *lostBits) explained(ctx context.Context, key pg.PageKey, at pg.LSN, mis
 	return true, nil
 }
 
-// vmBlocksPerPage is how many heap blocks a page of the map tells of.
+// vmBlocksPerPage is the number of heap blocks that a visibility map page covers.
 const vmBlocksPerPage = (pg.BlockSize - pg.PageHeaderSize) * 4
 
-// version is one of a page that may lie in another database by its name now.
+// version is a version of the page, or of a page that it was copied from.
 type version struct {
 	key pg.PageKey
 	chunk.Version
 }
 
-// read takes account of the versions since p.seen.
+// read updates p with the versions after p.seen.
 func (l *lostBits) read(ctx context.Context, key pg.PageKey, at pg.LSN, p *lostPage) error {
 	cut, source, err := l.cut(ctx, key, at)
 	if err != nil {
@@ -75,7 +77,7 @@ func (l *lostBits) read(ctx context.Context, key pg.PageKey, at pg.LSN, p *lostP
 		source = pg.RelFileLocator{}
 	}
 	fresh, began, err := l.versions(ctx, nil, key, p.seen, at)
-	for err == nil && !began && source != (pg.RelFileLocator{}) { // each copy was made before what was looked at of the one above it
+	for err == nil && !began && source != (pg.RelFileLocator{}) { // each copy leads to a lower LSN
 		key.RelFileLocator = source
 		upTo := cut - 1
 		if cut, source, err = l.cut(ctx, key, upTo); err == nil {
@@ -89,7 +91,7 @@ func (l *lostBits) read(ctx context.Context, key pg.PageKey, at pg.LSN, p *lostP
 	return l.take(ctx, fresh, p)
 }
 
-// versions appends a page's versions beyond since up to at, newest first, and ends at one that doesn't need those before it.
+// versions appends a page's versions in (since, at], newest first. began reports that it stopped at a base version.
 func (l *lostBits) versions(ctx context.Context, to []version, key pg.PageKey, since, at pg.LSN) (out []version, began bool, err error) {
 	err = l.store.History(ctx, branch, key, func(v chunk.Version) error {
 		switch {
@@ -112,7 +114,7 @@ func (l *lostBits) versions(ctx context.Context, to []version, key pg.PageKey, s
 
 func begins(v chunk.Version) bool { return v.Kind == chunk.KindImage || v.Kind == chunk.KindInit }
 
-// cut is the newest LSN at or before at from where on a page's versions count, and what the page was a copy of there, if it was.
+// cut returns the LSN of the newest shrink at or before at that cut off the page, and the original if that was a copy.
 func (l *lostBits) cut(ctx context.Context, key pg.PageKey, at pg.LSN) (cut pg.LSN, source pg.RelFileLocator, err error) {
 	err = l.store.Sizes(ctx, branch, key.RelFork, func(v chunk.SizeVersion) error {
 		if v.LSN > at || !v.Cuts(key.Block) {
@@ -127,7 +129,7 @@ func (l *lostBits) cut(ctx context.Context, key pg.PageKey, at pg.LSN) (cut pg.L
 	return cut, source, err
 }
 
-// take enters versions, newest first, of which the last may be a beginning.
+// take applies versions, which are ordered newest first, to p.
 func (l *lostBits) take(ctx context.Context, versions []version, p *lostPage) error {
 	progress, _ := l.store.Progress(branch)
 	page := make(pg.Page, pg.BlockSize)
@@ -143,7 +145,7 @@ func (l *lostBits) take(ctx context.Context, versions []version, p *lostPage) er
 		}
 		err := l.store.Page(ctx, branch, v.key, max(v.LSN, progress.Consistent), page)
 		if errors.Is(err, chunk.ErrNotFound) && v.LSN < progress.Consistent {
-			continue // gone before the first LSN that can be read
+			continue // removed before the first readable LSN
 		}
 		if err != nil {
 			return err
@@ -155,5 +157,5 @@ func (l *lostBits) take(ctx context.Context, versions []version, p *lostPage) er
 	return nil
 }
 
-// emptyImage bounds the content of an image of a map's page that has no bits: the page header and where the hole is.
+// emptyImage is the maximum length of an encoded map page without bits: the page header and the hole's position.
 const emptyImage = pg.PageHeaderSize + 4

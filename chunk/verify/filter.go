@@ -6,13 +6,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// filtered hands records on as the options want them.
+// filtered is a WAL reader that applies Options.Strip and Options.FaultRecord.
 type filtered struct {
 	*wal.Reader
 	o Options
 }
 
-// Next is the next record, without its check images if they are to be stripped: then nothing behind this point can have made use of them.
+// Next returns the next record. Stripping consistency-check images here guarantees that no later stage uses them.
 func (f *filtered) Next() (*wal.Record, error) {
 	rec, err := f.Reader.Next()
 	if err != nil {

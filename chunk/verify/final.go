@@ -14,35 +14,35 @@ import (
 	"everpage/wal/stream"
 )
 
-// Pages is what a stopped primary is compared with, at one LSN: a store, or a node that is asked over the network.
+// Pages is the state at one LSN that Final compares with a data directory. It may be a local store or a remote node.
 type Pages interface {
-	// Control is pg_control as a restore would write it.
+	// Control returns pg_control as a restore would write it.
 	Control(ctx context.Context) (pg.ControlFile, error)
-	// Size is the number of blocks of a fork, if it exists.
+	// Size returns the number of blocks of a fork, and whether it exists.
 	Size(ctx context.Context, fork pg.RelFork) (blocks uint32, exists bool, err error)
-	// Page reads a page of a relation or an SLRU. A page that is known to be damaged is a *chunk.DamagedError.
+	// Page reads a relation or SLRU page. It returns a *chunk.DamagedError for a damaged page.
 	Page(ctx context.Context, key pg.PageKey, dst pg.Page) error
 	// Relations calls fn for every fork of every relation, until fn fails.
 	Relations(ctx context.Context, fn func(fork pg.RelFork, blocks uint32) error) error
-	// SLRUSegments lists the segments of an SLRU, with their pages.
+	// SLRUSegments returns the number of pages in each segment of an SLRU.
 	SLRUSegments(ctx context.Context, slru pg.SLRU) (map[uint32]uint32, error)
-	// Objects calls fn for every small object of a kind, until fn fails. fn must not keep value.
+	// Objects calls fn for every metadata object of a kind, until fn fails. fn must not keep value.
 	Objects(ctx context.Context, kind redo.MetaKind, fn func(id [2]uint32, value []byte) error) error
-	// Lost tells whether a record of a database copy explains that visibility bits are missing.
+	// Lost reports whether a database copy explains the missing visibility map bits.
 	Lost(ctx context.Context, key pg.PageKey, missing []redo.VMBits) (bool, error)
-	// Leftover tells whether no relation in the catalogs has this file.
+	// Leftover reports whether the file is orphaned: no relation in the catalogs uses it.
 	Leftover(ctx context.Context, file pg.RelFileLocator) (bool, error)
 }
 
-// Final compares pages at an LSN with a data directory that was stopped there. The report is valid, as far as it got, even with an error; a mismatch is in
-// the report and no error.
+// Final compares pages with a data directory that was shut down cleanly at the given LSN. Mismatches are listed in the
+// report and are not errors. After an error, the report has the results so far.
 func Final(ctx context.Context, dir string, at pg.LSN, pages Pages) (*Report, error) {
 	report := &Report{Types: map[string]*TypeReport{}, End: at}
 	f := &final{ctx: ctx, dir: dir, at: at, pages: pages, report: report}
 	return report, f.compare()
 }
 
-// final compares what Pages has at one LSN with a data directory that was stopped there.
+// final is the state of one comparison. "Ours" refers to Pages, and "theirs" to the directory.
 type final struct {
 	ctx    context.Context
 	dir    string
@@ -74,7 +74,7 @@ type objectKey struct {
 	id   [2]uint32
 }
 
-// The differences that WAL doesn't define.
+// Tolerated differences, in state that WAL does not define.
 const (
 	tolLSN       = "page LSN, checksum and hint bits only"
 	tolZero      = "a new page on one side"
@@ -121,7 +121,7 @@ func (f *final) compare() error {
 	return f.onlyOurs()
 }
 
-// load reads what is compared as a whole.
+// load reads our SLRU sizes and metadata objects.
 func (f *final) load() error {
 	f.sizes, f.values = map[pg.SLRU]map[uint32]uint32{}, map[objectKey][]byte{}
 	for _, slru := range pg.SLRUs() {
@@ -202,8 +202,9 @@ func (f *final) relation(b stream.BackupFile, kind pg.File) error {
 	return nil
 }
 
-// unknownRelation is a fork that only the primary has: its pages are all empty, a crash left it behind, or the store is wrong. A crash leaves
-// files behind because PostgreSQL writes the first pages of an index without waiting for their WAL (smgr_bulk_finish; _bt_blwritepage before 17).
+// unknownRelation checks a fork that only the primary has. That is a mismatch unless it is empty or was orphaned by a
+// crash. PostgreSQL writes the first pages of an index without waiting for their WAL (smgr_bulk_finish; _bt_blwritepage
+// before 17).
 func (f *final) unknownRelation(b stream.BackupFile, kind pg.File, blocks uint32) error {
 	for range blocks {
 		if _, err := io.ReadFull(b.Reader, f.buf); err != nil {
@@ -305,7 +306,7 @@ func firstDiff(a, b []byte) int {
 	return -1
 }
 
-// visibilityMap: our bits must be the primary's. Its LSN and hint bits don't count.
+// visibilityMap compares the bits of a visibility map page, ignoring its header.
 func (f *final) visibilityMap(key pg.PageKey, ours, theirs pg.Page) error {
 	at := -1
 	for i := pg.PageHeaderSize; i < pg.BlockSize && at < 0; i++ {
@@ -337,7 +338,7 @@ func (f *final) visibilityMap(key pg.PageKey, ours, theirs pg.Page) error {
 	return nil
 }
 
-// onlyOurs looks for what the primary doesn't have.
+// onlyOurs reports the blocks, segments and objects that the primary lacks.
 func (f *final) onlyOurs() error {
 	err := f.pages.Relations(f.ctx, func(fork pg.RelFork, blocks uint32) error {
 		theirs, ok := f.theirs[fork]
@@ -367,7 +368,7 @@ func (f *final) onlyOurs() error {
 	return nil
 }
 
-// surplus are blocks that only we have: they must be zero (a visibility map's may be empty pages).
+// surplus checks that the blocks beyond the primary's fork are zero, or empty visibility map pages.
 func (f *final) surplus(fork pg.RelFork, theirs, ours uint32) error {
 	page := pg.Page(f.ours[:])
 	for b := theirs; b < ours; b++ {

@@ -82,7 +82,7 @@ func (f *final) controlState() error {
 	return nil
 }
 
-// slru compares one segment. Bytes beyond the next id are not defined: a primary may have them from transactions that crashed.
+// slru compares one segment. Bytes beyond the next ID are undefined: they may remain from transactions lost in a crash.
 func (f *final) slru(b stream.BackupFile, kind pg.File) error {
 	f.slrus[slruSegment{kind.SLRU, kind.Segment}] = true
 	pages, exists := f.sizes[kind.SLRU][kind.Segment]
@@ -122,7 +122,7 @@ func (f *final) slru(b stream.BackupFile, kind pg.File) error {
 	return nil
 }
 
-// beyond tells whether what differs at an offset of an SLRU page, and so all behind it, belongs to ids that were not given out yet.
+// beyond reports whether the first difference in an SLRU page, and thus all later ones, concerns unassigned IDs.
 func (f *final) beyond(slru pg.SLRU, page uint32, offset int, differ byte) bool {
 	entry := func(perPage, id uint32) bool { return id >= page*perPage && page == id/perPage }
 	switch slru {
@@ -130,7 +130,7 @@ func (f *final) beyond(slru pg.SLRU, page uint32, offset int, differ byte) bool 
 		next := f.ourCtl.Copy.NextXID.XID()
 		first, left := uint32(offset)*4, next%pg.XactsPerPage
 		if first < left && left-first < 4 {
-			differ &= 1<<(2*(left-first)) - 1 // of the byte's four transactions those that were given out
+			differ &= 1<<(2*(left-first)) - 1 // keep the bits of assigned transaction IDs
 		} else if first >= left {
 			differ = 0
 		}
@@ -156,8 +156,8 @@ func number(b bool) uint64 {
 	return 0
 }
 
-// origins compares replorigin_checkpoint, which the primary writes at every checkpoint from what it holds in memory: also origins that a session has
-// set up without anything having been replayed.
+// origins compares replorigin_checkpoint. The primary writes it from memory, so it also has origins that a session set
+// up but never advanced.
 func (f *final) origins(b stream.BackupFile) error {
 	content, err := io.ReadAll(b.Reader)
 	if err != nil {
@@ -186,7 +186,8 @@ func (f *final) origins(b stream.BackupFile) error {
 	return nil
 }
 
-// tablespaces compares the links in pg_tblspc. A copied directory's may have been moved, but one inside pg_tblspc has no location on either side.
+// tablespaces compares the links in pg_tblspc. Locations may differ in a copied directory, but an in-place tablespace
+// must be in place on both sides.
 func (f *final) tablespaces(theirs []stream.Tablespace) {
 	for _, t := range theirs {
 		key := objectKey{redo.MetaTablespace, [2]uint32{t.Oid}}

@@ -14,7 +14,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// images gathers the check images of a batch of records, and compares them once the batch can be read.
+// images buffers the consistency-check images of a batch of records, and compares them once the batch is committed.
 type images struct {
 	events []event
 	arena  []byte // content of the events' images
@@ -24,16 +24,16 @@ type images struct {
 	workers [checkWorkers]redo.CheckScratch
 }
 
-// checkWorkers compare at a time.
+// checkWorkers is the number of goroutines that compare pages.
 const checkWorkers = 4
 
-// event is a check image, or (blk.HasImage is false) a change that clears visibility bits.
+// event is a consistency-check image or, if clear is set, a change that clears visibility map bits.
 type event struct {
 	rec   wal.Record // without blocks and main data
 	blk   wal.Block
 	name  string
 	form  string // redo.RareForm
-	made  bool   // by a redo function, not by an image
+	made  bool   // redo produced the page, rather than an image
 	clear []byte
 
 	result  redo.Check
@@ -49,7 +49,7 @@ type vmBit struct {
 	heap pg.BlockNumber
 }
 
-// watch notes what a record has to compare.
+// watch counts a record and queues its events.
 func (r *run) watch(rec *wal.Record, ch *redo.Changes) error {
 	name := rec.Rmgr.String() + "/" + redo.RecordName(rec.Major, rec.Rmgr, rec.Info)
 	t := r.report.of(name)
@@ -67,7 +67,7 @@ func (r *run) watch(rec *wal.Record, ch *redo.Changes) error {
 	}
 	if rec.Start == r.shutdown {
 		r.stopped = rec.End
-		r.settleStop()
+		r.countStop()
 	}
 	r.watchStops(rec)
 	im := &r.images
@@ -99,7 +99,7 @@ func made(ch *redo.Changes, key pg.PageKey) bool {
 	return false
 }
 
-// keep copies bytes that live until the batch was compared.
+// keep returns a copy of b that is valid until the batch has been compared.
 func (im *images) keep(b []byte) []byte {
 	start := len(im.arena)
 	im.arena = append(im.arena, b...)
@@ -124,7 +124,7 @@ func (im *images) compare(ctx context.Context, r *run) error {
 		return err
 	}
 	for i := range im.events {
-		if err := im.settle(ctx, r, &im.events[i]); err != nil {
+		if err := im.reportEvent(ctx, r, &im.events[i]); err != nil {
 			return err
 		}
 	}
@@ -147,8 +147,8 @@ func (e *event) check(ctx context.Context, store *chunk.Store, page pg.Page, s *
 	}
 }
 
-// settle enters one event's result into the report.
-func (im *images) settle(ctx context.Context, r *run, e *event) error {
+// reportEvent adds the result of one event to the report.
+func (im *images) reportEvent(ctx context.Context, r *run, e *event) error {
 	rep := r.report
 	if e.clear != nil {
 		for b := e.clear; len(b) >= vmClearEntry; b = b[vmClearEntry:] {
@@ -163,7 +163,7 @@ func (im *images) settle(ctx context.Context, r *run, e *event) error {
 		rep.Damaged++
 		return nil
 	case errors.Is(e.err, chunk.ErrNotConsistent), errors.Is(e.err, chunk.ErrBelowHorizon):
-		return nil // inside the base backup's window, where PostgreSQL doesn't check either
+		return nil // before the end of the base backup, where PostgreSQL does not check either
 	case e.err != nil:
 		m.Text = e.err.Error()
 		rep.mismatch(m)

@@ -10,7 +10,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// pageKind is what a page is, told by its special area.
+// pageKind is the access method of a page, as inferred from its special space.
 type pageKind string
 
 const (
@@ -65,15 +65,18 @@ var kindRmgrs = map[pageKind]wal.Rmgr{
 	pageBRIN: wal.RmBRIN, pageBloom: wal.RmGeneric, pageSequence: wal.RmSequence,
 }
 
-// B-tree: the metapage's vacuum counters are set without WAL. GiST: redo marks deleted tuples, the primary doesn't.
-// Bloom: 16 and later make the init fork's metapage with a generic record, which is not written for an unlogged table. The fork's creation is
-// logged, so a stock standby has it without its block, and reading the index fails there after a promotion until REINDEX.
+// Constants for known differences between a primary and replay:
+//
+//   - B-tree: the metapage's vacuum counters are set without WAL.
+//   - GiST: redo sets the flag for deleted tuples, but the primary does not.
+//   - Bloom: PostgreSQL 16 and later initialize the init fork's metapage with a generic record, which is not written
+//     for an unlogged table. A standby thus has an empty fork, and after promotion the index fails until REINDEX.
 const (
 	btreeMetaFlag      = 1 << 3
-	btreeMetaCounters  = 28 // offset of btm_last_cleanup_num_delpages behind the page header, 16 bytes with the tuple count
+	btreeMetaCounters  = 28 // offset of btm_last_cleanup_num_delpages after the header; 16 bytes with the tuple count
 	gistTuplesDeleted  = 1 << 2
 	bloomMetaFlag      = 1 << 0
-	bloomMagic         = 0xDBAC0DED // behind the page header
+	bloomMagic         = 0xDBAC0DED // follows the page header
 	sequenceValueBytes = 17         // last_value, log_cnt, is_called
 )
 
@@ -95,7 +98,7 @@ func maskKind(kind pageKind, p pg.Page, key pg.PageKey) error {
 	return redo.Mask(rmgr, p, key)
 }
 
-// maskSequenceValue clears what a sequence logs 32 values ahead, in its only tuple.
+// maskSequenceValue clears the fields of a sequence's tuple, which are logged 32 values ahead.
 func maskSequenceValue(p pg.Page) {
 	if p.ItemCount() < 1 {
 		return
@@ -107,14 +110,15 @@ func maskSequenceValue(p pg.Page) {
 	}
 }
 
-// spgistCacheOnly tells whether two SP-GiST metapages differ in the cache of last used pages only, which is never logged.
+// spgistCacheOnly reports whether two SP-GiST metapages differ in the cache of last used pages only, which is never
+// logged.
 func spgistCacheOnly(a, b pg.Page) bool {
 	const magicEnd = pg.PageHeaderSize + 4
 	lower := int(a.Lower())
 	return a.Lower() == b.Lower() && lower >= magicEnd && bytes.Equal(a[:magicEnd], b[:magicEnd]) && bytes.Equal(a[lower:], b[lower:])
 }
 
-// unloggedBloom tells whether a page is the metapage in the init fork of a bloom index, and one that no record has stamped with its LSN.
+// unloggedBloom reports whether p is the metapage in the init fork of a bloom index and has no LSN.
 func unloggedBloom(key pg.PageKey, p pg.Page) bool {
 	return key.Fork == pg.InitFork && key.Block == 0 && p.LSN() == 0 && kindOf(p) == pageBloom &&
 		binary.LittleEndian.Uint16(p[int(p.Special())+2:])&bloomMetaFlag != 0 && binary.LittleEndian.Uint32(p[pg.PageHeaderSize:]) == bloomMagic

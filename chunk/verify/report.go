@@ -6,7 +6,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Report is what a verification found.
+// Report is the result of a verification.
 type Report struct {
 	Major     pg.Major `json:"major"`
 	Start     pg.LSN   `json:"start"`
@@ -15,23 +15,23 @@ type Report struct {
 	Records   uint64   `json:"records"`
 
 	Types map[string]*TypeReport `json:"types"` // by resource manager and record type
-	Forms map[string]*TypeReport `json:"forms"` // those of redo.RareForm; they are in Types, too
+	Forms map[string]*TypeReport `json:"forms"` // by redo.RareForm; also counted in Types
 
-	Compared   uint64     `json:"compared"` // pages that redo made and that equal the primary's after-image
+	Compared   uint64     `json:"compared"` // pages produced by redo that equal the primary's after-image
 	Mismatches uint64     `json:"mismatches"`
-	Found      []Mismatch `json:"found"` // the first ones
+	Found      []Mismatch `json:"found"` // the first 50 mismatches
 
 	VMCompared uint64 `json:"vm_compared"`
-	VMMissing  uint64 `json:"vm_missing"` // visibility bits that only the primary has: safe
+	VMMissing  uint64 `json:"vm_missing"` // visibility bits that only the primary has, which is safe
 
-	Unknown       []string `json:"unknown"`         // record types that nobody knows here
-	Damaged       uint64   `json:"damaged"`         // after-images of pages that can't be made
-	DamagedInBase []string `json:"damaged_in_base"` // pages that can't be made where reads begin: wrong or missing in the base, and not replaced by WAL
+	Unknown       []string `json:"unknown"`         // record types that redo cannot handle
+	Damaged       uint64   `json:"damaged"`         // comparisons skipped because the page is damaged
+	DamagedInBase []string `json:"damaged_in_base"` // pages that are still damaged at the first consistent LSN
 	Violations    []string `json:"violations"`      // broken invariants of the store
 
 	Final  *FinalReport   `json:"final,omitempty"`
 	Stops  []*FinalReport `json:"stops,omitempty"`  // of Options.Stops
-	Digest string         `json:"digest,omitempty"` // over all pages, sizes, SLRUs and small objects at several LSNs
+	Digest string         `json:"digest,omitempty"` // see Digest
 
 	found func(m Mismatch)
 }
@@ -41,11 +41,12 @@ type TypeReport struct {
 	Records    uint64 `json:"records"`
 	Pages      uint64 `json:"pages"` // compared and equal
 	Mismatches uint64 `json:"mismatches"`
-	// Stops counts the LSNs of Options.Stops and Options.Final that have such a record since the one before: what it left beside pages was compared there.
+	// Stops counts the directories of Options.Stops and Options.Final with such a record since the previous one. The
+	// record's effects on metadata were compared there.
 	Stops uint64 `json:"stops,omitempty"`
 
-	fresh   bool // there was one since the last stop
-	unknown bool // one was not understood, and told
+	fresh   bool // a record was seen since the last stop
+	unknown bool // already listed in Report.Unknown
 }
 
 func (t *TypeReport) count() {
@@ -53,7 +54,7 @@ func (t *TypeReport) count() {
 	t.fresh = true
 }
 
-// Mismatch is a page of ours that differs from PostgreSQL's.
+// Mismatch is a difference between Everpage ("ours") and PostgreSQL ("theirs").
 type Mismatch struct {
 	LSN    pg.LSN `json:"lsn"`
 	Record string `json:"record"`
@@ -66,18 +67,18 @@ type Mismatch struct {
 	form string // redo.RareForm of the record
 }
 
-// FinalReport is the comparison with the data directory that was stopped at the end.
+// FinalReport summarizes the comparison with a stopped data directory.
 type FinalReport struct {
 	Pages     uint64            `json:"pages"`     // compared
-	Identical uint64            `json:"identical"` // byte for byte, without LSN, checksum and hints
-	Tolerated map[string]uint64 `json:"tolerated"` // differences that WAL doesn't define, by kind
-	Objects   uint64            `json:"objects"`   // SLRU segments, relation maps, two-phase states and their like
+	Identical uint64            `json:"identical"` // byte for byte; visibility map pages without their header
+	Tolerated map[string]uint64 `json:"tolerated"` // differences that WAL does not define, by kind
+	Objects   uint64            `json:"objects"`   // SLRU segments and metadata objects compared
 }
 
 // maxFound bounds the lists of a report.
 const maxFound = 50
 
-// OK tells whether nothing was found.
+// OK reports whether there were no mismatches, violations, unknown records or damaged pages.
 func (r *Report) OK() bool {
 	return r.Mismatches == 0 && len(r.Violations) == 0 && len(r.Unknown) == 0 && r.Damaged == 0 && len(r.DamagedInBase) == 0
 }
@@ -121,7 +122,7 @@ func (r *Report) violation(text string) {
 	}
 }
 
-// firstBytes prints some bytes from an offset on.
+// firstBytes formats up to 16 bytes at an offset in hexadecimal.
 func firstBytes(p []byte, at int) string {
 	return fmt.Sprintf("%x", p[at:min(len(p), at+16)])
 }

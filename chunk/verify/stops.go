@@ -9,13 +9,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// Stop is a data directory as the primary left it when it was stopped cleanly, after which it went on. What has no after-images (SLRUs, sizes, small
-// objects, control state) has no other oracle on the way.
+// Stop is a copy of the primary's data directory from an intermediate clean shutdown. It is the only way to verify
+// intermediate state that has no after-images: SLRUs, sizes, control state and other metadata.
 type Stop struct {
 	Dir string
 }
 
-// stop is one of them and where its shutdown checkpoint lies.
+// stop is a Stop with the position of its shutdown checkpoint.
 type stop struct {
 	Stop
 	shutdown pg.LSN // the record's start
@@ -37,13 +37,13 @@ func (r *run) watchStops(rec *wal.Record) {
 	for i := range r.stops {
 		if r.stops[i].shutdown == rec.Start {
 			r.stops[i].stopped = rec.End
-			r.settleStop()
+			r.countStop()
 		}
 	}
 }
 
-// settleStop counts the types and forms that have had a record since the last LSN that is compared.
-func (r *run) settleStop() {
+// countStop increments TypeReport.Stops for the types and forms seen since the previous stop.
+func (r *run) countStop() {
 	for _, all := range []map[string]*TypeReport{r.report.Types, r.report.Forms} {
 		for _, t := range all {
 			if t.fresh {
@@ -54,7 +54,7 @@ func (r *run) settleStop() {
 	}
 }
 
-// compareStops holds the history against every one of them.
+// compareStops compares the store with each of Options.Stops.
 func (r *run) compareStops(ctx context.Context) error {
 	for _, s := range r.stops {
 		if s.stopped == 0 {

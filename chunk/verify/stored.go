@@ -9,10 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// stored is the store of a verification at one LSN.
+// stored implements Pages for a local store.
 type stored struct {
 	store *chunk.Store
-	base  pg.ControlFile // what of pg_control no record changes
+	base  pg.ControlFile // supplies the fields that WAL does not change
 	at    pg.LSN
 	lost  *lostBits
 }
@@ -57,5 +57,5 @@ func (s stored) Lost(ctx context.Context, key pg.PageKey, missing []redo.VMBits)
 	return s.lost.explained(ctx, key, s.at, missing)
 }
 
-// Leftover finds none, since catalogs are not read here: of a server that crashed between the base and its end, such files are told as mismatches.
+// Leftover returns false, because this package does not read catalogs. Files orphaned by a crash count as mismatches.
 func (stored) Leftover(context.Context, pg.RelFileLocator) (bool, error) { return false, nil }

@@ -1,6 +1,6 @@
-// Package verify proves, without a server, that what Everpage makes of WAL is what PostgreSQL made of it: it imports a cold data directory,
-// ingests a directory of segments through the same reader, redo, store and read path that serve pages, and holds every page against the
-// after-images that a primary with wal_consistency_checking logs, and against a data directory that was stopped at the end.
+// Package verify checks offline that Everpage replays WAL as PostgreSQL does. It imports a data directory and ingests
+// WAL segments through the same code that serves pages. It compares the pages with the after-images that
+// wal_consistency_checking logs, and with cleanly stopped data directories.
 package verify
 
 import (
@@ -21,34 +21,35 @@ import (
 	"everpage/wal/pg"
 )
 
-// branch is the one that a verification writes.
+// branch is the lineage that a verification writes.
 const branch = 1
 
-// Options say what is verified.
+// Options configures Run. Base and WAL are required.
 type Options struct {
-	Base  string // a data directory that was stopped, or an unpacked base backup
+	Base  string // a cleanly stopped data directory, or an unpacked base backup
 	WAL   string // directory with all segments from the base's redo LSN on
-	Final string // a data directory that was stopped where the WAL ends; "" for none
-	Store string // empty or absent directory for the versions; "" for a temporary one, which is removed
-	Stops []Stop // where else the primary was stopped on the way
+	Final string // the data directory after a clean shutdown at the end of the WAL
+	Store string // empty or absent directory for the page store; by default a temporary one
+	Stops []Stop // intermediate shutdowns
 
 	SegmentBlocks uint32 // blocks in a chunk; 0: 131072
 	MemtableBytes int64  // of the store; 0: its default
-	Strip         bool   // leave the check images out, as if the primary had not logged them: pages are then compared with Final only
-	Digest        bool   // make Report.Digest
-	// The faults spoil our work, for negative controls. Fault is called before each delta is applied and may change it; it may be called by several
-	// goroutines and many times for one delta, and must do the same each time. FaultChanges may change what a record was understood to change,
-	// FaultRecord the record itself. None may write to the bytes that it is given: it puts others in their place.
+	Strip         bool   // remove consistency-check images, and compare only with Final and Stops
+	Digest        bool   // compute Report.Digest
+	// These hooks inject faults, for negative controls. Fault may change a delta before it is applied. It is called
+	// concurrently and repeatedly for the same delta, and must be deterministic. FaultChanges may change a record's
+	// extracted changes, and FaultRecord the record itself. They may replace byte slices, but must not write to them.
 	Fault        func(d *redo.Delta)
 	FaultChanges func(rec *wal.Record, ch *redo.Changes)
 	FaultRecord  func(rec *wal.Record)
 
-	Found    func(m Mismatch) // is called for each mismatch; the report keeps the first ones only
+	Found    func(m Mismatch) // called for every mismatch, including those omitted from the report
 	Progress func(at pg.LSN, records uint64)
 	Logger   *slog.Logger
 }
 
-// Run verifies. The report is valid, as far as it got, even with an error; a mismatch is in the report and no error.
+// Run performs a verification. Mismatches are listed in the report and are not errors; see Report.OK. After an error,
+// the report has the results so far.
 func Run(ctx context.Context, o Options) (report *Report, err error) {
 	report = &Report{Types: map[string]*TypeReport{}, Forms: map[string]*TypeReport{}, found: o.Found}
 	if o.Store == "" {
@@ -106,7 +107,7 @@ func (r *run) run(ctx context.Context) error {
 		return err
 	}
 	opts := ingest.Options{Branch: branch, Major: r.source.Control.Major, BatchBytes: 256 << 10, Watch: r.watch, Committed: func() error { return r.images.compare(ctx, r) }}
-	if r.o.FaultChanges != nil { // else records go the way that they go in a node
+	if r.o.FaultChanges != nil { // otherwise use the same fast path as a node
 		opts.Extract = r.extract
 	}
 	p, err := ingest.Open(r.store, opts)
@@ -153,7 +154,7 @@ func (r *run) run(ctx context.Context) error {
 	return nil
 }
 
-// final compares with the data directory that was stopped, as of the end of its shutdown checkpoint.
+// final compares the store with Options.Final, at the end of its shutdown checkpoint.
 func (r *run) final(ctx context.Context, end pg.LSN) error {
 	if r.stopped == 0 {
 		r.report.mismatch(Mismatch{LSN: end, Record: "final", Page: "pg_control", Text: fmt.Sprintf(
@@ -165,8 +166,8 @@ func (r *run) final(ctx context.Context, end pg.LSN) error {
 	return f.compare()
 }
 
-// damaged lists the pages that can't be made where reads begin. WAL up to there may have replaced what was wrong or missing in the base; what is left is
-// an error to PostgreSQL, too (XLogCheckInvalidPages).
+// damaged reports the pages that are still damaged at the first consistent LSN. Earlier WAL may have repaired the base
+// backup; PostgreSQL also treats what remains as an error (XLogCheckInvalidPages).
 func (r *run) damaged(ctx context.Context, consistent pg.LSN) error {
 	if consistent == 0 {
 		return fmt.Errorf("the WAL ends before the end of the base backup at %s: %s", r.source.End, r.report.EndReason)
@@ -179,7 +180,7 @@ func (r *run) damaged(ctx context.Context, consistent pg.LSN) error {
 	})
 }
 
-// check walks the store's own invariants.
+// check verifies the store's invariants.
 func (r *run) check(ctx context.Context) error {
 	_, err := r.store.Check(ctx, func(v chunk.Violation) {
 		r.report.violation(fmt.Sprintf("%s at %s: %s", v.Key, v.LSN, v.Text))

@@ -11,7 +11,7 @@ import (
 )
 
 // File takes disk space and releases it when the disk is full, so that Pebble can still write its manifest. A full disk
-// is then an error for new tables, and does not end the process.
+// is then an error for new tables, and does not end the process. It is safe for concurrent use.
 type File struct {
 	fs    vfs.FS
 	dir   string
@@ -22,20 +22,20 @@ type File struct {
 	taken bool
 }
 
-// New returns a ballast file of so many bytes in a directory. It takes no space before Take.
+// New returns a ballast file of the given size in a directory. It takes no space before Take.
 func New(fs vfs.FS, dir string, bytes int64, log *slog.Logger) *File {
 	return &File{fs: fs, dir: dir, bytes: bytes, log: log}
 }
 
 func (b *File) path() string { return b.fs.PathJoin(b.dir, "RESERVE") }
 
-// available is the free disk space; ok is false where the file system doesn't tell.
+// available returns the free disk space. ok is false if the file system does not report it.
 func (b *File) available() (n uint64, ok bool) {
 	u, err := b.fs.GetDiskUsage(b.dir)
 	return u.AvailBytes, err == nil
 }
 
-// Take reserves the space, if there is plenty.
+// Take reserves the space if at least four times as much is free.
 func (b *File) Take() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -59,7 +59,7 @@ func (b *File) Take() {
 	b.taken = true
 }
 
-// Release gives the space back.
+// Release frees the space that Take reserved.
 func (b *File) Release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,7 +70,7 @@ func (b *File) Release() {
 	}
 }
 
-// Room is an error if there isn't space for n more bytes of table.
+// Room returns an error unless n bytes are free in addition to the reserve. It restores a released reserve if possible.
 func (b *File) Room(n int64) error {
 	have, ok := b.available()
 	if !ok || b.bytes == 0 {

@@ -2,8 +2,8 @@
 // table's history. See docs/internals/change-index.md.
 //
 // A list is a version of a metadata object. It names the main-fork blocks of all records from the one that ends at its
-// first LSN up to, but not including, the one that ends at the version's own LSN. Since each list states what it covers,
-// lists may be missing. Files are named by their relation number alone.
+// first LSN up to, but not including, the one that ends at the version's own LSN. Since each list states what it
+// covers, lists may be missing. Files are named by their relation number alone.
 //
 // The encoding is the first LSN as a uvarint, followed by runs. A run is a relation number and a length in bytes, as
 // uvarints, and then each block's distance from the one before, or from 0, as a varint.

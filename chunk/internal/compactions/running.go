@@ -8,8 +8,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Running tracks the key ranges of the compactions in progress. An excise cancels every compaction that it overlaps, so a
-// long series of excises would keep level 0 from being compacted, until ingest stalls. The zero value is ready for use.
+// Running tracks the key ranges of the compactions in progress. An excise cancels every compaction that it overlaps, so
+// a long series of excises would keep level 0 from being compacted, until ingest stalls. The zero value is ready for
+// use.
 type Running struct {
 	mu   sync.Mutex
 	jobs map[int]job

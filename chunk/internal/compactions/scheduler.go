@@ -22,8 +22,8 @@ type Scheduler struct {
 
 	granting sync.Mutex // held during calls that take Pebble's lock; taken before mu
 
-	mu        sync.Mutex
-	stopped   bool // changed under granting, too
+	mu        sync.Mutex // guards the fields below; taken before Slots.mu
+	stopped   bool       // changed under granting, too
 	running   int
 	failures  int // consecutive
 	notBefore time.Time

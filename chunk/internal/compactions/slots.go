@@ -13,10 +13,10 @@ type Slots struct {
 	queue []*Scheduler
 }
 
-// plentyOfDisk is the disk budget from which on two compactions side by side don't matter.
+// plentyOfDisk is the smallest disk budget that allows two concurrent compactions.
 const plentyOfDisk = 16 << 30
 
-// Limit is how many compactions may run at a time within a disk budget, or without one if diskBytes is 0.
+// Limit returns the number of concurrent compactions for a disk budget. 0 means no budget.
 func Limit(diskBytes int64) int {
 	switch {
 	case diskBytes == 0:

@@ -1,5 +1,5 @@
-// Package depths remembers how much lies over the last image of each page. Its answers only decide when the next image
-// is made, so a wrong one costs time or space and never changes a page.
+// Package depths caches the length of each page's delta chain. It only determines when the next image is materialized,
+// so a wrong entry costs time or space but never changes a page.
 package depths
 
 import (
@@ -8,7 +8,7 @@ import (
 	"everpage/chunk/format"
 )
 
-// Depth is how much lies over a page's last image.
+// Depth is the number and size of the deltas since a page's last image.
 type Depth struct {
 	Deltas uint32
 	Bytes  uint32
@@ -23,7 +23,7 @@ type Table struct {
 
 const ways = 4
 
-// New returns an empty table of about so many bytes.
+// New returns an empty table of about the given size.
 func New(bytes int64) Table { return Table{slots: make([]atomic.Uint64, max(ways, bytes/8))} }
 
 // Another returns a table for another store that uses the same memory. Call it on the table that was made last.

@@ -67,8 +67,8 @@ func (t *temporaries) slot(rel pg.Oid) *relationID {
 	return &t.slots[rel%pg.Oid(len(t.slots))]
 }
 
-// classify reports whether a committed transaction ran DDL on anything but temporary tables, and how many tuples of user
-// data it wrote.
+// classify reports whether a committed transaction ran DDL on anything but temporary tables, and how many tuples of
+// user data it wrote.
 func classify(x *tally, o *redo.Completion, temporary *temporaries) (ddl bool, written int64) {
 	var seen [definition + 1]bool
 	var class *entry

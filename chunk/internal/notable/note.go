@@ -13,8 +13,8 @@ import (
 // MinRows is the number of written tuples from which a transaction without DDL gets a note.
 const MinRows = 100
 
-// MetaKind is the kind of the metadata object whose versions are the notes, each at the end of its commit record. Its ID
-// is 0. Older releases store and copy it without reading it.
+// MetaKind is the kind of the metadata object whose versions are the notes, each at the end of its commit record. Its
+// ID is 0. Older releases store and copy it without reading it.
 const MetaKind redo.MetaKind = 130
 
 // Note describes a committed transaction and the subtransactions that committed with it.

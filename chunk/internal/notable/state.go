@@ -24,8 +24,8 @@ type entryRef struct {
 	i   int
 }
 
-// Resume continues after the record that ends at an LSN. If state is not what State returned there, the transactions that
-// are open, which precede nextXID, get partial notes.
+// Resume continues after the record that ends at an LSN. If state is not what State returned there, the transactions
+// that are open, which precede nextXID, get partial notes.
 func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tracker {
 	t := &Tracker{store: store, at: at}
 	d, end := newDecoder(state), pg.LSN(0)
@@ -62,8 +62,8 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 	return t
 }
 
-// State encodes the tracker for Resume. No record may end between the last one that it saw and the given LSN. The result
-// shares memory with later ones, and must not be modified.
+// State encodes the tracker for Resume. No record may end between the last one that it saw and the given LSN. The
+// result shares memory with later ones, and must not be modified.
 func (t *Tracker) State(at pg.LSN) []byte {
 	if t.log == nil || len(t.log) > logBytes*(t.entries+8) {
 		t.log = appendNumbers(make([]byte, 0, logBytes*(t.entries+10)), formatVersion)

@@ -10,21 +10,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// A branch may have a parent: at and below the LSN where it forked off, its history is the parent's. Nothing is copied: a walk down an object's versions
-// goes on in the parent, at the fork.
+// This file forks lineages and tracks their ancestry. At and below its fork point, a lineage's history is that of its
+// parent. Nothing is copied: reads continue in the parent. A complete shard or chunk always has the versions that its
+// sharded children need. Fork holds Store.covering and takes Store.mu; the ancestry is read without a lock.
 
-// forkPoint is where a branch comes from.
+// forkPoint is the parent of a lineage and the LSN of the fork.
 type forkPoint struct {
 	parent uint32
 	at     pg.LSN
-	pinned bool // the child is unsharded, so the parent keeps its versions there as those of a pin
+	pinned bool // the child is unsharded, so only a pin retains the parent's versions
 }
 
-// lineage has the forkPoint of each branch that has a parent. It never changes: a change makes another one. nil: no branch has one.
-type lineage map[uint32]forkPoint
+// ancestry maps each lineage that has a parent to its fork point. It is immutable once published.
+type ancestry map[uint32]forkPoint
 
-// children lists where sharded branches forked off, newest first.
-func (l lineage) children(parent uint32) (at []pg.LSN) {
+// children returns the fork points of a lineage's sharded children, newest first.
+func (l ancestry) children(parent uint32) (at []pg.LSN) {
 	for _, f := range l {
 		if f.parent == parent && !f.pinned {
 			at = append(at, f.at)
@@ -35,10 +36,11 @@ func (l lineage) children(parent uint32) (at []pg.LSN) {
 	return slices.Compact(at)
 }
 
-// relate makes the lineage anew from the branches' progress. Under s.mu, or before the store is shared. A branch that is to become known is told of by
-// fresh: no reader may find it without its parent.
-func (s *Store) relate(fresh uint32, of *Progress) {
-	l := lineage{}
+// rebuildAncestry derives the ancestry from the progress of all lineages. A new lineage is passed as fresh and of
+// before its progress is published, so that no reader sees it without its parent. s.mu must be held, except during
+// Open.
+func (s *Store) rebuildAncestry(fresh uint32, of *Progress) {
+	l := ancestry{}
 	s.branches.Range(func(k, v any) bool {
 		if p := v.(*branchState).current(); p != nil && p.Fork != 0 {
 			l[k.(uint32)] = forkPoint{p.Parent, p.Fork, p.Unsharded}
@@ -48,12 +50,15 @@ func (s *Store) relate(fresh uint32, of *Progress) {
 	if of != nil && of.Fork != 0 {
 		l[fresh] = forkPoint{of.Parent, of.Fork, of.Unsharded}
 	}
-	s.lineage.Store(&l)
+	s.forkPoints.Store(&l)
 }
 
-func (s *Store) lines() lineage { return *s.lineage.Load() }
+func (s *Store) ancestry() ancestry { return *s.forkPoints.Load() }
 
-// Fork makes a branch that is its parent up to an LSN, where a record ends, and goes on from there. It is durable when the call returns.
+// Fork durably creates the lineage child, which shares the history of parent up to at, the end of a record. The child
+// owns the same shards and chunks as the parent. Those of the parent that cannot serve at become incomplete.
+//
+// It fails if the child exists, and with ErrNotYet or ErrBelowHorizon if at is outside the parent's history.
 func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	fail := func(err error) error { return fmt.Errorf("fork of lineage %d at %s: %w", parent, at, err) }
 	s.covering.Lock()
@@ -79,7 +84,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 		}
 		b.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
 	}
-	for k, c := range pc.chunks { // those that are owned without their shards
+	for k, c := range pc.chunks { // individually owned chunks
 		if c.Owned && !pc.shard(placement.ShardOf(k, s.opt.Shards)).Owned {
 			cc.chunks[k] = Coverage{Owned: true, Complete: true}
 			b.coverDirty[format.CoverKey{One: true, Chunk: k}] = true
@@ -90,7 +95,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	pb.cutCoverage(at, s.opt.Shards)
 	b.cover.Store(cc)
 	b.high = at
-	s.relate(child, &n)
+	s.rebuildAncestry(child, &n)
 	b.progress.Store(&n)
 	b.dirty, pb.dirty = true, true
 	b.wake(false)
@@ -98,7 +103,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	return s.flush(true)
 }
 
-// checkFork refuses a child that exists, and a parent that has not reached an LSN. Under Store.mu.
+// checkFork verifies that the child is unused and that the parent has reached at. s.mu must be held.
 func checkFork(s *Store, parent, child *branchState, at pg.LSN) error {
 	switch p := parent.current(); {
 	case s.closing:
@@ -115,7 +120,7 @@ func checkFork(s *Store, parent, child *branchState, at pg.LSN) error {
 	return nil
 }
 
-// forked is the first progress of a child.
+// forked returns the initial progress of a child.
 func (p *Progress) forked(parent uint32, at pg.LSN) Progress {
 	n := *p
 	n.Parent, n.Fork, n.Readable, n.Resume = parent, at, at, at
@@ -130,8 +135,8 @@ func (p *Progress) forked(parent uint32, at pg.LSN) Progress {
 	return n
 }
 
-// cutCoverage makes the shards and chunks incomplete that cannot be what a child stands on, because they do not answer
-// where it forks off. Under Store.covering and Store.mu.
+// cutCoverage marks the shards and chunks that cannot serve a fork point as incomplete. Store.covering and Store.mu
+// must be held.
 func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
 	n := b.cover.Load().clone(shards)
 	cut := func(key format.CoverKey, c Coverage) Coverage {
@@ -149,7 +154,7 @@ func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
 	b.cover.Store(n)
 }
 
-// ancestor is a branch that a read may go on in.
+// ancestor is a lineage in which a read may continue, at or below at.
 type ancestor struct {
 	b      *branchState
 	at     pg.LSN
@@ -157,8 +162,8 @@ type ancestor struct {
 	pinned bool // see forkPoint
 }
 
-// ancestors are a branch's parent, that one's parent and so on.
-func (s *Store) ancestors(l lineage, branch uint32) (up []ancestor) {
+// ancestors returns a lineage's ancestors, starting with its parent.
+func (s *Store) ancestors(l ancestry, branch uint32) (up []ancestor) {
 	for f, ok := l[branch]; ok; f, ok = l[f.parent] {
 		b := s.branch(f.parent)
 		at := f.at
