@@ -128,7 +128,10 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		return l, fmt.Errorf("export of %s: %w", l.what(), err)
 	}
 	// Load the horizon after opening the iterators, so that they contain all that it retains.
-	horizon := *s.branch(spec.Branch).current()
+	horizon := s.branch(spec.Branch).current()
+	if horizon == nil { // dropped meanwhile
+		return l, fmt.Errorf("export of %s: %w", l.what(), ErrNoBranch)
+	}
 	l.Hi, l.Lo = x.hi, max(spec.From, x.progress.Start, horizon.Horizon)
 	if have.Complete {
 		l.Lo = max(l.Lo, have.From)
@@ -142,7 +145,7 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
 	if !spec.Delta {
-		if err := x.r.planBase(&l, have, &horizon, x.r.ancestry.children(spec.Branch)); err != nil {
+		if err := x.r.planBase(&l, have, horizon, x.r.ancestry.children(spec.Branch)); err != nil {
 			return l, fmt.Errorf("export of %s: %w", l.what(), err)
 		}
 		x.filter = newBaseFilter(&l, x.r.shrinks)

@@ -22,9 +22,13 @@ type File struct {
 	taken bool
 }
 
-// New returns a ballast file of the given size in a directory. It takes no space before Take.
+// New returns a ballast file of the given size in a directory. It adopts the file of an earlier run, and otherwise takes
+// no space before Take.
 func New(fs vfs.FS, dir string, bytes int64, log *slog.Logger) *File {
-	return &File{fs: fs, dir: dir, bytes: bytes, log: log}
+	b := &File{fs: fs, dir: dir, bytes: bytes, log: log}
+	info, err := fs.Stat(b.path())
+	b.taken = err == nil && info.Size() == bytes
+	return b
 }
 
 func (b *File) path() string { return b.fs.PathJoin(b.dir, "RESERVE") }
