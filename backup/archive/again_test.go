@@ -193,3 +193,19 @@ func TestScrubWhileArchiving(t *testing.T) {
 		}
 	})
 }
+
+// The WAL that a new timeline inherits may be hours old, and would count as that much lag while it waits.
+func TestInheritedWALIsArchivedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := someWAL(rand.New(rand.NewPCG(1, 1)), 1<<18)
+		opt, s := options(t, store.NewMemory(), b), newSpool(b)
+		opt.History = wal.History{Timeline: 2, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: b.End()}}}
+		run(t, opt, s, func(a *archive.Archiver) {
+			s.grow(b.End())
+			synctest.Wait()
+			if end := a.Status().End; end != b.End() {
+				t.Errorf("archived up to %s, but the timeline begins at %s", end, b.End())
+			}
+		})
+	})
+}

@@ -293,6 +293,9 @@ func (a *Archiver) gather(ctx context.Context, spool Spool, end pg.LSN) (bool, e
 	a.update(func(s *Status) { s.Durable = spool.Durable() })
 	size := a.opt.ID.SegmentSize
 	boundary := size.Start(size.Number(end) + 1)
+	if fork, _, _ := a.opt.History.Range(a.opt.History.Timeline); end < fork && fork < boundary {
+		return true, nil // the start of the segment comes from the parent timeline, and may be long overdue
+	}
 	due, cancel := context.WithTimeout(ctx, a.opt.Every-time.Since(a.Status().Moved))
 	hurried := false
 	watching := make(chan struct{})
