@@ -480,25 +480,38 @@ func (f *finder) ended(ctx context.Context, xid pg.TransactionID) (Moment, error
 	m, ok, err := f.past.Ended(ctx, xid)
 	if err == nil && !ok {
 		m, err = f.parentCommit(ctx, xid)
+		if errors.Is(err, ErrOutside) && f.findBegin(ctx) == nil { // the horizon has advanced
+			m, err = f.parentCommit(ctx, xid)
+		}
 	}
 	f.ends[xid] = m
 	return m, err
 }
 
-// parentCommit returns the commit of a transaction that has no commit record in the retained history.
+// parentCommit returns the commit of a transaction that has no commit record in the retained history, or the zero
+// Moment if it committed before that.
 func (f *finder) parentCommit(ctx context.Context, xid pg.TransactionID) (Moment, error) {
-	old, err := (&mvcc.Snapshot{Pages: f.past, LSN: f.begin}).Committed(ctx, xid)
-	if errors.Is(err, ErrAbsent) {
-		err = nil
+	committed := func(at pg.LSN) (bool, error) {
+		ok, err := (&mvcc.Snapshot{Pages: f.past, LSN: at}).Committed(ctx, xid)
+		if errors.Is(err, ErrAbsent) {
+			return false, nil
+		}
+		return ok, err
 	}
-	if err != nil || old || f.begin == f.until {
+	if old, err := committed(f.begin); err != nil || old || f.begin >= f.until {
 		return Moment{}, err
 	}
 	r := mvcc.Range{After: f.begin, Until: f.until}
 	commits, err := mvcc.ParentCommits(ctx, commitIndex{f.past}, r, []pg.TransactionID{xid})
+	if err != nil {
+		return Moment{}, err
+	}
 	m := Moment(commits[xid])
+	if found, err := committed(m.End); !found { // it is older than pg_xact
+		return Moment{}, err
+	}
 	m.XID = cmp.Or(m.XID, xid)
-	return m, err
+	return m, nil
 }
 
 // commitIndex adapts a History, which cannot look up many transactions at once.

@@ -435,6 +435,10 @@ func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, fro
 	}
 	r := mvcc.Range{After: from, Until: to}
 	if t.spans[r] == nil && len(blocks) > 0 {
+		const maxSpans = 16 // each caches pages of pg_xact
+		if len(t.spans) >= maxSpans {
+			clear(t.spans)
+		}
 		if t.spans[r], err = mvcc.OpenSpan(ctx, t.lineage, r); err != nil {
 			return err
 		}

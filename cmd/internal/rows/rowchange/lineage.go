@@ -26,7 +26,7 @@ func (l Lineage) Snapshot(ctx context.Context, at pg.LSN) (*mvcc.Snapshot, error
 	if err != nil {
 		return nil, err
 	}
-	return &mvcc.Snapshot{Pages: l.Past, LSN: at, Major: c.Control.Major, Counters: &c.Control.Copy}, nil
+	return &mvcc.Snapshot{Pages: l.Past, LSN: at, Major: c.Control.Major, Counters: new(c.Control.Copy)}, nil
 }
 
 // CommitsOf implements mvcc.CommitIndex.

@@ -97,6 +97,7 @@ func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*p
 // revisions returns the LSNs around the commits in a period that added or removed one of the table's descendants, or
 // that changed the row of its database.
 func (r *reader) revisions(ctx context.Context, p *period) ([]pg.LSN, error) {
+	defer func() { p.span = nil }() // release its caches
 	if !p.exists() {
 		return nil, nil
 	}

@@ -255,6 +255,7 @@ func (r *reader) keyOf(p *period) []int {
 
 // readPeriod sets p.tuples.
 func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error {
+	defer func() { p.span = nil }() // release its caches
 	var k key
 	for i, position := range r.keyOf(p) {
 		part, err := out.keyPart(ctx, p.columns[position], r.Key[i].Value)

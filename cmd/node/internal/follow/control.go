@@ -73,7 +73,7 @@ type roundKind int
 const (
 	roundAttached roundKind = iota // follow the primary
 	roundDetached                  // maintain the WAL that was received earlier
-	roundPaused                    // write nothing, while a detach flushes the page store
+	roundPaused                    // receive and ingest nothing, while a detach flushes the page store
 )
 
 // beginRound starts a round, which lasts until changed is closed. The caller closes idle.

@@ -17,7 +17,7 @@ import (
 	"everpage/wal/stream"
 )
 
-// This file checks whether commits would hang without some nodes. Every command or decision that ends a node's stream
+// This file checks whether commits would hang without some nodes. Every command or change of role that ends a node's stream
 // runs this check first, unless it is forced.
 
 // maxStandbyLag is the lag in bytes beyond which a standby is not relied on.

@@ -174,7 +174,7 @@ const ballotTimeout = 8 * time.Second
 // allNodesRemedy applies when the nodes that are running do not have all of a branch.
 const allNodesRemedy = `start the nodes that are down, and remove those that are lost for good with "everpage node remove NAME --force"`
 
-// agree collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided.
+// decideEnd collects votes on a fenced epoch, and has the voters copy WAL from the furthest, until the ballot is decided.
 // It returns ErrOver if another node has ended the epoch meanwhile.
 func (k *Keeper) decideEnd(ctx context.Context, s *cluster.State, branch uint32, e *command.Epoch, ballot branchquorum.Ballot) (pg.LSN, error) {
 	var asking sync.WaitGroup

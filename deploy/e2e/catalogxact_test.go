@@ -2,9 +2,11 @@ package e2e
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"everpage/deploy/pgtest"
+	"everpage/deploy/workload"
 )
 
 // A catalog row that is locked, and then changed in a subtransaction, has a multixact as its xmax.
@@ -43,5 +45,21 @@ func TestCatalogRowsUpdatedUnderMultixact(t *testing.T) {
 		if err != nil || fmt.Sprint(list.Transactions) != want {
 			t.Errorf("changes %s: got %v, %v; want %s", table, list.Transactions, err, want)
 		}
+	}
+}
+
+// On a server of some age, pg_xact no longer has the transactions that created its tables.
+func TestTableOlderThanPgXact_Slow(t *testing.T) {
+	t.Parallel()
+	s, n := newPrimary(t), newNode(t)
+	s.MustSQL(t, "postgres", "create table old ()")
+	if err := workload.Freeze(t.Context(), s, 1_100_000); err != nil {
+		t.Fatal(err)
+	}
+	want(t, s.URI("postgres"), "select min(f) from pg_ls_dir('pg_xact') f", "0001")
+	attach(t, n, s)
+	s.MustSQL(t, "postgres", "create table new ()")
+	if out := n.Must(t, "rel", "find", "old"); !strings.Contains(out, "before the history begins") {
+		t.Errorf("rel find:\n%s", out)
 	}
 }
