@@ -23,7 +23,7 @@ const (
 // branchRun is the measurements of named branches on one shop.
 type branchRun struct {
 	*shop
-	port int // of the door
+	port int // of the endpoint
 }
 
 // branches measures named branches on one node.
@@ -38,7 +38,7 @@ func (b *bench) branches(ctx context.Context) error {
 		if _, err := s.caughtUp(ctx); err != nil {
 			return err
 		}
-		stop, err := s.clones.ServeSQL(r.door(), "--branch-idle", "1ms")
+		stop, err := s.clones.ServeSQL(r.endpoint(), "--branch-idle", "1ms")
 		if err != nil {
 			return err
 		}
@@ -52,12 +52,12 @@ func (b *bench) branches(ctx context.Context) error {
 	})
 }
 
-func (r *branchRun) door() string { return fmt.Sprint("127.0.0.1:", r.port) }
+func (r *branchRun) endpoint() string { return fmt.Sprint("127.0.0.1:", r.port) }
 
 // create makes a branch, and returns its connection string.
 func (r *branchRun) create(ctx context.Context, name string, args ...string) (string, error) {
 	var b struct{ URL string }
-	err := r.node.call(ctx, &b, append([]string{"branch", "create", name, "--door", r.door()}, args...)...)
+	err := r.node.call(ctx, &b, append([]string{"branch", "create", name, "--endpoint", r.endpoint()}, args...)...)
 	return b.URL, err
 }
 

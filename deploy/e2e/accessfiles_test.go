@@ -62,7 +62,7 @@ func TestCertificatesScriptsAndPasswords(t *testing.T) {
 		return path
 	}
 
-	// An Ed25519 certificate allows no channel binding. A session through a second door must not end those of the first.
+	// An Ed25519 certificate allows no channel binding. A session through a second endpoint must not end those of the first.
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
 	secret, keyErr := x509.MarshalPKCS8PrivateKey(key)
@@ -71,7 +71,7 @@ func TestCertificatesScriptsAndPasswords(t *testing.T) {
 	}
 	cert := file(string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) + string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})))
 	utf16 := file("\xff\xfe" + strings.Join(strings.Split("host all all all md5\r\n", ""), "\x00") + "\x00")
-	first, second := newDoor(t, n, "--tls-cert", cert, "--tls-key", cert), newDoor(t, n, "--hba", utf16)
+	first, second := newEndpoint(t, n, "--tls-cert", cert, "--tls-key", cert), newEndpoint(t, n, "--hba", utf16)
 	dev := first.branch(n, "create", "dev")
 	conn, err := pgconn.Connect(t.Context(), dev)
 	if err != nil {
@@ -80,7 +80,7 @@ func TestCertificatesScriptsAndPasswords(t *testing.T) {
 	defer conn.Close(t.Context())
 	want(t, second.through(dev), "select count(*) from pg_stat_activity where pid <> pg_backend_pid() and usename = user", "1")
 
-	refused(t, n, 1, []string{"line 1", "backslash"}, "branch", "create", "masked", "--door", first.address(), "--init", file("\\set a b\nselect"))
+	refused(t, n, 1, []string{"line 1", "backslash"}, "branch", "create", "masked", "--endpoint", first.address(), "--init", file("\\set a b\nselect"))
 
 	rescue := func() *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), everpage, "rescue", "--server", n.Address(), "--clones", first.home.Dir,

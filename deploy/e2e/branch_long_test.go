@@ -20,7 +20,7 @@ import (
 )
 
 // branchServer is a branch, or a moment of its past, for the stock tools.
-func (d *door) branchServer(major int, name, uri, at string) *pgtest.Server {
+func (d *sqlEndpoint) branchServer(major int, name, uri, at string) *pgtest.Server {
 	d.t.Helper()
 	u, _ := url.Parse(uri)
 	password, _ := u.User.Password()
@@ -63,7 +63,7 @@ func TestBranchesOfAllMajors(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			d := newDoor(t, n, "--branch-idle", "1s", "--pg-bin", bin)
+			d := newEndpoint(t, n, "--branch-idle", "1s", "--pg-bin", bin)
 			must := func(_ string, err error) {
 				t.Helper()
 				if err != nil {
@@ -137,7 +137,7 @@ func TestBranchesFollowTheirSource(t *testing.T) {
 	join()
 	join()
 	last := nodes[3]
-	d := newDoor(t, last, "--branch-idle", "1s")
+	d := newEndpoint(t, last, "--branch-idle", "1s")
 
 	p.cut()
 	commit(t, p.primary, 1, 3) // the failover loses these, but not the branch
@@ -199,7 +199,7 @@ func TestBranchesLeaveDiskToTheirSource(t *testing.T) {
 	disk := t.TempDir()
 	smallDisk(t, disk, 1<<30+300<<20)
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(disk, "node")})
-	s, d := shopPrimary(t, n), newDoor(t, n)
+	s, d := shopPrimary(t, n), newEndpoint(t, n)
 	uri := d.branch(n, "create", "dev")
 	conn, acknowledged := connectTo(t, uri), 0
 	for ; ; acknowledged++ {
@@ -218,11 +218,11 @@ func TestBranchesLeaveDiskToTheirSource(t *testing.T) {
 	n.Must(t, "branch", "rm", "dev")
 }
 
-// A door without room for another server still forwards to other doors.
-func TestBranchesBehindAFullDoor(t *testing.T) {
+// An endpoint without room for another server still forwards to other endpoints.
+func TestBranchesBehindAFullEndpoint(t *testing.T) {
 	n := newNode(t)
 	shopPrimary(t, n)
-	full, other := newDoor(t, n, "--max-branches", "1"), newDoor(t, n)
+	full, other := newEndpoint(t, n, "--max-branches", "1"), newEndpoint(t, n)
 	connectTo(t, full.branch(n, "create", "busy"))
 	uri := other.branch(n, "create", "dev", "before_accident")
 	queryFails(t, full.through(uri), countOrders, "too many branches are awake")
@@ -244,7 +244,7 @@ func TestBranchesOutliveTheirAcceptors(t *testing.T) {
 				}
 				return full == 8*c.replicas, fmt.Sprintf("%+v", list)
 			})
-			d := newDoor(t, nodes[0], "--server", (&nodetest.Cluster{Nodes: nodes}).Addresses())
+			d := newEndpoint(t, nodes[0], "--server", (&nodetest.Cluster{Nodes: nodes}).Addresses())
 			uri := d.branch(nodes[0], "create", "dev", "before_accident")
 			mustQuery(t, uri, "delete from orders where id > 10")
 			mustQuery(t, uri, "select pg_create_restore_point('deleted'), txid_current()")

@@ -19,8 +19,8 @@ import (
 	"everpage/deploy/pgtest"
 )
 
-// door is an everpage sql that a test may stop and start again, with clones of its own.
-type door struct {
+// sqlEndpoint is an everpage sql that a test may stop and start again, with clones of its own.
+type sqlEndpoint struct {
 	t    *testing.T
 	home cloneHome
 	port int
@@ -31,23 +31,23 @@ type door struct {
 	cmd     *exec.Cmd // nil while it is stopped
 }
 
-func newDoor(t *testing.T, n *nodetest.Node, args ...string) *door {
+func newEndpoint(t *testing.T, n *nodetest.Node, args ...string) *sqlEndpoint {
 	t.Helper()
-	d := &door{t: t, home: newCloneHome(t, n), port: freePort(t), log: filepath.Join(t.TempDir(), "door.log")}
+	d := &sqlEndpoint{t: t, home: newCloneHome(t, n), port: freePort(t), log: filepath.Join(t.TempDir(), "endpoint.log")}
 	d.args = append([]string{"sql", "--listen", d.address(), "--clones", d.home.Dir, "--server", n.Address()}, args...)
 	t.Cleanup(func() {
 		if d.stop(syscall.SIGTERM); t.Failed() {
 			b, _ := os.ReadFile(d.log)
-			t.Logf("the door at %s:\n%s", d.address(), b[max(0, len(b)-8000):])
+			t.Logf("the endpoint at %s:\n%s", d.address(), b[max(0, len(b)-8000):])
 		}
 	})
 	d.start()
 	return d
 }
 
-func (d *door) address() string { return fmt.Sprint("127.0.0.1:", d.port) }
+func (d *sqlEndpoint) address() string { return fmt.Sprint("127.0.0.1:", d.port) }
 
-func (d *door) start() {
+func (d *sqlEndpoint) start() {
 	d.t.Helper()
 	log, err := os.OpenFile(d.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -61,13 +61,13 @@ func (d *door) start() {
 	if err := d.cmd.Start(); err != nil {
 		d.t.Fatal(err)
 	}
-	eventually(d.t, "the door listens", func() (bool, string) {
+	eventually(d.t, "the endpoint listens", func() (bool, string) {
 		b, _ := os.ReadFile(d.log)
 		return strings.Contains(string(b[len(before):]), "listen="), string(b[len(before):])
 	})
 }
 
-func (d *door) stop(signal syscall.Signal) {
+func (d *sqlEndpoint) stop(signal syscall.Signal) {
 	if d.cmd == nil {
 		return
 	}
@@ -78,20 +78,20 @@ func (d *door) stop(signal syscall.Signal) {
 }
 
 // branch runs a subcommand that prints a connection string.
-func (d *door) branch(n *nodetest.Node, args ...string) string {
+func (d *sqlEndpoint) branch(n *nodetest.Node, args ...string) string {
 	d.t.Helper()
-	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", "--door", d.address()}, args...)...))
+	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", "--door", d.address()}, args...)...)) // the name that release 0.3 knows, too
 }
 
-// through is a connection string with this door in it.
-func (d *door) through(uri string) string {
+// through is a connection string with this endpoint in it.
+func (d *sqlEndpoint) through(uri string) string {
 	u, _ := url.Parse(uri)
 	u.Host = d.address()
 	return u.String()
 }
 
-// writers names the clones that serve branches at this door.
-func (d *door) writers() (names []string) {
+// writers names the clones that serve branches at this endpoint.
+func (d *sqlEndpoint) writers() (names []string) {
 	dirs, _ := filepath.Glob(filepath.Join(d.home.Dir, "branch-*"))
 	for _, dir := range dirs {
 		names = append(names, filepath.Base(dir))
@@ -170,7 +170,7 @@ func TestBranchLifecycle(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	s := shopPrimary(t, n)
-	d := newDoor(t, n, "--branch-idle", "1s")
+	d := newEndpoint(t, n, "--branch-idle", "1s")
 
 	dev := d.branch(n, "create", "dev", "--name", "before_accident")
 	if b := branchList(t, n)["dev"]; b.State != "asleep" || b.Parent != "default" || len(d.writers()) > 0 {
@@ -254,7 +254,7 @@ func TestBranchLifecycle(t *testing.T) {
 
 	t.Run("errors", func(t *testing.T) {
 		create := func(args ...string) []string {
-			return append([]string{"branch", "create", "--door", d.address()}, args...)
+			return append([]string{"branch", "create", "--endpoint", d.address()}, args...)
 		}
 		refused(t, n, 1, []string{"already exists"}, create("dev")...)
 		refused(t, n, 1, []string{"name of a source"}, create("default")...)
@@ -264,11 +264,11 @@ func TestBranchLifecycle(t *testing.T) {
 		refused(t, n, 3, []string{`"nothing" does not exist`}, create("x", "--dbname", "nothing")...)
 		refused(t, n, 1, []string{"line 2", `"nothing" does not exist`, "was not created"}, create("x", "--init", scriptFile(t, "select 1;\ntable nothing"))...)
 		refused(t, n, 1, []string{"transaction open", "was not created"}, create("x", "--init", scriptFile(t, "begin; delete from orders"))...)
-		refused(t, n, 5, []string{"everpage sql", "was not created"}, "branch", "create", "x", "--init", scriptFile(t, "select 1"), "--door", fmt.Sprint("127.0.0.1:", freePort(t)))
+		refused(t, n, 5, []string{"everpage sql", "was not created"}, "branch", "create", "x", "--init", scriptFile(t, "select 1"), "--endpoint", fmt.Sprint("127.0.0.1:", freePort(t)))
 		refused(t, n, 3, []string{`"x" does not exist`}, "branch", "rm", "x")
 		n.Must(t, "branch", "rm", "x", "--if-exists")
 
-		bare := newDoor(t, n, "--pg-bin", t.TempDir())
+		bare := newEndpoint(t, n, "--pg-bin", t.TempDir())
 		lacking := bare.branch(n, "create", "lacking")
 		queryFails(t, lacking, "select", "postgres")
 		want(t, d.through(lacking), countOrders, "0")
@@ -300,7 +300,7 @@ func TestBranchLifecycle(t *testing.T) {
 	})
 }
 
-// On three nodes and with two doors, a branch has one writer, and only what a majority has is acknowledged.
+// On three nodes and with two endpoints, a branch has one writer, and only what a majority has is acknowledged.
 func TestBranchHasOneWriter_Slow(t *testing.T) {
 	t.Parallel()
 	nodes := newCluster(t, 3, "--dead-after", "1h")
@@ -308,7 +308,7 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 	shopPrimary(t, n)
 	settled(t, n, map[string]int{"node2": 8, "node3": 8})
 	all := []string{"--server", (&nodetest.Cluster{Nodes: nodes}).Addresses()}
-	first, second := newDoor(t, n, all...), newDoor(t, n, all...)
+	first, second := newEndpoint(t, n, all...), newEndpoint(t, n, all...)
 	uri := first.branch(n, "create", "dev")
 	const ids = "select string_agg(id::text, ',' order by id) from orders"
 	signal := func(s syscall.Signal, nodes ...*nodetest.Node) {
@@ -323,7 +323,7 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 	mustQuery(t, uri, "insert into orders values (1)")
 	mustQuery(t, second.through(uri), "insert into orders values (2)")
 	if len(second.writers()) > 0 {
-		t.Error("the second door has started a server of its own")
+		t.Error("the second endpoint has started a server of its own")
 	}
 
 	// PostgreSQL reports success for a commit whose wait is canceled.
@@ -350,7 +350,7 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The third node misses a commit, and the door hangs.
+	// The third node misses a commit, and the endpoint hangs.
 	nodes[2].Kill9()
 	eventually(t, "a commit returns", func() (bool, string) {
 		_, err := pgtest.Query(t.Context(), uri, "insert into orders select 4 except select id from orders")
@@ -360,7 +360,7 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	nodes[1].Kill9()
-	eventually(t, "the second door takes over", func() (bool, string) {
+	eventually(t, "the second endpoint takes over", func() (bool, string) {
 		_, err := pgtest.Query(t.Context(), second.through(uri), "select 1")
 		return err == nil, fmt.Sprint(err)
 	})
@@ -406,7 +406,7 @@ func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 	b := newBackedUp(t)
 	n := b.node
 	s := shopPrimary(t, n)
-	d := newDoor(t, n, "--branch-idle", "1s")
+	d := newEndpoint(t, n, "--branch-idle", "1s")
 	const sum = "select sum(id) from orders"
 	parent := d.branch(n, "create", "parent", "before_accident")
 	mustQuery(t, parent, "delete from orders where id > 100")
@@ -437,7 +437,7 @@ func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 		return source.Code == 4 && branch.Code == 4, fmt.Sprint(source, branch)
 	})
 	sums := map[string]string{"parent": "5350", "child": "55", "untouched": "500500"}
-	check := func(d *door, n *nodetest.Node) {
+	check := func(d *sqlEndpoint, n *nodetest.Node) {
 		t.Helper()
 		for name, value := range sums {
 			want(t, d.branch(n, "url", name), sum, value)
@@ -454,7 +454,7 @@ func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 	})
 	n.Kill9()
 	n = b.recovered(t)
-	d = newDoor(t, n)
+	d = newEndpoint(t, n)
 	check(d, n)
 	mustQuery(t, d.branch(n, "url", "child"), "insert into orders values (1)")
 	queryFails(t, d.through(child), "select", "password authentication failed")

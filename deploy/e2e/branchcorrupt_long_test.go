@@ -41,7 +41,7 @@ func TestBranchesWithCorruptCopies(t *testing.T) {
 	nodes := newCluster(t, 3, args...)
 	shopPrimary(t, nodes[0])
 	settled(t, nodes[0], map[string]int{"node2": 8, "node3": 8})
-	d := newDoor(t, nodes[0], "--branch-idle", "1s")
+	d := newEndpoint(t, nodes[0], "--branch-idle", "1s")
 	uri := d.branch(nodes[0], "create", "dev")
 	const digest = "select md5(string_agg(pad, '' order by id)) from filler"
 	mustQuery(t, uri, "create table filler as select g as id, md5(g::text) || md5(g || 'x') as pad from generate_series(1, 400000) g")
@@ -80,7 +80,7 @@ func TestBranchesWithCorruptCopies(t *testing.T) {
 	nodes = []*nodetest.Node{newNode(t, append([]string{"--recover", "--node", "new1"}, args...)...)}
 	nodes = append(nodes, joinNode(t, "new2", nodes[0], args...), joinNode(t, "new3", nodes[0], args...))
 	settled(t, nodes[0], map[string]int{"new2": 8, "new3": 8})
-	d = newDoor(t, nodes[2], "--branch-idle", "1s")
+	d = newEndpoint(t, nodes[2], "--branch-idle", "1s")
 	uri = d.branch(nodes[2], "url", "dev")
 	want(t, uri, digest, sum)
 	mustQuery(t, uri, "insert into orders values (1)")

@@ -33,8 +33,8 @@ var branchFaults = flag.Int("branch-faults", 100, "number of faults in TestBranc
 // isolatedEnv marks the copy of the test binary that runs in a network namespace of its own.
 const isolatedEnv = "EVERPAGE_TEST_ISOLATED"
 
-// Each node and door runs under a group of its own, by which the firewall tells their packets apart.
-const nodeGroup, doorGroup = 61000, 61100
+// Each node and endpoint runs under a group of its own, by which the firewall tells their packets apart.
+const nodeGroup, endpointGroup = 61000, 61100
 
 func asGroup(gid int) []string {
 	return []string{"setpriv", "--keep-groups", "--pdeathsig", "keep", "--regid", fmt.Sprint(gid)}
@@ -58,13 +58,13 @@ func takeNumber(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
 	return err
 }
 
-// branchChaos is three nodes and two doors.
+// branchChaos is three nodes and two endpoints.
 type branchChaos struct {
-	t      *testing.T
-	random *rand.Rand
-	nodes  []*nodetest.Node
-	doors  []*door
-	ledger ledger.Ledger
+	t         *testing.T
+	random    *rand.Rand
+	nodes     []*nodetest.Node
+	endpoints []*sqlEndpoint
+	ledger    ledger.Ledger
 }
 
 func (c *branchChaos) must(err error) {
@@ -90,11 +90,11 @@ func (c *branchChaos) cut(rules ...string) (heal func()) {
 	return func() { c.nft("delete table " + table) }
 }
 
-// serving is the door that runs the branch, with the processes of its mount and server.
+// serving is the endpoint that runs the branch, with the processes of its mount and server.
 func (c *branchChaos) serving() (i, mount, server int) {
-	eventually(c.t, "one door runs the branch", func() (bool, string) {
+	eventually(c.t, "one endpoint runs the branch", func() (bool, string) {
 		found := 0
-		for k, d := range c.doors {
+		for k, d := range c.endpoints {
 			for _, name := range d.writers() {
 				i, found = k, found+1
 				mount, server, _ = d.home.Processes(name)
@@ -116,10 +116,10 @@ func pause(pids ...int) (resume func()) {
 	}
 }
 
-// doorFault harms the door that runs the branch.
-func (c *branchChaos) doorFault() (what string, heal func()) {
+// endpointFault harms the endpoint that runs the branch.
+func (c *branchChaos) endpointFault() (what string, heal func()) {
 	i, mount, server := c.serving()
-	d, nothing := c.doors[i], func() {}
+	d, nothing := c.endpoints[i], func() {}
 	switch c.random.IntN(9) {
 	case 0:
 		_ = syscall.Kill(server, syscall.SIGKILL)
@@ -132,14 +132,14 @@ func (c *branchChaos) doorFault() (what string, heal func()) {
 	case 3:
 		return "pause the mount", pause(mount)
 	case 4:
-		return "pause the door", pause(d.cmd.Process.Pid)
+		return "pause the endpoint", pause(d.cmd.Process.Pid)
 	case 5:
 		d.stop(syscall.SIGKILL)
-		return "kill the door", d.start
+		return "kill the endpoint", d.start
 	case 6: // its clients still reach it
-		return "cut off the door", c.cut(fmt.Sprintf("meta skgid %d tcp sport != %d", doorGroup+i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+1-i, d.port))
+		return "cut off the endpoint", c.cut(fmt.Sprintf("meta skgid %d tcp sport != %d", endpointGroup+i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", endpointGroup+1-i, d.port))
 	case 7:
-		return "cut between the doors", c.cut(fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+1-i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", doorGroup+i, c.doors[1-i].port))
+		return "cut between the endpoints", c.cut(fmt.Sprintf("meta skgid %d tcp dport %d", endpointGroup+1-i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", endpointGroup+i, c.endpoints[1-i].port))
 	}
 	d.stop(syscall.SIGKILL)
 	c.must(d.home.KillSupervisor())
@@ -150,9 +150,9 @@ func (c *branchChaos) doorFault() (what string, heal func()) {
 		for _, entry := range entries {
 			_ = syscall.Unmount(filepath.Join(dir, entry.Name()), syscall.MNT_DETACH) // one of them is the mount point
 		}
-		eventually(c.t, "the door's disk is deleted", func() (bool, string) { err := os.RemoveAll(dir); return err == nil, fmt.Sprint(err) })
+		eventually(c.t, "the endpoint's disk is deleted", func() (bool, string) { err := os.RemoveAll(dir); return err == nil, fmt.Sprint(err) })
 	}
-	return "lose the door's machine", func() { c.must(d.home.Supervise()); d.start() }
+	return "lose the endpoint's machine", func() { c.must(d.home.Supervise()); d.start() }
 }
 
 // nodeFault harms one node, or sometimes a majority.
@@ -220,20 +220,20 @@ func TestBranchesUnderFaults(t *testing.T) {
 		"create table filler as select g as id, md5(g::text) as pad from generate_series(0, 4999) g", "create index on filler (id)", "create index on filler (pad)")
 	attach(t, n, s)
 	settled(t, n, map[string]int{"node1": 8, "node2": 8, "node3": 8})
-	cert := filepath.Join(t.TempDir(), "door.pem") // with which doors use TCP
-	n.Must(t, "cert", "issue", "door", "--out", cert)
+	cert := filepath.Join(t.TempDir(), "endpoint.pem") // with which endpoints use TCP
+	n.Must(t, "cert", "issue", "endpoint", "--out", cert)
 	for i := range 2 {
-		d := newDoor(t, n, "--server", (&nodetest.Cluster{Nodes: c.nodes}).Addresses(), "--node-cert", cert)
+		d := newEndpoint(t, n, "--server", (&nodetest.Cluster{Nodes: c.nodes}).Addresses(), "--node-cert", cert)
 		d.stop(syscall.SIGTERM)
-		d.wrapper = asGroup(doorGroup + i)
+		d.wrapper = asGroup(endpointGroup + i)
 		d.start()
-		c.doors = append(c.doors, d)
+		c.endpoints = append(c.endpoints, d)
 	}
-	uri := c.doors[0].branch(n, "create", "dev")
+	uri := c.endpoints[0].branch(n, "create", "dev")
 	clients := ledger.NewClients(t.Context())
 	defer clients.Stop()
 	for i := range 4 {
-		dial := ledger.Dial(c.doors[i%2].through(uri) + "?connect_timeout=15&client_min_messages=error")
+		dial := ledger.Dial(c.endpoints[i%2].through(uri) + "?connect_timeout=15&client_min_messages=error")
 		clients.Go(dial, 5*time.Millisecond, c.ledger.Record(takeNumber))
 	}
 	progress := func() {
@@ -243,7 +243,7 @@ func TestBranchesUnderFaults(t *testing.T) {
 	}
 	for round := 0; round < *branchFaults && !t.Failed(); round++ {
 		progress()
-		faults := [][]func() (string, func()){{c.doorFault}, {c.nodeFault}, {c.doorFault, c.nodeFault}}[c.random.IntN(3)]
+		faults := [][]func() (string, func()){{c.endpointFault}, {c.nodeFault}, {c.endpointFault, c.nodeFault}}[c.random.IntN(3)]
 		var names []string
 		var heals []func()
 		for _, fault := range faults {
@@ -260,11 +260,11 @@ func TestBranchesUnderFaults(t *testing.T) {
 	progress()
 	clients.Stop()
 
-	for _, d := range c.doors { // what is checked comes from the nodes
+	for _, d := range c.endpoints { // what is checked comes from the nodes
 		d.stop(syscall.SIGTERM)
 	}
-	c.doors[0].start()
-	branch := c.doors[0].branchServer(pgtest.DefaultMajor, "dev", uri, "")
+	c.endpoints[0].start()
+	branch := c.endpoints[0].branchServer(pgtest.DefaultMajor, "dev", uri, "")
 	rows := branch.MustSQL(t, "postgres", "select n, id, pad = repeat(md5(n::text), 8) from ledger order by n")
 	for i, row := range rows {
 		if row[0] != strconv.Itoa(i+1) || row[2] != "t" {

@@ -10,7 +10,7 @@ func TestCommandsOnABranch(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	shopPrimary(t, n)
-	d := newDoor(t, n)
+	d := newEndpoint(t, n)
 	dev := strings.TrimSpace(n.Must(t, "branch", "create", "dev", "before_accident", "--endpoint", d.address()))
 	xid := mustQuery(t, dev, "delete from orders where id = 1 returning xmax")
 	// run checks that the output of a command has a text, and returns the rest of that line.

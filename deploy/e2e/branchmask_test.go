@@ -43,7 +43,7 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 	attach(t, n, s)
 	s.MustSQL(t, "shop", "select pg_create_restore_point('unmasked')", "select txid_current()")
 	unmasked := caughtUp(t, n, s).String()
-	d := newDoor(t, n)
+	d := newEndpoint(t, n)
 	staging := d.branch(n, "create", "staging", "--dbname", "shop", "--init", "../examples/mask.sql")
 	want(t, staging, "select min(email) from a_emails", "customer100@example.com")
 	d.branch(n, "create", "raw", "--dbname", "shop")
@@ -116,9 +116,9 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 		}
 		for _, args := range [][]string{
 			{"create", "x", "--source", "default", "--dbname", "shop"}, {"create", "x", "--from", "raw"}, {"create", "x", "--from", "staging", "--dbname", "hr"},
-			{"create", "taken", "--from", "staging", "--door", d.address(), "--init", scriptFile(t, "select 1")},
+			{"create", "taken", "--from", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "select 1")},
 			{"url", "staging"}, {"reset", "staging"}, {"rm", "staging"},
-			{"create", "x", "--from", "staging", "--door", d.address(), "--init", scriptFile(t, "reset session authorization; reset role; select lo_get(4711)")},
+			{"create", "x", "--from", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "reset session authorization; reset role; select lo_get(4711)")},
 		} {
 			fails(as("bob", append([]string{"branch"}, args...)...)...)
 		}
@@ -172,7 +172,7 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 	// The script runs again at a reset, and refuses a column that it does not know.
 	s.MustSQL(t, "shop", "alter table customers add card text default 'planted'")
 	caughtUp(t, n, s)
-	refused(t, n, 1, []string{"card", "nobody is let in"}, "branch", "reset", "staging", "latest", "--door", d.address())
+	refused(t, n, 1, []string{"card", "nobody is let in"}, "branch", "reset", "staging", "latest", "--endpoint", d.address())
 	fails(as("bob", "branch", "create", "x", "--from", "staging")...)
 	if _, err := pgtest.Query(t.Context(), staging, "select 1"); err == nil {
 		t.Error("a branch whose script has failed accepts connections")

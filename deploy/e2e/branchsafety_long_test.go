@@ -54,7 +54,7 @@ func TestBranchesKeepCommitsThroughGrowthAndDamage(t *testing.T) {
 	}
 	first := newCluster(t, 1, "--dead-after", "1h")[0]
 	shopPrimary(t, first)
-	d := newDoor(t, first)
+	d := newEndpoint(t, first)
 	uri := d.branch(first, "create", "dev")
 	mustQuery(t, uri, "insert into orders values (1)")
 	second, third := joinNode(t, "node2", first, "--dead-after", "1h"), joinNode(t, "node3", first, "--dead-after", "1h")
@@ -63,7 +63,7 @@ func TestBranchesKeepCommitsThroughGrowthAndDamage(t *testing.T) {
 	mustQuery(t, uri, "insert into orders values (2)")
 	first.Kill9()
 	d.stop(syscall.SIGKILL)
-	d = newDoor(t, second)
+	d = newEndpoint(t, second)
 	uri = d.through(uri)
 	wantOrders(t, uri, "2")
 
@@ -93,7 +93,7 @@ func TestBranchesSurviveACorruptMark(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	shopPrimary(t, n)
-	d := newDoor(t, n)
+	d := newEndpoint(t, n)
 	uri := d.branch(n, "create", "dev")
 	mustQuery(t, uri, "insert into orders values (1)")
 	d.stop(syscall.SIGKILL)
@@ -111,7 +111,7 @@ func TestBranchesSurviveACorruptMark(t *testing.T) {
 	wantOrders(t, uri, "1")
 }
 
-// A node that is short of disk space takes a branch neither from its door nor from other nodes.
+// A node that is short of disk space takes a branch neither from its endpoint nor from other nodes.
 func TestBranchesSpareASmallNode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -121,7 +121,7 @@ func TestBranchesSpareASmallNode(t *testing.T) {
 	small := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(dir, "node"),
 		Args: []string{"--segment-blocks", "16", "--node", "small", "--join", n.Address()}})
 	settled(t, n, map[string]int{"node2": 8, "small": 8})
-	uri, before := newDoor(t, n, "--branch-idle", "1s").branch(n, "create", "dev"), disk.Used(dir)
+	uri, before := newEndpoint(t, n, "--branch-idle", "1s").branch(n, "create", "dev"), disk.Used(dir)
 	mustQuery(t, uri, "insert into orders select g, (select string_agg(md5(random()::text || g || i), '') from generate_series(1, 30) i) from generate_series(1, 30000) g")
 	branchFault(t, n, "of its disk is free", true)
 	if taken := disk.Used(dir) - before; taken > 8<<20 {
@@ -139,7 +139,7 @@ func TestBranchesThatCannotStartAreReported(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	shopPrimary(t, n)
-	good, bad := newDoor(t, n, "--branch-idle", "1s"), newDoor(t, n, "--pg-bin", t.TempDir())
+	good, bad := newEndpoint(t, n, "--branch-idle", "1s"), newEndpoint(t, n, "--pg-bin", t.TempDir())
 	uri := good.branch(n, "create", "dev")
 	want(t, uri, countOrders, "0")
 	waitBranch(t, n, "dev", "asleep")
@@ -159,7 +159,7 @@ func TestBranchesAreRecoveredOrReported(t *testing.T) {
 	n.Must(t, "backup", "now")
 	s.MustSQL(t, "shop", "insert into orders values (1)")
 	caughtUp(t, n, s)
-	mustQuery(t, newDoor(t, n, "--branch-idle", "1s").branch(n, "create", "young"), "insert into orders values (2)")
+	mustQuery(t, newEndpoint(t, n, "--branch-idle", "1s").branch(n, "create", "young"), "insert into orders values (2)")
 	waitBranch(t, n, "young", "asleep")
 	eventually(t, "the branch is uploaded", func() (bool, string) { return branchList(t, n)["young"].StoreBytes > 0, "" })
 
@@ -184,7 +184,7 @@ func TestBranchesAreRecoveredOrReported(t *testing.T) {
 	unmount()
 
 	n = newNode(t, append(args, "--recover")...)
-	want(t, newDoor(t, n).branch(n, "url", "young"), countOrders, "2")
+	want(t, newEndpoint(t, n).branch(n, "url", "young"), countOrders, "2")
 	branchFault(t, n, "could not be recovered", true)
 	n.Must(t, "branch", "create", "dev")
 	branchFault(t, n, "", false)

@@ -45,8 +45,8 @@ func TestEveryCommand(t *testing.T) {
 	t.Run("copies", func(sub *testing.T) { // ends the endpoint and the supervisor before the cluster changes
 		defer func() { u.t = t }()
 		u.t = sub
-		endpoint := newDoor(sub, u.node)
-		u.vars["clones"], u.vars["endpoint"] = "--clones="+endpoint.home.Dir, "--door="+endpoint.address()
+		endpoint := newEndpoint(sub, u.node)
+		u.vars["clones"], u.vars["endpoint"] = "--clones="+endpoint.home.Dir, "--endpoint="+endpoint.address()
 		u.ran = append(u.ran, "sql", "clone supervise", "console")
 		u.accident()
 		u.copies()

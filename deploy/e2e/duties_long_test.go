@@ -97,7 +97,7 @@ func TestDutiesFailInTurn(t *testing.T) {
 	s.MustSQL(t, "postgres", randomTable("b", 1000))
 	fails("upload", allow)
 
-	d := newDoor(t, n)
+	d := newEndpoint(t, n)
 	dev := d.branch(n, "create", "dev")
 	deny(http.MethodPut, fmt.Sprintf("/layers/%d/", branchList(t, n)["dev"].Number))
 	mustQuery(t, dev, randomTable("c", 1000))

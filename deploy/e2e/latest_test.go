@@ -77,7 +77,7 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 	})
 	t.Run("branches and the SQL endpoint", func(t *testing.T) {
 		const count = "select count(*) from t"
-		d := newDoor(t, n)
+		d := newEndpoint(t, n)
 		commit(t)
 		dev := d.branch(n, "create", "dev")
 		want(t, dev, count, mustQuery(t, s.URI("postgres"), count))

@@ -94,7 +94,7 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"BranchService/CreateBranch":    &pb.CreateBranchRequest{Name: "billing", At: &pb.BranchPoint{Branch: branch, Lsn: lsn}}, // the name is taken
 		"BranchService/ResetBranch":     &pb.ResetBranchRequest{},
 		"BranchService/RemoveBranch":    &pb.RemoveBranchRequest{},
-		"BranchService/WakeBranch":      &pb.WakeBranchRequest{Epoch: 1, Door: "door:5433"},
+		"BranchService/WakeBranch":      &pb.WakeBranchRequest{Epoch: 1, Door: "endpoint:5433"},
 		"BranchService/OpenBranch":      &pb.OpenBranchRequest{Epoch: 1},
 		"BranchService/SleepBranch":     &pb.SleepBranchRequest{Epoch: 1},
 		"BranchService/AppendWAL":       &pb.AppendWALRequest{Epoch: 1},

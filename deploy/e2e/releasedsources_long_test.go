@@ -31,8 +31,8 @@ func releasedConfig(t *testing.T, binary, objects string, args ...string) nodete
 }
 
 // writeReleasedSources returns the sources, and an SQL endpoint of the earlier release at which their branches are awake.
-func writeReleasedSources(t *testing.T, release string, c *nodetest.Cluster) (all releasedSources, d *door) {
-	d = newDoor(t, c.Nodes[0].WithBinary(release), "--server", c.Addresses())
+func writeReleasedSources(t *testing.T, release string, c *nodetest.Cluster) (all releasedSources, d *sqlEndpoint) {
+	d = newEndpoint(t, c.Nodes[0].WithBinary(release), "--server", c.Addresses())
 	d.stop(syscall.SIGTERM)
 	d.wrapper = []string{"sh", "-c", `shift; exec "$0" "$@"`, release}
 	d.start()
@@ -77,7 +77,7 @@ func (s *releasedSource) change(t *testing.T, branch, uri string) {
 }
 
 // write commits on all primaries and branches.
-func (all releasedSources) write(t *testing.T, n *nodetest.Node, d *door) {
+func (all releasedSources) write(t *testing.T, n *nodetest.Node, d *sqlEndpoint) {
 	t.Helper()
 	for _, s := range all {
 		s.churn(t, n.Source(s.name), 1)
@@ -88,7 +88,7 @@ func (all releasedSources) write(t *testing.T, n *nodetest.Node, d *door) {
 }
 
 // check compares the kept points, the trimmed history and the branches with what PostgreSQL had.
-func (all releasedSources) check(t *testing.T, n *nodetest.Node, d *door) {
+func (all releasedSources) check(t *testing.T, n *nodetest.Node, d *sqlEndpoint) {
 	t.Helper()
 	for _, s := range all {
 		source := n.Source(s.name)
@@ -108,7 +108,7 @@ func (all releasedSources) check(t *testing.T, n *nodetest.Node, d *door) {
 func (all releasedSources) checkRecovered(t *testing.T, objects string) {
 	t.Helper()
 	n := nodetest.New(t, releasedConfig(t, everpage, objects, "--recover"))
-	d := newDoor(t, n)
+	d := newEndpoint(t, n)
 	all.check(t, n, d)
 	n.Must(t, "verify")
 	d.stop(syscall.SIGTERM)

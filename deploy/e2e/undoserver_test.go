@@ -15,10 +15,10 @@ import (
 // ancestryScene has a primary with a table whose deleted rows an undo would insert on any server.
 type ancestryScene struct {
 	*testing.T
-	primary *pgtest.Server
-	config  pgtest.Config
-	door    *door
-	bin     string
+	primary  *pgtest.Server
+	config   pgtest.Config
+	endpoint *sqlEndpoint
+	bin      string
 }
 
 // deletion is a transaction that deleted one row, and the script that undoes it.
@@ -42,7 +42,7 @@ func (s ancestryScene) server(server *pgtest.Server, err error) *pgtest.Server {
 }
 
 func (s ancestryScene) undo(d deletion, more ...string) []string {
-	return append([]string{"undo", "--xid", d.xid, "--clones", s.door.home.Dir, "--pg-bin", s.bin}, more...)
+	return append([]string{"undo", "--xid", d.xid, "--clones", s.endpoint.home.Dir, "--pg-bin", s.bin}, more...)
 }
 
 func (s ancestryScene) delete(of *nodetest.Node, uri string) deletion {
@@ -101,14 +101,14 @@ func testUndoServers(t *testing.T, major int) {
 		s.check(reset.Run())
 	}
 	s.check(s.primary.StartAgain(ctx))
-	s.door = newDoor(t, n, "--pg-bin", s.bin)
+	s.endpoint = newEndpoint(t, n, "--pg-bin", s.bin)
 	primary := s.primary.URI("postgres")
 	mustQuery(t, primary, "create table log as select generate_series(1, 9) n; create role clerk login; grant all on log to clerk")
 	if major >= 15 {
 		mustQuery(t, primary, "grant set on parameter session_replication_role to clerk")
 	}
 	// The snapshot has the primary's timeline. The stray standby takes the same one as the next primary.
-	dir := filepath.Join(s.door.home.Dir, ".snapshot")
+	dir := filepath.Join(s.endpoint.home.Dir, ".snapshot")
 	s.check(s.primary.Stop(ctx, pgtest.Fast))
 	s.check(s.primary.CopyCold(dir))
 	s.check(s.primary.StartAgain(ctx))
@@ -141,12 +141,12 @@ func testUndoServers(t *testing.T, major int) {
 			name := fmt.Sprint(name, after)
 			target := []string{"--xid", d.xid, fmt.Sprint("--before=", !after)}
 			var clone struct{ URI string }
-			s.check(d.of.JSON(ctx, &clone, append([]string{"clone", "create", name, "--clones", s.door.home.Dir, "--pg-bin", s.bin}, target...)...))
+			s.check(d.of.JSON(ctx, &clone, append([]string{"clone", "create", name, "--clones", s.endpoint.home.Dir, "--pg-bin", s.bin}, target...)...))
 			s.script("clone "+name, d, s.overtake(clone.URI, d), after)
-			dir := filepath.Join(s.door.home.Dir, "."+name)
+			dir := filepath.Join(s.endpoint.home.Dir, "."+name)
 			d.of.Must(t, append([]string{"restore", dir}, target...)...)
 			s.script("restore "+name, d, s.overtake(s.server(pgtest.Open(ctx, dir, s.config)).URI("postgres"), d), after)
-			branch = s.door.branch(d.of, append([]string{"create", name}, target...)...)
+			branch = s.endpoint.branch(d.of, append([]string{"create", name}, target...)...)
 			s.script("branch "+name, d, s.overtake(branch, d), after)
 		}
 		return branch
@@ -154,13 +154,13 @@ func testUndoServers(t *testing.T, major int) {
 	dev := copies("dev", d)
 	inDev := s.delete(n.Source("devtrue"), dev)
 	s.script("the branch itself", inDev, dev, true)
-	s.script("a branch with the same fork", inDev, s.overtake(s.door.branch(n, "create", "twin", "--xid", d.xid), inDev), false)
+	s.script("a branch with the same fork", inDev, s.overtake(s.endpoint.branch(n, "create", "twin", "--xid", d.xid), inDev), false)
 	refused(t, inDev.of, 1, []string{"diverged"}, s.undo(inDev, "--apply", "--into", s.overtake(primary, inDev))...)
 	child := copies("child", inDev)
 	inChild := s.delete(n.Source("childtrue"), child)
 	s.script("the branch's branch itself", inChild, child, true)
-	s.door.stop(syscall.SIGTERM)
-	s.door.start()
+	s.endpoint.stop(syscall.SIGTERM)
+	s.endpoint.start()
 	inDev.of.Must(t, s.undo(inDev, "--apply", "--into", dev)...) // its new server lacks the old WAL
 	s.script("the parent branch", inChild, s.overtake(dev, inChild), false)
 

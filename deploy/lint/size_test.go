@@ -9,15 +9,15 @@ import (
 )
 
 // maxLines limits a package, without its tests, comments and blank lines.
-const maxLines = 6000
+const maxLines = 5200
 
 // largePackages exceed that limit and have ceilings of their own. Split a package rather than raise its ceiling; lower
 // the ceiling when the package shrinks.
 var largePackages = map[string]int{
-	"chunk":        12150, // one engine under one lock order
-	"cmd/everpage": 12700, // one independent file for each command
-	"pageapi":      6600,  // the client and the server of one protocol
-	"redo":         8800,  // one independent file for each resource manager
+	"chunk":        10400, // one engine under one lock order
+	"cmd/everpage": 10700, // one independent file for each command
+	"pageapi":      5450,  // the client and the server of one protocol
+	"redo":         7400,  // one independent file for each resource manager
 }
 
 func TestPackagesStaySmall(t *testing.T) {

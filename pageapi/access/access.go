@@ -46,7 +46,7 @@ var (
 	// A developer finds a target and manages branches, and reads no data.
 	anyClient = []pki.Role{pki.Status, pki.Developer, pki.Reader, pki.Admin, pki.Node}
 	developer = []pki.Role{pki.Developer, pki.Reader, pki.Admin}
-	door      = []pki.Role{pki.Reader, pki.Admin}
+	endpoint  = []pki.Role{pki.Reader, pki.Admin}
 	// forwarded are calls of administrators that one node hands on to another.
 	forwarded = []pki.Role{pki.Admin, pki.Node}
 )
@@ -115,10 +115,10 @@ var Table = map[string]Rule{
 	"BranchService/RemoveBranch":   {Roles: developer, Changes: true, Branch: true},
 	"BranchService/GetBranch":      {Roles: developer, Branch: true},
 	"BranchService/ListBranches":   {Roles: anyClient, Scope: WholeCluster},
-	"BranchService/WakeBranch":     {Roles: door, Branch: true},
-	"BranchService/OpenBranch":     {Roles: door, Changes: true, Branch: true},
-	"BranchService/SleepBranch":    {Roles: door, Branch: true},
-	"BranchService/AppendWAL":      {Roles: door, PerHost: true, Branch: true},
+	"BranchService/WakeBranch":     {Roles: endpoint, Branch: true},
+	"BranchService/OpenBranch":     {Roles: endpoint, Changes: true, Branch: true},
+	"BranchService/SleepBranch":    {Roles: endpoint, Branch: true},
+	"BranchService/AppendWAL":      {Roles: endpoint, PerHost: true, Branch: true},
 	"BranchService/ReportBranches": {Roles: node, Scope: BetweenNodes},
 	"BranchService/PollEpoch":      {Roles: node, Scope: BetweenNodes},
 	"BranchService/FetchBranch":    {Roles: node, Scope: BetweenNodes},
