@@ -195,6 +195,9 @@ views and statistics are computed again, so the script can mask data for develop
 				}
 				return fmt.Errorf("%w\nbranch %q was not created", err, b.Name)
 			}
+			if b.Name == "main" {
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning: --branch main selects the source's own data; select this branch with --source main or --from main")
+			}
 			f.noteMissingEndpoint(ctx, cmd.ErrOrStderr())
 			return f.printURL(cmd.OutOrStdout(), b)
 		},

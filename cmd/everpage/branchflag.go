@@ -30,7 +30,7 @@ var branchCommands = []string{
 }
 
 // acceptBranch adds --branch to c and the commands below it. Those that apply only to sources get a hidden flag, so
-// that the node explains the mistake, and EVERPAGE_BRANCH never lets them act on the source instead.
+// that the node explains the mistake.
 func (g *globals) acceptBranch(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		g.acceptBranch(sub)
@@ -59,8 +59,8 @@ func (g *globals) acceptBranch(c *cobra.Command) {
 	}
 }
 
-// selectBranch moves a name from --branch to g.branch. typed are the flags of the command line: either of --source and
-// --branch there overrides the other in the environment or the file.
+// selectBranch moves a name from --branch to g.branch. typed are the flags of the command line. The environment and
+// the file cannot name a branch, because that would override the source that a standby's restore_command sets there.
 func (g *globals) selectBranch(cmd *cobra.Command, typed map[string]bool) error {
 	f := cmd.Flags().Lookup("branch")
 	if f == nil {
@@ -70,13 +70,15 @@ func (g *globals) selectBranch(cmd *cobra.Command, typed map[string]bool) error 
 	switch number, err := target.ParseBranch(name); {
 	case number != 0 && typed["branch"] && f.Annotations[nameOnly] != nil:
 		return fmt.Errorf("%q cannot select a lineage by number", cmd.CommandPath())
-	case err == nil:
+	case err == nil, !typed["branch"] && f.Annotations[nameOnly] != nil:
 		return nil
 	case command.CheckBranchName(name) != nil:
 		return fmt.Errorf("invalid --branch %q: use the name of a branch, the number of a lineage, or main", name)
-	case typed["branch"] && typed["source"]:
+	case !typed["branch"]:
+		return fmt.Errorf("only the command line can name a branch with --branch; elsewhere, set the source: EVERPAGE_SOURCE=%s", name)
+	case typed["source"]:
 		g.branch = name
-	case typed["branch"], !typed["source"] && !g.wholeCluster:
+	default:
 		g.branch, g.source = name, ""
 	}
 	f.Changed = false

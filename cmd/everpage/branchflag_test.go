@@ -20,9 +20,8 @@ func TestBranchFlag(t *testing.T) {
 		{"", "changes --branch a/b", refused, ""},
 		{"", "info --branch 2", refused, ""},
 		{"BRANCH=2", "info", "", "2"},
-		{"BRANCH=dev", "detach", " --branch dev", ""},
-		{"BRANCH=dev", "clone list", "", ""},
-		{"BRANCH=dev", "undo --source billing", " --source billing", "main"},
+		{"BRANCH=dev", "clone list", "", "dev"},
+		{"BRANCH=dev", "wal fetch", refused, ""},
 		{"SOURCE=billing", "info --branch dev", " --branch dev", ""},
 	} {
 		t.Run(c.env+" "+c.line, func(t *testing.T) {

@@ -80,7 +80,7 @@ async function learnSources() {
   const found = await ask('sources', { source: '' }).catch(() => null);
   if (!found) return;
   several = found.sources.some((x) => x.name !== 'default' || !live(x));
-  if (several) imply(found.selected);
+  if (several || found.selected !== 'default') imply(found.selected); // it may be a branch
   document.getElementById('cluster').textContent = found.cluster;
   chooser.hidden = !several;
   document.getElementById('all').hidden = !several;
