@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -89,9 +90,20 @@ var patience = 90 * time.Second
 // newNode starts a node on an empty data directory, with chunks of 16 blocks, so that small relations cross chunks and shards. It is killed with the test.
 func newNode(t *testing.T, args ...string) *nodetest.Node {
 	t.Helper()
-	return nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"),
+	var env []string
+	if _, ok := shortTimers.Load(t); ok {
+		env = []string{"EVERPAGE_TEST_SPEEDUP=5"}
+	}
+	return nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: env,
 		Args: append([]string{"--segment-blocks", "16"}, args...)})
 }
+
+// shortTimers is the set of tests that have called shortenTimers.
+var shortTimers sync.Map
+
+// shortenTimers speeds up the background duties of the nodes that a test starts with newNode. It is not for tests that
+// rely on a grace period, or on unflushed data.
+func shortenTimers(t *testing.T) { shortTimers.Store(t, true) }
 
 // newPrimary starts a server that may be followed.
 func newPrimary(t *testing.T, settings ...map[string]string) *pgtest.Server {

@@ -48,6 +48,7 @@ const (
 // Neither a node that joins nor a command ends the stream that commits wait for.
 func TestSynchronousStandbyStays(t *testing.T) {
 	t.Parallel()
+	shortenTimers(t)
 	s, n := newPrimary(t), newNode(t, "--direct", "1", "--shards", "2")
 	attachUnprivileged(t, n, s)
 	setSynchronous(t, s, `FIRST 1 (absent, "NODE1")`)

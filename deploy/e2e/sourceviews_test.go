@@ -58,7 +58,7 @@ func TestViewsOfTwoSources_Slow(t *testing.T) {
 	shows(t, n, 0, "source list", `^default +streaming .* node1$`, `^billing +streaming .* 30d .* never +node1$`)
 	shows(t, n, 0, "status", `^slot +everpage_main_node1$`, `^billing +streaming `)
 	shows(t, n, 0, "status -o json", `"slot": "everpage_main_node1"`, `"source": "default"`, `"name": "billing"`)
-	shows(t, n, 0, "info", `^branch +1 \(main\)`, `^billing +streaming +20\d\d-.* 30d `)
+	shows(t, n, 0, "info", `^lineage +1 \(main\)`, `^billing +streaming +20\d\d-.* 30d `)
 	shows(t, n, 0, "du", `^total history`, `^billing +streaming .*( [1-9]\d* [kM]B +){2}[1-9]\d* [kM]B$`)
 	shows(t, n, 0, "node list", ` SOURCES$`, `^node1 .* 1$`)
 	lacks(shows(t, n, 0, "status --source billing", `^source +billing$`, `^slot +everpage_main_billing_node1$`), "default")

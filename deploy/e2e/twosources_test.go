@@ -127,7 +127,7 @@ func TestTwoSources(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	wantText(t, out, `Delete these branches of source "billing"?`, "everpage history undrop --source billing "+branch)
+	wantText(t, out, `Delete these lineages of source "billing"?`, "everpage history undrop --source billing "+branch)
 	const slots = "select count(*) from pg_replication_slots"
 	want(t, uri, slots, "0")
 	first := w.servers["default"]
