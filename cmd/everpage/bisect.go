@@ -88,7 +88,7 @@ object. That takes one clone per commit, and the WAL of the period must still be
 			}
 			var found *bisect.Answer
 			err = targets.WithRange(ctx, first.LSN, last, func() (err error) {
-				if query.Database == "" {
+				if !cmd.Flags().Changed("database") {
 					if err := query.FindDatabase(ctx, first.LSN, last.LSN); err != nil {
 						return err
 					}
@@ -112,7 +112,7 @@ object. That takes one clone per commit, and the WAL of the period must still be
 	}
 	f := c.Flags()
 	f.StringVar(&query.SQL, "query", "", "`SQL` statement to run")
-	f.StringVar(&query.Database, "database", "", "`name` of the database to run the query in (default: postgres if the query is valid there, or else the only one in which it is)")
+	f.StringVar(&query.Database, "database", "postgres", "`name` of the database to run the query in; if the query is not valid in the default, the only one in which it is")
 	f.StringVar(&from, "from", "", "`target` before the change")
 	f.StringVar(&to, "to", "", "`target` after the change (default: now)")
 	f.BoolVar(&all, "all", false, "find all changes, by examining every commit that modified the query's tables")

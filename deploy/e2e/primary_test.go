@@ -91,6 +91,7 @@ func TestHoldSlotIsNotInTheWay_Slow(t *testing.T) {
 // The slots on the old primary are remembered over a restart, and dropped when that server returns as a standby.
 func TestSlotsAfterSwitchover_Slow(t *testing.T) {
 	t.Parallel()
+	shortenTimers(t)
 	p, n := newPair(t, 15, nil), newNode(t, "--slot-grace", "2s")
 	n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")
 	old := p.primary

@@ -14,7 +14,6 @@ import (
 // before, also after a recovery.
 func TestBucketShrinks_Slow(t *testing.T) {
 	t.Parallel()
-	shortenTimers(t)
 	random, objects := randtest.New(t), t.TempDir()
 	start := func(args ...string) *nodetest.Node {
 		return nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"),

@@ -30,6 +30,11 @@ func init() {
 		}
 		c.InheritedFlags().VisitAll(add)
 		c.LocalFlags().VisitAll(add)
+		for former := range firstNames {
+			if f := c.Flag(former); f != nil {
+				list[path+" --"+former] = list[path+" --"+f.Name]
+			}
+		}
 		for _, sub := range c.Commands() {
 			for _, name := range append([]string{sub.Name()}, sub.Aliases...) {
 				walk(path+" "+name, sub)
