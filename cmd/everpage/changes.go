@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
@@ -227,10 +228,10 @@ func rescueCommand(cmd *cobra.Command, client *pageapi.Client, branch uint32, t 
 	schemas, tables := t.Dropped(cmd.Context(), client, branch)
 	command := "everpage rescue"
 	for _, schema := range schemas {
-		command += " --schema " + shellQuote(schema)
+		command += " --schema " + hint.Quote(schema)
 	}
 	for _, table := range tables {
-		command += " --table " + shellQuote(table)
+		command += " --table " + hint.Quote(table)
 	}
 	return command + " --definition --before" + target + " --file rescue.sql"
 }
@@ -320,7 +321,7 @@ func (f *changesFlags) afterRows(cmd *cobra.Command, client *pageapi.Client, t *
 		return nil
 	}
 	for _, table := range tables {
-		target += " --table " + shellQuote(table.String())
+		target += " --table " + hint.Quote(table.String())
 	}
 	return []string{"everpage undo" + target}
 }

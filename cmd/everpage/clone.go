@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -230,7 +231,7 @@ func printCreated(w io.Writer, v createdClone, r *pageapi.Resolution) error {
 	for _, n := range slices.Concat(v.Notes, v.Differences) {
 		fmt.Fprintln(w, "note:", n)
 	}
-	_, err := fmt.Fprintf(w, "connect with: psql %s\n", shellQuote(v.URI))
+	_, err := fmt.Fprintf(w, "connect with: psql %s\n", hint.Quote(v.URI))
 	return err
 }
 
@@ -268,7 +269,7 @@ This also works for a running clone. The node is used only if it has the clone's
 			if err != nil {
 				return err
 			}
-			return g.printf(cmd.OutOrStdout(), state, "connect with: psql %s\n", shellQuote(state.URI))
+			return g.printf(cmd.OutOrStdout(), state, "connect with: psql %s\n", hint.Quote(state.URI))
 		}),
 	}
 	allowFlags(c.Flags(), &paths)

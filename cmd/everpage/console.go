@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/internal/console"
+	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 )
 
@@ -53,7 +54,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			}
 			flags := g.accessFlags()
 			if cmd.Flags().Changed("server") {
-				flags = " --server " + shellQuote(g.server) + flags
+				flags = " --server " + hint.Quote(g.server) + flags
 			}
 			return console.Serve(cmd.Context(), l, g.asker(cmd), flags, func(link string) error {
 				v := struct {

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
@@ -96,7 +97,7 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		case found.Load() == 0 && len(report.Events) == 0:
 			return w.FinishReport(report)
 		}
-		next := fmt.Sprintf("everpage changes %s --from %s --to %s", shellQuote(table.String()), span.From, span.To)
+		next := fmt.Sprintf("everpage changes %s --from %s --to %s", hint.Quote(table.String()), span.From, span.To)
 		if cmd.Flags().Changed("branch") {
 			next += fmt.Sprint(" --branch ", span.Branch)
 		}
@@ -109,7 +110,7 @@ func (g *globals) inheritedFlags(cmd *cobra.Command) (flags string) {
 	for _, name := range []string{"server", "tls-cert", "tls-key", "tls-ca", "insecure", "clones", "user", "pg-bin", "allow-node-account"} {
 		if f := cmd.Flags().Lookup(name); f != nil && f.Value.String() != f.DefValue {
 			if _, value, ok := fromEnv(name); !ok || value != f.Value.String() {
-				flags += " --" + name + "=" + shellQuote(f.Value.String())
+				flags += " --" + name + "=" + hint.Quote(f.Value.String())
 			}
 		}
 	}

@@ -205,7 +205,7 @@ func (g *globals) client() (*pageapi.Client, error) {
 func (g *globals) accessFlags() (flags string) {
 	for _, f := range []struct{ name, file string }{{"tls-cert", g.access.TLS.Certificate}, {"tls-key", g.access.TLS.Key}, {"tls-ca", g.access.TLS.Authority}} {
 		if f.file != "" {
-			flags += " --" + f.name + " " + shellQuote(f.file)
+			flags += " --" + f.name + " " + hint.Quote(f.file)
 		}
 	}
 	if g.access.Insecure {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
@@ -106,9 +107,9 @@ LAST SEEN AT is the latest LSN at which the relation exists under that name. Pas
 
 // searchRelation searches another source for a relation, which a subcommand was given as an argument and --database.
 func searchRelation(name pgcatalog.RelName, subcommand, argument, database string) sourceSearch {
-	command := "everpage " + subcommand + " " + shellQuote(argument)
+	command := "everpage " + subcommand + " " + hint.Quote(argument)
 	if database != "" {
-		command += " --database " + shellQuote(database)
+		command += " --database " + hint.Quote(database)
 	}
 	return func(ctx context.Context, targets *target.Resolver) (found, _ string, err error) {
 		lives, err := relation.History(ctx, targets, target.Spec{}, name)

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"everpage/cmd/internal/hint"
 	"everpage/pageapi/datadir"
 )
 
@@ -55,22 +56,11 @@ func ownerNote(t *datadir.Tree, dir string, o owner) []string {
 		}
 		return []string{"all files belong to " + name + ", the owner of " + o.as + "; start the server as that user"}
 	}
-	paths := []string{shellQuote(dir)}
+	paths := []string{hint.Quote(dir)}
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
-			paths = append(paths, shellQuote(e.Link))
+			paths = append(paths, hint.Quote(e.Link))
 		}
 	}
 	return []string{fmt.Sprintf("all files belong to root, but PostgreSQL does not run as root; start the server as postgres after running: chown -R postgres: %s", strings.Join(paths, " "))}
-}
-
-// shellQuote makes a path one word of a shell.
-func shellQuote(path string) string {
-	plain := func(c rune) bool {
-		return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.ContainsRune("/._-+=:,@", c)
-	}
-	if strings.IndexFunc(path, func(c rune) bool { return !plain(c) }) < 0 {
-		return path
-	}
-	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }

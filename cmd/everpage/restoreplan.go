@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -112,7 +113,7 @@ func newStandby(ctx context.Context, g *globals, client *pageapi.Client, primary
 			servers = append(servers, n.Address)
 		}
 	}
-	fetch := fmt.Sprintf("%s wal fetch --quiet --server %s%s", shellQuote(program), shellQuote(strings.Join(servers, ",")), g.accessFlags())
+	fetch := fmt.Sprintf("%s wal fetch --quiet --server %s%s", hint.Quote(program), hint.Quote(strings.Join(servers, ",")), g.accessFlags())
 	if source := cmp.Or(client.Source(), pageapi.DefaultSource); source != pageapi.DefaultSource {
 		fetch += " --source " + source
 	} else { // the program may still be downgraded to a release without the flag

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"everpage/cmd/internal/hint"
 )
 
 // startCommand starts a server on a restored directory. Its configuration has its source's port and socket directory. Where another server has the port now, or the
@@ -30,7 +32,7 @@ func startCommand(dir string, settings map[string]string, o owner, inPlace bool)
 			options = append(options, fmt.Sprintf("-p %d", free))
 		}
 	}
-	command := "pg_ctl -D " + shellQuote(dir)
+	command := "pg_ctl -D " + hint.Quote(dir)
 	if len(options) > 0 {
 		command += fmt.Sprintf(" -o '%s'", strings.Join(options, " "))
 	}

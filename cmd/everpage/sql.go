@@ -21,6 +21,7 @@ import (
 	"everpage/cmd/internal/endpoint/branchserver"
 	"everpage/cmd/internal/endpoint/sqlproxy"
 	"everpage/cmd/internal/hba"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/pageapi"
@@ -160,7 +161,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	host.Pool, host.Connect, host.Log = pool, g.clientFor, log
 	cluster := &backend.Cluster{Client: client, Connect: g.clientFor, Pool: pool, Host: host, Only: g.source, HBAFile: s.hba, Timeout: g.timeout, Log: log}
 	if home := string(pool.Home); home != defaultClones() {
-		cluster.CloneFlags = " --clones " + shellQuote(home)
+		cluster.CloneFlags = " --clones " + hint.Quote(home)
 	}
 	defer cluster.Close()
 	certificate, err := s.certificate()

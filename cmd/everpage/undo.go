@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
@@ -94,7 +95,7 @@ unlogged and foreign tables: if the database has any, the undo warns that it may
 			if _, ok := errors.AsType[undo.Refusal](err); ok {
 				flags := g.inheritedFlags(cmd)
 				if u.branch != "main" {
-					flags += " --branch " + shellQuote(u.branch)
+					flags += " --branch " + hint.Quote(u.branch)
 				}
 				return fmt.Errorf("%w%s", err, flags)
 			}
@@ -307,7 +308,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 		}
 		fmt.Fprintf(w, "\n--skip-conflicts undoes %s, and leaves %d alone:\n  %s --skip-conflicts\n", rows, v.ConflictCount, again)
 	case v.Mode == undoScript && u.file != "-":
-		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", shellQuote(u.file), shellQuote(v.Database))
+		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", hint.Quote(u.file), hint.Quote(v.Database))
 	case v.Mode == undoRehearsal && v.Rows() > 0:
 		fmt.Fprintf(w, "\nTo apply it as a superuser, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
 	}
@@ -332,7 +333,7 @@ func repeatUndo(cmd *cobra.Command) string {
 				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
 			default:
 				for _, value := range values {
-					line += " --" + f.Name + " " + shellQuote(value)
+					line += " --" + f.Name + " " + hint.Quote(value)
 				}
 			}
 		})

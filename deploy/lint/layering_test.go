@@ -38,6 +38,21 @@ func TestLayersAreOrdered(t *testing.T) {
 	})
 }
 
+// The same holds for the main parts of cmd, which the compiler would let import each other's packages.
+func TestPartsOfCmdAreOrdered(t *testing.T) {
+	parts := []string{"cmd/node", "cmd/clone", "cmd/internal/rows", "cmd/internal/target", "cmd/internal/endpoint"}
+	partOf := func(pkg string) int {
+		return slices.IndexFunc(parts, func(part string) bool { return under(pkg, part) })
+	}
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		for _, name := range imports {
+			if own := partOf(pkg); own >= 0 && !test && partOf(strings.TrimPrefix(name, "everpage/")) > own {
+				t.Errorf("%s imports %s: the order is %s", path, name, strings.Join(parts, " < "))
+			}
+		}
+	})
+}
+
 // may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
 // The longest key wins. What is not in the table is forbidden.
 var may = map[string][]string{
@@ -106,6 +121,8 @@ var may = map[string][]string{
 
 	"cmd/internal/endpoint/backend":  {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
 	"cmd/internal/endpoint/rights":   {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/bench":             engine("chunk/offline", "pageapi"),
+	"cmd/internal/doctor/examine":    {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/internal/relation":          {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/sources":           {"cluster/fsm", "pageapi", "pageapi/pagepb"},
 	"cmd/internal/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
@@ -151,10 +168,10 @@ func engine(rooms ...string) []string {
 
 // outside says which foreign modules only some packages may import.
 var outside = map[string][]string{
-	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "deploy"},
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/internal/doctor/examine", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "cmd/internal/prove", "cmd/internal/rows/rescue", "cmd/internal/endpoint/sqlproxy", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster"},

@@ -15,7 +15,7 @@ const maxLines = 5200
 // the ceiling when the package shrinks.
 var largePackages = map[string]int{
 	"chunk":        10400, // one engine under one lock order
-	"cmd/everpage": 10700, // one independent file for each command
+	"cmd/everpage": 10300, // one independent file for each command
 	"pageapi":      5450,  // the client and the server of one protocol
 	"redo":         7400,  // one independent file for each resource manager
 }

@@ -94,3 +94,14 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	})
 	return h.Handler.Handle(ctx, out)
 }
+
+// Quote returns a word as a shell must be given it.
+func Quote(word string) string {
+	plain := func(c rune) bool {
+		return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.ContainsRune("/._-+=:,@", c)
+	}
+	if strings.IndexFunc(word, func(c rune) bool { return !plain(c) }) < 0 {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
