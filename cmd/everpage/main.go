@@ -124,7 +124,7 @@ without root, let clones run under the node's account: export EVERPAGE_ALLOW_NOD
   # After it: find the transaction, rehearse its undo, and apply that
   everpage changes
   everpage undo 4711
-  everpage undo 4711 --into 'host=db.example dbname=shop' --apply
+  everpage undo 4711 --into 'host=db.example user=postgres dbname=shop' --apply
 
   # Work on a writable copy
   psql "$(everpage branch create dev)"`,

@@ -79,7 +79,7 @@ DDL other than TRUNCATE is not undone; see "everpage rescue". The history cannot
 unlogged and foreign tables: if the database has any, the undo warns that it may be incomplete.`,
 		Example: `  # Rehearse, then apply
   everpage undo 4711
-  everpage undo 4711 --into 'host=db.example dbname=shop' --apply
+  everpage undo 4711 --into 'host=db.example user=postgres dbname=shop' --apply
 
   # Write a script that undoes two transactions
   everpage undo --xid 4711 --xid 4712 --file undo.sql
@@ -311,6 +311,9 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", hint.Quote(u.file), hint.Quote(v.Database))
 	case v.Mode == undoRehearsal && v.Rows() > 0:
 		fmt.Fprintf(w, "\nTo apply it as a superuser, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
+		if g.branch != "" {
+			fmt.Fprintf(w, "\"everpage branch url %s\" prints the branch's CONNINFO.\n", g.branch)
+		}
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func (p *Plan) grants(ctx context.Context, sql *Conn) error {
 	if len(n.Fix) > 0 {
 		n.State, n.Have = Advised, fmt.Sprintf("%d missing", len(n.Fix))
 		n.Why = "restores and clones may lack settings, and the SQL endpoint may be unable to apply pg_hba.conf. " +
-			"Grant them in the database of the connection string"
+			"Grant them in the database of the connection string; attach with --dry-run to list them"
 	}
 	p.add(n)
 	return nil

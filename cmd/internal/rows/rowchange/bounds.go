@@ -70,7 +70,7 @@ func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.Transacti
 	tooOld := pageapi.Errorf(pageapi.NotFound, "transaction %d ended before the retained history begins", xid)
 	switch {
 	case xid < pg.FirstNormalXID || !now.begun(xid):
-		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d is not in the history: it has not begun, or has not been received yet", xid)
+		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d is not in the history: it has not begun, or has not been received yet; if it ran in a branch, use --branch", xid)
 	case mvcc.Precedes(xid, now.Counters.OldestXID):
 		return commit, tooOld
 	}
