@@ -134,7 +134,7 @@ func (s *Server) Reload(ctx context.Context) error {
 }
 
 func abbreviate(sql string) string {
-	const limit = 200
+	const limit = 1000
 	sql = strings.Join(strings.Fields(sql), " ")
 	if len(sql) > limit {
 		return sql[:limit] + "…"
