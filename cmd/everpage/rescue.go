@@ -18,9 +18,12 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/login"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/sequences"
+	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -208,6 +211,11 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 				return err
 			}
 		}
+		if r.definition || r.each.Append || len(r.columns) > 0 {
+			if batch.Sequences, err = readSequences(ctx, client, pos, from); err != nil {
+				return err
+			}
+		}
 		v, report := rescued{LSN: pos.LSN}, stdout
 		script := func(w io.Writer) (err error) {
 			v.Result, err = batch.Script(ctx, from, w, r.inserts)
@@ -221,11 +229,26 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 		default:
 			err = writeNewFile(r.file, script)
 		}
-		if err != nil {
+		if e, ok := errors.AsType[*rescue.ExternalRowsError](err); ok {
+			return fmt.Errorf("%w: %s", e, hint.ExternalRows(e.Extension, r.database, e.Table, pos.Branch, pos.LSN))
+		} else if err != nil {
 			return err
 		}
 		return g.print(report, v, func(w io.Writer) error { return r.print(w, v) })
 	})
+}
+
+// readSequences reads the sequences of the database that a session on the clone is connected to.
+func readSequences(ctx context.Context, c *pageapi.Client, at pageapi.Position, from *pgconn.PgConn) ([]sequences.State, error) {
+	rows, err := session.Query(ctx, from, "SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()")
+	if err != nil {
+		return nil, err
+	}
+	var db pg.Oid
+	if _, err := fmt.Sscan(rows[0][0], &db); err != nil {
+		return nil, err
+	}
+	return sequences.Read(ctx, c, at.Branch, db, at.LSN)
 }
 
 // batch takes the database out of the names, and sets r.database if one of them tells it.
@@ -331,14 +354,22 @@ func writeNewFile(name string, write func(io.Writer) error) error {
 }
 
 func (r *rescueFlags) print(w io.Writer, v rescued) error {
+	for _, t := range append(slices.Clone(v.Tables), *v.Result) {
+		if t.Skipped > 0 && len(t.Tables) == 0 {
+			fmt.Fprintf(w, "partial rescue: %d rows were skipped in %s, because they conflict with current rows\n", t.Skipped, rowout.Escape(t.As))
+		}
+	}
 	switch {
 	case r.definition:
+		if len(v.Lacks) > 0 {
+			fmt.Fprintf(w, "partial rescue: %s left out\n", count(len(v.Lacks), "object"))
+		}
+		printPrefixed(w, "not restored:", v.Lacks)
 		for _, t := range v.Tables {
 			fmt.Fprintf(w, "rescued %d rows of %s as of %s\n", t.Rows, rowout.Escape(t.Table), v.LSN)
 		}
 		printPrefixed(w, "created", v.Created)
 		printPrefixed(w, "left alone, because the destination has it:", v.Existing)
-		printPrefixed(w, "not restored:", v.Lacks)
 		printPrefixed(w, "note:", v.Notes)
 		if r.file != "" {
 			fmt.Fprintln(w, "the script lists the objects that it creates when it runs")
@@ -347,6 +378,7 @@ func (r *rescueFlags) print(w io.Writer, v rescued) error {
 		fmt.Fprintf(w, "rescued %s for %d rows of %s as of %s\n", rowout.Escape(strings.Join(v.Columns, ", ")), v.Rows, rowout.Escape(v.As), v.LSN)
 		printUnmatched(w, v.AddedSince, "rows added since, which got no value")
 		printUnmatched(w, v.DeletedSince, "rows deleted since")
+		printPrefixed(w, "note:", v.Notes)
 		printPrefixed(w, "the copy requires", v.Needs)
 		printPrefixed(w, "not restored:", v.Lacks)
 		if r.file != "" {
@@ -383,9 +415,6 @@ func printRescued(w io.Writer, v rescued, appended bool) {
 	fmt.Fprintf(w, "rescued %d rows of %s as of %s into %s\n", v.Rows, rowout.Escape(v.Table), v.LSN, rowout.Escape(v.As))
 	if v.Present > 0 {
 		fmt.Fprintf(w, "%d more rows were already present\n", v.Present)
-	}
-	if v.Skipped > 0 {
-		fmt.Fprintf(w, "%d rows were skipped: their keys now belong to different rows\n", v.Skipped)
 	}
 	if v.LargeObjects > 0 {
 		fmt.Fprintf(w, "the rows refer to %d large objects, which are created if the destination lacks them\n", v.LargeObjects)

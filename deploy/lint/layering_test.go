@@ -112,6 +112,7 @@ var may = map[string][]string{
 	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/changelist":       rows,
 	"cmd/internal/rows/rowchange":        rows,
+	"cmd/internal/rows/sequences":        rows,
 	"cmd/internal/rows/tabledef":         rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,

@@ -55,7 +55,7 @@ func OpenReader(ctx context.Context, src Source, at pg.LSN, db pg.Oid) (*Reader,
 		if k, err = openCatalog(src, at, c, d.DB); err != nil {
 			continue
 		}
-		if r.layouts, err = k.layouts(ctx); err == nil {
+		if r.layouts, err = k.layouts(ctx, 0); err == nil {
 			knownLayouts.Store(c.Major, r.layouts)
 			return r, nil
 		}
@@ -67,8 +67,8 @@ func OpenReader(ctx context.Context, src Source, at pg.LSN, db pg.Oid) (*Reader,
 func (r *Reader) Major() pg.Major { return r.shared.Major }
 
 // layouts reads pg_attribute. Only the position of attlen, which attnum follows, must be known: the rows that describe
-// pg_attribute itself give that of attalign.
-func (k *catalog) layouts(ctx context.Context) (layouts, error) {
+// pg_attribute itself give that of attalign. The result has the system catalogs and one other table.
+func (k *catalog) layouts(ctx context.Context, other pg.Oid) (layouts, error) {
 	le, attlen := binary.LittleEndian, 72
 	if k.Major < 16 { // attstattarget comes first
 		attlen = 76
@@ -76,7 +76,7 @@ func (k *catalog) layouts(ctx context.Context) (layouts, error) {
 	rows := map[pg.Oid]map[int][]byte{}
 	err := k.scan(ctx, k.mapped(oidPgAttribute), attlen+4, func(t heapTuple) {
 		rel, number := oidAt(t.data), int(int16(le.Uint16(t.data[attlen+2:])))
-		if t.visible && rel < firstGenbki && number > 0 {
+		if t.visible && (rel < firstGenbki || rel == other) && number > 0 {
 			if rows[rel] == nil {
 				rows[rel] = map[int][]byte{}
 			}
@@ -130,9 +130,16 @@ func (r *Reader) fileOf(ctx context.Context, rel pg.Oid) (pg.RelFileLocator, err
 }
 
 // Scan calls fn with the named columns of each visible row of a catalog. A value is in its stored form, but detoasted and
-// without a varlena header; NULL is nil. The values are valid during the call.
+// without a varlena header; NULL is nil. The values are valid during the call. rel may be a catalog of an extension.
 func (r *Reader) Scan(ctx context.Context, rel pg.Oid, columns []string, fn func(values [][]byte) error) error {
 	layout := r.layouts[rel]
+	if rel >= pg.FirstNormalOid && r.local != nil {
+		all, err := r.local.layouts(ctx, rel)
+		if err != nil {
+			return err
+		}
+		layout = all[rel]
+	}
 	positions := make([]int, len(columns))
 	for i, name := range columns {
 		if positions[i] = slices.Index(layout.names, name); positions[i] < 0 {

@@ -17,7 +17,7 @@ type Relation struct {
 	Persistence  byte              // relpersistence
 	Method       pg.Oid            // relam
 	File         pg.RelFileLocator // Rel is 0 without storage
-	Parent       pg.Oid            // the partitioned table of a partition
+	Parent       pg.Oid            // the partitioned table of a partition, unless it is being detached
 	Inherits     []pg.Oid          // the parents of a table that inherits without being a partition
 	// Copied reports whether File was filled as a transient table (make_new_heap), as by VACUUM FULL and unlike by TRUNCATE.
 	// It is reliable only at the commit that gave the relation its file: the evidence is a dead row of pg_class.
@@ -54,9 +54,10 @@ func (n *Names) Relations(ctx context.Context, db pg.Oid) (map[pg.Oid]*Relation,
 	if inherits == nil {
 		return nil, fmt.Errorf("pg_class of database %s has no row for pg_inherits", quoted(d.database))
 	}
-	return all, d.scan(ctx, inherits.File, 8, func(t heapTuple) {
+	const detachPending = 12 // the offset of inhdetachpending
+	return all, d.scan(ctx, inherits.File, detachPending+1, func(t heapTuple) {
 		switch child, parent := all[oidAt(t.data)], oidAt(t.data[4:]); {
-		case !t.visible || child == nil:
+		case !t.visible || child == nil || t.data[detachPending] != 0:
 		case partitions[child.Oid]:
 			child.Parent = parent
 		default:

@@ -17,6 +17,7 @@ import (
 //
 //   - A row that the target has, identical in all copied columns, is left out.
 //   - A row whose unique key belongs to a different row of the target is a conflict.
+//   - So is a row that refers to a row in conflict.
 //   - Without a unique key a changed row cannot be told from a deleted one, so a target that has rows is refused.
 //   - Triggers and rules do not fire. Constraints, foreign keys among them, are checked.
 type appender struct {
@@ -41,11 +42,17 @@ func (a *appender) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	parents, err := a.parents(ctx)
+	if err != nil {
+		return err
+	}
 	sameTypes := slices.EqualFunc(a.columns, a.table.columns, func(x, y column) bool { return x.typ == y.typ })
 	direct := func() error {
 		return a.disabling(ctx, triggersQuery, func() (err error) {
-			a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored())
-			return err
+			if a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored()); err != nil {
+				return err
+			}
+			return a.advanceSequences(ctx, "")
 		})
 	}
 	if !a.mayCompare && sameTypes && len(a.children) == 0 && slices.Contains(keys, "true") { // the key refuses a row that is there
@@ -62,7 +69,7 @@ func (a *appender) run(ctx context.Context) error {
 		return fmt.Errorf("table %s has rows and no unique key among the rescued columns, so rows that it still has would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
 	merge, family := hasRows && len(keys) > 0, len(a.children) > 0 && !a.AllowDuplicates
-	if !merge && !family && sameTypes {
+	if !merge && !family && sameTypes && len(parents) == 0 {
 		return direct()
 	}
 	total, err := a.stage(ctx)
@@ -71,6 +78,9 @@ func (a *appender) run(ctx context.Context) error {
 	}
 	if err == nil && family {
 		err = a.checkChildren(ctx)
+	}
+	if err == nil {
+		err = a.removeDependents(ctx, parents)
 	}
 	if err != nil {
 		return err
@@ -255,12 +265,14 @@ func (a *appender) insert(ctx context.Context, missing int64) error {
 	}
 	if state := sqlscript.State(err); state == uniqueViolation || state == exclusionViolation {
 		return fmt.Errorf("a rescued row conflicts with a different row of %s, so nothing was written: "+
-			"--skip-conflicts keeps such rows as they are now and adds the others; without --append all rows go into a new table: %w", a.target(), err)
+			"--skip-conflicts keeps such rows as they are now and adds the others; without --append and --as all rows go into a new table: %w", a.target(), err)
 	}
 	if a.result.Skipped = missing - a.result.Rows; err == nil && a.result.Skipped != 0 && !a.SkipConflicts {
 		return fmt.Errorf("the destination stored only %d of %d rows", a.result.Rows, missing)
+	} else if err != nil {
+		return err
 	}
-	return err
+	return a.advanceSequences(ctx, "TABLE "+staged)
 }
 
 // disabling runs fn while the triggers or rules that a query lists are disabled. No other transaction sees them disabled:
@@ -295,11 +307,14 @@ const (
 	// keysQuery returns, for each unique index on copied columns only, the condition under which it identifies a row.
 	keysQuery = `SELECT CASE WHEN indpred IS NOT NULL THEN 'false' WHEN to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' THEN 'true'
 			ELSE (SELECT coalesce(string_agg('(' || pg_get_indexdef(indexrelid, k, false) || ') IS NOT NULL', ' AND '), 'true') FROM generate_series(1, indnkeyatts) k
-				WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND attnotnull)) END
+				WHERE NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = indkey[k - 1] AND ` + notNull + `)) END
 		FROM pg_index i WHERE indrelid = $1::oid AND indisunique AND indisvalid AND NOT EXISTS (
 			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum > 0 AND attname <> ALL (ARRAY[%s]::name[])
 				AND (attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR indexprs IS NOT NULL AND attnum IN (
 					SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid)))`
+
+	// notNull is true for a row of pg_attribute whose column has no NULLs. From PostgreSQL 18 on, NOT NULL can be NOT VALID.
+	notNull = `(attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, conkey[1], contype) = (attrelid, attnum, 'n') AND NOT convalidated))`
 
 	firing = `('A', CASE current_setting('session_replication_role') WHEN 'replica' THEN 'R' ELSE 'O' END::"char")`
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 )
@@ -26,6 +27,8 @@ type Batch struct {
 
 	// Columns are added to the one table of the batch, instead of copying that table.
 	Columns []string
+
+	Sequences []sequences.State // as of the recovery target
 }
 
 // method is one of the ways to rescue a batch.
@@ -41,7 +44,7 @@ func (b *Batch) method(to sink) (method, error) {
 	case len(b.Columns) > 0 && (len(b.Tables) != 1 || b.Definitions != nil || len(b.Schemas) > 0):
 		return nil, errors.New("columns are rescued from exactly one table, and without definitions")
 	case len(b.Columns) > 0:
-		return &columnRestorer{job: &job{Request: b.Tables[0], sink: to}, typed: b.Columns}, nil
+		return &columnRestorer{job: &job{Request: b.Tables[0], sink: to, earlier: b.Sequences}, typed: b.Columns}, nil
 	case len(b.Tables)+len(b.Schemas) == 0:
 		return nil, errors.New("there is nothing to rescue")
 	case b.Definitions != nil:
@@ -49,7 +52,7 @@ func (b *Batch) method(to sink) (method, error) {
 	case len(b.Schemas) > 0:
 		return nil, errors.New("schemas are rescued only with their definitions")
 	}
-	return &copier{requests: b.Tables, sink: to}, nil
+	return &copier{requests: b.Tables, sink: to, earlier: b.Sequences}, nil
 }
 
 func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, to sink) (_ *Result, err error) {
@@ -84,11 +87,12 @@ type copier struct {
 	requests []Request
 	sink     sink
 	jobs     []*job
+	earlier  []sequences.State
 }
 
 func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error) {
 	for _, r := range c.requests {
-		j := &job{Request: r, source: from, sink: c.sink}
+		j := &job{Request: r, source: from, sink: c.sink, earlier: c.earlier}
 		if j.table, err = from.describe(ctx, r.Table); err != nil {
 			return err
 		}
@@ -135,6 +139,7 @@ func (c *copier) sortByForeignKeys(ctx context.Context, from *source) error {
 func (c *copier) load(ctx context.Context) (*Result, error) {
 	var all Result
 	for _, j := range c.jobs {
+		j.batch = c.jobs
 		if err := j.load(ctx, func() error { return c.sink.fill(ctx, j) }); err != nil {
 			return nil, err
 		}

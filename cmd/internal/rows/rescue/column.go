@@ -18,6 +18,7 @@ type Unmatched struct {
 }
 
 // columnRestorer adds dropped columns to a table, and gives each row the values of the source's row with the same key.
+// A column that has the name of a dropped one is its successor, and receives the values instead.
 type columnRestorer struct {
 	*job
 	typed        []string // the columns, as the user named them
@@ -102,15 +103,16 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 
 func (c *columnRestorer) update(ctx context.Context) (err error) {
 	copied := slices.Concat(c.key, c.dropped)
-	if err := c.sink.exec(ctx, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s\n) ON COMMIT DROP", staged, definitions(copied))); err != nil {
+	if err := c.sink.exec(ctx, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s,\n    everpage_conflict boolean\n) ON COMMIT DROP", staged, definitions(copied))); err != nil {
 		return err
 	}
 	if c.result.Rows, err = c.copyRows(ctx, staged, copied); err != nil {
 		return err
 	}
-	var add, set, same, key []string
+	var add, set, same, key, dropped []string
 	for _, d := range c.dropped {
-		add, set = append(add, "ADD COLUMN "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
+		add, set = append(add, "ADD COLUMN IF NOT EXISTS "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
+		dropped = append(dropped, d.name)
 	}
 	for _, k := range c.key {
 		same, key = append(same, "t."+k.quoted()+" = s."+k.quoted()), append(key, k.name)
@@ -118,9 +120,7 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 	match, keyColumns := strings.Join(same, " AND "), strings.Join(names(c.key), ", ")
 	// The table is locked from here on.
 	err = c.sink.exec(ctx, fmt.Sprintf("ANALYZE %s;\nALTER TABLE %s %s;\nSET CONSTRAINTS ALL IMMEDIATE", staged, c.target(), strings.Join(add, ", ")))
-	if sqlscript.State(err) == duplicateColumn {
-		return fmt.Errorf("%w: rename or drop that column first", err)
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	if err := c.sink.exec(ctx, checkColumns(c.target(), c.key, "it is a part of the key, so rescue into a new table and merge manually")); err != nil {
@@ -129,14 +129,15 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 	unmatched := func(kind, from, other string) string {
 		return fmt.Sprintf(unmatchedQuery, kind, session.Literal("("+strings.Join(key, ", ")+")="), keyColumns, from, other, match)
 	}
-	return c.onRows(ctx, func() error {
+	err = c.onRows(ctx, func() error {
 		err := c.sink.exec(ctx, sqlscript.Do(fmt.Sprintf(updateColumns, literals([]string{
 			c.target(),
 			fmt.Sprintf("SELECT ROW(%[1]s)::pg_catalog.text FROM %[2]s t WHERE EXISTS (SELECT FROM %[3]s s WHERE %[4]s) GROUP BY %[1]s HAVING pg_catalog.count(*) > 1 LIMIT 1",
 				keyColumns, c.target(), staged, match),
 			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
 			fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match),
-		}))))
+			match,
+		}), literals(dropped), c.SkipConflicts)))
 		if err != nil {
 			return err
 		}
@@ -152,9 +153,17 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 			}
 			u.Keys = append(u.Keys, r[2])
 		}
-		c.result.Rows, c.result.AddedSince, c.result.DeletedSince = c.result.Rows-deleted.Rows, added, deleted
-		return nil
+		if rows, err = c.sink.query(ctx, "SELECT pg_catalog.count(everpage_conflict) FROM "+staged); err != nil {
+			return err
+		}
+		c.result.Skipped, err = strconv.ParseInt(rows[0][0], 10, 64)
+		c.result.Rows, c.result.AddedSince, c.result.DeletedSince = c.result.Rows-deleted.Rows-c.result.Skipped, added, deleted
+		return err
 	})
+	if err != nil {
+		return err
+	}
+	return c.advanceSequences(ctx, "SELECT "+strings.Join(names(c.dropped), ", ")+" FROM "+staged)
 }
 
 const (
@@ -163,7 +172,7 @@ const (
 	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns FROM pg_index
 			WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
 		SELECT attname FROM unnest((SELECT columns FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
-				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT attnotnull OR attname = ANY (ARRAY[%s]::name[])))
+				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT ` + notNull + ` OR attname = ANY (ARRAY[%s]::name[])))
 			ORDER BY indisprimary DESC, indexrelid LIMIT 1)) WITH ORDINALITY k (attnum, n)
 		JOIN pg_attribute USING (attnum) WHERE attrelid = $1::oid GROUP BY attname ORDER BY min(n)`
 
@@ -182,9 +191,14 @@ const (
     FROM %[4]s WHERE NOT EXISTS (SELECT FROM %[5]s WHERE %[6]s) ORDER BY ROW(%[3]s) LIMIT 10)`
 
 	// updateColumns updates the rows while the table's triggers and rules are disabled, as appender.disabling does. It takes
-	// the table, queries for a key that several current or several rescued rows have, and the UPDATE.
+	// the table, queries for a key that several current or several rescued rows have, the UPDATE and its join condition;
+	// then the columns, and whether to skip conflicts. A successor's value counts as unwritten if it is NULL, or the default
+	// with which the column was added.
 	updateColumns = `DECLARE
     given text[] := ARRAY[%s];
+    columns name[] := ARRAY[%s];
+    skip_conflicts boolean := %t;
+    conflicts bigint;
     target regclass := given[1];
     duplicate text;
     ambiguous bigint;
@@ -203,6 +217,29 @@ BEGIN
     IF ambiguous > 0 THEN
         RAISE 'several rescued rows match one row of %%: rescue into a new table and merge manually', target;
     END IF;
+    FOR o IN SELECT attname, pg_catalog.format_type(t.atttypid, t.atttypmod) AS type, (t.atttypid, t.atttypmod) <> (s.atttypid, s.atttypmod) AS retyped,
+            CASE t.atttypid WHEN 'numeric'::regtype THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
+            ARRAY(SELECT (attmissingval::text::text[])[1] FROM pg_catalog.pg_attribute WHERE attname = t.attname AND atthasmissing
+                AND attrelid IN (SELECT target UNION SELECT relid FROM pg_catalog.pg_partition_tree(target))) AS initial
+        FROM pg_catalog.pg_attribute t JOIN pg_catalog.pg_attribute s USING (attname)
+        WHERE t.attrelid = target AND s.attrelid = '` + staged + `'::regclass AND attname = ANY (columns)
+    LOOP
+        IF o.retyped THEN
+            EXECUTE pg_catalog.format('SELECT pg_catalog.count(*) FROM ` + staged + ` WHERE %%1$I::text::%%3$s <> %%1$I::text::%%2$s::%%3$s', o.attname, o.type, o.compared) INTO conflicts;
+            IF conflicts > 0 THEN
+                RAISE 'column %% is of type %% now, which does not hold %% of its values unchanged: rename that column first', o.attname, o.type, conflicts;
+            END IF;
+            EXECUTE pg_catalog.format('ALTER TABLE ` + staged + ` ALTER %%1$I TYPE %%2$s USING %%1$I::text::%%2$s', o.attname, o.type);
+        END IF;
+        EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%1$I = t.%%1$I, everpage_conflict = true FROM %%2$s t WHERE %%3$s AND t.%%1$I::text IS NOT NULL
+            AND t.%%1$I::text COLLATE "C" IS DISTINCT FROM s.%%1$I::text AND pg_catalog.concat(t.%%1$I) COLLATE "C" <> ALL ($1)', o.attname, target, given[5]) USING o.initial;
+        GET DIAGNOSTICS conflicts = ROW_COUNT;
+        IF conflicts > 0 AND NOT skip_conflicts THEN
+            RAISE '%% rows have another value in column %% now, so nothing was written: --skip-conflicts keeps those values and fills the other rows', conflicts, o.attname;
+        ELSIF conflicts > 0 THEN
+            RAISE WARNING '%% rows keep their current value in column %%', conflicts, o.attname;
+        END IF;
+    END LOOP;
     FOR o IN SELECT tgrelid::regclass AS relation, 'TRIGGER' AS kind, tgname AS name, tgenabled AS mode FROM pg_catalog.pg_trigger
             WHERE (tgrelid = target OR tgrelid IN (SELECT relid FROM pg_catalog.pg_partition_tree(target))) AND tgtype & 16 <> 0 AND tgenabled IN ` + firing + `
                 AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> 0)

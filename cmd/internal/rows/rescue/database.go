@@ -18,7 +18,6 @@ const (
 	uniqueViolation        = "23505"
 	exclusionViolation     = "23P01"
 	insufficientPrivilege  = "42501"
-	duplicateColumn        = "42701"
 	duplicateTable         = "42P07"
 	notInPrerequisiteState = "55000"
 	lockNotAvailable       = "55P03"

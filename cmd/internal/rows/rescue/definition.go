@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 )
@@ -201,10 +202,12 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 	if err := r.run(ctx, r.preData); err != nil {
 		return nil, err
 	}
+	var filled []sequences.Table
 	for _, m := range r.filled() {
 		if m.partitioned || m.unlogged {
 			continue
 		}
+		filled = append(filled, sequences.Table{Name: m.quoted()})
 		if err := r.fill(ctx, m); err != nil {
 			return nil, fmt.Errorf("could not copy the rows of %s.%s: %w", m.schema, m.name, err)
 		}
@@ -213,6 +216,9 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	if err := r.checkComplete(ctx); err != nil { // only now is it known whether indexes are valid
+		return nil, err
+	}
+	if err := r.result.advanceSequences(ctx, r.sink, r.Sequences, filled...); err != nil {
 		return nil, err
 	}
 	outcomes, err := r.sink.query(ctx, outcomesQuery)

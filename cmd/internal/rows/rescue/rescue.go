@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 )
@@ -32,7 +33,7 @@ type Result struct {
 	As           string `json:"as"`
 	Rows         int64  `json:"rows"`    // written
 	Present      int64  `json:"present"` // not written, because the target had an identical row
-	Skipped      int64  `json:"skipped"` // not written, because a different row of the target has the same key
+	Skipped      int64  `json:"skipped"` // not written, because of a conflict
 	LargeObjects int64  `json:"large_objects"`
 
 	Needs  []string `json:"needs"`   // types that the target database must have
@@ -113,16 +114,36 @@ type job struct {
 	table       *table
 	sink        sink
 	result      Result
+	earlier     []sequences.State
+	batch       []*job // all jobs of a copier, in order
 }
 
 // load calls copyRows inside a transaction of the source, and then copies the large objects that the rows refer to.
 func (j *job) load(ctx context.Context, copyRows func() error) error {
 	return j.source.recovering(ctx, j.table, func() error {
+		if err := j.source.checkStored(ctx, j.table); err != nil {
+			return err
+		}
 		if err := copyRows(); err != nil {
 			return err
 		}
 		return j.copyLargeObjects(ctx)
 	})
+}
+
+// advanceSequences advances the target's sequences past the given rows, which are as in sequences.Table.
+func (j *job) advanceSequences(ctx context.Context, rows string) error {
+	return j.result.advanceSequences(ctx, j.sink, j.earlier, sequences.Table{Name: j.target(), Rows: rows})
+}
+
+func (r *Result) advanceSequences(ctx context.Context, to sink, earlier []sequences.State, tables ...sequences.Table) error {
+	exec := func(sql string) error { return to.exec(ctx, sql) }
+	if err := withUserPath(exec, func() error { return exec(sequences.Advance(tables, earlier)) }); err != nil {
+		return err
+	}
+	notes, err := firsts(to.query(ctx, sequences.Notes))
+	r.Notes = append(r.Notes, notes...)
+	return err
 }
 
 // withUserPath runs fn under the session's own search path. Functions in constraints, indexes and views may need it.

@@ -315,7 +315,8 @@ func (t *tally) open(ctx context.Context, before, after *moment) (*database, err
 		}
 		t.tables[table.OID] = table
 	}
-	return d, nil
+	t.history.Unreadable, err = d.appendExternal(ctx, t.history.Unreadable, before, after)
+	return d, err
 }
 
 // definitionChanged records the events of a commit, and ends and begins stretches.

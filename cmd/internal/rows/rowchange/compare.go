@@ -273,6 +273,9 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 		return err
 	}
 	c.report.Events = append(c.report.Events, events...)
+	if c.report.Unreadable, err = d.appendExternal(ctx, c.report.Unreadable, c.before, c.after); err != nil {
+		return err
+	}
 	if d.named == nil {
 		if err := c.otherDDL(ctx, d, events); err != nil {
 			return err

@@ -17,6 +17,7 @@ func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Eve
 	if err != nil {
 		return nil, err
 	}
+	var columns map[pg.Oid][]ColumnEvent
 	for _, p := range d.tables() {
 		var kinds []EventKind
 		switch {
@@ -41,7 +42,16 @@ func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Eve
 			kinds = append(kinds, replaced...)
 		}
 		for _, kind := range kinds {
-			events = append(events, Event{Kind: kind, Database: d.name(), Table: nameOf(p.latest()), OID: p.latest().Oid, Encoding: d.encoding()})
+			e := Event{Kind: kind, Database: d.name(), Table: nameOf(p.latest()), OID: p.latest().Oid, Encoding: d.encoding()}
+			if kind == Altered && columnsChanged[e.OID] {
+				if columns == nil {
+					if columns, err = c.source.ColumnEvents(ctx, c.after.at.Branch, c.before.at.LSN, c.after.at.LSN, d.oid); err != nil {
+						return nil, err
+					}
+				}
+				e.Columns = columns[e.OID]
+			}
+			events = append(events, e)
 		}
 	}
 	return events, nil
@@ -124,7 +134,7 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 			c.sharedSeen[r.Oid] = true
 		}
 		switch r.Oid {
-		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData, pgAttribute, pgIndex:
+		case pgDepend, pgShdepend, pgStatistic, pgStatisticExtData:
 			continue // not DDL, or never changed alone
 		case pgType, pgAttrdef, pgConstraint, pgInherits:
 			if defined || temporary {
@@ -144,6 +154,11 @@ func (c *comparison) otherDDL(ctx context.Context, d *database, events []Event) 
 			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
 				q := d.pair(oid)
 				return q.latest() != nil && q.latest().Persistence == 't' || truncated && q.both() && !q.sameFile()
+			})
+		case pgAttribute, pgIndex: // tables, and relations that came, went or were rebuilt, have other events
+			maps.DeleteFunc(oids, func(oid pg.Oid, _ bool) bool {
+				q := d.pair(oid)
+				return !q.sameFile() || q.new.Persistence == 't' || isTable(q.new)
 			})
 		case pgNamespace:
 			if err := c.dropTemporarySchemas(ctx, p, oids); err != nil {

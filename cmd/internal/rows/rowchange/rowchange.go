@@ -130,6 +130,9 @@ type Event struct {
 	Database string // empty for the shared catalogs
 	Table    string // as Table.String prints it; for OtherDDL, the system catalog that changed
 	OID      pg.Oid // of Table
+
+	Columns []ColumnEvent // with Altered
+
 	Encoding string // of Table, as in Table.Encoding
 }
 

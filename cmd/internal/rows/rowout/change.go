@@ -19,6 +19,22 @@ func (w *Writer) WriteChange(c rowchange.Change) error {
 	return w.Write(Row{Table: t, Kind: Kind(c.Kind), Old: c.Old, New: c.New})
 }
 
+// Event converts an event of package rowchange to UTF-8.
+func (d *Decoder) Event(e rowchange.Event) (event Event, err error) {
+	event = Event{Kind: string(e.Kind), Table: e.Table, Columns: slices.Clone(e.Columns)}
+	names := []*string{&event.Table}
+	for i := range event.Columns {
+		names = append(names, &event.Columns[i].Name, &event.Columns[i].OldName)
+	}
+	for _, name := range names {
+		if *name, err = d.Text(e.Encoding, *name); err != nil {
+			return event, err
+		}
+	}
+	event.Database, err = d.Text("", e.Database)
+	return event, err
+}
+
 // FinishReport is Finish for a report of package rowchange. next are the commands to paste.
 func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
 	decode := func(encoding, text string) string {
@@ -29,7 +45,11 @@ func (w *Writer) FinishReport(r *rowchange.Report, next ...string) (err error) {
 	}
 	s := Summary{Next: next}
 	for _, e := range r.Events {
-		s.Events = append(s.Events, Event{Kind: string(e.Kind), Database: decode("", e.Database), Table: decode(e.Encoding, e.Table)})
+		event, err := w.decoder.Event(e)
+		if err != nil {
+			return w.Abort(err)
+		}
+		s.Events = append(s.Events, event)
 	}
 	for _, u := range r.Unreadable {
 		s.Unreadable = append(s.Unreadable, Unreadable{Database: decode("", u.Database), Table: decode(u.Encoding, u.Table), Reason: decode(u.Encoding, u.Reason)})

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"everpage/cmd/internal/rows/rowchange"
@@ -70,6 +71,27 @@ type Event struct {
 	Kind     string `json:"kind"`
 	Database string `json:"database"`
 	Table    string `json:"table"`
+
+	Columns []rowchange.ColumnEvent `json:"columns,omitempty"`
+}
+
+// ColumnList returns a suffix such as " (drop column a, add column b)", or "" if no column changed.
+func (e Event) ColumnList() string {
+	var list []string
+	for _, c := range e.Columns {
+		if c.Kind == rowchange.ColumnRenamed {
+			c.Name = c.OldName + " to " + c.Name
+		}
+		list = append(list, fmt.Sprintf("%s column %s", c.Kind, c.Name))
+	}
+	if len(list) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(list, ", ") + ")"
+}
+
+func (e Event) dropsColumn() bool {
+	return slices.ContainsFunc(e.Columns, func(c rowchange.ColumnEvent) bool { return c.Kind == rowchange.ColumnDropped })
 }
 
 // Unreadable is a table whose changes are not known.

@@ -143,6 +143,8 @@ func (f *terminalFormat) finish(r report) error {
 		}
 	case len(r.Unreadable) > 0:
 		fmt.Fprintln(f.out, "The changed rows are not known.")
+	case slices.ContainsFunc(r.Events, Event.dropsColumn):
+		fmt.Fprintln(f.out, "All rows lost their values in the dropped columns. No other values changed.")
 	default:
 		fmt.Fprintln(f.out, "No rows changed.")
 	}
@@ -168,7 +170,7 @@ func (*terminalFormat) abort(error) {}
 
 func printRemarks(w io.Writer, s Summary) {
 	for _, e := range s.Events {
-		fmt.Fprintln(w, Escape(strings.TrimSpace(e.Kind+": "+fullName(e.Database, e.Table))))
+		fmt.Fprintln(w, Escape(strings.TrimSpace(e.Kind+": "+fullName(e.Database, e.Table)+e.ColumnList())))
 	}
 	for _, u := range s.Unreadable {
 		fmt.Fprintln(w, Escape("unreadable: "+fullName(u.Database, u.Table)+": "+u.Reason))
