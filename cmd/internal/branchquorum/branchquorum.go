@@ -44,8 +44,11 @@ func Prerequisite(b *command.NamedBranch, e *command.Epoch) pg.LSN {
 }
 
 // IngestLimit returns the LSN up to which an epoch's WAL may become page versions. e may be nil.
+//
+// Ingest pauses between the fence and the end, so that a vote covers all that its node ingests. After a forced removal,
+// the end can precede committed WAL that the node has copied since it voted.
 func IngestLimit(e *command.Epoch, committed pg.LSN) pg.LSN {
-	if e != nil && e.End != 0 {
+	if e != nil && (e.Fenced || e.End != 0) {
 		return e.End
 	}
 	return committed

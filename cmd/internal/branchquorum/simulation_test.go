@@ -167,6 +167,11 @@ func (s *simulation) deliver(e *epoch) {
 	}
 }
 
+func (s *simulation) ingest(n *node, e *epoch) {
+	c := e.at(n.id)
+	c.ingested = max(c.ingested, min(c.synced, s.ingestLimit(n.state.Named[0].Epoch(e.ID), c.committed)))
+}
+
 func pull(to, from *replica) {
 	to.written, to.committed = max(to.written, from.synced, from.ingested), max(to.committed, from.committed)
 	to.sync()
@@ -234,9 +239,7 @@ func (s *simulation) step() {
 		{60, !n.down, func() { s.accept(n, e) }},
 		{50, len(e.inFlight) > 0, func() { s.deliver(e) }},
 		{20, !n.down, func() { n.state = s.state }},
-		{20, !n.down, func() {
-			c.ingested = max(c.ingested, min(c.synced, s.ingestLimit(n.state.Named[0].Epoch(e.ID), c.committed)))
-		}},
+		{20, !n.down, func() { s.ingest(n, e) }},
 		{20, !n.down, func() {
 			if from := pick(s.r, s.nodes); !from.down {
 				for _, e := range s.epochs {
@@ -303,7 +306,7 @@ func (s *simulation) heal() {
 	s.require(!s.open(e) || destroyed, errStuck)
 }
 
-func simulate(rules rules, r *rand.Rand) *simulation {
+func newSimulation(rules rules, r *rand.Rand) *simulation {
 	s := &simulation{rules: rules, r: r, state: &fsm.State{}}
 	s.apply(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 1, SegmentBlocks: 131072})
 	s.join()
@@ -313,6 +316,11 @@ func simulate(rules rules, r *rand.Rand) *simulation {
 		Name: "dev", Parent: 1, Fork: 500, Timeline: 2, History: []byte("1\t0/1F4\tbranched\n"),
 	}})
 	s.nodes[0].state = s.state
+	return s
+}
+
+func simulate(rules rules, r *rand.Rand) *simulation {
+	s := newSimulation(rules, r)
 	for range r.IntN(5) {
 		s.join()
 	}
@@ -338,6 +346,29 @@ func TestSimulation(t *testing.T) {
 	}
 	if t.Logf("%d commits in %d epochs", commits, epochs); commits < 3*runs || epochs < 2*runs {
 		t.Error("the simulation makes too little progress to test the protocol")
+	}
+}
+
+// The only acceptor is removed by force. One host votes and then copies WAL from another, which loses it before voting.
+func TestWALCopiedAfterAVoteIsNotIngested(t *testing.T) {
+	s := newSimulation(product, randtest.New(t))
+	s.wake()
+	s.join()
+	s.join()
+	e, early, damaged := s.epochs[0], s.nodes[1], s.nodes[2]
+	*e.at(damaged.id) = replica{synced: e.written, committed: e.written}
+	s.apply(&command.RemoveNode{ID: s.nodes[0].id, Force: true})
+	s.nodes = s.nodes[1:]
+
+	p := s.fence(e)
+	s.vote(early, e, p.votes)
+	pull(e.at(early.id), e.at(damaged.id))
+	s.ingest(early, e)
+	*e.at(damaged.id) = replica{}
+	s.vote(damaged, e, p.votes)
+	s.decide(e, p)
+	if s.check(); s.err != nil || s.open(e) {
+		t.Errorf("violation: %v; the epoch is still open: %t", s.err, s.open(e))
 	}
 }
 

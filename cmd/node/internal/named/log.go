@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"everpage/chunk"
-	"everpage/cluster/command"
 	"everpage/cmd/internal/branchquorum"
 	"everpage/wal"
 	"everpage/wal/disk"
@@ -217,14 +216,14 @@ func (l *epochLog) advance(committed pg.LSN) {
 	}
 }
 
-// watch returns the LSN up to which the epoch may be ingested, and a channel that the next advance closes.
-func (l *epochLog) watch(e *command.Epoch) (committed pg.LSN, changed <-chan struct{}) {
+// watch returns the committed LSN, and a channel that the next advance closes.
+func (l *epochLog) watch() (committed pg.LSN, changed <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.changed == nil {
 		l.changed = make(chan struct{})
 	}
-	return branchquorum.IngestLimit(e, l.committed), l.changed
+	return l.committed, l.changed
 }
 
 // heartbeatTimeout is how long the SQL endpoint counts as connected after a message. It sends one every second.
@@ -253,7 +252,7 @@ func (k *Keeper) Poll(ctx context.Context, branch uint32, epoch uint64, from, kn
 		return nil, 0, err
 	}
 	for timeout := time.After(pollWait); ; {
-		committed, changed := l.watch(nil)
+		committed, changed := l.watch()
 		if durable := spool.Durable(); durable > from {
 			b := make([]byte, min(durable-from, pollBytes))
 			n, err := spool.DurableWAL().ReadWAL(b, from)
@@ -280,7 +279,7 @@ func (k *Keeper) pull(ctx context.Context, l *epochLog, node string) (got bool, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, pollWait+peerTimeout)
 	defer cancel()
-	known, _ := l.watch(nil)
+	known := l.committedLSN()
 	b, committed, err := k.peers.Poll(ctx, k.cluster.PageAddress(node), l.branch, l.epoch, next, known)
 	if err == nil && len(b) > 0 {
 		if err = k.checkSpace(); err == nil {

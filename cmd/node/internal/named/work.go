@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
+	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -146,14 +147,15 @@ func (k *Keeper) ingest(ctx context.Context, l *epochLog) error {
 	}
 	r.Seek(max(p.Progress().Resume, l.begin))
 	for {
+		committed, changed := l.watch()
+		durable := spool.Durable() // before the state, so that it includes nothing that arrived after a fence
 		s, newer := k.cluster.Watch()
 		b := s.Named.Number(l.branch)
 		e := b.Epoch(l.epoch)
 		if e == nil {
 			return ErrOver
 		}
-		committed, changed := l.watch(e)
-		if end := min(committed, spool.Durable()); end > max(src.end, p.Progress().Resume, l.begin) {
+		if end := min(branchquorum.IngestLimit(e, committed), durable); end > max(src.end, p.Progress().Resume, l.begin) {
 			src.end = end
 			if err := p.Drain(ctx, r); err != nil {
 				return err
@@ -201,7 +203,7 @@ func (k *Keeper) fill(ctx context.Context, l *epochLog) error {
 			continue
 		}
 		l.advance(0) // the spool may have grown since the last commit was announced
-		limit, _ := l.watch(e)
+		limit := branchquorum.IngestLimit(e, l.committedLSN())
 		p, _ := k.store.Progress(l.branch)
 		drained := min(limit, spool.Durable()) <= max(p.Readable, spool.First())
 		if err != nil && drained || spool.Err() != nil {
@@ -244,7 +246,7 @@ func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranc
 }
 
 func (l *epochLog) committedLSN() pg.LSN {
-	committed, _ := l.watch(nil)
+	committed, _ := l.watch()
 	return committed
 }
 
