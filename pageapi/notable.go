@@ -24,6 +24,26 @@ type NotableTransaction struct {
 	Files      []FileCount
 	Database   pg.Oid
 	Relations  []pg.Oid // of Database, ascending: those whose definitions it may have changed
+	Messages   []Message
+}
+
+// UndoPrefix is the prefix of the logical message with which an undo marks its transaction.
+const UndoPrefix = "everpage.undo"
+
+// Message is a transactional logical message, as pg_logical_emit_message writes it. Of each transaction, nodes keep up
+// to 1 MiB of messages with UndoPrefix, and 2 KiB of each of the first 16 others, in WAL order. A truncated message
+// without prefix and content stands for those that were omitted.
+type Message struct {
+	Prefix    string
+	Content   []byte
+	Truncated bool
+}
+
+func messagesFromWire(wire []*pb.LogicalMessage) (messages []Message) {
+	for _, m := range wire {
+		messages = append(messages, Message{string(m.Prefix), m.Content, m.Truncated})
+	}
+	return messages
 }
 
 // FileCount counts the tuples written in one file, which may be that of a catalog or a TOAST table. A row that is
@@ -42,11 +62,12 @@ type Notable struct {
 	Gaps         []LSNRange // ranges whose commits may be missing, because an older release ingested them
 }
 
-// notableTimeout bounds each call of ListNotable.
+// notableTimeout bounds each call of ListNotable and ListWrites.
 const notableTimeout = time.Minute
 
 // Notable lists the transactions that stand out and commit in (after, at.LSN]. It omits those without DDL that wrote
-// fewer than minRows tuples; nodes keep no notes of those that wrote fewer than 100.
+// fewer than minRows tuples; nodes keep no notes of those that wrote fewer than 100. A transaction with a message of
+// UndoPrefix is always listed, unless it is in a gap of Writes.
 func (c *Client) Notable(ctx context.Context, at Position, after pg.LSN, minRows int64) (*Notable, error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
@@ -67,9 +88,7 @@ func (c *Client) Notable(ctx context.Context, at Position, after pg.LSN, minRows
 		for _, t := range resp.Transactions {
 			out.Transactions = append(out.Transactions, notableFromWire(t))
 		}
-		for _, g := range resp.Gaps {
-			out.Gaps = append(out.Gaps, LSNRange{pg.LSN(g.After), pg.LSN(g.At)})
-		}
+		out.Gaps = appendGaps(out.Gaps, resp.Gaps)
 		req.At, more = resp.Next, resp.Next != 0
 	}
 	slices.Reverse(out.Transactions)
@@ -80,7 +99,7 @@ func (c *Client) Notable(ctx context.Context, at Position, after pg.LSN, minRows
 func notableFromWire(w *pb.NotableTransaction) NotableTransaction {
 	t := NotableTransaction{
 		XID: w.Xid, Time: pg.Timestamp(w.TimeUs), First: pg.LSN(w.FirstLsn), Start: pg.LSN(w.StartLsn), End: pg.LSN(w.EndLsn),
-		DDL: w.Ddl, Partial: w.Partial, Database: w.Db, Relations: w.Relations,
+		DDL: w.Ddl, Partial: w.Partial, Database: w.Db, Relations: w.Relations, Messages: messagesFromWire(w.Messages),
 	}
 	for _, f := range w.Files {
 		file := pg.RelFileLocator{Spc: f.Spc, DB: f.Db, Rel: f.Rel}

@@ -1,6 +1,7 @@
 package redo
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -48,7 +49,7 @@ func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
 			row = b.Data[at:]
 		}
 	} else if b.HasImage {
-		row = tupleOf(rec, b, &Changes{})
+		row = tupleOf(rec.Main, b, &Changes{})
 	}
 	relpersistence := 114
 	if rec.Major >= 18 { // which added relallfrozen
@@ -58,6 +59,43 @@ func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
 		return 0, false
 	}
 	return binary.LittleEndian.Uint32(row), row[relpersistence] == 't'
+}
+
+// NewTupleBytes returns bytes that include the values that a heap insertion wrote or an update changed, or nil.
+func NewTupleBytes(rec *wal.Record) []byte {
+	const newOffset = 12 // in xl_heap_update
+	switch b := rec.Block(0); {
+	case b == nil || rec.Rmgr != wal.RmHeap:
+		return nil
+	case len(b.Data) > 0 || !b.HasImage:
+		return b.Data
+	case rec.Info&heapOpMask == heapInsert:
+		return tupleOf(rec.Main, b, &Changes{})
+	default:
+		return tupleOf(rec.Main[min(newOffset, len(rec.Main)):], b, &Changes{})
+	}
+}
+
+// CreatedFile returns the file whose main fork a record creates.
+func CreatedFile(rec *wal.Record) (file pg.RelFileLocator, ok bool) {
+	if rec.Rmgr != wal.RmStorage || rec.Op() != smgrCreate {
+		return file, false
+	}
+	r := bodyReader{b: rec.Main}
+	file, fork := r.relFileLocator(), r.u32()
+	return file, !r.short && fork == uint32(pg.MainFork)
+}
+
+// IsHintImage reports whether a record is a page image that was logged for hint bits.
+func IsHintImage(rec *wal.Record) bool { return rec.Rmgr == wal.RmXLOG && rec.Op() == xlogFPIForHint }
+
+// TransactionalMessage decodes an xl_logical_message that belongs to a transaction. The results alias the record.
+func TransactionalMessage(rec *wal.Record) (prefix, content []byte, ok bool) {
+	const transactional, header = 4, 24 // the prefix, a zero byte and the content follow the header
+	if rec.Rmgr != wal.RmLogicalMessage || rec.Op() != 0 || rec.XID == 0 || len(rec.Main) < header || rec.Main[transactional] == 0 {
+		return nil, nil, false
+	}
+	return bytes.Cut(rec.Main[header:], []byte{0})
 }
 
 // Completion is the content of a commit or abort record.

@@ -49,7 +49,7 @@ func databaseMarked(rec *wal.Record, ch *Changes) {
 	b := rec.Block(0)
 	row := b.Data
 	if len(row) == 0 && b.HasImage { // which stands for the data
-		row = tupleOf(rec, b, ch)
+		row = tupleOf(rec.Main, b, ch)
 	}
 	limit := 80 // of datconnlimit in FormData_pg_database; what comes before has a fixed length
 	if rec.Major < 15 {
@@ -65,13 +65,13 @@ func databaseMarked(rec *wal.Record, ch *Changes) {
 	ch.addRemoval(rec, RemovalMarked, binary.LittleEndian.Uint32(row), name)
 }
 
-// tupleOf is the user data of the tuple that a record of one tuple names, out of the page's image; nil if that has none.
-func tupleOf(rec *wal.Record, b *wal.Block, ch *Changes) []byte {
+// tupleOf returns from a page image the user data of the tuple whose number offset starts with, or nil.
+func tupleOf(offset []byte, b *wal.Block, ch *Changes) []byte {
 	page := pg.Page(ch.alloc(pg.BlockSize))
-	if err := b.Image.Restore(page, &ch.scratch); err != nil || len(rec.Main) < 2 {
+	if err := b.Image.Restore(page, &ch.scratch); err != nil || len(offset) < 2 {
 		return nil
 	}
-	t, err := heap.TupleAt(page, binary.LittleEndian.Uint16(rec.Main))
+	t, err := heap.TupleAt(page, binary.LittleEndian.Uint16(offset))
 	if err != nil {
 		return nil
 	}

@@ -44,11 +44,19 @@ type Options struct {
 	// Sample is called after a commit with the first few pages that each record type changed. Reading them shows
 	// whether redo supports the type.
 	Sample func([]Sample)
+	// Loss is called for each kind of loss that a commit after Progress.Resume causes.
+	Loss func(Loss)
 	// Extract replaces redo.Plain and redo.Extract. Verification uses it to inject faults.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
 	// BatchBytes is the amount of WAL after which Drain commits. The default is 4 MiB.
 	BatchBytes uint64
 }
+
+// Loss is a way in which a transaction destroys data: a drop, a truncation or a mass change.
+type Loss = notable.Loss
+
+// Losses is the number of values of Loss.
+const Losses = notable.Losses
 
 // ErrRestartImport means that the base backup cannot become consistent: a database was copied during the backup, when
 // the original's pages may be torn. A new backup is required.
@@ -135,6 +143,7 @@ func (p *Pipeline) load(store *chunk.Store) error {
 	}
 	p.progress.Noted = p.progress.NotedAfter()
 	p.tracker = notable.Resume(p.progress.Tracker, p.progress.Resume, pg.TransactionID(state.NextXID), p.w.Meta)
+	p.tracker.OnLoss = p.opts.Loss
 	return store.MetaAll(p.opts.Branch, redo.MetaOrigin, at, func(id [2]uint32, _ pg.LSN, value []byte) error {
 		if len(value) != 8 {
 			return fmt.Errorf("lineage %d: replication origin %d: value of %d bytes", p.opts.Branch, id[0], len(value))

@@ -3,6 +3,8 @@ package ingest_test
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"reflect"
 	"slices"
@@ -28,6 +30,35 @@ func notes(t *testing.T, store *chunk.Store, branch uint32, at pg.LSN) (list []n
 		t.Fatal(err)
 	}
 	return list, gap
+}
+
+// writes describes all commits but for DDL, which depends on restarts. It checks that summaries count the same.
+func writes(t *testing.T, store *chunk.Store, branch uint32, after, at pg.LSN) (list []string, gaps []chunk.Gap) {
+	t.Helper()
+	want, got := notable.Histogram{Width: 1 << 62}, notable.Histogram{Width: 1 << 62}
+	gaps, err := chunk.ListWrites(t.Context(), store, branch, after, at, func(c chunk.Commit, w *chunk.Writes) bool {
+		for i := 0; i < len(w.Files) && !w.Noted; i++ {
+			want.Add(w.Files[i], notable.Bucket{Transactions: 1, Start: c.Start, End: c.End, First: c.Time, Last: c.Time})
+		}
+		list = append(list, fmt.Sprint(c.XID, w.First, w.Partial, w.Files, w.Subtransactions))
+		return true
+	})
+	h, countGaps, countErr := chunk.CountWrites(t.Context(), store, branch, after, at, 20)
+	if err != nil || countErr != nil {
+		t.Fatal(err, countErr)
+	}
+	for i, c := range h.Keys {
+		got.Add(c.FileWrites, h.Buckets[i])
+	}
+	for i, c := range want.Keys {
+		if j := slices.Index(got.Keys, c); j < 0 || got.Buckets[j] != want.Buckets[i] {
+			t.Fatalf("%v is not counted as %+v", c, want.Buckets[i])
+		}
+	}
+	if len(got.Keys) != len(want.Keys) || len(gaps) != len(countGaps) {
+		t.Errorf("counted %d series with gaps %v, want %d and %v", len(got.Keys), countGaps, len(want.Keys), gaps)
+	}
+	return list, gaps
 }
 
 // Notes are the same after interruptions, in a copy of the metadata, and on a fork. The history that an older release
@@ -60,10 +91,16 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	if want = lasting(want); len(want) < 10 || gap != 0 || slices.ContainsFunc(want, func(n notable.Note) bool { return n.Partial }) {
 		t.Fatalf("the gap ends at %s, and the notes are %+v", gap, want)
 	}
+	const first = branch
 	same := func(what string, store *chunk.Store, branch uint32, at pg.LSN, want []notable.Note) {
 		t.Helper()
 		if got, gap := notes(t, store, branch, at); !reflect.DeepEqual(lasting(got), want) || gap != 0 {
 			t.Errorf("%s: %d notes, want %d that are the same; the gap ends at %s", what, len(got), len(want), gap)
+		}
+		after := want[len(want)-2].End
+		all, _ := writes(t, whole, first, after, at)
+		if got, gaps := writes(t, store, branch, after, at); len(got) < len(want)-2 || !slices.Equal(got, all) || gaps != nil {
+			t.Errorf("%s: writes of %d commits, want %d that are the same; the gaps are %v", what, len(got), len(all), gaps)
 		}
 	}
 
@@ -145,5 +182,16 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 		if _, gap := notes(t, mixed, b, at); gap != hi {
 			t.Errorf("lineage %d of a mixed backup: the gap ends at %s, want %s", b, gap, hi)
 		}
+	}
+
+	// Commits that an older release ingested have no writes.
+	end := progress.Readable
+	progress.Readable, progress.Resume = end+200, end+200
+	commit := redo.TransactionEnd{Commit: true, XID: 1 << 30}
+	if err := errors.Join(w.Transaction(commit, end, end+100), w.Transaction(commit, end+100, end+200), w.Commit(progress)); err != nil {
+		t.Fatal(err)
+	}
+	if _, gaps := writes(t, whole, branch, hi, end+200); len(gaps) != 1 || gaps[0].After < want[0].End || gaps[0].After > end || gaps[0].At != end+200 {
+		t.Errorf("the gaps are %v, want one for the commits after %s", gaps, end)
 	}
 }

@@ -108,6 +108,7 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"AdminService/IssueCertificate": &pb.IssueCertificateRequest{Request: csr},
 		"AdminService/Activity":         &pb.ActivityRequest{Branch: branch, FromUs: now - 600e6, ToUs: now + 60e6, Steps: 1, Relations: 5},
 		"AdminService/ListNotable":      &pb.ListNotableRequest{Branch: branch, After: lsn - 1, At: lsn},
+		"AdminService/ListWrites":       &pb.ListWritesRequest{Branch: branch, After: lsn - 1, At: lsn, Messages: true},
 		"AdminService/ListSources":      &pb.ListSourcesRequest{},
 		"BackupService/Backups":         &pb.BackupsRequest{},
 		"BackupService/DiskUsage":       &pb.DiskUsageRequest{Branch: branch},

@@ -200,6 +200,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} exceeds its disk budget"
           description: Only pages that are in the object store can be evicted. `everpage status` shows what has not been uploaded.
+      - alert: EverpageDestructiveTransaction
+        expr: max by (job, source, kind) (increase(everpage_destructive_transactions_total[15m])) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: a transaction destroyed data ({{ $labels.kind }})'
+          description: If that was not intended, `everpage changes` shows the transaction and the command that undoes it.
       - alert: EverpageNeedsUpgrade
         expr: min by (job, instance) (everpage_cluster_followed) == 0 or increase(everpage_unredone_records_total[15m]) > 0
         for: 5m

@@ -412,3 +412,14 @@ tests:
           - {labels: '{alertname="EverpageCommitsWaiting"}', value: 1}
           - {labels: '{alertname="EverpageVerifyFailed"}', value: 1}
           - {labels: '{alertname="EverpageDutyFailing"}', value: 1}
+  - name: a table is dropped, and a node restarts long after a truncation
+    interval: 1m
+    input_series:
+      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", source="billing", kind="drop"}', values: '0x5 1x20'}
+      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node2", source="billing", kind="drop"}', values: '3x5 4x20'}
+      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", kind="truncate"}', values: '2x3 0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, source, kind) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="EverpageDestructiveTransaction", source="billing", kind="drop"}', value: 1}

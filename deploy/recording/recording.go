@@ -30,6 +30,7 @@ type Recording struct {
 	Primary *pgtest.Server
 	Pages   *pageapi.Client
 	Start   pageapi.Position // after the setup
+	Metrics string           // the URL of the node's metrics
 
 	t *testing.T
 }
@@ -68,8 +69,12 @@ func New(t *testing.T, setup ...string) *Recording {
 func (r *Recording) startNode() (address string) {
 	port, err := pgtest.HoldPort("127.0.0.1")
 	r.check(err)
+	http, err := pgtest.HoldPort("127.0.0.1")
+	r.check(err)
 	c := node.Defaults()
-	c.Listen, c.HTTP, c.Raft, c.Gossip = fmt.Sprint("127.0.0.1:", port.Number), "", "127.0.0.1:0", "127.0.0.1:0"
+	c.HTTP = fmt.Sprint("127.0.0.1:", http.Number)
+	r.Metrics = "http://" + c.HTTP + "/metrics"
+	c.Listen, c.Raft, c.Gossip = fmt.Sprint("127.0.0.1:", port.Number), "127.0.0.1:0", "127.0.0.1:0"
 	c.Data, c.Logger = r.t.TempDir(), slog.New(slog.DiscardHandler)
 	up, done := make(chan struct{}), make(chan error)
 	go func() {
@@ -84,7 +89,7 @@ func (r *Recording) startNode() (address string) {
 	case err := <-done:
 		r.t.Fatalf("could not start the node: %v", err)
 	}
-	r.t.Cleanup(func() { <-done; port.Release() })
+	r.t.Cleanup(func() { <-done; port.Release(); http.Release() })
 	return c.Listen
 }
 

@@ -93,6 +93,7 @@ var Table = map[string]Rule{
 	"AdminService/RotateSecrets":     {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
 	"AdminService/Activity":          {Roles: reader, Branch: true},
 	"AdminService/ListNotable":       {Roles: reader, Branch: true},
+	"AdminService/ListWrites":        {Roles: reader, Branch: true},
 	"AdminService/AddSource":         {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/RemoveSource":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},

@@ -19,7 +19,7 @@ const (
 	definition      // any other catalog
 )
 
-const pgClass = 1259
+const pgType, pgAttribute, pgClass, pgDatabase = 1247, 1249, 1259, 1262
 
 // roleOf knows a catalog by its file number, which is its OID until VACUUM FULL rewrites it. A rewritten catalog counts
 // as user data. That causes superfluous notes, which readers drop when they resolve the names.
@@ -34,7 +34,7 @@ func roleOf(file pg.Oid) role {
 		return statistics
 	case 1214, 2608: // pg_shdepend, pg_depend
 		return dependency
-	case pgClass, 1247, 1249, 2224, 2604, 2606, 2610: // pg_type, pg_attribute, pg_sequence, pg_attrdef, pg_constraint, pg_index
+	case pgClass, pgType, pgAttribute, 2224, 2604, 2606, 2610: // pg_sequence, pg_attrdef, pg_constraint, pg_index
 		return relation
 	}
 	return definition
@@ -46,9 +46,10 @@ type temporaries struct{ slots *[1 << 15]relationID }
 
 type relationID struct{ db, rel pg.Oid }
 
-// created handles an insertion into pg_class. A permanent relation may reuse the OID of a temporary one.
-func (t *temporaries) created(rec *wal.Record) {
-	switch rel, temporary := redo.InsertedRelation(rec); {
+// created handles an insertion into pg_class, and returns the OID. A permanent relation may reuse that of a temporary one.
+func (t *temporaries) created(rec *wal.Record) pg.Oid {
+	rel, temporary := redo.InsertedRelation(rec)
+	switch {
 	case rel == 0:
 		t.clear()
 	case temporary:
@@ -56,6 +57,7 @@ func (t *temporaries) created(rec *wal.Record) {
 	case t.slot(rel).rel == rel:
 		*t.slot(rel) = relationID{}
 	}
+	return rel
 }
 
 func (t *temporaries) clear() { t.slots = nil }
@@ -65,6 +67,11 @@ func (t *temporaries) slot(rel pg.Oid) *relationID {
 		t.slots = new([1 << 15]relationID)
 	}
 	return &t.slots[rel%pg.Oid(len(t.slots))]
+}
+
+// lacksAny reports whether a transaction invalidates a relation that is not known to be temporary.
+func (t *temporaries) lacksAny(o *redo.Completion) bool {
+	return slices.ContainsFunc(o.Relations, func(rel pg.Oid) bool { return *t.slot(rel) != relationID{o.Database, rel} })
 }
 
 // classify reports whether a committed transaction ran DDL on anything but temporary tables, and how many tuples of
@@ -91,8 +98,7 @@ func classify(x *tally, o *redo.Completion, temporary *temporaries) (ddl bool, w
 		if class == nil || len(o.Relations) == 0 {
 			return true, written
 		}
-		unknown := func(rel pg.Oid) bool { return *temporary.slot(rel) != relationID{o.Database, rel} }
-		return int64(len(o.Relations)) > class.Deleted && slices.ContainsFunc(o.Relations, unknown), written
+		return int64(len(o.Relations)) > class.Deleted && temporary.lacksAny(o), written
 	}
 	return o.Invalidates && (seen[userData] || x.partial), written
 }

@@ -1,10 +1,11 @@
 // Package notable finds the committed transactions that stand out while WAL is ingested: those with DDL, and those that
-// write many rows. See docs/internals/change-index.md.
+// write many rows. Of all commits it records the files that they wrote. See docs/internals/change-index.md.
 package notable
 
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 
 	"everpage/redo"
 	"everpage/wal/pg"
@@ -28,7 +29,11 @@ type Note struct {
 	Files      []File
 	Database   pg.Oid
 	Relations  []pg.Oid // of Database: those whose definitions it may have changed
+	Messages   []Message
 }
+
+// IsUndo reports whether the transaction has the mark of an undo.
+func (n *Note) IsUndo() bool { return slices.ContainsFunc(n.Messages, Message.isMark) }
 
 // File counts the tuples written in one file, which may be that of a catalog or a TOAST table.
 type File struct {
@@ -79,7 +84,7 @@ func (n *Note) append(b []byte) []byte {
 	for _, rel := range n.Relations {
 		b = appendNumbers(b, uint64(rel))
 	}
-	return b
+	return appendMessages(b, n.Messages...) // older releases ignore them
 }
 
 // decoder reads numbers. After a failure it returns zeros.
@@ -89,11 +94,10 @@ type decoder struct {
 }
 
 func newDecoder(b []byte) *decoder {
-	d := &decoder{b: b}
-	if d.number() != formatVersion {
-		d.fail()
+	if len(b) == 0 || b[0] != formatVersion {
+		return &decoder{err: errMalformed}
 	}
-	return d
+	return &decoder{b: b[1:]}
 }
 
 func (d *decoder) fail() { d.b, d.err = nil, errMalformed }
@@ -129,7 +133,7 @@ func (d *decoder) file() File {
 }
 
 // DecodeNote reads the note stored at an LSN.
-func DecodeNote(at pg.LSN, value []byte) (Note, error) {
+func DecodeNote(at pg.LSN, value []byte) (_ Note, err error) {
 	d := newDecoder(value)
 	n := Note{
 		XID: d.u32(), Time: pg.Timestamp(d.number()), First: d.lsn(), Start: d.lsn(), End: at,
@@ -142,5 +146,6 @@ func DecodeNote(at pg.LSN, value []byte) (Note, error) {
 	for range d.length() {
 		n.Relations = append(n.Relations, d.u32())
 	}
-	return n, d.err
+	n.Messages, err = d.messages()
+	return n, err
 }

@@ -9,9 +9,11 @@ import (
 // A tracker's state is saved with every batch of WAL, so that must cost no more than what the batch changed. The state
 // is therefore a log, which is rewritten once it is mostly obsolete. After formatVersion it has these records:
 const (
-	logEntry    = 1 + iota // xid, first LSN, partial, and one file with its counts so far
-	logRemoval             // xid
-	logPosition            // LSN, lost
+	logEntry       = 1 + iota // xid, first LSN, partial, and one file with its counts so far
+	logRemoval                // xid
+	logPosition               // LSN, lost
+	logMessage                // xid, LSN, and one message
+	logMessagesEnd            // xid
 )
 
 // logBytes is how long the log may grow for each entry: about twice what a logEntry takes.
@@ -27,7 +29,10 @@ type entryRef struct {
 // Resume continues after the record that ends at an LSN. If state is not what State returned there, the transactions
 // that are open, which precede nextXID, get partial notes.
 func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tracker {
-	t := &Tracker{store: store, at: at}
+	t := &Tracker{
+		store: store, at: at, summary: summary{after: at},
+		messages: map[pg.TransactionID][]Message{}, emptied: map[relationID]pg.TransactionID{},
+	}
 	d, end := newDecoder(state), pg.LSN(0)
 	for len(d.b) > 0 {
 		switch d.number() {
@@ -51,12 +56,17 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 			}
 		case logPosition:
 			end, t.lost = d.lsn(), d.u32()
+		case logMessage:
+			t.keepMessage(d.u32(), d.message(d.lsn()))
+		case logMessagesEnd:
+			t.takeMessages(d.u32())
 		default:
 			d.fail()
 		}
 	}
 	if d.err != nil || end != at {
-		t.open = openTallies{}
+		clear(t.messages)
+		t.open, t.messageBytes = openTallies{}, 0
 		t.entries, t.lost = 0, max(nextXID, pg.FirstNormalXID)
 	}
 	return t
@@ -65,11 +75,16 @@ func Resume(state []byte, at pg.LSN, nextXID pg.TransactionID, store Store) *Tra
 // State encodes the tracker for Resume. No record may end between the last one that it saw and the given LSN. The
 // result shares memory with later ones, and must not be modified.
 func (t *Tracker) State(at pg.LSN) []byte {
-	if t.log == nil || len(t.log) > logBytes*(t.entries+8) {
+	if t.log == nil || len(t.log) > logBytes*(t.entries+8)+2*t.messageBytes {
 		t.log = appendNumbers(make([]byte, 0, logBytes*(t.entries+10)), formatVersion)
 		for _, x := range t.open.all() {
 			for i := range x.files {
 				t.logEntry(x, i)
+			}
+		}
+		for xid, list := range t.messages {
+			for _, m := range list {
+				t.logMessage(xid, m)
 			}
 		}
 	}
@@ -87,6 +102,12 @@ func (t *Tracker) State(at pg.LSN) []byte {
 func (t *Tracker) logEntry(x *tally, i int) {
 	t.log = appendFile(appendNumbers(t.log, logEntry, uint64(x.xid), uint64(x.first), bit(x.partial)), &x.files[i].File)
 	x.logged, x.files[i].changed = true, false
+}
+
+func (t *Tracker) logMessage(xid pg.TransactionID, m Message) {
+	if t.log != nil {
+		t.log = appendMessages(appendNumbers(t.log, logMessage, uint64(xid), uint64(m.at)), m)
+	}
 }
 
 func (t *Tracker) logRemoval(x *tally) {

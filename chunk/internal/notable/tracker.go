@@ -1,6 +1,7 @@
 package notable
 
 import (
+	"maps"
 	"slices"
 
 	"everpage/redo"
@@ -20,6 +21,8 @@ type Store func(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) erro
 // Tracker counts the tuples that open transactions write, and stores a Note when one that stands out commits. WAL does
 // not name the parent of a subtransaction until the commit, so each is counted by itself.
 type Tracker struct {
+	OnLoss func(Loss) // if set, it is called once for each kind of loss of a commit
+
 	store   Store
 	at      pg.LSN // the end of the last record
 	open    openTallies
@@ -27,7 +30,12 @@ type Tracker struct {
 	// Transactions that precede lost, unless it is 0, may have records that were not seen or were forgotten.
 	lost pg.TransactionID
 
+	messages     map[pg.TransactionID][]Message // of open transactions and subtransactions
+	messageBytes int
+
 	temporary temporaries
+	emptied   map[relationID]pg.TransactionID // new files that may come from a truncation; see inspectFiles
+	summary   summary
 
 	log     []byte // the state
 	changed []entryRef
@@ -46,6 +54,7 @@ type tally struct {
 	logged  bool // the state has it
 	files   []entry
 	index   map[pg.RelFileLocator]int // into files, if there are many
+	evidence
 }
 
 type entry struct {
@@ -64,6 +73,9 @@ func (t *Tracker) Record(rec *wal.Record) error {
 		if n := redo.RowsOf(rec); n != (redo.RowCounts{}) && rec.XID != 0 {
 			t.count(rec, n)
 		}
+		return nil
+	case wal.RmLogicalMessage:
+		t.message(rec)
 	case wal.RmTransaction:
 		if t.outcome.Decode(rec) {
 			return t.end(rec, &t.outcome)
@@ -74,6 +86,9 @@ func (t *Tracker) Record(rec *wal.Record) error {
 		if oldest := redo.OldestActive(rec); oldest != 0 {
 			t.expire(oldest)
 		}
+	}
+	if rec.Rmgr == wal.RmStorage || len(t.emptied) > 0 {
+		t.inspectFiles(rec)
 	}
 	return nil
 }
@@ -92,8 +107,8 @@ func (t *Tracker) count(rec *wal.Record, n redo.RowCounts) {
 		x = t.begin(rec.XID, rec.Start)
 		t.open.put(x)
 	}
-	if file.Rel == pgClass && n.Inserted > 0 {
-		t.temporary.created(rec)
+	if file.Rel < pg.FirstNormalOid {
+		t.inspectCatalog(x, rec, n)
 	}
 	known := len(x.files)
 	i := x.add(file, n)
@@ -112,7 +127,7 @@ func (t *Tracker) begin(xid pg.TransactionID, first pg.LSN) *tally {
 	} else {
 		x = &tally{}
 	}
-	x.xid, x.first, x.partial, x.logged, x.index = xid, first, t.isLost(xid), false, nil
+	x.xid, x.first, x.partial, x.logged, x.index, x.evidence = xid, first, t.isLost(xid), false, nil, evidence{}
 	return x
 }
 
@@ -209,6 +224,12 @@ func (t *Tracker) expire(oldestActive pg.TransactionID) {
 			t.remove(x)
 		}
 	}
+	for xid := range t.messages {
+		if precedes(xid, oldestActive) {
+			t.takeMessages(xid)
+		}
+	}
+	maps.DeleteFunc(t.emptied, func(_ relationID, xid pg.TransactionID) bool { return precedes(xid, oldestActive) })
 	if !t.isLost(oldestActive) {
 		t.lost = 0
 	}
@@ -231,24 +252,37 @@ func (t *Tracker) end(rec *wal.Record, o *redo.Completion) error {
 			continue
 		}
 		sum.first, sum.partial = min(sum.first, x.first), sum.partial || x.partial
+		sum.evidence = evidence{sum.rewrites + x.rewrites, sum.droppedColumns + x.droppedColumns}
 		for i := range x.files {
 			sum.add(&x.files[i].RelFileLocator, x.files[i].RowCounts)
 		}
 		t.remove(x)
 	}
+	messages, truncated := t.endMessages(o), t.endFiles(o)
 	if !o.Commit {
 		return nil
 	}
+	if len(messages) > 0 {
+		t.buf = appendMessages(append(t.buf[:0], formatVersion), messages...)
+		if err := t.store(MetaKind, MessagesID, rec.End, t.buf); err != nil {
+			return err
+		}
+	}
 	ddl, written := classify(sum, o, &t.temporary)
-	if !ddl && !sum.partial && written < MinRows {
-		return nil
+	undo := slices.ContainsFunc(messages, Message.isMark)
+	noted := ddl || undo || sum.partial || written >= MinRows
+	if err := t.storeWrites(sum, o, rec.Start, ddl, noted); err != nil || !noted {
+		return err
+	}
+	if t.OnLoss != nil && !undo {
+		t.reportLosses(sum, o, truncated)
 	}
 	t.files = t.files[:0]
 	for i := range sum.files {
 		t.files = append(t.files, sum.files[i].File)
 	}
 	n := Note{
-		XID: o.XID, Time: o.Time, First: sum.first, Start: rec.Start, DDL: ddl, Files: t.files,
+		XID: o.XID, Time: o.Time, First: sum.first, Start: rec.Start, DDL: ddl, Files: t.files, Messages: messages,
 		Partial: sum.partial || len(o.Relations) > maxListed, Database: o.Database, Relations: o.Relations[:min(len(o.Relations), maxListed)],
 	}
 	t.buf = n.append(t.buf[:0])

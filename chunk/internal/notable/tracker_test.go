@@ -29,7 +29,10 @@ func newFeed(t *testing.T) *feed {
 }
 
 func (f *feed) resume(state []byte, nextXID pg.TransactionID) {
-	f.tracker = Resume(state, f.at, nextXID, func(_ redo.MetaKind, _ [2]uint32, lsn pg.LSN, value []byte) error {
+	f.tracker = Resume(state, f.at, nextXID, func(_ redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte) error {
+		if id != [2]uint32{} {
+			return nil
+		}
 		n, err := DecodeNote(lsn, value)
 		f.notes = append(f.notes, n)
 		return err
@@ -53,6 +56,10 @@ func (f *feed) insert(xid pg.TransactionID, rows int) {
 	for range rows {
 		f.write(xid, orders, 0, nil)
 	}
+}
+
+func (f *feed) message(xid pg.TransactionID, prefix string, size int) {
+	f.record(wal.Record{Rmgr: wal.RmLogicalMessage, XID: xid, Main: slices.Concat([]byte{4: 1, 23: 0}, []byte(prefix), make([]byte, 1+size))})
 }
 
 func (f *feed) commit(xid pg.TransactionID, subtransactions ...pg.TransactionID) {
@@ -117,10 +124,36 @@ func TestCheckpointForgetsCrashedTransactions(t *testing.T) {
 	f := newFeed(t)
 	f.insert(700, 1)
 	f.insert(701, 1)
+	f.message(700, "audit", 1)
 	const online = 0x10
 	f.record(wal.Record{Rmgr: wal.RmXLOG, Info: online, Main: (&pg.CheckPoint{OldestActiveXID: 701}).Encode(17)})
-	if len(f.tracker.open.all()) != 1 || f.tracker.open.all()[701] == nil || f.tracker.lost != 0 {
+	if len(f.tracker.open.all()) != 1 || f.tracker.open.all()[701] == nil || f.tracker.lost != 0 || f.tracker.messageBytes != 0 {
 		t.Errorf("open are %v, and lost is %d", f.tracker.open.all(), f.tracker.lost)
+	}
+}
+
+func TestMessagesLeaveRoomForAnUndo(t *testing.T) {
+	f := newFeed(t)
+	for xid := range pg.TransactionID(5000) {
+		f.message(701+xid, "audit", 3000)
+	}
+	f.message(700, undoPrefix, maxMarkBytes)
+	size := len(f.tracker.State(f.at))
+	if f.commit(700); size > 2*maxOpenBytes || len(f.notes) != 1 || f.notes[0].Messages[0].Truncated {
+		t.Errorf("the state has %d bytes, and there are %d notes", size, len(f.notes))
+	}
+}
+
+func TestHistogramIsBounded(t *testing.T) {
+	h, total := Histogram{Width: 1}, int64(0)
+	for i := range pg.Timestamp(3 * maxBuckets) {
+		h.Add(FileWrites{orders, 1}, Bucket{Transactions: 1, First: i})
+	}
+	for _, b := range h.Buckets {
+		total += b.Transactions
+	}
+	if len(h.Buckets) > maxBuckets || h.Width != 4 || total != 3*maxBuckets {
+		t.Errorf("%d buckets of width %d count %d transactions", len(h.Buckets), h.Width, total)
 	}
 }
 
@@ -162,6 +195,8 @@ func TestResumeChangesNoNote(t *testing.T) {
 				switch n := rng.IntN(100); {
 				case n < 10 || len(open) < 3:
 					next, open = next+1, append(open, next)
+				case n < 30:
+					f.message(open[rng.IntN(len(open))], []string{"audit", "", undoPrefix}[n%3], n)
 				case n < 70:
 					xid, file := open[rng.IntN(len(open))], pg.RelFileLocator{Rel: 20000 + rng.Uint32N(12)}
 					for range rng.IntN(40) {

@@ -28,7 +28,17 @@ type ingester struct {
 	announce func(context.Context, target) error // called when a base backup becomes consistent
 	unredone unredone
 	records  atomic.Uint64
+	losses   [ingest.Losses]atomic.Uint64
 	rate     meter
+}
+
+// Losses counts by kind the ingested transactions that destroyed data.
+func (f *Follower) Losses() map[string]uint64 {
+	counts := map[string]uint64{}
+	for l := range ingest.Losses {
+		counts[l.String()] = f.ingester.losses[l].Load()
+	}
+	return counts
 }
 
 // run finishes a pending import, then ingests the spool until ctx ends or an error occurs. It calls notify after each
@@ -53,7 +63,10 @@ func (in *ingester) run(ctx context.Context, w *lineageWAL, pending *pendingImpo
 }
 
 func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) error {
-	p, err := ingest.Open(w.store, ingest.Options{Branch: w.st.Branch, Major: w.st.Major, Unredone: in.unredone.add, Sample: in.unredone.sample(ctx, w.store, w.st.Branch)})
+	p, err := ingest.Open(w.store, ingest.Options{
+		Branch: w.st.Branch, Major: w.st.Major, Unredone: in.unredone.add, Sample: in.unredone.sample(ctx, w.store, w.st.Branch),
+		Loss: func(l ingest.Loss) { in.losses[l].Add(1) },
+	})
 	if err != nil {
 		return err
 	}

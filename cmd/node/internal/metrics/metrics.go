@@ -47,6 +47,8 @@ var help = map[string]string{
 	"everpage_client_streams":         "Open requests and streams of clients and other nodes.",
 	"everpage_client_bytes":           "Bytes of responses being prepared or waiting to be read by a client.",
 
+	"everpage_destructive_transactions_total": "Transactions of the primary that dropped, truncated or changed many rows, by kind, since the node started.",
+
 	"everpage_source_running":  "1 while a named source runs on this node; 0 while it starts, has stopped or does not respond.",
 	"everpage_source_hosts_up": "Nodes that host a named source and are reachable from this node. All nodes report it.",
 
@@ -103,6 +105,8 @@ func newCollector(home *rpc.Services) *collector {
 		switch name {
 		case "everpage_slot_retained_bytes", "everpage_slot_safe_bytes":
 			labels = []string{"slot"}
+		case "everpage_destructive_transactions_total":
+			labels = []string{"kind"}
 		case "everpage_backup_stalled_seconds":
 			labels = []string{"stage"}
 		case "everpage_duty_fault", "everpage_duty_failing_seconds", "everpage_duty_success_timestamp_seconds":
@@ -244,6 +248,9 @@ func (s *scrape) following(follower *follow.Follower) {
 	s.counter("everpage_wal_records_total", float64(f.Records))
 	s.flag("everpage_following", f.State == follow.StateStreaming)
 	s.flag("everpage_attached", f.State != follow.StateDetached)
+	for kind, n := range follower.Losses() {
+		s.add("everpage_destructive_transactions_total", prometheus.CounterValue, float64(n), kind)
+	}
 	unredone := uint64(0)
 	for _, t := range follower.Unredone() {
 		unredone += t.Count

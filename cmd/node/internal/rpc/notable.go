@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	maxNotableItems = 10_000           // transactions, files and relations after which an answer ends
+	maxNotableItems = 10_000           // transactions, files, relations and 128 bytes of messages after which an answer ends
 	notableWait     = 10 * time.Second // for a node that lags behind the requested LSN
 )
 
@@ -32,9 +32,12 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 			resp.Next = uint64(n.End)
 			return false
 		}
-		if n.DDL || n.Partial || uint64(n.Rows()) >= r.MinRows {
+		if n.DDL || n.Partial || n.IsUndo() || uint64(n.Rows()) >= r.MinRows {
 			resp.Transactions = append(resp.Transactions, noteToWire(&n))
 			items += 1 + len(n.Files) + len(n.Relations)
+			for _, m := range n.Messages {
+				items += 1 + (len(m.Prefix)+len(m.Content))/128
+			}
 		}
 		return true
 	})
@@ -50,7 +53,7 @@ func (a *admin) listNotable(ctx context.Context, r *pb.ListNotableRequest) (*pb.
 func noteToWire(n *chunk.Note) *pb.NotableTransaction {
 	w := &pb.NotableTransaction{
 		Xid: n.XID, TimeUs: int64(n.Time), FirstLsn: uint64(n.First), StartLsn: uint64(n.Start), EndLsn: uint64(n.End),
-		Ddl: n.DDL, Partial: n.Partial, Db: n.Database, Relations: n.Relations,
+		Ddl: n.DDL, Partial: n.Partial, Db: n.Database, Relations: n.Relations, Messages: messagesToWire(n.Messages),
 	}
 	for _, f := range n.Files {
 		w.Files = append(w.Files, &pb.NotableFile{

@@ -4389,7 +4389,7 @@ type ListNotableRequest struct {
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	After         uint64                 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`                    // commit records that end after this LSN
 	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`                          // and at or before this one
-	MinRows       uint64                 `protobuf:"varint,4,opt,name=min_rows,json=minRows,proto3" json:"min_rows,omitempty"` // omit complete notes without DDL that count fewer rows
+	MinRows       uint64                 `protobuf:"varint,4,opt,name=min_rows,json=minRows,proto3" json:"min_rows,omitempty"` // omit complete notes without DDL that count fewer rows, except those of undos
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4576,6 +4576,7 @@ type NotableTransaction struct {
 	Files         []*NotableFile         `protobuf:"bytes,8,rep,name=files,proto3" json:"files,omitempty"`
 	Db            uint32                 `protobuf:"varint,9,opt,name=db,proto3" json:"db,omitempty"`
 	Relations     []uint32               `protobuf:"varint,10,rep,packed,name=relations,proto3" json:"relations,omitempty"` // OIDs in db of the relations whose definitions it invalidated
+	Messages      []*LogicalMessage      `protobuf:"bytes,11,rep,name=messages,proto3" json:"messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4680,6 +4681,13 @@ func (x *NotableTransaction) GetRelations() []uint32 {
 	return nil
 }
 
+func (x *NotableTransaction) GetMessages() []*LogicalMessage {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
 type NotableFile struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Spc           uint32                 `protobuf:"varint,1,opt,name=spc,proto3" json:"spc,omitempty"`
@@ -4760,6 +4768,451 @@ func (x *NotableFile) GetUpdated() uint64 {
 func (x *NotableFile) GetDeleted() uint64 {
 	if x != nil {
 		return x.Deleted
+	}
+	return 0
+}
+
+type LogicalMessage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Content       []byte                 `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"`
+	Truncated     bool                   `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"` // without prefix and content: messages were omitted
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogicalMessage) Reset() {
+	*x = LogicalMessage{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogicalMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogicalMessage) ProtoMessage() {}
+
+func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
+func (*LogicalMessage) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+}
+
+func (x *LogicalMessage) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *LogicalMessage) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *LogicalMessage) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+type ListWritesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	After         uint64                 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`         // commit records that end after this LSN
+	At            uint64                 `protobuf:"varint,3,opt,name=at,proto3" json:"at,omitempty"`               // and at or before this one
+	Intervals     uint32                 `protobuf:"varint,4,opt,name=intervals,proto3" json:"intervals,omitempty"` // if not 0, count the commits that ListNotable omits, in at most so many intervals of time
+	Messages      bool                   `protobuf:"varint,5,opt,name=messages,proto3" json:"messages,omitempty"`   // return the logical messages of the commit that ends at at
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWritesRequest) Reset() {
+	*x = ListWritesRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWritesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWritesRequest) ProtoMessage() {}
+
+func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
+func (*ListWritesRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *ListWritesRequest) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *ListWritesRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *ListWritesRequest) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *ListWritesRequest) GetIntervals() uint32 {
+	if x != nil {
+		return x.Intervals
+	}
+	return 0
+}
+
+func (x *ListWritesRequest) GetMessages() bool {
+	if x != nil {
+		return x.Messages
+	}
+	return false
+}
+
+type ListWritesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	At            uint64                 `protobuf:"varint,1,opt,name=at,proto3" json:"at,omitempty"`
+	Next          uint64                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`      // if not 0, there may be more: ask again with this as after
+	Gaps          []*LSNRange            `protobuf:"bytes,3,rep,name=gaps,proto3" json:"gaps,omitempty"`       // ranges whose commits are left out, because their writes are unknown
+	Commits       []*CommitWrites        `protobuf:"bytes,4,rep,name=commits,proto3" json:"commits,omitempty"` // in WAL order
+	Buckets       []*WriteBucket         `protobuf:"bytes,5,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	WidthUs       int64                  `protobuf:"varint,6,opt,name=width_us,json=widthUs,proto3" json:"width_us,omitempty"` // of the intervals
+	Messages      []*LogicalMessage      `protobuf:"bytes,7,rep,name=messages,proto3" json:"messages,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWritesResponse) Reset() {
+	*x = ListWritesResponse{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWritesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWritesResponse) ProtoMessage() {}
+
+func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
+func (*ListWritesResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *ListWritesResponse) GetAt() uint64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *ListWritesResponse) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *ListWritesResponse) GetGaps() []*LSNRange {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+func (x *ListWritesResponse) GetCommits() []*CommitWrites {
+	if x != nil {
+		return x.Commits
+	}
+	return nil
+}
+
+func (x *ListWritesResponse) GetBuckets() []*WriteBucket {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
+func (x *ListWritesResponse) GetWidthUs() int64 {
+	if x != nil {
+		return x.WidthUs
+	}
+	return 0
+}
+
+func (x *ListWritesResponse) GetMessages() []*LogicalMessage {
+	if x != nil {
+		return x.Messages
+	}
+	return nil
+}
+
+// The first seven fields are those of NotableTransaction.
+type CommitWrites struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Xid             uint32                 `protobuf:"varint,1,opt,name=xid,proto3" json:"xid,omitempty"`
+	TimeUs          int64                  `protobuf:"fixed64,2,opt,name=time_us,json=timeUs,proto3" json:"time_us,omitempty"`
+	FirstLsn        uint64                 `protobuf:"varint,3,opt,name=first_lsn,json=firstLsn,proto3" json:"first_lsn,omitempty"`
+	StartLsn        uint64                 `protobuf:"varint,4,opt,name=start_lsn,json=startLsn,proto3" json:"start_lsn,omitempty"`
+	EndLsn          uint64                 `protobuf:"varint,5,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"`
+	Ddl             bool                   `protobuf:"varint,6,opt,name=ddl,proto3" json:"ddl,omitempty"`
+	Partial         bool                   `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	Files           []uint32               `protobuf:"varint,8,rep,packed,name=files,proto3" json:"files,omitempty"` // for each: spc, db, rel, and the sum of its kinds of WriteBucket
+	Subtransactions []uint32               `protobuf:"varint,9,rep,packed,name=subtransactions,proto3" json:"subtransactions,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *CommitWrites) Reset() {
+	*x = CommitWrites{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitWrites) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitWrites) ProtoMessage() {}
+
+func (x *CommitWrites) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
+func (*CommitWrites) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+}
+
+func (x *CommitWrites) GetXid() uint32 {
+	if x != nil {
+		return x.Xid
+	}
+	return 0
+}
+
+func (x *CommitWrites) GetTimeUs() int64 {
+	if x != nil {
+		return x.TimeUs
+	}
+	return 0
+}
+
+func (x *CommitWrites) GetFirstLsn() uint64 {
+	if x != nil {
+		return x.FirstLsn
+	}
+	return 0
+}
+
+func (x *CommitWrites) GetStartLsn() uint64 {
+	if x != nil {
+		return x.StartLsn
+	}
+	return 0
+}
+
+func (x *CommitWrites) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *CommitWrites) GetDdl() bool {
+	if x != nil {
+		return x.Ddl
+	}
+	return false
+}
+
+func (x *CommitWrites) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *CommitWrites) GetFiles() []uint32 {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *CommitWrites) GetSubtransactions() []uint32 {
+	if x != nil {
+		return x.Subtransactions
+	}
+	return nil
+}
+
+type WriteBucket struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Spc           uint32                 `protobuf:"varint,1,opt,name=spc,proto3" json:"spc,omitempty"`
+	Db            uint32                 `protobuf:"varint,2,opt,name=db,proto3" json:"db,omitempty"`
+	Rel           uint32                 `protobuf:"varint,3,opt,name=rel,proto3" json:"rel,omitempty"`
+	Kind          uint32                 `protobuf:"varint,4,opt,name=kind,proto3" json:"kind,omitempty"` // 1 insert, 2 update, 4 delete
+	Transactions  int64                  `protobuf:"varint,5,opt,name=transactions,proto3" json:"transactions,omitempty"`
+	StartLsn      uint64                 `protobuf:"varint,6,opt,name=start_lsn,json=startLsn,proto3" json:"start_lsn,omitempty"` // of the first commit record
+	EndLsn        uint64                 `protobuf:"varint,7,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"`       // of the last
+	FirstUs       int64                  `protobuf:"fixed64,8,opt,name=first_us,json=firstUs,proto3" json:"first_us,omitempty"`
+	LastUs        int64                  `protobuf:"fixed64,9,opt,name=last_us,json=lastUs,proto3" json:"last_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteBucket) Reset() {
+	*x = WriteBucket{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteBucket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteBucket) ProtoMessage() {}
+
+func (x *WriteBucket) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
+func (*WriteBucket) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *WriteBucket) GetSpc() uint32 {
+	if x != nil {
+		return x.Spc
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetDb() uint32 {
+	if x != nil {
+		return x.Db
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetRel() uint32 {
+	if x != nil {
+		return x.Rel
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetTransactions() int64 {
+	if x != nil {
+		return x.Transactions
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetStartLsn() uint64 {
+	if x != nil {
+		return x.StartLsn
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetFirstUs() int64 {
+	if x != nil {
+		return x.FirstUs
+	}
+	return 0
+}
+
+func (x *WriteBucket) GetLastUs() int64 {
+	if x != nil {
+		return x.LastUs
 	}
 	return 0
 }
@@ -5133,7 +5586,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x04gaps\x18\x03 \x03(\v2\x15.everpage.v1.LSNRangeR\x04gaps\"0\n" +
 	"\bLSNRange\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x0e\n" +
-	"\x02at\x18\x02 \x01(\x04R\x02at\"\x9c\x02\n" +
+	"\x02at\x18\x02 \x01(\x04R\x02at\"\xd5\x02\n" +
 	"\x12NotableTransaction\x12\x10\n" +
 	"\x03xid\x18\x01 \x01(\rR\x03xid\x12\x17\n" +
 	"\atime_us\x18\x02 \x01(\x10R\x06timeUs\x12\x1b\n" +
@@ -5145,14 +5598,53 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05files\x18\b \x03(\v2\x18.everpage.v1.NotableFileR\x05files\x12\x0e\n" +
 	"\x02db\x18\t \x01(\rR\x02db\x12\x1c\n" +
 	"\trelations\x18\n" +
-	" \x03(\rR\trelations\"\x91\x01\n" +
+	" \x03(\rR\trelations\x127\n" +
+	"\bmessages\x18\v \x03(\v2\x1b.everpage.v1.LogicalMessageR\bmessages\"\x91\x01\n" +
 	"\vNotableFile\x12\x10\n" +
 	"\x03spc\x18\x01 \x01(\rR\x03spc\x12\x0e\n" +
 	"\x02db\x18\x02 \x01(\rR\x02db\x12\x10\n" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x1a\n" +
 	"\binserted\x18\x04 \x01(\x04R\binserted\x12\x18\n" +
 	"\aupdated\x18\x05 \x01(\x04R\aupdated\x12\x18\n" +
-	"\adeleted\x18\x06 \x01(\x04R\adeleted2\xaf\x11\n" +
+	"\adeleted\x18\x06 \x01(\x04R\adeleted\"`\n" +
+	"\x0eLogicalMessage\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x18\n" +
+	"\acontent\x18\x02 \x01(\fR\acontent\x12\x1c\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\"\x8b\x01\n" +
+	"\x11ListWritesRequest\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x14\n" +
+	"\x05after\x18\x02 \x01(\x04R\x05after\x12\x0e\n" +
+	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x1c\n" +
+	"\tintervals\x18\x04 \x01(\rR\tintervals\x12\x1a\n" +
+	"\bmessages\x18\x05 \x01(\bR\bmessages\"\xa0\x02\n" +
+	"\x12ListWritesResponse\x12\x0e\n" +
+	"\x02at\x18\x01 \x01(\x04R\x02at\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12)\n" +
+	"\x04gaps\x18\x03 \x03(\v2\x15.everpage.v1.LSNRangeR\x04gaps\x123\n" +
+	"\acommits\x18\x04 \x03(\v2\x19.everpage.v1.CommitWritesR\acommits\x122\n" +
+	"\abuckets\x18\x05 \x03(\v2\x18.everpage.v1.WriteBucketR\abuckets\x12\x19\n" +
+	"\bwidth_us\x18\x06 \x01(\x03R\awidthUs\x127\n" +
+	"\bmessages\x18\a \x03(\v2\x1b.everpage.v1.LogicalMessageR\bmessages\"\xf8\x01\n" +
+	"\fCommitWrites\x12\x10\n" +
+	"\x03xid\x18\x01 \x01(\rR\x03xid\x12\x17\n" +
+	"\atime_us\x18\x02 \x01(\x10R\x06timeUs\x12\x1b\n" +
+	"\tfirst_lsn\x18\x03 \x01(\x04R\bfirstLsn\x12\x1b\n" +
+	"\tstart_lsn\x18\x04 \x01(\x04R\bstartLsn\x12\x17\n" +
+	"\aend_lsn\x18\x05 \x01(\x04R\x06endLsn\x12\x10\n" +
+	"\x03ddl\x18\x06 \x01(\bR\x03ddl\x12\x18\n" +
+	"\apartial\x18\a \x01(\bR\apartial\x12\x14\n" +
+	"\x05files\x18\b \x03(\rR\x05files\x12(\n" +
+	"\x0fsubtransactions\x18\t \x03(\rR\x0fsubtransactions\"\xe3\x01\n" +
+	"\vWriteBucket\x12\x10\n" +
+	"\x03spc\x18\x01 \x01(\rR\x03spc\x12\x0e\n" +
+	"\x02db\x18\x02 \x01(\rR\x02db\x12\x10\n" +
+	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x12\n" +
+	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\"\n" +
+	"\ftransactions\x18\x05 \x01(\x03R\ftransactions\x12\x1b\n" +
+	"\tstart_lsn\x18\x06 \x01(\x04R\bstartLsn\x12\x17\n" +
+	"\aend_lsn\x18\a \x01(\x04R\x06endLsn\x12\x19\n" +
+	"\bfirst_us\x18\b \x01(\x10R\afirstUs\x12\x17\n" +
+	"\alast_us\x18\t \x01(\x10R\x06lastUs2\xfe\x11\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12P\n" +
@@ -5181,7 +5673,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\rRotateSecrets\x12!.everpage.v1.RotateSecretsRequest\x1a\".everpage.v1.RotateSecretsResponse\x12P\n" +
 	"\vReportProof\x12\x1f.everpage.v1.ReportProofRequest\x1a .everpage.v1.ReportProofResponse\x12G\n" +
 	"\bActivity\x12\x1c.everpage.v1.ActivityRequest\x1a\x1d.everpage.v1.ActivityResponse\x12P\n" +
-	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponse\x12G\n" +
+	"\vListNotable\x12\x1f.everpage.v1.ListNotableRequest\x1a .everpage.v1.ListNotableResponse\x12M\n" +
+	"\n" +
+	"ListWrites\x12\x1e.everpage.v1.ListWritesRequest\x1a\x1f.everpage.v1.ListWritesResponse\x12G\n" +
 	"\tAddSource\x12\x1d.everpage.v1.AddSourceRequest\x1a\x1b.everpage.v1.AttachResponse\x12P\n" +
 	"\vListSources\x12\x1f.everpage.v1.ListSourcesRequest\x1a .everpage.v1.ListSourcesResponse\x12S\n" +
 	"\fRemoveSource\x12 .everpage.v1.RemoveSourceRequest\x1a!.everpage.v1.RemoveSourceResponseB,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
@@ -5198,7 +5692,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),          // 1: everpage.v1.ActivityResponse
@@ -5270,18 +5764,23 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*LSNRange)(nil),                  // 67: everpage.v1.LSNRange
 	(*NotableTransaction)(nil),        // 68: everpage.v1.NotableTransaction
 	(*NotableFile)(nil),               // 69: everpage.v1.NotableFile
-	nil,                               // 70: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                               // 71: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                // 72: everpage.v1.Collecting
-	(*DiskBudget)(nil),                // 73: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                // 74: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),              // 75: everpage.v1.LocalHistory
-	(*RelFork)(nil),                   // 76: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),          // 77: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),        // 78: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),       // 79: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),       // 80: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),      // 81: everpage.v1.RemoveSourceResponse
+	(*LogicalMessage)(nil),            // 70: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),         // 71: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),        // 72: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),              // 73: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),               // 74: everpage.v1.WriteBucket
+	nil,                               // 75: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                               // 76: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                // 77: everpage.v1.Collecting
+	(*DiskBudget)(nil),                // 78: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                // 79: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),              // 80: everpage.v1.LocalHistory
+	(*RelFork)(nil),                   // 81: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),          // 82: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),        // 83: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),       // 84: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),       // 85: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),      // 86: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,  // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -5293,10 +5792,10 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	17, // 6: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
 	18, // 7: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	16, // 8: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	72, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	73, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	74, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	75, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	77, // 9: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	78, // 10: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	79, // 11: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	80, // 12: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
 	21, // 13: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
 	27, // 14: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
 	24, // 15: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
@@ -5304,13 +5803,13 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	29, // 17: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
 	21, // 18: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
 	28, // 19: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	70, // 20: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	71, // 21: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	75, // 20: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	76, // 21: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
 	42, // 22: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
 	43, // 23: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	76, // 24: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	81, // 24: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
 	49, // 25: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	76, // 26: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	81, // 26: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
 	51, // 27: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
 	49, // 28: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
 	43, // 29: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
@@ -5319,67 +5818,74 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	68, // 32: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
 	67, // 33: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
 	69, // 34: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	5,  // 35: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	8,  // 36: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	9,  // 37: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	14, // 38: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	22, // 39: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	32, // 40: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	34, // 41: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	36, // 42: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	30, // 43: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	19, // 44: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	38, // 45: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	40, // 46: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	44, // 47: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	46, // 48: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	12, // 49: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	48, // 50: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	52, // 51: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	54, // 52: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	56, // 53: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	58, // 54: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	61, // 55: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	63, // 56: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	25, // 57: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,  // 58: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	65, // 59: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	77, // 60: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	78, // 61: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	79, // 62: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,  // 63: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	11, // 64: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	10, // 65: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	15, // 66: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	23, // 67: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	33, // 68: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	35, // 69: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	37, // 70: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	31, // 71: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	20, // 72: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	39, // 73: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	41, // 74: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	45, // 75: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	47, // 76: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	13, // 77: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	50, // 78: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	53, // 79: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	55, // 80: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	57, // 81: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	59, // 82: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	62, // 83: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	64, // 84: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	26, // 85: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,  // 86: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	66, // 87: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	6,  // 88: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	80, // 89: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	81, // 90: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	63, // [63:91] is the sub-list for method output_type
-	35, // [35:63] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	70, // 35: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	67, // 36: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	73, // 37: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	74, // 38: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	70, // 39: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,  // 40: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	8,  // 41: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	9,  // 42: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	14, // 43: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	22, // 44: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	32, // 45: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	34, // 46: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	36, // 47: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	30, // 48: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	19, // 49: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	38, // 50: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	40, // 51: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	44, // 52: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	46, // 53: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	12, // 54: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	48, // 55: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	52, // 56: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	54, // 57: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	56, // 58: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	58, // 59: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	61, // 60: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	63, // 61: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	25, // 62: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,  // 63: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	65, // 64: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	71, // 65: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	82, // 66: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	83, // 67: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	84, // 68: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,  // 69: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	11, // 70: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	10, // 71: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	15, // 72: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	23, // 73: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	33, // 74: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	35, // 75: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	37, // 76: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	31, // 77: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	20, // 78: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	39, // 79: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	41, // 80: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	45, // 81: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	47, // 82: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	13, // 83: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	50, // 84: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	53, // 85: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	55, // 86: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	57, // 87: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	59, // 88: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	62, // 89: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	64, // 90: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	26, // 91: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,  // 92: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	66, // 93: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	72, // 94: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,  // 95: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	85, // 96: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	86, // 97: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	69, // [69:98] is the sub-list for method output_type
+	40, // [40:69] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -5396,7 +5902,7 @@ func file_everpage_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   72,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -43,6 +43,7 @@ const (
 	AdminService_ReportProof_FullMethodName       = "/everpage.v1.AdminService/ReportProof"
 	AdminService_Activity_FullMethodName          = "/everpage.v1.AdminService/Activity"
 	AdminService_ListNotable_FullMethodName       = "/everpage.v1.AdminService/ListNotable"
+	AdminService_ListWrites_FullMethodName        = "/everpage.v1.AdminService/ListWrites"
 	AdminService_AddSource_FullMethodName         = "/everpage.v1.AdminService/AddSource"
 	AdminService_ListSources_FullMethodName       = "/everpage.v1.AdminService/ListSources"
 	AdminService_RemoveSource_FullMethodName      = "/everpage.v1.AdminService/RemoveSource"
@@ -100,6 +101,8 @@ type AdminServiceClient interface {
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(ctx context.Context, in *ListNotableRequest, opts ...grpc.CallOption) (*ListNotableResponse, error)
+	// ListWrites lists the heap files that each commit wrote, or counts the commits by file and time.
+	ListWrites(ctx context.Context, in *ListWritesRequest, opts ...grpc.CallOption) (*ListWritesResponse, error)
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error)
 	ListSources(ctx context.Context, in *ListSourcesRequest, opts ...grpc.CallOption) (*ListSourcesResponse, error)
@@ -392,6 +395,16 @@ func (c *adminServiceClient) ListNotable(ctx context.Context, in *ListNotableReq
 	return out, nil
 }
 
+func (c *adminServiceClient) ListWrites(ctx context.Context, in *ListWritesRequest, opts ...grpc.CallOption) (*ListWritesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListWritesResponse)
+	err := c.cc.Invoke(ctx, AdminService_ListWrites_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminServiceClient) AddSource(ctx context.Context, in *AddSourceRequest, opts ...grpc.CallOption) (*AttachResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AttachResponse)
@@ -474,6 +487,8 @@ type AdminServiceServer interface {
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
 	// ListNotable lists the committed transactions that stand out, newest first, as the node noted them during ingest.
 	ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error)
+	// ListWrites lists the heap files that each commit wrote, or counts the commits by file and time.
+	ListWrites(context.Context, *ListWritesRequest) (*ListWritesResponse, error)
 	// AddSource creates a source and attaches its primary. Attach is for a source that exists.
 	AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error)
 	ListSources(context.Context, *ListSourcesRequest) (*ListSourcesResponse, error)
@@ -563,6 +578,9 @@ func (UnimplementedAdminServiceServer) Activity(context.Context, *ActivityReques
 }
 func (UnimplementedAdminServiceServer) ListNotable(context.Context, *ListNotableRequest) (*ListNotableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListNotable not implemented")
+}
+func (UnimplementedAdminServiceServer) ListWrites(context.Context, *ListWritesRequest) (*ListWritesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListWrites not implemented")
 }
 func (UnimplementedAdminServiceServer) AddSource(context.Context, *AddSourceRequest) (*AttachResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddSource not implemented")
@@ -1023,6 +1041,24 @@ func _AdminService_ListNotable_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AdminService_ListWrites_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListWritesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ListWrites(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ListWrites_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ListWrites(ctx, req.(*ListWritesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AdminService_AddSource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AddSourceRequest)
 	if err := dec(in); err != nil {
@@ -1171,6 +1207,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListNotable",
 			Handler:    _AdminService_ListNotable_Handler,
+		},
+		{
+			MethodName: "ListWrites",
+			Handler:    _AdminService_ListWrites_Handler,
 		},
 		{
 			MethodName: "AddSource",
