@@ -116,6 +116,7 @@ var may = map[string][]string{
 	"cmd/internal/rows/tabledef":         rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,
+	"cmd/internal/rows/undomark":         rows,
 	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg"},
 	"cmd/internal/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
 	"cmd/internal/hba":                   {"pageapi/datadir", "wal/disk", "wal/pg"},

@@ -1,0 +1,129 @@
+// Package undomark writes and reads the logical message by which an undo names the transactions that it reverts.
+//
+// Any role can emit such a message, so a mark is only a claim. It is good for a label; package undo compares it with the
+// rows that its transaction wrote. See docs/internals/undo-history.md.
+package undomark
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// maxContent is the size up to which nodes store the message.
+const maxContent = 1 << 20
+
+// Permitted is an SQL condition: the current role may emit the message. PostgreSQL 17 added a fourth parameter.
+const Permitted = `pg_catalog.has_function_privilege(coalesce(
+    pg_catalog.to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, pg_catalog.text, pg_catalog.text, boolean)'),
+    pg_catalog.to_regprocedure('pg_catalog.pg_logical_emit_message(boolean, pg_catalog.text, pg_catalog.text)')), 'EXECUTE')`
+
+// Emit returns an SQL expression that marks the current transaction as the undo of others. whole is an SQL condition:
+// none of their changes remains. ok is false if the transactions are too many for a mark.
+//
+// The content is "whole" or "part", the lowest xid, and the increments to the others: "whole 731+1+4".
+func Emit(xids []pg.TransactionID, whole string) (sql string, ok bool) {
+	var list []byte
+	var previous pg.TransactionID
+	for _, xid := range slices.Sorted(slices.Values(xids)) {
+		list, previous = fmt.Appendf(list, "+%d", xid-previous), xid
+	}
+	return fmt.Sprintf("pg_catalog.pg_logical_emit_message(true, '%s', pg_catalog.concat(CASE WHEN %s THEN 'whole' ELSE 'part' END, ' %s'))",
+		pageapi.UndoPrefix, whole, list[1:]), len("whole")+len(list) <= maxContent
+}
+
+// Mark is a committed transaction that claims to be an undo.
+type Mark struct {
+	XID        pg.TransactionID
+	Start, End pg.LSN             // of its commit record
+	Undoes     []pg.TransactionID // top-level transactions, ascending
+	Whole      bool               // none of their changes remained, and no part of this undo has been undone
+	Standing   bool               // it has not been undone as a whole
+}
+
+// Covers reports whether the mark names a top-level transaction.
+func (m *Mark) Covers(xid pg.TransactionID) bool {
+	_, ok := slices.BinarySearch(m.Undoes, xid)
+	return ok
+}
+
+// parse ignores further words, which later releases may add.
+func (m *Mark) parse(content string) bool {
+	words := strings.Fields(content)
+	if len(words) < 2 || words[0] != "whole" && words[0] != "part" {
+		return false
+	}
+	var xid uint64
+	for field := range strings.SplitSeq(words[1], "+") {
+		increment, err := strconv.ParseUint(field, 10, 32)
+		if xid += increment; err != nil || increment == 0 || xid > math.MaxUint32 {
+			return false
+		}
+		m.Undoes = append(m.Undoes, pg.TransactionID(xid))
+	}
+	m.Whole = words[0] == "whole"
+	return !m.Covers(m.XID)
+}
+
+// Marks is the marks in a range of a lineage.
+type Marks struct {
+	All []*Mark // in commit order
+}
+
+// Read returns the marks that commit in (after, now.LSN]. It misses those in the gaps of pageapi.Client.Writes.
+func Read(ctx context.Context, pages *pageapi.Client, now pageapi.Position, after pg.LSN) (*Marks, error) {
+	if after >= now.LSN {
+		return &Marks{}, nil
+	}
+	notable, err := pages.Notable(ctx, now, after, math.MaxInt64)
+	if pageapi.CodeOf(err) == pageapi.Invalid { // the node takes no notes
+		return &Marks{}, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return From(notable), nil
+}
+
+// From returns the marks among notable transactions. It ignores malformed ones.
+func From(notable *pageapi.Notable) *Marks {
+	marks := &Marks{}
+	for _, t := range notable.Transactions {
+		for _, message := range t.Messages {
+			m := &Mark{XID: t.XID, Start: t.Start, End: t.End}
+			if message.Prefix == pageapi.UndoPrefix && !message.Truncated && m.parse(string(message.Content)) {
+				marks.All = append(marks.All, m)
+				break
+			}
+		}
+	}
+	for _, m := range slices.Backward(marks.All) {
+		by, whole := marks.UndoneBy(m.XID, m.End)
+		m.Standing, m.Whole = !whole, m.Whole && len(by) == 0
+	}
+	return marks
+}
+
+// Of returns the mark of a top-level transaction, or nil.
+func (s *Marks) Of(xid pg.TransactionID) *Mark {
+	if i := slices.IndexFunc(s.All, func(m *Mark) bool { return m.XID == xid }); i >= 0 {
+		return s.All[i]
+	}
+	return nil
+}
+
+// UndoneBy returns the standing undos of the transaction whose commit record ends at an LSN, and whether they claim
+// that none of its changes remains.
+func (s *Marks) UndoneBy(xid pg.TransactionID, end pg.LSN) (undos []pg.TransactionID, whole bool) {
+	for _, m := range s.All {
+		if m.Standing && m.End > end && m.Covers(xid) {
+			undos, whole = append(undos, m.XID), whole || m.Whole
+		}
+	}
+	return undos, whole
+}
