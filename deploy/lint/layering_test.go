@@ -113,6 +113,7 @@ var may = map[string][]string{
 	"cmd/internal/rows/changelist":       rows,
 	"cmd/internal/rows/rowchange":        rows,
 	"cmd/internal/rows/sequences":        rows,
+	"cmd/internal/rows/stored":           rows,
 	"cmd/internal/rows/tabledef":         rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,

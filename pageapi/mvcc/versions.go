@@ -45,6 +45,9 @@ type removal struct {
 
 // removals returns those of a page in a range, oldest first.
 func removals(ctx context.Context, src History, file pg.RelFileLocator, block pg.BlockNumber, r Range) (list []removal, err error) {
+	if r.After == r.Until {
+		return nil, nil
+	}
 	key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
 	err = src.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
 		if end > r.After && !Preserves(record) {

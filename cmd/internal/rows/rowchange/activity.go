@@ -25,10 +25,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	if err != nil {
 		return nil, err
 	}
-	t := &tally{
-		source: s, before: c.before, after: c.after, lineage: s.Lineage(c.after.at.Branch), spans: map[mvcc.Range]*mvcc.Span{},
-		named: map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
-	}
+	t := c.tally()
 	if table, err = s.spell(ctx, table, c.before, c.after); err != nil {
 		return nil, err
 	}
@@ -106,7 +103,7 @@ type layoutsFrom struct {
 	of  map[pg.Oid]layout
 }
 
-// tally is one call of Transactions.
+// tally attributes the tuples of one database to the commits in a window.
 type tally struct {
 	source        *Source
 	lineage       Lineage
@@ -114,14 +111,22 @@ type tally struct {
 	spans         map[mvcc.Range]*mvcc.Span // the parts of the window that were read
 
 	db    pg.Oid
-	name  pgcatalog.RelName // with its schema
-	named map[pg.Oid]bool   // the tables that had the name
-	since pg.LSN            // as in Span
+	names []pgcatalog.RelName // with their schemas
+	named map[pg.Oid]bool     // the tables that had them
+	since pg.LSN              // as in Span
 
 	tables  map[pg.Oid]*Table
 	layouts []layoutsFrom // ascending
 	byEnd   map[pg.LSN]*entry
 	history TableHistory
+}
+
+// tally returns a tally whose window is the compared span.
+func (c *comparison) tally() *tally {
+	return &tally{
+		source: c.source, before: c.before, after: c.after, lineage: c.source.Lineage(c.after.at.Branch), spans: map[mvcc.Range]*mvcc.Span{},
+		named: map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
+	}
 }
 
 func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
@@ -152,7 +157,7 @@ func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
 	if !isTable(r) {
 		return notATable(r)
 	}
-	t.db, t.name, t.named[r.Oid] = ids[0].db, pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}, true
+	t.db, t.names, t.named[r.Oid] = ids[0].db, []pgcatalog.RelName{{Schema: r.Schema, Relation: r.Name}}, true
 	return t.clampToDatabase(ctx, m.at.LSN)
 }
 
@@ -294,19 +299,23 @@ func (t *tally) layout(table pg.Oid, at pg.LSN) layout {
 	return layout{}
 }
 
+// addNamed notes the tables that have one of the names in a catalog.
+func (t *tally) addNamed(c catalog) {
+	for _, r := range c.relations {
+		if isTable(r) && slices.Contains(t.names, pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}) {
+			t.named[r.Oid] = true
+		}
+	}
+}
+
 // open reads the catalogs of two moments, and notes the tables that have the name there.
 func (t *tally) open(ctx context.Context, before, after *moment) (*database, error) {
 	d, err := openDatabase(ctx, before, after, t.db)
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range []catalog{d.old, d.new} {
-		for _, r := range c.relations {
-			if isTable(r) && r.Schema == t.name.Schema && r.Name == t.name.Relation {
-				t.named[r.Oid] = true
-			}
-		}
-	}
+	t.addNamed(d.old)
+	t.addNamed(d.new)
 	d.named = t.named
 	for _, p := range d.tables() {
 		table := d.table(p.latest())
@@ -381,9 +390,7 @@ func (t *tally) eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, f
 }
 
 func (t *tally) unreadable(d *database, r *pgcatalog.Relation, reason string) {
-	if u := d.unreadable(r, reason); !slices.Contains(t.history.Unreadable, u) {
-		t.history.Unreadable = append(t.history.Unreadable, u)
-	}
+	t.history.Unreadable = appendNew(t.history.Unreadable, d.unreadable(r, reason))
 }
 
 // damaged records an error about a damaged page, and returns any other.
@@ -413,40 +420,48 @@ func (t *tally) ledger(c mvcc.Commit, table pg.Oid) *ledger {
 	return ledgers[table]
 }
 
-// versions calls fn for the tuples of a file that the commits in (from, to] inserted or deleted. since is as in Span.
-func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, from, to pg.LSN, fn func(*mvcc.Version)) error {
-	if from >= to {
-		return nil
-	}
-	at := pageapi.Position{Branch: t.after.at.Branch, LSN: to}
-	changed, err := t.source.changedBlocks(ctx, at, cmp.Or(since, from), []pg.RelFileLocator{file})
-	if err != nil {
-		return err
-	}
-	if changed == nil {
-		return pageapi.Errorf(pageapi.OutOfWindow, "the history before %s was removed while it was being read; try a later start", from)
+// blocks lists those of a file that the commits in a range may have written. since is as in Span.
+func (t *tally) blocks(ctx context.Context, file pg.RelFileLocator, since pg.LSN, r mvcc.Range) ([]pg.BlockNumber, error) {
+	at := pageapi.Position{Branch: t.after.at.Branch, LSN: r.Until}
+	changed, err := t.source.changedBlocks(ctx, at, cmp.Or(since, r.After), []pg.RelFileLocator{file})
+	if changed == nil && err == nil {
+		err = pageapi.Errorf(pageapi.OutOfWindow, "the history before %s was removed while it was being read; try a later start", r.After)
 	}
 	blocks := changed[file]
-	if since == 0 {
-		size, _, err := t.source.Pages.RelSize(ctx, pageapi.Position{Branch: at.Branch, LSN: from}, pg.RelFork{RelFileLocator: file})
-		if err != nil {
-			return err
-		}
-		blocks = append(blockRange(0, size), blocks[len(below(blocks, size)):]...)
+	if err != nil || since != 0 {
+		return blocks, err
 	}
-	r := mvcc.Range{After: from, Until: to}
-	if t.spans[r] == nil && len(blocks) > 0 {
+	size, err := t.lineage.Blocks(ctx, pg.RelFork{RelFileLocator: file}, r.After)
+	return append(blockRange(0, size), blocks[len(below(blocks, size)):]...), err
+}
+
+// resolve is mvcc.Span.Resolve for a part of the window.
+func (t *tally) resolve(ctx context.Context, r mvcc.Range, versions []*mvcc.Version) (_ []*mvcc.Version, err error) {
+	if t.spans[r] == nil {
 		const maxSpans = 16 // each caches pages of pg_xact
 		if len(t.spans) >= maxSpans {
 			clear(t.spans)
 		}
 		if t.spans[r], err = mvcc.OpenSpan(ctx, t.lineage, r); err != nil {
-			return err
+			return nil, err
 		}
+	}
+	return t.spans[r].Resolve(ctx, versions)
+}
+
+// versions calls fn for the tuples of a file that the commits in (from, to] inserted or deleted. since is as in Span.
+func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, from, to pg.LSN, fn func(*mvcc.Version)) error {
+	if from >= to {
+		return nil
+	}
+	r := mvcc.Range{After: from, Until: to}
+	blocks, err := t.blocks(ctx, file, since, r)
+	if err != nil {
+		return err
 	}
 	whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
 	return mvcc.ScanVersions(ctx, t.lineage, file, blocks, whole, nil, func(versions []*mvcc.Version, _ int) error {
-		versions, err := t.spans[r].Resolve(ctx, versions)
+		versions, err := t.resolve(ctx, r, versions)
 		for _, v := range versions {
 			if v.Died.End != 0 || v.Born.End != 0 && v.Seen == to { // a tuple that vanished undeleted was never visible
 				fn(v)
@@ -505,7 +520,7 @@ func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
 			}
 			if catalog == pgInherits {
 				children[oidAt(v.Tuple.Tuple, 4)] = append(children[oidAt(v.Tuple.Tuple, 4)], oid)
-			} else if catalog == pgClass && secondName(v.Tuple.Tuple) == t.name.Relation {
+			} else if catalog == pgClass && secondName(v.Tuple.Tuple) == t.names[0].Relation {
 				related[oid] = true
 			}
 		})

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // side is one of the two moments of a comparison.
@@ -19,59 +20,71 @@ const (
 	later
 )
 
-// clones are the private clones at the two moments. They start when the first changed tuple is found, while the search
-// for the others goes on.
+// clones are private clones. Those at the two moments start when the first changed tuple is found, while the search for
+// the others goes on.
 type clones struct {
-	source  *Source
-	at      [2]pageapi.Position
-	configs [2]*pgconn.Config
-	err     error // of their start
+	source *Source
+	at     [2]pageapi.Position
+	err    error // of a start
 
-	ready   [2]chan *pgconn.Config // set while a start has not been waited for
-	release chan struct{}
+	all     map[pg.LSN]*clone
 	running sync.WaitGroup
-	ended   [2]error
 }
 
-// launch begins to start the clones, unless that was done before.
+type clone struct {
+	config         *pgconn.Config
+	ready, release chan struct{}
+	err            error // of its start if config is nil, else of its removal
+}
+
+// launch begins to start the clones at both moments, unless that was done before.
 func (c *clones) launch(ctx context.Context) {
-	if c.release != nil {
-		return
+	if c.all == nil {
+		c.launchAt(ctx, c.at[earlier].LSN)
+		c.launchAt(ctx, c.at[later].LSN)
 	}
-	c.release = make(chan struct{})
-	for i := range c.ready {
-		ready := make(chan *pgconn.Config, 1)
-		c.ready[i] = ready
+}
+
+func (c *clones) launchAt(ctx context.Context, lsn pg.LSN) *clone {
+	if c.all == nil {
+		c.all = map[pg.LSN]*clone{}
+	}
+	if c.all[lsn] == nil {
+		k := &clone{ready: make(chan struct{}), release: make(chan struct{})}
+		c.all[lsn] = k
 		c.running.Go(func() {
-			defer close(ready)
-			c.ended[i] = c.source.Clone(ctx, c.at[i], func(config *pgconn.Config) error {
-				ready <- config
-				<-c.release
+			k.err = c.source.Clone(ctx, pageapi.Position{Branch: c.at[later].Branch, LSN: lsn}, func(config *pgconn.Config) error {
+				k.config = config
+				close(k.ready)
+				<-k.release
 				return nil
 			})
+			if k.config == nil {
+				close(k.ready)
+			}
 		})
 	}
+	return c.all[lsn]
 }
 
-// start returns when both clones are running.
-func (c *clones) start(ctx context.Context) error {
-	c.launch(ctx)
-	for i, ready := range c.ready {
-		if ready == nil {
-			continue
-		}
-		if c.configs[i], c.ready[i] = <-ready, nil; c.configs[i] == nil {
-			c.err = fmt.Errorf("could not start a clone at %s: %w", c.at[i].LSN, c.ended[i])
-			c.ended[i] = nil
-		}
+// start returns when the clone at an LSN is running.
+func (c *clones) start(ctx context.Context, lsn pg.LSN) (*pgconn.Config, error) {
+	k := c.launchAt(ctx, lsn)
+	if <-k.ready; k.config == nil {
+		c.err = fmt.Errorf("could not start a clone at %s: %w", lsn, k.err)
 	}
-	return c.err
+	return k.config, c.err
 }
 
-func (c *clones) close() error {
-	if c.release != nil {
-		close(c.release)
-		c.running.Wait()
+func (c *clones) close() (err error) {
+	for _, k := range c.all {
+		close(k.release)
 	}
-	return errors.Join(c.ended[:]...)
+	c.running.Wait()
+	for _, k := range c.all {
+		if k.config != nil {
+			err = errors.Join(err, k.err)
+		}
+	}
+	return err
 }

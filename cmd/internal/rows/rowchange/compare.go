@@ -18,21 +18,25 @@ import (
 // Changes calls fn for each row that a transaction changed, one table or partition tree after another. fn may keep the
 // values.
 func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(Change) error) (*Report, error) {
-	report, err := s.compare(ctx, Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}, true, f, fn)
+	report, err := s.compare(ctx, t.span(), t, f, fn)
 	if err == nil && t.Note != "" {
 		report.Notes = slices.Insert(report.Notes, 0, t.Note)
 	}
 	return report, err
 }
 
+func (t *Transaction) span() Span {
+	return Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}
+}
+
 // Between is Changes for the rows that differ between two positions. Rows are paired by key. The rows of a partition
 // that was attached to or detached from a table of the filter count as inserted or deleted.
 func (s *Source) Between(ctx context.Context, span Span, f Filter, fn func(Change) error) (*Report, error) {
-	return s.compare(ctx, span, false, f, fn)
+	return s.compare(ctx, span, nil, f, fn)
 }
 
 // Diff is Between for one table. It determines Span.Since itself.
-func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName, fn func(Change) error) (*Report, error) {
+func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table pgcatalog.RelName, progress func(done, total int64), fn func(Change) error) (*Report, error) {
 	start, err := s.moment(ctx, branch, from)
 	if err != nil {
 		return nil, err
@@ -41,7 +45,7 @@ func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table
 	if span.Since, err = s.since(ctx, start, pageapi.Position{Branch: branch, LSN: to}); err != nil {
 		return nil, err
 	}
-	report, err := s.Between(ctx, span, Filter{Tables: []pgcatalog.RelName{table}}, fn)
+	report, err := s.Between(ctx, span, Filter{Tables: []pgcatalog.RelName{table}, Progress: progress}, fn)
 	if err == nil && slices.ContainsFunc(report.Events, func(e Event) bool { return e.Kind == Rewritten || e.Kind == Truncated }) {
 		report.Notes = append(report.Notes, "a rewrite or a truncation replaces all pages, so the whole table or partition was compared")
 	}
@@ -54,19 +58,17 @@ type comparison struct {
 	before, after *moment
 	oneCommit     bool                                   // only a commit record lies between the moments
 	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
-	unchanged     bool                                   // as in Filter
+	transaction   *Transaction                           // of that commit, if it is known
 	clones        *clones
-	fn            func(Change) error
+	output
 
-	report     Report
-	counts     map[*Table]int // indexes in report.Tables
-	wrote      bool           // tuples differ, even if no row does
+	wrote      bool // tuples differ, even if no row does
 	sharedSeen map[pg.Oid]bool
 	unknown    []Unreadable // tables that were not asked for by name, and of which the history shows nothing
 }
 
 func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (c *comparison, err error) {
-	c = &comparison{source: s, oneCommit: oneCommit, counts: map[*Table]int{}, sharedSeen: map[pg.Oid]bool{}}
+	c = &comparison{source: s, oneCommit: oneCommit, sharedSeen: map[pg.Oid]bool{}}
 	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
 		return nil, err
 	}
@@ -77,14 +79,15 @@ func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (
 	return c, err
 }
 
-func (s *Source) compare(ctx context.Context, span Span, oneCommit bool, f Filter, fn func(Change) error) (_ *Report, err error) {
-	c, err := s.newComparison(ctx, span, oneCommit)
+// compare reads no rows if fn is nil. t is nil unless the span is its commit record.
+func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filter, fn func(Change) error) (_ *Report, err error) {
+	c, err := s.newComparison(ctx, span, t != nil)
 	if err != nil {
 		return nil, err
 	}
 	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
-	c.unchanged = f.Unchanged
+	c.Filter, c.transaction = f, t
 	if len(f.Tables) > 0 {
 		err = c.namedTables(ctx, span.Since, f.Tables)
 	} else {
@@ -188,15 +191,22 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	if !c.oneCommit {
 		return nil, nil
 	}
-	notes, err := c.source.Pages.Notable(ctx, c.after.at, c.before.at.LSN, 0)
-	if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
-		return nil, ctx.Err()
+	if files = slices.Clone(c.transaction.files); !c.transaction.Plain {
+		notes, err := c.source.Pages.Notable(ctx, c.after.at, c.before.at.LSN, 0)
+		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
+			return nil, ctx.Err()
+		}
+		if note := notes.Transactions[0]; !note.Partial && !note.DDL && note.End == c.after.at.LSN {
+			for _, f := range note.Files {
+				files = append(files, f.File)
+			}
+		}
 	}
-	note, db := notes.Transactions[0], pg.Oid(0)
-	for _, f := range note.Files {
-		files, db = append(files, f.File), max(db, f.File.DB)
+	var db pg.Oid
+	for _, file := range files {
+		db = max(db, file.DB)
 	}
-	if note.Partial || note.DDL || note.End != c.after.at.LSN || db == 0 {
+	if db == 0 {
 		return nil, nil
 	}
 	catalog, err := c.after.catalog(ctx, db)
@@ -293,7 +303,10 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 			if err := c.skip(ctx, d, p, reason); err != nil {
 				return err
 			}
-		} else if p.latest().Kind != 'p' {
+		} else if p.latest().Kind != 'p' && c.fn != nil {
+			if p.sameFile() {
+				c.advance(0, len(c.candidates[p.new.File]))
+			}
 			trees[root] = append(trees[root], p)
 		}
 	}
@@ -357,25 +370,9 @@ func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason strin
 	c.report.Unreadable = append(c.report.Unreadable, d.unreadable(r, reason))
 }
 
-// callbackError is an error of the caller's function, which must not be taken for a fault of a table.
-type callbackError struct{ error }
-
 func (c *comparison) emit(change Change) error {
-	i, ok := c.counts[change.Table]
-	if !ok {
-		i = len(c.report.Tables)
-		c.counts[change.Table], c.report.Tables = i, append(c.report.Tables, Count{Table: change.Table})
+	if c.transaction != nil {
+		change.XID = c.transaction.XID
 	}
-	switch n := &c.report.Tables[i]; change.Kind {
-	case Insert:
-		n.Inserted++
-	case Update:
-		n.Updated++
-	case Delete:
-		n.Deleted++
-	}
-	if err := c.fn(change); err != nil {
-		return callbackError{err}
-	}
-	return nil
+	return c.output.emit(change)
 }

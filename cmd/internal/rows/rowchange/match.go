@@ -51,7 +51,7 @@ func (m *matcher) add(c Change) error {
 	case c.Kind == Delete && len(c.Old) == n:
 		return m.deleted.add(storedRow{c.Table, c.OldTID, c.OldXmin, c.Old})
 	case c.Kind == Insert && len(c.New) == n:
-		return m.inserted.add(storedRow{table: c.Table, tid: c.NewTID, values: c.New})
+		return m.inserted.add(storedRow{c.Table, c.NewTID, c.NewXmin, c.New})
 	}
 	return fmt.Errorf("cannot match %s of %d old and %d new values in %s", c.Kind, len(c.Old), len(c.New), c.Table)
 }
@@ -68,13 +68,13 @@ func (m *matcher) flush(fn func(Change) error) error {
 			c = Change{Table: r.table, Kind: Delete, Old: r.values, OldTID: r.tid, OldXmin: r.xmin}
 		case order > 0:
 			r := after.take()
-			c = Change{Table: r.table, Kind: Insert, New: r.values, NewTID: r.tid}
+			c = Change{Table: r.table, Kind: Insert, New: r.values, NewTID: r.tid, NewXmin: r.xmin}
 		default:
 			o, n := before.take(), after.take()
 			if !m.unchanged && sameRow(m.columns, o.values, n.values) {
 				continue
 			}
-			c = Change{Table: n.table, Kind: Update, Old: o.values, New: n.values, OldTID: o.tid, NewTID: n.tid, OldXmin: o.xmin}
+			c = Change{Table: n.table, Kind: Update, Old: o.values, New: n.values, OldTID: o.tid, NewTID: n.tid, OldXmin: o.xmin, NewXmin: n.xmin}
 			if o.table.OID != n.table.OID {
 				c.Moved = o.table
 			}
@@ -166,7 +166,7 @@ func sameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equa
 func sameRow(columns []Column, before, after [][]byte) bool {
 	for i, c := range columns {
 		was := before[i]
-		if c.Added {
+		if c.Added && was == nil {
 			was = c.Missing
 		}
 		if !c.Dropped && !sameValue(was, after[i]) {
@@ -190,8 +190,8 @@ type sorter struct {
 	memory  int
 
 	rows   []storedRow
-	size   int      // of rows, in bytes
-	file   *os.File // it has no name, so nothing is left behind
+	size   int // of rows, in bytes
+	file   *os.File
 	ends   []int64  // of the runs in file
 	tables []*Table // runs refer to them by index
 }
@@ -211,12 +211,18 @@ func (s *sorter) add(r storedRow) error {
 	return nil
 }
 
+// temporaryFile returns a file without a name, so that nothing is left behind.
+func temporaryFile() (*os.File, error) {
+	f, err := os.CreateTemp("", "everpage-rows-")
+	if err != nil {
+		return nil, err
+	}
+	return f, os.Remove(f.Name())
+}
+
 func (s *sorter) spill() (err error) {
 	if s.file == nil {
-		if s.file, err = os.CreateTemp("", "everpage-rows-"); err != nil {
-			return err
-		}
-		if err := os.Remove(s.file.Name()); err != nil {
+		if s.file, err = temporaryFile(); err != nil {
 			return err
 		}
 	}

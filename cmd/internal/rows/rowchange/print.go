@@ -27,14 +27,16 @@ type printer struct {
 }
 
 func (p *printer) connect(ctx context.Context) error {
-	if err := p.clones.start(ctx); err != nil {
-		return err
-	}
+	p.clones.launch(ctx)
 	for i, name := range []string{p.database.old.database, p.database.new.database} {
 		if name == "" || p.conns[i] != nil {
 			continue
 		}
-		config := session.ForDatabase(p.clones.configs[i], name)
+		config, err := p.clones.start(ctx, p.clones.at[i].LSN)
+		if err != nil {
+			return err
+		}
+		config = session.ForDatabase(config, name)
 		for setting, value := range map[string]string{"timezone": "UTC", "enable_seqscan": "off", "enable_tidscan": "on", "jit": "off", "max_parallel_workers_per_gather": "0"} {
 			config.RuntimeParams[setting] = value
 		}
@@ -137,10 +139,7 @@ func (p *printer) table(ctx context.Context, pair relationPair, root *Table) (t 
 		t.Columns = mergeColumns(sides[last], sides[last])
 	}
 	if root != nil {
-		position := func(c Column) uint {
-			return uint(slices.IndexFunc(root.Columns, func(r Column) bool { return r.Name == c.Name && r.Dropped == c.Dropped }))
-		}
-		slices.SortStableFunc(t.Columns, func(a, b Column) int { return cmp.Compare(position(a), position(b)) })
+		sortLike(t.Columns, root)
 	}
 	t.Key, err = keyOf(ctx, p.conns[last], t)
 	return t, sides, err
@@ -176,8 +175,10 @@ func columnIndex(columns []Column, number int) int {
 // mergeColumns matches the columns of two moments by number.
 func mergeColumns(old, new []Column) (merged []Column) {
 	for _, c := range new {
-		if c.Added = columnIndex(old, c.Number) < 0; !c.Added {
+		i := columnIndex(old, c.Number)
+		if c.Added = i < 0; !c.Added {
 			c.Missing = nil
+			c.setOld(old[i].Name, old[i].Type)
 		}
 		merged = append(merged, c)
 	}
@@ -191,11 +192,30 @@ func mergeColumns(old, new []Column) (merged []Column) {
 	return merged
 }
 
+func (c *Column) setOld(name, typ string) {
+	if name != c.Name {
+		c.OldName = name
+	}
+	if typ != c.Type {
+		c.OldType = typ
+	}
+}
+
+// sortLike puts the columns of a partition into the order of its root's.
+func sortLike(columns []Column, root *Table) {
+	position := func(c Column) uint {
+		return uint(slices.IndexFunc(root.Columns, func(r Column) bool { return r.Name == c.Name && r.Dropped == c.Dropped }))
+	}
+	slices.SortStableFunc(columns, func(a, b Column) int { return cmp.Compare(position(a), position(b)) })
+}
+
+// keyOf must agree with tabledef.Table.Key.
 func keyOf(ctx context.Context, conn *pgconn.PgConn, t *Table) (key []int, err error) {
 	rows, err := session.Query(ctx, conn, `SELECT unnest(columns) FROM (
 		SELECT columns FROM pg_index, LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) k(columns)
 		WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL AND NOT EXISTS (
 			SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (columns) AND (NOT attnotnull OR attgenerated = 'v'))
+			AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = indrelid AND contype = 'n' AND NOT convalidated AND conkey && columns)
 		ORDER BY indisprimary DESC, indisreplident DESC, indnkeyatts, indexrelid LIMIT 1) best`, fmt.Sprint(t.OID))
 	if err != nil {
 		return nil, err

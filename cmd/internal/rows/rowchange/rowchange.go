@@ -21,7 +21,7 @@ import (
 // Source is the history that changes are read from.
 type Source struct {
 	Pages *pageapi.Client
-	// Clone runs fn on a private clone at a position, as clone.Pool.Once does. Two calls may run at once.
+	// Clone runs fn on a private clone at a position, as clone.Pool.Once does. Calls may run concurrently.
 	Clone func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error
 }
 
@@ -34,6 +34,10 @@ type Transaction struct {
 	Start, End      pg.LSN // of its commit record: it is invisible at Start and visible at End
 	Time            pg.Timestamp
 	Note            string // says so if it was found on another lineage than main
+	// Plain says that the nodes' notes show it to have run no DDL. Only Select sets it.
+	Plain bool
+
+	files []pg.RelFileLocator // the heap files that it wrote, if it is Plain
 }
 
 // Span is two positions of a lineage to compare.
@@ -52,9 +56,11 @@ type Column struct {
 	Type      string // as format_type prints it under the search path pg_catalog
 	Generated bool
 	Identity  byte   // pg_attribute.attidentity: 'a' for ALWAYS, 'd' for BY DEFAULT, or 0
-	Added     bool   // it does not exist at the earlier position: Old has nil
+	Added     bool   // it does not exist at the earlier position: Old has nil, unless another transaction set it
 	Dropped   bool   // it does not exist at the later position: New has nil
 	Missing   []byte // of an Added column: the value that rows get without being written; nil for NULL
+	// OldName and OldType are those at the earlier position, if they differ.
+	OldName, OldType string
 }
 
 // Table is a table that stores rows, or the root of a partition tree. It is described as of the later position, or the
@@ -106,7 +112,20 @@ type Change struct {
 	// session.Params with time zone UTC, in the database's encoding. Old is nil for an Insert, New for a Delete.
 	Old, New       [][]byte
 	OldTID, NewTID heap.TID
-	OldXmin        pg.TransactionID // as stored in the tuple of Old, even if that is frozen
+	// OldXmin and NewXmin are as stored in the tuples, even if those are frozen.
+	OldXmin, NewXmin pg.TransactionID
+	// XID is the newest selected transaction that changed the row, or 0 in a comparison of two positions. NewTID is
+	// valid at the end of its commit record, in the file that the table had then.
+	XID pg.TransactionID
+	// Unwritten marks an Update of a row that only lost values to dropped columns.
+	Unwritten bool
+	// Earlier has the older selected changes of the row, oldest first, if other transactions wrote it in between. Old is
+	// then the row as the last of those transactions left it.
+	Earlier []Change
+	// Between and BetweenXID are set in the elements of Earlier: which of Table.Columns other transactions changed
+	// before the next selected change, and the last transaction that wrote the row.
+	Between    []bool
+	BetweenXID pg.TransactionID
 }
 
 // EventKind says what happened in an Event.
@@ -165,6 +184,11 @@ type Filter struct {
 	Tables []pgcatalog.RelName
 	// Unchanged adds the rows that were written again with the same values, as Updates whose Old and New are equal.
 	Unchanged bool
+	// DroppedColumns adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
+	// counts as a value if another column took the name.
+	DroppedColumns bool
+	// Progress, unless nil, is told how many pages have been read. The total may grow.
+	Progress func(done, total int64)
 }
 
 // Activity is what one transaction did to a table. Its counts are net, but only rows of one partition that were deleted

@@ -76,10 +76,13 @@ func (c *comparison) noteLostDefault(l *leaf) {
 func (d *database) exchangeRows(a, b *leaf) bool {
 	stayed := func(l *leaf) bool { return l.both() && d.old.root(l.old).Oid == d.new.root(l.new).Oid }
 	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
-	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && slices.Equal(a.table.Key, b.table.Key) &&
-		slices.EqualFunc(a.table.Columns, b.table.Columns, func(x, y Column) bool {
-			return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
-		})
+	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && sameColumns(a.table, b.table)
+}
+
+func sameColumns(a, b *Table) bool {
+	return slices.Equal(a.Key, b.Key) && slices.EqualFunc(a.Columns, b.Columns, func(x, y Column) bool {
+		return x.Name == y.Name && x.Added == y.Added && x.Dropped == y.Dropped && bytes.Equal(x.Missing, y.Missing)
+	})
 }
 
 // failed marks tables as unreadable if err is their fault, and returns any other error.
@@ -112,19 +115,46 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 	}
 	if was && is && l.sameFile() {
 		if c.oneCommit {
+			if err := c.emitUnwritten(ctx, p, l); err != nil {
+				return err
+			}
 			return c.scanChains(ctx, p, l, into(l.fresh))
 		}
-		return c.eachDifference(ctx, l.new.File, into(l.gone), into(l.fresh))
+		return c.scanDifferences(ctx, l.new.File, c.advance, into(l.gone), into(l.fresh))
 	}
 	if was {
-		if err := c.before.eachVisible(ctx, l.old.File, into(l.gone)); err != nil {
+		if err := c.before.scanVisible(ctx, l.old.File, c.advance, into(l.gone)); err != nil {
 			return err
 		}
 	}
 	if is {
-		return c.after.eachVisible(ctx, l.new.File, into(l.fresh))
+		return c.after.scanVisible(ctx, l.new.File, c.advance, into(l.fresh))
 	}
 	return nil
+}
+
+// emitUnwritten emits the rows that a commit did not write, if it dropped a column of their table.
+func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) error {
+	if !c.DroppedColumns || !slices.ContainsFunc(c.report.Events, func(e Event) bool {
+		return e.OID == l.new.Oid && slices.ContainsFunc(e.Columns, func(e ColumnEvent) bool { return e.Kind == ColumnDropped })
+	}) {
+		return nil
+	}
+	var tids []heap.TID
+	err := c.before.scanVisible(ctx, l.old.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+		stays, err := c.after.Visible(ctx, t)
+		if stays {
+			tids = append(tids, tid)
+		}
+		if len(tids) == batchRows {
+			err, tids = c.emitUpdates(ctx, p, l, tids, tids), tids[:0]
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return c.emitUpdates(ctx, p, l, tids, tids)
 }
 
 func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh tupleFunc) error {
@@ -145,7 +175,7 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 		}
 		return c.emitUpdates(ctx, p, l, olds, news)
 	}
-	err := c.eachDifference(ctx, l.new.File, func(tid heap.TID, t heap.Tuple) error {
+	err := c.scanDifferences(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
 		c.clones.launch(ctx)
 		if !hasSuccessor(tid, t) {
 			if l.gone.add(tid); movedAway(t) {
@@ -186,10 +216,9 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 		if change.New, err = newRows.next(news[i]); err != nil {
 			return err
 		}
-		if change.OldXmin = oldRows.xmin; c.unchanged || !sameRow(l.table.Columns, change.Old, change.New) {
-			if err := c.emit(change); err != nil {
-				return err
-			}
+		change.OldXmin, change.NewXmin, change.Unwritten = oldRows.xmin, newRows.xmin, olds[i] == news[i]
+		if err := c.emit(change); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -224,7 +253,7 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 
 func (c *comparison) matcher(t *Table) *matcher {
 	m := newMatcher(t.Key, t.Columns)
-	m.unchanged = c.unchanged
+	m.unchanged = c.Unchanged || c.DroppedColumns
 	return m
 }
 
@@ -238,7 +267,7 @@ func (c *comparison) pairWithin(ctx context.Context, p *printer, l *leaf, fn fun
 			return err
 		}
 		return p.each(ctx, later, l.table, l.fresh, func(r storedRow) error {
-			return fn(Change{Table: l.table, Kind: Insert, New: r.values, NewTID: r.tid})
+			return fn(Change{Table: l.table, Kind: Insert, New: r.values, NewTID: r.tid, NewXmin: r.xmin})
 		})
 	}
 	if len(l.gone) == 0 || len(l.fresh) == 0 {

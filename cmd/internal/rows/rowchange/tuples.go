@@ -6,6 +6,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"sync"
 
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
@@ -79,7 +80,16 @@ type tupleFunc func(heap.TID, heap.Tuple) error
 
 // eachVisible calls fn for all tuples of a file that are visible at a moment.
 func (m *moment) eachVisible(ctx context.Context, file pg.RelFileLocator, fn tupleFunc) error {
-	return mvcc.Scan(ctx, m.past, file, m.LSN, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
+	return m.scanVisible(ctx, file, func(int, int) {}, fn)
+}
+
+// scanVisible is eachVisible with progress, as in output.advance.
+func (m *moment) scanVisible(ctx context.Context, file pg.RelFileLocator, advance func(done, total int), fn tupleFunc) error {
+	return mvcc.Scan(ctx, m.past, file, m.LSN, func(block, size pg.BlockNumber, tuples []mvcc.Tuple) error {
+		if block == 0 {
+			advance(0, int(size))
+		}
+		advance(1, 0)
 		for _, t := range tuples {
 			visible, err := m.Visible(ctx, t.Tuple)
 			if visible {
@@ -108,6 +118,11 @@ func (m *moment) visibleAt(ctx context.Context, page pg.Page, tid heap.TID) (hea
 // eachDifference compares a file that exists at both moments. It calls gone for the tuples that are visible only at the
 // earlier one, and fresh for those that are visible only at the later one.
 func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator, gone, fresh tupleFunc) error {
+	return c.scanDifferences(ctx, file, func(int, int) {}, gone, fresh)
+}
+
+// scanDifferences is eachDifference with progress. The total must already include the listed candidates.
+func (c *comparison) scanDifferences(ctx context.Context, file pg.RelFileLocator, advance func(done, total int), gone, fresh tupleFunc) error {
 	candidates, listed := c.candidates[file]
 	if !listed && c.candidates != nil {
 		return nil
@@ -122,22 +137,47 @@ func (c *comparison) eachDifference(ctx context.Context, file pg.RelFileLocator,
 	}
 	if c.candidates == nil {
 		candidates = blockRange(0, max(oldSize, newSize))
+		advance(0, len(candidates))
 	}
-	for blocks := range slices.Chunk(candidates, batchBlocks) {
-		oldPages, err := c.before.readPages(ctx, file, below(blocks, oldSize))
+	return readAhead(ctx, candidates, func(ctx context.Context, blocks []pg.BlockNumber) (pages [2][]pg.Page, err error) {
+		pages[earlier], err = c.before.readPages(ctx, file, below(blocks, oldSize))
+		if pages[later] = pages[earlier]; err == nil && !c.oneCommit { // a commit record changes no page of a table
+			pages[later], err = c.after.readPages(ctx, file, below(blocks, newSize))
+		}
+		return pages, err
+	}, func(blocks []pg.BlockNumber, pages [2][]pg.Page) error {
+		for i, block := range blocks {
+			if err := c.comparePages(ctx, block, pageOrEmpty(pages[earlier], i), pageOrEmpty(pages[later], i), gone, fresh); err != nil {
+				return err
+			}
+		}
+		advance(len(blocks), 0)
+		return nil
+	})
+}
+
+// readAhead calls use for batches of blocks in order, while read runs for the next few.
+func readAhead[T any](ctx context.Context, blocks []pg.BlockNumber,
+	read func(context.Context, []pg.BlockNumber) (T, error), use func([]pg.BlockNumber, T) error) error {
+	const depth = 4
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var pending []func() (T, error)
+	batches := slices.Collect(slices.Chunk(blocks, batchBlocks))
+	for i, batch := range batches {
+		for _, ahead := range batches[len(pending):min(i+depth, len(batches))] {
+			result := sync.OnceValues(func() (T, error) { return read(ctx, ahead) })
+			pending = append(pending, result)
+			running.Go(func() { _, _ = result() })
+		}
+		pages, err := pending[i]()
+		if pending[i] = nil; err == nil {
+			err = use(batch, pages)
+		}
 		if err != nil {
 			return err
-		}
-		newPages := oldPages // a commit record changes no page of a table
-		if !c.oneCommit {
-			if newPages, err = c.after.readPages(ctx, file, below(blocks, newSize)); err != nil {
-				return err
-			}
-		}
-		for i, block := range blocks {
-			if err := c.comparePages(ctx, block, pageOrEmpty(oldPages, i), pageOrEmpty(newPages, i), gone, fresh); err != nil {
-				return err
-			}
 		}
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -16,7 +17,7 @@ import (
 // OIDs of system catalogs, access methods, types and collations.
 const (
 	pgType, pgAttribute, pgClass, pgInherits, pgOpclass pg.Oid = 1247, 1249, 1259, 2611, 2616
-	pgDatabase, pgEnum, pgRange                         pg.Oid = 1262, 3501, 3541
+	pgDatabase                                          pg.Oid = 1262
 
 	heapMethod, btreeMethod pg.Oid = 2, 403
 
@@ -43,23 +44,23 @@ type definition struct {
 type column struct {
 	tabledef.Attribute
 	base  pg.Oid // Type, unless that is a domain
-	shape shape
+	shape tabledef.Shape
 }
 
 // printsAs reports whether the values of a column have the same text in a later form of it.
 func (c column) printsAs(later column) bool {
-	return c.Type == later.Type && c.shape.within(later.shape)
+	return c.Type == later.Type && c.shape.Within(later.shape)
 }
 
 // leaf is a table or partition that stores rows.
 type leaf struct {
 	tabledef.Layout
-	oid               pg.Oid
-	name              string
-	file              pg.RelFileLocator
-	source            []int // for each of definition.columns, its position in Attributes
-	indexes           []index
-	toast, toastIndex pg.RelFileLocator
+	oid     pg.Oid
+	name    string
+	file    pg.RelFileLocator
+	source  []int // for each of definition.columns, its position in Attributes
+	indexes []index
+	toast   stored.Toast
 }
 
 // index is a valid B-tree index on all rows.
@@ -142,7 +143,12 @@ func (r *reader) define(ctx context.Context, at pg.LSN) (*definition, error) {
 		return ok
 	})
 	columns := s.columns(ctx, layouts)
-	s.setShapes(ctx, columns[r.table])
+	if own := columns[r.table]; slices.ContainsFunc(own, func(c column) bool { return c.Type >= pg.FirstNormalOid }) {
+		shapeOf := s.Shapes(ctx)
+		for i := range own {
+			own[i].shape = shapeOf(own[i].Type)
+		}
+	}
 	indexes := s.indexes(ctx, classes, columns)
 	if s.Err != nil {
 		return nil, fmt.Errorf("could not read the system catalogs at %s: %w", at, s.Err)
@@ -162,7 +168,7 @@ func (r *reader) define(ctx context.Context, at pg.LSN) (*definition, error) {
 			d.unreadable = l.name + " does not use the heap access method"
 		}
 		if toast := indexes[c.toast]; len(toast) > 0 {
-			l.toast, l.toastIndex = classes[c.toast].file, toast[0].file
+			l.toast = stored.Toast{Heap: classes[c.toast].file, Index: toast[0].file}
 		}
 		for _, want := range d.columns {
 			i := slices.IndexFunc(columns[oid], func(c column) bool { return c.Name == want.Name && c.Type == want.Type })

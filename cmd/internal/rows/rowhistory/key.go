@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/mvcc"
 )
@@ -29,7 +30,7 @@ type keyColumn struct {
 // keyPart compares values of a column with one that the user typed, by the default B-tree order of the column's type.
 // The clone does that for all types but the most common ones. Values are passed as Content returns them.
 type keyPart struct {
-	printer  *printer
+	printer  *stored.Printer
 	column   column
 	text     string
 	local    func(value []byte) int // if the order is known here
@@ -46,12 +47,12 @@ const maxKnown = 100_000
 // invalidValue says that a column's type has no such value.
 type invalidValue struct{ error }
 
-func (p *printer) keyPart(ctx context.Context, c column, typed string) (*keyPart, error) {
-	text, err := session.Encode(ctx, p.conn, typed)
+func newKeyPart(ctx context.Context, p *stored.Printer, c column, typed string) (*keyPart, error) {
+	text, err := session.Encode(ctx, p.Conn, typed)
 	if err != nil {
 		return nil, invalidValue{err}
 	}
-	result := p.conn.ExecParams(ctx, "SELECT $1", [][]byte{append([]byte{}, text...)}, []uint32{c.base}, nil, nil).Read()
+	result := p.Conn.ExecParams(ctx, "SELECT $1", [][]byte{append([]byte{}, text...)}, []uint32{c.base}, nil, nil).Read()
 	if e, ok := errors.AsType[*pgconn.PgError](result.Err); ok && strings.HasPrefix(e.Code, "22") { // data exception
 		return nil, invalidValue{fmt.Errorf("column %q: %s", c.Name, e.Message)}
 	} else if result.Err != nil {
@@ -74,11 +75,11 @@ func (p *printer) keyPart(ctx context.Context, c column, typed string) (*keyPart
 	}
 	// Before PostgreSQL 15 the database's own collation has no version.
 	sameVersion := "collversion IS NOT DISTINCT FROM pg_collation_actual_version(oid) OR collversion IS NULL"
-	if c.Collation == defaultCollation && !strings.HasPrefix(p.conn.ParameterStatus("server_version"), "14") {
+	if c.Collation == defaultCollation && !strings.HasPrefix(p.Conn.ParameterStatus("server_version"), "14") {
 		sameVersion = `SELECT datcollversion = pg_database_collation_actual_version(d.oid) OR datcollversion IS NULL
 			FROM pg_database d WHERE datname = current_database()`
 	}
-	rows, err := session.Query(ctx, p.conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.Collation))
+	rows, err := session.Query(ctx, p.Conn, "SELECT collisdeterministic, ("+sameVersion+") FROM pg_collation WHERE oid = $1", fmt.Sprint(c.Collation))
 	if err != nil || len(rows) == 0 {
 		return nil, cmp.Or(err, fmt.Errorf("collation %d does not exist", c.Collation))
 	}
@@ -117,7 +118,7 @@ func (k *keyPart) compare(ctx context.Context, values [][]byte) ([]int, error) {
 		}
 	}
 	if len(unknown) > 0 {
-		answers, err := k.printer.compare(ctx, k.column, unknown, k.text)
+		answers, err := k.printer.Compare(ctx, k.column.Attribute, unknown, k.text)
 		if err != nil {
 			return nil, fmt.Errorf("could not compare values of column %q: %w", k.column.Name, err)
 		}

@@ -7,7 +7,7 @@
 //  2. In each period, the history of an index tells which heap pages had the key, and when. Without a usable
 //     index, all pages are searched. The tuples are collected from the versions of those pages (search.go).
 //  3. The transactions in their headers tell from which commit to which each tuple was visible (mvcc.Span).
-//  4. A private clone prints the tuples (printer.go), and timeline.go turns them into versions.
+//  4. A private clone prints the tuples (stored.Printer), and timeline.go turns them into versions.
 package rowhistory
 
 import (
@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
@@ -116,8 +117,8 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 	}
 	for newest := true; len(todo) > 0; newest = false {
 		host := todo[len(todo)-1]
-		err := r.withPrinter(ctx, src, host.to, func(out *printer) error {
-			r.history.Encoding = out.conn.ParameterStatus("server_encoding")
+		err := r.withPrinter(ctx, src, host.to, func(out *stored.Printer) error {
+			r.history.Encoding = out.Conn.ParameterStatus("server_encoding")
 			for ; len(todo) > 0 && todo[len(todo)-1].printableAt(host.definition); todo = todo[:len(todo)-1] {
 				p := todo[len(todo)-1]
 				err := r.readPeriod(ctx, p, out)
@@ -143,13 +144,13 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 }
 
 // withPrinter runs fn with a printer on a new clone.
-func (r *reader) withPrinter(ctx context.Context, src *rowchange.Source, at pg.LSN, fn func(*printer) error) error {
+func (r *reader) withPrinter(ctx context.Context, src *rowchange.Source, at pg.LSN, fn func(*stored.Printer) error) error {
 	return src.Clone(ctx, r.at(at), func(config *pgconn.Config) error {
-		out, err := openPrinter(ctx, config, r.database)
+		out, err := stored.OpenPrinter(ctx, config, r.database)
 		if err != nil {
 			return err
 		}
-		defer out.conn.Close(ctx)
+		defer out.Conn.Close(ctx)
 		return fn(out)
 	})
 }
@@ -215,8 +216,8 @@ func (r *reader) findKey(ctx context.Context, src *rowchange.Source, periods []*
 	for _, k := range r.Key {
 		i := slices.Index(last.columnNames(), k.Column)
 		if i < 0 && utf8.RuneCountInString(k.Column) < len(k.Column) { // the database may have another encoding
-			err := r.withPrinter(ctx, src, last.to, func(out *printer) error {
-				name, err := session.Encode(ctx, out.conn, k.Column)
+			err := r.withPrinter(ctx, src, last.to, func(out *stored.Printer) error {
+				name, err := session.Encode(ctx, out.Conn, k.Column)
 				i = slices.Index(last.columnNames(), name)
 				return err
 			})
@@ -254,11 +255,11 @@ func (r *reader) keyOf(p *period) []int {
 }
 
 // readPeriod sets p.tuples.
-func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error {
+func (r *reader) readPeriod(ctx context.Context, p *period, out *stored.Printer) error {
 	defer func() { p.span = nil }() // release its caches
 	var k key
 	for i, position := range r.keyOf(p) {
-		part, err := out.keyPart(ctx, p.columns[position], r.Key[i].Value)
+		part, err := newKeyPart(ctx, out, p.columns[position], r.Key[i].Value)
 		if err != nil {
 			return err
 		}
@@ -275,6 +276,10 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error 
 		}
 	}
 	slices.SortFunc(tuples, func(a, b *tuple) int { return cmp.Compare(a.Born.End, b.Born.End) })
+	var attributes []tabledef.Attribute
+	for _, c := range p.columns {
+		attributes = append(attributes, c.Attribute)
+	}
 	var rows [][][]byte
 	var visible []*tuple
 	size := 0
@@ -299,8 +304,8 @@ func (r *reader) readPeriod(ctx context.Context, p *period, out *printer) error 
 				}
 			}
 		}
-		if len(rows) > 0 && (size > printBatch || i == len(tuples)-1) {
-			texts, err := out.print(ctx, p.columns, rows)
+		if len(rows) > 0 && (size > stored.BatchBytes || i == len(tuples)-1) {
+			texts, err := out.Print(ctx, attributes, rows)
 			if err != nil {
 				return fmt.Errorf("could not print the row: %w", err)
 			}

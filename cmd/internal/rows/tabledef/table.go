@@ -75,6 +75,7 @@ func (s *Scanner) Layouts(ctx context.Context, wanted func(table pg.Oid) bool) m
 type Index struct {
 	Oid, Table                      pg.Oid
 	Primary, Unique, Valid, Partial bool
+	ReplicaIdentity                 bool
 	Columns, Options                []int16 // attnum, or 0 for an expression; indoption
 	Classes, Collations             []pg.Oid
 }
@@ -86,7 +87,7 @@ func (s *Scanner) Indexes(ctx context.Context, fn func(Index)) {
 		"indexrelid": Int(&x.Oid), "indrelid": Int(&x.Table), "indisprimary": Bool(&x.Primary),
 		"indisunique": Bool(&x.Unique), "indisvalid": Bool(&x.Valid), "indpred": func(v []byte) { x.Partial = v != nil },
 		"indkey": vector(&x.Columns, 2), "indoption": vector(&x.Options, 2),
-		"indclass": vector(&x.Classes, 4), "indcollation": vector(&x.Collations, 4),
+		"indclass": vector(&x.Classes, 4), "indcollation": vector(&x.Collations, 4), "indisreplident": Bool(&x.ReplicaIdentity),
 	}, func() {
 		if min(len(x.Columns), len(x.Options), len(x.Collations)) < len(x.Classes) {
 			s.Err = fmt.Errorf("the row of index %d is damaged", x.Oid)

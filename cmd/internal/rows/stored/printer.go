@@ -1,4 +1,5 @@
-package rowhistory
+// Package stored reads column values as heap tuples store them, and has a private clone interpret them.
+package stored
 
 import (
 	"cmp"
@@ -10,21 +11,23 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/tabledef"
 	"everpage/cmd/internal/session"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
-// printer has a private clone interpret stored values.
+// Printer has a private clone interpret stored values.
 //
 // For a list of columns it creates a temporary composite type, and a function from bytea to that type whose body is
 // byteasend, which returns its argument unchanged. The argument is a tuple in PostgreSQL's in-memory format. The server
 // trusts it, and one of another type could crash it: no other server than a private clone may ever get one.
-type printer struct {
+type Printer struct {
 	mu    sync.Mutex
-	conn  *pgconn.PgConn
+	Conn  *pgconn.PgConn
 	types map[string]rowType // by the types and collations of their columns
 }
 
@@ -36,15 +39,16 @@ type rowType struct {
 	empty heap.Tuple
 }
 
-// printBatch is about how many bytes of values are sent in one statement.
-const printBatch = 8 << 20
+// BatchBytes is about how many bytes of values to send in one statement.
+const BatchBytes = 8 << 20
 
 // lengthWord is the size of a varlena's long header.
 const lengthWord = 4
 
 const typeBytea, typeByteaArray pg.Oid = 17, 1001
 
-func openPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*printer, error) {
+// OpenPrinter connects to a database of a private clone. The caller closes Conn.
+func OpenPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*Printer, error) {
 	first, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, err
@@ -56,21 +60,19 @@ func openPrinter(ctx context.Context, config *pgconn.Config, database pg.Oid) (*
 	if err != nil || len(rows) == 0 {
 		return nil, cmp.Or(err, fmt.Errorf("database %d does not exist in the clone", database))
 	}
-	config = config.Copy()
-	config.Database = rows[0][0]
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := pgconn.ConnectConfig(ctx, session.ForDatabase(config, rows[0][0]))
 	if err != nil {
 		return nil, err
 	}
 	// The database's event triggers could refuse the temporary objects.
-	if err := session.Exec(ctx, conn, "SET timezone = UTC; SET jit = off; UPDATE pg_event_trigger SET evtenabled = 'D'"); err != nil {
+	if err := session.Exec(ctx, conn, "SET search_path = pg_catalog; SET timezone = UTC; SET jit = off; UPDATE pg_event_trigger SET evtenabled = 'D'"); err != nil {
 		conn.Close(ctx)
 		return nil, err
 	}
-	return &printer{conn: conn, types: map[string]rowType{}}, nil
+	return &Printer{Conn: conn, types: map[string]rowType{}}, nil
 }
 
-func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error) {
+func (p *Printer) rowType(ctx context.Context, columns []tabledef.Attribute) (rowType, error) {
 	var list []string
 	for i, c := range columns {
 		list = append(list, fmt.Sprintf("(%d, %d::oid, %d::oid, %d, %d)", i, c.Type, c.Collation, c.Length, c.Align))
@@ -79,7 +81,7 @@ func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error
 	if t, ok := p.types[signature]; ok {
 		return t, nil
 	}
-	rows, err := session.Query(ctx, p.conn, `
+	rows, err := session.Query(ctx, p.Conn, `
 		SELECT count(*), string_agg(format('c%s %s', n, format_type(typ, -1))
 		                            || CASE WHEN coll <> 0 THEN ' COLLATE ' || coll::regcollation ELSE '' END, ', ' ORDER BY n)
 		FROM (VALUES `+signature+`) c (n, typ, coll, length, align)
@@ -91,14 +93,14 @@ func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error
 		return rowType{}, fmt.Errorf("the clone has the types of only %s of the table's %d columns", rows[0][0], len(columns))
 	}
 	t := rowType{name: fmt.Sprintf("pg_temp.row%d", len(p.types))}
-	err = session.Exec(ctx, p.conn, fmt.Sprintf(`CREATE TYPE %[1]s AS (%[2]s);
+	err = session.Exec(ctx, p.Conn, fmt.Sprintf(`CREATE TYPE %[1]s AS (%[2]s);
 		CREATE FUNCTION %[1]s_of(bytea) RETURNS %[1]s LANGUAGE internal STRICT AS 'byteasend';
 		CREATE FUNCTION %[1]s_bytes(%[1]s) RETURNS bytea LANGUAGE internal STRICT AS 'byteasend'`, t.name, rows[0][1]))
 	if err != nil {
 		return t, err
 	}
 	// The fields of a null row have their types already, so no domain's constraint is checked.
-	result := p.conn.ExecParams(ctx, fmt.Sprintf("SELECT %[1]s_bytes(ROW((NULL::%[1]s).*)::%[1]s)", t.name), nil, nil, nil, []int16{1}).Read()
+	result := p.Conn.ExecParams(ctx, fmt.Sprintf("SELECT %[1]s_bytes(ROW((NULL::%[1]s).*)::%[1]s)", t.name), nil, nil, nil, []int16{1}).Read()
 	if result.Err != nil {
 		return t, result.Err
 	}
@@ -113,7 +115,7 @@ func (p *printer) rowType(ctx context.Context, columns []column) (rowType, error
 
 // query runs a statement that returns a row for each of rows. In it, %[1]s is their type and $1 their tuples. If key is
 // not nil, it is $2, of the first column's type.
-func (p *printer) query(ctx context.Context, columns []column, rows [][][]byte, sql string, key []byte) ([][][]byte, error) {
+func (p *Printer) query(ctx context.Context, columns []tabledef.Attribute, rows [][][]byte, sql string, key []byte) ([][][]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, err := p.rowType(ctx, columns)
@@ -132,15 +134,15 @@ func (p *printer) query(ctx context.Context, columns []column, rows [][][]byte, 
 	if key != nil {
 		values, types, formats = append(values, key), append(types, columns[0].Type), append(formats, 0)
 	}
-	result := p.conn.ExecParams(ctx, fmt.Sprintf(sql, t.name), values, types, formats, nil).Read()
+	result := p.Conn.ExecParams(ctx, fmt.Sprintf(sql, t.name), values, types, formats, nil).Read()
 	if result.Err == nil && len(result.Rows) != len(rows) {
 		return nil, fmt.Errorf("the clone returned %d rows for %d tuples", len(result.Rows), len(rows))
 	}
 	return result.Rows, result.Err
 }
 
-// print returns the text of rows.
-func (p *printer) print(ctx context.Context, columns []column, rows [][][]byte) ([][][]byte, error) {
+// Print returns the text of rows.
+func (p *Printer) Print(ctx context.Context, columns []tabledef.Attribute, rows [][][]byte) ([][][]byte, error) {
 	texts, err := p.query(ctx, columns, rows, "SELECT (r).* FROM (SELECT %[1]s_of(unnest($1)) AS r OFFSET 0) s", nil)
 	for i, text := range texts {
 		for j := range text {
@@ -154,13 +156,13 @@ func (p *printer) print(ctx context.Context, columns []column, rows [][][]byte) 
 	return texts, err
 }
 
-// compare returns -1, 0 or 1 for each value, as it sorts before, with or after the value that has a text.
-func (p *printer) compare(ctx context.Context, c column, values [][]byte, text string) ([]int, error) {
+// Compare returns -1, 0 or 1 for each value, as it sorts before, with or after the value that has a text.
+func (p *Printer) Compare(ctx context.Context, c tabledef.Attribute, values [][]byte, text string) ([]int, error) {
 	rows := make([][][]byte, len(values))
 	for i := range values {
 		rows[i] = values[i : i+1]
 	}
-	answers, err := p.query(ctx, []column{c}, rows, "SELECT btrecordcmp(%[1]s_of(unnest($1)), ROW($2)::%[1]s)", append([]byte{}, text...))
+	answers, err := p.query(ctx, []tabledef.Attribute{c}, rows, "SELECT btrecordcmp(%[1]s_of(unnest($1)), ROW($2)::%[1]s)", append([]byte{}, text...))
 	orders := make([]int, len(answers))
 	for i := 0; i < len(answers) && err == nil; i++ {
 		orders[i], err = strconv.Atoi(string(answers[i][0]))
@@ -169,8 +171,34 @@ func (p *printer) compare(ctx context.Context, c column, values [][]byte, text s
 	return orders, err
 }
 
+// Satisfies evaluates a user's condition, which is in UTF-8, for rows of a table. It uses the database's search path.
+func (p *Printer) Satisfies(ctx context.Context, table string, columns []tabledef.Attribute, rows [][][]byte, condition string) ([]bool, error) {
+	condition, err := session.Encode(ctx, p.Conn, condition)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := p.rowType(ctx, columns); err != nil {
+		return nil, err
+	}
+	if err := session.Exec(ctx, p.Conn, "BEGIN READ ONLY; SET LOCAL search_path TO DEFAULT"); err != nil {
+		return nil, err
+	}
+	var list []string
+	for i, c := range columns {
+		list = append(list, fmt.Sprintf("(r).c%d AS %s", i, pgx.Identifier{c.Name}.Sanitize()))
+	}
+	escape := strings.NewReplacer("%", "%%").Replace
+	answers, err := p.query(ctx, columns, rows, escape("SELECT ("+condition+"\n) IS TRUE FROM (SELECT "+strings.Join(list, ", "))+
+		" FROM (SELECT %[1]s_of(pg_catalog.unnest($1)) AS r OFFSET 0) s) "+escape(pgx.Identifier{table}.Sanitize()), nil)
+	satisfied := make([]bool, len(answers))
+	for i, a := range answers {
+		satisfied[i] = string(a[0]) == "t"
+	}
+	return satisfied, cmp.Or(err, session.Exec(ctx, p.Conn, "ROLLBACK"))
+}
+
 // form returns a composite datum without its length word (heap_form_tuple). The values are as Content returns them.
-func (r rowType) form(columns []column, values [][]byte) []byte {
+func (r rowType) form(columns []tabledef.Attribute, values [][]byte) []byte {
 	const hasVarWidth = 0x0002
 	t := slices.Clone(r.empty)
 	t.SetInfomask(t.Infomask() | hasVarWidth)
@@ -181,7 +209,7 @@ func (r rowType) form(columns []column, values [][]byte) []byte {
 		t[heap.HeaderSize+i/8] |= 1 << (i % 8)
 		t = append(t, make([]byte, -len(t)&(columns[i].Align-1))...)
 		if columns[i].Length == heap.Variable {
-			t = le.AppendUint32(t, uint32(lengthWord+len(v))<<2)
+			t = binary.LittleEndian.AppendUint32(t, uint32(lengthWord+len(v))<<2)
 		}
 		t = append(t, v...)
 	}

@@ -1,0 +1,327 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"maps"
+	"math"
+	"os"
+	"slices"
+
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// versionGraph has the versions of the rows that a set changed in one partition tree. Each row is a linked list. The
+// tuples themselves are in a temporary file.
+type versionGraph struct {
+	*netting
+	values  *valueReader
+	root    pg.Oid
+	top     netTable // the root, if it is partitioned
+	files   []*heapFile
+	commits map[pg.LSN]*commitRef
+	changed mvcc.Range // from the start of the first selected commit that changed the tree to the end of the last
+	spool   *os.File
+	size    int64 // of spool
+}
+
+type commitRef struct {
+	mvcc.Commit
+	selected bool
+}
+
+func (c *commitRef) isSelected() bool { return c != nil && c.selected }
+
+// heapFile is a file while it held the rows of a table.
+type heapFile struct {
+	definitions
+	table        *netTable
+	began, ended *commitRef   // nil at the ends of the span
+	drops        []*commitRef // the members that dropped columns, if the filter asks for their values
+	blocks       map[pg.BlockNumber]*heapBlock
+}
+
+type heapBlock struct {
+	file     *heapFile
+	number   pg.BlockNumber
+	complete bool  // it was read throughout the span, and has the versions of other transactions too
+	offset   int64 // in the spool
+	versions []rowVersion
+}
+
+// rowVersion is a committed tuple.
+type rowVersion struct {
+	block         *heapBlock
+	next          *rowVersion
+	born, died    *commitRef // nil before the span, and if not known
+	seen          pg.LSN     // as in mvcc.Version
+	xmin, updater pg.TransactionID
+	ctid          heap.TID
+	offset        uint32 // in the block's part of the spool
+	size          uint16
+	item          pg.OffsetNumber
+	linked        bool // it is the next of another
+}
+
+func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
+
+func (v *rowVersion) updated() bool {
+	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= maxItems
+}
+
+// transient reports whether one transaction wrote and removed it.
+func (v *rowVersion) transient() bool { return v.born != nil && v.born == v.died }
+
+// survives reports whether it is visible both before and after a commit at which its block was read.
+func (v *rowVersion) survives(c *commitRef) bool {
+	return (v.born == nil || v.born.End < c.End) && (v.died == nil && v.seen >= c.End || v.died != nil && v.died.End > c.End)
+}
+
+func (v *rowVersion) losesColumn() bool { return slices.ContainsFunc(v.block.file.drops, v.survives) }
+
+func compareVersions(a, b rowVersion) int {
+	return cmp.Or(cmp.Compare(a.item, b.item), cmp.Compare(a.xmin, b.xmin))
+}
+
+func (f *heapFile) find(tid heap.TID, xmin pg.TransactionID) *rowVersion {
+	if b := f.blocks[tid.Block]; b != nil {
+		if i, ok := slices.BinarySearchFunc(b.versions, rowVersion{item: tid.Item, xmin: xmin}, compareVersions); ok {
+			return &b.versions[i]
+		}
+	}
+	return nil
+}
+
+// versionsIn yields the versions that are not transient, in physical order.
+func versionsIn(files ...*heapFile) iter.Seq[*rowVersion] {
+	return func(yield func(*rowVersion) bool) {
+		for _, f := range files {
+			for _, number := range slices.Sorted(maps.Keys(f.blocks)) {
+				versions := f.blocks[number].versions
+				for i := range versions {
+					if !versions[i].transient() && !yield(&versions[i]) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// tree emits the changes of one table, or of the partitions of one tree.
+func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, tables []definitions) (err error) {
+	g := &versionGraph{netting: n, values: values, root: root, commits: map[pg.LSN]*commitRef{}, changed: mvcc.Range{After: math.MaxUint64}}
+	if g.spool, err = temporaryFile(); err != nil {
+		return err
+	}
+	defer g.spool.Close()
+	for _, list := range tables {
+		table := &netTable{definitions: list}
+		for _, part := range list.byFile() {
+			f := &heapFile{definitions: part, table: table, began: g.commit(part[0].began), ended: g.commit(part.last().ended), blocks: map[pg.BlockNumber]*heapBlock{}}
+			for i, d := range part[1:] {
+				if c := g.commit(d.began); c.selected && n.DroppedColumns && part[i].losesColumn(d) {
+					f.drops = append(f.drops, c)
+				}
+			}
+			if part[0].Kind != 'p' && whyUnreadable(part[0].Relation) == "" {
+				g.files = append(g.files, f)
+			}
+		}
+	}
+	for _, step := range []func(context.Context) error{g.readSelected, g.readBetween, g.linkUpdates, g.linkKeys, g.emitRows} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
+	ref := g.commits[c.End]
+	if ref == nil && c.End != 0 {
+		ref = &commitRef{c, g.set.Contains(c.XID)}
+		if g.commits[c.End] = ref; ref.selected {
+			g.changed = mvcc.Range{After: min(g.changed.After, c.Start), Until: max(g.changed.Until, c.End)}
+		}
+	}
+	return ref
+}
+
+// readSelected reads the versions that members wrote or removed, from the pages as they were around their commits.
+func (g *versionGraph) readSelected(ctx context.Context) error {
+	for _, f := range g.files {
+		file, extent, whole := f.last().File, f.extent(), false
+		members := g.writersOf(file.DB, file.Rel)
+		for _, c := range append([]*commitRef{f.began, f.ended}, f.drops...) {
+			if c.isSelected() { // without a first write, all blocks are read
+				members = slices.DeleteFunc(members, func(t *Transaction) bool { return t.End == c.End })
+				members, whole = append(members, &Transaction{Start: c.Start, End: c.End}), true
+			}
+		}
+		ranges := map[pg.BlockNumber][]mvcc.Range{}
+		for _, w := range windows(inCommitOrder(members)) {
+			r := mvcc.Range{After: max(w.After, extent.After), Until: min(w.Until, extent.Until)}
+			if r.After > r.Until {
+				continue
+			}
+			blocks, err := g.values.blocks(ctx, file, w.since, r)
+			if err != nil {
+				return err
+			}
+			for _, b := range blocks {
+				// After wraparound, only a read at the start tells a frozen tuple from a new one with its xmin.
+				if ranges[b] == nil && r.After > extent.After && g.after.Counters.NextXID >= 1<<31 {
+					ranges[b] = []mvcc.Range{{After: extent.After, Until: extent.After}}
+				}
+				ranges[b] = append(ranges[b], r)
+			}
+		}
+		err := g.read(ctx, f, slices.Sorted(maps.Keys(ranges)), ranges, func(v *mvcc.Version) bool {
+			return !whole && !g.set.Contains(v.Xmin()) && !g.set.Contains(v.Xmax()) && v.Infomask()&heap.XmaxIsMulti == 0
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read replaces the versions of some blocks. If ranges is nil, it reads the blocks completely. Otherwise it keeps what
+// members changed, and does not look up the transactions of irrelevant tuples.
+func (g *versionGraph) read(ctx context.Context, f *heapFile, blocks []pg.BlockNumber, ranges map[pg.BlockNumber][]mvcc.Range, irrelevant func(*mvcc.Version) bool) error {
+	extent, reported := f.extent(), 0
+	for _, number := range blocks {
+		f.blocks[number] = &heapBlock{file: f, number: number, complete: ranges == nil}
+	}
+	g.advance(0, len(blocks))
+	return mvcc.ScanVersions(ctx, g.values.lineage, f.last().File, blocks, func(b pg.BlockNumber) []mvcc.Range {
+		if ranges == nil {
+			return []mvcc.Range{extent}
+		}
+		return ranges[b]
+	}, nil, func(found []*mvcc.Version, done int) (err error) {
+		if ranges != nil {
+			found = slices.DeleteFunc(found, irrelevant)
+		}
+		if found, err = g.values.resolve(ctx, extent, found); err != nil {
+			return err
+		}
+		var data []byte
+		for _, t := range found {
+			b := f.blocks[t.TID.Block]
+			v := rowVersion{block: b, born: cmp.Or(g.commit(t.Born), f.began), died: g.commit(t.Died), seen: t.Seen,
+				xmin: t.Xmin(), updater: t.Updater, ctid: t.Ctid(), item: t.TID.Item, size: uint16(len(t.Tuple.Tuple))}
+			if v.died == nil && t.Seen == extent.Until {
+				v.died, v.ctid = f.ended, t.TID
+			}
+			wanted := v.born.isSelected() || v.died.isSelected() || v.losesColumn() || b.complete && v.born != nil
+			if !wanted || t.Seen < t.Born.End { // a speculative insertion may vanish before its transaction commits
+				continue
+			}
+			if b.versions == nil {
+				b.offset = g.size + int64(len(data))
+			}
+			v.offset = uint32(g.size + int64(len(data)) - b.offset)
+			b.versions, data = append(b.versions, v), append(data, t.Tuple.Tuple...)
+		}
+		for _, number := range blocks[reported:done] {
+			b := f.blocks[number]
+			b.versions = slices.Clone(b.versions) // without spare capacity
+			slices.SortFunc(b.versions, compareVersions)
+		}
+		g.advance(done-reported, 0)
+		if reported, g.size = done, g.size+int64(len(data)); len(data) > 0 && f.table.last().ended.End == 0 {
+			g.clones.launchAt(ctx, g.values.after.LSN)
+		}
+		if _, err := g.spool.Write(data); err != nil {
+			return fmt.Errorf("could not write rows to a temporary file (TMPDIR selects the directory): %w", err)
+		}
+		return nil
+	})
+}
+
+// readBetween reads the versions through which other transactions may have passed a row from one member to another.
+func (g *versionGraph) readBetween(ctx context.Context) error {
+	var horizon pg.LSN // the last commit of another transaction whose version a member changed
+	for v := range versionsIn(g.files...) {
+		if g.wrote = true; v.born != nil && !v.born.selected && (v.died.isSelected() || v.losesColumn()) {
+			horizon = max(horizon, v.born.End)
+		}
+	}
+	var written *netTable // by a member, in an earlier file
+	for _, f := range g.files {
+		if written == f.table && !f.began.selected && f.began.End <= horizon { // it may have copies of the rows
+			since := f.began.End
+			if f.ended.isSelected() || f.ended != nil && f.ended.End <= horizon || len(f.drops) > 0 {
+				since = 0
+			}
+			blocks, err := g.values.blocks(ctx, f.last().File, since, f.extent())
+			if err == nil {
+				err = g.read(ctx, f, blocks, nil, nil)
+			}
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		var open []identity
+		for v := range versionsIn(f) {
+			if v.born.isSelected() && v.born.End < horizon || v.losesColumn() {
+				if written = f.table; !v.died.isSelected() && (v.died != nil || v.seen < horizon) {
+					open = append(open, identity{v.tid(), v.xmin})
+				}
+			}
+		}
+		if err := g.follow(ctx, f, open, horizon); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// follow reads the blocks through which the update chains of some versions lead, up to a member or the horizon.
+func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []identity, horizon pg.LSN) error {
+	for len(open) > 0 {
+		missing, rest := map[pg.BlockNumber]bool{}, open[:0]
+		for _, id := range open {
+			v := f.find(id.tid, id.xmin)
+			for v != nil && v.updated() && !v.died.selected && v.died.End <= horizon {
+				id = identity{v.ctid, v.updater}
+				v = f.find(id.tid, id.xmin)
+			}
+			if b := f.blocks[id.tid.Block]; (v == nil || v.died == nil && v.seen < horizon) && (b == nil || !b.complete) {
+				missing[id.tid.Block], rest = true, append(rest, id)
+			}
+		}
+		if err := g.read(ctx, f, slices.Sorted(maps.Keys(missing)), nil, nil); err != nil {
+			return err
+		}
+		open = rest
+	}
+	return nil
+}
+
+// linkUpdates links the versions along t_ctid, past the transient ones.
+func (g *versionGraph) linkUpdates(context.Context) error {
+	for v := range versionsIn(g.files...) {
+		for v.next == nil && v.updated() {
+			next := v.block.file.find(v.ctid, v.updater)
+			if next == nil && v.died.selected {
+				return fmt.Errorf("the update chain of tuple %s is %w at %s", v.tid(), mvcc.ErrDamaged, v.died.End)
+			} else if next == nil {
+				break
+			}
+			if !next.transient() {
+				v.next, next.linked = next, true
+			} else if v.ctid, v.updater = next.ctid, next.updater; next.ctid == next.tid() {
+				v.ctid = v.tid()
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,216 @@
+package rowchange
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"everpage/deploy/recording"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// netLines prints the net changes of each row, oldest first, with the columns that others wrote in between.
+func netLines(t *testing.T, s *Source, set *Set, width int) (lines []string) {
+	report := must(s.NetChanges(t.Context(), set, Filter{DroppedColumns: true}, func(c Change) error {
+		line := c.Table.Top().Name
+		for _, c := range append(c.Earlier, c) {
+			line += fmt.Sprintf(" %s>%s", c.Old[:min(width, len(c.Old))], c.New[:min(width, len(c.New))])
+			for i, written := range c.Between {
+				if written {
+					line += fmt.Sprint(" ", i)
+				}
+			}
+		}
+		if !set.Contains(c.XID) || c.Kind != Delete && !c.Unwritten && set.Of(c.NewXmin) != set.Of(c.XID) {
+			t.Errorf("%s: XID is %d and NewXmin %d", line, c.XID, c.NewXmin)
+		}
+		lines = append(lines, line)
+		return nil
+	}))
+	for _, u := range report.Unreadable {
+		lines = append(lines, u.Table+" is unreadable")
+	}
+	return lines
+}
+
+func sameLines(t *testing.T, got, want []string) {
+	t.Helper()
+	for _, line := range got {
+		if i := slices.Index(want, line); i < 0 {
+			t.Errorf("unexpected: %.300s", line)
+		} else {
+			want = slices.Delete(want, i, i+1)
+		}
+	}
+	for _, line := range want {
+		t.Errorf("missing: %.300s", line)
+	}
+}
+
+// The oracle reads all rows after each random transaction. Column u identifies a row, but is no key.
+func TestNetChangesOfRandomTransactions(t *testing.T) {
+	const columns = "(u serial, id serial, v int default 0, part int default 0, big text default '-')"
+	tables := []string{"keyed", "keyless", "parted"}
+	r := recording.New(t, "create table keyed "+columns, "alter table keyed add primary key (id)", "create table keyless "+columns,
+		"create table parted "+columns+" partition by list (part)", "create table p0 partition of parted (primary key (id)) for values in (0)",
+		"create table p1 partition of parted (primary key (id)) default")
+	source := &Source{Pages: r.Pages, Clone: r.Clone}
+	statements := []string{
+		"update T set v = v + 1 where W", "update T set id = id + 10000 where W", "delete from T where W",
+		"update T set v = v + 1 where W; update T set v = v + 1, big = repeat('x', 900) where W",
+		"insert into T (v) select generate_series(1, 9); update T set v = v + 1 where W; delete from T where W and v > 5",
+		"select from T for key share; savepoint a; update T set v = v + 1 where W; release a; savepoint b; delete from T; rollback to b",
+		"update T set big = (select string_agg(md5(random()::text), '') from generate_series(1, 90)) where W",
+		// Only for selected transactions:
+		"update T set part = 1 - part, v = v + 1 where W",
+		"create temp table d on commit drop as select * from T where W; delete from T where W; insert into T table d; drop table d; update T set v = v + 1 where W",
+	}
+	maintenance := []string{"vacuum T", "vacuum freeze T", "vacuum full T", "reindex table T", "alter table T add cN int default 7",
+		"select pg_logical_emit_message(false, 'distance', repeat('x', 1100000))"}
+	for seed := range uint64(seeds) {
+		type row struct {
+			line              string
+			old, new, current []string
+			selected          bool
+			between           map[int]bool
+		}
+		random, rows := rand.New(rand.NewPCG(seed, 0)), map[string]*row{}
+		observe := func(table string, selected bool) {
+			now := map[string][]string{}
+			for _, values := range r.Primary.MustSQL(t, recording.Database, "select u, id, v, part, big from "+table) {
+				if now[table+values[0]] = values; rows[table+values[0]] == nil {
+					rows[table+values[0]] = &row{line: table, between: map[int]bool{}}
+				}
+			}
+			for u, w := range rows {
+				if !strings.HasPrefix(u, table) || slices.Equal(w.current, now[u]) {
+					continue
+				}
+				if selected && w.selected && len(w.between) > 0 {
+					w.line += fmt.Sprintf(" %s>%s %s", w.old, w.new, strings.Trim(fmt.Sprint(slices.Sorted(maps.Keys(w.between))), "[]"))
+				}
+				if selected && (!w.selected || len(w.between) > 0) {
+					w.old = w.current
+				}
+				for i := range min(len(w.current), len(now[u])) {
+					if w.current[i] != now[u][i] {
+						w.between[i] = true
+					}
+				}
+				if w.current = now[u]; selected {
+					w.selected, w.new, w.between = true, now[u], map[int]bool{}
+				}
+			}
+		}
+		for _, table := range tables {
+			r.Commit("truncate " + table + "; insert into " + table + " (v) select generate_series(1, 40)")
+			observe(table, false)
+		}
+		var xids []pg.TransactionID
+		for step := range 70 {
+			table, selected := tables[random.IntN(3)], random.IntN(2) == 0
+			fill := strings.NewReplacer("T", table, "W", fmt.Sprint("u % ", 3+random.IntN(4), " = ", random.IntN(3)), "N", fmt.Sprint(seed, "_", step)).Replace
+			sql := statements[random.IntN(len(statements)-2)]
+			if selected && table != "keyless" {
+				sql = statements[random.IntN(len(statements))]
+			}
+			if random.IntN(30) == 0 {
+				sql = "delete from T where W; truncate T; insert into T (v) select generate_series(1, 20)"
+			}
+			if c := r.Commit(fill(sql) + "; select pg_logical_emit_message(true, '', '')"); selected {
+				xids = append(xids, c.XID)
+			}
+			if observe(table, selected); random.IntN(3) == 0 {
+				r.Primary.MustSQL(t, recording.Database, fill(maintenance[random.IntN(len(maintenance))]))
+			}
+		}
+		var want []string
+		for _, w := range rows {
+			if w.old != nil || w.new != nil {
+				want = append(want, fmt.Sprintf("%s %s>%s", w.line, w.old, w.new))
+			}
+		}
+		set := must(source.Select(t.Context(), Selection{XIDs: xids}))
+		if seed%2 == 1 { // as in history that an older release ingested
+			for _, m := range set.Transactions {
+				m.Plain, m.Subtransactions = false, nil
+			}
+			must(0, source.completeUnnoted(t.Context(), set.Branch, set.Transactions))
+		}
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { sameLines(t, netLines(t, source, set, 5), want) })
+	}
+}
+
+const seeds = 2
+
+func TestSetsWithDDL(t *testing.T) {
+	setup := []string{"create type mood as enum ('sad', 'ok')", "create table labels as select 'sad'::mood", "create view v as select 1"}
+	for _, table := range strings.Fields("again columns retyped foreign_ddl replaced reloaded") {
+		setup = append(setup, fmt.Sprintf("create table %[1]s (id int primary key, a text); insert into %[1]s values (1, 'a'), (2, null)", table))
+	}
+	r := recording.New(t, setup...)
+	source, xids := &Source{Pages: r.Pages, Clone: r.Clone}, []pg.TransactionID{}
+	var commits []recording.Commit
+	for _, sql := range []string{ // ! marks the selected ones
+		0: "!update labels set mood = 'ok'", "alter type mood rename value 'sad' to 'blue'",
+		2: "insert into again values (3, 'c')", "!drop table again", "!create table again (id int)", "!insert into again values (1)",
+		6: "!alter table columns drop a", "!alter table columns add a text default 'd'", "update columns set a = 'e' where id = 1", "!delete from columns where id = 1",
+		10: "!update retyped set a = 'long' where id = 1", "!alter table retyped alter a type char(2) using left(a, 2)",
+		12: "!delete from foreign_ddl where id = 1", "alter table foreign_ddl drop a, add b int default 5", "!update foreign_ddl set b = 6",
+		15: "!update replaced set a = 'x'", "alter table replaced drop a, add a int", "!update replaced set a = 1",
+		18: "create type brief as enum ('b'); create table passing as select 'b'::brief", "!drop table passing; drop type brief",
+		20: "!truncate reloaded", "!insert into reloaded values (1, 'a'), (2, 'b')", "drop view v", "cluster reloaded using reloaded_pkey",
+	} {
+		if commits = append(commits, r.Commit(strings.TrimPrefix(sql, "!"))); sql[0] == '!' {
+			xids = append(xids, commits[len(commits)-1].XID)
+		}
+	}
+	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: xids})), 9), []string{
+		"labels [blue]>[ok]", "again [1 a]>[]", "again [2 ]>[]", "again [3 c]>[]", "again []>[1]",
+		"columns [1 a ]>[1  d] 1 2 [1 a e]>[]", "columns [2  ]>[2  d]", "retyped [1 a]>[1 lo]", "foreign_ddl [1 5]>[]", "foreign_ddl [2 5]>[2 6]",
+		"public.replaced is unreadable", "passing [b]>[]", "reloaded [2 ]>[2 b]",
+	})
+	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: []pg.TransactionID{commits[6].XID}})), 9), []string{"columns [1 a]>[1 ]"})
+
+	// VACUUM advances oldestXid past all these transactions.
+	r.Primary.MustSQL(t, recording.Database, "alter database template0 allow_connections true")
+	for _, database := range []string{"template0", "template1", recording.Database} {
+		r.Primary.MustSQL(t, database, "vacuum freeze")
+	}
+	r.Primary.MustSQL(t, recording.Database, "checkpoint")
+	end := r.Commit("create table last ()")
+	if oldest := must(source.moment(t.Context(), end.Branch, end.LSN)).Counters.OldestXID; oldest <= commits[21].XID {
+		t.Fatalf("oldestXid is %d", oldest)
+	}
+	if h := must(source.Transactions(t.Context(), end.Branch, r.Start.LSN, end.LSN, pgcatalog.RelName{Relation: "again"})); len(h.Transactions) != 4 {
+		t.Errorf("the transactions of the table are %+v", h)
+	}
+	for _, c := range []struct{ table, kinds, matching, want string }{
+		{"again", "", "", "[2 3 4 5]"}, {"again", "insert", "", "[2 5]"}, {"again", "", "again.id % 3 = 0", "[2 3]"}, {"columns", "delete drop", "", "[6 9]"},
+		{"reloaded", "", "", "[20 21]"}, {"retyped", "insert", "", "[]"}, {"passing", "", "", "[18 19]"},
+		{"", "truncate", "", "[20]"}, {"", "drop", "", "[3 6 13 16 19 22]"},
+	} {
+		selection := Selection{Branch: end.Branch, From: r.Start.LSN, To: end.LSN, Kinds: strings.Fields(c.kinds), Matching: c.matching}
+		if c.table != "" {
+			selection.Touching = []pgcatalog.RelName{{Relation: c.table}}
+		}
+		var got []int
+		for _, m := range must(source.Select(t.Context(), selection)).Transactions {
+			got = append(got, slices.IndexFunc(commits, func(c recording.Commit) bool { return c.XID == m.XID }))
+		}
+		if fmt.Sprint(got) != c.want {
+			t.Errorf("%+v: selected %d", c, got)
+		}
+	}
+}

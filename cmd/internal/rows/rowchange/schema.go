@@ -1,0 +1,187 @@
+package rowchange
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"everpage/cmd/internal/rows/stored"
+	"everpage/cmd/internal/rows/tabledef"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// definition is a table from one commit that changed its catalog rows up to the next.
+type definition struct {
+	*pgcatalog.Relation
+	*tabledef.Table
+	mvcc.Range               // the positions at which it holds
+	began, ended mvcc.Commit // zero at the ends of the window
+	toast        stored.Toast
+	root         pg.Oid // of its partition tree
+	named        bool   // it is, or descends from, one of tally.named
+}
+
+func (d *definition) has(column int) bool {
+	return column <= len(d.Attributes) && !d.Attributes[column-1].Hidden
+}
+
+// losesColumn reports whether the next definition lacks a column of this one.
+func (d *definition) losesColumn(next *definition) bool {
+	return slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool { return !a.Hidden && !next.has(a.Number) })
+}
+
+// definitions are the successive ones of a table.
+type definitions []*definition
+
+func (list definitions) last() *definition { return list[len(list)-1] }
+
+// at returns the definition at an LSN, or the nearest one.
+func (list definitions) at(lsn pg.LSN) *definition {
+	for _, d := range slices.Backward(list) {
+		if d.After <= lsn {
+			return d
+		}
+	}
+	return list[0]
+}
+
+// byFile splits the list where the table got another file.
+func (list definitions) byFile() (parts []definitions) {
+	for i, d := range list {
+		if i == 0 || d.File != list[i-1].File {
+			parts = append(parts, nil)
+		}
+		parts[len(parts)-1] = append(parts[len(parts)-1], d)
+	}
+	return parts
+}
+
+func (list definitions) extent() mvcc.Range {
+	return mvcc.Range{After: list[0].After, Until: list.last().Until}
+}
+
+// schemaHistory reads the definitions of a database's tables throughout a window.
+type schemaHistory struct {
+	*tally
+	ends      *database
+	commits   map[pg.Oid]map[pg.LSN]mvcc.Commit // for each table of the window: those that changed its catalog rows
+	filenodes map[pg.Oid][]pg.Oid               // that each had
+	snapshots map[pg.LSN]map[pg.Oid]*definition // of the tables that a commit changed; 0 is the start of the window
+}
+
+// classRow decodes relfilenode, relpersistence and relkind of a row of pg_class.
+func (t *tally) classRow(v *mvcc.Version) (filenode pg.Oid, persistence, kind byte) {
+	offset := 112 // of relhasindex, which relisshared and those two follow
+	if t.after.Major >= 18 {
+		offset += 4
+	}
+	flags := oidAt(v.Tuple.Tuple, offset)
+	return oidAt(v.Tuple.Tuple, 88), byte(flags >> 16), byte(flags >> 24)
+}
+
+func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error) {
+	h = &schemaHistory{tally: t, commits: map[pg.Oid]map[pg.LSN]mvcc.Commit{}, filenodes: map[pg.Oid][]pg.Oid{}, snapshots: map[pg.LSN]map[pg.Oid]*definition{}}
+	if err := t.refuseMovedDatabase(ctx); err != nil {
+		return nil, err
+	}
+	if h.ends, err = openDatabase(ctx, t.before, t.after, t.db); err != nil {
+		return nil, err
+	}
+	for _, p := range h.ends.tables() {
+		h.filenodes[p.latest().Oid] = []pg.Oid{p.latest().File.Rel}
+	}
+	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits} {
+		err := t.catalogVersions(ctx, h.ends.pair(catalog), func(v *mvcc.Version) {
+			oid := oidAt(v.Tuple.Tuple, 0)
+			if v.Born.End == v.Died.End {
+				return
+			}
+			if catalog == pgClass {
+				filenode, persistence, kind := t.classRow(v)
+				if oid >= pg.FirstNormalOid && isTable(&pgcatalog.Relation{Kind: kind, Persistence: persistence}) {
+					h.filenodes[oid] = append(h.filenodes[oid], filenode)
+				} else { // a TOAST table and its index are named after their table
+					_, _ = fmt.Sscanf(secondName(v.Tuple.Tuple), "pg_toast_%d", &oid)
+				}
+			}
+			if h.commits[oid] == nil {
+				h.commits[oid] = map[pg.LSN]mvcc.Commit{}
+			}
+			h.commits[oid][v.Born.End], h.commits[oid][v.Died.End] = v.Born, v.Died
+			delete(h.commits[oid], 0)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return h, nil
+}
+
+// oids lists the tables that existed at any time.
+func (h *schemaHistory) oids() []pg.Oid { return slices.Sorted(maps.Keys(h.filenodes)) }
+
+func (h *schemaHistory) definitions(ctx context.Context, table pg.Oid) (list definitions, _ error) {
+	var previous *definition
+	for _, end := range slices.Insert(slices.Sorted(maps.Keys(h.commits[table])), 0, 0) {
+		commit := h.commits[table][end]
+		if h.snapshots[end] == nil {
+			if err := h.readSnapshot(ctx, commit); err != nil {
+				return nil, err
+			}
+		}
+		if previous != nil {
+			previous.ended, previous.Until = commit, commit.Start
+		}
+		if previous = h.snapshots[end][table]; previous != nil {
+			list = append(list, previous)
+		}
+	}
+	return list, nil
+}
+
+func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) error {
+	m, err := h.source.moment(ctx, h.after.at.Branch, max(commit.End, h.before.LSN))
+	if err != nil {
+		return err
+	}
+	c, err := m.catalog(ctx, h.db)
+	if err != nil {
+		return err
+	}
+	h.addNamed(c)
+	s, snapshot := tabledef.Open(ctx, tabledef.Cached(datadir.CatalogSource(m.past), cachedPages), m.LSN, h.db), map[pg.Oid]*definition{}
+	for oid, table := range s.Tables(ctx, func(oid pg.Oid) bool { return h.filenodes[oid] != nil && h.commits[oid][commit.End] == commit }) {
+		r := c.relations[oid]
+		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit, root: c.root(r).Oid, named: c.under(oid, h.named)}
+		if snapshot[oid] = d; table.ToastIndex != 0 {
+			d.toast = stored.Toast{Heap: c.relations[table.Toast].File, Index: c.relations[table.ToastIndex].File}
+		}
+	}
+	h.snapshots[commit.End] = snapshot
+	return s.Err
+}
+
+// databases returns a tally for each database that exists at either end of the compared span.
+func (c *comparison) databases(ctx context.Context, since pg.LSN) (map[pg.Oid]*tally, error) {
+	tallies := map[pg.Oid]*tally{}
+	for _, m := range []*moment{c.before, c.after} {
+		names, err := m.catalogs(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for db := range names.Databases() {
+			if tallies[db] == nil {
+				t := c.tally()
+				t.db, t.since, tallies[db] = db, since, t
+				if err := t.clampToDatabase(ctx, m.LSN); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
+	return tallies, nil
+}

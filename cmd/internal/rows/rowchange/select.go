@@ -1,0 +1,320 @@
+package rowchange
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/rows/tabledef"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+var writeKinds = map[string]pageapi.WriteKinds{"insert": pageapi.Inserts, "update": pageapi.Updates, "delete": pageapi.Deletes, "truncate": 0, "drop": 0}
+
+// Select finds transactions. The set may be empty. The caller keeps garbage collection away from them.
+func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) {
+	if err := selection.check(); err != nil {
+		return nil, err
+	}
+	if len(selection.XIDs) > 0 {
+		return s.selectXIDs(ctx, selection.Branch, selection.XIDs)
+	}
+	c, err := s.newComparison(ctx, Span{Branch: selection.Branch, From: selection.From, To: selection.To}, false)
+	if err != nil {
+		return nil, err
+	}
+	r := &selector{Selection: selection, comparison: c, found: map[pg.LSN]*Transaction{}}
+	if r.since, err = s.since(ctx, c.before, c.after.at); err != nil {
+		return nil, err
+	}
+	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	if err := errors.Join(r.run(ctx), c.clones.close()); err != nil {
+		return nil, err
+	}
+	set := &Set{Branch: c.after.at.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
+	return set, s.complete(ctx, set)
+}
+
+func (s Selection) check() error {
+	for _, kind := range s.Kinds {
+		if _, ok := writeKinds[kind]; !ok {
+			return pageapi.Errorf(pageapi.Invalid, "unknown kind of change %q; use insert, update, delete, truncate or drop", kind)
+		}
+	}
+	switch {
+	case len(s.XIDs) > 0 && (s.From != 0 || len(s.Touching)+len(s.Kinds)+len(s.Matching) > 0):
+		return pageapi.Errorf(pageapi.Invalid, "transactions are selected either by their IDs or by a span")
+	case len(s.XIDs)+len(s.Touching) == 0 && (s.writes() != 0 || s.Matching != ""):
+		return pageapi.Errorf(pageapi.Invalid, "a selection by changed rows needs a table; use --touching")
+	}
+	return nil
+}
+
+func (s Selection) wants(kind string) bool {
+	return len(s.Kinds) == 0 || slices.Contains(s.Kinds, kind)
+}
+
+func (s Selection) writes() (kinds pageapi.WriteKinds) {
+	for name, kind := range writeKinds {
+		if s.wants(name) {
+			kinds |= kind
+		}
+	}
+	return kinds
+}
+
+// selector is one call of Select for a span.
+type selector struct {
+	Selection
+	*comparison
+	since pg.LSN // as in Span
+	found map[pg.LSN]*Transaction
+}
+
+func (r *selector) add(c mvcc.Commit) {
+	if c.End != 0 && r.found[c.End] == nil {
+		r.found[c.End] = newTransaction(r.after.at.Branch, pageapi.Commit(c))
+	}
+}
+
+func (r *selector) run(ctx context.Context) error {
+	for _, name := range r.Touching {
+		if err := r.touching(ctx, name); err != nil {
+			return err
+		}
+	}
+	if len(r.Touching) > 0 {
+		return nil
+	}
+	databases, err := r.databases(ctx, r.since)
+	for _, t := range databases {
+		if err == nil {
+			err = r.destructive(ctx, t)
+		}
+	}
+	return err
+}
+
+// touching adds the transactions that changed one table.
+func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
+	name, err := r.source.spell(ctx, name, r.before, r.after)
+	if err != nil {
+		return err
+	}
+	t := r.tally()
+	if err := t.findTable(ctx, name); err != nil {
+		return err
+	}
+	t.since, r.report.Notes = r.since, appendNew(r.report.Notes, t.history.Notes...)
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return err
+	}
+	values := newValueReader(h, r.clones)
+	defer values.close(ctx)
+	files := map[pg.RelFileLocator]definitions{}
+	for _, oid := range h.oids() {
+		list, err := h.definitions(ctx, oid)
+		if err != nil {
+			return err
+		}
+		for i, d := range list {
+			if !d.named {
+				continue
+			}
+			if reason := whyUnreadable(d.Relation); reason != "" {
+				return pageapi.Errorf(pageapi.Invalid, "cannot select transactions by table %s: %s", nameOf(d.Relation), reason)
+			}
+			if err := r.redefinitions(ctx, values, list, i); err != nil {
+				return err
+			}
+			if d.Kind != 'p' && r.writes() != 0 {
+				files[d.File] = list
+			}
+		}
+	}
+	return r.writers(ctx, values, files)
+}
+
+// redefinitions adds the commits that began and ended a table's i-th definition, if they are of the wanted kinds.
+func (r *selector) redefinitions(ctx context.Context, values *valueReader, list definitions, i int) error {
+	d := list[i]
+	byRows := func(commit mvcc.Commit, at pg.LSN) error { // adds the commit if one of the table's rows matches
+		if commit.End == 0 || d.Kind == 'p' {
+			return nil
+		}
+		m, err := r.source.moment(ctx, r.after.at.Branch, at)
+		if err != nil {
+			return err
+		}
+		return m.eachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
+	}
+	if filled := i == 0 || list.event(i-1) == Truncated; filled && r.wants("insert") {
+		if err := byRows(d.began, d.After); err != nil {
+			return err
+		}
+	}
+	if i == 0 && len(r.Kinds)+len(r.Matching) == 0 {
+		r.add(d.began)
+	}
+	switch event := list.event(i); {
+	case event == "" || !r.wants(string(event)):
+	case r.Matching == "":
+		r.add(d.ended)
+	case event != Altered:
+		return byRows(d.ended, d.Until)
+	}
+	return nil
+}
+
+// event says what ended the i-th definition: Dropped for the table or a column, Truncated, or Altered. It is empty for
+// maintenance.
+func (list definitions) event(i int) EventKind {
+	d := list[i]
+	if i == len(list)-1 {
+		return Dropped // d.ended is zero if the table remains
+	}
+	switch next := list[i+1]; {
+	case d.File != next.File && replacement(d.Relation, next.Relation) == Truncated:
+		return Truncated
+	case d.losesColumn(next):
+		return Dropped
+	case nameOf(d.Relation) != nameOf(next.Relation), !slices.Equal(d.Declarations, next.Declarations),
+		!slices.EqualFunc(d.Attributes, next.Attributes, func(a, b tabledef.Attribute) bool { return a.Name == b.Name && a.Type == b.Type }):
+		return Altered
+	}
+	return ""
+}
+
+// test adds a commit if a tuple that it wrote or removed satisfies the condition, possibly not until values is flushed.
+func (r *selector) test(ctx context.Context, values *valueReader, d *definition, t heap.Tuple, at pg.LSN, commit mvcc.Commit) error {
+	if r.Matching == "" || r.found[commit.End] != nil {
+		r.add(commit)
+		return nil
+	}
+	return values.test(ctx, d, t, at, r.Matching, func() { r.add(commit) })
+}
+
+// writers adds the transactions that wrote tuples of some files. It reads pages only for a condition, and where the
+// nodes' notes are incomplete.
+func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]definitions) error {
+	kinds := r.writes()
+	var unclear []*Transaction
+	gaps, err := r.source.Pages.Writes(ctx, r.after.at, r.before.LSN, func(c pageapi.CommitWrites) error {
+		wrote := slices.ContainsFunc(c.Files, func(f pageapi.FileWrites) bool {
+			list := files[f.File]
+			if list == nil || f.Kinds&kinds == 0 {
+				return false
+			}
+			d := list.at(c.Start) // a rewrite inserts into the next file
+			return d.named && (d.File == f.File || f.Kinds&kinds != pageapi.Inserts)
+		})
+		if wrote && r.Matching == "" {
+			r.add(mvcc.Commit(c.Commit))
+			r.found[c.End].note(c)
+		} else if wrote || c.Partial {
+			unclear = append(unclear, &Transaction{Start: c.Start, End: c.End, First: r.since})
+			if !c.Partial && (r.since != 0 || c.First > r.before.LSN) {
+				unclear[len(unclear)-1].First = c.First
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	scans := windows(unclear)
+	for _, gap := range gaps {
+		scans = append(scans, window{Range: mvcc.Range{After: gap.After, Until: gap.At}, since: r.since})
+	}
+	for file, list := range files {
+		extent := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return d.File != file }).extent()
+		for _, w := range scans {
+			var failure error
+			err := values.versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), func(v *mvcc.Version) {
+				test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
+					if updated {
+						kind = pageapi.Updates
+					}
+					if v.Born == v.Died { // its columns and TOAST values exist just after the commit
+						at = c.End
+					}
+					if failure == nil && c.End != 0 && kinds&kind != 0 && list.at(c.Start).named {
+						failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
+					}
+				}
+				test(v.Born, pageapi.Inserts, v.Infomask()&heapUpdated != 0, v.Born.End)
+				test(v.Died, pageapi.Deletes, hasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
+			})
+			if err := errors.Join(err, failure); err != nil {
+				return fmt.Errorf("could not search table %s: %w", nameOf(list.last().Relation), err)
+			}
+		}
+	}
+	return values.flush(ctx)
+}
+
+// objectCatalogs have a row for each object, which begins with its OID. pg_class must come first.
+var objectCatalogs = strings.Fields(`pg_class pg_type pg_constraint pg_trigger pg_rewrite pg_namespace pg_proc pg_extension
+	pg_policy pg_collation pg_conversion pg_cast pg_operator pg_opclass pg_opfamily pg_language pg_statistic_ext pg_publication
+	pg_event_trigger pg_foreign_server pg_foreign_data_wrapper pg_user_mapping pg_ts_config pg_ts_dict`)
+
+// destructive adds the transactions that truncated any table of a database, or destroyed any of its objects.
+func (r *selector) destructive(ctx context.Context, t *tally) error {
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return err
+	}
+	for _, oid := range h.oids() {
+		if len(h.commits[oid]) == 0 {
+			continue
+		}
+		list, err := h.definitions(ctx, oid)
+		if err != nil {
+			return err
+		}
+		for i, d := range list {
+			if r.wants(string(list.event(i))) {
+				r.add(d.ended)
+			}
+		}
+	}
+	if !r.wants("drop") {
+		return nil
+	}
+	type object struct {
+		mvcc.Commit
+		oid pg.Oid
+	}
+	temporary := map[pg.LSN]bool{} // the commits that dropped temporary relations, with their types and so on
+	for i, name := range objectCatalogs {
+		const lastDependent = 4
+		balance := map[object]int{}
+		catalog := h.ends.pairs(func(r *pgcatalog.Relation) bool { return isSystem(r) && r.Name == name })[0]
+		err := t.catalogVersions(ctx, catalog, func(v *mvcc.Version) {
+			oid, name := oidAt(v.Tuple.Tuple, 0), secondName(v.Tuple.Tuple)
+			if _, persistence, _ := t.classRow(v); i == 0 && persistence == 't' {
+				temporary[v.Died.End] = true
+			} else if !strings.HasPrefix(name, "pg_toast") && !strings.Contains(name, "_ccold") { // rewrites and REINDEX replace those
+				balance[object{v.Died, oid}]--
+			}
+			balance[object{v.Born, oid}]++
+		})
+		if err != nil {
+			return err
+		}
+		for o, n := range balance {
+			if n < 0 && (i == 0 || i > lastDependent || !temporary[o.End]) {
+				r.add(o.Commit)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,62 @@
+package tabledef
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"everpage/wal/pg"
+)
+
+// Shape is what ALTER TYPE can change about the text of stored values: the labels of the enums and the attributes of the
+// composite types that a type consists of. It has one entry for each type and each label, in sorted order.
+type Shape []string
+
+// Within reports whether nothing but new enum labels distinguishes a later shape from this one.
+func (s Shape) Within(later Shape) bool {
+	for _, entry := range s {
+		if _, ok := slices.BinarySearch(later, entry); !ok {
+			return false
+		}
+	}
+	return true
+}
+
+// Shapes returns a function that gives the shape of a type. That of a built-in or nonexistent type is empty.
+func (s *Scanner) Shapes(ctx context.Context) func(pg.Oid) Shape {
+	const pgType, pgEnum, pgRange = 1247, 3501, 3541
+	parts, entries := map[pg.Oid][]pg.Oid{}, map[pg.Oid][]string{} // by type
+	rowTypes, attributes := map[pg.Oid]pg.Oid{}, map[pg.Oid][]int16{}
+	var typ, part, element, relation, multirange, labelOid pg.Oid
+	var label string
+	var number int16
+	var dropped bool
+	oid := Int[pg.Oid]
+	s.Each(ctx, pgType, Fields{"oid": oid(&typ), "typbasetype": oid(&part), "typelem": oid(&element), "typrelid": oid(&relation)}, func() {
+		parts[typ], rowTypes[relation] = []pg.Oid{part, element}, typ
+	})
+	s.Each(ctx, pgRange, Fields{"rngtypid": oid(&typ), "rngmultitypid": oid(&multirange), "rngsubtype": oid(&part)}, func() {
+		parts[typ], parts[multirange] = []pg.Oid{part}, []pg.Oid{part}
+	})
+	s.Each(ctx, pgEnum, Fields{"enumtypid": oid(&typ), "oid": oid(&labelOid), "enumlabel": Name(&label)}, func() {
+		entries[typ] = append(entries[typ], fmt.Sprintf("label %d %s", labelOid, label))
+	})
+	fields := Fields{"attrelid": oid(&relation), "attnum": Int(&number), "atttypid": oid(&part), "attisdropped": Bool(&dropped)}
+	s.Each(ctx, pgAttribute, fields, func() {
+		if typ := rowTypes[relation]; number > 0 && !dropped {
+			parts[typ], attributes[typ] = append(parts[typ], part), append(attributes[typ], number)
+		}
+	})
+	return func(whole pg.Oid) (shape Shape) {
+		seen := map[pg.Oid]bool{}
+		for todo := []pg.Oid{whole}; len(todo) > 0; todo = todo[1:] {
+			if typ := todo[0]; typ >= pg.FirstNormalOid && !seen[typ] && parts[typ] != nil {
+				seen[typ], todo = true, append(todo, parts[typ]...)
+				slices.Sort(attributes[typ])
+				shape = append(append(shape, entries[typ]...), fmt.Sprintf("type %d %d", typ, attributes[typ]))
+			}
+		}
+		slices.Sort(shape)
+		return shape
+	}
+}
