@@ -105,7 +105,7 @@ var may = map[string][]string{
 	"cmd/internal/doctor":      {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
 	"cmd/internal/prove":       {"wal/pg"},
-	"cmd/internal/rows/rescue": {},
+	"cmd/internal/rows/rescue": {"wal/pg"},
 
 	"chunk/internal/notable":             {"redo", "wal", "wal/pg"},
 	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},
@@ -115,6 +115,7 @@ var may = map[string][]string{
 	"cmd/internal/rows/sequences":        rows,
 	"cmd/internal/rows/stored":           rows,
 	"cmd/internal/rows/tabledef":         rows,
+	"cmd/internal/rows/objects":          rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,
 	"cmd/internal/rows/undomark":         rows,

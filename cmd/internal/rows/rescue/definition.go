@@ -288,12 +288,8 @@ func (r *restorer) fill(ctx context.Context, m *member) error {
 	return err
 }
 
-// setUp creates the temporary objects of a rescue. pg_dump's grants start from the built-in default privileges, so
-// everpage_reset_privileges takes back what ALTER DEFAULT PRIVILEGES has done to a new object.
-const setUp = `SET LOCAL check_function_bodies = off;
-SET LOCAL default_tablespace = '';
-SET LOCAL default_table_access_method = heap;
-CREATE TEMPORARY TABLE everpage_units (
+// setUp creates the temporary objects of a rescue.
+const setUp = setUpStatements + `CREATE TEMPORARY TABLE everpage_units (
     id int PRIMARY KEY, role text, needs int[], omits text[], label text, type text, names text[], arguments text[],
     state text, missing text) ON COMMIT DROP;
 CREATE PROCEDURE pg_temp.everpage_create(unit int, statements text) LANGUAGE plpgsql AS $$
@@ -302,7 +298,14 @@ BEGIN
         EXECUTE statements;
     END IF;
 END $$;
-CREATE PROCEDURE pg_temp.everpage_reset_privileges(kind text, object text) LANGUAGE plpgsql AS $$
+`
+
+// setUpStatements precedes the results of restorer.statements. pg_dump's grants start from the built-in default
+// privileges, so everpage_reset_privileges takes back what ALTER DEFAULT PRIVILEGES has done to a new object.
+const setUpStatements = `SET LOCAL check_function_bodies = off;
+SET LOCAL default_tablespace = '';
+SET LOCAL default_table_access_method = heap;
+CREATE OR REPLACE PROCEDURE pg_temp.everpage_reset_privileges(kind text, object text) LANGUAGE plpgsql AS $$
 DECLARE
     acl aclitem[];
     owner regrole;

@@ -3,9 +3,12 @@ package rescue
 import (
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
@@ -63,6 +66,22 @@ BEGIN
     END LOOP;
 END`
 
+const (
+	chunks       = "pg_temp.everpage_large_objects"
+	createChunks = "CREATE TEMPORARY TABLE " + chunks + " (loid oid, start bigint, data bytea, privileges text[]) ON COMMIT DROP"
+)
+
+// LargeObjectStatements restore large objects, in this order. Copy reads the output of DumpLargeObjects.
+type LargeObjectStatements struct{ Create, Copy, Restore string }
+
+// DumpLargeObjects writes the large objects with the given OIDs as COPY text.
+func DumpLargeObjects(ctx context.Context, from *pgconn.PgConn, w io.Writer, oids []string) (*LargeObjectStatements, error) {
+	query := strings.Replace(chunksQuery, "TABLE "+referenced, "SELECT unnest('{"+strings.Join(oids, ",")+"}'::oid[])", 1)
+	_, err := from.CopyTo(ctx, w, "COPY ("+query+") TO STDOUT")
+	return &LargeObjectStatements{createChunks, "COPY " + chunks + " FROM stdin",
+		sqlscript.Do(fmt.Sprintf(restoreLargeObjects, "EXCEPTION", "other objects have taken their OIDs"))}, err
+}
+
 // copyLargeObjects brings along the large objects that the table's rows refer to.
 func (j *job) copyLargeObjects(ctx context.Context) error {
 	columns, err := session.Query(ctx, j.source.conn, oidColumnsQuery, j.table.oid)
@@ -93,8 +112,7 @@ func (j *job) copyLargeObjects(ctx context.Context) error {
 	if j.result.LargeObjects, err = strconv.ParseInt(count[0][0], 10, 64); err != nil || j.result.LargeObjects == 0 {
 		return err
 	}
-	const chunks = "pg_temp.everpage_large_objects"
-	if err := j.sink.exec(ctx, "CREATE TEMPORARY TABLE "+chunks+" (loid oid, start bigint, data bytea, privileges text[]) ON COMMIT DROP"); err != nil {
+	if err := j.sink.exec(ctx, createChunks); err != nil {
 		return err
 	}
 	if _, err := j.sink.copy(ctx, chunks, []string{"loid", "start", "data", "privileges"}, chunksQuery); err != nil {
