@@ -94,6 +94,7 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 	if err := c.job.load(ctx, func() error { return c.update(ctx) }); err != nil {
 		return nil, err
 	}
+	c.note(`rows are matched by key alone; "everpage undo" also detects a key that another row has taken`)
 	result := c.report()
 	for _, d := range c.dropped {
 		result.Columns = append(result.Columns, d.name)
