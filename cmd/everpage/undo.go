@@ -188,9 +188,18 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	progress := newProgress(os.Stderr, g.quiet)
 	defer progress.done()
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	var input *undo.Input
+	var input *undo.Plan
 	err = targets.WithHistory(ctx, now, func() (err error) {
-		input, err = undo.Read(ctx, source, now, xids, tables, func(rows int64) { progress.show("reading", 0, 0, fmt.Sprint(rows, " rows")) })
+		set, err := source.Select(ctx, rowchange.Selection{Branch: now.Branch, XIDs: xids})
+		if err != nil {
+			return err
+		}
+		outline, err := undo.NewOutline(ctx, source, now, set)
+		if err != nil {
+			return err
+		}
+		u.Tables, u.Wait = tables, g.timeout
+		input, err = undo.Read(ctx, outline, u.Options)
 		return err
 	})
 	if input != nil {
@@ -228,15 +237,14 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }
 
-func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Input, v *undone, stderr io.Writer) error {
+func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Plan, v *undone, stderr io.Writer) error {
 	conn, err := connectInto(ctx, u.into, stderr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(ctx)
 	defer showElapsed(g, "applying")()
-	u.Wait = g.timeout
-	program, err := input.Prepare(ctx, conn, u.Options)
+	program, err := input.Prepare(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -247,8 +255,8 @@ func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Input, 
 }
 
 // rehearse runs the undo on a clone. If that succeeds, it writes the script of --file.
-func (u *undoFlags) rehearse(ctx context.Context, input *undo.Input, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
-	program, err := input.Prepare(ctx, conn, u.Options)
+func (u *undoFlags) rehearse(ctx context.Context, input *undo.Plan, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
+	program, err := input.Prepare(ctx, conn)
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,8 @@ insert into nested values (1, '{ok}', span_multirange(span('ok', 'other')), row(
 	s.want("select concat(safe, kept) from nested", "{other}z")
 
 	s.commit("alter type size rename to old; create type size as enum ('l', 's'); alter table nested alter s type size using s::text::size")
-	s.refused(cleared["s"], "had another type of the name public.size", s.into("--merge")...)
+	s.undo(0, cleared["s"], s.into("--merge")...)
+	s.want("select s from nested", "s")
 }
 
 func (s undoScene) testUnlogged() {
@@ -72,14 +73,14 @@ create unlogged table rest partition of split default; insert into t values (1);
 	}
 	s.wantRows("t", "(1)")
 
-	// The row is in the way now, which does not silence the warning.
+	// That the row is back does not silence the warning.
 	for _, format := range []string{"json", "csv"} {
 		r := s.node.Run(s.Context(), s.args(xid, s.into("--skip-conflicts", "-o", format)...)...)
 		if r.Code != 0 || !strings.Contains(r.Stderr, "WARNING: "+warning) || format == "json" && !strings.Contains(r.Stdout, `"table": "public.cache"`) {
 			s.Errorf("%s: exit code %d\n%s%s", format, r.Code, r.Stdout, r.Stderr)
 		}
 	}
-	if v := s.undo(7, xid, s.into("--table", "t", "--database", s.database)...); len(v.Unreadable) > 0 {
+	if v := s.undo(0, xid, s.into("--table", "t", "--database", s.database)...); len(v.Unreadable) > 0 {
 		s.Errorf("with --table, the report has %+v", v.Unreadable)
 	}
 }
@@ -92,8 +93,8 @@ func (s undoScene) testWorkInBetween() {
 	between := s.commit("update t set v = 0 where id in (1, 2, 3)")
 	second := s.commit("update t set w = 0 where id in (1, 4); update t set v = 0 where id in (2, 5); delete from t where id in (3, 6)")
 	v := s.undo(0, first, s.into("--xid", second, "--skip-conflicts")...)
-	s.wantConflicts(v.Conflicts, "t 1 "+between, "t 2 "+between, "t 3")
-	s.wantRows("t", "(1,0,1) (2,0,2) (3,0,3) (4,4,4) (5,5,5) (6,6,6)")
+	s.wantConflicts(v.Conflicts, "t 1 "+between, "t 2 "+between, "t 3 "+between)
+	s.wantRows("t", "(1,0,0) (2,0,2) (4,4,4) (5,5,5) (6,6,6)")
 
 	// The second transaction finds another one's version at the TID where the first left its own.
 	s.commit("truncate t")

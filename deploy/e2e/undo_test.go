@@ -232,6 +232,12 @@ truncate emptied restart identity; insert into emptied default values`)
 		s.Fatal(err)
 	}
 	s.wantContent(before)
+
+	if s.primary.MustSQL(s, s.database, "show server_version_num")[0][0] >= "18" {
+		s.commit("create table computed (id int, twice int generated always as (id * 2) virtual); insert into computed values (1), (2)")
+		s.undo(0, s.commit("delete from computed"), s.into("--table", "computed", "--where", "twice = 4")...)
+		s.wantRows("computed", "(2,4)")
+	}
 }
 
 func (s undoScene) testLaterWork() {
@@ -294,7 +300,7 @@ insert into seats values (11, 1, null, null), (12, null, 2, null), (13, null, nu
 
 	// Only the check after the write can see the default of a new column.
 	xid = s.commit("delete from child")
-	s.commit("alter table child add other int default 999 references parent")
+	s.commit("alter table child add other int references parent; alter table child alter other set default 999")
 	s.refused(xid, "would violate constraint child_other_fkey", s.into()...)
 }
 
@@ -330,7 +336,6 @@ func (s undoScene) testRefusals() {
 create function stamp() returns trigger language plpgsql as 'begin new.v = 99; return new; end'`)
 	refused(s.T, s.node, 2, []string{"--into requires --apply"}, "undo", "--xid", "1000", "--into", "dbname=x")
 	refused(s.T, s.node, 2, []string{"--where is empty"}, "undo", "--xid", "1000", "--table", "t", "--where", "")
-	s.refused(s.commit("alter table t add c int; update t set v = 2"), "everpage rescue --table", s.into()...)
 
 	xid := s.commit("update t set v = 3")
 	script := s.script(xid)
@@ -352,20 +357,20 @@ create function stamp() returns trigger language plpgsql as 'begin new.v = 99; r
 		s.Errorf("after DDL: %v", err)
 	}
 	s.refused(xid, "did not store the rows exactly", s.into()...)
-	s.commit("alter table t alter v type bigint")
-	s.refused(xid, "was of type integer, and is of type bigint now", s.into()...)
+	s.commit("alter table t drop v, add v int generated always as (id) stored")
+	s.refused(xid, "is generated now", s.into()...)
 
 	// The command that a refusal proposes brings a dropped table back whole.
-	drop := s.commit("drop table t")
+	s.commit("drop table t")
 	s.refused(xid, "--table 'refusals.public.t' --xid "+xid+" --before --file rescued.sql --definition", s.into()...)
-	r := s.node.Run(s.Context(), s.args(drop, s.into()...)...)
-	_, command, _ := strings.Cut(r.Stderr, "this brings it back: everpage ")
+	r := s.node.Run(s.Context(), s.args(xid, s.into()...)...)
+	_, command, _ := strings.Cut(r.Stderr, "as it was: everpage ")
 	file := filepath.Join(s.TempDir(), "rescued.sql")
 	s.node.Must(s, strings.Fields(strings.NewReplacer("'", "", "rescued.sql", file).Replace(command))...)
 	if err := s.psql(file); err != nil {
 		s.Fatal(err)
 	}
-	s.wantRows("t", "(1,3,)")
+	s.wantRows("t", "(1,1)")
 	s.want("select count(*) from pg_constraint where conname = 't_pkey'", "1")
 }
 

@@ -159,11 +159,13 @@ func testUndoServers(t *testing.T, major int) {
 	child := copies("child", inDev)
 	inChild := s.delete(n.Source("childtrue"), child)
 	s.script("the branch's branch itself", inChild, child, true)
+	beforeRestart := s.delete(inDev.of, dev)
 	s.endpoint.stop(syscall.SIGTERM)
 	s.endpoint.start()
-	inDev.of.Must(t, s.undo(inDev, "--apply", "--into", dev)...) // its new server lacks the old WAL
+	inDev.of.Must(t, s.undo(beforeRestart, "--apply", "--into", dev)...) // its new server lacks the old WAL
 	s.script("the parent branch", inChild, s.overtake(dev, inChild), false)
 
+	d, applied := s.delete(n, primary), s.delete(n, primary)
 	s.check(s.primary.Stop(ctx, pgtest.Fast))
 	next := standby.URI("postgres")
 	mustQuery(t, next, "select pg_promote()")
@@ -177,6 +179,6 @@ func testUndoServers(t *testing.T, major int) {
 	}
 	s.script("a primary with the branch's timeline", inDev, next, false)
 	if major >= 15 {
-		n.Must(t, s.undo(d, "--apply", "--into", conninfoAs(standby.Port(), "clerk", "postgres"))...)
+		n.Must(t, s.undo(applied, "--apply", "--into", conninfoAs(standby.Port(), "clerk", "postgres"))...)
 	}
 }

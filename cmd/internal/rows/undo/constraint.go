@@ -3,6 +3,7 @@ package undo
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"everpage/cmd/internal/session"
@@ -21,30 +22,30 @@ const (
 
 // updates reports whether the step's updates can change the keys of a side, or which rows belong to it.
 func (s *step) updates(d side) bool {
-	return d.root == s.now.oid && (d.bound != "" && s.actions[updateRow] || slices.ContainsFunc(d.columns, s.touched))
+	return d.root == s.now.oid && (d.bound != "" && s.has(updateRow) || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.touched && d.covers(c) }))
 }
 
 func (s *step) addsKeys(d side) bool {
-	return d.root == s.now.oid && s.actions[insertRow] || s.updates(d)
+	return d.root == s.now.oid && s.has(insertRow) || s.updates(d)
 }
 
 func (s *step) removesKeys(d side) bool {
-	return d.root == s.now.oid && s.actions[deleteRow] || s.updates(d)
+	return d.root == s.now.oid && s.has(deleteRow) || s.updates(d)
 }
 
 func (s *step) affects(d side) bool { return s.addsKeys(d) || s.removesKeys(d) }
 
 // needs reports whether the checks of a side need a column's values in the plan.
 func (s *step) needs(d side, c column) bool {
-	return s.affects(d) && (d.bound != "" || slices.Contains(d.columns, c.number))
+	return (d.bound != "" || d.covers(c)) && s.affects(d)
 }
 
 // recomputes reports whether updates may change a generated column of a constraint that the undo has to check, although
 // the batch shows no change of it: the column was added later, or a merge gives its inputs a new combination.
 func (s *step) recomputes(k *constraint, merge bool) bool {
-	return (k.foreign || k.deferrable) && s.actions[updateRow] && slices.ContainsFunc(s.now.columns, func(c column) bool {
+	return (k.foreign || k.deferrable) && s.has(updateRow) && slices.ContainsFunc(s.now.columns, func(c column) bool {
 		covers := func(d side) bool { return d.root == s.now.oid && slices.Contains(d.columns, c.number) }
-		return c.generated && !s.touched(c.number) && (merge || !s.known(c)) && (covers(k.child) || covers(k.parent))
+		return c.generated && !c.touched && (merge || c.old < 0) && (covers(k.child) || covers(k.parent))
 	})
 }
 
@@ -74,18 +75,20 @@ func (d side) current() string {
 }
 
 // after is a subquery for the keys that the planned rows will have.
-func (s *step) after(d side) string { return s.planned(d, s.columns(s.carried), "after", deleteRow) }
+func (s *step) after(d side) string {
+	return s.planned(d, s.carried(), "after", "action NOT IN ('d', 'k')")
+}
 
 // before is a subquery for the keys that the planned rows have.
 func (s *step) before(d side) string {
-	return s.planned(d, s.columns(s.referenced), "before", insertRow)
+	return s.planned(d, s.referenced, "before", "action NOT IN ('i', 'k')")
 }
 
-func (s *step) planned(d side, columns []column, prefix string, except byte) string {
-	list := each(columns, func(c column) string { return c.typed(field(prefix)(c)) + " AS " + c.quoted() })
+func (s *step) planned(d side, columns func(column) bool, prefix, condition string) string {
+	list := each(s.columns(columns), func(c column) string { return c.typed(field(prefix)(c)) + " AS " + c.quoted() })
 	return fmt.Sprintf(`(SELECT %[1]s AS n, %[2]s AS rel, %[3]s AS tid, %[4]s
-        FROM (SELECT %[5]s FROM %[6]s WHERE action <> '%[7]c') x WHERE %[8]s)`, rowNumber, rowTable, rowTID, d.keyList(),
-		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.plan, except, allOf(d.bound, d.predicate))
+        FROM (SELECT %[5]s FROM %[6]s WHERE %[7]s) x WHERE %[8]s)`, rowNumber, rowTable, rowTID, d.keyList(),
+		commas(append(list, "n AS "+rowNumber, "rel AS "+rowTable, "tid AS "+rowTID)...), s.plan, condition, allOf(d.bound, d.predicate))
 }
 
 // compare tests whether the keys of two subqueries match.
@@ -108,49 +111,104 @@ func (k *constraint) refers() string {
 	return "pg_catalog.num_nulls(" + k.child.keyNames("c") + ") = 0"
 }
 
-// round is the steps of one transaction. Constraints hold before and after it.
-type round []*step
-
 // affecting returns the step that changes the keys of a side, or nil.
-func (r round) affecting(d side) *step {
-	if i := slices.IndexFunc(r, func(s *step) bool { return s.affects(d) }); i >= 0 {
-		return r[i]
+func (all steps) affecting(d side) *step {
+	if i := slices.IndexFunc(all, func(s *step) bool { return s.affects(d) }); i >= 0 {
+		return all[i]
 	}
 	return nil
 }
 
 // unplanned is a subquery for the keys of the rows that no plan changes.
-func (r round) unplanned(d side) string {
-	s := r.affecting(d)
+func (all steps) unplanned(d side) string {
+	s := all.affecting(d)
 	if s == nil {
 		return d.current()
 	}
 	return fmt.Sprintf("(SELECT * FROM %s x WHERE NOT EXISTS (SELECT FROM %s p WHERE p.rel = x.rel AND p.tid = x.tid))", d.current(), s.plan)
 }
 
+// reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame.
+func (s *step) reject(reason, query string) string {
+	return fmt.Sprintf(`WITH violation (n, writer) AS (%s),
+    removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, p.selected, v.writer),
+    listed AS (INSERT INTO %s SELECT %d, n, false, %s, writer FROM removed WHERE selected)
+SELECT pg_catalog.count(*) > 0 OR everpage_again INTO everpage_again FROM removed;
+`, query, s.plan, conflictsTable, s.id, session.Literal(reason))
+}
+
+const selectUnblamed = "SELECT c.n, NULL::pg_catalog.xid FROM "
+
+// rejectMisfits checks the constraints that do not depend on the table's other rows. They may be newer than the old rows.
+func (s *step) rejectMisfits() (sql string) {
+	var nulls []string
+	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.has(insertRow)) }) {
+		nulls = append(nulls, fmt.Sprintf("WHEN after%s IS NULL AND (action = 'u' OR action = 'i' AND %t) THEN %s",
+			c.slot, c.inserted() || !c.defaulted, session.Literal(reasonMisfit+"column "+c.quoted()+" is NOT NULL now")))
+	}
+	if len(nulls) > 0 {
+		sql = fmt.Sprintf("WITH removed AS (DELETE FROM %s WHERE %s IS NOT NULL RETURNING n, %[2]s AS reason)\nINSERT INTO %s SELECT %d, n, false, reason FROM removed;\n",
+			s.plan, "CASE "+strings.Join(nulls, " ")+" END", conflictsTable, s.id)
+	}
+	for _, k := range s.now.checks { // PostgreSQL checks those whose values are not planned
+		planned := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.has(insertRow)) })
+		if s.addsKeys(k.child) && len(planned) == len(k.child.columns) {
+			sql += s.reject(reasonMisfit+k.name, selectUnblamed+s.after(k.child)+" c")
+		}
+	}
+	for _, k := range s.now.constraints {
+		coexisted := k == s.key && len(s.table.Key) > 0 && len(s.owner.Set.Transactions) == 1 && !s.owner.ranDDL
+		defaulted := slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 && c.missing == nil })
+		if k.sortable && s.addsKeys(k.child) && !coexisted && !defaulted {
+			var keys []string
+			for i, collation := range k.collations {
+				keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
+			}
+			sql += s.reject("another row of the undo has the same key in index "+k.name, fmt.Sprintf(
+				"%s(SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a WHERE %t OR pg_catalog.num_nulls(%s) = 0) c WHERE claims > 1",
+				selectUnblamed, commas(keys...), s.after(k.child), k.nullsCompare, k.child.keyNames("a")))
+		}
+	}
+	return sql
+}
+
+// rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
+// the key now is another one. That also disqualifies a row that seemed to have returned.
+func (l link) rejectAdopted() string {
+	if !l.from.addsKeys(l.child) || !l.to.addsKeys(l.parent) {
+		return ""
+	}
+	regained := each(l.to.columns(func(c column) bool { return c.touched && l.parent.covers(c) }), func(c column) string {
+		return anyOf("p.revert"+c.slot, "NOT "+changed(c), "pg_catalog.get_bit(p.changed, "+strconv.Itoa(c.index)+") = 0")
+	})
+	parents := l.to.stagedKeys(l.parent, oldVersion,
+		allOf(l.to.lostKey(l.parent), notExists(l.to.plan+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...)))))
+	repointed := each(l.from.columns(func(c column) bool { return c.touched && l.child.covers(c) }), field("revert"))
+	children := l.from.planned(l.child, l.from.carried(), "after", anyOf(append(repointed, "action IN ('i', 'k')")...))
+	return l.from.reject("another row has taken the key of the row that it referred to by foreign key "+l.name,
+		fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, children, parents, l.compare("p", "c", l.operators)))
+}
+
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
 // conflict, so it repeats until none is left.
-func (r round) resolve() string {
+func (all steps) resolve() string {
 	var sql strings.Builder
-	for _, s := range r {
-		reject := func(reason, query string) {
-			fmt.Fprintf(&sql, `WITH violation (n, writer) AS (%s),
-    removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, v.writer)
-INSERT INTO %s SELECT %d, n, false, %s, CASE WHEN NOT %s THEN writer END FROM removed;
-everpage_again := everpage_again OR FOUND;
-`, query, s.plan, conflictsTable, s.id, session.Literal(reason), ours("writer"))
+	for _, s := range all {
+		if s.role != roleTarget {
+			continue
 		}
+		reject := func(reason, query string) { sql.WriteString(s.reject(reason, query)) }
 		for _, k := range s.now.constraints {
 			if !k.foreign {
 				if s.addsKeys(k.child) {
 					reject("another row is in the way in index "+k.name, fmt.Sprintf("SELECT a.n, t.writer FROM %s a JOIN %s t ON %s",
-						s.after(k.child), r.unplanned(k.child), k.compare("t", "a", k.operators)))
+						s.after(k.child), all.unplanned(k.child), k.compare("t", "a", k.operators)))
 				}
 				continue
 			}
 			if s.addsKeys(k.child) {
-				orphan := []string{k.refers(), notExists(r.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
-				if parent := r.affecting(k.parent); parent != nil {
+				orphan := []string{k.refers(), notExists(all.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
+				if parent := all.affecting(k.parent); parent != nil {
 					orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
 				}
 				reject("the row that it refers to by foreign key "+k.name+" does not exist",
@@ -158,15 +216,17 @@ everpage_again := everpage_again OR FOUND;
 			}
 			if s.removesKeys(k.parent) {
 				reject("a row refers to it by foreign key "+k.name, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
-					s.before(k.parent), r.unplanned(k.child), k.compare("b", "c", k.operators),
+					s.before(k.parent), all.unplanned(k.child), k.compare("b", "c", k.operators),
 					notExists(s.after(k.parent)+" p", k.compare("p", "b", k.parentEquals))))
 			}
 		}
 	}
-	if sql.Len() == 0 {
-		return ""
+	var adopted string
+	for _, l := range all.links() {
+		adopted += l.rejectAdopted()
 	}
-	return "LOOP\neverpage_again := false;\n" + sql.String() + "EXIT WHEN NOT everpage_again;\nEND LOOP;\n"
+	// The inner loop finds all orphans first, so that they are not reported as having another parent.
+	return all.join(roleTarget, (*step).rejectMisfits) + untilStable(untilStable(sql.String())+adopted)
 }
 
 func notExists(from, condition string) string {
@@ -200,6 +260,9 @@ func (s *step) verify() string {
 
 // lockMode keeps the table's definition as it is. Where row locks cannot protect the checks, it keeps writers out.
 func (s *step) lockMode() string {
+	if s.role == roleParent {
+		return "ACCESS SHARE"
+	}
 	if s.markReplaced() != "" { // a session that waited for a replaced row would take it for deleted
 		return "EXCLUSIVE"
 	}

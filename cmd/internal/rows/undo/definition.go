@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/session"
 	"everpage/wal/pg"
 )
@@ -24,16 +23,27 @@ type table struct {
 	relation    string // not quoted
 	from        string // the FROM item for its rows, without those of inheritance children
 	columns     []column
-	constraints []*constraint // its unique indexes and exclusion constraints, and the foreign keys from and to it
-	triggers    []string      // descriptions of the triggers and rules that fire in a replica session
-	sequences   []sequence
-	typeCheck   string // a condition under which the parts of its columns are unchanged; empty if there are none
+	constraints []*constraint   // its unique indexes and exclusion constraints, and the foreign keys from and to it
+	triggers    []string        // descriptions of the triggers and rules that fire in a replica session
+	checks      []*constraint   // their child is the rows that violate them
+	virtual     []string        // select list items for its virtual generated columns
+	expired     map[pg.Oid]bool // partitions of the batch that it no longer has
+	partition   bool
+	queries     []string // that returned this definition
 }
 
 // partitioned tables are the only ones that are read without ONLY.
 func (t *table) partitioned() bool { return t.from == t.name }
 
+// filter returns the columns for which keep is true.
+func (t *table) filter(keep func(column) bool) []column {
+	return slices.DeleteFunc(slices.Clone(t.columns), func(c column) bool { return !keep(c) })
+}
+
 type column struct {
+	binding
+	index     int    // in its table's columns
+	slot      string // the suffix of its fields in the temporary tables
 	number    int
 	name      string // not quoted
 	typ       string
@@ -41,6 +51,10 @@ type column struct {
 	collate   string
 	generated bool
 	always    bool // GENERATED ALWAYS AS IDENTITY
+	notNull   bool
+	defaulted bool
+	missing   []byte // the value that existing rows got when it was added; nil for NULL
+	numeric   bool
 	typeOID   string
 	userType  bool // its type is not built in
 	parts     []part
@@ -50,9 +64,6 @@ func (c column) quoted() string { return pgx.Identifier{c.name}.Sanitize() }
 
 // typed converts a text expression to the column's type.
 func (c column) typed(text string) string { return "(" + text + ")::" + c.base + c.collate }
-
-// sequence is a sequence that a column owns.
-type sequence struct{ name, column, increment, minimum, maximum string }
 
 // constraint compares the keys of two sets of rows. For an index both sides are the same.
 type constraint struct {
@@ -65,6 +76,7 @@ type constraint struct {
 	nullsCompare  bool // MATCH FULL or NULLS NOT DISTINCT
 	deferrable    bool
 	temporal      bool // a foreign key with PERIOD
+	sortable      bool // it is unique by the default equality of its keys
 	identifies    bool // it is unique on plain columns that are NOT NULL, over the whole table
 }
 
@@ -78,82 +90,57 @@ type side struct {
 	columns   []int    // numbers, in root, of the columns in keys and predicate
 }
 
-// catalog reads definitions, and remembers what it read so that the program can check that they still hold.
-type catalog struct {
-	conn   *pgconn.PgConn
-	checks []string // conditions
-}
+func (d side) covers(c column) bool { return slices.Contains(d.columns, c.number) }
 
-func (c *catalog) query(ctx context.Context, sql string) ([][]string, error) {
+// sameResult returns a condition under which a query has the result that it has now.
+func sameResult(ctx context.Context, conn *pgconn.PgConn, sql string) (string, error) {
 	digest := `(SELECT sha256(convert_to(coalesce(string_agg(q::text, '' ORDER BY q::text COLLATE "C"), ''), getdatabaseencoding()))
 		FROM (` + sql + `) q)`
-	sum, err := session.Query(ctx, c.conn, "SELECT "+digest)
+	sum, err := session.Query(ctx, conn, "SELECT "+digest)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	c.checks = append(c.checks, digest+" = "+session.Literal(sum[0][0]))
-	return session.Query(ctx, c.conn, sql)
+	return digest + " = " + session.Literal(sum[0][0]), nil
 }
 
-// describe reads the definition of a batch's table, and fails if the batch's rows no longer fit it.
-func (c *catalog) describe(ctx context.Context, b *batch) (*table, error) {
-	if b.table.Materialized {
-		return nil, fmt.Errorf("cannot undo transaction %d: %s is a materialized view; select the tables with --table, and refresh it afterwards",
-			b.transaction.XID, b.table)
-	}
-	t := &table{oid: formatOID(b.table.OID)}
-	var leaves []string
-	for _, oid := range slices.Sorted(maps.Keys(b.leaves)) {
-		leaves = append(leaves, formatOID(oid))
-	}
-	found, err := c.query(ctx, fmt.Sprintf(tableQuery, t.oid, strings.Join(leaves, ",")))
-	switch {
-	case err != nil:
-		return nil, err
-	case len(found) == 0:
-		return nil, Refusal{fmt.Errorf("%w --definition", b.refuse("table %s has been dropped since", b.table))}
-	case found[0][3] != strconv.Itoa(len(leaves)):
-		return nil, b.refuse("table %s or one of its partitions has been attached, detached or dropped since", b.table)
-	}
-	t.name, t.relation, t.from, t.schema = found[0][0], found[0][1], found[0][2], found[0][4]
-
-	for _, read := range []struct {
-		sql string
-		add func(row []string)
-	}{
-		{columnsQuery, t.addColumn}, {indexesQuery, t.addIndexKey}, {foreignKeysQuery, t.addForeignKey},
-		{triggersQuery, func(r []string) { t.triggers = append(t.triggers, r[0]) }},
-		{sequencesQuery, func(r []string) { t.sequences = append(t.sequences, sequence{r[0], r[1], r[2], r[3], r[4]}) }},
-	} {
-		rows, err := c.query(ctx, strings.ReplaceAll(read.sql, "$1", "'"+t.oid+"'::oid"))
-		if err != nil {
-			return nil, err
+// describe reads the definition of a batch's table or of its successor. Its oid is empty if there is neither.
+func describe(ctx context.Context, conn *pgconn.PgConn, b *batch) (_ *table, err error) {
+	t := &table{expired: map[pg.Oid]bool{}}
+	read := func(sql string, add func(row []string)) {
+		var rows [][]string
+		if t.queries = append(t.queries, sql); err == nil {
+			rows, err = session.Query(ctx, conn, sql)
 		}
 		for _, row := range rows {
-			read.add(row)
+			add(row)
 		}
 	}
-
-	parts, err := c.query(ctx, strings.ReplaceAll(partsQuery, "$1", "'"+t.oid+"'::oid"))
-	if err != nil {
-		return nil, err
+	read(fmt.Sprintf(tableQuery, b.table.OID, session.Literal(b.table.Schema), session.Literal(b.table.Name)), func(r []string) {
+		t.oid, t.name, t.schema, t.relation, t.from, t.partition = r[0], r[1], r[2], r[3], r[4], r[5] == "t"
+	})
+	if t.oid == "" {
+		return t, err
 	}
-	for _, row := range parts {
-		t.addPart(row)
-		t.typeCheck = c.checks[len(c.checks)-1]
-	}
-
-	for _, now := range t.columns {
-		i := slices.IndexFunc(b.table.Columns, func(c rowchange.Column) bool { return c.Number == now.number })
-		switch {
-		case i < 0:
-		case b.table.Columns[i].Type != now.typ:
-			return nil, b.refuse("column %s of table %s was of type %s, and is of type %s now", now.quoted(), t.name, b.table.Columns[i].Type, now.typ)
-		case now.generated && !b.table.Columns[i].Generated:
-			return nil, b.refuse("column %s of table %s is generated now", now.quoted(), t.name)
+	about := strings.NewReplacer("$1", "'"+t.oid+"'::oid").Replace
+	read(about(columnsQuery), t.addColumn)
+	read(about(partsQuery), t.addPart)
+	read(about(indexesQuery), t.addIndexKey)
+	read(about(foreignKeysQuery), t.addForeignKey)
+	read(about(checksQuery), t.addCheck)
+	read(about(triggersQuery), func(r []string) { t.triggers = append(t.triggers, r[0]) })
+	if t.assignSlots(); t.partitioned() {
+		var leaves []string
+		for _, oid := range slices.Sorted(maps.Keys(b.leaves)) {
+			leaves = append(leaves, fmt.Sprintf("('%d'::oid, %s)", oid, session.Literal(b.leaves[oid].Quoted())))
+		}
+		read(fmt.Sprintf(leavesQuery, t.oid, commas(leaves...)), func(r []string) {
+			t.expired[pg.Oid(integer([]byte(r[0])))] = r[1] != "t" && t.oid == formatOID(b.table.OID)
+		})
+		if len(t.expired) > 0 {
+			read(about(routingQuery), t.addCheck)
 		}
 	}
-	return t, nil
+	return t, err
 }
 
 func formatOID(oid pg.Oid) string { return strconv.FormatUint(uint64(oid), 10) }
@@ -167,23 +154,37 @@ func numbers(text string) (list []int) {
 }
 
 func (t *table) addColumn(r []string) {
+	if r[13] != "" {
+		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", r[13], r[2], r[4], pgx.Identifier{r[1]}.Sanitize()))
+		return
+	}
+	var missing []byte
+	if r[11] == "t" {
+		missing = append([]byte{}, r[12]...)
+	}
 	t.columns = append(t.columns, column{
 		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
 		typeOID: r[7], userType: integer([]byte(r[7])) >= uint64(pg.FirstNormalOid),
+		notNull: r[8] == "t", defaulted: r[9] == "t", numeric: r[10] == "t", missing: missing,
 	})
+}
+
+// addCheck adds a row of checksQuery or routingQuery.
+func (t *table) addCheck(r []string) {
+	t.checks = append(t.checks, &constraint{name: r[0], child: side{root: t.oid, keys: []string{"true"}, predicate: r[1], columns: numbers(r[2])}})
 }
 
 // addIndexKey adds a row of indexesQuery.
 func (t *table) addIndexKey(r []string) {
 	if r[0] == "1" {
 		t.constraints = append(t.constraints, &constraint{
-			name: r[1], nullsCompare: r[2] == "t", deferrable: r[3] == "t", identifies: true,
+			name: r[1], nullsCompare: r[2] == "t", deferrable: r[3] == "t", identifies: true, sortable: true,
 			child: side{root: t.oid, from: r[4], bound: r[5], predicate: r[6], columns: numbers(r[7])},
 		})
 	}
 	c := t.constraints[len(t.constraints)-1]
 	c.child.keys, c.operators, c.collations = append(c.child.keys, r[8]), append(c.operators, r[9]), append(c.collations, r[10])
-	c.identifies = c.identifies && r[11] == "t"
+	c.identifies, c.sortable = c.identifies && r[11] == "t", c.sortable && r[12] == "t"
 	c.parent = c.child
 }
 
@@ -217,29 +218,51 @@ func operatorName(oid string) string {
 	return "(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator x WHERE x.oid = " + oid + ")"
 }
 
+// partitionBound names the parent of a hash partition, because a restored table has another OID in each run.
+func partitionBound(oid string) string {
+	return `(SELECT replace(pg_get_partition_constraintdef(inhrelid), format('hash_partition(%L', inhparent),
+		format('hash_partition(%L::regclass', inhparent::regclass)) FROM pg_inherits WHERE inhseqno = 1 AND inhrelid = ` + oid + ")"
+}
+
 // foreignKeySide selects what a side needs to know about one column of a table.
 func foreignKeySide(oid, attribute string) string {
-	return fmt.Sprintf(`%[2]s, %[3]s, pg_get_partition_constraintdef(%[1]s), quote_ident(%[4]s.attname),
-		(SELECT attnum FROM pg_attribute WHERE attrelid = %[2]s AND attname = %[4]s.attname)`, oid, rootOf(oid), fromItem(oid), attribute)
+	return fmt.Sprintf(`%[2]s, %[3]s, %[1]s, quote_ident(%[4]s.attname),
+		(SELECT attnum FROM pg_attribute WHERE attrelid = %[2]s AND attname = %[4]s.attname)`, partitionBound(oid), rootOf(oid), fromItem(oid), attribute)
 }
 
 // family is the OIDs of table $1 and its partitions.
 const family = "(SELECT $1 UNION SELECT relid::oid FROM pg_partition_tree($1))"
 
 var (
-	tableQuery = `SELECT c.oid::regclass, relname, ` + fromItem("c.oid") + `,
-			(SELECT count(*) FROM pg_class l WHERE l.oid = ANY ('{%[2]s}'::oid[]) AND ` + rootOf("l.oid") + ` = c.oid), nspname
-		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = '%[1]s'::oid AND relkind IN ('r', 'p')`
+	// tableQuery finds a table by its OID, or else by its name.
+	tableQuery = `SELECT c.oid, c.oid::regclass, nspname, relname, ` + fromItem("c.oid") + `, relispartition
+		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+		WHERE (c.oid = '%[1]d'::oid OR relname = %[3]s) AND (c.oid = '%[1]d'::oid OR nspname = %[2]s) AND relkind IN ('r', 'p')
+		ORDER BY c.oid <> '%[1]d'::oid LIMIT 1`
+
+	// leavesQuery lists the given partitions that the table no longer has, and whether each has a successor.
+	leavesQuery = `SELECT id, coalesce(pg_partition_root(to_regclass(name)) = '%[1]s'::oid, false) FROM (VALUES %[2]s) l (id, name)
+		WHERE pg_partition_root(id) IS DISTINCT FROM '%[1]s'::oid::regclass`
+
+	checksQuery = `SELECT 'it violates check constraint ' || quote_ident(conname), 'NOT (' || pg_get_expr(conbin, conrelid) || ')', array_to_string(conkey, ' ')
+		FROM pg_constraint c WHERE conrelid = $1 AND contype = 'c' AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false' ORDER BY conname`
+
+	routingQuery = `SELECT 'no partition accepts it', '(' || coalesce(string_agg(coalesce(` + partitionBound("relid") + `, 'true'), ' OR ' ORDER BY relid), 'false') || ') IS FALSE', ''
+		FROM pg_partition_tree($1) WHERE isleaf`
 
 	columnsQuery = `SELECT attnum, attname, format_type(atttypid, atttypmod),
 			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
 				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
-			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid
-		FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`
+			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid,
+			attnotnull, atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, typcategory = 'N', missing IS NOT NULL, missing,
+			(SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE attgenerated = 'v' AND (adrelid, adnum) = (attrelid, attnum))
+		FROM pg_attribute JOIN pg_type y ON y.oid = atttypid LEFT JOIN (SELECT attname, min(array_to_string(attmissingval, '')) AS missing
+			FROM pg_attribute WHERE attrelid = ANY (ARRAY` + family + `) AND atthasmissing GROUP BY 1) m USING (attname)
+		WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped ORDER BY attnum`
 
 	// indexesQuery has a row for each key column of the unique and exclusion indexes, the primary key first.
 	indexesQuery = `SELECT k, quote_ident(c.relname), to_jsonb(i) ->> 'indnullsnotdistinct' = 'true', NOT indimmediate,
-			` + fromItem("indrelid") + `, pg_get_partition_constraintdef(indrelid), pg_get_expr(indpred, indrelid),
+			` + fromItem("indrelid") + `, ` + partitionBound("indrelid") + `, pg_get_expr(indpred, indrelid),
 			(SELECT string_agg(r.attnum::text, ' ' ORDER BY r.attnum) FROM pg_attribute u JOIN pg_attribute r ON r.attrelid = $1 AND r.attname = u.attname
 				WHERE u.attrelid = indrelid AND (u.attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) OR (indexprs IS NOT NULL OR indpred IS NOT NULL)
 					AND u.attnum IN (SELECT refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid))),
@@ -248,6 +271,8 @@ var (
 				WHERE o.oid = indclass[k - 1] AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3))`) + `,
 			` + collateClause("indcollation[k - 1]") + `,
 			indrelid = $1 AND NOT indisexclusion AND indpred IS NULL AND a.attnotnull AND a.attcollation = indcollation[k - 1]
+				AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = $1 AND contype = 'n' AND conkey[1] = a.attnum AND NOT convalidated),
+			NOT indisexclusion AND (SELECT opcdefault FROM pg_opclass WHERE oid = indclass[k - 1])
 		FROM pg_index i JOIN pg_class c ON c.oid = indexrelid CROSS JOIN generate_series(1, indnkeyatts) k
 			LEFT JOIN pg_constraint e ON e.conindid = indexrelid AND e.conexclop IS NOT NULL
 			LEFT JOIN pg_attribute a ON a.attrelid = indrelid AND a.attnum = indkey[k - 1]
@@ -267,10 +292,6 @@ var (
 
 	triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) FROM pg_trigger WHERE tgrelid IN ` + family + ` AND tgenabled IN ('A', 'R')
 		UNION SELECT 'rule ' || quote_ident(rulename) FROM pg_rewrite WHERE ev_class = $1 AND ev_enabled IN ('A', 'R') ORDER BY 1`
-
-	sequencesQuery = `SELECT seqrelid::regclass, quote_ident(attname), seqincrement, seqmin, seqmax
-		FROM pg_depend JOIN pg_sequence ON seqrelid = objid JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid) JOIN pg_type t ON t.oid = atttypid
-		WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1 AND typcategory = 'N' ORDER BY seqrelid`
 )
 
 // userCodeQuery tells whether writing rows can run functions that depend on the database's search path.

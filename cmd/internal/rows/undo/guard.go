@@ -32,7 +32,7 @@ const evidenceSetting = "everpage.evidence"
 type guard struct {
 	systemID    uint64
 	segmentSize wal.SegmentSize
-	xids        []uint64               // with their epochs
+	xids        []uint64               // of the newest transactions, with their epochs
 	newest      *rowchange.Transaction // a history that contains it contains the others
 	timeline    pg.TimelineID          // of newest
 	forks       []ancestry.Fork        // before newest
@@ -40,7 +40,7 @@ type guard struct {
 	followed    pg.TimelineID          // of the lineage's primary; 0 for a branch
 }
 
-// newGuard takes a state of the lineage after the transactions, which are sorted newest first.
+// newGuard takes a state of the lineage after the transactions, which are in commit order.
 func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) (*guard, error) {
 	forks, err := ancestry.Parse(now.TimelineHistory)
 	if err != nil {
@@ -49,7 +49,7 @@ func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) 
 	control := &now.Cluster.Control
 	g := &guard{
 		systemID: control.SystemID, segmentSize: wal.SegmentSize(control.WALSegmentSize),
-		newest: transactions[0], timeline: control.Copy.Timeline, forks: forks,
+		newest: transactions[len(transactions)-1], timeline: control.Copy.Timeline, forks: forks,
 	}
 	if len(forks) == 0 || !forks[len(forks)-1].IsBranch() {
 		g.followed = g.timeline
@@ -58,7 +58,8 @@ func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) 
 		g.timeline, g.forks, g.nextFork = forks[i].Timeline, forks[:i], forks[i].LSN
 	}
 	next := control.Copy.NextXID
-	for _, t := range transactions {
+	const checked = 16
+	for _, t := range slices.Backward(transactions[max(0, len(transactions)-checked):]) {
 		g.xids = append(g.xids, uint64(next)-uint64(next.XID()-t.XID))
 	}
 	return g, nil

@@ -2,8 +2,6 @@ package undo
 
 import (
 	"bufio"
-	"encoding/binary"
-	"fmt"
 	"io"
 	"math"
 	"os"
@@ -29,10 +27,8 @@ type list struct {
 	length int
 
 	// What NameTransactions looks up and what it finds. It has at most maxSearches of each.
-	gone     []origin
-	xids     []pg.TransactionID
-	deleters map[int]pg.TransactionID // by position
-	parents  map[pg.TransactionID]pg.TransactionID
+	xids    []pg.TransactionID
+	parents map[pg.TransactionID]pg.TransactionID
 }
 
 // temporaryFile creates a file without a name, so that no rows stay behind if the process is killed.
@@ -48,7 +44,6 @@ func temporaryFile() (*os.File, error) {
 	return f, nil
 }
 
-// add appends a conflict, as the number of its fields and the length and bytes of each. NULL has length -1.
 func (l *list) add(c conflict) (err error) {
 	if l.file == nil {
 		if l.file, err = temporaryFile(); err != nil {
@@ -63,16 +58,8 @@ func (l *list) add(c conflict) (err error) {
 	for i, name := range c.Key.Names {
 		fields = append(fields, []byte(name), c.Key.Values[i])
 	}
-	record := binary.AppendVarint(l.w.AvailableBuffer(), int64(len(fields)))
-	for _, f := range fields {
-		if f == nil {
-			record = binary.AppendVarint(record, -1)
-		} else {
-			record = append(binary.AppendVarint(record, int64(len(f))), f...)
-		}
-	}
 	l.length++
-	_, err = l.w.Write(record)
+	_, err = l.w.Write(appendRecord(l.w.AvailableBuffer(), fields))
 	return err
 }
 
@@ -86,17 +73,14 @@ func (l *list) flush() error {
 
 func (l *list) each(fn func(conflict) error) error {
 	in := bufio.NewReaderSize(io.NewSectionReader(l.file, 0, math.MaxInt64), 1<<16)
-	for i := range l.length {
-		fields, err := readFields(in)
+	for range l.length {
+		fields, err := readRecord(in, nil)
 		if err != nil {
-			return fmt.Errorf("could not read a temporary file: %w", err)
+			return err
 		}
 		c := conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2]))}
 		for pair := range slices.Chunk(fields[3:], 2) {
 			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
-		}
-		if xid, ok := l.deleters[i]; ok {
-			c.XID = xid
 		}
 		if xid, ok := l.parents[c.XID]; ok {
 			c.XID = xid
@@ -106,24 +90,6 @@ func (l *list) each(fn func(conflict) error) error {
 		}
 	}
 	return nil
-}
-
-func readFields(in *bufio.Reader) ([][]byte, error) {
-	n, err := binary.ReadVarint(in)
-	if err != nil {
-		return nil, err
-	}
-	fields := make([][]byte, n)
-	for i := range fields {
-		if n, err = binary.ReadVarint(in); err == nil && n >= 0 {
-			fields[i] = make([]byte, n)
-			_, err = io.ReadFull(in, fields[i])
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	return fields, nil
 }
 
 // integer parses a number that the server or this package has printed.

@@ -14,8 +14,11 @@ import (
 	"everpage/wal/pg"
 )
 
-// Describe names some transactions: "transaction 750", or "transactions 750, 752".
+// Describe names some transactions: "transaction 750", "transactions 750, 752", or "20 transactions from 750 to 790".
 func Describe(xids []pg.TransactionID) string {
+	if len(xids) > 5 {
+		return fmt.Sprintf("%d transactions from %d to %d", len(xids), xids[0], xids[len(xids)-1])
+	}
 	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(xids), "[]"), " ", ", ")
 	if len(xids) == 1 {
 		return "transaction " + list
@@ -34,6 +37,13 @@ func (r *Report) Rows() (n int64) {
 // Print writes the totals, the listed rows and the notes for a terminal.
 func (r *Report) Print(w io.Writer) error {
 	b := bufio.NewWriter(w)
+	if r.TransactionCount > 1 && len(r.SelectedTables) > 0 {
+		var tables []string
+		for _, t := range r.SelectedTables {
+			tables = append(tables, fmt.Sprintf("%s (%s)", t.Table, countRows(t.Inserted+t.Updated+t.Deleted)))
+		}
+		fmt.Fprintf(b, "The %d transactions wrote in %s.\n", r.TransactionCount, rowout.Escape(abridge(tables)))
+	}
 	if len(r.Tables) > 0 && !r.Blocked() {
 		t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(t, "\nTABLE\tINSERTED\tUPDATED\tDELETED")
@@ -44,6 +54,10 @@ func (r *Report) Print(w io.Writer) error {
 			return err
 		}
 	}
+	if !r.Blocked() {
+		printItems(b, "Restored", r.Restored)
+	}
+	printItems(b, "Kept", r.Kept)
 	title := "Rows in conflict that are left alone"
 	if r.Blocked() {
 		title = "Rows in conflict with later changes"
@@ -63,8 +77,80 @@ func (r *Report) Print(w io.Writer) error {
 	return b.Flush()
 }
 
-// PrintWarning says so if the undo may be incomplete.
+func printItems(w io.Writer, title string, items []string) {
+	const listed = 50
+	if len(items) > 0 {
+		fmt.Fprintf(w, "\n%s:\n", title)
+	}
+	for _, item := range items[:min(len(items), listed)] {
+		fmt.Fprintln(w, " ", rowout.Escape(item))
+	}
+	if len(items) > listed {
+		fmt.Fprintf(w, "  and %d more; -o json lists all\n", len(items)-listed)
+	}
+}
+
+// abridge joins the first items of a list.
+func abridge(items []string) string {
+	const listed = 10
+	if len(items) > listed {
+		return fmt.Sprintf("%s, and %d more", commas(items[:listed]...), len(items)-listed)
+	}
+	return commas(items...)
+}
+
+func countRows(n int64) string {
+	if n == 1 {
+		return "1 row"
+	}
+	return fmt.Sprint(n, " rows")
+}
+
+// leftOut lists what cannot be restored, or what is not selected.
+func (r *Report) leftOut(lost bool) string {
+	var items []string
+	var rows int64
+	for _, l := range r.LeftOut {
+		item := l.Table + l.Object
+		if l.Rows > 0 {
+			item = countRows(l.Rows) + " of " + item
+		}
+		if lost {
+			item += " (" + l.Reason + ")"
+		}
+		if l.Lost == lost {
+			items, rows = append(items, item), rows+l.Rows
+		}
+	}
+	if len(items) > 1 && rows > 0 {
+		return abridge(items) + " (" + countRows(rows) + " in all)"
+	}
+	return abridge(items)
+}
+
+// omissions has a sentence for each reason why only a part of the transactions is undone.
+func (r *Report) omissions() (sentences []string) {
+	if list := r.leftOut(false); list != "" {
+		sentences = append(sentences, "the undo is partial: the selection leaves out "+list)
+	}
+	if list := r.leftOut(true); list != "" {
+		sentences = append(sentences, "the undo cannot restore "+list)
+	}
+	if r.PartlyMerged > 0 {
+		var columns []string
+		for _, u := range r.Unreverted {
+			columns = append(columns, u.Table+"."+u.Column)
+		}
+		sentences = append(sentences, fmt.Sprintf("the merge undoes %s only in part, because later transactions also wrote %s", countRows(r.PartlyMerged), abridge(columns)))
+	}
+	return sentences
+}
+
+// PrintWarning says so if the undo is or may be incomplete.
 func (r *Report) PrintWarning(w io.Writer) {
+	for _, sentence := range r.omissions() {
+		fmt.Fprintln(w, "WARNING:", rowout.Escape(sentence))
+	}
 	if len(r.Unreadable) > 0 {
 		fmt.Fprintf(w, "WARNING: %s\nHINT: %s\n", rowout.Escape(incomplete(r.Unreadable)), incompleteHint)
 	}

@@ -40,17 +40,17 @@ func (p *Program) sendProbe(ctx context.Context, conn *pgconn.PgConn) (probe, er
 
 // confirmServer asks the cluster's history, unless the server itself has shown that it has the transactions.
 func (p *Program) confirmServer(ctx context.Context, wait time.Duration) error {
-	if len(p.steps) == 0 || p.probe.evidence == inWAL || p.probe.evidence == descendant {
+	if p.idle() || p.probe.evidence == inWAL || p.probe.evidence == descendant {
 		return nil
 	}
-	received, err := p.probe.await(ctx, p.input.source.Pages, p.input.now.Branch, wait)
+	received, err := p.probe.await(ctx, p.Source.Pages, p.Now.Branch, wait)
 	if received || err != nil {
 		return err
 	}
 	return fmt.Errorf("nothing was written: cannot verify that transaction %d committed on this server, because the "+
 		"server's latest commits are not in the same history in Everpage\nHINT: The server may be a copy, or may have been "+
 		"set back. If Everpage is only behind, raise --timeout. If you are sure that the server has the transaction, "+
-		"write a script with --file and run it as a superuser", p.input.guard.newest.XID)
+		"write a script with --file and run it as a superuser", p.guard.newest.XID)
 }
 
 // await reports whether a lineage receives the probe's commit in time.

@@ -7,130 +7,195 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
-	"everpage/pageapi/pgcatalog"
 )
 
 // Temporary tables that all steps share.
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
 	namesTable     = "pg_temp.everpage_names"
-	restoredTable  = "pg_temp.everpage_restored"
-	xidsTable      = "pg_temp.everpage_xids"
 )
 
 // printFunction prints a value under the search path pg_catalog.
 const printFunction = "pg_temp.everpage_print"
 
-// Reasons for conflicts over rows that the program does not find. Only the history can name their transactions.
-const (
-	reasonGone        = "a later transaction deleted the row or changed its key"
-	reasonGoneKeyless = "a later transaction deleted or updated the row"
-)
-
-// Options say which rows are undone, and what becomes of conflicts.
-type Options struct {
-	Where         string // a condition on a row before or after the transaction, in UTF-8
-	Merge         bool   // in rows that were updated since, revert the columns that still hold the transaction's values
-	SkipConflicts bool   // leave rows in conflict alone, instead of failing
-	Limit         int    // how many conflicts and merged rows a report lists; negative for all
-
-	Wait time.Duration // how long Apply waits for the cluster to receive a commit of the server
-}
-
-// Program is the SQL that undoes an Input. Its texts are in the database's encoding.
+// Program is the SQL that carries out a Plan. Its texts are in the database's encoding.
 type Program struct {
-	Options
-	input    *Input
-	probe    probe
-	database string
-	encoding string
-	steps    []*step
-	checks   []string // conditions under which the definitions are those that the program was made for
-	userPath bool     // constraints, indexes or triggers may need the database's search path
+	*Plan
+	probe         probe
+	destination   string // the database's name now
+	encoding      string
+	where         string
+	steps         steps
+	before, after string    // the statements that restore objects
+	omitted       []LeftOut // tables that are not written
+	warnings      []string  // of the last run, about what it left out
+	userPath      bool      // constraints, indexes or triggers may need the database's search path
+
+	// Statements that fail unless the definitions are those that the program was made for.
+	tableChecks string // before it restores objects
+	typeChecks  string // after that
 }
 
-// Prepare generates the program for the definitions that a session on the input's database sees.
-func (in *Input) Prepare(ctx context.Context, conn *pgconn.PgConn, o Options) (p *Program, err error) {
-	p = &Program{Options: o, input: in, encoding: conn.ParameterStatus("server_encoding")}
+// idle reports whether there is nothing to run.
+func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after == "" }
+
+// Prepare generates the program for the definitions that a session on the plan's database sees. After an error the
+// caller must close conn.
+func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program, err error) {
+	p = &Program{Plan: plan, encoding: conn.ParameterStatus("server_encoding")}
 	defer func() { err = explain(ctx, conn, err) }()
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
 		return nil, err
 	}
-	if len(in.batches) == 0 {
+	if plan.empty() {
+		for _, b := range p.batches {
+			p.omitted = append(p.omitted, b.leftOut(b.rows))
+		}
 		return p, nil
 	}
-	if p.Where, err = session.Encode(ctx, conn, o.Where); err != nil {
+	if p.where, err = session.Encode(ctx, conn, p.Where); err != nil {
 		return nil, err
 	}
 	if p.probe, err = p.sendProbe(ctx, conn); err != nil {
 		return nil, err
 	}
 	// One snapshot serves each definition and its digest.
-	if err := session.Exec(ctx, conn, strings.Replace(sqlscript.Begin(p.encoding), "READ COMMITTED", "REPEATABLE READ", 1)+"; SET LOCAL jit = off"); err != nil {
+	if err := session.Exec(ctx, conn, strings.Replace(p.begin(), "READ COMMITTED", "REPEATABLE READ", 1)); err != nil {
 		return nil, err
 	}
-	c := &catalog{conn: conn}
-	for i, b := range in.batches {
-		now, err := c.describe(ctx, b)
-		if err != nil {
-			return nil, err
-		}
-		s := newStep(i, b, now)
-		s.filtered = o.Where != ""
-		for _, k := range now.constraints {
-			if s.recomputes(k, o.Merge) {
-				return nil, b.refuse("constraint %s is on a generated column whose new values cannot be checked", k.name)
-			}
-			if k.temporal && (s.addsKeys(k.child) || s.removesKeys(k.parent)) {
-				return nil, b.refuse("the temporal foreign key %s cannot be checked", k.name)
-			}
-		}
-		if err := in.compareTypes(ctx, s); err != nil {
-			return nil, err
-		}
-		for _, newer := range p.steps {
-			if newer.now.oid == now.oid {
-				newer.older, s.newer = true, true
-			}
-		}
-		p.steps = append(p.steps, s)
+	if p.before, p.after, err = p.objects.prepare(ctx, conn); err != nil {
+		return nil, err
 	}
-	slices.Sort(c.checks)
-	p.checks = slices.Compact(c.checks)
+	if err := p.makeSteps(ctx, conn); err != nil {
+		return nil, err
+	}
+	if err := p.resolveAddBack(ctx, conn); err != nil {
+		return nil, err
+	}
 	about, err := session.Query(ctx, conn, userCodeQuery+", current_database()")
 	if err != nil {
 		return nil, err
 	}
-	p.userPath, p.database = about[0][0] == "t", about[0][1]
-	return p, session.Exec(ctx, conn, "COMMIT")
+	p.userPath, p.destination = about[0][0] == "t", about[0][1]
+	if err := session.Exec(ctx, conn, "ROLLBACK TO everpage_found"); err != nil {
+		return nil, err
+	}
+	for _, s := range p.steps {
+		var conditions []string
+		for _, query := range s.found.queries {
+			condition, err := sameResult(ctx, conn, query)
+			if err != nil {
+				return nil, err
+			}
+			conditions = append(conditions, condition)
+		}
+		p.tableChecks += stillHolds(allOf(conditions...), "table")
+	}
+	return p, session.Exec(ctx, conn, "ROLLBACK")
+}
+
+// makeSteps describes the tables as they are, and as they are with the restored objects. It creates those after the
+// savepoint everpage_found.
+func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn) (err error) {
+	found := make([]*table, len(p.batches))
+	for i, b := range p.batches {
+		if found[i], err = describe(ctx, conn, b); err != nil {
+			return err
+		}
+	}
+	if err := session.Exec(ctx, conn, "SAVEPOINT everpage_found;\n"+block(p.before+useCatalogPath)); err != nil {
+		return err
+	}
+	var all steps
+	for i, b := range p.batches {
+		now := found[i]
+		if p.before != "" {
+			if now, err = describe(ctx, conn, b); err != nil {
+				return err
+			}
+		}
+		all = append(all, newStep(i, b, found[i], now))
+	}
+	all.assignRoles(p.Related)
+	for _, s := range all {
+		if s.role != roleTarget {
+			p.omitted = append(p.omitted, s.leftOut(s.rows))
+		} else if err := s.check(); err != nil {
+			return err
+		}
+		if s.role == roleNone {
+			continue
+		}
+		if slices.ContainsFunc(p.steps, func(other *step) bool { return other.now.oid == s.now.oid }) {
+			return s.refuse("several tables of the name %s have lost rows", s.now.name)
+		}
+		if err := s.compareTypes(ctx); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(s.now.columns, func(c column) bool { return len(c.parts) > 0 }) {
+			condition, err := sameResult(ctx, conn, s.now.typesQuery())
+			if err != nil {
+				return err
+			}
+			p.typeChecks += stillHolds(condition, "type") + s.checkNames()
+		}
+		p.steps = append(p.steps, s)
+	}
+	return nil
+}
+
+// check fails if a table cannot be written exactly, and notes what the user should know about it.
+func (s *step) check() error {
+	if s.now.oid == "" {
+		return Refusal{fmt.Errorf("%w --definition", s.refuse("table %s has been dropped since", s.table))}
+	} else if s.now.partition {
+		return s.refuse("table %s has been attached as a partition since", s.table)
+	}
+	for _, k := range s.now.constraints {
+		if s.recomputes(k, s.owner.Merge) {
+			return s.refuse("constraint %s is on a generated column whose new values cannot be checked", k.name)
+		}
+		if k.temporal && (s.addsKeys(k.child) || s.removesKeys(k.parent)) {
+			return s.refuse("the temporal foreign key %s cannot be checked", k.name)
+		}
+	}
+	if s.key == nil && s.has(insertRow) && !s.succeeds() {
+		s.owner.note("table %s has no key, so a script that runs twice inserts its rows twice", s.now.name)
+	}
+	for _, trigger := range s.now.triggers {
+		s.owner.note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.now.name)
+	}
+	if added := s.columns(func(c column) bool { return c.old < 0 && !c.generated }); len(added) > 0 && s.has(insertRow) {
+		s.owner.note("rows that return to table %s get the defaults of the columns that were added since: %s", s.now.name, commas(each(added, column.quoted)...))
+	}
+	return s.checkColumns()
 }
 
 // block runs PL/pgSQL statements.
 func block(statements string) string {
 	return sqlscript.Do("#variable_conflict use_column\nDECLARE\n    everpage_count bigint;\n    everpage_again boolean;\n" +
-		"    everpage_name text;\n    everpage_xid xid;\nBEGIN\n" + statements + "END")
+		"    everpage_name text;\nBEGIN\n" + statements + "END")
 }
 
 // begin starts the transaction, and checks that the server is one on which the transactions ran.
 func (p *Program) begin() string {
-	first := p.input.batches[0].table
 	checks := fmt.Sprintf(`IF (SELECT system_identifier FROM pg_control_system()) <> '%d'::bigint THEN
     %s
 END IF;
 IF (SELECT oid FROM pg_database WHERE datname = current_database()) <> '%d'::oid THEN
     %s
 END IF;
-`, int64(p.input.guard.systemID), raise("this server has another system identifier than the one that ran the transaction", `Use "everpage rescue" to copy rows to another server.`),
-		first.DatabaseOID, raise("the transaction did not run in this database", "Connect to database "+first.Database+"."))
-	checks += p.input.guard.sql()
+`, int64(p.guard.systemID), raise("this server has another system identifier than the one that ran the transaction", `Use "everpage rescue" to copy rows to another server.`),
+		p.databaseOID, raise("the transaction did not run in this database", "Connect to database "+p.database+"."))
+	checks += p.guard.sql()
 	// The server should notice a client that was killed, and release the locks. Not every platform can.
 	checks += `BEGIN
     SET LOCAL client_connection_check_interval = '1s';
@@ -170,49 +235,24 @@ func stillHolds(check, object string) string {
 		raise("the definition of a "+object+" has changed since the undo was prepared", `Run "everpage undo" again.`) + "\nEND IF;\n"
 }
 
-// checkTypes fails if a staged text may have changed its meaning. No lock on a table prevents that, so it runs both
-// before the texts are read and after the last write.
-func (p *Program) checkTypes() string {
-	sql := useCatalogPath
-	for _, s := range p.steps {
-		if s.now.typeCheck != "" {
-			sql += stillHolds(s.now.typeCheck, "type") + s.checkNames()
-		}
-	}
-	return sql
-}
-
-// load starts the transaction with the statements of begin, stages the rows, and locks the tables.
+// load starts the transaction with the statements of begin, and stages the rows.
 func (p *Program) load(to sink, begin string) error {
 	sql := begin + ";\n" +
-		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid) ON COMMIT DROP;\n" +
-		"CREATE TEMPORARY TABLE " + restoredTable + " (rel oid, tid tid, writer xid, PRIMARY KEY (tid, rel)) ON COMMIT DROP;\n" +
-		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" +
-		"CREATE TEMPORARY TABLE " + xidsTable + " (xid xid, top xid) ON COMMIT DROP"
+		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid, unreverted text[]) ON COMMIT DROP;\n" +
+		"CREATE INDEX ON " + conflictsTable + " (step);\n" +
+		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP"
 	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(column.qualified)) > 0 }) {
 		sql += ";\nCREATE OR REPLACE FUNCTION " + printFunction +
 			"(anyelement) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog AS 'SELECT concat($1)'"
 	}
-	var xids strings.Builder
-	for _, t := range p.input.transactions {
-		for _, xid := range append(slices.Clone(t.Subtransactions), t.XID) {
-			fmt.Fprintf(&xids, "%d\t%d\n", xid, t.XID)
-		}
-	}
 	if err := to.exec(sql); err != nil {
 		return err
 	}
-	if err := to.copy("COPY "+xidsTable+" FROM stdin", strings.NewReader(xids.String())); err != nil {
-		return err
-	}
-	var locks []string
-	var filters, relabel string
-	analyze := "ANALYZE " + xidsTable + ";\n"
 	for _, s := range p.steps {
 		if err := to.exec("CREATE TEMPORARY TABLE " + s.staged + " (" + s.stagingColumns() + ") ON COMMIT DROP"); err != nil {
 			return err
 		}
-		if err := to.copy("COPY "+s.staged+" FROM stdin", p.input.stagedRows(s)); err != nil {
+		if err := to.copy("COPY "+s.staged+" FROM stdin", s.stagedRows()); err != nil {
 			return err
 		}
 		if len(s.names) > 0 {
@@ -220,52 +260,85 @@ func (p *Program) load(to sink, begin string) error {
 				return err
 			}
 		}
-		relabel += s.relabel()
-		locks = append(locks, "LOCK TABLE "+s.now.from+" IN "+s.lockMode()+" MODE;\n")
-		analyze += "ANALYZE " + s.staged + " (n, action);\n"
-		if p.Where != "" {
-			filters += s.filter(p.Where)
+	}
+	return nil
+}
+
+// setUp locks the tables, restores the objects that the rows need, and converts and selects the staged rows. No lock
+// keeps a staged text from changing its meaning, so types are checked both here and after the last write.
+func (p *Program) setUp() string {
+	var locks []string
+	for _, s := range p.steps {
+		if s.found.oid != "" {
+			locks = append(locks, "LOCK TABLE "+s.found.from+" IN "+s.lockMode()+" MODE;\n")
 		}
 	}
 	slices.Sort(locks)
-	sql = "ANALYZE " + namesTable + ";\n" + p.checkTypes() + relabel + useDatabasePath + filters + useCatalogPath + analyze + strings.Join(slices.Compact(locks), "")
-	for _, check := range p.checks {
-		sql += stillHolds(check, "table")
+	lock := strings.Join(locks, "") + p.tableChecks
+
+	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, func(s *step) string {
+		sql := s.relabel() + s.convert()
+		if p.where != "" && s.selected > 0 {
+			sql += useDatabasePath + s.filter(p.where) + useCatalogPath
+		}
+		return sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
+	})
+	if p.Related {
+		rows += p.steps.selectRelated()
 	}
-	if p.userPath {
-		sql += useDatabasePath
+	if p.before == "" { // the locks can wait
+		return rows + lock + p.usePath()
 	}
-	return to.exec(block(sql))
+	return lock + p.before + useCatalogPath + rows + p.usePath()
 }
 
-// rounds returns the statements up to the point where all conflicts are known, and the rest. The rows of all transactions
-// but the oldest are written before that point, because the next transaction is compared with the result.
-func (p *Program) rounds(merge bool) (check, write string) {
-	// In a subtransaction, only a row can tell the ID that the program's rows get.
-	check = fmt.Sprintf("INSERT INTO %[1]s VALUES ('0');\nINSERT INTO %[1]s SELECT xmin FROM %[1]s WHERE xid = '0';\n", xidsTable)
-	for _, t := range p.input.transactions {
-		r := round(slices.DeleteFunc(slices.Clone(p.steps), func(s *step) bool { return s.transaction != t }))
-		check, write = check+write, ""
-		var verify string
-		for _, s := range r {
-			check += s.match(merge)
-			write += s.write()
-			verify += s.verify()
-		}
-		check, write = check+r.resolve(), write+verify
+// usePath sets the search path under which rows are read and written.
+func (p *Program) usePath() string {
+	if p.userPath {
+		return useDatabasePath
 	}
-	for _, s := range p.steps {
-		write = s.checkMoves() + write + s.raiseSequences()
-	}
-	return check + fmt.Sprintf("ANALYZE %[1]s;\nDELETE FROM %[1]s m WHERE merged AND EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged);\n", conflictsTable),
-		write + p.checkTypes()
+	return useCatalogPath
 }
+
+// findConflicts fills the plans, and leaves one entry in conflictsTable for each row that is merged or in conflict.
+func (p *Program) findConflicts(merge bool) string {
+	return p.steps.join(roleParent, func(s *step) string { return s.match(merge) }) + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
+DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
+`, conflictsTable)
+}
+
+// write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
+func (p *Program) write() string {
+	sql := p.steps.join(roleTarget, (*step).checkMoves) + p.steps.join(roleTarget, (*step).write) + p.steps.join(roleTarget, (*step).verify) +
+		useCatalogPath + p.typeChecks + p.after + useDatabasePath
+	for _, b := range p.refreshed {
+		sql += fmt.Sprintf("FOR everpage_name IN SELECT oid::regclass FROM pg_catalog.pg_class WHERE oid = '%d' LOOP\n"+
+			"    EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);\nEND LOOP;\n", b.table.OID)
+	}
+	var tables []sequences.Table
+	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
+	for _, s := range p.steps {
+		if s.role == roleTarget {
+			tables = append(tables, sequences.Table{Name: s.now.name, Rows: s.restoredValues()})
+		}
+		if p.selected != nil {
+			whole = append(whole, notExists(s.staged, "NOT selected"))
+		}
+	}
+	return sql + p.usePath() + sequences.Advance(tables, p.sequences) + ";\n" + useCatalogPath + p.mark(allOf(whole...))
+}
+
+// partlyMerged tests an entry of conflictsTable.
+const partlyMerged = "merged AND pg_catalog.cardinality(unreverted) > 0"
 
 // scriptExamples is how many rows of each table a script's messages show.
 const scriptExamples = 20
 
 // announce raises a message that lists the merged rows, or those in conflict, if there are any.
 func (p *Program) announce(level string, merged bool, message, hint string) string {
+	if len(p.steps) == 0 {
+		return ""
+	}
 	var lines []string
 	for _, s := range p.steps {
 		columns, values := s.identity()
@@ -286,16 +359,16 @@ END IF;
 // commit some of them.
 func (p *Program) WriteScript(w io.Writer) error {
 	s := script{bufio.NewWriterSize(w, 1<<16)}
-	what := Describe(p.input.XIDs())
+	what := p.subject()
 	fmt.Fprintf(s.w, "-- Written by everpage undo, for %s. Run it with: psql -X -f FILE DATABASE\n\\set ON_ERROR_STOP on\n\\set QUIET on\n", what)
-	if len(p.steps) == 0 {
+	if p.idle() {
 		return s.w.Flush()
 	}
-	if err := p.load(s, p.begin()+";\n"+block(p.input.guard.requireEvidence())); err != nil {
+	if err := p.load(s, p.begin()+";\n"+block(p.guard.requireEvidence())); err != nil {
 		return err
 	}
 	const details = `Run "everpage undo" again for all details.`
-	check, write := p.rounds(p.Merge)
+	check, write := p.setUp()+p.findConflicts(p.Merge), p.write()
 	if p.SkipConflicts {
 		check += p.announce("NOTICE", false, "rows in conflict that are left alone", details)
 	} else {
@@ -304,11 +377,15 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if p.Merge {
 		check += p.announce("NOTICE", true, "rows that are merged with later changes", details)
 	}
-	for _, note := range p.notes() {
+	for _, note := range p.newReport().Notes {
 		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
 	}
-	if len(p.input.unreadable) > 0 {
-		write += "RAISE WARNING USING MESSAGE = " + session.Literal(incomplete(p.input.unreadable)) + ", HINT = " + session.Literal(incompleteHint) + ";\n"
+	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
+	for _, warning := range p.warnings {
+		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
+	}
+	if len(p.unreadable) > 0 {
+		write += "RAISE WARNING USING MESSAGE = " + session.Literal(incomplete(p.unreadable)) + ", HINT = " + session.Literal(incompleteHint) + ";\n"
 	}
 	if err := s.exec(block(check+write) + ";\nCOMMIT"); err != nil {
 		return err
@@ -332,10 +409,4 @@ func (s script) copy(sql string, data io.Reader) error {
 	}
 	_, err := s.w.WriteString("\\.\n")
 	return err
-}
-
-// rescueCommand is the command that recovers a table as it was before a transaction. table is named as in psql.
-func rescueCommand(t *rowchange.Transaction, database, table string) string {
-	name := pgcatalog.RelName{Database: database}.String() + "." + table
-	return fmt.Sprintf("everpage rescue --table '%s' --xid %d --before --file rescued.sql", strings.ReplaceAll(name, "'", `'\''`), t.XID)
 }

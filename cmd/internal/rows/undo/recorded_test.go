@@ -1,7 +1,9 @@
 package undo_test
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,49 +12,213 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/deploy/recording"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
-// A later change of the same row blocks the whole undo. A merge keeps that change, and reverts the cascade too.
-func TestRecordedUndo(t *testing.T) {
-	r := recording.New(t, `create table parent (id int primary key, a text, b text);
-		create table child (id int primary key references parent on delete cascade);
-		insert into parent select generate_series(1, 3), 'a', 'b'; insert into child select id from parent`)
-	accident := r.Commit("update parent set a = 'wrong'; delete from parent where id = 3; insert into parent values (4)")
-	later := r.Commit("update parent set b = 'later' where id = 1")
-	contents := func() string {
-		return fmt.Sprint(r.Primary.MustSQL(t, recording.Database, "select * from parent p left join child c on c.id = p.id order by 1"))
+// applyUndo undoes transactions on the primary, and returns the report with its text.
+func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
+	t.Helper()
+	check := func(err error) {
+		if t.Helper(); err != nil {
+			t.Fatal(err)
+		}
 	}
-	ctx := t.Context()
-	in, err := undo.Read(ctx, &rowchange.Source{Pages: r.Pages, Clone: r.Clone}, later.Position, []pg.TransactionID{accident.XID}, nil, func(int64) {})
-	if err != nil {
-		t.Fatal(err)
+	ctx, now := t.Context(), r.Commit("select pg_logical_emit_message(true, 'test', '')").Position
+	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
+	set, err := source.Select(ctx, rowchange.Selection{Branch: now.Branch, XIDs: xids})
+	check(err)
+	outline, err := undo.NewOutline(ctx, source, now, set)
+	check(err)
+	o.Wait, o.Limit = time.Minute, -1
+	plan, err := undo.Read(ctx, outline, o)
+	check(err)
+	defer plan.Close()
+	conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
+	check(err)
+	defer conn.Close(ctx)
+	program, err := plan.Prepare(ctx, conn)
+	check(err)
+	report, err := program.Apply(ctx, conn)
+	check(err)
+	defer report.Close()
+	var text strings.Builder
+	report.PrintWarning(&text)
+	check(report.Print(&text))
+	return report, text.String()
+}
+
+// scenario is an accident in a schema of its own.
+type scenario struct {
+	setup, accident, between, second, later string
+	from, want                              string // the rows after the undo; of table t by default
+	conflicts                               []string
+}
+
+// undoScenarios runs each phase of all scenarios as one transaction, and undoes accident and second together.
+func undoScenarios(t *testing.T, scenarios map[string]scenario) {
+	phase := func(sql func(scenario) string) (all string) {
+		for name, s := range scenarios {
+			if sql(s) != "" {
+				all += "set local search_path = " + name + "; " + strings.ReplaceAll(sql(s), "{schema}", name) + ";\n"
+			}
+		}
+		return all
 	}
-	defer in.Close()
+	r := recording.New(t, phase(func(s scenario) string { return "create schema {schema}; " + s.setup }))
+	xids := []pg.TransactionID{r.Commit(phase(func(s scenario) string { return s.accident })).XID}
+	if second := phase(func(s scenario) string { return s.second }); second != "" {
+		r.Commit(phase(func(s scenario) string { return s.between }))
+		xids = append(xids, r.Commit(second).XID)
+	}
+	r.Commit(phase(func(s scenario) string { return s.later }))
+	_, text := applyUndo(t, r, undo.Options{SkipConflicts: true}, xids...)
+	for name, s := range scenarios {
+		got := r.Primary.MustSQL(t, recording.Database, "set search_path = "+name, sortedRows(cmp.Or(s.from, "t")))[0][0]
+		if n := strings.Count(text, "\n  "+name+"."); got != s.want || n != len(s.conflicts) {
+			t.Errorf("%s: %d conflicts and the rows %s, want %d and %s", name, n, got, len(s.conflicts), s.want)
+		}
+		for _, conflict := range s.conflicts {
+			if !strings.Contains(text, "\n  "+name+"."+conflict) {
+				t.Errorf("%s: no conflict %q", name, conflict)
+			}
+		}
+	}
+	t.Log(text)
+}
+
+func sortedRows(from string) string {
+	return `select coalesce(string_agg(x::text, ' ' order by x::text collate "C"), '') from (select * from ` + from + ") x"
+}
+
+func numbered(format string, n int) (text string) {
+	for i := range n {
+		text += fmt.Sprintf(format, i)
+	}
+	return text
+}
+
+const (
+	threeRows   = "create table t (id int primary key, v int); insert into t values (1, 10), (2, 20), (3, null);"
+	partitioned = `create table t (id int primary key, v int) partition by list (id); create table t1 partition of t for values in (1);
+		create table t2 partition of t for values in (2); insert into t values (1, 10), (2, 20)`
+	misfit  = ": the old row does not fit: "
+	adopted = ": another row has taken the key"
+)
+
+func TestNetChangesUnderLaterWork(t *testing.T) {
+	undoScenarios(t, map[string]scenario{
+		"net": {
+			setup: threeRows, accident: "update t set v = 0; insert into t values (4)", second: "update t set v = 1; delete from t where id > 2",
+			later: "update t set v = 1 where id = 1", want: "(1,1) (2,20) (3,)", conflicts: []string{"t id=1: a later"},
+		},
+		"one_key": {
+			setup: threeRows + "alter table t add unique (v)", accident: "delete from t", between: "insert into t values (4, 10)", second: "delete from t",
+			want: "(2,20) (3,)", conflicts: []string{"t id=1: another row of the undo", "t id=4: another row of the undo"},
+		},
+		"new_column": {
+			setup: threeRows, accident: "alter table t add w int", between: "update t set w = id", second: "update t set w = 0; delete from t where id = 1",
+			want: "(1,10,1) (2,20,2) (3,,3)",
+		},
+		"strangers": { // the stranger's row of c equals the old one
+			setup: threeRows + `create table c (id int primary key references t); create table g (id int primary key references c);
+				insert into c select id from t; insert into g table c`,
+			accident: "truncate t cascade", later: "insert into t values (1, 99), (2, 20); insert into c values (1)",
+			from: "g", want: "(2) (3)", conflicts: []string{"t id=1: another row is in the way", "c id=1" + adopted, "g id=1" + adopted},
+		},
+		"replaced": {
+			setup: threeRows, accident: "delete from t", want: "(1,10.0,7) (2,20.0,7) (3,,7)",
+			later: "alter table t drop v, add v numeric(5, 1) default 0, add w int not null default 7; alter table t alter w drop default",
+		},
+		"narrower": {
+			setup: threeRows + "update t set v = 5 where id = 1", accident: "delete from t", later: "alter table t alter v type varchar(1)",
+			want: "(1,5) (3,)", conflicts: []string{"t id=2" + misfit},
+		},
+		"wider": {setup: threeRows, accident: "update t set v = 0", later: "alter table t alter v type bigint", want: "(1,10) (2,20) (3,)"},
+		"expired": {
+			setup: partitioned, accident: "delete from t", later: "drop table t1; create table t3 partition of t default",
+			want: "(2,20)", conflicts: []string{"t id=1" + misfit + "partition"},
+		},
+		"wide": {
+			setup:    "create table t (id int primary key, s text default '\"\\'" + numbered(", f%d float8 default pi()", 900) + "); insert into t values (1), (2)",
+			accident: "update t set s = null" + numbered(", f%d = exp(1)", 900) + "; delete from t where id = 2; insert into t values (3)",
+			from:     `(select id, s = '"\', f899 = pi() from t) t`, want: "(1,t,t) (2,t,t)",
+		},
+	})
+}
+
+func TestMigrations_Slow(t *testing.T) {
+	const all = "(1,10) (2,20) (3,)"
+	undoScenarios(t, map[string]scenario{
+		"added": {
+			setup: threeRows, accident: "alter table t rename v to w; alter table t add n int; update t set w = 0, n = id; create table u as select id from t",
+			from: "t join u using (id)", want: "(1,10,1) (2,20,2) (3,,3)",
+		},
+		"constrained": {
+			setup: threeRows, accident: "update t set v = 0; alter table t alter v set not null, add check (v < 15)",
+			want: "(1,10) (2,0) (3,0)", conflicts: []string{"t id=2" + misfit + "it violates", "t id=3" + misfit + `column "v" is NOT NULL`},
+		},
+		"deduplicated": {
+			setup: threeRows + "insert into t values (4, 10)", accident: "delete from t where id > 1; alter table t add unique (v)",
+			want: all, conflicts: []string{"t id=4: another row is in the way"},
+		},
+		"lossy": {
+			setup:    "create table t (id int primary key, v numeric(3, 1)); insert into t values (1, 1), (2, 2.4)",
+			accident: "alter table t alter v type int", want: "(1,1) (2,2)", conflicts: []string{"t id=2" + misfit},
+		},
+		"readded": {
+			setup: threeRows + "alter table t add w int; insert into t values (4, 40)", accident: "alter table t drop v, add v bigint default 0",
+			later: "update t set w = 1; update t set v = 5 where id = 2; delete from t where id = 4; insert into t values (4)",
+			want:  "(1,1,10) (2,1,5) (3,1,) (4,,0)", conflicts: []string{"t id=2: a later transaction overwrote v"},
+		},
+		"dropped": {
+			setup: threeRows + "alter table t add w int default 1", accident: "update t set w = 0; alter table t drop v", later: "update t set w = 2 where id = 1",
+			want: "(1,2,10) (2,1,20) (3,1,)", conflicts: []string{"t id=1: a later transaction overwrote w"},
+		},
+		"dropped_key": {setup: threeRows, accident: "alter table t drop id", want: "(,3) (10,1) (20,2)"},
+		"recreated": {
+			setup: threeRows, accident: "drop table t", later: "create table t (v bigint, id int); insert into t values (10, 1)", want: "(,3) (10,1) (20,2)",
+		},
+		"leaf": {setup: partitioned, accident: "drop table t1; update t set v = 0", want: "(1,10) (2,20)"},
+		"types": {
+			setup: `create type e as enum ('a'); create type p as (e e); create table t (e e primary key, p p) partition by hash (e);
+				create table t0 partition of t for values with (modulus 1, remainder 0); insert into t values ('a', '(a)')`,
+			accident: "drop table t; drop type p, e", want: `(a,"(a)")`,
+		},
+		"refreshed": {setup: threeRows + "create materialized view m as table t", accident: "delete from t; refresh materialized view m", from: "m", want: all},
+	})
+}
+
+// The server has the default max_locks_per_transaction.
+func TestManyTables_Slow(t *testing.T) {
+	r := recording.New(t, numbered("create table t%d (id serial primary key, v text unique, up int references t0); insert into t%[1]d values (default, 'v', 1);", 300))
+	if report, text := applyUndo(t, r, undo.Options{}, r.Commit("drop schema public cascade").XID); report.Rows() != 300 || report.UndoXID == 0 {
+		t.Error(text)
+	}
+}
+
+func TestSelectedRows(t *testing.T) {
+	r := recording.New(t, `create table tenant (id int primary key, name text, lead int); create table label (id int primary key);
+		create table task (id int primary key, tenant int references tenant, up int references task, label int references label);
+		create table pin (id int primary key, task int references task on delete set null);
+		insert into tenant values (1, 'a', 1), (2, 'b', 3); insert into label values (1), (2);
+		insert into task values (1, 1, null, null), (2, null, 1, 1), (3, 2, null, 1); insert into pin values (1, 2), (2, 3);
+		alter table tenant add foreign key (lead) references task`)
+	accident := r.Commit("with t as (delete from tenant) delete from task; delete from label")
+	r.Commit("insert into tenant values (2, 'stranger')")
 	for _, c := range []struct {
-		merge     bool
-		conflicts int64
-		want      string
+		table string
+		undo.Options
+		want string
 	}{
-		{false, 1, contents()},
-		{true, 0, "[[1 a later 1] [2 a b 2] [3 a b 3]]"},
+		{"tenant", undo.Options{Where: "name = 'a'", Related: true}, "(4 rows in all)"},
+		{"task", undo.Options{}, "public.task id=3" + adopted},
 	} {
-		conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close(ctx)
-		program, err := in.Prepare(ctx, conn, undo.Options{Merge: c.merge, Wait: time.Minute})
-		if err != nil {
-			t.Fatal(err)
-		}
-		report, err := program.Apply(ctx, conn)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer report.Close()
-		if got := contents(); got != c.want || report.ConflictCount != c.conflicts {
-			t.Errorf("merge %t: %d conflicts and the rows %s, want %d and %s", c.merge, report.ConflictCount, got, c.conflicts, c.want)
+		c.Tables = []pgcatalog.RelName{{Database: recording.Database, Relation: c.table}}
+		_, text := applyUndo(t, r, c.Options, accident.XID)
+		got := r.Primary.MustSQL(t, recording.Database, sortedRows("task join pin on task = task.id"))[0][0]
+		if !strings.Contains(text, c.want) || got != "(2,,1,1,1,2)" {
+			t.Errorf("%s: got the rows %s, and\n%s", c.table, got, text)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,28 +13,72 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/pgcatalog"
-	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
 // Report tells what a program did, or would do. Its texts are in UTF-8. The caller closes it.
 type Report struct {
-	Database string           `json:"database,omitempty"`
-	UndoXID  pg.TransactionID `json:"undo_xid,omitempty"` // of the program's own transaction, if it committed
+	Database         string           `json:"database,omitempty"`
+	UndoXID          pg.TransactionID `json:"undo_xid,omitempty"` // of the program's own transaction, if it committed
+	TransactionCount int              `json:"transaction_count"`
+	SelectedTables   []rowout.Total   `json:"selected_tables"` // the net changes of the transactions
 	// Tables counts the rows that are written. If there are conflicts, it is what SkipConflicts writes.
 	Tables        []rowout.Total `json:"tables"`
 	ConflictCount int64          `json:"conflict_count"`
 	MergedCount   int64          `json:"merged_count"`
-	Skipped       int64          `json:"skipped"`
-	WithMerge     *Forecast      `json:"with_merge,omitempty"` // set if there are conflicts and Merge is off
-	Notes         []string       `json:"notes"`
+	Partial
+	AlreadyUndone int64     `json:"already_undone"` // rows
+	Skipped       int64     `json:"skipped"`
+	WithMerge     *Forecast `json:"with_merge,omitempty"` // set if there are conflicts and Merge is off
+	Notes         []string  `json:"notes"`
 	// Unreadable are the tables that the transactions may have changed too, and that are not undone.
 	Unreadable []rowout.Unreadable `json:"unreadable"`
+	Restored   []string            `json:"restored"` // objects
+	Kept       []string            `json:"kept"`     // what the transactions created or altered
+	LeftOut    []LeftOut           `json:"left_out"`
+	Rescue     []string            `json:"-"`    // commands that recover the tables whose old rows no longer fit
+	Next       []string            `json:"next"` // commands; the caller sets them
 
+	advanced          bool // a sequence
 	conflicts, merged list
+}
+
+// LeftOut is rows or an object of the transactions that the undo does not restore. Conflicts are listed separately.
+type LeftOut struct {
+	Table  string `json:"table,omitempty"`
+	Object string `json:"object,omitempty"`
+	Rows   int64  `json:"rows,omitempty"`
+	Reason string `json:"reason"`
+	Lost   bool   `json:"lost,omitempty"` // the user did not ask to leave it out
+}
+
+// Partial counts the merged rows in which some changes of the transactions remain.
+type Partial struct {
+	PartlyMerged int64        `json:"partly_merged"`
+	Unreverted   []Unreverted `json:"unreverted,omitempty"` // also in rows that are in conflict
+}
+
+// Unreverted is a column that is not reverted in some rows, because other transactions wrote it too.
+type Unreverted struct {
+	Table   string `json:"table"`
+	Column  string `json:"column"`
+	Rows    int64  `json:"rows"`
+	AddBack string `json:"add_back,omitempty"` // its name for Options.AddBack, if it is a number
+}
+
+// Writes reports whether the undo writes rows or restores objects.
+func (r *Report) Writes() bool { return len(r.Tables)+len(r.Restored) > 0 }
+
+// Incomplete returns an error if something is left out that the user has selected.
+func (r *Report) Incomplete() error {
+	if lost := r.leftOut(true); lost != "" {
+		return errors.New("the undo is incomplete: it cannot restore " + rowout.Escape(lost))
+	}
+	return nil
 }
 
 // Close removes the temporary files.
@@ -49,6 +94,7 @@ func (r *Report) Blocked() bool { return r.ConflictCount > r.Skipped }
 type Forecast struct {
 	Merged    int64 `json:"merged"`
 	Conflicts int64 `json:"conflicts"`
+	Partial
 }
 
 // Rehearse runs the program and rolls it back.
@@ -64,20 +110,31 @@ func (p *Program) Apply(ctx context.Context, conn *pgconn.PgConn) (*Report, erro
 	return p.run(ctx, conn, true)
 }
 
+// newReport returns what is known before the program runs.
+func (p *Program) newReport() *Report {
+	r := &Report{
+		Database: cmp.Or(p.destination, p.database), TransactionCount: len(p.Set.Transactions), AlreadyUndone: p.alreadyUndone,
+		SelectedTables: append([]rowout.Total{}, p.wrote...), Tables: []rowout.Total{}, Notes: append([]string{}, p.notes...),
+		Unreadable: append([]rowout.Unreadable{}, p.unreadable...), LeftOut: append(append([]LeftOut{}, p.leftOut...), p.omitted...),
+		Restored: []string{}, Kept: []string{}, Next: []string{},
+	}
+	p.objects.report(r)
+	return r
+}
+
 func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ *Report, err error) {
-	r := &Report{Tables: []rowout.Total{}, Notes: p.notes(), Unreadable: append([]rowout.Unreadable{}, p.input.unreadable...)}
+	r := p.newReport()
 	defer func() {
 		if err != nil {
 			r.Close()
 		}
 	}()
-	if len(p.steps) > 0 {
+	if !p.idle() {
 		db := database{ctx, conn}
-		r.Database = p.database
 		if err := p.execute(db, r); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", explain(ctx, conn, err))
 		}
-		if !commit || r.Blocked() {
+		if !commit || r.Blocked() || !r.Writes() && !r.advanced {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
@@ -85,9 +142,15 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 			return nil, err
 		}
 	}
-	if len(r.Tables) == 0 && r.ConflictCount == 0 {
+	switch idle := !r.Writes() && r.ConflictCount == 0; {
+	case idle && r.AlreadyUndone > 0:
+		r.Notes = append(r.Notes, "there is nothing to undo: the selected changes are undone already")
+	case idle:
 		r.Notes = append(r.Notes, "there is nothing to undo: no selected row was changed")
+	case r.AlreadyUndone > 0:
+		r.Notes = append(r.Notes, "undone already: "+countRows(r.AlreadyUndone))
 	}
+	p.warnings = r.omissions()
 	r.convert(func(text string) string { return session.Display(ctx, conn, text) })
 	return r, nil
 }
@@ -97,15 +160,17 @@ func (p *Program) execute(db database, r *Report) (err error) {
 	if err := p.load(db, p.begin()); err != nil {
 		return err
 	}
-	check, write := p.rounds(p.Merge)
-	if err := db.exec("SAVEPOINT everpage_loaded;\n" + block(check)); err != nil {
+	if err := db.exec(block(p.setUp()) + ";\nSAVEPOINT everpage_loaded;\n" + block(p.findConflicts(p.Merge))); err != nil {
 		return err
 	}
-	counts, err := db.countConflicts()
+	counts, err := p.countConflicts(db)
 	if err != nil {
 		return err
 	}
 	r.ConflictCount, r.MergedCount = counts.Conflicts, counts.Merged
+	if p.Merge {
+		r.Partial = counts.Partial
+	}
 	if p.SkipConflicts {
 		r.Skipped = r.ConflictCount
 	}
@@ -119,56 +184,48 @@ func (p *Program) execute(db database, r *Report) (err error) {
 	}
 	switch {
 	case !r.Blocked():
-		return db.exec(block(write))
+		if err := db.exec(block(p.write())); err != nil {
+			return err
+		}
+		notes, err := session.Query(db.ctx, db.conn, sequences.Notes)
+		r.Notes, r.advanced = append(r.Notes, slices.Concat(notes...)...), len(notes) > 0
+		return err
 	case p.Merge:
 		return nil
 	}
-	check, _ = p.rounds(true)
-	if err := db.exec("ROLLBACK TO everpage_loaded;\n" + block(check)); err != nil {
+	if err := db.exec("ROLLBACK TO everpage_loaded;\n" + block(p.findConflicts(true))); err != nil {
 		return err
 	}
-	r.WithMerge, err = db.countConflicts()
+	r.WithMerge, err = p.countConflicts(db)
 	return err
-}
-
-// notes lists what the user should know about the tables.
-func (p *Program) notes() []string {
-	notes := append([]string{}, p.input.notes...)
-	note := func(format string, args ...any) {
-		if text := fmt.Sprintf(format, args...); !slices.Contains(notes, text) {
-			notes = append(notes, text)
-		}
-	}
-	for _, s := range p.steps {
-		if s.key == nil && s.actions[insertRow] {
-			note("table %s has no key, so a second undo would insert its rows again", s.now.name)
-		}
-		for _, trigger := range s.now.triggers {
-			note("%s of table %s is enabled ALWAYS or REPLICA, and fires for the undo", trigger, s.now.name)
-		}
-		if added := s.columns(s.added); len(added) > 0 && s.actions[insertRow] {
-			note("rows that return to table %s get the defaults of the columns that were added since: %s", s.now.name, commas(each(added, column.quoted)...))
-		}
-		for i, old := range s.table.Columns {
-			if (s.updated[i] || s.actions[insertRow]) && !slices.ContainsFunc(s.now.columns, func(c column) bool { return c.number == old.Number }) {
-				note("column %s of table %s has been dropped since, and is not restored", old.Name, s.now.name)
-			}
-		}
-	}
-	return notes
 }
 
 // convert replaces the texts of the report, apart from those of its lists.
 func (r *Report) convert(display func(string) string) {
-	r.Database = display(r.Database)
-	for i := range r.Tables {
-		r.Tables[i].Database, r.Tables[i].Table = display(r.Tables[i].Database), display(r.Tables[i].Table)
+	texts := []*string{&r.Database}
+	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue} {
+		for i := range list {
+			texts = append(texts, &list[i])
+		}
 	}
-	for i := range r.Notes {
-		r.Notes[i] = display(r.Notes[i])
+	for _, list := range [][]rowout.Total{r.Tables, r.SelectedTables} {
+		for i := range list {
+			texts = append(texts, &list[i].Database, &list[i].Table)
+		}
 	}
-	for i, u := range r.Unreadable {
-		r.Unreadable[i].Database, r.Unreadable[i].Table = display(u.Database), display(u.Table)
+	for _, list := range [][]Unreverted{r.Unreverted, cmp.Or(r.WithMerge, &Forecast{}).Unreverted} {
+		for i := range list {
+			texts = append(texts, &list[i].Table, &list[i].Column, &list[i].AddBack)
+		}
+	}
+	for i := range r.Unreadable {
+		texts = append(texts, &r.Unreadable[i].Database, &r.Unreadable[i].Table)
+	}
+	for i := range r.LeftOut {
+		texts = append(texts, &r.LeftOut[i].Table, &r.LeftOut[i].Object, &r.LeftOut[i].Reason)
+	}
+	for _, text := range texts {
+		*text = display(*text)
 	}
 }
 
@@ -227,33 +284,56 @@ func (d database) count(table string, conditions ...string) ([]int64, error) {
 	return counts, err
 }
 
-func (d database) countConflicts() (*Forecast, error) {
-	counts, err := d.count(conflictsTable, "merged", "NOT merged")
-	return &Forecast{Merged: counts[0], Conflicts: counts[1]}, err
+func (p *Program) countConflicts(db database) (*Forecast, error) {
+	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged)
+	if err != nil {
+		return nil, err
+	}
+	f := &Forecast{Merged: counts[0], Conflicts: counts[1], Partial: Partial{PartlyMerged: counts[2]}}
+	rows, err := session.Query(db.ctx, db.conn,
+		"SELECT step, name, pg_catalog.count(*) FROM "+conflictsTable+", pg_catalog.unnest(unreverted) name GROUP BY 1, 2 ORDER BY 1, 2")
+	for _, row := range rows {
+		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
+		u := Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
+		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
+		if c.numeric && !c.filled && !c.addBack && !slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) }) {
+			u.AddBack = u.Table + "." + pgcatalog.RelName{Relation: c.name}.String()
+		}
+		f.Unreverted = append(f.Unreverted, u)
+	}
+	return f, err
 }
 
 func (s *step) tableName() string {
 	return pgcatalog.RelName{Schema: s.now.schema, Relation: s.now.relation}.String()
 }
 
+// addTotal counts what becomes of a step's rows.
 func (d database) addTotal(r *Report, s *step) error {
-	counts, err := d.count(s.plan, "action = 'i'", "action IN ('u', 'r')", "action = 'd'")
-	if err != nil || slices.Max(counts) == 0 {
-		return err
+	if s.role != roleTarget {
+		return nil
 	}
-	i := slices.IndexFunc(r.Tables, func(t rowout.Total) bool { return t.Table == s.tableName() })
-	if i < 0 {
-		i, r.Tables = len(r.Tables), append(r.Tables, rowout.Total{Database: r.Database, Table: s.tableName()})
+	counts, err := d.count(s.plan, "action = 'i'", "action = 'u'", "action = 'd'", "action = 'k' AND selected")
+	if r.AlreadyUndone += counts[3]; slices.Max(counts[:3]) > 0 {
+		r.Tables = append(r.Tables, rowout.Total{Database: r.Database, Table: s.tableName(), Inserted: counts[0], Updated: counts[1], Deleted: counts[2]})
 	}
-	r.Tables[i].Inserted += counts[0]
-	r.Tables[i].Updated += counts[1]
-	r.Tables[i].Deleted += counts[2]
-	return nil
+	if err == nil && s.owner.selected != nil {
+		if counts, err = d.count(s.staged, "NOT selected"); counts[0] > 0 {
+			r.LeftOut = append(r.LeftOut, s.leftOut(counts[0]))
+		}
+	}
+	if err == nil && r.ConflictCount > 0 {
+		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), "pg_catalog.starts_with(reason, "+session.Literal(reasonMisfit)+")")
+		if counts[0] > 0 {
+			r.Rescue = append(r.Rescue, s.rescueCommand())
+		}
+	}
+	return err
 }
 
 // listRows fills the lists of a report.
 func (p *Program) listRows(db database, r *Report) (err error) {
-	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error { return p.input.source.Clone(db.ctx, p.input.now, fn) })
+	decoder := rowout.NewDecoder(db.ctx, func(fn func(*pgconn.Config) error) error { return p.Source.Clone(db.ctx, p.Now, fn) })
 	defer func() { err = errors.Join(err, decoder.Close(), r.conflicts.flush(), r.merged.flush()) }()
 	for _, s := range p.steps {
 		if r.ConflictCount > 0 {
@@ -275,7 +355,7 @@ func (p *Program) listRows(db database, r *Report) (err error) {
 func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, merged bool) (err error) {
 	columns, values := s.identity()
 	sql := fmt.Sprintf("SELECT %s FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n",
-		commas(append([]string{"c.reason", "coalesce(c.xid, '0')", "s.source_table", "s.source_tid"}, values...)...), conflictsTable, s.staged, s.id, merged)
+		commas(append([]string{"c.reason", "coalesce(c.xid, '0')"}, values...)...), conflictsTable, s.staged, s.id, merged)
 	if p.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.Limit-l.length)
 	}
@@ -296,12 +376,11 @@ func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, m
 			return err
 		}
 		c := conflict{
-			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[4:]},
+			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[2:]},
 			Reason: string(v[0]), XID: pg.TransactionID(integer(v[1])),
 		}
-		if (c.Reason == reasonGone || c.Reason == reasonGoneKeyless) && len(l.gone) < maxSearches {
-			tid := heap.TID{Block: pg.BlockNumber(integer(v[3]) >> 16), Item: pg.OffsetNumber(integer(v[3]))}
-			l.gone = append(l.gone, origin{l.length, s.transaction, s.table.DatabaseOID, pg.Oid(integer(v[2])), tid})
+		if p.Set.Contains(c.XID) {
+			c.XID = 0
 		}
 		if err := l.add(c); err != nil {
 			return err

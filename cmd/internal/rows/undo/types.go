@@ -10,6 +10,7 @@ import (
 
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
+	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -26,25 +27,34 @@ type part struct {
 	whole     bool   // it is the column's type, apart from domains
 	relation  string // of a composite type: its OID in pg_class
 	fields    string // of a composite type: " number:type:modifier" for each
+	names     string // of a composite type: " name" for each
+	typname   string
 }
 
-// partsQuery lists the parts of the columns of table $1. The labels are there for the digest of the result.
+// partsQuery lists the parts of the columns of table $1. The labels and attributes are there for digests.
 const partsQuery = `WITH RECURSIVE t(number, id, whole) AS (
 		SELECT attnum, atttypid, true FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped
 		UNION SELECT number, part, whole AND typtype = 'd' FROM t JOIN pg_type y ON y.oid = id, LATERAL (VALUES (typbasetype), (typelem)
 			UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
 			UNION ALL SELECT rngsubtype FROM pg_range WHERE y.oid IN (rngtypid, rngmultitypid)) p (part))
-	SELECT number, id, format_type(id, NULL), typtype, whole, typrelid,
+	SELECT number, id, format_type(id, NULL) AS name, typtype, whole, typrelid,
 		(SELECT string_agg(format(' %s:%s:%s', attnum, atttypid, atttypmod), '' ORDER BY attnum) FROM pg_attribute
 			WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped),
-		(SELECT array_agg(enumlabel ORDER BY e.oid) FROM pg_enum e WHERE enumtypid = id)
+		(SELECT array_agg(enumlabel ORDER BY e.oid) FROM pg_enum e WHERE enumtypid = id) AS labels,
+		(SELECT string_agg(' ' || attname, '' ORDER BY attnum) FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0 AND NOT attisdropped), typname,
+		(SELECT array_agg(attnum || format_type(atttypid, atttypmod) ORDER BY attnum) FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0) AS attributes
 	FROM t JOIN pg_type y ON y.oid = id
 	WHERE typtype IN ('c', 'e') OR typnamespace = 'pg_catalog'::regnamespace AND (typname LIKE 'reg%' OR typname = 'aclitem') ORDER BY 1, 2`
+
+// typesQuery is partsQuery without OIDs, which differ between runs for restored types.
+func (t *table) typesQuery() string {
+	return "SELECT number, name, labels, attributes FROM (" + strings.ReplaceAll(partsQuery, "$1", session.Literal(t.name)+"::regclass") + ") p"
+}
 
 // addPart adds a row of partsQuery.
 func (t *table) addPart(r []string) {
 	if i := slices.IndexFunc(t.columns, func(c column) bool { return c.number == numbers(r[0])[0] }); i >= 0 {
-		t.columns[i].parts = append(t.columns[i].parts, part{oid: r[1], name: r[2], kind: r[3], whole: r[4] == "t", relation: r[5], fields: r[6]})
+		t.columns[i].parts = append(t.columns[i].parts, part{oid: r[1], name: r[2], kind: r[3], whole: r[4] == "t", relation: r[5], fields: r[6], names: r[8], typname: r[9]})
 	}
 }
 
@@ -60,12 +70,13 @@ var (
 	labels     = nameCatalog{3501, "pg_enum", "enumlabel", "enumtypid"}
 	schemas    = nameCatalog{2615, "pg_namespace", "nspname", "oid"}
 	roles      = nameCatalog{1260, "pg_roles", "rolname", "oid"}
+	classes    = nameCatalog{1259, "pg_class", "relname", "relnamespace"}
 	typeNames  = nameCatalog{1247, "pg_type", "typname", "typnamespace"}
 	functions  = nameCatalog{1255, "pg_proc", "proname", "pronamespace"}
 	operators  = nameCatalog{2617, "pg_operator", "oprname", "oprnamespace"}
 	aliasTypes = map[string][]nameCatalog{
 		"aclitem":       {roles},
-		"regclass":      {schemas, {1259, "pg_class", "relname", "relnamespace"}},
+		"regclass":      {schemas, classes},
 		"regcollation":  {schemas, {3456, "pg_collation", "collname", "collnamespace"}},
 		"regconfig":     {schemas, {3602, "pg_ts_config", "cfgname", "cfgnamespace"}},
 		"regdatabase":   {{1262, "pg_database", "datname", "oid"}},
@@ -100,6 +111,7 @@ type formerColumn struct {
 	number   int
 	typ      string // an OID
 	modifier int32
+	name     string
 }
 
 // past has the system catalogs of a database at one position, as far as they have been needed.
@@ -111,11 +123,16 @@ type past struct {
 
 func oidText(stored []byte) string { return formatOID(binary.LittleEndian.Uint32(stored)) }
 
-func (in *Input) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past, error) {
-	if p := in.pasts[lsn]; p != nil {
+func nameText(stored []byte) string {
+	name, _, _ := bytes.Cut(stored, []byte{0})
+	return string(name)
+}
+
+func (plan *Plan) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past, error) {
+	if p := plan.pasts[lsn]; p != nil {
 		return p, nil
 	}
-	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(in.source.Pages.Past(in.now.Branch)), lsn, database)
+	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(plan.Source.Pages.Past(plan.Now.Branch)), lsn, database)
 	if err != nil {
 		return nil, err
 	}
@@ -124,10 +141,10 @@ func (in *Input) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past
 		return reader.Scan(ctx, catalog, columns, fn)
 	}
 	const pgAttribute = 1249
-	err = p.scan(pgAttribute, []string{"attrelid", "attnum", "atttypid", "atttypmod", "attisdropped"}, func(v [][]byte) error {
+	err = p.scan(pgAttribute, []string{"attrelid", "attnum", "atttypid", "atttypmod", "attisdropped", "attname"}, func(v [][]byte) error {
 		if number := int(int16(binary.LittleEndian.Uint16(v[1]))); number > 0 && v[4][0] == 0 {
 			relation := oidText(v[0])
-			p.columns[relation] = append(p.columns[relation], formerColumn{number, oidText(v[2]), int32(binary.LittleEndian.Uint32(v[3]))})
+			p.columns[relation] = append(p.columns[relation], formerColumn{number, oidText(v[2]), int32(binary.LittleEndian.Uint32(v[3])), nameText(v[5])})
 		}
 		return nil
 	})
@@ -137,7 +154,7 @@ func (in *Input) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past
 	for _, columns := range p.columns {
 		slices.SortFunc(columns, func(a, b formerColumn) int { return a.number - b.number })
 	}
-	in.pasts[lsn] = p
+	plan.pasts[lsn] = p
 	return p, nil
 }
 
@@ -147,8 +164,7 @@ func (p *past) namesIn(c nameCatalog) ([]formerName, error) {
 	}
 	var list []formerName
 	err := p.scan(c.oid, []string{"oid", c.parent, c.name}, func(v [][]byte) error {
-		name, _, _ := bytes.Cut(v[2], []byte{0})
-		list = append(list, formerName{oidText(v[0]), oidText(v[1]), string(name)})
+		list = append(list, formerName{oidText(v[0]), oidText(v[1]), nameText(v[2])})
 		return nil
 	})
 	if err != nil {
@@ -158,33 +174,54 @@ func (p *past) namesIn(c nameCatalog) ([]formerName, error) {
 	return list, nil
 }
 
-// fields has the format of part.fields.
-func (p *past) fields(relation string) (text string) {
-	for _, c := range p.columns[relation] {
-		text += fmt.Sprintf(" %d:%s:%d", c.number, c.typ, c.modifier)
+// sameFields reports whether a composite type had the fields that it has now. A successor is compared with the relations
+// that had its name, by the names of their fields.
+func (p *past) sameFields(now part) (bool, error) {
+	if now.kind != "c" {
+		return true, nil
 	}
-	return text
+	describe := func(relation string) (fields, names string) {
+		for _, c := range p.columns[relation] {
+			fields, names = fields+fmt.Sprintf(" %d:%s:%d", c.number, c.typ, c.modifier), names+" "+c.name
+		}
+		return fields, names
+	}
+	if fields, _ := describe(now.relation); fields != "" {
+		return fields == now.fields, nil
+	}
+	relations, err := p.namesIn(classes)
+	return !slices.ContainsFunc(relations, func(r formerName) bool {
+		if r.name != now.typname {
+			return false
+		}
+		_, names := describe(r.oid)
+		return names != now.names
+	}), err
 }
 
-// compareTypes fails if the type of a staged column is not what it was, and sets s.names. Old values were printed just
-// before the commit, and new ones just after it.
-func (in *Input) compareTypes(ctx context.Context, s *step) error {
+// compareTypes fails if a staged text would be read differently than it was printed, and sets s.names. Values were
+// printed before the first commit or after the last.
+func (s *step) compareTypes(ctx context.Context) error {
 	type object struct {
 		catalog pg.Oid
 		oid     string
 	}
 	seen := map[object]formerName{}
 	for _, c := range s.columns(func(c column) bool { return s.sent(c) && (c.userType || len(c.parts) > 0) }) {
-		for _, lsn := range []pg.LSN{s.transaction.Start, s.transaction.End} {
-			then, err := in.pastAt(ctx, lsn, s.table.DatabaseOID)
+		for _, lsn := range []pg.LSN{s.owner.Set.First().Start, s.owner.Set.Last().End} {
+			then, err := s.owner.pastAt(ctx, lsn, s.table.DatabaseOID)
 			if err != nil {
 				return err
 			}
-			if !slices.ContainsFunc(then.columns[s.now.oid], func(f formerColumn) bool { return f.number == c.number && f.typ == c.typeOID }) {
-				return s.refuse("column %s of table %s had another type of the name %s", c.quoted(), s.now.name, c.typ)
+			if slices.ContainsFunc(then.columns[formatOID(s.table.OID)], func(f formerColumn) bool {
+				return f.number == element(s.table.Columns, c.old).Number && f.typ != c.typeOID
+			}) {
+				s.now.columns[c.index].retyped = true
 			}
 			for _, p := range c.parts {
-				if p.kind == "c" && then.fields(p.relation) != p.fields {
+				if same, err := then.sameFields(p); err != nil {
+					return err
+				} else if !same {
 					return s.refuse("column %s of table %s has values of type %s, whose attributes have changed since", c.quoted(), s.now.name, p.name)
 				}
 				for _, catalog := range p.catalogs() {
@@ -235,6 +272,10 @@ func words(text string) string {
 // checkNames fails if a staged value may contain a name that no longer stands for the same object. It needs the search
 // path pg_catalog.
 func (s *step) checkNames() (sql string) {
+	source := s.owner.Source.Pages.Source()
+	if source == pageapi.DefaultSource {
+		source = ""
+	}
 	for _, c := range s.columns(s.sent) {
 		var stale []string
 		for _, p := range c.parts {
@@ -247,14 +288,14 @@ func (s *step) checkNames() (sql string) {
 		if len(stale) == 0 {
 			continue
 		}
-		message := fmt.Sprintf("cannot undo transaction %d: values of column %s of table %s refer to ", s.transaction.XID, c.quoted(), s.now.name)
+		message := fmt.Sprintf("cannot undo %s: values of column %s of table %s refer to ", s.owner.subject(), c.quoted(), s.now.name)
 		sql += fmt.Sprintf(`FOR everpage_name IN %s LOOP
     IF EXISTS (SELECT FROM %s WHERE strpos(%s, %s) > 0) THEN
         RAISE USING MESSAGE = concat(%s, quote_literal(everpage_name), ', which has been renamed or dropped since'), HINT = %s;
     END IF;
 END LOOP;
-`, strings.Join(stale, "\n    UNION "), s.staged, words(fmt.Sprintf("concat(old%[1]d, ' ', new%[1]d)", c.number)), words("everpage_name"),
-			session.Literal(message), session.Literal(hint.For(s.source, "Restore its name for the undo, or recover the table as it was: "+s.rescueCommand())))
+`, strings.Join(stale, "\n    UNION "), s.staged, words(fmt.Sprintf("concat(old%[1]s, ' ', new%[1]s)", c.slot)), words("everpage_name"),
+			session.Literal(message), session.Literal(hint.For(source, "Restore its name for the undo, or recover the table as it was: "+s.rescueCommand())))
 	}
 	return sql
 }
@@ -271,8 +312,8 @@ func (s *step) relabel() (sql string) {
 					field(prefix)(c), s.formerNames(p, labels))
 			}
 			stale := s.staleNames(p, labels)
-			sql += fmt.Sprintf("IF EXISTS (%[1]s) THEN\n    UPDATE %[2]s s SET %[3]s\n    WHERE old%[4]d IN (%[1]s) OR new%[4]d IN (%[1]s);\nEND IF;\n",
-				stale, s.staged, commas(set("old"), set("new")), c.number)
+			sql += fmt.Sprintf("IF EXISTS (%[1]s) THEN\n    UPDATE %[2]s s SET %[3]s\n    WHERE old%[4]s IN (%[1]s) OR new%[4]s IN (%[1]s);\nEND IF;\n",
+				stale, s.staged, commas(set("old"), set("new")), c.slot)
 		}
 	}
 	return sql

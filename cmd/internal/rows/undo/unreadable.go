@@ -9,26 +9,36 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
-// findUnreadable lists the tables that a transaction may have changed without a trace in the history. That is no reason
-// to refuse it, unless rows may have moved between such a table and one that is undone.
-func (in *Input) findUnreadable(ctx context.Context, t *rowchange.Transaction) error {
-	const heapMethod = 2
-	database := in.batches[0].table
-	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(in.source.Pages.Past(in.now.Branch)), t.End)
-	if err != nil || names.Databases()[database.DatabaseOID] == "" {
-		return err
+// relationsAt returns the relations of the plan's database, if it exists.
+func (p *Plan) relationsAt(ctx context.Context, lsn pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
+	names, err := p.namesAt(ctx, lsn)
+	if err != nil || names.Databases()[p.databaseOID] == "" {
+		return nil, err
 	}
-	relations, err := names.Relations(ctx, database.DatabaseOID)
+	return names.Relations(ctx, p.databaseOID)
+}
+
+const otherTables = "--table undoes its changes to other tables"
+
+func (p *Plan) refuseUnreadable(table, reason string) error {
+	return fmt.Errorf("cannot undo %s: its changes to table %s are not known (%s); %s", p.subject(), rowout.Escape(table), reason, otherTables)
+}
+
+// findUnreadable lists the tables that the transactions may have changed without a trace in the history. That is no reason
+// to refuse them, unless such a table was named, or rows may have moved between it and one that is undone.
+func (p *Plan) findUnreadable(ctx context.Context) error {
+	const heapMethod = 2
+	relations, err := p.relationsAt(ctx, p.Set.Last().End)
 	if err != nil {
 		return err
 	}
 	for _, oid := range slices.Sorted(maps.Keys(relations)) {
 		r := relations[oid]
-		u := rowout.Unreadable{Database: database.Database, Table: pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()}
+		u := rowout.Unreadable{Database: p.database, Table: nameOf(r)}
 		switch {
 		case r.Kind == 'f':
 			u.Reason = "it is a foreign table"
@@ -41,20 +51,23 @@ func (in *Input) findUnreadable(ctx context.Context, t *rowchange.Transaction) e
 		default:
 			continue
 		}
+		if p.selected != nil && p.selects(oid) {
+			return p.refuseUnreadable(u.Table, u.Reason)
+		} else if p.selected != nil && !p.Related {
+			continue
+		}
 		for relations[r.Parent] != nil {
 			r = relations[r.Parent]
 		}
-		for _, b := range in.batches {
-			if b.transaction == t && b.table.OID == r.Oid && b.inserts+b.deletes > 0 {
-				return b.refuse("rows may have moved to or from partition %s, whose changes are not known (%s), and would be duplicated or lost; "+
-					"--table undoes its changes to other tables", rowout.Escape(u.Table), u.Reason)
+		for _, b := range p.batches {
+			if b.table.OID == r.Oid && (b.has(insertRow) || b.has(deleteRow)) {
+				return b.refuse("rows may have moved to or from partition %s, whose changes are not known (%s), and would be duplicated or lost; %s",
+					rowout.Escape(u.Table), u.Reason, otherTables)
 			}
 		}
-		if !slices.Contains(in.unreadable, u) {
-			in.unreadable = append(in.unreadable, u)
-		}
+		p.unreadable = append(p.unreadable, u)
 	}
-	in.notes = slices.DeleteFunc(in.notes, func(note string) bool { return strings.HasPrefix(note, rowchange.UnknownNote) })
+	p.notes = slices.DeleteFunc(p.notes, func(note string) bool { return strings.HasPrefix(note, rowchange.UnknownNote) })
 	return nil
 }
 
@@ -66,13 +79,9 @@ const (
 
 // incomplete is the warning about some unreadable tables.
 func incomplete(tables []rowout.Unreadable) string {
-	const listed = 10
 	var list []string
-	for _, u := range tables[:min(len(tables), listed)] {
+	for _, u := range tables {
 		list = append(list, u.Table+" ("+u.Reason+")")
 	}
-	if len(tables) > listed {
-		list = append(list, fmt.Sprintf("and %d more", len(tables)-listed))
-	}
-	return incompleteMessage + commas(list...)
+	return incompleteMessage + abridge(list)
 }

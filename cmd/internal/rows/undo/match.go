@@ -1,0 +1,187 @@
+package undo
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/session"
+)
+
+// reasonMisfit begins the reasons for conflicts with a table's definition.
+const reasonMisfit = "the old row does not fit: "
+
+func (s *step) goneReason() string {
+	if s.key == nil {
+		return "a later transaction deleted or updated the row"
+	}
+	return "a later transaction deleted the row or changed its key"
+}
+
+// sameKey tests whether row t has the key of the given values.
+func (s *step) sameKey(value func(column) string) string {
+	var equal []string
+	for i, key := range s.key.child.keys {
+		for _, c := range s.columns(func(c column) bool { return key == c.name || key == c.quoted() }) {
+			equal = append(equal, fmt.Sprintf("t.%s::%s %s %s", key, c.base, s.key.operators[i], c.typed(value(c))))
+		}
+	}
+	return allOf(equal...)
+}
+
+// pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. It begins
+// with the untouched ones.
+func (s *step) pairEqual(condition string, value func(column) string) string {
+	stable := s.columns(column.stable)
+	staged, current := textArray(each(stable, value))+"::pg_catalog.text", textArray(each(stable, printed))+"::pg_catalog.text"
+	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', n) AS nth FROM %[3]s s WHERE %[6]s) s
+    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY NOT %[5]s, t.tableoid, t.ctid) AS nth
+        FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
+    JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.untouched(), condition)
+}
+
+// untouched tests whether row t is the version that the transactions left. Equal rows without a key are interchangeable.
+func (s *step) untouched() string {
+	if s.key == nil {
+		return "(t.xmin IN (SELECT DISTINCT untouched FROM " + s.staged + "))"
+	}
+	return "t.xmin = s.untouched"
+}
+
+// matches is the FROM clause that pairs each staged row s with the table's row t. The pairs are in the table's order, so
+// that locking and writing each pass over its pages once.
+func (s *step) matches() string {
+	const wanted, order = "s.action <> 'i' AND s.selected AND s.refusal IS NULL", " ORDER BY t.tableoid, t.ctid"
+	switch {
+	case s.role == roleParent:
+		return s.staged + " s JOIN " + s.now.from + " t ON false"
+	case s.key == nil: // the table is locked
+		return s.pairEqual(wanted, field("s.new")) + order
+	}
+	return fmt.Sprintf("%s s JOIN %s t ON %s WHERE %s%s FOR NO KEY UPDATE OF t", s.staged, s.now.from, s.sameKey(field("s.new")), wanted, order)
+}
+
+// lost tests whether a column of row t has yet to get its old value back.
+func lost(c column) string {
+	if c.filled {
+		return allOf(changed(c), printed(c)+" IS DISTINCT FROM s.old"+c.slot)
+	}
+	return changed(c)
+}
+
+// reversal returns a test for whether a column of row t is reverted, and its text after the undo.
+func reversal(c column) (condition, after string) {
+	if !c.touched {
+		return "false", printed(c)
+	}
+	if condition = lost(c); !c.restored {
+		condition = allOf(condition, "NOT "+marked("written", c), unchanged(c))
+	}
+	after = fmt.Sprintf("CASE WHEN %s THEN s.old%s", condition, c.slot)
+	if c.addBack {
+		sum := fmt.Sprintf("(t.%s::%s + (%s - %s))::%s", c.quoted(), c.base, c.typed("s.old"+c.slot), c.typed("s.new"+c.slot), c.typ)
+		possible := allOf(changed(c), fmt.Sprintf("pg_catalog.num_nulls(t.%s, s.old%s, s.new%[2]s) = 0", c.quoted(), c.slot))
+		condition, after = anyOf(condition, possible), fmt.Sprintf("%s WHEN %s THEN pg_catalog.concat(%s)", after, possible, sum)
+	}
+	return condition, after + " ELSE " + printed(c) + " END"
+}
+
+// match locks the rows and fills the plan. The selected rows that it leaves out are conflicts.
+func (s *step) match(merge bool) string {
+	same := "true" // only a row that is to be deleted is compared as a whole
+	if s.has(deleteRow) {
+		same = anyOf("s.action <> 'd'", allOf(each(s.columns(func(c column) bool { return c.new >= 0 && !c.generated }), unchanged)...))
+	}
+	pending := "s.changed"
+	for _, c := range s.columns(func(c column) bool { return c.filled }) {
+		pending = fmt.Sprintf("pg_catalog.set_bit(%s, %d, %s::int)::pg_catalog.varbit", pending, c.index, lost(c))
+	}
+	list := []string{
+		"s.n, s.action, s.selected, s.stuck, t.tableoid AS rel, t.ctid AS tid", pending + " AS changed", same + " AS same",
+		"s.writer = '0' AND " + s.untouched() + " AS untouched",
+		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.untouched() + " THEN t.xmin END AS writer",
+	}
+	add := func(names, values []string) {
+		for i, name := range names {
+			list = append(list, values[i]+" AS "+name)
+		}
+	}
+	add(s.now.pack("revert", func(c column) bool { return c.touched }, func(c column) string { condition, _ := reversal(c); return condition }))
+	add(s.now.pack("after", s.carried(), func(c column) string { _, after := reversal(c); return after }))
+	add(s.now.pack("before", s.referenced, printed))
+	sql := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s;\n", s.plan, strings.Join(list, ",\n    "), s.matches())
+
+	if s.has(insertRow) {
+		names, values := s.now.pack("after", s.carried(), field("old"))
+		sql += fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE action = 'i' AND refusal IS NULL;\n", s.plan,
+			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),
+			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
+	}
+	return sql + fmt.Sprintf(`ANALYZE %[1]s (n, action, rel, tid);
+IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE selected) THEN
+    INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
+    WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
+END IF;
+`, s.plan, s.staged, conflictsTable, s.id, session.Literal(s.goneReason())) + s.markReturned() + s.rejectUpdated(merge)
+}
+
+// markReturned finds the deleted rows that the table has again, with the same values. In the table that lost it, an equal
+// row without a key is only a duplicate.
+func (s *step) markReturned() (sql string) {
+	if !s.has(insertRow) {
+		return ""
+	}
+	wanted, pairs := "s.action = 'i'", ""
+	if s.key != nil {
+		equal := each(s.columns(column.stable), func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(append(equal, wanted, s.sameKey(field("s.old")))...))
+	} else if s.succeeds() {
+		pairs = s.pairEqual(wanted, field("s.old"))
+	} else if s.owner.selected != nil {
+		pairs = s.pairEqual(wanted+" AND NOT s.selected", field("s.old"))
+	}
+	if pairs != "" {
+		sql = fmt.Sprintf("UPDATE %s SET action = 'k' WHERE n IN (SELECT s.n FROM %s WHERE %s);\n", s.plan, pairs,
+			notExists(s.plan+" p", "p.action <> 'i' AND p.rel = t.tableoid AND p.tid = t.ctid"))
+	}
+	return sql + "DELETE FROM " + s.plan + " WHERE action = 'i' AND NOT selected;\n"
+}
+
+// rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. A dropped column
+// is filled whatever was written to the others.
+func (s *step) rejectUpdated(merge bool) string {
+	reverted := s.columns(column.reverted)
+	filled, updated := s.columns(func(c column) bool { return c.reverted() && c.filled }), s.columns(func(c column) bool { return c.touched && !c.filled })
+	revertsAny := func(columns []column) string { return anyOf(each(columns, field("revert"))...) }
+	overwritten := func(c column) string {
+		if !c.reverted() {
+			return ""
+		}
+		return allOf(changed(c), "NOT revert"+c.slot)
+	}
+	intact := allOf("same", "stuck IS NULL", "NOT "+anyOf(each(reverted, overwritten)...),
+		anyOf("untouched", "action = 'u' AND NOT "+anyOf(each(updated, changed)...)))
+	names := textArray(each(s.columns(func(c column) bool { return !c.generated }), func(c column) string {
+		return fmt.Sprintf("CASE WHEN %s THEN %s END", anyOf(overwritten(c), marked("stuck", c)), session.Literal(c.name))
+	}))
+	merged := "false"
+	if merge {
+		// Deleting a row would lose what a later update put into a column that was added since.
+		added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
+		merged = fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END", !added, revertsAny(reverted))
+	}
+	sql := fmt.Sprintf(`WITH later AS (
+    INSERT INTO %[1]s SELECT %[2]d, n, %[3]s,
+        coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), 'a later transaction updated the row'),
+        writer, unreverted
+    FROM (SELECT *, pg_catalog.array_remove(%[4]s, NULL) AS unreverted FROM %[6]s s WHERE action <> 'k' AND NOT %[5]s) s RETURNING n, merged)
+DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[7]s);
+IF FOUND THEN ANALYZE %[6]s (n, action, rel, tid); END IF;
+`, conflictsTable, s.id, merged, names, intact, s.plan, revertsAny(filled))
+	if len(filled) > 0 && len(updated) > 0 {
+		keep := each(updated, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
+		sql += fmt.Sprintf("UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid\n    AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);\n",
+			s.plan, commas(keep...), s.now.from, conflictsTable, s.id)
+	}
+	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.plan, revertsAny(reverted))
+}

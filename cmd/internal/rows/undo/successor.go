@@ -1,0 +1,131 @@
+package undo
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/session"
+)
+
+// binding connects a column of the destination with those of a batch.
+type binding struct {
+	old, new int  // the batch's columns with its values before and after the transactions; -1 if there is none
+	touched  bool // an update changed it
+	filled   bool // it succeeds a column that the transactions dropped
+	restored bool // the program adds it
+	retyped  bool // its type is not the one that printed the values, whatever its name
+	addBack  bool // Options.AddBack names it
+}
+
+func (b binding) known() bool { return b.old >= 0 || b.new >= 0 }
+
+// bind finds each column in the batch by its number. Failing that, it succeeds the vanished column of its name.
+func (s *step) bind() {
+	former := s.table.Columns
+	numbered := map[int]bool{}
+	for _, c := range s.now.columns {
+		numbered[c.number] = !s.succeeds()
+	}
+	vanished := func(name string, added bool) int {
+		for _, spelling := range []func(rowchange.Column) string{
+			func(f rowchange.Column) string { return f.Name }, func(f rowchange.Column) string { return f.OldName },
+		} {
+			if i := slices.IndexFunc(former, func(f rowchange.Column) bool { return !numbered[f.Number] && f.Added == added && spelling(f) == name }); i >= 0 {
+				return i
+			}
+		}
+		return -1
+	}
+	for i := range s.now.columns {
+		c := &s.now.columns[i]
+		c.new = slices.IndexFunc(former, func(f rowchange.Column) bool { return numbered[f.Number] && f.Number == c.number })
+		if c.old = c.new; c.new < 0 {
+			c.old, c.new = vanished(c.name, false), vanished(c.name, true)
+		} else if former[c.new].Added {
+			if c.old = vanished(former[c.new].Name, false); c.old < 0 {
+				c.old = vanished(c.name, false)
+			}
+		}
+		switch {
+		case c.old < 0:
+		case !former[c.old].Dropped:
+			c.new = c.old
+		case c.generated && former[c.old].Generated:
+			c.old = -1
+		default:
+			c.filled = true
+			c.restored = !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.number == c.number })
+		}
+		c.touched = element(s.updated, c.old) || element(s.updated, c.new)
+	}
+}
+
+// succeeds reports whether the destination's table only has the name of the batch's.
+func (s *step) succeeds() bool { return s.now.oid != formatOID(s.table.OID) }
+
+// checkColumns fails if lost values have no place in the table, and notes those that later DDL has made obsolete.
+func (s *step) checkColumns() error {
+	for i, f := range s.table.Columns {
+		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i })
+		switch {
+		case f.Added || f.Generated || !s.updated[i] && !s.has(insertRow):
+		case j < 0 && (f.Dropped || s.succeeds()):
+			return s.refuse("table %s has no column %s for the lost values", s.now.name, f.Name)
+		case j < 0:
+			s.owner.note("column %s of table %s has been dropped since, and is not restored", f.Name, s.now.name)
+		case s.now.columns[j].generated:
+			return s.refuse("column %s of table %s is generated now", s.now.columns[j].quoted(), s.now.name)
+		case s.now.columns[j].typ != cmp.Or(f.OldType, f.Type):
+			s.owner.note("column %s of table %s was of type %s, and is of type %s now; values that fit are restored unchanged",
+				f.Name, s.now.name, cmp.Or(f.OldType, f.Type), s.now.columns[j].typ)
+		}
+	}
+	return nil
+}
+
+// converter creates a function that returns the text of a value in another type, or null if that would change the value.
+// A type that is not built in may be gone, so the texts of its values have to stay the same.
+func converter(name, from, to string) string {
+	value, same := "v::"+to, "concat(v::"+to+") = v"
+	if !strings.Contains(from, ".") {
+		value = "v::" + from + "::" + to
+		if same = fmt.Sprintf("concat(%s::%s) = v", value, from); strings.HasPrefix(from, "numeric") {
+			same = fmt.Sprintf("%s::%s = v::%[2]s", value, from)
+		}
+	}
+	temporal := func(typ string) bool { return strings.HasPrefix(typ, "time") || strings.HasPrefix(typ, "date") }
+	if temporal(from) && temporal(to) && strings.Contains(from, " with time zone") != strings.Contains(to, " with time zone") {
+		same = "false" // the time zone of the conversion is not known
+	}
+	return fmt.Sprintf("CREATE OR REPLACE FUNCTION %s(v text) RETURNS text LANGUAGE plpgsql STRICT AS %s;\n", name, session.Literal(fmt.Sprintf(
+		"BEGIN RETURN CASE WHEN %s THEN concat(%s) END; "+
+			"EXCEPTION WHEN data_exception OR integrity_constraint_violation OR cannot_coerce THEN RETURN NULL; END", same, value)))
+}
+
+// convert gives the staged values the types of their columns, and refuses the rows whose old values do not fit.
+func (s *step) convert() (sql string) {
+	var set, misfits, equal []string
+	for _, c := range s.columns(s.sent) {
+		before, after := element(s.table.Columns, c.old), element(s.table.Columns, c.new)
+		for _, v := range []struct{ prefix, typ string }{{"old", cmp.Or(before.OldType, before.Type)}, {"new", after.Type}} {
+			if v.typ == "" || v.typ == c.typ && !c.retyped {
+				continue
+			}
+			function, value := fmt.Sprintf("pg_temp.everpage_%s_%d", v.prefix, c.number), field(v.prefix)(c)
+			sql += converter(function, v.typ, c.typ)
+			if set = append(set, fmt.Sprintf("%s = %s(%[1]s)", value, function)); v.prefix == "old" {
+				misfits = append(misfits, fmt.Sprintf("CASE WHEN %s IS NOT NULL AND %s(%[1]s) IS NULL THEN %[3]s END", value, function,
+					session.Literal(fmt.Sprintf("%scolumn %s is of type %s now", reasonMisfit, c.quoted(), c.typ))))
+				equal = append(equal, fmt.Sprintf("UPDATE %s SET changed = set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n", s.staged, c.index, c.slot))
+			}
+		}
+	}
+	if sql == "" {
+		return ""
+	}
+	return sql + fmt.Sprintf("UPDATE %[1]s SET %[2]s, refusal = coalesce(%[3]s);\n%[4]sDELETE FROM %[1]s WHERE action = 'u' AND bit_count(changed) = 0 AND stuck IS NULL;\n",
+		s.staged, commas(set...), commas(append([]string{"refusal"}, misfits...)...), strings.Join(equal, ""))
+}
