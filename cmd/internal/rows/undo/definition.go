@@ -54,7 +54,6 @@ type column struct {
 	notNull   bool
 	defaulted bool
 	missing   []byte // the value that existing rows got when it was added; nil for NULL
-	numeric   bool
 	typeOID   string
 	userType  bool // its type is not built in
 	parts     []part
@@ -154,18 +153,18 @@ func numbers(text string) (list []int) {
 }
 
 func (t *table) addColumn(r []string) {
-	if r[13] != "" {
-		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", r[13], r[2], r[4], pgx.Identifier{r[1]}.Sanitize()))
+	if r[12] != "" {
+		t.virtual = append(t.virtual, fmt.Sprintf("(%s)::%s%s AS %s", r[12], r[2], r[4], pgx.Identifier{r[1]}.Sanitize()))
 		return
 	}
 	var missing []byte
-	if r[11] == "t" {
-		missing = append([]byte{}, r[12]...)
+	if r[10] == "t" {
+		missing = append([]byte{}, r[11]...)
 	}
 	t.columns = append(t.columns, column{
 		number: numbers(r[0])[0], name: r[1], typ: r[2], base: r[3], collate: r[4], generated: r[5] == "t", always: r[6] == "t",
 		typeOID: r[7], userType: integer([]byte(r[7])) >= uint64(pg.FirstNormalOid),
-		notNull: r[8] == "t", defaulted: r[9] == "t", numeric: r[10] == "t", missing: missing,
+		notNull: r[8] == "t", defaulted: r[9] == "t", missing: missing,
 	})
 }
 
@@ -254,7 +253,7 @@ var (
 			(WITH RECURSIVE t(id, depth) AS (SELECT atttypid, 0 UNION ALL SELECT typbasetype, depth + 1 FROM t JOIN pg_type ON oid = id AND typtype = 'd')
 				SELECT format_type(id, -1) FROM t ORDER BY depth DESC LIMIT 1),
 			` + collateClause("attcollation") + `, attgenerated <> '', attidentity = 'a', atttypid,
-			attnotnull, atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, typcategory = 'N', missing IS NOT NULL, missing,
+			attnotnull, atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, missing IS NOT NULL, missing,
 			(SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE attgenerated = 'v' AND (adrelid, adnum) = (attrelid, attnum))
 		FROM pg_attribute JOIN pg_type y ON y.oid = atttypid LEFT JOIN (SELECT attname, min(array_to_string(attmissingval, '')) AS missing
 			FROM pg_attribute WHERE attrelid = ANY (ARRAY` + family + `) AND atthasmissing GROUP BY 1) m USING (attname)

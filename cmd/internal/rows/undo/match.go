@@ -79,9 +79,9 @@ func reversal(c column) (condition, after string) {
 	}
 	after = fmt.Sprintf("CASE WHEN %s THEN s.old%s", condition, c.slot)
 	if c.addBack {
-		sum := fmt.Sprintf("(t.%s::%s + (%s - %s))::%s", c.quoted(), c.base, c.typed("s.old"+c.slot), c.typed("s.new"+c.slot), c.typ)
-		possible := allOf(changed(c), fmt.Sprintf("pg_catalog.num_nulls(t.%s, s.old%s, s.new%[2]s) = 0", c.quoted(), c.slot))
-		condition, after = anyOf(condition, possible), fmt.Sprintf("%s WHEN %s THEN pg_catalog.concat(%s)", after, possible, sum)
+		sum := fmt.Sprintf("(t.%s::numeric + s.old%s::numeric - s.new%[2]s::numeric)", c.quoted(), c.slot)
+		possible := allOf(changed(c), "pg_catalog.scale"+sum+" IS NOT NULL") // it is finite
+		condition, after = anyOf(condition, possible), fmt.Sprintf("%s WHEN %s THEN pg_catalog.concat(%s::%s)", after, possible, sum, c.typ)
 	}
 	return condition, after + " ELSE " + printed(c) + " END"
 }

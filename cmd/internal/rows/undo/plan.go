@@ -92,6 +92,9 @@ func (p *Plan) read(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := p.history.checkPriors(); err != nil {
+		return err
+	}
 	if err := p.review(report); err != nil || p.databaseOID == 0 {
 		return err
 	}
@@ -179,6 +182,7 @@ func (p *Plan) Close() error {
 	if p.objects != nil {
 		p.objects.close()
 	}
+	p.history.close()
 	return p.file.Close()
 }
 

@@ -77,7 +77,10 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 	if err := p.makeSteps(ctx, conn); err != nil {
 		return nil, err
 	}
-	if err := p.resolveAddBack(ctx, conn); err != nil {
+	if err := p.resolveAddBack(); err != nil {
+		return nil, err
+	}
+	if err := p.checkMark(ctx, conn); err != nil {
 		return nil, err
 	}
 	about, err := session.Query(ctx, conn, userCodeQuery+", current_database()")
@@ -368,7 +371,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 		return err
 	}
 	const details = `Run "everpage undo" again for all details.`
-	check, write := p.setUp()+p.findConflicts(p.Merge), p.write()
+	check, write := p.setUp()+p.findConflicts(p.Merge), p.pinCounters()+p.write()
 	if p.SkipConflicts {
 		check += p.announce("NOTICE", false, "rows in conflict that are left alone", details)
 	} else {

@@ -131,7 +131,7 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 	}()
 	if !p.idle() {
 		db := database{ctx, conn}
-		if err := p.execute(db, r); err != nil {
+		if err := p.execute(db, r, commit); err != nil {
 			return nil, fmt.Errorf("nothing was written: %w", explain(ctx, conn, err))
 		}
 		if !commit || r.Blocked() || !r.Writes() && !r.advanced {
@@ -156,9 +156,15 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
-func (p *Program) execute(db database, r *Report) (err error) {
+func (p *Program) execute(db database, r *Report, commit bool) (err error) {
 	if err := p.load(db, p.begin()); err != nil {
 		return err
+	}
+	var pins string
+	if commit {
+		if pins, err = p.refuseRepeat(db); err != nil {
+			return err
+		}
 	}
 	if err := db.exec(block(p.setUp()) + ";\nSAVEPOINT everpage_loaded;\n" + block(p.findConflicts(p.Merge))); err != nil {
 		return err
@@ -184,7 +190,7 @@ func (p *Program) execute(db database, r *Report) (err error) {
 	}
 	switch {
 	case !r.Blocked():
-		if err := db.exec(block(p.write())); err != nil {
+		if err := db.exec(block(pins + p.write())); err != nil {
 			return err
 		}
 		notes, err := session.Query(db.ctx, db.conn, sequences.Notes)
@@ -296,8 +302,8 @@ func (p *Program) countConflicts(db database) (*Forecast, error) {
 		s := p.steps[slices.IndexFunc(p.steps, func(s *step) bool { return strconv.Itoa(s.id) == row[0] })]
 		u := Unreverted{Table: s.tableName(), Column: row[1], Rows: int64(integer([]byte(row[2])))}
 		c := s.columns(func(c column) bool { return c.name == u.Column })[0]
-		if c.numeric && !c.filled && !c.addBack && !slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) }) {
-			u.AddBack = u.Table + "." + pgcatalog.RelName{Relation: c.name}.String()
+		if !c.addBack && !slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.child.root == s.now.oid && k.child.covers(c) }) {
+			u.AddBack = s.addBackName(c)
 		}
 		f.Unreverted = append(f.Unreverted, u)
 	}

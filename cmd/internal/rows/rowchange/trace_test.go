@@ -1,0 +1,69 @@
+package rowchange_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/deploy/recording"
+	"everpage/pageapi/mvcc"
+)
+
+// traceCase is transactions, separated by "|", that follow the insertion of row -1 into table @.
+type traceCase struct {
+	later string
+	fate  rowchange.Fate
+	want  [4]int // the changes of id, n and body, and all writes
+}
+
+func checkTraces(t *testing.T, cases []traceCase) {
+	r := recording.New(t, "create view big as select string_agg(md5(i::text), '') from generate_series(1, 300) i")
+	for i, c := range cases {
+		table := &rowchange.Table{Schema: "public", Name: fmt.Sprint("t", i), Key: []int{0},
+			Columns: []rowchange.Column{{Number: 1, Name: "id"}, {Number: 2, Name: "n"}, {Number: 3, Name: "body"}}}
+		named := strings.NewReplacer("@", table.Name).Replace
+		start := r.Commit(named("create table @ (id int primary key, n int, body text); insert into @ values (2, 0, ''), (-1, 40, (table big))"))
+		var got [4]int
+		trace := &rowchange.Trace{Xmin: start.XID, At: start.LSN, Wrote: func(_ mvcc.Commit, columns []int) {
+			for _, i := range append(columns, 3) {
+				got[i]++
+			}
+		}}
+		trace.TID.Item = 2
+		oids := r.Primary.MustSQL(t, recording.Database, named("select '@'::regclass::oid || ' ' || oid from pg_database where datname = current_database()"))
+		fmt.Sscan(oids[0][0], &table.OID, &table.DatabaseOID)
+		r.Primary.MustSQL(t, recording.Database, strings.Split(named(c.later), "|")...)
+		tracer := &rowchange.Tracer{Source: &rowchange.Source{Pages: r.Pages}, From: start.LSN, Until: r.Commit(named("create schema @")).Position,
+			Undos: func(mvcc.Commit) []mvcc.Commit { return nil }}
+		if err := tracer.Follow(t.Context(), table, []*rowchange.Trace{trace}); err != nil || trace.Fate != c.fate || got != c.want {
+			t.Errorf("%s: got fate %d and %v (%v), want %d and %v", c.later, trace.Fate, got, err, c.fate, c.want)
+		} else if c.fate == rowchange.RowExists {
+			if xmin := r.Primary.MustSQL(t, recording.Database, named("select xmin from @ where id = -1"))[0][0]; xmin != fmt.Sprint(trace.Xmin) {
+				t.Errorf("%s: got xmin %d, want %s", c.later, trace.Xmin, xmin)
+			}
+		}
+	}
+}
+
+func TestTrace(t *testing.T) {
+	checkTraces(t, []traceCase{
+		{later: "begin; update @ set n = 1; rollback | select from @ for update | vacuum freeze @"},
+		{later: "update @ set n = 41 | vacuum @ | begin; select from @ for key share; savepoint s; update @ set n = 40; commit", want: [4]int{0, 2, 0, 2}},
+		{later: "update @ set body = (table big) | update @ set body = reverse(body) | vacuum @", want: [4]int{0, 0, 1, 2}},
+		{later: "update @ set id = id + 9 | update @ set id = id - 9", want: [4]int{2, 0, 0, 2}},
+		{later: "cluster @ using @_pkey | update @ set n = 1 | alter table @ alter id type bigint | vacuum full @", want: [4]int{0, 1, 0, 1}},
+		{later: "alter table @ alter n type bigint using n * 2", want: [4]int{0, 1, 0, 1}},
+		{later: "create table @x as select body, n, id from @ order by id | drop table @; alter table @x rename to @"},
+		{"update @ set id = id + 9 | vacuum full @", rowchange.RowRekeyed, [4]int{1, 0, 0, 1}},
+		{"delete from @ | vacuum @ | insert into @ values (2), (-1)", rowchange.RowDeleted, [4]int{3: 1}},
+		{"truncate @; insert into @ values (2), (-1)", rowchange.RowDeleted, [4]int{3: 1}},
+		{"alter table @ set unlogged", rowchange.RowLost, [4]int{3: 1}},
+	})
+}
+
+// The versions exceed one window.
+func TestTraceOfCounter_Slow(t *testing.T) {
+	checkTraces(t, []traceCase{{want: [4]int{0, 100000, 0, 100000},
+		later: "set synchronous_commit = off | do 'begin for i in 1..100000 loop update @ set n = n + 1; commit; end loop; end'"}})
+}

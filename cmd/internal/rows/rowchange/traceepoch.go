@@ -1,0 +1,253 @@
+package rowchange
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"hash/maphash"
+	"slices"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"everpage/cmd/internal/rows/stored"
+	"everpage/cmd/internal/rows/tabledef"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// epoch is a range in which one file holds the rows of a traced table, or of its successor.
+type epoch struct {
+	Source *Source
+	mvcc.Range
+	tracer   *Tracer
+	table    *Table
+	relation *pgcatalog.Relation
+	end      *moment
+	size     pg.BlockNumber   // at the end
+	changed  []pg.BlockNumber // within the range
+	replaced mvcc.Commit      // that ends the epoch; zero for the last one
+	arrivals map[mvcc.Commit]*arrivals
+
+	// describe sets these.
+	layout     tabledef.Layout
+	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
+	toast      stored.Toast
+}
+
+type catalogAt struct {
+	db  pg.Oid
+	lsn pg.LSN
+}
+
+func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (catalog, error) {
+	const maxCatalogs = 16
+	if c, ok := t.catalogs[catalogAt{db, lsn}]; ok {
+		return c, nil
+	} else if len(t.catalogs)%maxCatalogs == 0 {
+		t.catalogs = map[catalogAt]catalog{}
+	}
+	m, err := t.Source.moment(ctx, t.Until.Branch, lsn)
+	if err != nil {
+		return catalog{}, err
+	}
+	c, err := m.catalog(ctx, db)
+	if err == nil {
+		t.catalogs[catalogAt{db, lsn}] = c
+	}
+	return c, err
+}
+
+// epoch returns the one that includes an LSN, or nil if there is no such table then.
+func (t *Tracer) epoch(ctx context.Context, table *Table, at pg.LSN) (*epoch, error) {
+	if i := slices.IndexFunc(t.epochs[table], func(e *epoch) bool { return e.After <= at && at <= e.Until }); i >= 0 {
+		return t.epochs[table][i], nil
+	}
+	e := &epoch{Source: t.Source, Range: mvcc.Range{After: t.From, Until: t.Until.LSN}, tracer: t, table: table, arrivals: map[mvcc.Commit]*arrivals{}}
+	first, err := t.catalog(ctx, table.DatabaseOID, t.From)
+	if err != nil {
+		return nil, err
+	}
+	e.relation = first.relations[table.OID]
+	if over, err := e.isOver(ctx, e.Until); err != nil {
+		return nil, err
+	} else if over {
+		if err := e.delimit(ctx, at); err != nil || e.relation == nil {
+			return nil, err
+		}
+	}
+	if e.end, err = t.Source.moment(ctx, t.Until.Branch, e.Until); err != nil {
+		return nil, err
+	}
+	if e.size, err = e.end.past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
+		return nil, err
+	}
+	changed, err := t.Source.changedBlocks(ctx, e.end.at, e.After, []pg.RelFileLocator{e.relation.File})
+	if e.changed = changed[e.relation.File]; changed == nil {
+		e.changed = blockRange(0, e.size)
+	}
+	t.epochs[table] = append(t.epochs[table], e)
+	return e, err
+}
+
+// isOver reports whether the relation no longer has the epoch's file at an LSN.
+func (e *epoch) isOver(ctx context.Context, lsn pg.LSN) (bool, error) {
+	c, err := e.tracer.catalog(ctx, e.table.DatabaseOID, max(lsn, e.After))
+	return e.relation == nil || !relationPair{e.relation, c.relations[e.relation.Oid]}.sameFile(), err
+}
+
+// delimit begins the epoch at an LSN, with the readable relation that has the table's OID or else its name, if any.
+func (e *epoch) delimit(ctx context.Context, at pg.LSN) error {
+	c, err := e.tracer.catalog(ctx, e.table.DatabaseOID, at)
+	e.After, e.relation = at, c.relations[e.table.OID]
+	for _, r := range c.relations {
+		if e.relation == nil && r.Kind == 'r' && r.Schema == e.table.Schema && r.Name == e.table.Name {
+			e.relation = r
+		}
+	}
+	if e.relation == nil || whyUnreadable(e.relation) != "" {
+		e.relation = nil
+		return err
+	}
+	if over, err := e.isOver(ctx, e.Until); err != nil || !over {
+		return err
+	}
+	_, end, err := searchBack(e.Until, exactly, func(lsn pg.LSN) (bool, error) { return e.isOver(ctx, lsn) })
+	if err != nil {
+		return err
+	}
+	e.replaced, err = e.Source.Lineage(e.tracer.Until.Branch).CommitAt(ctx, end)
+	e.Until = e.replaced.Start
+	return err
+}
+
+// describe reads the relation's definition once. A column is found by its number, or else by its name.
+func (e *epoch) describe(ctx context.Context) error {
+	if e.attributes != nil {
+		return nil
+	}
+	c, err := e.tracer.catalog(ctx, e.table.DatabaseOID, e.Until)
+	if err != nil {
+		return err
+	}
+	s := tabledef.Open(ctx, e.tracer.definitions, e.Until, e.table.DatabaseOID)
+	table := s.Tables(ctx, func(oid pg.Oid) bool { return oid == e.relation.Oid })[e.relation.Oid]
+	if s.Err != nil {
+		return s.Err
+	}
+	if e.layout = table.Layout; table.ToastIndex != 0 {
+		e.toast = stored.Toast{Heap: c.relations[table.Toast].File, Index: c.relations[table.ToastIndex].File}
+	}
+	e.attributes = make([]*tabledef.Attribute, len(e.table.Columns))
+	for i, column := range e.table.Columns {
+		for j, a := range e.layout.Attributes {
+			if !a.Hidden && (e.relation.Oid == e.table.OID && a.Number == column.Number || e.attributes[i] == nil && a.Name == column.Name) {
+				e.attributes[i] = &e.layout.Attributes[j]
+			}
+		}
+	}
+	return nil
+}
+
+func isInteger(a *tabledef.Attribute) bool {
+	return a.Type == pgtype.Int2OID || a.Type == pgtype.Int4OID || a.Type == pgtype.Int8OID
+}
+
+// comparable reports whether the contents of a column mean the same in two epochs.
+func (e *epoch) comparable(other *epoch, column int) bool {
+	a, b := e.attributes[column], other.attributes[column]
+	isText := func(a *tabledef.Attribute) bool { return a.Type == pgtype.TextOID || a.Type == pgtype.VarcharOID }
+	return a != nil && b != nil && (a.Type == b.Type || isInteger(a) && isInteger(b) || isText(a) && isText(b))
+}
+
+// identifying returns the columns that identify a row in two epochs: its key, or else all that are comparable.
+func (e *epoch) identifying(other *epoch) (columns []int) {
+	if key := e.table.Key; len(key) > 0 && !slices.ContainsFunc(key, func(i int) bool { return !e.comparable(other, i) }) {
+		return key
+	}
+	for i, c := range e.table.Columns {
+		if e.comparable(other, i) && !c.Added && !c.Dropped {
+			columns = append(columns, i)
+		}
+	}
+	return columns
+}
+
+// content detoasts a stored value that is not NULL. It gives integers of all widths the same form.
+func content(a *tabledef.Attribute, v []byte, fetch func(heap.ToastPointer) ([]byte, error)) ([]byte, error) {
+	if !isInteger(a) {
+		return a.Content(v, fetch)
+	}
+	wide := binary.LittleEndian.AppendUint64(nil, uint64(int8(v[len(v)-1])>>7))
+	copy(wide, v)
+	return wide, nil
+}
+
+// rawSize returns va_rawsize of a TOAST pointer.
+func rawSize(pointer []byte) []byte { return pointer[2:6] }
+
+// identity hashes some columns of a tuple; of an external value, only its size. It is 0 for a malformed tuple.
+func (e *epoch) identity(t heap.Tuple, columns []int) uint64 {
+	values, err := e.layout.Values(t, len(e.layout.Attributes))
+	var h maphash.Hash
+	h.SetSeed(digestSeed)
+	for _, i := range columns {
+		a := e.attributes[i]
+		v := values[a.Number-1]
+		if v == nil || err != nil {
+			continue
+		} else if a.External(v) {
+			v = rawSize(v)
+		} else {
+			v, err = content(a, v, nil)
+		}
+		maphash.WriteComparable(&h, [2]int{i, len(v)})
+		h.Write(v)
+	}
+	if err != nil {
+		return 0
+	}
+	return h.Sum64()
+}
+
+// tracedRow is a tuple, and an LSN at which its external values exist.
+type tracedRow struct {
+	*epoch
+	mvcc.Tuple
+	at pg.LSN
+}
+
+// differences returns the comparable columns whose values differ. Storing a value again, as ORMs do, is no difference.
+func (r tracedRow) differences(ctx context.Context, next tracedRow) (columns []int, err error) {
+	rows, values := [2]tracedRow{r, next}, [2][][]byte{}
+	for i, row := range rows {
+		if err := row.describe(ctx); err != nil {
+			return nil, err
+		}
+		if values[i], err = row.layout.Values(row.Tuple.Tuple, len(row.layout.Attributes)); err != nil {
+			return nil, err
+		}
+	}
+	for i, a := range r.attributes {
+		if !r.comparable(next.epoch, i) {
+			continue
+		}
+		b := next.attributes[i]
+		v := [2][]byte{values[0][a.Number-1], values[1][b.Number-1]}
+		if v[0] != nil && v[1] != nil && !bytes.Equal(v[0], v[1]) && (!a.External(v[0]) || !b.External(v[1]) || bytes.Equal(rawSize(v[0]), rawSize(v[1]))) {
+			var errs [2]error
+			for j, row := range rows {
+				v[j], errs[j] = content(row.attributes[i], v[j], func(p heap.ToastPointer) ([]byte, error) { return row.toast.Fetch(ctx, row.end.past, row.at, p) })
+			}
+			if err := errors.Join(errs[:]...); err != nil {
+				return nil, err
+			}
+		}
+		if !bytes.Equal(v[0], v[1]) {
+			columns = append(columns, i)
+		}
+	}
+	return columns, nil
+}

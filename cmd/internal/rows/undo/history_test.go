@@ -1,0 +1,115 @@
+package undo_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"everpage/cmd/internal/rows/undo"
+	"everpage/deploy/recording"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// play runs a script on table t and its copy k, which has no key. Each line has a one-letter label and either SQL, in
+// which @ stands for each table and $X for an xid, or "undo LABELS OPTION... => CONFLICTS ROWS". The rows of k follow
+// those of t if they differ.
+func play(t *testing.T, scripts map[string]string) {
+	r := recording.New(t)
+	for name, script := range scripts {
+		r.Commit(`drop table if exists t, k; create table t (id int primary key, a numeric, b int);
+			insert into t values (1, 50, 0), (2, 50, 0); create table k as table t`)
+		xids := map[rune]pg.TransactionID{}
+		for line := range strings.Lines(strings.TrimSpace(script)) {
+			line = strings.TrimSpace(line)
+			command, want, isUndo := strings.Cut(strings.ReplaceAll(line[2:], "$X", fmt.Sprint(xids['X'])), " => ")
+			if strings.Contains(command, "@") {
+				command = strings.ReplaceAll(command, "@", "t") + ";" + strings.ReplaceAll(command, "@", "k")
+			}
+			if !isUndo {
+				xids[rune(line[0])] = r.Commit(command).XID
+				continue
+			}
+			words := strings.Fields(command)
+			var selected []pg.TransactionID
+			for _, label := range words[1] {
+				selected = append(selected, xids[label])
+			}
+			var o undo.Options
+			for _, option := range words[2:] {
+				switch option {
+				case "merge":
+					o.Merge = true
+				case "skip":
+					o.SkipConflicts = true
+				case "add":
+					o.Merge, o.AddBack = true, []string{"t.a"}
+				default:
+					o.Where, o.Tables = option, []pgcatalog.RelName{{Relation: "t"}, {Relation: "k"}}
+				}
+			}
+			report, text := applyUndo(t, r, o, selected...)
+			xids[rune(line[0])] = report.UndoXID
+			rows := r.Primary.MustSQL(t, recording.Database, sortedRows("t"), sortedRows("k"))
+			got := fmt.Sprint(report.ConflictCount, " ", rows[0][0])
+			if strings.Contains(script, "@") && rows[1][0] != rows[0][0] {
+				got += " / " + rows[1][0]
+			}
+			if got != want {
+				t.Errorf("%s: %s: got %s\n%s", name, line, got, text)
+				break
+			}
+		}
+	}
+}
+
+func TestAddBack(t *testing.T) {
+	play(t, map[string]string{"interleaved": `
+		X update t set a = a - 10, b = 1
+		- update t set a = a + 1
+		Y update t set a = a - 0.5
+		- update t set a = a + 1 where id = 1; update t set a = a - 1 where id = 1
+		- undo XY merge => 0 (1,40.5,0) (2,41,0)
+		- undo XY add => 0 (1,51.0,0) (2,51,0)
+		- undo XY add => 0 (1,51.0,0) (2,51,0)`})
+}
+
+func TestPriorUndos_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"in parts, and undone": `
+			X update @ set a = 0; delete from @ where id = 2; insert into @ values (3)
+			- select pg_logical_emit_message(true, 'everpage.undo', 'whole $X')
+			- undo X id=2 => 0 (1,0,0) (2,50,0) (3,,)
+			- delete from @ where id = 2
+			U undo X => 0 (1,50,0)
+			- undo U => 0 (1,0,0) (3,,)
+			- undo X => 0 (1,50,0)`,
+		"newer first": `
+			X update @ set a = 0
+			Y update @ set a = 1; delete from @ where id = 2
+			- undo Y => 0 (1,0,0) (2,0,0)
+			- undo X id=2 => 0 (1,0,0) (2,50,0)
+			- undo XY => 0 (1,50,0) (2,50,0)`,
+		"wider": `
+			X update t set a = 0; insert into t values (3)
+			Y update t set a = 1; delete from t where id > 1
+			- undo XY => 0 (1,50,0) (2,50,0)
+			- undo X add => 0 (1,50,0) (2,50,0)`,
+		"the job goes on": `
+			X update t set a = a - 10
+			- update t set a = a + 1 where id = 1
+			- undo X add => 0 (1,51,0) (2,50,0)
+			Y update t set a = a - 5
+			- undo XY add => 0 (1,51,0) (2,50,0)`,
+		"strangers": `
+			X update t set a = 0
+			- delete from t where id = 1; update t set id = 3
+			- insert into t values (1, 0, 7), (2, 0, 7)
+			- undo X add skip => 2 (1,0,7) (2,0,7) (3,0,0)`,
+		"restored": `
+			X alter table t drop b; drop table k
+			- undo X => 0 (1,50,0) (2,50,0)
+			- update @ set b = null; delete from @ where id = 2
+			- undo X => 0 (1,50,)`,
+	})
+}
