@@ -45,9 +45,6 @@ type removal struct {
 
 // removals returns those of a page in a range, oldest first.
 func removals(ctx context.Context, src History, file pg.RelFileLocator, block pg.BlockNumber, r Range) (list []removal, err error) {
-	if r.After == r.Until {
-		return nil, nil
-	}
 	key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
 	err = src.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
 		if end > r.After && !Preserves(record) {
@@ -62,6 +59,9 @@ func removals(ctx context.Context, src History, file pg.RelFileLocator, block pg
 // divide splits ascending ranges at a page's removals. At the end of each part, the page has all tuples that it had
 // within the part, and those that are frozen were frozen at its start.
 func divide(ctx context.Context, src History, file pg.RelFileLocator, block pg.BlockNumber, ranges []Range) (parts []Range, err error) {
+	if !slices.ContainsFunc(ranges, func(r Range) bool { return r.After < r.Until }) {
+		return ranges, nil
+	}
 	list, err := removals(ctx, src, file, block, Range{ranges[0].After, ranges[len(ranges)-1].Until})
 	for _, r := range ranges {
 		for ; len(list) > 0 && list[0].end <= r.Until; list = list[1:] {

@@ -106,7 +106,7 @@ type layoutsFrom struct {
 // tally attributes the tuples of one database to the commits in a window.
 type tally struct {
 	source        *Source
-	lineage       Lineage
+	lineage       *commitCache
 	before, after *moment                   // the ends of the window
 	spans         map[mvcc.Range]*mvcc.Span // the parts of the window that were read
 
@@ -123,8 +123,12 @@ type tally struct {
 
 // tally returns a tally whose window is the compared span.
 func (c *comparison) tally() *tally {
+	if c.commitCache == nil {
+		c.commitCache = &commitCache{Lineage: c.source.Lineage(c.after.at.Branch), Range: mvcc.Range{After: c.before.LSN, Until: c.after.LSN},
+			xids: max(0, int(c.after.Counters.NextXID-c.before.Counters.NextXID))}
+	}
 	return &tally{
-		source: c.source, before: c.before, after: c.after, lineage: c.source.Lineage(c.after.at.Branch), spans: map[mvcc.Range]*mvcc.Span{},
+		source: c.source, before: c.before, after: c.after, lineage: c.commitCache, spans: map[mvcc.Range]*mvcc.Span{},
 		named: map[pg.Oid]bool{}, byEnd: map[pg.LSN]*entry{}, tables: map[pg.Oid]*Table{},
 	}
 }

@@ -60,6 +60,7 @@ type comparison struct {
 	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
 	transaction   *Transaction                           // of that commit, if it is known
 	clones        *clones
+	commitCache   *commitCache // shared by its tallies
 	output
 
 	wrote      bool // tuples differ, even if no row does

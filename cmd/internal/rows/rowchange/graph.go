@@ -32,6 +32,7 @@ type versionGraph struct {
 type commitRef struct {
 	mvcc.Commit
 	selected bool
+	moves    bool // it is not selected, and moved rows to other partitions
 }
 
 func (c *commitRef) isSelected() bool { return c != nil && c.selected }
@@ -144,7 +145,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
 	if ref == nil && c.End != 0 {
-		ref = &commitRef{c, g.set.Contains(c.XID)}
+		ref = &commitRef{Commit: c, selected: g.set.Contains(c.XID)}
 		if g.commits[c.End] = ref; ref.selected {
 			g.changed = mvcc.Range{After: min(g.changed.After, c.Start), Until: max(g.changed.Until, c.End)}
 		}
@@ -165,20 +166,26 @@ func (g *versionGraph) readSelected(ctx context.Context) error {
 		}
 		ranges := map[pg.BlockNumber][]mvcc.Range{}
 		for _, w := range windows(inCommitOrder(members)) {
-			r := mvcc.Range{After: max(w.After, extent.After), Until: min(w.Until, extent.Until)}
-			if r.After > r.Until {
+			if w.After, w.Until = max(w.After, extent.After), min(w.Until, extent.Until); w.After > w.Until {
 				continue
 			}
-			blocks, err := g.values.blocks(ctx, file, w.since, r)
+			blocks, err := g.values.blocks(ctx, file, w.since, w.Range)
 			if err != nil {
 				return err
 			}
-			for _, b := range blocks {
+			points, err := w.readPoints(ctx, g.source.Pages, g.set, file, blocks)
+			if err != nil {
+				return err
+			}
+			for i, b := range blocks {
+				if points[i] == nil {
+					continue
+				}
 				// After wraparound, only a read at the start tells a frozen tuple from a new one with its xmin.
-				if ranges[b] == nil && r.After > extent.After && g.after.Counters.NextXID >= 1<<31 {
+				if ranges[b] == nil && points[i][0].After > extent.After && g.after.Counters.NextXID >= 1<<31 {
 					ranges[b] = []mvcc.Range{{After: extent.After, Until: extent.After}}
 				}
-				ranges[b] = append(ranges[b], r)
+				ranges[b] = append(ranges[b], points[i]...)
 			}
 		}
 		err := g.read(ctx, f, slices.Sorted(maps.Keys(ranges)), ranges, func(v *mvcc.Version) bool {
@@ -256,15 +263,7 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 	var written *netTable // by a member, in an earlier file
 	for _, f := range g.files {
 		if written == f.table && !f.began.selected && f.began.End <= horizon { // it may have copies of the rows
-			since := f.began.End
-			if f.ended.isSelected() || f.ended != nil && f.ended.End <= horizon || len(f.drops) > 0 {
-				since = 0
-			}
-			blocks, err := g.values.blocks(ctx, f.last().File, since, f.extent())
-			if err == nil {
-				err = g.read(ctx, f, blocks, nil, nil)
-			}
-			if err != nil {
+			if err := g.readFile(ctx, f, horizon); err != nil {
 				return err
 			}
 			continue
@@ -281,7 +280,45 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 			return err
 		}
 	}
+	if !g.markMoves(horizon) {
+		return nil
+	}
+	for _, f := range g.files { // t_ctid does not tell where a row went
+		if err := g.readFile(ctx, f, horizon); err != nil {
+			return err
+		}
+	}
+	g.markMoves(horizon)
 	return nil
+}
+
+// markMoves sets commitRef.moves up to the horizon, and reports whether it found any. It skips the rows without a key,
+// which cannot be recognized in another partition.
+func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
+	for v := range versionsIn(g.files...) {
+		if c := v.died; c != nil && !c.selected && c.End <= horizon && v.ctid.Item == heap.MovedPartitionsItem && v.block.file.last().Key != nil {
+			c.moves, found = true, true
+		}
+	}
+	return found
+}
+
+// readFile completely reads the changed blocks of a file, or all if rows may pass through it without being written.
+func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN) (err error) {
+	since := f.extent().After
+	if f.began == nil {
+		since, err = g.source.since(ctx, g.values.before, g.values.after.at)
+	} else if f.ended != nil && f.ended.End <= horizon {
+		since = 0
+	}
+	if err != nil {
+		return err
+	}
+	blocks, err := g.values.blocks(ctx, f.last().File, since, f.extent())
+	if err != nil {
+		return err
+	}
+	return g.read(ctx, f, blocks, nil, nil)
 }
 
 // follow reads the blocks through which the update chains of some versions lead, up to a member or the horizon.

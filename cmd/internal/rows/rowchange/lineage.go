@@ -1,7 +1,10 @@
 package rowchange
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"sync"
 
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
@@ -49,4 +52,45 @@ func (l Lineage) CommitAt(ctx context.Context, end pg.LSN) (commit mvcc.Commit, 
 		err = pageapi.Errorf(pageapi.Internal, "a transaction is committed from %s on, but no commit record ends there", end)
 	}
 	return commit, err
+}
+
+// commitCache lists all commits of a range at once, when that has become cheaper than looking up more of them.
+type commitCache struct {
+	Lineage
+	mvcc.Range
+	xids int // that were assigned in the range
+
+	mu      sync.Mutex
+	asked   int
+	commits []mvcc.Commit // by xid
+}
+
+// CommitsOf implements mvcc.CommitIndex for the commits of the range.
+func (c *commitCache) CommitsOf(ctx context.Context, at pg.LSN, xids []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
+	const listedPerLookup, maxListed = 256, 2 << 20
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.asked += len(xids); c.asked*listedPerLookup < c.xids || c.xids > maxListed {
+		return c.Lineage.CommitsOf(ctx, at, xids)
+	}
+	byXID := func(a, b mvcc.Commit) int { return cmp.Compare(a.XID, b.XID) }
+	if c.commits == nil {
+		list := make([]mvcc.Commit, 0, c.xids+1024)
+		err := c.client.Commits(ctx, pageapi.Position{Branch: c.branch, LSN: c.Until}, c.After, func(commit pageapi.Commit) error {
+			list = append(list, mvcc.Commit(commit))
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		slices.SortFunc(list, byXID)
+		c.commits = list
+	}
+	found := map[pg.TransactionID]mvcc.Commit{}
+	for _, xid := range xids {
+		if i, ok := slices.BinarySearchFunc(c.commits, mvcc.Commit{XID: xid}, byXID); ok && c.commits[i].End <= at {
+			found[xid] = c.commits[i]
+		}
+	}
+	return found, nil
 }

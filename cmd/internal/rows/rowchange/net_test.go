@@ -1,17 +1,23 @@
 package rowchange
 
 import (
+	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/deploy/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
+
+var seeds = flag.Uint64("seeds", 2, "the number of random histories")
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -66,19 +72,24 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 		"create table parted "+columns+" partition by list (part)", "create table p0 partition of parted (primary key (id)) for values in (0)",
 		"create table p1 partition of parted (primary key (id)) default")
 	source := &Source{Pages: r.Pages, Clone: r.Clone}
+	conns := map[string]*pgconn.PgConn{}
+	for _, table := range tables {
+		conns[table] = must(pgconn.Connect(t.Context(), r.Primary.URI(recording.Database)))
+		defer conns[table].Close(t.Context())
+	}
 	statements := []string{
 		"update T set v = v + 1 where W", "update T set id = id + 10000 where W", "delete from T where W",
 		"update T set v = v + 1 where W; update T set v = v + 1, big = repeat('x', 900) where W",
 		"insert into T (v) select generate_series(1, 9); update T set v = v + 1 where W; delete from T where W and v > 5",
 		"select from T for key share; savepoint a; update T set v = v + 1 where W; release a; savepoint b; delete from T; rollback to b",
 		"update T set big = (select string_agg(md5(random()::text), '') from generate_series(1, 90)) where W",
-		// Only for selected transactions:
 		"update T set part = 1 - part, v = v + 1 where W",
+		// Only for selected transactions:
 		"create temp table d on commit drop as select * from T where W; delete from T where W; insert into T table d; drop table d; update T set v = v + 1 where W",
 	}
-	maintenance := []string{"vacuum T", "vacuum freeze T", "vacuum full T", "reindex table T", "alter table T add cN int default 7",
+	maintenance := []string{"checkpoint", "vacuum T", "vacuum freeze T", "vacuum full T", "reindex table T", "alter table T add cN int default 7",
 		"select pg_logical_emit_message(false, 'distance', repeat('x', 1100000))"}
-	for seed := range uint64(seeds) {
+	for seed := range *seeds {
 		type row struct {
 			line              string
 			old, new, current []string
@@ -118,23 +129,38 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 			observe(table, false)
 		}
 		var xids []pg.TransactionID
+		open := map[string]bool{} // transactions on different tables overlap
+		finish := func(table string) {
+			if selected, ok := open[table]; ok {
+				must(conns[table].Exec(t.Context(), "commit").ReadAll())
+				observe(table, selected)
+				delete(open, table)
+			}
+		}
 		for step := range 70 {
 			table, selected := tables[random.IntN(3)], random.IntN(2) == 0
 			fill := strings.NewReplacer("T", table, "W", fmt.Sprint("u % ", 3+random.IntN(4), " = ", random.IntN(3)), "N", fmt.Sprint(seed, "_", step)).Replace
-			sql := statements[random.IntN(len(statements)-2)]
+			sql := statements[random.IntN(len(statements)-1)]
 			if selected && table != "keyless" {
 				sql = statements[random.IntN(len(statements))]
 			}
 			if random.IntN(30) == 0 {
 				sql = "delete from T where W; truncate T; insert into T (v) select generate_series(1, 20)"
 			}
-			if c := r.Commit(fill(sql) + "; select pg_logical_emit_message(true, '', '')"); selected {
-				xids = append(xids, c.XID)
+			finish(table)
+			result := must(conns[table].Exec(t.Context(), "begin; select txid_current(), pg_logical_emit_message(true, '', ''); "+fill(sql)).ReadAll())
+			if open[table] = selected; selected {
+				xids = append(xids, pg.TransactionID(must(strconv.Atoi(string(result[1].Rows[0][0])))))
 			}
-			if observe(table, selected); random.IntN(3) == 0 {
+			if random.IntN(3) == 0 {
+				finish(table)
 				r.Primary.MustSQL(t, recording.Database, fill(maintenance[random.IntN(len(maintenance))]))
 			}
 		}
+		for _, table := range tables {
+			finish(table)
+		}
+		r.Commit("select pg_logical_emit_message(true, '', '')")
 		var want []string
 		for _, w := range rows {
 			if w.old != nil || w.new != nil {
@@ -152,9 +178,7 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 	}
 }
 
-const seeds = 2
-
-func TestSetsWithDDL(t *testing.T) {
+func TestSetsWithDDL_Slow(t *testing.T) {
 	setup := []string{"create type mood as enum ('sad', 'ok')", "create table labels as select 'sad'::mood", "create view v as select 1"}
 	for _, table := range strings.Fields("again columns retyped foreign_ddl replaced reloaded") {
 		setup = append(setup, fmt.Sprintf("create table %[1]s (id int primary key, a text); insert into %[1]s values (1, 'a'), (2, null)", table))
@@ -182,6 +206,21 @@ func TestSetsWithDDL(t *testing.T) {
 		"public.replaced is unreadable", "passing [b]>[]", "reloaded [2 ]>[2 b]",
 	})
 	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: []pg.TransactionID{commits[6].XID}})), 9), []string{"columns [1 a]>[1 ]"})
+
+	// A set may span databases. From 18 on, a column with attnotnull may hold NULL, and then makes no key.
+	constraint := "check (id is not null)"
+	if must(source.moment(t.Context(), r.Start.Branch, 0)).Major >= 18 {
+		constraint = "not null id"
+	}
+	other := r.Primary.MustSQL(t, "template1", "create table nullable (id int unique)", "alter table nullable add "+constraint+" not valid",
+		"insert into nullable values (1) returning xmin")
+	xids = []pg.TransactionID{pg.TransactionID(must(strconv.Atoi(other[0][0]))), r.Commit("delete from labels").XID}
+	for _, xids := range [][]pg.TransactionID{xids, xids[:1]} {
+		report := must(source.NetChanges(t.Context(), must(source.Select(t.Context(), Selection{XIDs: xids})), Filter{}, func(Change) error { return nil }))
+		if len(report.Tables) != len(xids) || report.Tables[0].Table.Database != "template1" || report.Tables[0].Table.Key != nil {
+			t.Errorf("the report of %d is %+v", xids, report)
+		}
+	}
 
 	// VACUUM advances oldestXid past all these transactions.
 	r.Primary.MustSQL(t, recording.Database, "alter database template0 allow_connections true")

@@ -44,6 +44,8 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 				return inexact{fmt.Errorf("transaction %d replaced its column %q between the selected transactions; select those before and after it separately",
 					life.last().ended.XID, c.Name)}
 			}
+			g.report.Notes = appendNew(g.report.Notes, fmt.Sprintf("transaction %d, which is not selected, dropped column %q; its values are left out",
+				life.last().ended.XID, c.Name))
 			continue
 		}
 		if c.Added && c.Dropped {

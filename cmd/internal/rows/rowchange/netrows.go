@@ -38,12 +38,12 @@ func (e looseEnd) commit() *commitRef {
 	return e.version.born
 }
 
-// looseEnds yields those that members made, or that commits made by replacing a table's file.
+// looseEnds yields those that members made, or that commits made by moving rows or replacing a table's file.
 func (g *versionGraph) looseEnds(yield func(looseEnd) bool) {
 	for v := range versionsIn(g.files...) {
 		f := v.block.file
-		if v.next == nil && v.died != nil && (v.died.selected || v.died == f.ended) && !yield(looseEnd{side: int8(earlier), version: v}) ||
-			!v.linked && v.born != nil && (v.born.selected || v.born == f.began) && !yield(looseEnd{side: int8(later), version: v}) {
+		if v.next == nil && v.died != nil && (v.died.selected || v.died.moves || v.died == f.ended) && !yield(looseEnd{side: int8(earlier), version: v}) ||
+			!v.linked && v.born != nil && (v.born.selected || v.born.moves || v.born == f.began) && !yield(looseEnd{side: int8(later), version: v}) {
 			return
 		}
 	}
@@ -257,7 +257,7 @@ func (r *netRow) added(t transition, values [][]byte) {
 	if c.Between == nil {
 		c.Between = make([]bool, len(values))
 	}
-	wrote := t.new.block.file == t.old.block.file
+	wrote := t.end != t.new.block.file.began
 	for i, column := range table.Columns {
 		j := i
 		if column.Dropped && !t.new.block.file.at(t.end.End).has(column.Number) {

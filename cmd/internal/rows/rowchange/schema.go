@@ -156,6 +156,7 @@ func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) er
 	s, snapshot := tabledef.Open(ctx, tabledef.Cached(datadir.CatalogSource(m.past), cachedPages), m.LSN, h.db), map[pg.Oid]*definition{}
 	for oid, table := range s.Tables(ctx, func(oid pg.Oid) bool { return h.filenodes[oid] != nil && h.commits[oid][commit.End] == commit }) {
 		r := c.relations[oid]
+		r.Copied = r.Copied || r.File.Rel != oid && c.relations[r.File.Rel] != nil // pg_repack drops its transient table later
 		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit, root: c.root(r).Oid, named: c.under(oid, h.named)}
 		if snapshot[oid] = d; table.ToastIndex != 0 {
 			d.toast = stored.Toast{Heap: c.relations[table.Toast].File, Index: c.relations[table.ToastIndex].File}

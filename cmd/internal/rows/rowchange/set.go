@@ -5,7 +5,6 @@ import (
 	"slices"
 	"sync"
 
-	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
@@ -57,27 +56,6 @@ func (s *Set) First() *Transaction { return s.Transactions[0] }
 
 // Last returns the member that committed last. The set must not be empty.
 func (s *Set) Last() *Transaction { return s.Transactions[len(s.Transactions)-1] }
-
-// window is a part of the history around some commits.
-type window struct {
-	mvcc.Range        // from the start of the first commit record to the end of the last
-	since      pg.LSN // as in Span
-	members    []*Transaction
-}
-
-// windows groups transactions, which are in commit order, so that long stretches between them need not be read.
-func windows(transactions []*Transaction) (list []window) {
-	const minGap, maxWindows = 1 << 20, 256
-	for i, t := range transactions {
-		gap := max(minGap, (transactions[len(transactions)-1].End-transactions[0].Start)/maxWindows)
-		if i == 0 || t.Start > transactions[i-1].End+gap {
-			list = append(list, window{Range: mvcc.Range{After: t.Start}, since: t.First})
-		}
-		w := &list[len(list)-1]
-		w.Until, w.since, w.members = t.End, min(w.since, t.First), transactions[i-len(w.members):i+1]
-	}
-	return list
-}
 
 func inCommitOrder(transactions []*Transaction) []*Transaction {
 	slices.SortFunc(transactions, func(a, b *Transaction) int { return cmp.Compare(a.End, b.End) })

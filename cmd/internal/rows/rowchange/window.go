@@ -1,0 +1,93 @@
+package rowchange
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// window is a part of the history around some commits.
+type window struct {
+	mvcc.Range        // from the start of the first commit record to the end of the last
+	since      pg.LSN // as in Span
+	members    []*Transaction
+}
+
+// windows groups transactions, which are in commit order, so that long stretches between them need not be read.
+func windows(transactions []*Transaction) (list []window) {
+	const minGap, maxWindows = 1 << 20, 256
+	for i, t := range transactions {
+		gap := max(minGap, (transactions[len(transactions)-1].End-transactions[0].Start)/maxWindows)
+		if i == 0 || t.Start > transactions[i-1].End+gap {
+			list = append(list, window{Range: mvcc.Range{After: t.Start}, since: t.First})
+		}
+		w := &list[len(list)-1]
+		w.Until, w.since, w.members = t.End, min(w.since, t.First), transactions[i-len(w.members):i+1]
+	}
+	return list
+}
+
+// readPoints returns for each block the positions in a window at which it has all tuples that the members wrote or
+// removed. Nothing prunes those before their commit, so a page is read just before the first removal after that.
+func (w window) readPoints(ctx context.Context, pages *pageapi.Client, set *Set, file pg.RelFileLocator, blocks []pg.BlockNumber) ([][]mvcc.Range, error) {
+	begun := slices.SortedFunc(slices.Values(w.members), func(a, b *Transaction) int { return cmp.Compare(a.First, b.First) })
+	lastCommit := make([]pg.LSN, len(begun)+1) // of the first i of begun
+	for i, t := range begun {
+		lastCommit[i+1] = max(lastCommit[i], t.End)
+	}
+	points, enough := make([][]mvcc.Range, len(blocks)), errors.New("enough")
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(16)
+	for i, block := range blocks {
+		if w.since == 0 {
+			points[i] = []mvcc.Range{w.Range}
+			continue
+		} else if len(w.members) == 1 { // a commit record changes no page of a table
+			points[i] = []mvcc.Range{{After: w.Until, Until: w.Until}}
+			continue
+		}
+		group.Go(func() error {
+			ends, needed := []pg.LSN{w.Until}, map[int]bool{} // ends are descending
+			index := func(lsn pg.LSN) int {                   // of the first position at or after an LSN
+				n, _ := slices.BinarySearchFunc(ends, min(lsn, w.Until)-1, func(a, b pg.LSN) int { return cmp.Compare(b, a) })
+				return n - 1
+			}
+			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			_, err := pages.History(ctx, pageapi.Position{Branch: set.Branch, LSN: w.Until}, key, 0, func(v pageapi.Version) error {
+				if v.LSN <= w.since {
+					return enough
+				}
+				if t := set.Of(v.XID); t != nil {
+					needed[index(t.End)] = true
+				} else if v.XID == 0 && !strings.HasPrefix(v.Record, "Heap2/PRUNE") { // an image: any running member may have written it
+					n, _ := slices.BinarySearchFunc(begun, v.LSN, func(t *Transaction, lsn pg.LSN) int { return cmp.Compare(t.First, lsn) })
+					for j := index(lastCommit[n]); lastCommit[n] >= v.LSN && j < len(ends); j++ {
+						needed[j] = true
+					}
+				}
+				if v.LSN > w.After && v.LSN <= ends[len(ends)-1] && !mvcc.Preserves(v.Record) {
+					ends = append(ends, v.LSN-1)
+				}
+				return nil
+			})
+			for j, end := range slices.Backward(ends) {
+				if needed[j] {
+					points[i] = append(points[i], mvcc.Range{After: end, Until: end})
+				}
+			}
+			if errors.Is(err, enough) {
+				return nil
+			}
+			return err
+		})
+	}
+	return points, group.Wait()
+}
