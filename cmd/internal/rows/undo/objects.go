@@ -1,21 +1,296 @@
 package undo
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/objects"
+	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/session"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
-type restoration struct{}
+// restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
+type restoration struct {
+	plan     *Plan
+	now      objects.Snapshot // nil without DDL
+	recovery *rescue.Recovery // nil if nothing was destroyed
+	tables   map[*rowchange.Table]*observed
+	large    largeObjects
 
-func readObjects(context.Context, *Plan) (*restoration, error) { return &restoration{}, nil }
-func (*restoration) keeps(*rowchange.Change) bool              { return false }
-func (*restoration) empty() bool                               { return true }
-func (*restoration) handlesLargeObjects() bool                 { return false }
-func (*restoration) report(*Report)                            {}
-func (*restoration) close()                                    {}
-func (*restoration) prepare(context.Context, *pgconn.PgConn) (before, after string, err error) {
-	return "", "", nil
+	// For the destination of the last Prepare:
+	schedule rescue.Schedule
+	retyped  []*retyping
 }
+
+// observed is what the changes of a table or partition tree tell about objects.
+type observed struct {
+	created   bool
+	records   objects.RecordKind
+	kept      int64
+	retypings map[string]*retyping // by the name of the column
+}
+
+func (p *Plan) catalogs() pgcatalog.Source {
+	return datadir.CatalogSource(p.Source.Pages.Past(p.Now.Branch))
+}
+
+func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {
+	o, d := &restoration{plan: p, tables: map[*rowchange.Table]*observed{}}, p.Objects
+	o.large.referred = map[pg.Oid]pg.TransactionID{}
+	if d.DatabaseOID == 0 {
+		return o, nil
+	}
+	if names, err := p.namesAt(ctx, p.Now.LSN); err != nil {
+		return nil, err
+	} else if names.Databases()[d.DatabaseOID] != "" { // or else OnClone refuses
+		if o.now, err = objects.Read(ctx, p.catalogs(), p.Now.LSN, d.DatabaseOID); err != nil {
+			return nil, err
+		}
+	}
+	if !d.Restores() {
+		return o, nil
+	} else if err := p.useDatabase(d.DatabaseOID, d.Database); err != nil {
+		return nil, err
+	}
+	loss := rescue.Loss{Difference: d, Now: o.now, Related: p.Related, SomeRows: p.Where != ""}
+	for id := range p.selected {
+		loss.Tables = append(loss.Tables, id.oid)
+	}
+	if loss.Then, err = objects.Read(ctx, p.catalogs(), d.DDL[0].Start, d.DatabaseOID); err != nil {
+		return nil, err
+	}
+	if loss.LastValues, err = d.LastValues(ctx, p.catalogs()); err != nil {
+		return nil, err
+	}
+	return o, p.before(ctx, d.DDL[0], func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
+		dumper, err := rescue.NewDumper(ctx, p.Bin, int(major), config, config.Database)
+		if err == nil {
+			o.recovery, err = rescue.Recover(ctx, conn, dumper, loss)
+		}
+		return err
+	})
+}
+
+// before runs fn with a session on the plan's database, in a private clone just before a commit.
+func (p *Plan) before(ctx context.Context, t *rowchange.Transaction, fn func(*pgconn.PgConn, *pgconn.Config, pg.Major) error) error {
+	cluster, err := p.catalogs().Cluster(ctx, t.Start)
+	if err != nil {
+		return err
+	}
+	return p.Source.Clone(ctx, pageapi.Position{Branch: p.Now.Branch, LSN: t.Start}, func(config *pgconn.Config) error {
+		config = config.Copy()
+		config.Database, config.RuntimeParams = p.database, session.Params(cluster.Major)
+		config.RuntimeParams["jit"] = "off"
+		conn, err := pgconn.ConnectConfig(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		return fn(conn, config, cluster.Major)
+	})
+}
+
+// keeps sees every change, and reports whether it stays.
+func (o *restoration) keeps(c *rowchange.Change) bool {
+	top := c.Table.Top()
+	t := o.tables[top]
+	if t == nil {
+		t = &observed{retypings: map[string]*retyping{}, created: slices.ContainsFunc(o.plan.Objects.Created, func(created *objects.Object) bool {
+			return created.ID == objects.ID{Class: objects.Relations, OID: top.OID}
+		})}
+		if o.tables[top] = t; o.plan.selected == nil || !o.plan.selectsTable(top) {
+			t.records = objects.RecordsIn(top)
+		}
+	}
+	if t.created && c.Kind == rowchange.Insert || t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten {
+		t.kept++
+		return true
+	}
+	if c.Kind != rowchange.Insert && (o.plan.Related || o.plan.selectsTable(c.Table)) {
+		for i := range c.Table.Columns {
+			if column, old := &c.Table.Columns[i], c.Old[i]; old != nil && (column.OldType != "" || mayHoldOIDs(column.Type)) && !rowout.Equal(old, element(c.New, i)) {
+				t.sample(top, column, old)
+				o.large.refer(column.Type, old, c.XID)
+			}
+		}
+	}
+	return false
+}
+
+// complete follows the last change.
+func (o *restoration) complete(ctx context.Context) error {
+	if o.recovery != nil { // a dropped table returns to its schema, whatever that is called now
+		renamed := map[string]string{}
+		for id, then := range o.recovery.Then {
+			if then.Kind == "schema" && o.now[id] != nil {
+				renamed[then.Name] = o.now[id].Name
+			}
+		}
+		for _, b := range o.plan.batches {
+			for _, t := range append(slices.Collect(maps.Values(b.leaves)), b.table) {
+				if id := (objects.ID{Class: objects.Relations, OID: t.OID}); o.now[id] == nil && o.recovery.Then[id] != nil {
+					t.Schema = cmp.Or(renamed[o.recovery.Then[id].Schema], t.Schema)
+				}
+			}
+		}
+	}
+	return o.large.read(ctx, o.plan)
+}
+
+func (o *restoration) empty() bool { return o.recovery == nil }
+
+// lostContents reports whether a table is one that the transactions dropped, and whose rows are reported as lost.
+func (o *restoration) lostContents(table string) bool {
+	return slices.ContainsFunc(o.plan.Objects.Destroyed, func(d *objects.Object) bool {
+		return d.Label == "table "+table && d.Irrecoverable == objects.Unlogged || d.Label == "foreign table "+table
+	})
+}
+
+// prepare returns the PL/pgSQL statements that run before and after the rows are written.
+func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
+	p := o.plan
+	if o.recovery != nil {
+		s, err := o.recovery.Schedule(ctx, conn)
+		if err != nil {
+			return "", "", err
+		}
+		o.schedule, before, after = *s, s.Before, s.After
+	}
+	if lost := o.irrecoverable(); len(lost) > 0 && !p.SkipConflicts {
+		var list []string
+		for _, l := range lost {
+			list = append(list, l.Object+" ("+l.Reason+")")
+		}
+		return "", "", Refusal{fmt.Errorf("cannot undo %s: these cannot be restored: %s; --skip-conflicts restores the rest, and this starts a server as it was: "+
+			"everpage clone create before --xid %d --before", p.subject(), abridge(list), p.Set.First().XID)}
+	}
+	if before != "" && p.alreadyUndone > 0 {
+		if _, whole := p.Undos.UndoneBy(p.Set.First().XID, p.Set.First().End); whole && !slices.ContainsFunc(p.batches, func(b *batch) bool { return b.rows > 0 }) {
+			o.schedule = rescue.Schedule{} // what is missing again has been dropped since
+			return "", "", nil
+		}
+	}
+	if before != "" && p.SkipConflicts {
+		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
+	} else if before != "" {
+		check := fmt.Sprintf(announceFailures, "EXCEPTION", "these objects cannot be restored",
+			"Remove the cause, or run the same command with --skip-conflicts to restore the rest.")
+		before, after = before+check, after+check
+	}
+	if o.large.statements != nil {
+		after += o.large.statements.Restore + ";\n"
+	}
+	if err := o.keepRefilledRecords(ctx, conn); err != nil {
+		return "", "", err
+	}
+	retype, err := o.restoreTypes(ctx, conn)
+	return retype + before, after, err
+}
+
+// keepRefilledRecords takes the deleted records out of the plan where a migration tool has replaced them.
+func (o *restoration) keepRefilledRecords(ctx context.Context, conn *pgconn.PgConn) (err error) {
+	o.plan.batches = slices.DeleteFunc(o.plan.batches, func(b *batch) bool {
+		t := o.tables[b.table]
+		if t.records == objects.NoRecords || err != nil {
+			return false
+		}
+		var now *table
+		if now, err = describe(ctx, conn, b); err != nil || now.oid == "" || t.records == objects.RecordsHistory && now.oid == formatOID(b.table.OID) {
+			return false
+		}
+		var rows [][]string
+		rows, err = session.Query(ctx, conn, "SELECT FROM "+now.from+" LIMIT 1")
+		t.kept += int64(len(rows))
+		return len(rows) > 0
+	})
+	return err
+}
+
+// announceFailures takes a level, a message and a hint.
+const announceFailures = `IF EXISTS (TABLE ` + rescue.Failures + `) THEN
+    RAISE %s USING MESSAGE = '%s', HINT = '%s',
+        DETAIL = (SELECT string_agg(object || ': ' || reason, E'\n') FROM (TABLE ` + rescue.Failures + ` LIMIT 20) f);
+END IF;
+`
+
+func (o *restoration) irrecoverable() (list []LeftOut) {
+	for _, object := range slices.Sorted(maps.Keys(o.schedule.Irrecoverable)) {
+		list = append(list, LeftOut{Object: object, Reason: o.schedule.Irrecoverable[object]})
+	}
+	return append(list, o.large.lost...)
+}
+
+// restoredAll is a condition that holds after the statements of prepare, unless one of them failed.
+func (o *restoration) restoredAll() string {
+	if o.schedule.Before == "" {
+		return "true"
+	}
+	return notExists(rescue.Failures, "true")
+}
+
+func (o *restoration) report(r *Report) {
+	r.Restored, r.LeftOut = append(r.Restored, o.schedule.Restored...), append(r.LeftOut, o.irrecoverable()...)
+	if o.large.count > 0 {
+		r.Restored = append(r.Restored, fmt.Sprintf("large objects (%d)", o.large.count))
+	}
+	for _, object := range o.schedule.Unselected {
+		r.LeftOut = append(r.LeftOut, LeftOut{Object: object, Reason: notSelected})
+	}
+	altered := slices.Clone(o.plan.Objects.Altered)
+	for _, t := range o.retyped {
+		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.column.OldType, o.now[t.id].Label))
+		altered = slices.DeleteFunc(altered, func(a *objects.Object) bool { return a.ID == t.id })
+	}
+	kept := map[string]string{}
+	for _, a := range altered {
+		if !a.Internal {
+			kept[a.Label] = "altered"
+		}
+	}
+	for _, label := range objects.Labels(o.plan.Objects.Created) {
+		kept[label] = "created"
+	}
+	for _, label := range o.schedule.Successors {
+		kept[label] = "created again"
+	}
+	for table, t := range o.tables {
+		if t.kept > 0 && t.records != objects.NoRecords {
+			kept["the migration records in "+table.String()] = "--table reverts them"
+		} else if t.kept > 0 {
+			kept[countRows(t.kept)+" in table "+table.String()] = "the table is new"
+		}
+	}
+	for _, label := range slices.Sorted(maps.Keys(kept)) {
+		r.Kept = append(r.Kept, label+" ("+kept[label]+")")
+	}
+	if slices.ContainsFunc(r.Restored, func(label string) bool { return strings.HasPrefix(label, "column ") }) {
+		r.Notes = append(r.Notes, "a restored column is the last of its table; in newer rows it is NULL, or has its default if it is NOT NULL")
+	}
+}
+
+// reportFailures follows the last statement of the program.
+func (o *restoration) reportFailures(db database, r *Report) error {
+	if o.schedule.Before == "" {
+		return nil
+	}
+	rows, err := session.Query(db.ctx, db.conn, "TABLE "+rescue.Failures)
+	for _, row := range rows {
+		r.Restored = slices.DeleteFunc(r.Restored, func(label string) bool { return label == row[0] })
+		r.LeftOut = append(r.LeftOut, LeftOut{Object: row[0], Reason: row[1]})
+	}
+	return err
+}
+
+func (o *restoration) close() { o.large.file.Close() }

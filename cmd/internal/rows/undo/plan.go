@@ -32,6 +32,7 @@ type Options struct {
 	SkipConflicts bool                // leave rows in conflict alone, instead of failing
 	Limit         int                 // how many conflicts and merged rows a report lists; negative for all
 
+	Bin      string                  // where pg_dump is looked for first
 	Wait     time.Duration           // how long Apply waits for the cluster to receive a commit of the server
 	Progress func(done, total int64) // of the pages to read; may be nil
 }
@@ -95,6 +96,9 @@ func (p *Plan) read(ctx context.Context) error {
 	if err := p.history.checkPriors(); err != nil {
 		return err
 	}
+	if err := p.objects.complete(ctx); err != nil {
+		return err
+	}
 	if err := p.review(report); err != nil || p.databaseOID == 0 {
 		return err
 	}
@@ -123,8 +127,9 @@ func (p *Plan) review(report *rowchange.Report) error {
 	}
 	for _, u := range report.Unreadable {
 		switch {
-		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.objects.handlesLargeObjects():
+		case strings.HasPrefix(u.Table, "pg_catalog.pg_largeobject") && p.objects.large.handled:
 			p.note("deleted large objects are restored if a restored row refers to them; other changes to large objects stay")
+		case p.objects.lostContents(u.Table):
 		case p.selectsName(u.Table):
 			return p.refuseUnreadable(u.Table, u.Reason)
 		default:

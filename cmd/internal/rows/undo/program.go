@@ -250,6 +250,8 @@ func (p *Program) load(to sink, begin string) error {
 	}
 	if err := to.exec(sql); err != nil {
 		return err
+	} else if err := p.objects.large.stage(to); err != nil {
+		return err
 	}
 	for _, s := range p.steps {
 		if err := to.exec("CREATE TEMPORARY TABLE " + s.staged + " (" + s.stagingColumns() + ") ON COMMIT DROP"); err != nil {
@@ -280,7 +282,7 @@ func (p *Program) setUp() string {
 	lock := strings.Join(locks, "") + p.tableChecks
 
 	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, func(s *step) string {
-		sql := s.relabel() + s.convert()
+		sql := s.adoptRewrite() + s.relabel() + s.convert()
 		if p.where != "" && s.selected > 0 {
 			sql += useDatabasePath + s.filter(p.where) + useCatalogPath
 		}
@@ -319,7 +321,7 @@ func (p *Program) write() string {
 			"    EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);\nEND LOOP;\n", b.table.OID)
 	}
 	var tables []sequences.Table
-	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
+	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.objects.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {
 		if s.role == roleTarget {
 			tables = append(tables, sequences.Table{Name: s.now.name, Rows: s.restoredValues()})

@@ -192,6 +192,8 @@ func (p *Program) execute(db database, r *Report, commit bool) (err error) {
 	case !r.Blocked():
 		if err := db.exec(block(pins + p.write())); err != nil {
 			return err
+		} else if err := p.objects.reportFailures(db, r); err != nil {
+			return err
 		}
 		notes, err := session.Query(db.ctx, db.conn, sequences.Notes)
 		r.Notes, r.advanced = append(r.Notes, slices.Concat(notes...)...), len(notes) > 0
