@@ -12,10 +12,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
@@ -29,26 +29,29 @@ import (
 
 // changesFlags are the flags of changes.
 type changesFlags struct {
-	g             *globals
-	span          spanFlags
-	rows          rowFlags
-	on            cloneFlags
-	xid, database string
-	minRows       int64
+	selectionFlags
+	rows    rowFlags
+	on      cloneFlags
+	minRows int64
 }
 
 func newChanges(g *globals) *cobra.Command {
-	f := changesFlags{g: g}
+	var f changesFlags
+	f.span.Length = 24 * time.Hour
 	c := &cobra.Command{
-		Use:   "changes [TABLE] [--from T] [--to T] | changes [TABLE] --xid X",
-		Short: "List what transactions did, or the rows that one changed",
+		Use:   "changes [TABLE] [--from T] [--to T] [--touching TABLE] | changes [TABLE] --xid X",
+		Short: "List what transactions did, or the rows that they changed",
 		Long: `Without arguments, list the committed transactions that stand out: those with DDL, a TRUNCATE or a
 DROP, and those that wrote many rows. The counts are of writes, so a row that a transaction updated
-twice counts twice. Temporary tables and ANALYZE are left out.
+twice counts twice. Temporary tables and ANALYZE are left out. Runs of small transactions far above a
+table's normal rate follow, and then the command that undoes the likeliest accident.
 
 With a table, list every transaction that changed it or its partitions, however small.
 
-With --xid, show the rows that a transaction changed, old and new. This starts private clones.
+With --xid, --touching or --kind, show the rows that the selected transactions changed, old and new,
+and the logical messages of the last one. This starts private clones.
+
+` + selectionHelp + `
 
 WAL does not record the user or the SQL text of a transaction, nor the rows of unlogged tables. If
 part of the answer cannot be read, the output says so and the exit code is 1.
@@ -62,7 +65,10 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 
   # The rows that a transaction changed
   everpage changes --xid 4711
-  everpage changes orders --xid 4711 -o csv > orders.csv`,
+  everpage changes orders --xid 4711 -o csv > orders.csv
+
+  # The rows that a job deleted in many transactions
+  everpage changes --from 09:00 --to 09:10 --touching users --kind delete`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			tables, err := f.check(cmd, args)
@@ -74,15 +80,13 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 				return err
 			}
 			defer client.Close()
-			if f.xid != "" {
+			if len(f.XIDs) > 0 || f.bySpan() {
 				return f.showRows(cmd, g, pool, tables)
 			}
 			return f.list(cmd, g, pool, tables)
 		},
 	}
-	f.span.flags(c.Flags(), "24 hours before --to")
-	c.Flags().StringVar(&f.xid, "xid", "", "show the rows of the transaction with this `ID`")
-	c.Flags().StringVar(&f.database, "database", "", "`name` of the table's database, if several databases have such a table")
+	f.flags(c.Flags(), "24 hours before --to")
 	c.Flags().Int64Var(&f.minRows, "min-rows", changelist.MinRows, "without a table: `number` of rows from which a transaction stands out")
 	f.rows.flags(c)
 	c.Flags().Lookup("limit").Usage = "maximum `number` of transactions or rows to print (default: 20, or all with -o json and -o csv)"
@@ -93,24 +97,21 @@ part of the answer cannot be read, the output says so and the exit code is 1.
 // check validates the command line, and returns the table that it names, if any.
 func (f *changesFlags) check(cmd *cobra.Command, args []string) ([]pgcatalog.RelName, error) {
 	switch {
-	case f.xid != "" && (f.span.From != "" || f.span.To != ""):
-		return nil, usageError{errors.New("--xid cannot be used with --from or --to")}
-	case cmd.Flags().Changed("min-rows") && (f.xid != "" || len(args) > 0):
-		return nil, usageError{errors.New("--min-rows cannot be used with a table or --xid")}
+	case cmd.Flags().Changed("min-rows") && (len(f.xids)+len(args) > 0 || f.bySpan()):
+		return nil, usageError{errors.New("--min-rows cannot be used with a table, --xid, --touching or --kind")}
 	case f.minRows < changelist.MinRows:
 		return nil, usageError{fmt.Errorf("--min-rows must be at least %d; specify a table to list smaller transactions", changelist.MinRows)}
-	case len(args) == 0 && f.database != "":
+	case len(args)+len(f.Touching) == 0 && f.Database != "":
 		return nil, usageError{errors.New("--database requires a table")}
-	case len(args) == 0:
-		return nil, nil
 	}
-	which, err := relation.ParseName(args[0], f.database)
-	return []pgcatalog.RelName{which}, err
+	if err := f.parse(); err != nil {
+		return nil, err
+	}
+	return f.parseTables(args)
 }
 
 func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
 	ctx, client := cmd.Context(), pool.Pages
-	f.span.Length = 24 * time.Hour
 	var list *changelist.List
 	what := fmt.Sprintf("with DDL or at least %d rows", f.minRows)
 	targets := g.targets(client, "changes")
@@ -118,23 +119,31 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 		if len(tables) > 0 {
 			what = "that changed " + tables[0].String()
 			list, err = f.ofTable(cmd, g, pool, span, tables[0])
+		} else {
+			p := newProgress(os.Stderr, g.quiet)
+			list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
+				p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
+			})
+			p.done()
+		}
+		if err != nil || g.output == "csv" {
 			return err
 		}
-		p := newProgress(os.Stderr, g.quiet)
-		defer p.done()
-		list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
-			p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
-		})
-		return err
+		advisor, err := f.advisor(cmd, g, client, span.Branch)
+		if err != nil {
+			return err
+		}
+		defer showElapsed(g, "searching for accidents")()
+		return advisor.Annotate(ctx, list, g.output == "json")
 	}, func() error {
 		if stale := targets.Staleness(); stale != "" && g.output == "json" { // for the console
 			list.Notes = append(list.Notes, stale)
 		}
-		return f.printList(cmd, g, client, list, what)
+		return f.printList(cmd, g, list, what)
 	})
 	switch {
 	case len(tables) > 0 && (err == nil || exitCode(err) == exitNotFound):
-		g.pointToOtherSources(cmd, searchRelation(tables[0], "changes", cmd.Flags().Arg(0), f.database))
+		g.pointToOtherSources(cmd, searchRelation(tables[0], "changes", cmd.Flags().Arg(0), f.Database))
 	case len(tables) == 0 && list != nil:
 		g.pointToOtherSources(cmd, f.searchNotable(list.Span))
 	}
@@ -170,7 +179,7 @@ func (f *changesFlags) searchNotable(like rowout.Span) sourceSearch {
 	}
 }
 
-func (f *changesFlags) printList(cmd *cobra.Command, g *globals, client *pageapi.Client, list *changelist.List, what string) (err error) {
+func (f *changesFlags) printList(cmd *cobra.Command, g *globals, list *changelist.List, what string) (err error) {
 	if cmd.Flags().Changed("limit") {
 		list.Limit(int(min(f.rows.limit, math.MaxInt32)))
 	} else if g.output == "table" {
@@ -180,7 +189,7 @@ func (f *changesFlags) printList(cmd *cobra.Command, g *globals, client *pageapi
 		err = list.WriteCSV(cmd.OutOrStdout(), f.rows.protectFormulas, cmd.ErrOrStderr())
 		list.PrintRemarks(cmd.ErrOrStderr())
 	} else {
-		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what, f.afterList(cmd, client, list)) })
+		err = g.print(cmd.OutOrStdout(), list, func(w io.Writer) error { return list.Print(w, what) })
 	}
 	if err != nil {
 		return err
@@ -204,124 +213,88 @@ func (f *changesFlags) ofTable(cmd *cobra.Command, g *globals, pool *clone.Pool,
 	return list, err
 }
 
-// afterList suggests commands for the transaction that is most likely an accident.
-func (f *changesFlags) afterList(cmd *cobra.Command, client *pageapi.Client, list *changelist.List) []string {
-	t, _ := list.Suspect()
-	if t == nil {
-		return nil
+// advisor suggests commands that reach the same lineage as cmd.
+func (f *changesFlags) advisor(cmd *cobra.Command, g *globals, client *pageapi.Client, lineage uint32) (*changelist.Advisor, error) {
+	a := &changelist.Advisor{Source: &rowchange.Source{Pages: client}, Flags: g.inheritedFlags(cmd)}
+	_, now, err := client.Catalogs(cmd.Context(), pageapi.Position{Branch: lineage})
+	a.Now = pageapi.Position{Branch: lineage, LSN: now.LSN}
+	if _, main, _ := client.Catalogs(cmd.Context(), pageapi.Position{}); f.span.Branch != "" || main.Branch != now.Branch {
+		a.Flags = fmt.Sprint(" --branch ", lineage, a.Flags)
 	}
-	target := f.xidFlags(cmd, t.XID, list.Branch)
-	loss, lost := t.Loss()
-	switch {
-	case lost && loss.Table == "":
-		return []string{"everpage clone create before-accident --before" + target}
-	case lost && loss.Kind == string(rowchange.Dropped):
-		return []string{"everpage changes" + target, rescueCommand(cmd, client, list.Branch, t, target)}
-	case lost || len(t.Events) == 0:
-		return []string{"everpage changes" + target, "everpage undo" + target}
-	}
-	return []string{"everpage changes" + target}
+	return a, err
 }
 
-// rescueCommand brings back the tables that a transaction dropped.
-func rescueCommand(cmd *cobra.Command, client *pageapi.Client, branch uint32, t *changelist.Transaction, target string) string {
-	schemas, tables := t.Dropped(cmd.Context(), client, branch)
-	command := "everpage rescue"
-	for _, schema := range schemas {
-		command += " --schema " + hint.Quote(schema)
-	}
-	for _, table := range tables {
-		command += " --table " + hint.Quote(table)
-	}
-	return command + " --definition --before" + target + " --file rescue.sql"
-}
-
-// xidFlags are the flags by which another command finds a transaction.
-func (f *changesFlags) xidFlags(cmd *cobra.Command, xid pg.TransactionID, branch uint32) string {
-	flags := fmt.Sprint(" --xid ", xid)
-	if f.span.Branch != "" {
-		flags += fmt.Sprint(" --branch ", branch)
-	}
-	return flags + f.g.inheritedFlags(cmd)
-}
-
-// transactionHead is what precedes the rows in the JSON of changes --xid.
+// transactionHead is what precedes the rows in JSON. Of several transactions, XID, Time and Commit are those of the last.
 type transactionHead struct {
-	XID    pg.TransactionID `json:"xid"`
-	Time   time.Time        `json:"time"`
-	Branch uint32           `json:"branch"`
-	Commit pg.LSN           `json:"commit_lsn"`
-	Before pg.LSN           `json:"before_lsn"`
+	XID       pg.TransactionID       `json:"xid"`
+	Time      time.Time              `json:"time"`
+	Branch    uint32                 `json:"branch"`
+	Commit    pg.LSN                 `json:"commit_lsn"`
+	Before    pg.LSN                 `json:"before_lsn"`
+	Count     int64                  `json:"transaction_count"`
+	XIDs      []pg.TransactionID     `json:"xids"`
+	Incidents []*changelist.Incident `json:"incidents"`
+	Messages  []changelist.Message   `json:"messages"` // of the last
 }
 
 func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool, tables []pgcatalog.RelName) error {
-	ctx, client := cmd.Context(), pool.Pages
-	spec := target.Spec{XID: f.xid, Branch: f.span.Branch}
-	wanted, err := spec.Parse()
+	ctx, targets := cmd.Context(), g.targets(pool.Pages, "changes")
+	wanted, err := target.Spec{Branch: f.span.Branch}.Parse()
 	if err != nil {
 		return err
 	}
-	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	targets := g.targets(client, "changes")
-	// This waits for a transaction that has only just committed. Find also knows subtransactions and other lineages.
-	if _, err := targets.Resolve(ctx, spec); pageapi.CodeOf(err) == pageapi.Unavailable {
-		return err
+	if len(f.XIDs) > 0 {
+		// This waits for a transaction that has only just committed. Find also knows subtransactions and other lineages.
+		if _, err := targets.Resolve(ctx, target.Spec{XID: fmt.Sprint(slices.Max(f.XIDs)), Branch: f.span.Branch}); pageapi.CodeOf(err) == pageapi.Unavailable {
+			return err
+		}
+		if stale := targets.Staleness(); stale != "" {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning:", stale)
+		}
 	}
-	if stale := targets.Staleness(); stale != "" {
-		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", stale)
-	}
-	t, err := source.Find(ctx, wanted.Branch, *wanted.XID)
-	if err != nil {
-		return err
-	}
-	title := fmt.Sprintf("Transaction %d, committed at %s (%s)", t.XID, values.Time(t.Time), t.End)
-	head := transactionHead{t.XID, t.Time.Time().UTC(), t.Branch, t.End, t.Start}
-	end := pageapi.Position{Branch: t.Branch, LSN: t.End}
-	return withDecoder(ctx, pool, end, func(decoder *rowout.Decoder) error {
-		options, err := f.rows.options(cmd, g, decoder, title, head)
+	source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
+	var w *rowout.Writer
+	var finish func() error
+	// The decoder outlives the lease, since the output is completed only once that is known to have held.
+	var end pageapi.Position
+	decoder := rowout.NewDecoder(ctx, func(fn func(*pgconn.Config) error) error { return pool.Once(ctx, end, fn) })
+	err = f.withSet(ctx, g, targets, source, wanted.Branch, func(set *rowchange.Set) error {
+		t := set.Last()
+		end = pageapi.Position{Branch: set.Branch, LSN: t.End}
+		advisor, err := f.advisor(cmd, g, pool.Pages, set.Branch)
+		if err != nil {
+			return err
+		}
+		incident := advisor.OfSet(ctx, f.Selection, set)
+		messages, notes, err := changelist.Messages(ctx, pool.Pages, end)
+		if err != nil {
+			return err
+		}
+		title := fmt.Sprintf("Transaction %d, committed at %s (%s)", t.XID, values.Time(t.Time), t.End)
+		if incident.Count > 1 {
+			title = fmt.Sprintf("Net changes of %s, committed from %s to %s", incident.Summary, values.Time(set.First().Time), values.Time(t.Time))
+		}
+		options, err := f.rows.options(cmd, g, decoder, strings.Join(append([]string{title}, incident.Labels()...), ", "), transactionHead{
+			t.XID, t.Time.Time().UTC(), set.Branch, t.End, set.First().Start, incident.Count, incident.XIDs(), []*changelist.Incident{incident}, messages,
+		})
 		if err != nil {
 			return err
 		}
 		options.OneTable = len(tables) > 0
-		w := rowout.NewWriter(cmd.OutOrStdout(), options)
-		var found atomic.Int64
-		stop := showDiffProgress(g, &found)
-		var report *rowchange.Report
-		err = targets.WithHistory(ctx, end, func() (err error) {
-			report, err = source.Changes(ctx, t, rowchange.Filter{Tables: tables}, func(c rowchange.Change) error {
-				found.Add(1)
-				return w.WriteChange(c)
-			})
-			return err
-		})
-		stop()
-		if err != nil {
-			return w.Abort(relation.WithCode(err))
+		w = rowout.NewWriter(cmd.OutOrStdout(), options)
+		progress, stop := showDiffProgress(g, new(atomic.Int64))
+		defer stop()
+		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: tables, Progress: progress}, w.WriteChange)
+		finish = func() error {
+			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
+			return w.FinishReport(report, incident.Suggest(report, len(tables) > 0)...)
 		}
-		if slices.ContainsFunc(report.Events, func(e rowchange.Event) bool { return e.Kind == rowchange.Altered }) {
-			report.Notes = append(report.Notes, `if a column was dropped, "everpage rescue --column" brings it back`)
-		}
-		return w.FinishReport(report, f.afterRows(cmd, client, t, report, tables)...)
+		return relation.WithCode(err)
 	})
-}
-
-// afterRows suggests the command that brings back what a transaction changed.
-func (f *changesFlags) afterRows(cmd *cobra.Command, client *pageapi.Client, t *rowchange.Transaction, report *rowchange.Report, tables []pgcatalog.RelName) []string {
-	target := f.xidFlags(cmd, t.XID, t.Branch)
-	drops := changelist.Transaction{Before: t.Start, Commit: t.End}
-	for _, e := range report.Events {
-		if e.Kind == rowchange.Dropped && e.Table != "" {
-			drops.Events = append(drops.Events, changelist.Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: e.Table}})
-		}
+	if err == nil {
+		err = finish()
+	} else if w != nil {
+		err = w.Abort(err)
 	}
-	if len(drops.Events) > 0 {
-		return []string{rescueCommand(cmd, client, t.Branch, &drops, target)}
-	}
-	if len(report.Tables) == 0 {
-		return nil
-	}
-	for _, table := range tables {
-		target += " --table " + hint.Quote(table.String())
-	}
-	return []string{"everpage undo" + target}
+	return errors.Join(err, decoder.Close())
 }

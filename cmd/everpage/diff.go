@@ -84,9 +84,9 @@ func (d *diffFlags) compare(cmd *cobra.Command, g *globals, pool *clone.Pool, sp
 		options.OneTable = true
 		w := rowout.NewWriter(cmd.OutOrStdout(), options)
 		var found atomic.Int64
-		stop := showDiffProgress(g, &found)
+		pages, stop := showDiffProgress(g, &found)
 		source := &rowchange.Source{Pages: pool.Pages, Clone: pool.Once}
-		report, err := source.Diff(ctx, span.Branch, span.From, span.To, table, nil, func(c rowchange.Change) error {
+		report, err := source.Diff(ctx, span.Branch, span.From, span.To, table, pages, func(c rowchange.Change) error {
 			found.Add(1)
 			return w.WriteChange(c)
 		})

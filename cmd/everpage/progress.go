@@ -68,10 +68,20 @@ func showElapsed(g *globals, what string) (stop func()) {
 	return showEverySecond(g.quiet, what, time.Duration.String)
 }
 
-// showDiffProgress reports the number of rows until stop is called. It keeps out of rows that stream to a terminal.
-func showDiffProgress(g *globals, found *atomic.Int64) (stop func()) {
-	return showEverySecond(g.quiet || g.output != "table" && isTerminal(os.Stdout), "comparing", func(d time.Duration) string {
-		return fmt.Sprintf("%s, %s so far", d, count(int(found.Load()), "changed row"))
+// showDiffProgress reports the pages read and the rows found until stop is called. It keeps out of rows that stream to a
+// terminal. pages is for rowchange.Filter.Progress.
+func showDiffProgress(g *globals, found *atomic.Int64) (pages func(done, total int64), stop func()) {
+	var read atomic.Pointer[[2]int64]
+	pages = func(done, total int64) { read.Store(&[2]int64{done, total}) }
+	return pages, showEverySecond(g.quiet || g.output != "table" && isTerminal(os.Stdout), "comparing", func(d time.Duration) string {
+		text := d.String()
+		if p := read.Load(); p != nil {
+			text += fmt.Sprintf(", %d of %d pages read", p[0], p[1])
+		}
+		if n := found.Load(); n > 0 {
+			text += ", " + count(int(n), "changed row") + " so far"
+		}
+		return text
 	})
 }
 

@@ -1,26 +1,25 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"math"
-	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/target"
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -41,42 +40,41 @@ type undone struct {
 // undoFlags are the flags of undo.
 type undoFlags struct {
 	undo.Options
-	on                           cloneFlags
-	rows                         rowFlags
-	xids, tables                 []string
-	database, branch, file, into string
-	apply                        bool
-}
-
-// targetList is a repeatable flag that counts as empty if one of its values is.
-type targetList struct {
-	pflag.Value
-	pflag.SliceValue
-}
-
-func (l targetList) String() string {
-	if slices.Contains(l.GetSlice(), "") {
-		return ""
-	}
-	return strings.Join(l.GetSlice(), ",")
+	selectionFlags
+	on         cloneFlags
+	rows       rowFlags
+	tables     []string
+	file, into string
+	apply      bool
 }
 
 func newUndo(g *globals) *cobra.Command {
 	var u undoFlags
 	c := &cobra.Command{
-		Use:   "undo [--xid] XID [--table T [--where W]] [--file FILE | --into CONNINFO --apply]",
-		Short: "Revert a transaction and keep later work",
-		Long: `Revert the rows that a transaction changed, and keep all later work. By default the undo is
-rehearsed on a clone of the latest state, and nothing is changed. --file writes it as a script for
-psql; --into with --apply runs it. Either way it is one transaction that locks the rows, checks for
-conflicts, writes and verifies. Triggers do not fire, but all constraints are checked.
+		Use:   "undo {[--xid] XID | --from T [--to T] --touching TABLE} [--file FILE | --into CONNINFO --apply]",
+		Short: "Revert transactions and keep later work",
+		Long: `Revert the rows that transactions changed, restore the objects that they dropped, and keep all other
+work. Objects that they created stay. "everpage changes" prints the command for an accident.
+
+By default the undo is rehearsed on a clone of the latest state, and nothing is changed. --file
+writes it as a script for psql; --into with --apply runs it. Either way it is one transaction that
+locks the rows, checks for conflicts, writes and verifies. Triggers do not fire, but all constraints
+are checked.
+
+` + selectionHelp + `
+
+--table and --where narrow what is written. --related adds the rows that depend on those by foreign
+keys, and the parents that they need. Changes whose undo still stands are not undone again.
 
 A row that a later transaction changed, or that a constraint keeps from being reverted, is a
-conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that still
-hold the transaction's values and keeps the others. --skip-conflicts leaves the remaining ones.
+conflict. Then nothing is written, and the exit code is 7. --merge reverts the columns that no other
+transaction wrote. --add-back reverts a counter by its difference. --skip-conflicts leaves out what
+remains in conflict, and the objects that cannot be restored.
 
-DDL other than TRUNCATE is not undone; see "everpage rescue". The history cannot show changes to
-unlogged and foreign tables: if the database has any, the undo warns that it may be incomplete.`,
+The history cannot show changes to unlogged and foreign tables: if the database has any, the undo
+warns that it may be incomplete.
+
+` + momentHelp,
 		Example: `  # Rehearse, then apply
   everpage undo 4711
   everpage undo 4711 --into 'host=db.example user=postgres dbname=shop' --apply
@@ -84,33 +82,37 @@ unlogged and foreign tables: if the database has any, the undo warns that it may
   # Write a script that undoes two transactions
   everpage undo --xid 4711 --xid 4712 --file undo.sql
 
+  # Undo a job that deleted users in many transactions
+  everpage undo --from 09:00 --to 09:10 --touching users --kind delete
+
+  # Bring back one customer, in all tables
+  everpage undo 4711 --table tenants --where 'id = 7' --related
+
   # Undo some rows only, including those that were updated since
   everpage undo --xid 4711 --table orders --where 'customer_id <> 7' --merge`,
 		Args: argumentsFor("xid"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := u.check(cmd.Flags()); err != nil {
+			if err := u.parse(); err != nil {
+				return err
+			} else if err := u.check(cmd.Flags()); err != nil {
 				return usageError{err}
 			}
 			err := u.run(cmd, g)
 			if _, ok := errors.AsType[undo.Refusal](err); ok {
-				flags := g.inheritedFlags(cmd)
-				if u.branch != "main" {
-					flags += " --branch " + hint.Quote(u.branch)
-				}
-				return fmt.Errorf("%w%s", err, flags)
+				return fmt.Errorf("%w%s", err, u.inherited(cmd, g))
 			}
 			return err
 		},
 	}
 	f := c.Flags()
-	f.StringArrayVar(&u.xids, "xid", nil, "`ID` of the transaction to undo (can be repeated)")
-	xid := f.Lookup("xid")
-	xid.Value, xid.DefValue = targetList{xid.Value, xid.Value.(pflag.SliceValue)}, ""
+	u.flags(f, "")
+	branch := f.Lookup("branch")
+	u.span.Branch, branch.DefValue, branch.Usage = "main", "main", branchUsage
 	f.StringArrayVar(&u.tables, "table", nil, "undo only the changes to the table with this `name` (can be repeated)")
-	f.StringVar(&u.database, "database", "", "`name` of the database of --table, if several databases have such a table")
 	f.StringVar(&u.Where, "where", "", "with --table: undo only the rows that met this SQL `condition` before or after the transaction")
-	f.StringVar(&u.branch, "branch", "main", branchUsage)
-	f.BoolVar(&u.Merge, "merge", false, "in rows that were updated since, revert the columns that still hold the transaction's values")
+	f.BoolVar(&u.Related, "related", false, "with --table: include the rows that depend on these by foreign keys, and the parents that they need")
+	f.BoolVar(&u.Merge, "merge", false, "in rows that were updated since, revert the columns that no other transaction wrote")
+	f.StringArrayVar(&u.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
 	f.BoolVar(&u.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
@@ -124,48 +126,42 @@ func (u *undoFlags) check(f *pflag.FlagSet) error {
 	switch {
 	case f.Changed("where") && strings.TrimSpace(u.Where) == "":
 		return errors.New("--where is empty (is a variable not set?); specify a condition, or omit it")
-	case len(u.xids) == 0:
-		return errors.New(`a transaction ID or --xid is required; "everpage changes" lists transactions`)
+	case u.bySpan() && u.span.From == "":
+		return errors.New("--touching and --kind require --from, such as --from '1 hour ago'")
+	case !u.bySpan() && u.span.From+u.span.To != "":
+		return errors.New("--from and --to require --touching or --kind, which select the transactions of the span")
+	case len(u.xids) == 0 && !u.bySpan():
+		return errors.New(`a transaction ID or --xid is required, or --from with --touching; "everpage changes" lists transactions`)
 	case u.file != "" && (u.into != "" || u.apply):
 		return errors.New("specify either a script with --file, or a database with --into and --apply")
 	case u.apply && u.into == "":
 		return errors.New("--apply requires --into")
 	case u.into != "" && !u.apply:
 		return errors.New("--into requires --apply, which writes to that database; omit both to rehearse on a clone")
-	case len(u.tables) == 0 && (u.Where != "" || u.database != ""):
-		return errors.New("--where and --database require --table")
+	case len(u.tables) == 0 && (u.Where != "" || u.Related):
+		return errors.New("--where and --related require --table")
+	case len(u.tables)+len(u.Touching) == 0 && u.Database != "":
+		return errors.New("--database requires --table or --touching")
+	case slices.ContainsFunc(u.AddBack, func(name string) bool { return !strings.Contains(strings.Trim(name, ". "), ".") }):
+		return errors.New("--add-back takes TABLE.COLUMN")
 	}
 	return nil
 }
 
-// selection parses --xid and --table.
-func (u *undoFlags) selection() (xids []pg.TransactionID, tables []pgcatalog.RelName, err error) {
-	for text := range strings.SplitSeq(strings.Join(u.xids, ","), ",") {
-		wanted, err := target.Spec{XID: strings.TrimSpace(text)}.Parse()
-		if err != nil {
-			return nil, nil, err
-		}
-		if wanted.XID == nil {
-			return nil, nil, usageError{errors.New("--xid is empty (is a variable not set?)")}
-		}
-		xids = append(xids, *wanted.XID)
+// inherited returns the flags by which a suggested command reaches the same lineage.
+func (u *undoFlags) inherited(cmd *cobra.Command, g *globals) string {
+	if u.span.Branch == "main" {
+		return g.inheritedFlags(cmd)
 	}
-	for _, text := range u.tables {
-		which, err := relation.ParseName(text, u.database)
-		if err != nil {
-			return nil, nil, err
-		}
-		tables = append(tables, which)
-	}
-	return xids, tables, nil
+	return g.inheritedFlags(cmd) + " --branch " + hint.Quote(u.span.Branch)
 }
 
-func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
+func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	ctx := cmd.Context()
-	xids, tables, err := u.selection()
-	if err != nil {
+	if u.Tables, err = u.parseTables(u.tables); err != nil {
 		return err
 	}
+	u.Merge, u.Wait, u.Bin = u.Merge || len(u.AddBack) > 0, g.timeout, u.on.like.Bin
 	switch {
 	case cmd.Flags().Changed("limit"):
 		u.Limit = int(min(u.rows.limit, math.MaxInt32))
@@ -180,45 +176,39 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	}
 	defer client.Close()
 	targets := g.targets(client, "undo")
-	now, err := targets.Readable(ctx, target.Spec{Branch: u.branch})
+	now, err := targets.Readable(ctx, target.Spec{Branch: u.span.Branch})
 	if err != nil {
 		return err
 	}
 
-	progress := newProgress(os.Stderr, g.quiet)
-	defer progress.done()
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
-	var input *undo.Plan
-	err = targets.WithHistory(ctx, now, func() (err error) {
-		set, err := source.Select(ctx, rowchange.Selection{Branch: now.Branch, XIDs: xids})
-		if err != nil {
-			return err
-		}
+	var plan *undo.Plan
+	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
+		progress, stop := showDiffProgress(g, new(atomic.Int64))
+		defer stop()
+		u.Progress = progress
 		outline, err := undo.NewOutline(ctx, source, now, set)
-		if err != nil {
-			return err
+		if err == nil {
+			plan, err = undo.Read(ctx, outline, u.Options)
 		}
-		u.Tables, u.Wait = tables, g.timeout
-		input, err = undo.Read(ctx, outline, u.Options)
 		return err
 	})
-	if input != nil {
-		defer input.Close()
+	if plan != nil {
+		defer plan.Close()
 	}
 	if err != nil {
 		return err
 	}
-	progress.done()
 
-	v, out := undone{Mode: undoRehearsal, XIDs: input.XIDs()}, cmd.OutOrStdout()
+	v, out := undone{Mode: undoRehearsal, XIDs: plan.XIDs()}, cmd.OutOrStdout()
 	if u.file == "-" {
 		out = cmd.ErrOrStderr()
 	}
 	if u.apply {
-		err = u.applyTo(ctx, g, input, &v, cmd.ErrOrStderr())
+		err = u.applyTo(ctx, g, plan, &v, cmd.ErrOrStderr())
 	} else {
 		stop := showElapsed(g, "rehearsing on a clone")
-		err = input.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, input, conn, &v, cmd.OutOrStdout()) })
+		err = plan.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, plan, conn, &v, cmd.OutOrStdout()) })
 		stop()
 	}
 	if v.Report != nil {
@@ -227,24 +217,25 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) error {
 	if err != nil {
 		return err
 	}
+	v.Notes = append(v.Notes, plan.Set.Notes...)
 	// The undo may have committed, so a failed search must not fail the command.
-	if err := input.NameTransactions(ctx, v.Report); err != nil {
+	if err := plan.NameTransactions(ctx, v.Report); err != nil {
 		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
 	}
 	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
-		return err
+		return cmp.Or(err, v.Incomplete())
 	}
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }
 
-func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Plan, v *undone, stderr io.Writer) error {
+func (u *undoFlags) applyTo(ctx context.Context, g *globals, plan *undo.Plan, v *undone, stderr io.Writer) error {
 	conn, err := connectInto(ctx, u.into, stderr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(ctx)
 	defer showElapsed(g, "applying")()
-	program, err := input.Prepare(ctx, conn)
+	program, err := plan.Prepare(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -255,8 +246,8 @@ func (u *undoFlags) applyTo(ctx context.Context, g *globals, input *undo.Plan, v
 }
 
 // rehearse runs the undo on a clone. If that succeeds, it writes the script of --file.
-func (u *undoFlags) rehearse(ctx context.Context, input *undo.Plan, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
-	program, err := input.Prepare(ctx, conn)
+func (u *undoFlags) rehearse(ctx context.Context, plan *undo.Plan, conn *pgconn.PgConn, v *undone, stdout io.Writer) error {
+	program, err := plan.Prepare(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -270,6 +261,10 @@ func (u *undoFlags) rehearse(ctx context.Context, input *undo.Plan, conn *pgconn
 }
 
 func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone) error {
+	steps := u.nextSteps(cmd, g, v)
+	for _, s := range steps {
+		v.Next = append(v.Next, s.commands...)
+	}
 	switch g.output {
 	case "json":
 		if u.file != "-" { // or else standard error is the JSON
@@ -288,9 +283,14 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	}
 
 	what, rows := undo.Describe(v.XIDs), count(int(v.Rows()), "row")
+	if len(v.Restored) > 0 {
+		rows += " and " + count(len(v.Restored), "object")
+	}
 	switch {
 	case v.Blocked():
 		fmt.Fprintf(w, "The undo of %s is in conflict with later changes.\n", what)
+	case !v.Writes() && v.AlreadyUndone > 0:
+		fmt.Fprintf(w, "Nothing is left to undo of %s: %s undone already.\n", what, count(int(v.AlreadyUndone), "row"))
 	case v.UndoXID != 0:
 		fmt.Fprintf(w, "Undid %s in transaction %d: %s written.\n", what, v.UndoXID, rows)
 	case v.Mode == undoApplied:
@@ -302,52 +302,83 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	if err := v.Print(w); err != nil {
 		return err
 	}
-	again := repeatUndo(cmd) + g.selection()
-	switch {
-	case v.Blocked():
-		if m := v.WithMerge; m != nil && m.Merged > 0 {
-			fmt.Fprintf(w, "\n--merge merges %s, and leaves %d in conflict:\n  %s --merge\n", count(int(m.Merged), "row"), m.Conflicts, again)
-		} else if m != nil {
-			fmt.Fprintln(w, "\n--merge resolves none of the conflicts.")
-		}
-		if v.Rows() == 0 {
-			fmt.Fprintln(w, "\n--skip-conflicts undoes no row. If the transaction was undone already, nothing is left to do.")
-			break
-		}
-		fmt.Fprintf(w, "\n--skip-conflicts undoes %s, and leaves %d alone:\n  %s --skip-conflicts\n", rows, v.ConflictCount, again)
-	case v.Mode == undoScript && u.file != "-":
-		fmt.Fprintf(w, "\nWrote the script. To run it:\n  psql -X -f %s %s\n", hint.Quote(u.file), hint.Quote(v.Database))
-	case v.Mode == undoRehearsal && v.Rows() > 0:
-		fmt.Fprintf(w, "\nTo apply it as a superuser, or to write a script:\n  %[1]s --into CONNINFO --apply\n  %[1]s --file undo.sql\n", again)
-		if g.branch != "" {
-			fmt.Fprintf(w, "\"everpage branch url %s\" prints the branch's CONNINFO.\n", g.branch)
+	for _, s := range steps {
+		fmt.Fprintf(w, "\n%s\n", s.text)
+		for _, command := range s.commands {
+			fmt.Fprintln(w, " ", command)
 		}
 	}
 	return nil
 }
 
-// repeatUndo returns the command line that rehearses the same undo. It omits --into, which may hold a password,
-// what the environment sets, and the source or branch.
-func repeatUndo(cmd *cobra.Command) string {
-	line := cmd.CommandPath()
-	for _, first := range []bool{true, false} {
-		cmd.Flags().Visit(func(f *pflag.Flag) {
-			values := []string{f.Value.String()}
-			if list, ok := f.Value.(pflag.SliceValue); ok {
-				values = list.GetSlice()
-			}
-			_, inherited, ok := fromEnv(f.Name)
-			switch {
-			case ok && inherited == f.Value.String(), f.Name == "source", !f.Changed:
-			case first != (f.Name == "xid"), f.Name == "into", f.Name == "apply", f.Name == "file":
-			case f.Value.Type() == "bool":
-				line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
-			default:
-				for _, value := range values {
-					line += " --" + f.Name + " " + hint.Quote(value)
-				}
-			}
-		})
+// nextStep is advice, with the commands that follow it.
+type nextStep struct {
+	text     string
+	commands []string
+}
+
+func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps []nextStep) {
+	add := func(text string, commands ...string) { steps = append(steps, nextStep{text, commands}) }
+	again, unreverted := u.repeat(cmd)+g.selection(), v.Unreverted
+	if m := v.WithMerge; v.Blocked() && m != nil && m.Merged > 0 {
+		text := "--merge merges " + count(int(m.Merged), "row")
+		if unreverted = m.Unreverted; m.PartlyMerged > 0 {
+			text += fmt.Sprintf(", %d of them only in part", m.PartlyMerged)
+		}
+		add(fmt.Sprintf("%s, and leaves %d in conflict:", text, m.Conflicts), again+" --merge")
+	} else if v.Blocked() && m != nil {
+		add("--merge resolves none of the conflicts.")
 	}
+	var counters string
+	for _, c := range unreverted {
+		if c.AddBack != "" {
+			counters += " --add-back " + rowout.Escape(hint.Quote(c.AddBack))
+		}
+	}
+	if counters != "" {
+		add("If these columns are counters, --add-back reverts them by their difference:", again+counters)
+	}
+	for _, command := range v.Rescue {
+		add("To recover the values that do not fit:", rowout.Escape(command)+u.inherited(cmd, g))
+	}
+	switch {
+	case v.Blocked() && !v.Writes():
+		add("--skip-conflicts undoes no row. If the transaction was undone already, nothing is left to do.")
+	case v.Blocked():
+		add(fmt.Sprintf("--skip-conflicts undoes %s, and leaves %d alone:", count(int(v.Rows()), "row"), v.ConflictCount), again+" --skip-conflicts")
+	case v.Mode == undoScript && u.file != "-":
+		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.Quote(v.Database)))
+	case v.Mode == undoRehearsal && v.Writes():
+		add("To apply it as a superuser, or to write a script:", again+" --into CONNINFO --apply", again+" --file undo.sql")
+		if g.branch != "" {
+			add(fmt.Sprintf(`"everpage branch url %s" prints the branch's CONNINFO.`, g.branch))
+		}
+	}
+	return steps
+}
+
+// repeat returns the command line that rehearses the same undo, with the span as LSNs. It omits --into, which may hold a
+// password, what the environment sets, and the source or branch.
+func (u *undoFlags) repeat(cmd *cobra.Command) string {
+	selection := u.Selection
+	selection.Database = ""
+	line := cmd.CommandPath() + " " + selection.String()
+	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file"}
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		values := []string{f.Value.String()}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			values = list.GetSlice()
+		}
+		_, inherited, ok := fromEnv(f.Name)
+		switch {
+		case ok && inherited == f.Value.String(), !f.Changed, slices.Contains(omitted, f.Name):
+		case f.Value.Type() == "bool":
+			line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
+		default:
+			for _, value := range values {
+				line += " --" + f.Name + " " + hint.Quote(value)
+			}
+		}
+	})
 	return line
 }

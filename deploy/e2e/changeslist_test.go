@@ -125,10 +125,6 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 	run("rewrite pg_catalog.pg_class", "vacuum full pg_class")
 	run("create q", "begin", "savepoint a", "create table q (id int)", "release a", "commit")
 	run("drop billing.b; drop p; drop p1; drop q; ddl pg_catalog.pg_namespace", "drop schema billing cascade; drop table p, q")
-	caughtUp(t, n, s)
-	if text := n.Must(t, "changes"); !strings.Contains(text, "rescue --schema postgres.billing --table postgres.public.p --table postgres.public.q --definition") {
-		t.Errorf("the output lacks the rescue of all that was dropped:\n%s", text)
-	}
 	run("create v", "create view v as select 1 as one")
 	run("drop v", "drop view v")
 	run("ddl pg_catalog.pg_proc", "create function one() returns int return 1")
@@ -143,8 +139,8 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 	if got := listedChanges(t, n, "--limit", "2"); !slices.Equal(got, []string{"orders +0 ~0 -40000", "drop database shop"}) {
 		t.Errorf("with --limit 2, changes lists %q", got)
 	}
-	text := n.Must(t, "changes")
-	for _, part := range []string{"postgres.public.orders: 40000 deleted", `drop table postgres.public."Old orders"`, "everpage clone create before-accident --before --xid"} {
+	text := n.Must(t, "changes", "--limit", "50")
+	for _, part := range []string{"postgres.public.orders: 40000 deleted", "orders (retype column n)", `drop table postgres.public."Old orders"`, "everpage clone create before-accident --before --xid"} {
 		if !strings.Contains(text, part) {
 			t.Errorf("the output lacks %q:\n%s", part, text)
 		}
@@ -153,4 +149,13 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 		t.Errorf("the CSV is\n%s", csv)
 	}
 	refused(t, n, 2, []string{"--from"}, "changes", "--xid", "1", "--from", "1h")
+	for args, message := range map[string]string{
+		"--from 1h": "require --touching", "--touching t": "require --from", "--from 1h --kind delete": "requires --touching",
+		"--from 1h --kind remove": "invalid --kind", "--from 1h --touching t --matching=": "empty", "5 --related": "require --table",
+		"5 --add-back n": "TABLE.COLUMN",
+	} {
+		refused(t, n, 2, []string{message}, strings.Fields("undo "+args)...)
+	}
+	refused(t, n, 3, []string{"no transaction"}, "undo", "--from", "now", "--kind", "drop")
+	refused(t, n, 4, []string{"--from"}, "undo", "--from", "1 day ago", "--kind", "drop")
 }

@@ -1,5 +1,6 @@
 // Package changelist lists transactions with what they did: the ones that stand out, or those that changed a table.
-// It reads the nodes' notes and the system catalogs, and needs no clone.
+// It reads the nodes' notes and the system catalogs, and needs no clone. It also groups transactions into incidents, and
+// suggests the commands that revert them; see docs/internals/incidents.md.
 package changelist
 
 import (
@@ -26,6 +27,13 @@ type List struct {
 	Gaps         []Gap               `json:"gaps,omitempty"`
 	Notes        []string            `json:"notes"`
 	Unreadable   []rowout.Unreadable `json:"unreadable"`
+
+	// Advisor.Annotate sets these.
+	Runs      []*Incident `json:"runs"`      // in order of time, including those that resemble normal work
+	Incidents []*Incident `json:"incidents"` // the likeliest accident first
+	Next      []string    `json:"next"`      // the commands for that one
+
+	ofTable bool
 }
 
 // Transaction is a committed transaction.
@@ -38,15 +46,22 @@ type Transaction struct {
 	Tables  []rowout.Total   `json:"tables"`
 	Partial bool             `json:"partial,omitempty"` // it may have done more
 
-	droppedSchemas, droppedTables []string // see Dropped
-	damage                        error    // of a catalog that it needs
+	Status
+
+	marked      bool      // as an undo
+	catalogLoss suspicion // for the rows that it deleted from system catalogs
+	damage      error     // of a catalog that it needs
 }
 
 // Event is a change that is not one of rows.
 type Event struct {
 	rowout.Event
 	Object string `json:"object,omitempty"` // such as table, index, view or database
+
+	relation relationID
 }
+
+type relationID struct{ database, oid pg.Oid }
 
 // Gap is a part of the span that could not be searched.
 type Gap struct {
@@ -55,7 +70,7 @@ type Gap struct {
 }
 
 func newList(span rowout.Span) *List {
-	return &List{Span: span, Transactions: []Transaction{}, Notes: []string{}, Unreadable: []rowout.Unreadable{}}
+	return &List{Span: span, Transactions: []Transaction{}, Notes: []string{}, Unreadable: []rowout.Unreadable{}, Incidents: []*Incident{}, Next: []string{}}
 }
 
 func newTransaction(xid pg.TransactionID, at pg.Timestamp, start, end pg.LSN) Transaction {
@@ -82,7 +97,7 @@ func Notable(ctx context.Context, c *pageapi.Client, span rowout.Span, minRows i
 		if t.damage != nil {
 			l.Unreadable = append(l.Unreadable, rowout.Unreadable{Table: "pg_catalog", Reason: fmt.Sprintf("transaction %d: %v", t.XID, t.damage)})
 		}
-		if inserted, modified := t.rows(); t.Partial || len(t.Events) > 0 || inserted+modified >= minRows {
+		if inserted, modified := t.rows(); t.Partial || t.marked || len(t.Events) > 0 || inserted+modified >= minRows {
 			l.Transactions = append(l.Transactions, t)
 		}
 	}
@@ -102,10 +117,15 @@ func OfTable(span rowout.Span, h *rowchange.TableHistory, decoder *rowout.Decode
 		return name
 	}
 	l := newList(span)
+	l.ofTable = true
 	for _, a := range h.Transactions {
 		t := newTransaction(a.XID, a.Time, a.Start, a.End)
 		for _, e := range a.Events {
-			t.Events = append(t.Events, Event{Event: rowout.Event{Kind: string(e.Kind), Database: e.Database, Table: decode(e.Encoding, e.Table)}})
+			event, err := decoder.Event(e)
+			if err != nil {
+				return nil, err
+			}
+			t.Events = append(t.Events, Event{Event: event})
 		}
 		for _, c := range a.Tables {
 			t.Tables = append(t.Tables, rowout.Total{
@@ -139,32 +159,15 @@ func (t *Transaction) rows() (inserted, modified int64) {
 	return inserted, modified
 }
 
-// Loss returns the first event by which a transaction removed a table or a database, or all rows of a table.
-func (t *Transaction) Loss() (Event, bool) {
+// database returns the name of the database in which a transaction ran, or that it dropped.
+func (t *Transaction) database() (name string) {
 	for _, e := range t.Events {
-		if removes(e) && (e.Object == "" || e.Object == "database" || isTable(e.Object)) {
-			return e, true
-		}
+		name = cmp.Or(name, e.Database)
 	}
-	return Event{}, false
-}
-
-// Dropped returns the qualified names by which rescue brings back the tables that a transaction dropped: the schemas that
-// went with them, and the tables of other schemas, without their partitions. If the transaction's note does not tell, the
-// tables are those of its events.
-func (t *Transaction) Dropped(ctx context.Context, c *pageapi.Client, branch uint32) (schemas, tables []string) {
-	l, err := Notable(ctx, c, rowout.Span{Branch: branch, From: t.Before, To: t.Commit}, MinRows, func(int, int) {})
-	if err == nil && len(l.Transactions) == 1 {
-		if noted := l.Transactions[0]; len(noted.droppedSchemas)+len(noted.droppedTables) > 0 {
-			return noted.droppedSchemas, noted.droppedTables
-		}
+	for _, c := range t.Tables {
+		name = cmp.Or(name, c.Database)
 	}
-	for _, e := range t.Events {
-		if e.Kind == string(rowchange.Dropped) && (e.Object == "" || isTable(e.Object)) {
-			tables = append(tables, FullName(e.Database, e.Table))
-		}
-	}
-	return nil, tables
+	return name
 }
 
 func removes(e Event) bool {
@@ -172,7 +175,7 @@ func removes(e Event) bool {
 }
 
 // Limit keeps n transactions. So that a frequent job cannot hide an accident of another kind, it takes them in turn from
-// the latest losses, those that modified the most rows, the latest DDL, and the latest of all.
+// the suggested incident, the latest losses, those that modified the most rows, the latest DDL, and the latest of all.
 func (l *List) Limit(n int) {
 	if len(l.Transactions) <= n {
 		return
@@ -181,7 +184,7 @@ func (l *List) Limit(n int) {
 	modified := make([]int64, len(l.Transactions))
 	for i, t := range slices.Backward(l.Transactions) {
 		latest = append(latest, i)
-		if _, ok := t.Loss(); ok {
+		if _, s := t.loss(nil, 0); s > possible {
 			losses = append(losses, i)
 		} else if len(t.Events) > 0 {
 			ddl = append(ddl, i)
@@ -191,9 +194,13 @@ func (l *List) Limit(n int) {
 		}
 	}
 	slices.SortStableFunc(largest, func(a, b int) int { return cmp.Compare(modified[b], modified[a]) })
+	var suggested []int
+	if len(l.Next) > 0 {
+		suggested = slices.DeleteFunc(slices.Clone(latest), func(i int) bool { return l.Transactions[i].Commit != l.Incidents[0].members[0].End })
+	}
 	keep := map[int]bool{}
 	for rank := 0; len(keep) < n; rank++ {
-		for _, ranking := range [][]int{losses, largest, ddl, latest} {
+		for _, ranking := range [][]int{suggested, losses, largest, ddl, latest} {
 			if rank < len(ranking) && len(keep) < n {
 				keep[ranking[rank]] = true
 			}
@@ -206,18 +213,4 @@ func (l *List) Limit(n int) {
 		}
 	}
 	l.Transactions, l.Omitted = kept, l.Omitted+len(l.Transactions)-n
-}
-
-// Suspect returns the transaction that is most likely an accident, or nil if the list is empty, and says how it was chosen.
-func (l *List) Suspect() (_ *Transaction, which string) {
-	for i, t := range slices.Backward(l.Transactions) {
-		_, lost := t.Loss()
-		if _, modified := t.rows(); lost || modified >= MinRows {
-			return &l.Transactions[i], "the latest transaction that removed a table or changed many rows"
-		}
-	}
-	if len(l.Transactions) == 0 {
-		return nil, ""
-	}
-	return &l.Transactions[len(l.Transactions)-1], "the latest transaction"
 }

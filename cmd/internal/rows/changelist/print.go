@@ -32,7 +32,7 @@ func (t *Transaction) lines() (lines []string) {
 		if e.Object == "catalog" {
 			what = "DDL in"
 		}
-		lines = append(lines, what+" "+FullName(e.Database, e.Table))
+		lines = append(lines, what+" "+FullName(e.Database, e.Table)+e.ColumnList())
 	}
 	for _, c := range t.Tables {
 		var counts []string
@@ -43,17 +43,27 @@ func (t *Transaction) lines() (lines []string) {
 		}
 		lines = append(lines, FullName(c.Database, c.Table)+": "+strings.Join(counts, ", "))
 	}
-	if len(lines) > linesShown {
-		lines = append(lines[:linesShown-1], fmt.Sprintf("and %d more", len(lines)-linesShown+1))
-	}
+	lines = abridge(lines)
 	if t.Partial {
 		lines = append(lines, "(partial)")
+	}
+	for _, label := range t.Labels() {
+		lines = append(lines, "("+label+")")
 	}
 	return lines
 }
 
-// Print writes the list for a terminal. what describes the transactions, and next are commands to paste.
-func (l *List) Print(w io.Writer, what string, next []string) error {
+func abridge(lines []string) []string {
+	if len(lines) > linesShown {
+		return append(lines[:linesShown-1], fmt.Sprintf("and %d more", len(lines)-linesShown+1))
+	}
+	return lines
+}
+
+func toSecond(t time.Time) string { return values.Time(pg.TimestampOf(t.Truncate(time.Second))) }
+
+// Print writes the list for a terminal. what describes the transactions.
+func (l *List) Print(w io.Writer, what string) error {
 	out := bufio.NewWriter(w)
 	fmt.Fprintf(out, "Transactions %s, %s: %d\n", rowout.Escape(what), l.Span, len(l.Transactions)+l.Omitted)
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
@@ -61,7 +71,7 @@ func (l *List) Print(w io.Writer, what string, next []string) error {
 		fmt.Fprintln(table, "\nTIME\tXID\tCHANGES")
 	}
 	for _, t := range l.Transactions {
-		head := fmt.Sprintf("%s\t%d", values.Time(pg.TimestampOf(t.Time.Truncate(time.Second))), t.XID)
+		head := fmt.Sprintf("%s\t%d", toSecond(t.Time), t.XID)
 		for _, line := range t.lines() {
 			fmt.Fprintf(table, "%s\t%s\n", head, rowout.Escape(line))
 			head = "\t"
@@ -71,16 +81,33 @@ func (l *List) Print(w io.Writer, what string, next []string) error {
 	if l.Omitted > 0 {
 		fmt.Fprintf(out, "(%d not shown in favor of later and larger ones; use --limit, --from and --to, -o csv or -o json)\n", l.Omitted)
 	}
+	if len(l.Runs) > 0 {
+		fmt.Fprintln(out, "\nRuns of small transactions:")
+	}
+	for _, run := range l.Runs {
+		parts := append([]string{run.Summary}, run.Labels()...)
+		if run.suspicion == unlikely {
+			parts = append(parts, "possibly normal work")
+		}
+		fmt.Fprintf(out, "%s  %s\n", toSecond(run.Time), rowout.Escape(strings.TrimSuffix(strings.Join(parts, ", ")+": "+run.Command, ": ")))
+	}
 	if len(l.Notes)+len(l.Unreadable) > 0 {
 		fmt.Fprintln(out)
 	}
 	l.PrintRemarks(out)
-	if _, which := l.Suspect(); len(next) > 0 && len(l.Transactions) > 1 {
-		fmt.Fprintf(out, "\nNext, for %s:\n", which)
-	} else if len(next) > 0 {
+	if len(l.Next) > 0 {
+		i := l.Incidents[0]
+		summary := i.Summary
+		if i.Kind != "run" && i.Count > 1 {
+			summary += fmt.Sprintf(", in %d transactions", i.Count)
+		}
+		fmt.Fprintf(out, "\nThe likeliest accident: %s\n", rowout.Escape(summary))
+		if i.Note != "" {
+			fmt.Fprintln(out, "note:", rowout.Escape(i.Note))
+		}
 		fmt.Fprintln(out, "\nNext:")
 	}
-	for _, command := range next {
+	for _, command := range l.Next {
 		fmt.Fprintln(out, " ", rowout.Escape(command))
 	}
 	return errors.Join(err, out.Flush())

@@ -151,7 +151,7 @@ func nameOf(n *pgcatalog.Named) string {
 }
 
 func newEvent(kind rowchange.EventKind, database, name, object string) Event {
-	return Event{rowout.Event{Kind: string(kind), Database: database, Table: name}, object}
+	return Event{Event: rowout.Event{Kind: string(kind), Database: database, Table: name}, Object: object}
 }
 
 // catalogWrite counts the tuples that a transaction wrote in a system catalog.
@@ -164,6 +164,7 @@ type catalogWrite struct {
 func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransaction) (Transaction, error) {
 	t := newTransaction(note.XID, note.Time, note.Start, note.End)
 	t.Partial = note.Partial
+	t.marked = slices.ContainsFunc(note.Messages, func(m pageapi.Message) bool { return m.Prefix == pageapi.UndoPrefix })
 	before, err := r.at(ctx, note.Start)
 	after := before
 	if err == nil && note.DDL {
@@ -198,7 +199,8 @@ func (r *resolver) describe(ctx context.Context, note *pageapi.NotableTransactio
 	if !note.DDL || len(written) == 0 && !note.Partial {
 		return t, nil
 	}
-	if err := t.addRelationEvents(ctx, note, before, after); err != nil {
+	columns := note.Partial || slices.ContainsFunc(written, func(w catalogWrite) bool { return w.Relation == "pg_attribute" })
+	if err := t.addRelationEvents(ctx, note, before, after, columns); err != nil {
 		return t, err
 	}
 	err = r.addCatalogEvents(ctx, &t, note, written)
@@ -235,8 +237,8 @@ func transient(note *pageapi.NotableTransaction, file pg.RelFileLocator) bool {
 	return found
 }
 
-// addRelationEvents compares the rows of pg_class before and after a transaction.
-func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.NotableTransaction, before, after *catalogs) error {
+// addRelationEvents compares the rows of pg_class, and optionally the columns, before and after a transaction.
+func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.NotableTransaction, before, after *catalogs, columns bool) error {
 	type change struct {
 		*pgcatalog.Named
 		kind rowchange.EventKind
@@ -262,25 +264,23 @@ func (t *Transaction) addRelationEvents(ctx context.Context, note *pageapi.Notab
 		if table, ok := kinds[c.Of]; ok && strings.HasSuffix(c.Kind, "index") && (table != rowchange.Altered || c.kind == rowchange.Altered) {
 			continue
 		}
-		t.Events = append(t.Events, newEvent(c.kind, c.Database, nameOf(c.Named), c.Kind))
-		if c.kind != rowchange.Dropped || !isTable(c.Kind) {
-			continue
-		}
-		switch kept, err := after.HasSchema(ctx, note.Database, c.Schema); {
-		case err != nil:
-			return err
-		case !kept:
-			if schema := (pgcatalog.RelName{Schema: c.Database, Relation: c.Schema}).String(); !slices.Contains(t.droppedSchemas, schema) {
-				t.droppedSchemas = append(t.droppedSchemas, schema)
+		e := newEvent(c.kind, c.Database, nameOf(c.Named), c.Kind)
+		e.relation = relationID{note.Database, c.Oid}
+		if columns && c.kind != rowchange.Created && c.kind != rowchange.Dropped && !strings.HasSuffix(c.Kind, "index") {
+			old, err := before.Attributes(ctx, note.Database, c.Oid)
+			if err != nil {
+				return err
 			}
-		case !c.Partition || kinds[c.Of] != rowchange.Dropped:
-			t.droppedTables = append(t.droppedTables, c.String())
+			now, err := after.Attributes(ctx, note.Database, c.Oid)
+			if err != nil {
+				return err
+			}
+			e.Columns = rowchange.CompareColumns(old, now)
 		}
+		t.Events = append(t.Events, e)
 	}
 	return nil
 }
-
-func isTable(kind string) bool { return kind == "table" || kind == "partitioned table" }
 
 func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowchange.EventKind {
 	switch {
@@ -304,6 +304,11 @@ func eventOf(note *pageapi.NotableTransaction, old, now *pgcatalog.Named) rowcha
 var (
 	// incidentalCatalogs change without DDL, or only together with others.
 	incidentalCatalogs = []string{"pg_statistic", "pg_statistic_ext_data", "pg_depend", "pg_shdepend", "pg_largeobject_metadata"}
+	// objectCatalogs tells how suspicious it is to delete from a catalog.
+	objectCatalogs = map[string]suspicion{
+		"pg_proc": likelyIfOld, "pg_type": likelyIfOld, "pg_namespace": likelyIfOld, "pg_extension": likelyIfOld,
+		"pg_constraint": possible, "pg_trigger": possible, "pg_policy": possible, "pg_rewrite": possible, "pg_attrdef": possible,
+	}
 	// relationCatalogs describe relations, so the events of those cover them.
 	relationCatalogs = []string{
 		"pg_class", "pg_attribute", "pg_type", "pg_attrdef", "pg_constraint", "pg_index", "pg_sequence", "pg_inherits",
@@ -315,6 +320,10 @@ var (
 func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
 	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
 	for _, w := range written {
+		// A rewrite inserts and deletes the row type of its transient table.
+		if w.Deleted > 0 && !onlyTemporary && (w.Deleted > w.Inserted || len(note.Relations) == 0) {
+			t.catalogLoss = max(t.catalogLoss, objectCatalogs[w.Relation])
+		}
 		switch {
 		case len(note.Relations) > 0 && slices.Contains(relationCatalogs, w.Relation):
 		case onlyTemporary && w.Relation == "pg_namespace" && w.Inserted == 2 && w.Updated+w.Deleted == 0: // pg_temp_N and its TOAST schema

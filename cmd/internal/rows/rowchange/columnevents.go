@@ -7,6 +7,7 @@ import (
 
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -31,20 +32,16 @@ type ColumnEvent struct {
 // ColumnEvents compares the columns of the relations that a database has at both LSNs, without a clone. The names are in
 // the database's encoding.
 func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LSN, db pg.Oid) (map[pg.Oid][]ColumnEvent, error) {
-	type attribute struct {
-		name          string
-		typ, modifier pg.Oid // typ is 0 for a dropped column
-	}
-	relations := [2]map[pg.Oid]map[int16]attribute{{}, {}}
+	relations := [2]map[pg.Oid]map[int16]pgcatalog.Attribute{{}, {}}
 	for i, lsn := range []pg.LSN{from, to} {
-		var a attribute
+		var a pgcatalog.Attribute
 		var oid pg.Oid
 		var number int16
 		scanner := tabledef.Open(ctx, datadir.CatalogSource(s.Pages.Past(branch)), lsn, db)
 		scanner.Each(ctx, pgAttribute, tabledef.Fields{"attrelid": tabledef.Int(&oid), "attnum": tabledef.Int(&number),
-			"attname": tabledef.Name(&a.name), "atttypid": tabledef.Int(&a.typ), "atttypmod": tabledef.Int(&a.modifier)}, func() {
+			"attname": tabledef.Name(&a.Name), "atttypid": tabledef.Int(&a.Type), "atttypmod": tabledef.Int(&a.Modifier)}, func() {
 			if relations[i][oid] == nil {
-				relations[i][oid] = map[int16]attribute{}
+				relations[i][oid] = map[int16]pgcatalog.Attribute{}
 			}
 			relations[i][oid][number] = a
 		})
@@ -54,21 +51,29 @@ func (s *Source) ColumnEvents(ctx context.Context, branch uint32, from, to pg.LS
 	}
 	events := map[pg.Oid][]ColumnEvent{}
 	for oid, before := range relations[earlier] {
-		for _, number := range slices.Sorted(maps.Keys(relations[later][oid])) {
-			old, now := before[number], relations[later][oid][number]
-			if old.typ != 0 && now.typ != 0 && old.name != now.name {
-				events[oid] = append(events[oid], ColumnEvent{Name: now.name, Kind: ColumnRenamed, OldName: old.name})
-			}
-			switch {
-			case old.typ == now.typ && (old.typ == 0 || old.modifier == now.modifier):
-			case old.typ == 0:
-				events[oid] = append(events[oid], ColumnEvent{Name: now.name, Kind: ColumnAdded})
-			case now.typ == 0:
-				events[oid] = append(events[oid], ColumnEvent{Name: old.name, Kind: ColumnDropped})
-			default:
-				events[oid] = append(events[oid], ColumnEvent{Name: now.name, Kind: ColumnRetyped})
-			}
+		if changed := CompareColumns(before, relations[later][oid]); changed != nil {
+			events[oid] = changed
 		}
 	}
 	return events, nil
+}
+
+// CompareColumns compares two versions of a relation's columns, by attnum.
+func CompareColumns(before, after map[int16]pgcatalog.Attribute) (events []ColumnEvent) {
+	for _, number := range slices.Sorted(maps.Keys(after)) {
+		old, now := before[number], after[number]
+		if old.Type != 0 && now.Type != 0 && old.Name != now.Name {
+			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnRenamed, OldName: old.Name})
+		}
+		switch {
+		case old.Type == now.Type && (old.Type == 0 || old.Modifier == now.Modifier):
+		case old.Type == 0:
+			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnAdded})
+		case now.Type == 0:
+			events = append(events, ColumnEvent{Name: old.Name, Kind: ColumnDropped})
+		default:
+			events = append(events, ColumnEvent{Name: now.Name, Kind: ColumnRetyped})
+		}
+	}
+	return events
 }

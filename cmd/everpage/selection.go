@@ -1,0 +1,135 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"everpage/cmd/internal/relation"
+	"everpage/cmd/internal/rows/changelist"
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/undo"
+	"everpage/cmd/internal/target"
+	"everpage/pageapi"
+	"everpage/pageapi/pgcatalog"
+)
+
+const selectionHelp = `--from with --touching selects the transactions of a span that changed a table; --kind and
+--matching narrow that. They are selected whole, with their cascades and the work of their triggers.
+An undo is selected only by --xid. If nothing is selected, the exit code is 3.`
+
+// selectionFlags select transactions by ID, or by what they did in a span.
+type selectionFlags struct {
+	changelist.Selection // pinned: a command that repeats it selects the same transactions
+	span                 spanFlags
+	xids                 []string
+	touching             []pgcatalog.RelName
+}
+
+// targetList is a repeatable flag that counts as empty if one of its values is.
+type targetList struct {
+	pflag.Value
+	pflag.SliceValue
+}
+
+func (l targetList) String() string {
+	if slices.Contains(l.GetSlice(), "") {
+		return ""
+	}
+	return strings.Join(l.GetSlice(), ",")
+}
+
+func (s *selectionFlags) flags(f *pflag.FlagSet, fromDefault string) {
+	list := func(values *[]string, name, usage string) {
+		f.StringArrayVar(values, name, nil, usage+" (can be repeated)")
+		flag := f.Lookup(name)
+		flag.Value, flag.DefValue = targetList{flag.Value, flag.Value.(pflag.SliceValue)}, ""
+	}
+	s.span.flags(f, fromDefault)
+	list(&s.xids, "xid", "select the transaction with this `ID`")
+	list(&s.Touching, "touching", "select the transactions of the span that changed this `table`")
+	list(&s.Kinds, "kind", "select by the `kind` of change: insert, update, delete, truncate or drop; the last two need no --touching")
+	f.StringVar(&s.Matching, "matching", "", "with --touching: select by an SQL `condition` that a changed row met before or after its change")
+	f.StringVar(&s.Database, "database", "", "`name` of the tables' database, if several databases have such a table")
+}
+
+func (s *selectionFlags) bySpan() bool { return len(s.Touching)+len(s.Kinds) > 0 }
+
+// parse validates the flags.
+func (s *selectionFlags) parse() (err error) {
+	switch {
+	case len(s.xids) > 0 && (s.span.From+s.span.To+s.Matching != "" || s.bySpan()):
+		return usageError{errors.New("--xid cannot be used with --from, --to, --touching, --kind or --matching")}
+	case s.Matching != "" && len(s.Touching) == 0:
+		return usageError{errors.New("--matching requires --touching")}
+	}
+	s.Kinds = splitCommas(s.Kinds)
+	for _, kind := range s.Kinds {
+		switch {
+		case kind == "truncate", kind == "drop":
+		case kind != "insert" && kind != "update" && kind != "delete":
+			return usageError{fmt.Errorf("invalid --kind %q: use insert, update, delete, truncate or drop", kind)}
+		case len(s.Touching) == 0:
+			return usageError{fmt.Errorf("--kind %s requires --touching", kind)}
+		}
+	}
+	for _, text := range splitCommas(s.xids) {
+		wanted, err := target.Spec{XID: text}.Parse()
+		if err != nil {
+			return err
+		} else if wanted.XID == nil {
+			return usageError{errors.New("--xid is empty (is a variable not set?)")}
+		}
+		s.XIDs = append(s.XIDs, *wanted.XID)
+	}
+	s.touching, err = s.parseTables(s.Touching)
+	return err
+}
+
+func splitCommas(values []string) (words []string) {
+	for _, value := range values {
+		for word := range strings.SplitSeq(value, ",") {
+			words = append(words, strings.ToLower(strings.TrimSpace(word)))
+		}
+	}
+	return words
+}
+
+func (s *selectionFlags) parseTables(texts []string) (tables []pgcatalog.RelName, err error) {
+	for _, text := range texts {
+		table, err := relation.ParseName(text, s.Database)
+		if err != nil {
+			return nil, err
+		}
+		tables = append(tables, table)
+	}
+	return tables, nil
+}
+
+// withSet calls fn with the selected transactions, while garbage collection cannot reach them. XIDs are looked up on the
+// given lineage, as by rowchange.Source.Find.
+func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *target.Resolver, source *rowchange.Source, lineage uint32,
+	fn func(*rowchange.Set) error) error {
+	read := func(span rowout.Span) error {
+		s.From, s.To = span.From, span.To
+		stop := showElapsed(g, "selecting transactions")
+		set, err := undo.Select(ctx, source, rowchange.Selection{
+			XIDs: s.XIDs, Branch: span.Branch, From: s.From, To: s.To, Touching: s.touching, Kinds: s.Kinds, Matching: s.Matching,
+		})
+		stop()
+		if err != nil {
+			return relation.WithCode(err)
+		}
+		// A transaction may have written before the span in which it committed.
+		return targets.WithHistory(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, func() error { return fn(set) })
+	}
+	if s.bySpan() {
+		return targets.WithSpan(ctx, s.span.SpanSpec, read, nil)
+	}
+	return read(rowout.Span{Branch: lineage})
+}

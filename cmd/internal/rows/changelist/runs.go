@@ -1,0 +1,230 @@
+package changelist
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/undomark"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// These bound the cost of the search for runs.
+const (
+	intervals     = 256
+	maxCandidates = 32
+	maxRuns       = 5
+	maxScanned    = 200_000 // commits for each run
+	maxClassScans = 32
+)
+
+// activity is one kind of write to one table or partition tree.
+type activity struct {
+	table relationID
+	kind  pageapi.WriteKinds
+}
+
+// candidate is a period in which an activity was unusually frequent.
+type candidate struct {
+	activity
+	pageapi.WriteBucket
+	normal  int64 // an estimate of its transactions that belong to the usual traffic
+	routine bool  // it recurs, or the table is a queue
+}
+
+// runFinder finds the runs of one span: many small transactions with the same activity.
+type runFinder struct {
+	*Advisor
+	marks      *undomark.Marks
+	tables     map[pg.RelFileLocator]relationID // zero for catalogs and TOAST
+	classScans int
+	traffic    pageapi.WriteBucket // the extent of all small transactions
+}
+
+func (a *Advisor) findRuns(ctx context.Context, l *List, marks *undomark.Marks) ([]*Incident, error) {
+	f := &runFinder{Advisor: a, marks: marks, tables: map[pg.RelFileLocator]relationID{}}
+	candidates, err := f.surges(ctx, l)
+	runs := []*Incident{}
+	for err == nil && len(candidates) > 0 && len(runs) < maxRuns {
+		var run *Incident
+		var share map[activity]float64
+		c := candidates[0]
+		if run, share, err = f.describe(ctx, c); run != nil {
+			runs = append(runs, run)
+		}
+		// Cascades and triggers cause surges in other tables, which belong to the same run.
+		candidates = slices.DeleteFunc(candidates[1:], func(o candidate) bool {
+			return o.Start < c.End && c.Start < o.End && share[o.activity]*float64(c.Transactions) >= float64(o.Transactions-o.normal)/2
+		})
+	}
+	if pageapi.CodeOf(err) == pageapi.Corrupt {
+		l.Notes, err = append(l.Notes, "could not search for runs of small transactions: "+err.Error()), nil
+	}
+	slices.SortFunc(runs, func(a, b *Incident) int { return a.Time.Compare(b.Time) })
+	return runs, err
+}
+
+// surges returns the candidates, deletes first and then the largest.
+func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err error) {
+	const tooShort = 10 * time.Minute // for a span to show that deletes are normal
+	all, rates, err := f.rates(ctx, l.From, l.To)
+	if err != nil {
+		return nil, err
+	}
+	if len(rates.Gaps) > 0 && !l.ofTable {
+		l.Notes = append(l.Notes, fmt.Sprintf("runs of small transactions before %s may be missing: an older release ingested or serves that history", rates.Gaps[len(rates.Gaps)-1].At))
+	}
+	length := max(l.ToTime.Sub(l.FromTime), rates.Width)
+	for a, s := range all {
+		episodes := s.episodes(rates.Width, length)
+		if len(episodes) == 0 && a.kind == pageapi.Deletes && length < tooShort && s.total().Transactions >= minRun {
+			episodes = append(episodes, s.total())
+		}
+		for n, e := range episodes {
+			similar := slices.DeleteFunc(slices.Clone(episodes), func(o pageapi.WriteBucket) bool { return o.Transactions < e.Transactions/2 })
+			if recurs := len(similar) > 3; !recurs || n == len(episodes)-1 {
+				found = append(found, candidate{activity: a, WriteBucket: s.during(e, rates.Width).total(), routine: recurs})
+			}
+		}
+	}
+	// Of the tables of a cascade, the best to select by has the fewest normal transactions. Parents tend to be older.
+	order := func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(b.kind, a.kind), cmp.Compare(b.Transactions-3*b.normal, a.Transactions-3*a.normal), cmp.Compare(a.table.oid, b.table.oid))
+	}
+	slices.SortStableFunc(found, order)
+	found = found[:min(len(found), maxCandidates)]
+	zoomed := map[[2]pg.LSN]map[activity]series{}
+	for n := range found {
+		c := &found[n]
+		at := [2]pg.LSN{c.Start, c.End}
+		if zoomed[at] == nil {
+			if zoomed[at], _, err = f.rates(ctx, c.Start, c.End); err != nil {
+				return nil, err
+			}
+		}
+		if s := zoomed[at][c.activity]; len(s) > 0 {
+			c.WriteBucket, c.normal = s.trim()
+		}
+		inserts := zoomed[at][activity{c.table, pageapi.Inserts}].during(c.WriteBucket, 0).total().Transactions
+		c.routine = c.routine || c.kind == pageapi.Deletes && inserts > c.Transactions*2/3 && inserts < c.Transactions*3/2
+	}
+	slices.SortStableFunc(found, order)
+	return found, nil
+}
+
+// rates returns the series of the tables in (from, to].
+func (f *runFinder) rates(ctx context.Context, from, to pg.LSN) (map[activity]series, *pageapi.WriteRates, error) {
+	rates, err := f.Source.Pages.WriteRates(ctx, pageapi.Position{Branch: f.Now.Branch, LSN: to}, from, intervals)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, writes := map[activity]series{}, map[pg.Oid]int64{}
+	for _, s := range rates.Series {
+		sum := series(s.Buckets).total()
+		writes[s.File.DB] += sum.Transactions
+		f.traffic.First, f.traffic.Last = min(cmp.Or(f.traffic.First, sum.First), sum.First), max(f.traffic.Last, sum.Last)
+	}
+	slices.SortStableFunc(rates.Series, func(a, b pageapi.WriteSeries) int {
+		return cmp.Compare(series(b.Buckets).total().Transactions, series(a.Buckets).total().Transactions)
+	})
+	for _, s := range rates.Series {
+		if _, known := f.tables[s.File]; !known && s.File.DB != 0 && writes[s.File.DB] >= minRun && f.classScans < maxClassScans {
+			f.tables[s.File] = relationID{}
+			if err := f.readTables(ctx, s.File.DB, series(s.Buckets).total().End); err != nil {
+				return nil, nil, err
+			}
+		}
+		if a := (activity{f.tables[s.File], s.Kinds}); a.table.oid != 0 {
+			all[a] = append(all[a], s.Buckets...)
+		}
+	}
+	for _, s := range all {
+		slices.SortFunc(s, func(a, b pageapi.WriteBucket) int { return cmp.Compare(a.Start, b.Start) })
+	}
+	return all, rates, nil
+}
+
+func (f *runFinder) names(ctx context.Context, at pg.LSN) (*pgcatalog.Names, error) {
+	return pgcatalog.OpenNames(ctx, datadir.CatalogSource(f.Source.Pages.Past(f.Now.Branch)), at)
+}
+
+// readTables maps the files that a database has at an LSN to the roots of their partition trees.
+func (f *runFinder) readTables(ctx context.Context, db pg.Oid, at pg.LSN) error {
+	f.classScans++
+	names, err := f.names(ctx, at)
+	if err != nil {
+		return err
+	}
+	relations, err := names.Relations(ctx, db)
+	for _, r := range relations {
+		root := r
+		for relations[root.Parent] != nil {
+			root = relations[root.Parent]
+		}
+		if f.tables[r.File] = (relationID{}); r.Kind == 'r' && r.Oid >= pg.FirstNormalOid {
+			f.tables[r.File] = relationID{db, root.Oid}
+		}
+	}
+	return err
+}
+
+// describe reads the transactions of a candidate. It also returns the share of them that had each activity.
+func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, share map[activity]float64, err error) {
+	i, share, scanned := &Incident{Kind: "run", Time: c.First.Time().UTC()}, map[activity]float64{}, 0
+	kinds := map[pageapi.WriteKinds]string{pageapi.Inserts: "insert into", pageapi.Updates: "update", pageapi.Deletes: "delete from"}
+	err = f.scan(ctx, c.Start, c.End, func(w pageapi.CommitWrites, t *rowchange.Transaction) error {
+		if scanned++; scanned > maxScanned {
+			i.Count = max(i.Count, c.Transactions)
+			return errEnough
+		}
+		if f.marks.Of(t.XID) == nil && slices.ContainsFunc(w.Files, func(w pageapi.FileWrites) bool { return f.tables[w.File] == c.table && w.Kinds&c.kind != 0 }) {
+			i.members, i.Count = append(i.members, t), i.Count+1
+			for _, file := range w.Files {
+				for kind := range kinds {
+					share[activity{f.tables[file.File], file.Kinds & kind}]++
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil || i.Count < minRun || len(i.members) == 0 {
+		return nil, nil, err
+	}
+	updated := 0
+	for a := range share {
+		if share[a] /= float64(len(i.members)); a.kind == pageapi.Updates && share[a] > 0.5 {
+			updated++
+		}
+	}
+	switch {
+	case c.routine:
+	case c.kind == pageapi.Deletes:
+		i.suspicion = likely
+	case c.kind == pageapi.Updates && updated == 1 && between(f.traffic.First, c.First) > maxPause && between(c.Last, f.traffic.Last) > maxPause:
+		i.suspicion = possible // unlike a workload that starts, it came and went amid other traffic
+	}
+	names, err := f.names(ctx, c.End)
+	if err != nil {
+		return nil, nil, err
+	}
+	table, ok, err := names.ByOid(ctx, c.table.database, c.table.oid)
+	if !ok {
+		return nil, nil, err
+	}
+	i.Database, i.Status = table.Database, statusOf(f.marks, i.members...)
+	i.Selection = Selection{From: c.Start, To: c.End, Touching: []string{table.String()}, Kinds: strings.Fields(kinds[c.kind])[:1]}
+	i.Summary = fmt.Sprintf("%d transactions within %s %s %s", i.Count, between(c.First, c.Last).Truncate(time.Second)+time.Second, kinds[c.kind], table.String())
+	normal := "any"
+	if c.normal > 0 {
+		normal = fmt.Sprint("about ", c.normal)
+	}
+	i.Note = fmt.Sprintf("this also selects %s normal transactions of that span that %s the table; --matching CONDITION narrows it", normal, kinds[c.kind])
+	return i, share, nil
+}
