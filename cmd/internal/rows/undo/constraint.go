@@ -226,7 +226,7 @@ func (all steps) resolve() string {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	return all.join(roleTarget, (*step).rejectMisfits) + untilStable(untilStable(sql.String())+adopted)
+	return all.join(roleTarget, (*step).rejectMisfits) + untilStable(untilStable(sql.String())+withoutNestedLoops(adopted))
 }
 
 func notExists(from, condition string) string {

@@ -31,9 +31,9 @@ func (s *step) sameKey(value func(column) string) string {
 
 // pairEqual is a FROM clause that pairs the staged rows s that meet a condition with equal rows t, one for one. It begins
 // with the untouched ones.
-func (s *step) pairEqual(condition string, value func(column) string) string {
-	stable := s.columns(column.stable)
-	staged, current := textArray(each(stable, value))+"::pg_catalog.text", textArray(each(stable, printed))+"::pg_catalog.text"
+func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
+	columns := s.columns(compared)
+	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
 	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', n) AS nth FROM %[3]s s WHERE %[6]s) s
     JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY NOT %[5]s, t.tableoid, t.ctid) AS nth
         FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
@@ -56,7 +56,7 @@ func (s *step) matches() string {
 	case s.role == roleParent:
 		return s.staged + " s JOIN " + s.now.from + " t ON false"
 	case s.key == nil: // the table is locked
-		return s.pairEqual(wanted, field("s.new")) + order
+		return s.pairEqual(wanted, func(c column) bool { return c.new >= 0 && !c.filled && !c.generated }, field("s.new")) + order
 	}
 	return fmt.Sprintf("%s s JOIN %s t ON %s WHERE %s%s FOR NO KEY UPDATE OF t", s.staged, s.now.from, s.sameKey(field("s.new")), wanted, order)
 }
@@ -134,11 +134,12 @@ func (s *step) markReturned() (sql string) {
 	wanted, pairs := "s.action = 'i'", ""
 	if s.key != nil {
 		equal := each(s.columns(column.stable), func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
-		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(append(equal, wanted, s.sameKey(field("s.old")))...))
+		// coalesce keeps the planner from multiplying the selectivities down to one row.
+		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+allOf(equal...)+", false)"))
 	} else if s.succeeds() {
-		pairs = s.pairEqual(wanted, field("s.old"))
-	} else if s.owner.selected != nil {
-		pairs = s.pairEqual(wanted+" AND NOT s.selected", field("s.old"))
+		pairs = s.pairEqual(wanted, column.stable, field("s.old"))
+	} else if s.owner.selected != nil && len(s.columns(s.referenced)) > 0 {
+		pairs = s.pairEqual(wanted+" AND NOT s.selected", column.stable, field("s.old"))
 	}
 	if pairs != "" {
 		sql = fmt.Sprintf("UPDATE %s SET action = 'k' WHERE n IN (SELECT s.n FROM %s WHERE %s);\n", s.plan, pairs,

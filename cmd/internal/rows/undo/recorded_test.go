@@ -154,6 +154,10 @@ func TestMigrations_Slow(t *testing.T) {
 			setup: threeRows, accident: "alter table t rename v to w; alter table t add n int; update t set w = 0, n = id; create table u as select id from t",
 			from: "t join u using (id)", want: "(1,10,1) (2,20,2) (3,,3)",
 		},
+		"keyless": {
+			setup: "create table t as select generate_series(1, 2) v", accident: "alter table t add n int; update t set n = v, v = 0 where v = 2; update t set n = v, v = 0 where v = 1",
+			want: "(1,1) (2,2)",
+		},
 		"constrained": {
 			setup: threeRows, accident: "update t set v = 0; alter table t alter v set not null, add check (v < 15)",
 			want: "(1,10) (2,0) (3,0)", conflicts: []string{"t id=2" + misfit + "it violates", "t id=3" + misfit + `column "v" is NOT NULL`},

@@ -209,7 +209,7 @@ func (all steps) selectRelated() string {
 		up += add(l.to, "p", l.to.stagedKeys(l.parent, oldVersion, allOf("NOT selected", l.to.lostKey(l.parent))),
 			l.from.stagedKeys(l.child, oldVersion, allOf("selected", l.from.lostKey(l.child))))
 	}
-	return untilStable(down) + untilStable(up)
+	return withoutNestedLoops(untilStable(down) + untilStable(up))
 }
 
 // lostKey tests whether the transactions deleted staged row s or changed its key.

@@ -108,7 +108,7 @@ func unchanged(c column) string { return printed(c) + " IS NOT DISTINCT FROM " +
 func changed(c column) string { return marked("changed", c) }
 
 func marked(mask string, c column) string {
-	return fmt.Sprintf("((pg_catalog.get_bit(s.%s, %d) = 1) IS TRUE)", mask, c.index)
+	return fmt.Sprintf("coalesce(pg_catalog.get_bit(s.%s, %d) = 1, false)", mask, c.index)
 }
 
 func commas(items ...string) string { return strings.Join(items, ", ") }
@@ -154,6 +154,15 @@ func (t *table) byTID(statements string) string {
 	}
 	return "SET LOCAL enable_tidscan = on; SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;\n" +
 		statements + "SET LOCAL enable_hashjoin = on; SET LOCAL enable_mergejoin = on;\n"
+}
+
+// withoutNestedLoops is for statements that join only temporary tables. Those have no indexes, so a low row estimate
+// would take quadratic time.
+func withoutNestedLoops(statements string) string {
+	if statements == "" {
+		return ""
+	}
+	return "SET LOCAL enable_nestloop = off;\n" + statements + "SET LOCAL enable_nestloop = on;\n"
 }
 
 // write carries the plan out, and verifies that the rows hold the planned values.
