@@ -303,6 +303,9 @@ func (k *Checker) checkUndo(ctx context.Context, i int, uri string) error {
 	if err != nil {
 		return err
 	}
+	if c.ddl && refusal == nil {
+		got = got.definedAs(want)
+	}
 	got.share(want)
 	difference := compare(want, got)
 	for _, v := range difference.tables {

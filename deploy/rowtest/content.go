@@ -1,6 +1,7 @@
 package rowtest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -111,6 +112,36 @@ func (c content) under(rootOID string) content {
 	part := maps.Clone(c)
 	maps.DeleteFunc(part, func(oid string, t *table) bool { return t.rootOID != rootOID && oid != rootOID })
 	return part
+}
+
+// definedAs returns the rows of c under the definitions of an earlier content, without the DDL that an undo keeps.
+// Restored tables and columns are found by name.
+func (c content) definedAs(earlier content) content {
+	byName, out := map[string]*table{}, content{}
+	for _, t := range c {
+		byName[t.name] = t
+	}
+	for oid, old := range earlier {
+		now, t := cmp.Or(c[oid], byName[old.name]), *old
+		if now == nil {
+			continue
+		}
+		t.rows, out[oid] = nil, &t
+		for _, r := range now.rows {
+			projected := row{}
+			for number, name := range old.columns {
+				current := name
+				if c[oid] != nil {
+					current = cmp.Or(now.columns[number], name)
+				}
+				if value, ok := r[current]; ok {
+					projected[name] = value
+				}
+			}
+			t.rows = append(t.rows, projected)
+		}
+	}
+	return out
 }
 
 // share makes c refer to the tables of other that are equal to its own, which saves memory and comparisons.
