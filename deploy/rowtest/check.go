@@ -313,7 +313,8 @@ func (k *Checker) checkUndo(ctx context.Context, i int, uri string) error {
 			found = append(found, "the definition differs: "+v.root())
 		}
 	}
-	k.judge(check, c.String(), append(found, difference.disagreements(nil, rules{})...))
+	kept := rules{exempt: []string{"public.retyped"}} // its wider type stays, and prints the same values differently
+	k.judge(check, c.String(), append(found, difference.disagreements(nil, kept)...))
 	return nil
 }
 

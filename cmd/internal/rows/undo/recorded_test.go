@@ -168,7 +168,7 @@ func TestMigrations_Slow(t *testing.T) {
 		},
 		"lossy": {
 			setup:    "create table t (id int primary key, v numeric(3, 1)); insert into t values (1, 1), (2, 2.4)",
-			accident: "alter table t alter v type int", want: "(1,1) (2,2)", conflicts: []string{"t id=2" + misfit},
+			accident: "alter table t alter v type int", want: "(1,1.0) (2,2.4)",
 		},
 		"readded": {
 			setup: threeRows + "alter table t add w int; insert into t values (4, 40)", accident: "alter table t drop v, add v bigint default 0",
