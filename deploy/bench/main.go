@@ -44,6 +44,8 @@ type sizes struct {
 	shopAccident int // rows that are undone
 	shopWAL      int64
 
+	jobTransactions int // of the smaller runaway job
+
 	idleSources   int
 	idleFor       time.Duration // that they are measured; they are left alone for twice as long before
 	spreadSources int           // on six nodes
@@ -53,9 +55,9 @@ type sizes struct {
 
 var (
 	full = sizes{runs: 5, smallScale: 5, smallWAL: 512 << 20, imageScale: 40, imageWAL: 1 << 30, nodeScale: 140, nodeWAL: 2 << 30, lostScale: 70, readSeconds: 5, cloneScale: 100, cloneRelations: 30_000,
-		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12, manyBranches: 1000}
+		shopOrders: 3_700_000, shopAccident: 1_000_000, shopWAL: 5e9, jobTransactions: 10_000, share: 1, idleSources: 50, idleFor: 50 * time.Second, spreadSources: 12, manyBranches: 1000}
 	quick = sizes{runs: 3, smallScale: 2, smallWAL: 96 << 20, imageScale: 10, imageWAL: 192 << 20, nodeScale: 10, nodeWAL: 160 << 20, lostScale: 10, readSeconds: 2, cloneScale: 20, cloneRelations: 3000,
-		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4, manyBranches: 20}
+		shopOrders: 100_000, shopAccident: 30_000, shopWAL: 100e6, jobTransactions: 500, share: 0.1, idleSources: 10, idleFor: 10 * time.Second, spreadSources: 4, manyBranches: 20}
 )
 
 // part is a group of measurements that can be run, and is stored, on its own.
@@ -79,6 +81,7 @@ var parts = []part{
 	{name: "sources", title: "Many sources", run: (*bench).sources},
 	{name: "clones", title: "Clones", run: (*bench).clones},
 	{name: "rows", title: "Changes and undo", run: (*bench).rows},
+	{name: "job", title: "A runaway job", run: (*bench).job},
 	{name: "branches", title: "Branches", run: (*bench).branches},
 	{name: "large", title: "Clones of a large database", run: (*bench).largeClones, target: "bench-large"},
 }
@@ -121,14 +124,14 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, branches, large (default: all but growth and large)")
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, job, branches, large (default: all but growth and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	before := flag.String("before", "", "another everpage `binary`, with which the part cost compares the first scan")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide and growth (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
 	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
-	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth and rows")
+	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth, rows and job")
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")

@@ -42,6 +42,9 @@ type rowsResult struct {
 	Versions     []struct{ Row order }
 	Transactions []struct{ XID json.Number }
 	Tables       []struct{ Inserted, Updated, Deleted int }
+	Incidents    []struct{ Command string }
+
+	TransactionCount int `json:"transaction_count"`
 }
 
 // question is a command with a test of its result.

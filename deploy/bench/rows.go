@@ -117,14 +117,32 @@ func (r *rowsRun) smallTransaction(ctx context.Context) (err error) {
 // compareByHand finds the rows of the small transaction, which is the primary's latest, without the row commands.
 func (r *rowsRun) compareByHand(ctx context.Context) (m measured, err error) {
 	progress("rows: restore and comparison by hand")
-	dir := filepath.Join(r.dir, "by-hand")
-	if err := r.primary.MakeDir(dir); err != nil {
+	return r.timeByHand(ctx, "restore and comparison by hand", r.start, func(dir string, past *pgtest.Server) error {
+		for name, server := range map[string]*pgtest.Server{"old": past, "new": r.primary} {
+			if _, err := server.SQL(ctx, "postgres", fmt.Sprintf("copy orders to program 'LC_ALL=C sort -S 1G -T %s -o %[1]s/%s'", dir, name)); err != nil {
+				return err
+			}
+		}
+		comm := exec.CommandContext(ctx, "comm", "-3", "old", "new")
+		comm.Dir, comm.Env = dir, []string{"LC_ALL=C"}
+		out, err := comm.Output()
+		if lines := bytes.Count(out, []byte("\n")); err != nil || lines != 2*smallRows {
+			return errors.Join(fmt.Errorf("the comparison by hand found %d lines, want %d", lines, 2*smallRows), err)
+		}
+		return nil
+	})
+}
+
+// timeByHand times a restore and fn, which gets the restored server and a directory that both servers can write.
+func (s *shop) timeByHand(ctx context.Context, name string, at pg.LSN, fn func(dir string, past *pgtest.Server) error) (m measured, err error) {
+	dir := filepath.Join(s.dir, "by-hand")
+	if err := s.primary.MakeDir(dir); err != nil {
 		return m, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	began := time.Now()
 	data := filepath.Join(dir, "data")
-	if err := r.node.call(ctx, nil, "restore", data, "--lsn", r.start.String()); err != nil {
+	if err := s.node.call(ctx, nil, "restore", data, "--lsn", at.String()); err != nil {
 		return m, err
 	}
 	past, err := pgtest.Open(ctx, data, pgtest.Config{Dir: filepath.Join(dir, "server"), Settings: nodeSettings()})
@@ -132,18 +150,8 @@ func (r *rowsRun) compareByHand(ctx context.Context) (m measured, err error) {
 		return m, err
 	}
 	defer func() { err = errors.Join(err, past.Close()) }()
-	for name, server := range map[string]*pgtest.Server{"old": past, "new": r.primary} {
-		if _, err := server.SQL(ctx, "postgres", fmt.Sprintf("copy orders to program 'LC_ALL=C sort -S 1G -T %s -o %[1]s/%s'", dir, name)); err != nil {
-			return m, err
-		}
-	}
-	comm := exec.CommandContext(ctx, "comm", "-3", "old", "new")
-	comm.Dir, comm.Env = dir, []string{"LC_ALL=C"}
-	out, err := comm.Output()
-	if lines := bytes.Count(out, []byte("\n")); err != nil || lines != 2*smallRows {
-		return m, errors.Join(fmt.Errorf("the comparison by hand found %d lines, want %d", lines, 2*smallRows), err)
-	}
-	return of("restore and comparison by hand", "s", time.Since(began).Seconds()), nil
+	err = fn(dir, past)
+	return of(name, "s", time.Since(began).Seconds()), err
 }
 
 func (r *rowsRun) readBusy(ctx context.Context) (order, error) {
