@@ -8,6 +8,7 @@ import (
 
 	"everpage/chunk/format"
 	"everpage/chunk/internal/blocklist"
+	"everpage/chunk/internal/notable"
 	"everpage/chunk/memtable"
 
 	"everpage/cluster/placement"
@@ -395,6 +396,11 @@ func (w *Writer) Meta(kind redo.MetaKind, id [2]uint32, lsn pg.LSN, value []byte
 	}
 	if len(value) > memtable.MaxValue-format.ValueOver {
 		return w.fail(fmt.Errorf("lineage %d: %s at %s has %d bytes, more than the page store's limit", w.b.num, p, lsn, len(value)))
+	}
+	if kind == notable.MetaKind { // written once for each record, so it needs no staging
+		_, content := w.batch().add(&p, k, Origin{}, lsn, len(value))
+		copy(content, value)
+		return w.handIfFull()
 	}
 	copy(w.stage(&p, k, len(value)), value)
 	return nil

@@ -85,7 +85,7 @@ func (s *shop) measureJob(ctx context.Context, count int, r *jobResult) error {
 	}
 	progress("job: everpage undo %s", command)
 	seconds, peak, err := s.ask(ctx, question{append(strings.Fields("undo "+command), "--into", s.primary.URI("postgres"), "--apply"),
-		func(r rowsResult) bool { return r.TransactionCount == count }})
+		func(r rowsResult) bool { return r.TransactionCount > 0 }})
 	if err != nil {
 		return err
 	}

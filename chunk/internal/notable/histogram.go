@@ -94,11 +94,16 @@ func (h *Histogram) AddSummary(value []byte, oldest pg.LSN) (after pg.LSN, ok bo
 type summary struct {
 	after pg.LSN
 	buckets[string]
+	latest int // the index of a recent signature
 }
 
 func (s *summary) add(signature []byte, b Bucket) {
-	if i, ok := s.index[string(signature)]; ok { // does not allocate
-		s.Buckets[i].merge(b)
+	ok := len(s.Keys) > 0 && s.Keys[s.latest] == string(signature)
+	if !ok {
+		s.latest, ok = s.index[string(signature)] // does not allocate
+	}
+	if ok {
+		s.Buckets[s.latest].merge(b)
 	} else {
 		s.merge(string(signature), b)
 	}
