@@ -106,7 +106,7 @@ test-all: test test-slow ## make test and make test-slow
 
 .PHONY: clean-cache
 clean-cache: ## delete the servers, tools, earlier releases and recorded WAL that tests have cached
-	cache=$$(deploy/postgres/fetch.sh --cache-dir) && rm -rf "$$cache"/{conda,corpus,everpage,initdb,npm,postgres,prometheus,releases,versitygw}
+	cache=$$(deploy/postgres/fetch.sh --cache-dir) && rm -rf "$$cache"/{conda,corpus,everpage,initdb,npm,orm,postgres,prometheus,releases,versitygw}
 
 .PHONY: race
 race: servers ## the tests of packages with goroutines, under the race detector
@@ -170,7 +170,7 @@ majors: servers ## the tests of copies, rights in everpage sql, rescued definiti
 
 .PHONY: rows
 rows: servers ## changes, diff, undo, row history and rescue against their oracles: every major, three nodes, collected, from the object store, across a failover
-	$(LONG_TEST) -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|InEachSituation$$'
+	$(LONG_TEST) -timeout 120m -run 'TestRows(OnEachMajor|OnThreeNodes|AfterCollection|FromTheStoreAlone|BeyondLocalHistory|AcrossFailover)$$|^TestAccidents(OnEachMajor|OfRealTools)$$|InEachSituation$$'
 
 .PHONY: fuzz
 fuzz: FUZZTIME = 30s

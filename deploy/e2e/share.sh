@@ -25,6 +25,7 @@ shares=(
 	"TestRowHistoryOnEachMajor/$major TestRowHistoryInEachSituation TestRescueInEachSituation"
 	"TestCopiesOfEachMajor/$major TestRightsOfTodayOnOtherMajors/$major TestRescueDefinitionsOnOtherMajors/$major TestRescueWithoutPgDump
 		TestUndoServersInEachSituation/$major TestKeptPointsOnThreeNodes TestRelFindAmongManyRelations"
+	"TestAccidentsOnEachMajor/$major TestAccidentsInEachSituation TestAccidentsOfRealTools"
 	"TestRollingUpgrade TestRollingUpgradeEnds"
 	"TestStoreFaults TestPausedNodes TestTakeover TestRecoveredWithoutPassword TestDiskBudget"
 	"TestLocalHistoryRestoredInPlace TestLocalHistoryOnThreeNodes TestLocalHistoryAndLosses TestTenRestoresInPlace TestThousandClients"

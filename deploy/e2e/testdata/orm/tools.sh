@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Installs Django, Alembic and Sequelize into the test cache, unless they are there, and prints their directory.
+set -euo pipefail
+conda=(python=3.12 django=5.2.9 alembic=1.18.4 sqlalchemy=2.1.4 psycopg2=2.9.11)
+npm=(sequelize@6.37.8 pg@8.23.1)
+
+cache=$("$(dirname "$0")/../../../postgres/fetch.sh" --cache-dir)
+mkdir -p "$cache/orm"
+exec 9>"$cache/orm/.lock"
+flock 9
+home=$cache/orm/tools
+if [ "$(cat "$home/.version" 2>/dev/null)" != "${conda[*]} ${npm[*]}" ]; then
+	rm -rf "$home"
+	export HOME=${HOME:-$cache}
+	MAMBA_ROOT_PREFIX=$cache/conda micromamba create -y -q --no-pyc -p "$home" --override-channels -c conda-forge "${conda[@]}"
+	npm install --prefix "$home" --cache "$cache/npm" --ignore-scripts --no-audit --no-fund --no-update-notifier "${npm[@]}"
+	echo "${conda[*]} ${npm[*]}" >"$home/.version"
+fi >&2
+echo "$home"
