@@ -26,7 +26,7 @@ shares=(
 	"TestCopiesOfEachMajor/$major TestRightsOfTodayOnOtherMajors/$major TestRescueDefinitionsOnOtherMajors/$major TestRescueWithoutPgDump
 		TestUndoServersInEachSituation/$major TestKeptPointsOnThreeNodes TestRelFindAmongManyRelations"
 	"TestAccidentsOnEachMajor/$major TestAccidentsInEachSituation TestAccidentsOfRealTools"
-	"TestRollingUpgrade TestRollingUpgradeEnds"
+	"TestRollingUpgrade TestRollingUpgradeEnds TestWritesInEachSituation"
 	"TestStoreFaults TestPausedNodes TestTakeover TestRecoveredWithoutPassword TestDiskBudget"
 	"TestLocalHistoryRestoredInPlace TestLocalHistoryOnThreeNodes TestLocalHistoryAndLosses TestTenRestoresInPlace TestThousandClients"
 	"TestStandbysAtRandom TestPrimaryCommitsAtRandom TestPrimaryFaultsAreDiagnosed TestPrimaryFaultsBehindProxy TestDutiesFailInTurn"
