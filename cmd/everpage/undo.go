@@ -327,6 +327,7 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 		}
 		add(fmt.Sprintf("%s, and leaves %d in conflict:", text, m.Conflicts), again+" --merge")
 	} else if v.Blocked() && m != nil {
+		unreverted = m.Unreverted
 		add("--merge resolves none of the conflicts.")
 	}
 	var counters string
