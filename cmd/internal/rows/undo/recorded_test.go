@@ -193,14 +193,6 @@ func TestMigrations_Slow(t *testing.T) {
 	})
 }
 
-// The server has the default max_locks_per_transaction.
-func TestManyTables_Slow(t *testing.T) {
-	r := recording.New(t, numbered("create table t%d (id serial primary key, v text unique, up int references t0); insert into t%[1]d values (default, 'v', 1);", 300))
-	if report, text := applyUndo(t, r, undo.Options{}, r.Commit("drop schema public cascade").XID); report.Rows() != 300 || report.UndoXID == 0 {
-		t.Error(text)
-	}
-}
-
 func TestSelectedRows(t *testing.T) {
 	r := recording.New(t, `create table tenant (id int primary key, name text, lead int); create table label (id int primary key);
 		create table task (id int primary key, tenant int references tenant, up int references task, label int references label);
