@@ -181,6 +181,19 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		return err
 	}
 
+	var into *pgconn.PgConn
+	if u.apply {
+		if into, err = connectInto(ctx, u.into, cmd.ErrOrStderr()); err != nil {
+			return err
+		}
+		defer into.Close(ctx)
+		shared, err := undo.SharedUntil(ctx, client, now, into)
+		if err != nil {
+			return err
+		}
+		u.Forked, now.LSN = shared < now.LSN, shared
+	}
+
 	source := &rowchange.Source{Pages: client, Clone: pool.Once}
 	var plan *undo.Plan
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
@@ -205,7 +218,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		out = cmd.ErrOrStderr()
 	}
 	if u.apply {
-		err = u.applyTo(ctx, g, plan, &v, cmd.ErrOrStderr())
+		err = u.applyTo(ctx, g, plan, into, &v)
 	} else {
 		stop := showElapsed(g, "rehearsing on a clone")
 		err = plan.OnClone(ctx, func(conn *pgconn.PgConn) error { return u.rehearse(ctx, plan, conn, &v, cmd.OutOrStdout()) })
@@ -228,12 +241,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }
 
-func (u *undoFlags) applyTo(ctx context.Context, g *globals, plan *undo.Plan, v *undone, stderr io.Writer) error {
-	conn, err := connectInto(ctx, u.into, stderr)
-	if err != nil {
-		return err
-	}
-	defer conn.Close(ctx)
+func (u *undoFlags) applyTo(ctx context.Context, g *globals, plan *undo.Plan, conn *pgconn.PgConn, v *undone) error {
 	defer showElapsed(g, "applying")()
 	program, err := plan.Prepare(ctx, conn)
 	if err != nil {

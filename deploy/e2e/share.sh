@@ -24,7 +24,7 @@ shares=(
 		TestRowsAcrossFailover"
 	"TestRowHistoryOnEachMajor/$major TestRowHistoryInEachSituation TestRescueInEachSituation"
 	"TestCopiesOfEachMajor/$major TestRightsOfTodayOnOtherMajors/$major TestRescueDefinitionsOnOtherMajors/$major TestRescueWithoutPgDump
-		TestUndoServersInEachSituation/$major TestKeptPointsOnThreeNodes TestRelFindAmongManyRelations"
+		TestUndoServersInEachSituation/$major TestUndoManyTables TestKeptPointsOnThreeNodes TestRelFindAmongManyRelations"
 	"TestAccidentsOnEachMajor/$major TestAccidentsInEachSituation TestAccidentsOfRealTools"
 	"TestRollingUpgrade TestRollingUpgradeEnds TestWritesInEachSituation"
 	"TestStoreFaults TestPausedNodes TestTakeover TestRecoveredWithoutPassword TestDiskBudget"

@@ -152,6 +152,9 @@ func testUndoServers(t *testing.T, major int) {
 		return branch
 	}
 	dev := copies("dev", d)
+	before := mustQuery(t, dev, "select count(*) + 1 from log")
+	n.Must(t, s.undo(d, "--apply", "--into", dev)...) // the primary's undo came after the fork
+	want(t, dev, "select count(*) from log", before)
 	inDev := s.delete(n.Source("devtrue"), dev)
 	s.script("the branch itself", inDev, dev, true)
 	s.script("a branch with the same fork", inDev, s.overtake(s.endpoint.branch(n, "create", "twin", "--xid", d.xid), inDev), false)

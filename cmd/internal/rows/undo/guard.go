@@ -36,6 +36,7 @@ type guard struct {
 	newest      *rowchange.Transaction // a history that contains it contains the others
 	timeline    pg.TimelineID          // of newest
 	forks       []ancestry.Fork        // before newest
+	lineage     []ancestry.Fork        // all forks of the lineage
 	nextFork    pg.LSN                 // at which the lineage left that timeline; 0 if it has not
 	followed    pg.TimelineID          // of the lineage's primary; 0 for a branch
 }
@@ -49,7 +50,7 @@ func newGuard(now *pageapi.ClusterState, transactions []*rowchange.Transaction) 
 	control := &now.Cluster.Control
 	g := &guard{
 		systemID: control.SystemID, segmentSize: wal.SegmentSize(control.WALSegmentSize),
-		newest: transactions[len(transactions)-1], timeline: control.Copy.Timeline, forks: forks,
+		newest: transactions[len(transactions)-1], timeline: control.Copy.Timeline, forks: forks, lineage: forks,
 	}
 	if len(forks) == 0 || !forks[len(forks)-1].IsBranch() {
 		g.followed = g.timeline
@@ -99,6 +100,13 @@ END IF;
 	).Replace(historyCheck)
 }
 
+// readAncestry replaces the setting in the variable history with the server's ancestry, or null if that is unknown.
+const readAncestry = `history := CASE WHEN timeline = 1 THEN '' WHEN starts_with(history, timeline || ';') THEN history END;
+    BEGIN
+        history := coalesce(encode(pg_read_binary_file('pg_wal/' || timeline_name || '.history', 0, 1 << 24, true), 'escape'), history);
+    EXCEPTION WHEN insufficient_privilege THEN NULL;
+    END;`
+
 // historyCheck uses the best evidence that the role can read. The last resort is an active slot of a node: among the
 // servers with the same timeline number, it marks the one that Everpage follows.
 const historyCheck = `DECLARE
@@ -114,9 +122,8 @@ BEGIN
     IF pg_current_wal_insert_lsn() < {end} THEN
         {too short}
     END IF;
-    history := CASE WHEN timeline = 1 THEN '' WHEN starts_with(history, timeline || ';') THEN history END;
+    ` + readAncestry + `
     BEGIN
-        history := coalesce(encode(pg_read_binary_file('pg_wal/' || timeline_name || '.history', 0, 1 << 24, true), 'escape'), history);
         commit_record := {record};
     EXCEPTION WHEN insufficient_privilege THEN NULL;
     END;

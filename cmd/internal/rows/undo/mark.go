@@ -65,6 +65,9 @@ func (p *Program) refuseRepeat(db database) (string, error) {
 	if err := db.exec("SELECT " + excludeUndos); err != nil {
 		return "", err
 	}
+	if p.Forked {
+		return p.pinCounters(), nil
+	}
 	pages := p.Source.Pages
 	now, err := pages.Resolve(db.ctx, pageapi.Target{Branch: p.Now.Branch, CatchUp: p.Wait})
 	if err != nil {

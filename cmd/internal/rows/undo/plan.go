@@ -33,6 +33,7 @@ type Options struct {
 	Limit         int                 // how many conflicts and merged rows a report lists; negative for all
 
 	Bin      string                  // where pg_dump is looked for first
+	Forked   bool                    // the destination left the lineage at Outline.Now
 	Wait     time.Duration           // how long Apply waits for the cluster to receive a commit of the server
 	Progress func(done, total int64) // of the pages to read; may be nil
 }

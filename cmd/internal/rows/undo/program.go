@@ -55,6 +55,11 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
 		return nil, err
 	}
+	if p.databaseOID != 0 {
+		if p.probe, err = p.sendProbe(ctx, conn); err != nil {
+			return nil, err
+		}
+	}
 	if plan.empty() {
 		for _, b := range p.batches {
 			p.omitted = append(p.omitted, b.leftOut(b.rows))
@@ -62,9 +67,6 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 		return p, nil
 	}
 	if p.where, err = session.Encode(ctx, conn, p.Where); err != nil {
-		return nil, err
-	}
-	if p.probe, err = p.sendProbe(ctx, conn); err != nil {
 		return nil, err
 	}
 	// One snapshot serves each definition and its digest.
@@ -369,7 +371,7 @@ func (p *Program) WriteScript(w io.Writer) error {
 	if p.idle() {
 		return s.w.Flush()
 	}
-	if err := p.load(s, p.begin()+";\n"+block(p.guard.requireEvidence())); err != nil {
+	if err := p.load(s, p.begin()+";\n"+block(p.guard.requireEvidence()+p.requireLaterHistory())); err != nil {
 		return err
 	}
 	const details = `Run "everpage undo" again for all details.`
