@@ -27,7 +27,7 @@ var (
 var guides = []string{
 	"getting-started", "primary", "configuration", "accidents", "changes", "undo", "rescue", "inspecting", "clones",
 	"sql", "cluster", "object-store", "retention", "disk", "security", "monitoring", "console", "restores", "failover",
-	"upgrading", "troubleshooting", "limits", "glossary",
+	"upgrading", "troubleshooting", "undo-rules", "limits", "glossary",
 }
 
 // separateGuides are pages that run on machines of their own, after the first steps of getting-started.
