@@ -108,6 +108,7 @@ func (s undoScene) testWorkInBetween() {
 	s.commit("create table keyless (v int); insert into keyless values (1), (2)")
 	before := s.content()
 	first = s.commit("update keyless set v = 0; update t set v = 0")
+	s.commit("alter table t alter w type bigint")
 	second = s.commit("update keyless set v = 0; update t set v = 0")
 	s.undo(0, first, s.into("--xid", second, "--xid", s.commit("delete from keyless; update t set v = 9"))...)
 	s.wantContent(before)

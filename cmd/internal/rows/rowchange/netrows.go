@@ -257,7 +257,9 @@ func (r *netRow) added(t transition, values [][]byte) {
 	if c.Between == nil {
 		c.Between = make([]bool, len(values))
 	}
-	wrote := t.end != t.new.block.file.began
+	// A rebuild only copies the row, but a transaction that truncates the table and inserts the row again writes it.
+	reloaded := !t.new.block.file.at(t.end.End).Copied && t.new.xmin != t.old.xmin && int32(t.new.xmin-t.end.XID) >= 0
+	wrote := t.end != t.new.block.file.began || reloaded
 	for i, column := range table.Columns {
 		j := i
 		if column.Dropped && !t.new.block.file.at(t.end.End).has(column.Number) {
