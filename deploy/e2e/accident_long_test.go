@@ -22,7 +22,7 @@ func TestAccidentsOnEachMajor(t *testing.T) {
 	for major := postgres.Oldest; major <= postgres.Newest; major++ {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			t.Parallel()
-			testAccidents(t, pgtest.Config{Major: major, Release: withPgDump[major]}, seed)
+			testAccidents(t, pgtest.Config{Major: major, Release: withPgDump[major]}, seed, func(string) bool { return true })
 		})
 	}
 }
@@ -39,7 +39,7 @@ func TestAccidentsInEachSituation(t *testing.T) {
 			}
 		}
 		for _, r := range rounds {
-			r.check()
+			r.check(true)
 		}
 	}
 	inEachSituation(t, nil, test)
@@ -89,7 +89,7 @@ func TestAccidentsOfRealTools(t *testing.T) {
 			r.from, r.kept = r.position(), c.kept
 			run(s.primary, "accident "+c.later)
 			r.to = r.position()
-			r.check()
+			r.check(true)
 			before := r.rows(s.primary, "1")
 			run(s.primary, "next insert")
 			if after := r.rows(s.primary, "1"); len(after) <= len(before) {

@@ -30,15 +30,20 @@ func TestAccidents_Slow(t *testing.T) {
 	if os.Getenv("EVERPAGE_SEED") != "" {
 		seed = randtest.Seed(t)
 	}
-	testAccidents(t, pgtest.Config{Major: pgtest.DefaultMajor}, seed)
+	testAccidents(t, pgtest.Config{Major: pgtest.DefaultMajor}, seed, func(kind string) bool { return kind == "counter" || kind == "drop_table" })
 }
 
-func testAccidents(t *testing.T, config pgtest.Config, seed uint64) {
+// testAccidents runs one round of each kind. Those that twice selects are undone again, which nearly doubles their cost.
+func testAccidents(t *testing.T, config pgtest.Config, seed uint64, twice func(kind string) bool) {
 	config.Settings = primarySettings()
 	s := newAccidentScene(t, config, newNode(t), pgtest.New(t, config))
 	attach(t, s.node, s.primary)
 	for _, kind := range slices.Sorted(maps.Keys(accidentKinds)) {
-		t.Run(kind, func(t *testing.T) { s.generate(t, kind, seed).check() })
+		t.Run(kind, func(t *testing.T) {
+			r := s.generate(t, kind, seed)
+			r.check(twice(kind))
+			s.primary.MustSQL(t, "postgres", "drop database "+r.database+" (force)")
+		})
 	}
 }
 
@@ -115,7 +120,16 @@ func (s *accidentScene) generate(t *testing.T, kind string, seed uint64) *accide
 	return r
 }
 
-func (r *accidentRound) position() pg.LSN { return caughtUp(r.T, r.node, r.primary) }
+func (r *accidentRound) position() pg.LSN {
+	if r.node.SourceName() == "" {
+		return caughtUp(r.T, r.node, r.primary)
+	}
+	end, err := r.primary.CurrentLSN(r.Context()) // a branch has no status to wait for
+	if err != nil {
+		r.Fatal(err)
+	}
+	return parseLSN(r.T, end)
+}
 
 func (r *accidentRound) exec(label, sql string, conns ...*pgconn.PgConn) {
 	fmt.Fprintf(&r.log, "/* %s */ %s;\n", label, sql)
@@ -203,7 +217,7 @@ func (r *accidentRound) undo(command string) (v accidentReport) {
 }
 
 // check undoes the accident with printed commands alone, and compares the database with its twin.
-func (r *accidentRound) check() {
+func (r *accidentRound) check(twice bool) {
 	start := r.position()
 	command := r.suggestion(r.from, r.to)
 	if command == "" {
@@ -243,9 +257,11 @@ func (r *accidentRound) check() {
 	if again := r.suggestion(start, r.position()); again != "" {
 		r.Errorf("changes takes the undo for an accident: %s", again)
 	}
-	before := r.versions()
-	r.mustShell(command + applyFlags)
-	r.wantSame("a second undo wrote", r.versions(), before)
+	if twice {
+		before := r.versions()
+		r.mustShell(command + applyFlags)
+		r.wantSame("a second undo wrote", r.versions(), before)
+	}
 	for _, t := range r.tables {
 		insert := t.sql("insert into $t (tenant, name) values (0, 'next') returning id > (select max(id) from $t)")
 		if r.primary.MustSQL(r, r.database, insert)[0][0] != "t" {
