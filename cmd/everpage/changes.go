@@ -43,8 +43,8 @@ func newChanges(g *globals) *cobra.Command {
 		Short: "List what transactions did, or the rows that they changed",
 		Long: `Without arguments, list the committed transactions that stand out: those with DDL, a TRUNCATE or a
 DROP, and those that wrote many rows. The counts are of writes, so a row that a transaction updated
-twice counts twice. Temporary tables and ANALYZE are left out. Runs of small transactions far above a
-table's normal rate follow, and then the command that undoes the likeliest accident.
+twice counts twice. Temporary tables and ANALYZE are left out. Runs of small transactions far above
+a table's normal rate follow, and then the command that undoes the likeliest accident.
 
 With a table, list every transaction that changed it or its partitions, however small.
 

@@ -189,7 +189,7 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
 	}
 	for _, i := range candidates[:min(len(candidates), maxIncidents)] {
 		if err := a.addMigrationRecords(ctx, i, l); err != nil {
-			return err
+			i.Note = "could not search for deleted records of migrations: " + err.Error()
 		}
 		a.advise(ctx, i)
 		if i.Kind == "drop" && i.suspicion != likely && i.objects != nil && !i.objects.Restores() {

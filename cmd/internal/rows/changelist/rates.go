@@ -34,8 +34,9 @@ func (s series) during(other pageapi.WriteBucket, margin time.Duration) series {
 	})
 }
 
-// episodes returns the periods in which the rate is far above its median over a span of the given length.
-func (s series) episodes(width, length time.Duration) (found []pageapi.WriteBucket) {
+// episodes returns the periods in which the rate is far above its median over a span of the given length. If the
+// series as a whole is abnormal, they are the periods in which it is active.
+func (s series) episodes(width, length time.Duration, abnormal bool) (found []pageapi.WriteBucket) {
 	const workday = 4 * time.Hour // the idle time of a table that is written for longer does not lower its median
 	var intervals series
 	for _, b := range s {
@@ -50,7 +51,7 @@ func (s series) episodes(width, length time.Duration) (found []pageapi.WriteBuck
 	for _, b := range intervals {
 		counts, active = append(counts, b.Transactions), active+max(width, between(b.First, b.Last))
 	}
-	if active < min(workday, length/2) {
+	if active < workday && (abnormal || active < length/2) {
 		counts = []int64{0}
 	}
 	slices.Sort(counts)
@@ -85,8 +86,9 @@ func (s series) densest(gap time.Duration) (best pageapi.WriteBucket) {
 }
 
 // trim removes normal traffic from both ends of a series that consists mostly of a run. It also estimates how many normal
-// transactions remain.
-func (s series) trim() (run pageapi.WriteBucket, normal int64) {
+// transactions remain. Slow ends are normal only as far as the rest of the span bears out: elsewhere is the mean time
+// between transactions there.
+func (s series) trim(elsewhere time.Duration) (run pageapi.WriteBucket, normal int64) {
 	all := s.total()
 	var middle series
 	var n int64
@@ -100,10 +102,13 @@ func (s series) trim() (run pageapi.WriteBucket, normal int64) {
 	runGap := between(core.First, core.Last) / time.Duration(core.Transactions)
 	core = s.densest(3 * runGap)
 	outside, others := between(all.First, core.First)+between(core.Last, all.Last), all.Transactions-core.Transactions
-	if others == 0 || outside < time.Second { // a job can stall that long
+	normalGap := outside / time.Duration(max(others, 1))
+	if outside < time.Second || normalGap < surge*runGap { // a job can stall or slow down that much
 		return all, 0
 	}
-	normalGap := outside / time.Duration(others)
-	run = s.densest(min(normalGap/2, max(20*runGap, maxPause)))
+	normalGap = max(normalGap, elsewhere/3) // normal rates vary over a day
+	if run = s.densest(min(normalGap/2, max(20*runGap, maxPause))); run == all {
+		return all, 0
+	}
 	return run, int64(between(run.First, run.Last) / max(normalGap, 1))
 }

@@ -36,6 +36,7 @@ type candidate struct {
 	activity
 	pageapi.WriteBucket
 	normal  int64 // an estimate of its transactions that belong to the usual traffic
+	outside int64 // the other transactions of the span with its activity
 	routine bool  // it recurs, or the table is a queue
 }
 
@@ -83,9 +84,12 @@ func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err
 	}
 	length := max(l.ToTime.Sub(l.FromTime), rates.Width)
 	for a, s := range all {
-		episodes := s.episodes(rates.Width, length)
-		if len(episodes) == 0 && a.kind == pageapi.Deletes && length < tooShort && s.total().Transactions >= minRun {
-			episodes = append(episodes, s.total())
+		// A job can fill most of a young history. Deletes that set in without inserts are therefore not their own norm.
+		sum, inserts := s.total(), all[activity{a.table, pageapi.Inserts}].total().Transactions
+		setIn := sum.First.Time().Sub(l.FromTime) > 10*between(sum.First, sum.Last)/time.Duration(max(sum.Transactions, 1))
+		episodes := s.episodes(rates.Width, length, a.kind == pageapi.Deletes && setIn && inserts < sum.Transactions/2)
+		if len(episodes) == 0 && a.kind == pageapi.Deletes && length < tooShort && sum.Transactions >= minRun {
+			episodes = append(episodes, sum)
 		}
 		for n, e := range episodes {
 			similar := slices.DeleteFunc(slices.Clone(episodes), func(o pageapi.WriteBucket) bool { return o.Transactions < e.Transactions/2 })
@@ -109,9 +113,11 @@ func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err
 				return nil, err
 			}
 		}
-		if s := zoomed[at][c.activity]; len(s) > 0 {
-			c.WriteBucket, c.normal = s.trim()
+		total, rest := all[c.activity].total().Transactions, length-between(c.First, c.Last)
+		if s := zoomed[at][c.activity]; len(s) > 0 && (total > c.Transactions || rest < maxPause) {
+			c.WriteBucket, c.normal = s.trim(rest / time.Duration(max(total-c.Transactions, 1)))
 		}
+		c.outside = total - c.Transactions
 		inserts := zoomed[at][activity{c.table, pageapi.Inserts}].during(c.WriteBucket, 0).total().Transactions
 		c.routine = c.routine || c.kind == pageapi.Deletes && inserts > c.Transactions*2/3 && inserts < c.Transactions*3/2
 	}
@@ -226,5 +232,8 @@ func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, sha
 		normal = fmt.Sprint("about ", c.normal)
 	}
 	i.Note = fmt.Sprintf("this also selects %s normal transactions of that span that %s the table; --matching CONDITION narrows it", normal, kinds[c.kind])
+	if c.outside > 0 {
+		i.Note += fmt.Sprintf("; it leaves out %d such transactions before or after that span", c.outside)
+	}
 	return i, share, nil
 }

@@ -95,7 +95,9 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 		return &Obstacle{Reason: "undo cannot restore table " + external[0].Table + ": " + external[0].Reason}, nil
 	}
 	for _, lost := range o.Objects.Destroyed {
-		if lost.Irrecoverable != "" && !lost.Internal {
+		if lost.Kind == "database" {
+			return &Obstacle{Reason: "undo cannot restore a dropped database, but a clone has it"}, nil
+		} else if lost.Irrecoverable != "" && !lost.Internal {
 			others := slices.ContainsFunc(o.Objects.Destroyed, func(d *objects.Object) bool { return d.Irrecoverable == "" && !d.Internal })
 			return &Obstacle{"undo cannot restore " + lost.Label + ": " + lost.Irrecoverable, others}, nil
 		}
