@@ -32,7 +32,8 @@ type Recording struct {
 	Start   pageapi.Position // after the setup
 	Metrics string           // the URL of the node's metrics
 
-	t *testing.T
+	t       *testing.T
+	release string
 }
 
 // Commit is a recorded transaction, and a position just after it.
@@ -43,7 +44,12 @@ type Commit struct {
 
 // New runs the setup statements, which become part of the base backup, and starts recording.
 func New(t *testing.T, setup ...string) *Recording {
-	r := &Recording{t: t, Primary: pgtest.New(t, pgtest.Config{Settings: map[string]string{"autovacuum": "off"}})}
+	return NewOf(t, pgtest.DefaultMajor, "", setup...)
+}
+
+// NewOf is New for a major version and release, as in pgtest.Config.
+func NewOf(t *testing.T, major int, release string, setup ...string) *Recording {
+	r := &Recording{t: t, release: release, Primary: pgtest.New(t, pgtest.Config{Major: major, Release: release, Settings: map[string]string{"autovacuum": "off"}})}
 	r.Primary.MustSQL(t, Database, setup...)
 	var err error
 	r.Pages, err = pageapi.NewClient([]string{r.startNode()})
@@ -128,7 +134,7 @@ func (r *Recording) Clone(ctx context.Context, at pageapi.Position, fn func(*pgc
 	if err := datadir.Write(ctx, tree, dir, datadir.WriteOptions{Unsynced: true}); err != nil {
 		return err
 	}
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: dir + ".server"})
+	s, err := pgtest.Open(ctx, dir, pgtest.Config{Major: r.Primary.Major(), Release: r.release, Dir: dir + ".server"})
 	if err != nil {
 		return err
 	}

@@ -212,7 +212,7 @@ func (c *comparison) compare(ctx context.Context, db pg.Oid, run []*rowchange.Tr
 			c.DatabaseOID, c.local = db, !o.Catalog.Shared
 		}
 		if old := before[id]; old != nil {
-			if old.Until = first; old.Kind == "attribute" && after[old.Whole] != nil {
+			if old.Kind == "attribute" && after[old.Whole] != nil {
 				old.Irrecoverable = "its values are part of other values"
 			} else if c.interfered[id] != nil && !old.Internal {
 				old.Irrecoverable = fmt.Sprintf("another transaction created or altered it in between, so undo those from %d on first", first.XID)

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -32,9 +31,7 @@ type Object struct {
 	Owner        pg.Oid
 	Grants       []Grant
 
-	// Of an object that was destroyed or lost grants:
-	Until         *rowchange.Transaction // it was intact before this transaction
-	Irrecoverable string                 // why an undo cannot restore it or its data, if so
+	Irrecoverable string // why an undo cannot restore it or its data, if so
 
 	definition uint64 // a digest
 }

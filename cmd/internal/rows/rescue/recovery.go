@@ -179,6 +179,8 @@ func (r *Recovery) addEntries(ctx context.Context) (err error) {
 			}
 		}
 		switch label := strings.ToLower(e.kind) + " " + e.tag; {
+		case e.kind == "INDEX ATTACH": // the order of its dependencies varies
+			p = &piece{label: label}
 		case e.kind == "SERVER":
 			server = p
 		case e.kind == "USER MAPPING" && server != nil:
@@ -267,6 +269,9 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 	for i, o := range slices.Concat(r.Destroyed, r.Revoked) {
 		id, destroyed := idOf(o.ID), i < len(r.Destroyed)
 		name, whole, column := r.dump.namings[id], r.ofID[id], ""
+		if !destroyed && o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
+			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
+		}
 		if r.Then[o.ID] == nil || destroyed && (whole == nil || o.Catalog.Shared) || !destroyed && r.Now[o.ID] == nil {
 			continue
 		}
@@ -397,7 +402,9 @@ const alignPartition = `DECLARE
 BEGIN
     FOR addition IN SELECT concat(quote_ident(attname), ' ', format_type(atttypid, atttypmod), ' COLLATE ' || nullif(attcollation, 0)::regcollation,
                 CASE attgenerated WHEN '' THEN ' DEFAULT (' ELSE ' GENERATED ALWAYS AS (' END || pg_get_expr(adbin, adrelid) || ')',
-                CASE attgenerated WHEN 's' THEN ' STORED' END, CASE WHEN attnotnull THEN ' NOT NULL' END), attnum
+                CASE attgenerated WHEN 's' THEN ' STORED' END,
+                (SELECT ' CONSTRAINT ' || quote_ident(conname) FROM pg_constraint WHERE (conrelid, contype, conkey[1]) = (attrelid, 'n', attnum)),
+                CASE WHEN attnotnull THEN ' NOT NULL' END), attnum
             FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
             WHERE attrelid = pair[2] AND NOT attisdropped AND attname NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = pair[1])
         UNION ALL SELECT concat('CONSTRAINT ', quote_ident(conname), ' ', pg_get_constraintdef(oid)), NULL FROM pg_constraint

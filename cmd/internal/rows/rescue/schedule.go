@@ -107,7 +107,8 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 	if len(result.Restored) > 0 {
 		result.Before = "EXECUTE " + session.Literal(setUpStatements+existsFunction+"CREATE TEMPORARY TABLE "+Failures+" (object text, reason text) ON COMMIT DROP") +
 			";\n" + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
-		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String()
+		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() +
+			"DROP ROUTINE pg_temp.everpage_exists, pg_temp.everpage_reset_privileges;\n"
 	}
 	return result, nil
 }
@@ -129,12 +130,16 @@ func (s *scheduler) fate(p *piece) (f fate) {
 	}
 	s.fates[p] = fateNone // ends a cycle
 	switch fresh := s.created(p.whole); {
+	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
+		if slices.ContainsFunc(p.needs, func(n *piece) bool { return s.created(n) && s.created(n.parent) && s.created(n.parent.whole) }) {
+			f = fateCreated
+		}
 	case p.present == "" && !fresh, p.inline && fresh:
 	case s.present[p] && !fresh:
 		f = fatePresent
 	case !p.selected, s.omitted(p.whole), slices.ContainsFunc(p.needs, s.omitted):
 		f = fateOmitted
-	case p.kind == "ALIGN" && s.created(p.parent), p.kind == "INDEX ATTACH" && !(s.created(p.parent) && s.created(p.parent.whole)):
+	case p.kind == "ALIGN" && s.created(p.parent):
 	case p.phase == phaseKeys && p.parent != nil && !fresh: // the index of the partitioned table recurses
 	default:
 		f = fateCreated
@@ -150,7 +155,7 @@ func (s *scheduler) place(p *piece) {
 	switch {
 	case p.kind == "TABLE ATTACH" && !s.created(p.parent):
 		in = phaseAttach
-	case fresh:
+	case fresh, p.kind == "INDEX ATTACH":
 		in = max(in, s.phases[p.whole])
 	case p.kind == "DEFAULT":
 		in = phaseDefaults

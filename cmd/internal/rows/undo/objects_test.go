@@ -1,7 +1,9 @@
 package undo_test
 
 import (
+	"flag"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +17,8 @@ import (
 	"everpage/deploy/recording"
 	"everpage/pageapi/pgcatalog"
 )
+
+var ddlMajor = flag.Int("ddl-major", pgtest.DefaultMajor, "the major version on which DDL is undone")
 
 const shopSchema = `create schema s; set search_path = s; grant usage on schema s to reader; create extension citext;
 	create type tier as enum ('a', 'b'); create type address as (street text, city text); create domain positive as int check (value > 0);
@@ -67,7 +71,8 @@ func TestUndoDDL_Slow(t *testing.T) {
 
 func runDDL(t *testing.T, cases []ddlCase) {
 	const shared, path = "create role reader; create publication feed", "set search_path = s;"
-	r, twin := recording.New(t, shared), pgtest.New(t, pgtest.Config{})
+	release := map[int]string{17: "17.10", 18: "18.4"}[*ddlMajor] // builds that have pg_dump; that of 19 has none
+	r, twin := recording.NewOf(t, *ddlMajor, release, shared), pgtest.New(t, pgtest.Config{Major: *ddlMajor, Release: release})
 	twin.MustSQL(t, recording.Database, shared)
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	for _, c := range cases {
@@ -97,7 +102,7 @@ func runDDL(t *testing.T, cases []ddlCase) {
 			outline, err := undo.NewOutline(ctx, source, now.Position, set)
 			check(err)
 			options := undo.Options{Wait: time.Minute}
-			options.Bin, err = pgtest.Fetch(ctx, twin.Major())
+			options.Bin, err = twin.Value(ctx, recording.Database, "select setting from pg_config where name = 'BINDIR'")
 			if check(err); c.table != "" {
 				options.Tables = []pgcatalog.RelName{{Schema: "s", Relation: c.table}}
 			}
@@ -136,12 +141,12 @@ func runDDL(t *testing.T, cases []ddlCase) {
 			}
 			surplus := map[string]int{}
 			for server, sign := range map[*pgtest.Server]int{r.Primary: 1, twin: -1} { // neither the order of columns nor that of rows counts
-				dump, err := server.Client(ctx, "pg_dump", "--schema-only", recording.Database)
+				dump, err := exec.CommandContext(ctx, options.Bin+"/pg_dump", "--schema-only", server.URI(recording.Database)).Output()
 				check(err)
 				rows := server.MustSQL(t, recording.Database, `select query_to_xml(format(case relkind when 'S' then 'select last_value / 100 from %s'
 					else 'select relname, to_jsonb(t) from %s t join pg_class c on c.oid = t.tableoid' end, oid::regclass), false, true, '')::text
 					from pg_class where oid >= 16384 and relkind in ('r', 'm', 'S') union all select l::text from pg_largeobject l`)
-				for line := range strings.Lines(dump + strings.Join(slices.Concat(rows...), "\n")) {
+				for line := range strings.Lines(string(dump) + strings.Join(slices.Concat(rows...), "\n")) {
 					surplus[strings.TrimRight(line, ",\n")] += sign
 				}
 			}

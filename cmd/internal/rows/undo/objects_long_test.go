@@ -1,0 +1,52 @@
+//go:build long
+
+package undo_test
+
+import "testing"
+
+func TestUndoEachKindOfDDL(t *testing.T) {
+	const harmless = `alter table sales add extra int default 1, alter id type bigint; alter table base alter v set default 'w';
+		create table fresh as select 1 id; delete from alembic_version; insert into alembic_version values ('b');`
+	const lossy = "alter table sales alter price type int, alter ratio type real"
+	const irrecoverable = "alter type address drop attribute city; drop role gone;"
+	runDDL(t, []ddlCase{
+		{name: "many transactions", accident: []string{"drop table sales cascade", "good:select setval('numbers', 7000); drop table migrations",
+			`good:insert into "Users" (email) values ('new')`, `drop table "Users" cascade; drop sequence numbers`, "drop type tier; drop extension citext"}},
+		{name: "successors", accident: []string{"drop table sales, schema_migrations cascade; drop sequence numbers", `create sequence numbers;
+			create table sales (id int constraint other primary key, buyer int); create table schema_migrations (version text primary key);
+			insert into schema_migrations values ('1')`},
+			stays: "alter index sales_pkey rename to other; delete from schema_migrations where version = '2'; grant select on schema_migrations to reader"},
+		{name: "partition", accident: []string{"drop table log1"}, later: "alter table log add extra int not null default 4 check (extra > 0)"},
+		{name: "parts", accident: []string{`drop index log_note_idx; alter table log drop constraint log_pkey; drop owned by reader;
+			alter table "Users" drop constraint "Users_pkey" cascade, alter tier drop default; drop function touch cascade;
+			alter publication feed drop table sales; alter domain positive drop constraint positive_check; revoke all on function vat from public`},
+			later: "create table log3 partition of log default; revoke all on log3 from reader"},
+		{name: "renamed since", accident: []string{"drop table sales cascade"}, later: `alter table "Users" rename id to key;
+			alter table "Users" rename to people; create table "Users" (id int); alter domain positive rename to count; alter schema s rename to moved`},
+		{name: "harmless", accident: []string{harmless + "update sales set n = 7; insert into migrations values (1); delete from schema_migrations"},
+			stays: harmless, reports: "table s.fresh (created)"},
+		{name: "named records", accident: []string{"update alembic_version set version_num = 'b'"}, table: "alembic_version"},
+		{name: "lossy type", accident: []string{lossy}, script: true},
+		{name: "lossy type and writes", accident: []string{lossy}, stays: lossy, later: "update sales set price = 8 where id = 4", reports: "everpage rescue"},
+		{name: "large objects", accident: []string{`delete from "Users" where id = 5; select lo_unlink(900005)`}, script: true},
+		{name: "one table", accident: []string{`drop table "Users", sales cascade; drop type tier; drop sequence numbers`}, table: "Users",
+			stays: "drop table sales cascade; drop sequence numbers", reports: "view s.totals 0 not selected"},
+		{name: "newer rows", accident: []string{`alter table "Users" drop tier cascade`}, later: `insert into "Users" (email) values ('new')`},
+		{name: "violated", accident: []string{"alter table base drop constraint base_pkey, drop v"}, stays: "alter table base drop constraint base_pkey",
+			later: "insert into base values (7), (7)", setup: "alter table base alter v drop default", refusal: "could not create unique index", reports: "base_pkey"},
+		{name: "irrecoverable", setup: "create role gone; create unlogged table cache as select 1 id", accident: []string{irrecoverable + "drop table cache"},
+			stays: irrecoverable + "truncate cache", refusal: "attribute city of type s.address", reports: "role gone"},
+		{name: "work in between", accident: []string{"drop table heir", "good:create index on base (v); grant select on log to reader",
+			"drop index base_v_idx; revoke all on log from reader"}, stays: "drop index base_v_idx; revoke all on log from reader",
+			refusal: "index s.base_v_idx", reports: "the grants on table s.log"},
+		{name: "rare objects", setup: `create extension postgres_fdw; create server remote foreign data wrapper postgres_fdw;
+			create user mapping for reader server remote; create foreign table far (id int) server remote; create type span as range (subtype = text);
+			create aggregate total (int) (sfunc = int4pl, stype = int); create collation plain from "C"; create cast (tier as address) with inout;
+			create operator !! (function = vat, rightarg = numeric); create text search configuration words (copy = simple);
+			create rule never as on delete to base do instead nothing; create table typed of address; create procedure nop() language sql as '';
+			create table hashed (t tier primary key) partition by hash (t); create table h0 partition of hashed for values with (modulus 1, remainder 0);
+			insert into hashed values ('a'); create trigger touch after delete on log for each row execute function touch()`,
+			accident: []string{"drop schema s cascade"}},
+		{name: "extension", accident: []string{"drop extension citext cascade"}},
+	})
+}
