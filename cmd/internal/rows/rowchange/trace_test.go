@@ -54,6 +54,7 @@ func TestTrace(t *testing.T) {
 		{later: "update @ set id = id + 9 | update @ set id = id - 9", want: [4]int{2, 0, 0, 2}},
 		{later: "cluster @ using @_pkey | update @ set n = 1 | alter table @ alter id type bigint | vacuum full @", want: [4]int{0, 1, 0, 1}},
 		{later: "alter table @ alter n type bigint using n * 2", want: [4]int{0, 1, 0, 1}},
+		{later: "alter table @ add m int | update @ set m = n | alter table @ drop n; alter table @ rename m to n", want: [4]int{3: 1}},
 		{later: "create table @x as select body, n, id from @ order by id | drop table @; alter table @x rename to @"},
 		{"update @ set id = id + 9 | vacuum full @", rowchange.RowRekeyed, [4]int{1, 0, 0, 1}},
 		{"delete from @ | vacuum @ | insert into @ values (2), (-1)", rowchange.RowDeleted, [4]int{3: 1}},

@@ -219,6 +219,17 @@ type tracedRow struct {
 	at pg.LSN
 }
 
+// position returns the index of a column in the tuple. If the column was replaced after the trace began, tuples from before
+// that have the former one, so that copying a value to its successor is no change.
+func (r tracedRow) position(column int) int {
+	c, a := r.table.Columns[column], r.attributes[column]
+	if !c.Dropped && r.relation.Oid == r.table.OID && 0 < c.Number && c.Number < a.Number && r.ColumnCount() < a.Number &&
+		r.layout.Attributes[c.Number-1].Column == a.Column {
+		return c.Number - 1
+	}
+	return a.Number - 1
+}
+
 // differences returns the comparable columns whose values differ. Storing a value again, as ORMs do, is no difference.
 func (r tracedRow) differences(ctx context.Context, next tracedRow) (columns []int, err error) {
 	rows, values := [2]tracedRow{r, next}, [2][][]byte{}
@@ -235,7 +246,7 @@ func (r tracedRow) differences(ctx context.Context, next tracedRow) (columns []i
 			continue
 		}
 		b := next.attributes[i]
-		v := [2][]byte{values[0][a.Number-1], values[1][b.Number-1]}
+		v := [2][]byte{values[0][r.position(i)], values[1][next.position(i)]}
 		if v[0] != nil && v[1] != nil && !bytes.Equal(v[0], v[1]) && (!a.External(v[0]) || !b.External(v[1]) || bytes.Equal(rawSize(v[0]), rawSize(v[1]))) {
 			var errs [2]error
 			for j, row := range rows {

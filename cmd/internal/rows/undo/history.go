@@ -137,10 +137,10 @@ func (l *laterWrites) standing() (standing []write) {
 		for j := range l.writes[:i] {
 			if o := &l.writes[j]; slices.Contains(o.undos, w.mark) {
 				w.columns, o.columns = without(w.columns, o.columns), without(o.columns, reverted)
-				canceled[i], canceled[j] = true, true
+				canceled[j] = true
 			}
 		}
-		if !canceled[i] || len(w.columns) > 0 {
+		if w.mark == nil || len(w.columns) > 0 {
 			standing = append(standing, w)
 		}
 	}

@@ -4,7 +4,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/deploy/recording"
 	"everpage/pageapi/pgcatalog"
@@ -74,6 +78,41 @@ func TestAddBack(t *testing.T) {
 		- undo XY add => 0 (1,51.0,0) (2,51,0)`})
 }
 
+// No run of one plan adds the difference a second time.
+func TestAddBackOnce(t *testing.T) {
+	r := recording.New(t, "create table t (id int primary key, n int); insert into t values (1, 50)")
+	accident, later := r.Commit("update t set n = 40"), r.Commit("update t set n = 41")
+	expect := func(err error, text string) {
+		if t.Helper(); (err == nil) != (text == "") || !strings.Contains(fmt.Sprint(err), text) {
+			t.Fatalf("got the error %v, want %q", err, text)
+		}
+	}
+	ctx, source := t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
+	set, err := source.Select(ctx, rowchange.Selection{XIDs: []pg.TransactionID{accident.XID}})
+	expect(err, "")
+	outline, err := undo.NewOutline(ctx, source, later.Position, set)
+	expect(err, "")
+	plan, err := undo.Read(ctx, outline, undo.Options{Merge: true, AddBack: []string{"public.t.n"}, Wait: time.Minute})
+	expect(err, "")
+	defer plan.Close()
+	conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
+	expect(err, "")
+	defer conn.Close(ctx)
+	program, err := plan.Prepare(ctx, conn)
+	expect(err, "")
+	var script strings.Builder
+	expect(program.WriteScript(&script), "")
+	for _, want := range []string{"", "may have its difference back already"} {
+		_, err = r.Primary.Psql(ctx, recording.Database, script.String(), nil)
+		expect(err, want)
+	}
+	_, err = program.Apply(ctx, conn)
+	expect(err, "in the meantime")
+	if n := r.Primary.MustSQL(t, recording.Database, "select n from t")[0][0]; n != "51" {
+		t.Errorf("the counter is %s, want 51", n)
+	}
+}
+
 func TestPriorUndos_Slow(t *testing.T) {
 	play(t, map[string]string{
 		"in parts, and undone": `
@@ -107,8 +146,10 @@ func TestPriorUndos_Slow(t *testing.T) {
 			- insert into t values (1, 0, 7), (2, 0, 7)
 			- undo X add skip => 2 (1,0,7) (2,0,7) (3,0,0)`,
 		"restored": `
+			W update @ set b = 1
 			X alter table t drop b; drop table k
-			- undo X => 0 (1,50,0) (2,50,0)
+			- undo X => 0 (1,50,1) (2,50,1)
+			- undo W => 0 (1,50,0) (2,50,0)
 			- update @ set b = null; delete from @ where id = 2
 			- undo X => 0 (1,50,)`,
 	})
