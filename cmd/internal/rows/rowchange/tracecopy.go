@@ -118,7 +118,7 @@ func (e *epoch) find(ctx context.Context, commit mvcc.Commit, traces []*Trace) (
 	}
 	key, wanted := e.identifying(next), map[uint64]bool{}
 	for _, t := range traces {
-		wanted[e.identity(t.last, key)] = true
+		wanted[e.identity(t.last, key)], wanted[t.key] = true, true
 	}
 	index := e.arrivals[commit]
 	if index == nil || !index.complete {
@@ -144,7 +144,11 @@ func (e *epoch) find(ctx context.Context, commit mvcc.Commit, traces []*Trace) (
 		e.arrivals[commit] = index
 	}
 	for _, t := range traces {
-		if tid, ok := index.take(arrival{identity: e.identity(t.last, key), xmin: t.Xmin}); ok {
+		tid, ok := index.take(arrival{identity: e.identity(t.last, key), xmin: t.Xmin})
+		if !ok && t.key != 0 && commit != e.replaced { // the undo may have reverted the updates before the deletion too
+			tid, ok = index.take(arrival{identity: t.key})
+		}
+		if ok {
 			t.TID, moved = tid, append(moved, t)
 		}
 	}
