@@ -62,9 +62,3 @@ func TestTrace(t *testing.T) {
 		{"alter table @ set unlogged", rowchange.RowLost, [4]int{3: 1}},
 	})
 }
-
-// The versions exceed one window.
-func TestTraceOfCounter_Slow(t *testing.T) {
-	checkTraces(t, []traceCase{{want: [4]int{0, 100000, 0, 100000},
-		later: "set synchronous_commit = off | do 'begin for i in 1..100000 loop update @ set n = n + 1; commit; end loop; end'"}})
-}

@@ -127,7 +127,11 @@ func TestPriorUndos_Slow(t *testing.T) {
 			X update @ set a = 0
 			Y update @ set a = 1; delete from @ where id = 2
 			- undo Y => 0 (1,0,0) (2,0,0)
-			- undo X id=2 => 0 (1,0,0) (2,50,0)
+			- undo X => 0 (1,50,0) (2,50,0)`,
+		"narrower": `
+			X update @ set a = 0
+			Y update @ set a = 1; delete from t where id = 2
+			- undo Y => 0 (1,0,0) (2,0,0)
 			- undo XY => 0 (1,50,0) (2,50,0)`,
 		"wider": `
 			X update t set a = 0; insert into t values (3)
