@@ -54,8 +54,8 @@ func (f *branchFlags) endpointFlag(c *cobra.Command) {
 	c.Flags().StringVar(&f.endpoint, "endpoint", "", "`host:port` of the SQL endpoint, for the connection string (default: the host of --server, port 5433)")
 }
 
-// check checks the arguments, and fills in the endpoint.
-func (f *branchFlags) check(args []string) error {
+// resolveEndpoint validates --endpoint, or sets it to its default.
+func (f *branchFlags) resolveEndpoint() error {
 	if f.endpoint == "" {
 		first, _, _ := strings.Cut(f.server, ",")
 		host, _, _ := net.SplitHostPort(strings.TrimSpace(first))
@@ -63,6 +63,14 @@ func (f *branchFlags) check(args []string) error {
 	}
 	if _, _, err := net.SplitHostPort(f.endpoint); err != nil || strings.ContainsAny(f.endpoint, "/@?#, ") {
 		return usageError{fmt.Errorf("invalid --endpoint address %q: use HOST:PORT, such as 10.0.0.5:5433", f.endpoint)}
+	}
+	return nil
+}
+
+// check checks the arguments, and fills in the endpoint.
+func (f *branchFlags) check(args []string) error {
+	if err := f.resolveEndpoint(); err != nil {
+		return err
 	}
 	if err := command.CheckBranchName(args[0]); err != nil {
 		return usageError{err}

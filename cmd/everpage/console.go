@@ -19,6 +19,7 @@ import (
 
 func newConsole(g *globals) *cobra.Command {
 	var port uint16
+	sql := branchFlags{globals: g}
 	c := &cobra.Command{
 		Use:   "console",
 		Short: "Open a web console for status, history, changes and pages",
@@ -45,6 +46,9 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			}); err != nil {
 				return err
 			}
+			if err := sql.resolveEndpoint(); err != nil {
+				return err
+			}
 			if f := cmd.Flag("allow-node-account"); f.Changed { // for the views that start clones
 				_ = os.Setenv("EVERPAGE_ALLOW_NODE_ACCOUNT", f.Value.String()) // it fails only for an invalid name
 			}
@@ -56,7 +60,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 			if cmd.Flags().Changed("server") {
 				flags = " --server " + hint.Quote(g.server) + flags
 			}
-			return console.Serve(cmd.Context(), l, g.asker(cmd), flags, func(link string) error {
+			return console.Serve(cmd.Context(), l, g.asker(cmd), console.Access{Flags: flags, Endpoint: sql.endpoint}, func(link string) error {
 				v := struct {
 					Link string `json:"link"`
 				}{link}
@@ -66,6 +70,7 @@ To use a browser on another machine, choose a port with --port and forward it wi
 	}
 	c.Flags().Uint16Var(&port, "port", 0, "`port` to listen on (default: any free port)")
 	c.Flags().Bool("allow-node-account", false, nodeAccountUsage)
+	sql.endpointFlag(c)
 	return c
 }
 

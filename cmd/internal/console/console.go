@@ -38,11 +38,17 @@ var embedded embed.FS
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'"
 
+// Access is how the commands that the page shows reach the cluster.
+type Access struct {
+	Flags    string // of everpage, each after a space
+	Endpoint string // host:port of the SQL endpoint
+}
+
 // Serve shows the page on a listener until ctx ends. It calls announce with the link once the page can be opened. Commands that the page tells to type
-// get the flags, so that they reach the same cluster.
-func Serve(ctx context.Context, l net.Listener, ask Ask, flags string, announce func(link string) error) error {
+// use access, so that they reach the same cluster.
+func Serve(ctx context.Context, l net.Listener, ask Ask, access Access, announce func(link string) error) error {
 	s := newServer(l.Addr().String(), ask)
-	s.flags = flags
+	s.access = access
 	server := &http.Server{Handler: s, ReadHeaderTimeout: greetingTime, BaseContext: func(net.Listener) context.Context { return ctx }}
 	if err := announce(s.link()); err != nil {
 		return errors.Join(err, l.Close())
@@ -69,11 +75,11 @@ func Serve(ctx context.Context, l net.Listener, ask Ask, flags string, announce 
 }
 
 type server struct {
-	host  string // HOST:PORT of the page
-	ask   Ask
-	flags string // of commands to type
-	mux   *http.ServeMux
-	now   func() time.Time
+	host   string // HOST:PORT of the page
+	ask    Ask
+	access Access
+	mux    *http.ServeMux
+	now    func() time.Time
 
 	cloning chan struct{} // holds an element for each running command that starts clones
 
@@ -163,7 +169,7 @@ func (s *server) begin(w http.ResponseWriter, r *http.Request) {
 func (s *server) tell(w http.ResponseWriter) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	answer(w, http.StatusOK, map[string]string{"token": s.token, "flags": s.flags})
+	answer(w, http.StatusOK, map[string]string{"token": s.token, "flags": s.access.Flags, "endpoint": s.access.Endpoint})
 }
 
 // inside lets only those in who have the cookie, and who show the token if they do more than read.

@@ -220,7 +220,7 @@ func TestServeEndsWithItsContext(t *testing.T) {
 	link := make(chan string, 1)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- Serve(ctx, l, stuck, "", func(s string) error { link <- s; return nil })
+		ended <- Serve(ctx, l, stuck, Access{}, func(s string) error { link <- s; return nil })
 	}()
 	base, token, _ := strings.Cut(<-link, "#token=")
 	r, err := http.NewRequestWithContext(t.Context(), "POST", base+"session", strings.NewReader(token))

@@ -46,6 +46,17 @@ func (b *browser) allowDownloads() string {
 	return dir
 }
 
+// downloaded waits for a script.
+func downloaded(t *testing.T, dir, file string) (script string) {
+	t.Helper()
+	eventually(t, func() (bool, string) {
+		b, err := os.ReadFile(filepath.Join(dir, file))
+		script = string(b)
+		return strings.Contains(script, "\nCOMMIT;\n"), fmt.Sprint("the download: ", err)
+	})
+	return script
+}
+
 // incident is a primary that had several accidents, with good work after them.
 type incident struct {
 	primary *pgtest.Server
@@ -159,7 +170,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	}
 
 	// A conflict gives no script, but the later transaction and the ways to continue.
-	b.do(chromedp.Click(`#undo`))
+	b.do(chromedp.Click(`.undo`))
 	b.shows(".outcome", "No script was written", "id = 7", "This merges 1 row", "Undo 1,199 rows",
 		"everpage undo --xid "+in.update+" --merge --file undo-"+in.update+"-merge.sql"+server)
 	if got := text(b, ".outcome tbody a"); got != in.later {
@@ -171,12 +182,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -X -f "+file+" shop",
 		"The undo may be incomplete", "shop.public.cart")
 	b.picture("incident-script")
-	var script []byte
-	eventually(t, func() (bool, string) {
-		var err error
-		script, err = os.ReadFile(filepath.Join(downloads, file))
-		return err == nil && strings.Contains(string(script), "\nCOMMIT;\n"), fmt.Sprint("the download: ", err)
-	})
+	script := downloaded(t, downloads, file)
 
 	// Names and values stay text, and NULL is not 'NULL'.
 	open("transaction?xid=" + in.odd)
@@ -199,21 +205,19 @@ func TestConsoleInAnIncident(t *testing.T) {
 	default:
 	}
 
-	// A DROP is refused, and the command that helps is shown.
+	// A part of a DROP is called a part.
 	open("transaction?xid=" + in.drop)
-	b.shows(".summary", "Dropped shop.public.coupons", "--table shop.public.coupons", `--table $'shop.public."<img src=x>\047\012\342\200\256gnp"'`)
-	b.do(chromedp.Click(`#undo`))
-	b.shows(".outcome", "No script was written", "Cannot undo transaction "+in.drop)
+	b.shows(".summary", "Dropped shop.public.coupons")
 	get[string](b, `document.querySelector('.actions select').value = 'shop.public.coupons'`)
-	b.do(chromedp.Click(`#undo`))
-	b.shows(".outcome .problem .command", "everpage rescue --table", "coupons", server)
+	b.do(chromedp.Click(`.undo`))
+	b.shows(".outcome", "The undo script is ready", "table public.coupons", "The undo is partial", `<img src=x>'\n\u202Egnp`)
 	b.picture("incident-drop")
 	open("transaction?xid=1;x")
 	b.shows(".transaction", "as numbers")
 	stop()
 
-	if files, err := os.ReadDir(downloads); err != nil || len(files) != 1 {
-		t.Errorf("the downloads are %v, want only %s: %v", files, file, err)
+	if files, err := os.ReadDir(downloads); err != nil || len(files) != 2 {
+		t.Errorf("the downloads are %v, want %s and that of the DROP: %v", files, file, err)
 	}
 	if left, err := in.clones.List(t.Context()); err != nil || len(left) != 1 {
 		t.Errorf("the clones are %v, want only the one that was asked for: %v", left, err)
@@ -228,14 +232,14 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.do(chromedp.Navigate(link), chromedp.WaitVisible(`.verdict`))
 	open("transaction?xid=" + in.update)
 	b.shows(".summary", "Could not read the rows", "can start clones")
-	b.do(chromedp.Click(`#undo`))
+	b.do(chromedp.Click(`.undo`))
 	b.shows(".outcome", "No script was written", "either a script with --file, or a database")
 	b.picture("incident-no-clones")
 
 	if now := in.primary.MustSQL(t, "shop", content)[0][0]; now != damaged {
 		t.Fatal("the console changed the primary")
 	}
-	if out, err := in.primary.Psql(t.Context(), "shop", string(script), nil); err != nil {
+	if out, err := in.primary.Psql(t.Context(), "shop", script, nil); err != nil {
 		t.Fatal(err, out)
 	}
 	got := in.primary.MustSQL(t, "shop", "select count(*), count(*) filter (where status = 'cancelled'), count(note), sum(amount) filter (where id = 7) from orders")[0]
@@ -243,6 +247,64 @@ func TestConsoleInAnIncident(t *testing.T) {
 		t.Errorf("after the script the orders are %q, want %q", got, want)
 	}
 	incomplete(t, b, in)
+}
+
+// The first page lists accidents of each kind, and the way back that it offers works.
+func TestConsoleListsIncidents(t *testing.T) {
+	in := newIncident(t)
+	catchUp := func() {
+		xid := in.primary.MustSQL(t, "shop", "select pg_current_xact_id()::xid")[0][0]
+		eventually(t, func() (bool, string) {
+			r := in.node.Run(t.Context(), "lsn", "--xid", xid)
+			return r.Code == 0, r.Stderr
+		})
+	}
+	in.primary.MustSQL(t, "postgres", "create database reports")
+	in.primary.MustSQL(t, "reports", "create table monthly as select generate_series(1, 50) n")
+	in.primary.MustSQL(t, "shop", "create table users (id int primary key)", "insert into users select generate_series(1, 6000)",
+		"set synchronous_commit = off", "do $$ begin for i in 1..5000 loop delete from users where id = i; commit; end loop; end $$")
+	in.primary.MustSQL(t, "postgres", "drop database reports")
+	catchUp()
+	in.node.Must(t, "backup", "now")
+	link, stop := startConsole(t, in.node, "--endpoint", "sql.example:6432", "--source", "default")
+	defer stop()
+	b := openBrowser(t)
+	downloads := b.allowDownloads()
+	b.do(chromedp.Navigate(link))
+	b.shows(".verdict", "4 drops and mass changes")
+	b.shows(".incidents", "everpage undo --xid "+in.update, "everpage undo --xid "+in.drop, "5,000 transactions", "everpage clone create")
+	for _, line := range get[[]string](b, `[...document.querySelectorAll('.incidents code')].map((c) => c.textContent)`) {
+		if strings.Count(line, "--source") > 1 || strings.Count(line, "--server") != 1 {
+			t.Errorf("a flag is missing or repeated: %s", line)
+		}
+	}
+	if get[bool](b, `!!document.querySelector('main img, .incidents > ul > li:first-child .undo')`) {
+		t.Error("a name was not treated as text, or a script is offered for DROP DATABASE")
+	}
+	b.picture("incidents")
+
+	for _, item := range []string{".incidents > ul > li:nth-child(2)", ".incidents > ul > li:nth-child(3)"} { // the job, and the DROP
+		b.do(chromedp.Click(item + " .undo"))
+		b.shows(item, "The undo script is ready")
+		if out, err := in.primary.Psql(t.Context(), "shop", downloaded(t, downloads, text(b, item+" a[download]")), nil); err != nil {
+			t.Fatal(err, out)
+		}
+	}
+	b.picture("incidents-scripts")
+	got := in.primary.MustSQL(t, "shop", "select (select count(*) from users), (select count(*) from coupons), count(*) from "+oddTable)[0]
+	if want := []string{"6000", "2", "4"}; !slices.Equal(got, want) {
+		t.Errorf("after the scripts the tables have %q rows, want %q", got, want)
+	}
+	catchUp()
+	b.do(chromedp.Reload())
+	b.shows(".verdict", "2 drops and mass changes")
+	b.shows(".incidents", "Undone by")
+	b.picture("incidents-undone")
+
+	b.do(chromedp.Click(`header a[href="#time"]`))
+	b.shows(".time", "Undo of", "psql -h sql.example -p 6432 ")
+	b.do(chromedp.Click(`header a[href="#relations"]`))
+	b.shows(".sizes", "reports.public.monthly (dropped)")
 }
 
 // incomplete gives the console answers that lack something, and commands that run until they are interrupted.
@@ -274,7 +336,7 @@ func incomplete(t *testing.T, b *browser, in *incident) {
 	links := make(chan string, 1)
 	var served errgroup.Group
 	served.Go(func() error {
-		return console.Serve(ctx, l, ask, "", func(link string) error { links <- link; return nil })
+		return console.Serve(ctx, l, ask, console.Access{}, func(link string) error { links <- link; return nil })
 	})
 	defer func() {
 		cancel()
@@ -298,7 +360,7 @@ func incomplete(t *testing.T, b *browser, in *incident) {
 		eventually(t, func() (bool, string) { return running.Load() == want, fmt.Sprint(want, " commands run") })
 	}
 	for _, leave := range []string{`.outcome .working button`, `.back a`} {
-		b.do(chromedp.Click(`#undo`))
+		b.do(chromedp.Click(`.undo`))
 		runs(1)
 		b.shows(".outcome", "Rehearsing", "second")
 		b.picture("incident-working")

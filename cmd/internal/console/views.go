@@ -57,8 +57,9 @@ var views = map[string]view{
 	"rows":      {command: []string{"changes"}, flags: []string{"xid", "branch", "limit"}, effect: startsClones},
 	// undo refuses --into and --apply together with --file, even if they come from the environment or a file.
 	"script": {
-		command: []string{"undo", "--limit=20"}, flags: []string{"xid", "branch", "table", "merge", "skip-conflicts"},
-		effect: startsClones, output: writesScript,
+		command: []string{"undo", "--limit=20"},
+		flags:   []string{"xid", "from", "to", "touching", "kind", "branch", "table", "merge", "add-back", "skip-conflicts"},
+		effect:  startsClones, output: writesScript,
 	},
 }
 
@@ -67,8 +68,10 @@ func (v view) args(given url.Values) ([]string, error) {
 	args := slices.Clone(v.command)
 	flags := append([]string{"source"}, v.flags...)
 	for _, f := range flags {
-		if given.Get(f) != "" {
-			args = append(args, "--"+f+"="+given.Get(f))
+		for _, value := range given[f] {
+			if value != "" {
+				args = append(args, "--"+f+"="+value)
+			}
 		}
 	}
 	for name := range given {

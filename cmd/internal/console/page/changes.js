@@ -1,5 +1,5 @@
 // The parts of the output of "everpage changes" and "everpage undo" that several views show.
-import { h, problem, sentence } from './dom.js';
+import { count, h, problem, sentence } from './dom.js';
 
 export const transactionLink = (xid, branch) => `#transaction?xid=${xid}${branch ? `&branch=${branch}` : ''}`;
 
@@ -17,7 +17,15 @@ export const totalOf = (total) => [nameOf(total), ': ', counts(total)];
 
 const verbs = { create: 'Created', drop: 'Dropped', truncate: 'Truncated', rewrite: 'Rewrote', alter: 'Altered', attach: 'Attached', detach: 'Detached', ddl: 'DDL in' };
 
-export const eventOf = (e) => [verbs[e.kind] ?? e.kind, ' ', e.object && `${e.object} `, nameOf(e)];
+export const eventOf = (e) => [verbs[e.kind] ?? e.kind, ' ', e.object && `${e.object} `, nameOf(e),
+  e.columns?.length > 0 && ` (${e.columns.map((c) => `${c.kind} column ${c.name}`).join(', ')})`];
+
+// status tells whether a transaction is an undo, or has been undone.
+export function status({ state, undoes, undone_by: by }, branch) {
+  const label = (text, xids) => xids?.length > 0 && h('div', {}, h('strong', {}, text), xids.length > 5 ? ` ${count(xids.length, 'transaction')}`
+    : xids.map((xid) => [' ', h('a', { href: transactionLink(xid, branch) }, `transaction ${xid}`)]));
+  return [label('Undo of', undoes), label(state === 'undone' ? 'Undone by' : 'Partly undone by', by)];
+}
 
 // lines shows the first few of a list, one on a line, and says how many follow.
 export const lines = (list, describe, most) => [list.slice(0, most).map((x) => h('div', {}, describe(x))),

@@ -126,8 +126,12 @@ export function working(what, cancel) {
 
 // command shows a line to type. Those of everpage get the flags that reach this cluster and this source.
 export function command(line) {
-  const named = !source || /^everpage( [a-z-]+){1,3} --source /.test(line) || aboutCluster.test(line);
-  const text = line.startsWith('everpage ') ? `${line}${named ? '' : ` --source ${quote(source)}`}${flags}` : line;
+  const named = !source || line.replace(/'[^']*'/g, '').includes(' --source ') || aboutCluster.test(line);
+  return verbatim(line.startsWith('everpage ') ? `${line}${named ? '' : ` --source ${quote(source)}`}${flags}` : line);
+}
+
+// verbatim is command for a line that has all its flags.
+export function verbatim(text) {
   const button = h('button', { type: 'button', 'aria-label': `Copy: ${text}`, onclick: async () => {
     await navigator.clipboard.writeText(text);
     button.textContent = 'Copied';
@@ -138,6 +142,7 @@ export function command(line) {
 
 let token = '';
 let flags = '';
+export let endpoint = ''; // host:port of the SQL endpoint
 
 // source is what all views and buttons are about; empty if the cluster has only the default source. It stands in the
 // address, so selecting another one loads the page anew, and nothing of one source can be shown under the name of another.
@@ -164,11 +169,12 @@ export async function enter() {
   const given = location.hash.match(/^#token=(.+)/);
   if (given) history.replaceState(null, '', '/');
   const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : {}));
-  ({ token, flags } = await response.json());
+  ({ token, flags, endpoint } = await response.json());
 }
 
 export async function call(name, fields, options) {
-  const query = new URLSearchParams(Object.entries({ source, ...fields }).filter(([, v]) => v !== '' && v != null));
+  const pairs = Object.entries({ source, ...fields }).flatMap(([field, values]) => [values].flat().map((v) => [field, v]));
+  const query = new URLSearchParams(pairs.filter(([, v]) => v !== '' && v != null));
   let response;
   try {
     response = await fetch(`/view/${name}?${query}`, options);

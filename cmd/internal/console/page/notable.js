@@ -1,17 +1,17 @@
 // The transactions that stand out: marks on the time line, and a table of the same.
 import { askWhole, command, count, h, moment, problem, put, seconds, sentence, stamp, table, working } from './dom.js';
-import { eventOf, lines, missing, notes, partial, totalOf, transactionLink } from './changes.js';
+import { eventOf, lines, missing, notes, partial, status, totalOf, transactionLink } from './changes.js';
 
 const manyRows = 100; // as for "everpage changes"
 const markSize = 24; // pixels
 const lanes = 4; // of marks above each other
 const linesShown = 4; // of the tables or events of one transaction
 const periods = [['1 hour ago', 'the last hour', 3600], ['', 'the last 24 hours', 86400], ['7 days ago', 'the last 7 days', 604800], ['all', 'the whole history', Infinity]];
-const kinds = { loss: 'DROP or TRUNCATE', many: 'Many rows updated or deleted', other: 'Other DDL, or many inserts' }; // gravest first
+const kinds = { loss: 'DROP or TRUNCATE', many: 'Many rows updated or deleted', other: 'Other DDL, many inserts, or an undo' }; // gravest first
 
 const modified = (t) => t.tables.reduce((n, c) => n + c.updated + c.deleted, 0);
-const loses = (e) => ['drop', 'truncate'].includes(e.kind) && [undefined, 'table', 'partitioned table', 'database'].includes(e.object);
-const kindOf = (t) => (t.events.some(loses) ? 'loss' : modified(t) >= manyRows ? 'many' : 'other');
+const loses = (e) => (['drop', 'truncate'].includes(e.kind) && !e.object?.endsWith('index')) || e.columns?.some((c) => c.kind === 'drop');
+const kindOf = (t) => (t.undoes ? 'other' : t.events.some(loses) ? 'loss' : modified(t) >= manyRows ? 'many' : 'other');
 const gravity = (t) => -Object.keys(kinds).indexOf(kindOf(t));
 const sign = (kind) => h('i', { class: `kind ${kind}`, 'aria-hidden': 'true' });
 
@@ -61,7 +61,7 @@ export function notable({ signal, report }) {
         h('th', { scope: 'row' }, sign(kindOf(t)), h('a', { href, 'aria-label': `Transaction ${t.xid}` }, String(t.xid))),
         h('td', {}, moment(t.time)),
         h('td', {}, lines(t.tables, totalOf, linesShown)),
-        h('td', {}, lines(t.events, eventOf, linesShown), t.partial && h('div', { class: 'quiet' }, 'It may have done more')));
+        h('td', {}, lines(t.events, eventOf, linesShown), status(t, branch), t.partial && h('div', { class: 'quiet' }, 'It may have done more')));
       return { t, mark, row };
     });
     marks.replaceChildren(...shown.map(({ mark }) => mark));

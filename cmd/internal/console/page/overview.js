@@ -1,5 +1,6 @@
 // Overview: is history safe, how far is each link behind, and what needs attention.
 import { act, ask, command, count, h, lsn, moment, put, s, seconds, sentence, size, span } from './dom.js';
+import { incidents } from './incidents.js';
 
 const urgent = ['sources', 'archive', 'damage', 'slots', 'primary', 'disk', 'nodes', 'replicas', 'object store', 'lag', 'duties', 'leases', 'certificates', 'versions', 'clocks', 'proof'];
 const kept = 120; // seconds that the chart shows
@@ -13,9 +14,14 @@ export default function overview(root, { every, signal }) {
   const nodes = h('div', { class: 'scroll' });
   const shards = h('div');
   const check = h('button', { type: 'button', onclick: () => examine() }, 'Check again');
+  const alarm = h('p');
+  const latest = incidents(signal, (open) => put(alarm, open,
+    open > 0 && [sign('wait'), `${count(open, 'drop or mass change', 'drops and mass changes')} to review below`]));
+  const recent = h('div', { hidden: true }, latest.section); // until there is a history
   root.append(
-    h('section', { class: 'verdict' }, verdict, reach),
+    h('section', { class: 'verdict' }, verdict, reach, alarm),
     h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Needs attention'), check), faults),
+    recent,
     h('section', {}, h('h2', {}, 'Replication and backup lag'), links, chart),
     h('section', {}, h('h2', {}, 'Nodes'), nodes),
     h('section', {}, h('h2', {}, 'Shards'), shards),
@@ -58,6 +64,10 @@ export default function overview(root, { every, signal }) {
     try {
       const info = await ask('info');
       main = info.branches.find((b) => b.alias === 'main') || null;
+      if (main?.newest_time && recent.hidden) {
+        recent.hidden = false;
+        every(30000, latest.refresh);
+      }
       show();
     } catch (e) {
       if (!e.denied) throw e;

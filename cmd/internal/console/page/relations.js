@@ -134,11 +134,13 @@ async function formerNames(files, current, past, main, signal) {
     const removals = transactions.filter((t) => t.events.some((e) => ['drop', 'truncate', 'rewrite'].includes(e.kind)));
     for (const t of removals.reverse().sort((a, b) => Math.sign(drops(b).length) - Math.sign(drops(a).length)).slice(0, lookups)) {
       if (complete()) break;
-      learn(await ask('relations', { lsn: t.before_lsn }, { signal }));
+      // DROP DATABASE removes the files before it commits, which only the target of its transaction allows for.
+      const { lsn } = await ask('lsn', { xid: t.xid, before: true, branch: 'main' }, { signal });
+      learn(await ask('relations', { lsn }, { signal }));
     }
   } catch { /* the remaining files are listed by number */ }
   const existing = new Set(current.map((r) => r.relation));
-  const fate = (r) => (existing.has(r.relation) ? 'earlier file' : dropped.has(r.relation) || dropped.has(r.of) ? 'dropped' : 'dropped or renamed');
+  const fate = (r) => (existing.has(r.relation) ? 'earlier file' : [r.relation, r.of, r.relation.split('.')[0]].some((name) => dropped.has(name)) ? 'dropped' : 'dropped or renamed');
   return new Map([...gone].map(([file, r]) => [file, `${r.relation} (${fate(r)})`]));
 }
 

@@ -1,5 +1,5 @@
 // Time: what can be restored, as a time line; a moment of it, the commits around it, and what to type to get there.
-import { ask, command, count, exact, h, moment, put, seconds, sentence, source, size, span, stamp } from './dom.js';
+import { ask, command, count, endpoint, exact, h, moment, put, quote, seconds, sentence, source, size, span, stamp } from './dom.js';
 import { transactionLink } from './changes.js';
 import { walChart } from './charts.js';
 import { cloneForm } from './clone.js';
@@ -166,6 +166,7 @@ const sideOf = (text) => (/^(after[-_ ]+)?((xid|transaction)[-_ ]*)?\d+$/i.test(
 // show lists the commits around a moment, and the lines that lead there. LSNs of another lineage than main need its number.
 function show(found, before, elsewhere, side, choose, look) {
   const at = `--lsn ${found.lsn}${elsewhere ? ` --branch ${found.branch}` : ''}`;
+  const [, host = '', port = ''] = endpoint.match(/^\[?(.*?)]?:([^:]*)$/) ?? [];
   const rows = found.around.map((e, i) => h('tr', { class: i < before ? '' : 'after' },
     h('td', {}, i < before ? 'before' : 'after'),
     h('td', {}, h('time', {}, exact(e.time))),
@@ -180,7 +181,7 @@ function show(found, before, elsewhere, side, choose, look) {
     h('section', {}, h('h2', {}, 'Use this target'),
       h('p', {}, 'A clone is a writable server at this target. It starts within a second, on the console’s machine.'),
       cloneForm({ lsn: found.lsn, branch: elsewhere ? found.branch : '' }, side, 'Start a clone', look), h('p', {}, 'From a terminal:'), command(`everpage clone create ${side} ${at}`),
-      !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql "host=127.0.0.1 port=5433 dbname='${source && `${source}/`}postgres@${found.lsn}'"`)],
+      !elsewhere && [h('p', {}, 'From any client, while ', h('code', {}, 'everpage sql'), ' is running:'), command(`psql -h ${quote(host)} -p ${quote(port)} ${source && `${source}/`}postgres@${found.lsn}`)],
       h('p', {}, 'To restore a data directory:'), command(`everpage restore /srv/${side} ${at}`),
       h('p', {}, h('a', { href: `#pages?lsn=${found.lsn}${elsewhere ? `&branch=${found.branch}` : ''}` }, 'Inspect pages at this target'))),
   ];

@@ -1,8 +1,8 @@
 // Transaction: what one transaction did, its rows, a clone just before it, and its undo script.
-import { acting, ask, askWhole, command, count, exact, h, problem, quote, sentence, working } from './dom.js';
-import { eventOf, fullName, lines, missing, notes, partial, totalOf } from './changes.js';
+import { acting, ask, askWhole, command, count, exact, h, problem, sentence, verbatim, working } from './dom.js';
+import { eventOf, lines, missing, notes, partial, status as undoStatus, totalOf } from './changes.js';
 import { cloneForm } from './clone.js';
-import { rowTables } from './rows.js';
+import { rowTables, value } from './rows.js';
 import { undo } from './undo.js';
 
 const fewRows = 50;
@@ -38,7 +38,7 @@ export default async function transaction(root, { signal, report, fields }) {
 
   const summary = h('div', { class: 'summary', 'aria-live': 'polite' });
   const rows = h('div', { class: 'rows' });
-  const script = undo(xid, branch, signal);
+  const script = undo({ xids: [xid] }, branch, signal);
   root.append(summary,
     h('div', { class: 'actions' },
       h('section', {}, h('h2', {}, 'Look at the data before it'), h('p', { class: 'quiet' }, 'A clone is a writable server on the console’s machine.'),
@@ -55,7 +55,7 @@ export default async function transaction(root, { signal, report, fields }) {
     try {
       const found = await askWhole('rows', { xid, branch, limit }, acting(stop));
       if (stop.aborted) return;
-      summary.replaceChildren(h('div', {}, describe(found, target)));
+      summary.replaceChildren(h('div', {}, describe(found, branch)));
       script.offer(found);
       const more = h('div', {}, limit < mostRows && h('p', {}, h('button', { type: 'button', onclick: () => read(mostRows, more) }, `Show up to ${count(mostRows, 'row')}`)));
       rows.replaceChildren(h('section', {}, found.rows.length > 0 && [h('h2', {}, 'Rows'), rowTables(found)],
@@ -71,14 +71,14 @@ export default async function transaction(root, { signal, report, fields }) {
   read(fewRows, summary);
 }
 
-// describe lists what a transaction did. Undo does not bring back a dropped table, so it gives the command that does.
-function describe(found, target) {
-  const dropped = found.events.filter((e) => e.kind === 'drop' && e.table);
+// describe lists what a transaction did. If undo cannot revert it, it gives the reason and the command that helps.
+function describe(found, branch) {
+  const incident = found.incidents?.[0] ?? {};
   return [
     lines(found.events, eventOf, linesShown), lines(found.tables, totalOf, linesShown),
     found.events.length + found.tables.length === 0 && !partial(found) && h('p', {}, 'No changed rows were found.'),
-    missing(found),
-    dropped.length > 0 && [h('p', { class: 'quiet' }, 'Undo does not revert DDL. This writes a script that brings back what was dropped:'),
-      command(`everpage rescue ${dropped.map((e) => `--table ${quote(fullName(e))}`).join(' ')} --definition --before ${target} --file rescue.sql`)],
+    lines(found.messages ?? [], (m) => ['Message ', h('bdi', {}, m.prefix), ': ', value(m.content), m.truncated && ' (truncated)'], linesShown),
+    undoStatus(incident, branch), missing(found),
+    incident.note && h('p', {}, sentence(incident.note)), incident.state === 'refused' && verbatim(incident.command),
   ];
 }

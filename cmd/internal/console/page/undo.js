@@ -1,24 +1,39 @@
-// The undo script of a transaction. The console only downloads it; running it is up to the user.
+// The undo script of some transactions. The console only downloads it; running it is up to the user.
 import { acting, call, command, count, h, problem, put, quote, sentence, table, working } from './dom.js';
-import { fullName, nameOf, notes, totalOf, transactionLink } from './changes.js';
+import { fullName, lines, nameOf, notes, totalOf, transactionLink } from './changes.js';
 import { value } from './rows.js';
 
-// undo returns the elements "form" and "outcome". offer lets the form choose among the tables that were changed.
-export function undo(xid, branch, signal) {
+const objectsShown = 50;
+
+// undo returns the elements "form" and "outcome" for a selection as "everpage changes" prints it. offer adapts the form
+// to that command's output.
+export function undo(selection, branch, signal) {
   let tables = [];
+  let skip = false; // the suggested command leaves out what cannot be restored
   const which = h('select', { 'aria-label': 'Tables to undo', hidden: true });
-  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1] }); } },
-    which, h('button', { id: 'undo' }, 'Download the undo script'));
+  const button = h('button', { class: 'undo' }, 'Download the undo script');
+  const form = h('form', { class: 'start', onsubmit: (e) => { e.preventDefault(); run({ table: tables[which.selectedIndex - 1], skip }); } }, which, button);
   const outcome = h('div', { class: 'outcome', 'aria-live': 'polite' });
   const offer = (found) => {
+    const incident = found.incidents?.[0] ?? {};
     tables = found.tables;
+    skip = /^[^']* --skip-conflicts/.test(incident.command ?? '');
     put(which, tables.map(fullName), () => [h('option', {}, 'All tables'), tables.map((t) => h('option', {}, fullName(t)))]);
     which.hidden = tables.length === 0 || tables.length + found.events.length + found.unreadable.length < 2;
+    which.onchange = () => { button.disabled = incident.state === 'undone' || (incident.state === 'refused' && which.selectedIndex === 0); };
+    which.onchange();
   };
 
-  const fileOf = (way) => `undo-${xid}${way.table ? `-table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}` : ''}${way.merge ? '-merge' : ''}${way.skip ? '-skip-conflicts' : ''}.sql`;
-  const lineOf = (way) => command([`everpage undo --xid ${xid}`, branch && `--branch ${branch}`, way.table && `--table ${quote(fullName(way.table))}`,
-    way.merge && '--merge', way.skip && '--skip-conflicts', `--file ${fileOf(way)}`].filter(Boolean).join(' '));
+  // A way is { table, merge, addBack, skip }. flagsOf returns the flags of "everpage undo" for it.
+  const flagsOf = (way) => ({
+    xid: selection.xids?.join(','), from: selection.from_lsn, to: selection.to_lsn, touching: selection.touching, kind: selection.kinds, branch,
+    table: way.table && fullName(way.table), merge: Boolean(way.merge), 'add-back': way.addBack, 'skip-conflicts': Boolean(way.skip),
+  });
+  const fileOf = (way) => `${['undo', selection.xids?.[0] ?? selection.from_lsn.replace('/', '-'),
+    way.table && `table-${tables.findIndex((t) => fullName(t) === fullName(way.table)) + 1}`,
+    way.merge && 'merge', way.addBack && 'add-back', way.skip && 'skip-conflicts'].filter(Boolean).join('-')}.sql`;
+  const lineOf = (way) => command(['everpage undo', ...Object.entries({ ...flagsOf(way), file: fileOf(way) })
+    .flatMap(([flag, values]) => [values].flat().filter(Boolean).map((v) => (v === true ? `--${flag}` : `--${flag} ${quote(v)}`)))].join(' '));
   const show = (...children) => outcome.replaceChildren(h('section', {}, children));
 
   let running;
@@ -26,7 +41,6 @@ export function undo(xid, branch, signal) {
   const forget = () => address && URL.revokeObjectURL(address);
   signal.addEventListener('abort', forget);
 
-  // A way is { table, merge, skip }, as the flags of "everpage undo".
   const run = async (way) => {
     running?.abort();
     forget();
@@ -35,13 +49,13 @@ export function undo(xid, branch, signal) {
     running = mine;
     show(working('Rehearsing the undo on a clone of the latest state', () => { mine.abort(); outcome.replaceChildren(); }));
     try {
-      const fields = { xid, branch: branch || 'main', table: way.table && fullName(way.table), merge: Boolean(way.merge), 'skip-conflicts': Boolean(way.skip) };
+      const fields = { ...flagsOf(way), branch: branch || 'main' };
       const parts = await (await call('script', fields, acting(stop))).formData(); // fails unless all of it arrives
       if (stop.aborted) return;
       const report = JSON.parse(parts.get('report'));
       if (report.conflict_count > report.skipped) show(blocked(report, way));
-      else if (!parts.has('script')) throw new Error('the command failed after the rehearsal');
-      else if (written(report) === 0) show(h('h2', {}, 'The undo would write no rows'), unknown(report), affected(report), notes(report));
+      else if (!parts.has('script')) show(h('h2', {}, 'No script was written'), omissions(report), notes(report), h('p', {}, 'The command failed after the rehearsal. For the reason, run:'), lineOf(way));
+      else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), omissions(report), unknown(report), affected(report), notes(report));
       else download(report, way, parts.get('script'));
     } catch (e) {
       if (stop.aborted) return;
@@ -54,9 +68,10 @@ export function undo(xid, branch, signal) {
     const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
     show(h('h2', {}, 'The undo script is ready'),
       h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
-      h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
+      omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
-      command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`), affected(report), notes(report));
+      command(`psql -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
+      objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report));
     link.click();
   };
 
@@ -64,12 +79,14 @@ export function undo(xid, branch, signal) {
     const choice = (label, text, next) => h('div', { class: 'way' }, h('p', {}, text),
       h('p', {}, h('button', { type: 'button', onclick: () => run(next) }, label)), lineOf(next));
     const merge = report.with_merge;
+    const addBack = ((merge ?? report).unreverted ?? []).map((u) => u.add_back).filter(Boolean);
     return [
       h('h2', {}, 'No script was written'),
       problem(h('p', {}, `The undo is in conflict with later changes in ${count(report.conflict_count, 'row')}.`)),
       affected(report), unknown(report), notes(report), h('h3', {}, 'How to continue'),
       merge?.merged > 0 && choice('Download with --merge',
-        `Revert the columns that still hold the transaction’s values, and keep the others. This merges ${count(merge.merged, 'row')}, and leaves ${merge.conflicts ? count(merge.conflicts, 'row') : 'none'} in conflict.`, { ...way, merge: true }),
+        `Revert the columns that still hold the transaction’s values, and keep the others. This merges ${count(merge.merged, 'row')}, and leaves ${merge.conflicts ? count(merge.conflicts, 'row') : 'none'} in conflict. ${partlyMerged(merge)}`, { ...way, merge: true }),
+      addBack.length > 0 && choice('Download with --add-back', `If these are counters, add the difference back to their current values: ${addBack.join(', ')}.`, { ...way, merge: true, addBack }),
       merge?.merged === 0 && h('p', {}, '--merge resolves none of the conflicts.'),
       choice(`Download with ${way.merge ? '--merge ' : ''}--skip-conflicts`, `Undo ${count(written(report), 'row')}, and leave the ${count(report.conflict_count, 'row')} in conflict alone.`, { ...way, skip: true }),
     ];
@@ -99,6 +116,16 @@ function refusal(message) {
   if (found) return problem(h('p', {}, sentence(message.slice(0, found.index)).replace(/\.$/, ':')), command(found[1]));
   return problem(h('p', {}, message.includes(': everpage ') ? sentence(message).replace(/\.$/, '') : sentence(message)));
 }
+
+const objects = (title, labels) => labels.length > 0 && [h('h3', {}, title), lines(labels, (label) => h('bdi', {}, label), objectsShown)];
+
+const partlyMerged = (merge) => (merge.partly_merged > 0
+  ? `The merge undoes ${count(merge.partly_merged, 'row')} only in part, because later transactions also wrote ${merge.unreverted.map((u) => `${u.table}.${u.column}`).join(', ')}.` : '');
+
+// omissions lists the rows and objects of the transactions that the undo leaves out.
+const omissions = (report) => report.left_out.length + report.partly_merged > 0 && problem(
+  h('p', {}, h('strong', {}, 'The undo is partial. '), partlyMerged(report)),
+  lines(report.left_out, (l) => ['Left out: ', l.rows > 0 && `${count(l.rows, 'row')} of `, h('bdi', {}, l.table ?? l.object), ` (${l.reason})`], objectsShown));
 
 // unknown warns of the tables that the transaction may have changed without a trace in the history.
 const unknown = (report) => report.unreadable.length > 0 && problem(
