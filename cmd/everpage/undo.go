@@ -199,7 +199,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		u.Progress = progress
+		u.Progress, u.Tables = progress, undo.Qualify(ctx, source, set, u.Tables)
 		outline, err := undo.NewOutline(ctx, source, now, set)
 		if err == nil {
 			plan, err = undo.Read(ctx, outline, u.Options)
@@ -341,7 +341,7 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	var counters string
 	for _, c := range unreverted {
 		if c.AddBack != "" {
-			counters += " --add-back " + rowout.Escape(hint.Quote(c.AddBack))
+			counters += " --add-back " + hint.QuoteName(c.AddBack)
 		}
 	}
 	if counters != "" {
@@ -356,7 +356,7 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	case v.Blocked():
 		add(fmt.Sprintf("--skip-conflicts undoes %s, and leaves %d alone:", count(int(v.Rows()), "row"), v.ConflictCount), again+" --skip-conflicts")
 	case v.Mode == undoScript && u.file != "-":
-		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.Quote(v.Database)))
+		add("Wrote the script. To run it:", fmt.Sprintf("psql -X -f %s %s", hint.Quote(u.file), hint.QuoteName(psqlDatabase(v.Database))))
 	case v.Mode == undoRehearsal && v.Writes():
 		add("To apply it as a superuser, or to write a script:", again+" --into CONNINFO --apply", again+" --file undo.sql")
 		if g.branch != "" {
@@ -366,13 +366,21 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	return steps
 }
 
+// psqlDatabase returns the argument for a database, whose name psql might take for an option or a connection string.
+func psqlDatabase(name string) string {
+	if !strings.ContainsAny(name, "=:") && !strings.HasPrefix(name, "-") {
+		return name
+	}
+	return "dbname='" + strings.NewReplacer(`\`, `\\`, "'", `\'`).Replace(name) + "'"
+}
+
 // repeat returns the command line that rehearses the same undo, with the span as LSNs. It omits --into, which may hold a
-// password, what the environment sets, and the source or branch.
+// password, --output, what the environment sets, and the source or branch.
 func (u *undoFlags) repeat(cmd *cobra.Command) string {
 	selection := u.Selection
 	selection.Database = ""
 	line := cmd.CommandPath() + " " + selection.String()
-	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file"}
+	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		values := []string{f.Value.String()}
 		if list, ok := f.Value.(pflag.SliceValue); ok {

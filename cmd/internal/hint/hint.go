@@ -4,10 +4,13 @@ package hint
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // sourceCommands are the commands that are about one source. An entry includes its subcommands.
@@ -100,8 +103,24 @@ func Quote(word string) string {
 	plain := func(c rune) bool {
 		return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.ContainsRune("/._-+=:,@", c)
 	}
-	if strings.IndexFunc(word, func(c rune) bool { return !plain(c) }) < 0 {
+	if word != "" && strings.IndexFunc(word, func(c rune) bool { return !plain(c) }) < 0 {
 		return word
 	}
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
+
+// QuoteName is Quote for a name from a catalog, which may have control characters or another encoding than UTF-8.
+func QuoteName(name string) string {
+	if utf8.ValidString(name) && !strings.ContainsFunc(name, func(c rune) bool { return !unicode.IsGraphic(c) }) {
+		return Quote(name)
+	}
+	quoted := []byte("$'")
+	for _, c := range []byte(name) {
+		if c < ' ' || c > '~' || c == '\'' || c == '\\' { // in a shell without $'...', \' would end the quotation
+			quoted = fmt.Appendf(quoted, `\%03o`, c)
+		} else {
+			quoted = append(quoted, c)
+		}
+	}
+	return string(quoted) + "'"
 }

@@ -35,7 +35,7 @@ func (s Selection) String() string {
 	}
 	flags := fmt.Sprintf("--from %s --to %s", s.From, s.To)
 	for _, table := range s.Touching {
-		flags += " --touching " + hint.Quote(table)
+		flags += " --touching " + hint.QuoteName(table)
 	}
 	for _, kind := range s.Kinds {
 		flags += " --kind " + kind
@@ -111,8 +111,14 @@ type Incident struct {
 	Note    string `json:"note,omitempty"`
 
 	members   []*rowchange.Transaction // in commit order; of a very long run, only the first ones
+	listed    []*Transaction           // the members that a List describes
+	until     time.Time                // of the last commit
 	suspicion suspicion
 	objects   *objects.Difference
+}
+
+func (i *Incident) addNotes(notes ...string) {
+	i.Note = strings.TrimPrefix(i.Note+"; "+strings.Join(notes, "; "), "; ")
 }
 
 // Advisor suggests commands. It starts no clone.
@@ -137,7 +143,8 @@ func (i *Incident) Suggest(report *rowchange.Report, filtered bool) []string {
 	}
 	if i.Note != "" {
 		report.Notes = append(report.Notes, i.Note)
-	} else if filtered {
+	}
+	if filtered && i.State != Refused {
 		report.Notes = append(report.Notes, "the undo also reverts any changes to other tables, such as cascades")
 	}
 	return []string{i.Command}
@@ -160,7 +167,9 @@ func (a *Advisor) advise(ctx context.Context, i *Incident) {
 		i.Status, i.objects = statusOf(outline.Undos, i.members...), outline.Objects
 		if labels := objects.Labels(i.objects.Destroyed); len(labels) > 0 && i.Kind == "drop" {
 			tables, _ := slices.BinarySearch(labels, "table ") // begin with these
-			i.Summary = "drop " + strings.Join(abridge(slices.Concat(labels[tables:], labels[:tables])), ", ")
+			dropped, rest := "drop "+strings.Join(abridge(slices.Concat(labels[tables:], labels[:tables])), ", "), i.sum()
+			rest.Events = slices.DeleteFunc(rest.Events, func(e Event) bool { return e.Kind != string(rowchange.Truncated) })
+			i.Summary = strings.Join(append([]string{dropped}, rest.lines()...), "; ")
 		}
 		obstacle, err = outline.Obstacle(ctx)
 	}
@@ -172,7 +181,8 @@ func (a *Advisor) advise(ctx context.Context, i *Incident) {
 	case obstacle == nil:
 		i.Command = "everpage undo " + i.Selection.String() + a.Flags
 	case obstacle.Skippable:
-		i.Command, i.Note = "everpage undo "+i.Selection.String()+" --skip-conflicts"+a.Flags, obstacle.Reason
+		i.Command = "everpage undo " + i.Selection.String() + " --skip-conflicts" + a.Flags
+		i.addNotes(obstacle.Reason)
 	default:
 		i.State, i.Note = Refused, obstacle.Reason
 		i.Command = fmt.Sprint("everpage clone create before-accident --before --xid ", i.members[0].XID, a.Flags)
@@ -189,8 +199,9 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, all bool) error {
 	}
 	for _, i := range candidates[:min(len(candidates), maxIncidents)] {
 		if err := a.addMigrationRecords(ctx, i, l); err != nil {
-			i.Note = "could not search for deleted records of migrations: " + err.Error()
+			i.addNotes("could not search for deleted records of migrations: " + err.Error())
 		}
+		i.noteNeighbors(candidates)
 		a.advise(ctx, i)
 		if i.Kind == "drop" && i.suspicion != likely && i.objects != nil && !i.objects.Restores() {
 			continue // such as REINDEX CONCURRENTLY

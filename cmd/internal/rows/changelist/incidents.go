@@ -10,6 +10,7 @@ import (
 
 	"everpage/cmd/internal/rows/objects"
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -76,8 +77,52 @@ func (a *Advisor) candidates(ctx context.Context, l *List) ([]*Incident, error) 
 			found = append(found, l.incident("change", possible, &t))
 		}
 	}
+	for _, run := range l.Runs { // a job's larger transactions, as with a cascade, must not be suggested in its place
+		found = slices.DeleteFunc(found, func(i *Incident) bool {
+			few := func(c rowout.Total) bool {
+				return FullName(c.Database, c.Table) == run.Selection.Touching[0] && c.Deleted < MinRows*i.Count
+			}
+			return i.Kind == "mass_change" && run.suspicion == likely && run.includes(i) && slices.ContainsFunc(i.sum().Tables, few)
+		})
+	}
 	slices.SortStableFunc(found, compareIncidents)
 	return found, nil
+}
+
+func compareCommits(a, b *rowchange.Transaction) int { return cmp.Compare(a.End, b.End) }
+
+// includes reports whether an incident has all transactions of another.
+func (i *Incident) includes(other *Incident) bool {
+	return !slices.ContainsFunc(other.members, func(t *rowchange.Transaction) bool {
+		_, ok := slices.BinarySearchFunc(i.members, t, compareCommits)
+		return !ok
+	})
+}
+
+// noteNeighbors names the incidents that may be other parts of the same accident.
+func (i *Incident) noteNeighbors(all []*Incident) {
+	var near []string
+	for _, o := range all {
+		if o.Database == i.Database && o.suspicion >= likelyIfOld && !o.settled() && !i.includes(o) &&
+			max(o.Time.Sub(i.until), i.Time.Sub(o.until)) <= time.Minute {
+			near = append(near, o.Selection.String())
+		}
+	}
+	if len(near) > 0 && !i.settled() {
+		i.addNotes("this leaves out other losses within a minute of it: " + strings.Join(abridge(near), ", "))
+	}
+}
+
+// sum merges the events and the counts of the listed members.
+func (i *Incident) sum() *Transaction {
+	sum := &Transaction{}
+	for _, t := range i.listed {
+		sum.Events = append(sum.Events, t.Events...)
+		for _, c := range t.Tables {
+			sum.add(c)
+		}
+	}
+	return sum
 }
 
 func (t *Transaction) member(branch uint32) *rowchange.Transaction {
@@ -86,14 +131,10 @@ func (t *Transaction) member(branch uint32) *rowchange.Transaction {
 
 func (l *List) incident(kind string, s suspicion, members ...*Transaction) *Incident {
 	i := &Incident{Kind: kind, suspicion: s, Time: members[0].Time, Database: members[0].database(), Status: members[0].Status}
-	var sum Transaction
 	for _, t := range members {
-		i.members, sum.Events = append(i.members, t.member(l.Branch)), append(sum.Events, t.Events...)
-		for _, c := range t.Tables {
-			sum.add(c)
-		}
+		i.members, i.listed, i.until = append(i.members, t.member(l.Branch)), append(i.listed, t), t.Time
 	}
-	i.Summary, i.Count, i.Selection.XIDs = strings.Join(sum.lines(), "; "), int64(len(members)), i.XIDs()
+	i.Summary, i.Count, i.Selection.XIDs = strings.Join(i.sum().lines(), "; "), int64(len(members)), i.XIDs()
 	return i
 }
 
@@ -258,7 +299,9 @@ func (a *Advisor) addMigrationRecords(ctx context.Context, i *Incident, l *List)
 		}
 		return err
 	})
-	slices.SortFunc(i.members, func(a, b *rowchange.Transaction) int { return cmp.Compare(a.End, b.End) })
-	i.Count, i.Selection.XIDs = int64(len(i.members)), i.XIDs()
+	slices.SortFunc(i.members, compareCommits)
+	if i.Count, i.Selection.XIDs = int64(len(i.members)), i.XIDs(); len(i.members) > len(i.listed) {
+		i.addNotes("this includes the transactions that deleted records of migrations")
+	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -90,6 +91,9 @@ func (l *List) Print(w io.Writer, what string) error {
 			parts = append(parts, "possibly normal work")
 		}
 		fmt.Fprintf(out, "%s  %s\n", toSecond(run.Time), rowout.Escape(strings.TrimSuffix(strings.Join(parts, ", ")+": "+run.Command, ": ")))
+		if run.Command != "" && !slices.Contains(l.Next, run.Command) {
+			fmt.Fprintln(out, "  note:", rowout.Escape(run.Note))
+		}
 	}
 	if len(l.Notes)+len(l.Unreadable) > 0 {
 		fmt.Fprintln(out)
@@ -102,6 +106,11 @@ func (l *List) Print(w io.Writer, what string) error {
 			summary += fmt.Sprintf(", in %d transactions", i.Count)
 		}
 		fmt.Fprintf(out, "\nThe likeliest accident: %s\n", rowout.Escape(summary))
+		for _, t := range i.listed {
+			if i.Count > 1 && i.Kind != "mass_change" { // a burst may include unrelated DDL
+				fmt.Fprintf(out, "  %d  %s\n", t.XID, rowout.Escape(strings.Join(t.lines(), "; ")))
+			}
+		}
 		if i.Note != "" {
 			fmt.Fprintln(out, "note:", rowout.Escape(i.Note))
 		}

@@ -11,7 +11,9 @@ import (
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/undo"
 	"everpage/deploy/recording"
+	"everpage/pageapi/pgcatalog"
 )
 
 // Large writes and DDL are listed under the names that their tables had then. Small and rolled-back writes are not.
@@ -28,6 +30,20 @@ func TestRecordedNotable(t *testing.T) {
 	want := []rowout.Total{{Database: recording.Database, Table: "public.t", Updated: 500}}
 	if first := list.Transactions[0]; first.XID != update.XID || !slices.Equal(first.Tables, want) {
 		t.Errorf("transaction %d is listed as %+v", update.XID, first)
+	}
+
+	// A transaction determines the database of a name.
+	r.Primary.MustSQL(t, "template1", "create table twice ()", "create table elsewhere ()")
+	source := &rowchange.Source{Pages: r.Pages}
+	for _, sql := range []string{"create table twice ()", "insert into twice default values", "drop table twice"} {
+		set, err := source.Select(t.Context(), rowchange.Selection{XIDs: []uint32{r.Commit(sql).XID}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		names := undo.Qualify(t.Context(), source, set, []pgcatalog.RelName{{Relation: "twice"}, {Relation: "elsewhere"}})
+		if names[0].Database != recording.Database || names[1].Database != "" {
+			t.Errorf("%s: the names are %#v", sql, names)
+		}
 	}
 }
 
@@ -50,7 +66,9 @@ func TestRecordedIncidents(t *testing.T) {
 		{[]string{"!alter table b drop constraint b_id_fkey", "!drop table b", "insert into queue values (0)", "!drop table a", "!delete from django_migrations", "create table a ()"},
 			"undo --xid !", "drop table public.a, table public.b"},
 		{[]string{mass, "!drop function f", "!drop type e"}, "undo --xid !", "function public.f"},
-		{[]string{"!drop view v"}, "undo --xid !", "drop view public.v"},
+		{[]string{"!drop view v", "!truncate d"}, "undo --xid !",
+			"view public.v; truncate table postgres.public.d, in 2 transactions\n  $0  drop view postgres.public.v\n  $1  truncate"},
+		{[]string{mass, mass, "!" + mass}, "undo --xid !", "within a minute of it: --xid $1, --xid $0"},
 		{[]string{"!" + mass, "create table scratch ()", "drop table scratch", "create schema s", "drop schema s"}, "undo --xid !", "600 updated"},
 		{[]string{"drop table c", fmt.Sprintf(mark, "whole $0"), "!truncate d", "!truncate queue"}, "undo --xid !", "(undone by transaction $1)"},
 		{[]string{mass, mass + ";" + fmt.Sprintf(mark, "whole $0")}, "", "(undo of transaction $0)"},
@@ -61,6 +79,7 @@ func TestRecordedIncidents(t *testing.T) {
 		{[]string{loop("update users set n = i where id = 1")}, "", ""},
 		{[]string{loop("delete from users where id = i; commit; update users set n = i where id = 600")},
 			"--touching postgres.public.users --kind delete", "accident: 200 transactions"},
+		{[]string{loop("delete from users where id = 200 + i; update users set n = 0 where i = 50 and id > 500")}, "--kind delete", "accident: 200 transactions"},
 	} {
 		span := rowout.Span{Branch: end.Branch, From: end.LSN, FromTime: time.Now()}
 		var accident, xids []string
@@ -89,7 +108,7 @@ func TestRecordedIncidents(t *testing.T) {
 		}
 		expand := strings.NewReplacer(append(xids, "!", strings.Join(accident, ","))...).Replace
 		if text := out.String(); !strings.HasSuffix(text, expand(c.command)+"\n") || !strings.Contains(text, expand(c.text)) ||
-			c.command == "" && len(list.Next) > 0 || strings.Contains(text, "public.posts") {
+			c.command == "" && len(list.Next) > 0 || strings.Contains(text, "from postgres.public.posts") {
 			t.Errorf("after %q, want %q and %q in\n%s", c.statements, expand(c.text), expand(c.command), text)
 		}
 	}

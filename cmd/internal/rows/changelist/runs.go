@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -38,6 +39,31 @@ type candidate struct {
 	normal  int64 // an estimate of its transactions that belong to the usual traffic
 	outside int64 // the other transactions of the span with its activity
 	routine bool  // it recurs, or the table is a queue
+
+	envelope pageapi.WriteBucket // the widest period that may belong to the same job
+}
+
+// caveats describes how the candidate's transactions may differ from those of a job.
+func (c candidate) caveats(span rowout.Span) (notes []string) {
+	e := c.envelope
+	if more := e.Transactions - c.Transactions; more > 0 {
+		notes = append(notes, fmt.Sprintf("this may be only a part of the job: the rate is above normal with --from %s --to %s, "+
+			"which adds %d of the %d such transactions that are left out", e.Start, e.End, more, max(more, c.outside)))
+	} else if c.outside > 0 {
+		notes = append(notes, fmt.Sprintf("the ends of the run are estimates: %d such transactions before or after it are left out", c.outside))
+	}
+	pause := max(maxPause, 10*between(e.First, e.Last)/time.Duration(e.Transactions))
+	if e.First.Time().Sub(span.FromTime) <= pause {
+		notes = append(notes, "the job may have begun before the searched span")
+	}
+	if span.ToTime.Sub(e.Last.Time()) <= pause {
+		notes = append(notes, "the job lasts to the end of the searched span, so it may still be running")
+	}
+	normal := "any"
+	if c.normal > 0 {
+		normal = fmt.Sprint("about ", c.normal)
+	}
+	return append(notes, "this also selects "+normal+" normal transactions of that kind during the run, which --matching CONDITION can exclude")
 }
 
 // runFinder finds the runs of one span: many small transactions with the same activity.
@@ -51,13 +77,14 @@ type runFinder struct {
 
 func (a *Advisor) findRuns(ctx context.Context, l *List, marks *undomark.Marks) ([]*Incident, error) {
 	f := &runFinder{Advisor: a, marks: marks, tables: map[pg.RelFileLocator]relationID{}}
-	candidates, err := f.surges(ctx, l)
+	candidates, err := l.surges(ctx, f.rates)
 	runs := []*Incident{}
 	for err == nil && len(candidates) > 0 && len(runs) < maxRuns {
 		var run *Incident
 		var share map[activity]float64
 		c := candidates[0]
 		if run, share, err = f.describe(ctx, c); run != nil {
+			run.addNotes(c.caveats(l.Span)...)
 			runs = append(runs, run)
 		}
 		// Cascades and triggers cause surges in other tables, which belong to the same run.
@@ -72,10 +99,13 @@ func (a *Advisor) findRuns(ctx context.Context, l *List, marks *undomark.Marks) 
 	return runs, err
 }
 
+// rateReader returns the series of the tables in (from, to].
+type rateReader func(ctx context.Context, from, to pg.LSN) (map[activity]series, *pageapi.WriteRates, error)
+
 // surges returns the candidates, deletes first and then the largest.
-func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err error) {
+func (l *List) surges(ctx context.Context, read rateReader) (found []candidate, err error) {
 	const tooShort = 10 * time.Minute // for a span to show that deletes are normal
-	all, rates, err := f.rates(ctx, l.From, l.To)
+	all, rates, err := read(ctx, l.From, l.To)
 	if err != nil {
 		return nil, err
 	}
@@ -109,15 +139,20 @@ func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err
 		c := &found[n]
 		at := [2]pg.LSN{c.Start, c.End}
 		if zoomed[at] == nil {
-			if zoomed[at], _, err = f.rates(ctx, c.Start, c.End); err != nil {
+			if zoomed[at], _, err = read(ctx, c.Start, c.End); err != nil {
 				return nil, err
 			}
 		}
+		elsewhere := all[c.activity].outside(c.WriteBucket)
 		total, rest := all[c.activity].total().Transactions, length-between(c.First, c.Last)
 		if s := zoomed[at][c.activity]; len(s) > 0 && (total > c.Transactions || rest < maxPause) {
 			c.WriteBucket, c.normal = s.trim(rest / time.Duration(max(total-c.Transactions, 1)))
 		}
-		c.outside = total - c.Transactions
+		if c.outside, c.envelope = total-c.Transactions, c.WriteBucket; len(elsewhere) > 0 {
+			detailed := slices.Concat(elsewhere, zoomed[at][c.activity])
+			slices.SortFunc(detailed, compareStarts)
+			c.envelope = detailed.envelope(c.WriteBucket, elsewhere.normalRate(rates.Width, rest))
+		}
 		inserts := zoomed[at][activity{c.table, pageapi.Inserts}].during(c.WriteBucket, 0).total().Transactions
 		c.routine = c.routine || c.kind == pageapi.Deletes && inserts > c.Transactions*2/3 && inserts < c.Transactions*3/2
 	}
@@ -125,7 +160,7 @@ func (f *runFinder) surges(ctx context.Context, l *List) (found []candidate, err
 	return found, nil
 }
 
-// rates returns the series of the tables in (from, to].
+// rates is a rateReader.
 func (f *runFinder) rates(ctx context.Context, from, to pg.LSN) (map[activity]series, *pageapi.WriteRates, error) {
 	rates, err := f.Source.Pages.WriteRates(ctx, pageapi.Position{Branch: f.Now.Branch, LSN: to}, from, intervals)
 	if err != nil {
@@ -152,7 +187,7 @@ func (f *runFinder) rates(ctx context.Context, from, to pg.LSN) (map[activity]se
 		}
 	}
 	for _, s := range all {
-		slices.SortFunc(s, func(a, b pageapi.WriteBucket) int { return cmp.Compare(a.Start, b.Start) })
+		slices.SortFunc(s, compareStarts)
 	}
 	return all, rates, nil
 }
@@ -183,7 +218,7 @@ func (f *runFinder) readTables(ctx context.Context, db pg.Oid, at pg.LSN) error 
 
 // describe reads the transactions of a candidate. It also returns the share of them that had each activity.
 func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, share map[activity]float64, err error) {
-	i, share, scanned := &Incident{Kind: "run", Time: c.First.Time().UTC()}, map[activity]float64{}, 0
+	i, share, scanned := &Incident{Kind: "run", Time: c.First.Time().UTC(), until: c.Last.Time()}, map[activity]float64{}, 0
 	kinds := map[pageapi.WriteKinds]string{pageapi.Inserts: "insert into", pageapi.Updates: "update", pageapi.Deletes: "delete from"}
 	err = f.scan(ctx, c.Start, c.End, func(w pageapi.CommitWrites, t *rowchange.Transaction) error {
 		if scanned++; scanned > maxScanned {
@@ -227,13 +262,5 @@ func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, sha
 	i.Database, i.Status = table.Database, statusOf(f.marks, i.members...)
 	i.Selection = Selection{From: c.Start, To: c.End, Touching: []string{table.String()}, Kinds: strings.Fields(kinds[c.kind])[:1]}
 	i.Summary = fmt.Sprintf("%d transactions within %s %s %s", i.Count, between(c.First, c.Last).Truncate(time.Second)+time.Second, kinds[c.kind], table.String())
-	normal := "any"
-	if c.normal > 0 {
-		normal = fmt.Sprint("about ", c.normal)
-	}
-	i.Note = fmt.Sprintf("this also selects %s normal transactions of that span that %s the table; --matching CONDITION narrows it", normal, kinds[c.kind])
-	if c.outside > 0 {
-		i.Note += fmt.Sprintf("; it leaves out %d such transactions before or after that span", c.outside)
-	}
 	return i, share, nil
 }

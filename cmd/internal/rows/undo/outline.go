@@ -11,6 +11,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
 // Outline is the first stage of a Plan: what the catalogs and the nodes' notes tell without a clone.
@@ -50,6 +51,43 @@ func Select(ctx context.Context, source *rowchange.Source, s rowchange.Selection
 	return set, err
 }
 
+// databaseOf returns the database that a transaction wrote, or 0 if that is unknown.
+func databaseOf(ctx context.Context, source *rowchange.Source, branch uint32, t *rowchange.Transaction) (db pg.Oid, err error) {
+	_, err = source.Pages.Writes(ctx, pageapi.Position{Branch: branch, LSN: t.End}, t.Start, func(c pageapi.CommitWrites) error {
+		for _, f := range c.Files {
+			db = max(db, f.File.DB)
+		}
+		return nil
+	})
+	return db, err
+}
+
+// Qualify adds the database of a set's first and last transaction to the names that also match a table of another
+// database. It leaves other names unchanged, so that their lookup reports any error.
+func Qualify(ctx context.Context, source *rowchange.Source, set *rowchange.Set, tables []pgcatalog.RelName) []pgcatalog.RelName {
+	if len(tables) == 0 {
+		return nil
+	}
+	db, _ := databaseOf(ctx, source, set.Branch, set.First())
+	last, _ := databaseOf(ctx, source, set.Branch, set.Last())
+	tables = slices.Clone(tables)
+	for _, at := range []pg.LSN{set.First().Start, set.Last().End} {
+		names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(source.Pages.Past(set.Branch)), at)
+		if err != nil || db != last {
+			break
+		}
+		for i, name := range tables {
+			if found, err := names.Lookup(ctx, name); name.Database == "" && (err != nil || found.File.DB != db) {
+				name.Database = names.Databases()[db]
+				if _, err := names.Lookup(ctx, name); err == nil {
+					tables[i] = name
+				}
+			}
+		}
+	}
+	return tables
+}
+
 // NewOutline outlines the undo of a set, which must not be empty.
 func NewOutline(ctx context.Context, source *rowchange.Source, now pageapi.Position, set *rowchange.Set) (o *Outline, err error) {
 	now.LSN = max(now.LSN, set.Last().End)
@@ -69,14 +107,9 @@ type Obstacle struct {
 
 // Obstacle returns nil if only the rows can tell whether the undo succeeds.
 func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
-	first, db := o.Set.First(), o.Objects.DatabaseOID
-	_, err := o.Source.Pages.Writes(ctx, pageapi.Position{Branch: o.Set.Branch, LSN: first.End}, first.Start, func(c pageapi.CommitWrites) error {
-		for _, f := range c.Files {
-			db = max(db, f.File.DB)
-		}
-		return nil
-	})
-	if err != nil || db == 0 {
+	first := o.Set.First()
+	db, err := databaseOf(ctx, o.Source, o.Set.Branch, first)
+	if db = max(db, o.Objects.DatabaseOID); err != nil || db == 0 {
 		return nil, err
 	}
 	databases, err := pgcatalog.DatabaseNames(ctx, datadir.CatalogSource(o.Source.Pages.Past(o.Now.Branch)), o.Now.LSN)
