@@ -44,6 +44,6 @@ echo "To repeat this share: make ci-long SHARE=$share MAJOR=$major"
 pattern=$(xargs -n 1 <<<"${shares[share - 1]}" | sed 's|/|$/^|; s|.*|^&$|' | paste -sd '|')
 if [[ $pattern == *RescueInEachSituation* ]]; then # the build of 19 has no pg_dump
 	go test -tags long,pebblegozstd -vet=off -count=1 -run DDL ./cmd/internal/rows/undo -ddl-major $((major < 19 ? major : 18))
-	go test -tags long,pebblegozstd -vet=off -count=1 -run TraceOfCounter ./cmd/internal/rows/rowchange
+	go test -tags long,pebblegozstd -vet=off -count=1 -run TraceOfCounter ./cmd/internal/rows/rowtrace
 fi
 exec go test -tags long,pebblegozstd -vet=off -count=1 -timeout 25m -run "$pattern" ./deploy/e2e "${sizes[@]}"

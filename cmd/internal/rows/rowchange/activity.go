@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -32,7 +33,7 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	if err := t.findTable(ctx, table); err != nil {
 		return nil, err
 	}
-	if t.since, err = s.since(ctx, t.before, t.after.at); err != nil {
+	if t.since, err = s.since(ctx, t.before, t.after.At); err != nil {
 		return nil, err
 	}
 	if err := t.refuseMovedDatabase(ctx); err != nil {
@@ -65,18 +66,18 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 
 // countOnClones adds the counts of some tables to an Activity by comparing their rows as Changes does.
 func (t *tally) countOnClones(ctx context.Context, a *Activity, tables map[pg.Oid]bool) (err error) {
-	c, err := t.source.newComparison(ctx, Span{Branch: t.after.at.Branch, From: a.Start, To: a.End}, true)
+	c, err := t.source.newComparison(ctx, Span{Branch: t.after.At.Branch, From: a.Start, To: a.End}, true)
 	if err != nil {
 		return err
 	}
-	c.fn, c.clones = func(Change) error { return nil }, &clones{source: t.source, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	c.fn, c.clones = func(Change) error { return nil }, &clones{source: t.source, at: [2]pageapi.Position{c.before.At, c.after.At}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
 	d, err := openDatabase(ctx, c.before, c.after, t.db)
 	if err != nil {
 		return err
 	}
 	d.named = tables
-	first, err := t.source.FirstWrite(ctx, c.after.at.Branch, a.XID, a.Start)
+	first, err := pageread.FirstWrite(ctx, t.source.Pages, c.after.At.Branch, a.XID, a.Start)
 	if err != nil {
 		return err
 	}
@@ -106,8 +107,8 @@ type layoutsFrom struct {
 // tally attributes the tuples of one database to the commits in a window.
 type tally struct {
 	source        *Source
-	lineage       *commitCache
-	before, after *moment                   // the ends of the window
+	lineage       *pageread.CommitCache
+	before, after *pageread.Moment          // the ends of the window
 	spans         map[mvcc.Range]*mvcc.Span // the parts of the window that were read
 
 	db    pg.Oid
@@ -124,8 +125,7 @@ type tally struct {
 // tally returns a tally whose window is the compared span.
 func (c *comparison) tally() *tally {
 	if c.commitCache == nil {
-		c.commitCache = &commitCache{Lineage: c.source.Lineage(c.after.at.Branch), Range: mvcc.Range{After: c.before.LSN, Until: c.after.LSN},
-			xids: max(0, int(c.after.Counters.NextXID-c.before.Counters.NextXID))}
+		c.commitCache = pageread.NewCommitCache(c.before, c.after)
 	}
 	return &tally{
 		source: c.source, before: c.before, after: c.after, lineage: c.commitCache, spans: map[mvcc.Range]*mvcc.Span{},
@@ -141,11 +141,11 @@ func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
 		ids, err = lookup(ctx, name, m)
 	}
 	if errors.Is(err, pgcatalog.ErrNoRelation) { // it may have come and gone
-		lives, failure := pgcatalog.Find(ctx, datadir.CatalogHistory(t.source.Pages.Past(m.at.Branch)), t.after.at.LSN, name)
-		if failure != nil || len(lives) == 0 || lives[0].Last < t.before.at.LSN {
+		lives, failure := pgcatalog.Find(ctx, datadir.CatalogHistory(t.source.Pages.Past(m.At.Branch)), t.after.At.LSN, name)
+		if failure != nil || len(lives) == 0 || lives[0].Last < t.before.At.LSN {
 			return cmp.Or(failure, err)
 		}
-		if m, err = t.source.moment(ctx, m.at.Branch, lives[0].Last); err != nil {
+		if m, err = t.source.moment(ctx, m.At.Branch, lives[0].Last); err != nil {
 			return err
 		}
 		ids, err = lookup(ctx, name, m)
@@ -153,33 +153,33 @@ func (t *tally) findTable(ctx context.Context, name pgcatalog.RelName) error {
 	if err != nil {
 		return err
 	}
-	c, err := m.catalog(ctx, ids[0].db)
+	c, err := m.Catalog(ctx, ids[0].db)
 	if err != nil {
 		return err
 	}
-	r := c.relations[ids[0].oid]
+	r := c.Relations[ids[0].oid]
 	if !isTable(r) {
 		return notATable(r)
 	}
 	t.db, t.names, t.named[r.Oid] = ids[0].db, []pgcatalog.RelName{{Schema: r.Schema, Relation: r.Name}}, true
-	return t.clampToDatabase(ctx, m.at.LSN)
+	return t.clampToDatabase(ctx, m.At.LSN)
 }
 
 // clampToDatabase narrows the window to the life of the table's database, which exists at an LSN.
 func (t *tally) clampToDatabase(ctx context.Context, alive pg.LSN) error {
-	branch, from := t.after.at.Branch, t.before.at.LSN
+	branch, from := t.after.At.Branch, t.before.At.LSN
 	exists := func(lsn pg.LSN) (bool, error) {
 		m, err := t.source.moment(ctx, branch, lsn)
 		if err != nil {
 			return false, err
 		}
-		names, err := m.catalogs(ctx)
+		names, err := m.Names(ctx)
 		return err == nil && names.Databases()[t.db] != "", err
 	}
 	if ok, err := exists(from); err != nil {
 		return err
 	} else if !ok {
-		_, created, err := searchBack(alive, exactly, exists)
+		_, created, err := pageread.SearchBack(alive, pageread.Exactly, exists)
 		if err != nil {
 			return err
 		}
@@ -189,10 +189,10 @@ func (t *tally) clampToDatabase(ctx context.Context, alive pg.LSN) error {
 			return err
 		}
 	}
-	if ok, err := exists(t.after.at.LSN); err != nil || ok {
+	if ok, err := exists(t.after.At.LSN); err != nil || ok {
 		return err
 	}
-	last, _, err := searchBack(t.after.at.LSN, exactly, func(lsn pg.LSN) (bool, error) {
+	last, _, err := pageread.SearchBack(t.after.At.LSN, pageread.Exactly, func(lsn pg.LSN) (bool, error) {
 		ok, err := exists(max(lsn, alive))
 		return !ok, err
 	})
@@ -216,7 +216,7 @@ func (t *tally) refuseMovedDatabase(ctx context.Context) error {
 	if p := d.pair(pgClass); p.both() && p.old.File.Spc != p.new.File.Spc {
 		return moved
 	}
-	positions := []pg.LSN{t.before.at.LSN} // it may have moved back
+	positions := []pg.LSN{t.before.At.LSN} // it may have moved back
 	err = t.catalogVersions(ctx, d.pair(pgDatabase), func(v *mvcc.Version) {
 		if v.Born.End != 0 && oidAt(v.Tuple.Tuple, 0) == t.db {
 			positions = append(positions, v.Born.End)
@@ -262,10 +262,10 @@ func (t *tally) run(ctx context.Context) error {
 	}
 	open := map[pg.Oid]stretch{}
 	for _, p := range d.tables() {
-		open[p.new.Oid] = stretch{relation: p.new, from: t.before.at.LSN}
+		open[p.new.Oid] = stretch{relation: p.new, from: t.before.At.LSN}
 	}
 	for _, commit := range commits {
-		c, err := t.source.newComparison(ctx, Span{Branch: t.after.at.Branch, From: commit.Start, To: commit.End}, true)
+		c, err := t.source.newComparison(ctx, Span{Branch: t.after.At.Branch, From: commit.Start, To: commit.End}, true)
 		if err != nil {
 			return err
 		}
@@ -280,16 +280,16 @@ func (t *tally) run(ctx context.Context) error {
 		}
 	}
 	for _, oid := range slices.Sorted(maps.Keys(open)) {
-		if err := t.count(ctx, d, open[oid], t.after.at.LSN); err != nil {
+		if err := t.count(ctx, d, open[oid], t.after.At.LSN); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (t *tally) readLayouts(ctx context.Context, m *moment) error {
-	of, err := m.layouts(ctx, t.db, t.tables)
-	t.layouts = append(t.layouts, layoutsFrom{m.at.LSN, of})
+func (t *tally) readLayouts(ctx context.Context, m *pageread.Moment) error {
+	of, err := layoutsAt(ctx, m, t.db, t.tables)
+	t.layouts = append(t.layouts, layoutsFrom{m.At.LSN, of})
 	return err
 }
 
@@ -304,8 +304,8 @@ func (t *tally) layout(table pg.Oid, at pg.LSN) layout {
 }
 
 // addNamed notes the tables that have one of the names in a catalog.
-func (t *tally) addNamed(c catalog) {
-	for _, r := range c.relations {
+func (t *tally) addNamed(c pageread.Catalog) {
+	for _, r := range c.Relations {
 		if isTable(r) && slices.Contains(t.names, pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}) {
 			t.named[r.Oid] = true
 		}
@@ -313,7 +313,7 @@ func (t *tally) addNamed(c catalog) {
 }
 
 // open reads the catalogs of two moments, and notes the tables that have the name there.
-func (t *tally) open(ctx context.Context, before, after *moment) (*database, error) {
+func (t *tally) open(ctx context.Context, before, after *pageread.Moment) (*database, error) {
 	d, err := openDatabase(ctx, before, after, t.db)
 	if err != nil {
 		return nil, err
@@ -334,7 +334,7 @@ func (t *tally) open(ctx context.Context, before, after *moment) (*database, err
 
 // definitionChanged records the events of a commit, and ends and begins stretches.
 func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *database, commit mvcc.Commit, open map[pg.Oid]stretch) (err error) {
-	first, err := t.source.FirstWrite(ctx, t.after.at.Branch, commit.XID, commit.Start)
+	first, err := pageread.FirstWrite(ctx, t.source.Pages, t.after.At.Branch, commit.XID, commit.Start)
 	if err != nil {
 		return err
 	}
@@ -347,7 +347,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	for _, p := range d.tables() {
 		oid := p.latest().Oid
 		s, was := open[oid]
-		is := d.new.under(oid, t.named)
+		is := d.new.Under(oid, t.named)
 		if p.sameFile() && !was { // it joins, or only passes through
 			s, was = stretch{relation: p.new, from: commit.Start}, true
 		}
@@ -368,7 +368,7 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 			open[oid] = stretch{relation: p.new, from: commit.End, fresh: true}
 		}
 		if !p.sameFile() {
-			if reason := cmp.Or(whyUnreadable(p.old), whyUnreadable(p.new)); reason != "" {
+			if reason := cmp.Or(pageread.WhyUnreadable(p.old), pageread.WhyUnreadable(p.new)); reason != "" {
 				t.unreadable(d, p.latest(), reason)
 				continue
 			}
@@ -382,12 +382,12 @@ func (t *tally) definitionChanged(ctx context.Context, c *comparison, d *databas
 	return nil
 }
 
-func (t *tally) eachRow(ctx context.Context, m *moment, r *pgcatalog.Relation, fn func(digest)) error {
+func (t *tally) eachRow(ctx context.Context, m *pageread.Moment, r *pgcatalog.Relation, fn func(digest)) error {
 	if r == nil || r.Kind == 'p' {
 		return nil
 	}
-	l := t.layout(r.Oid, m.at.LSN)
-	return m.eachVisible(ctx, r.File, func(_ heap.TID, tuple heap.Tuple) error {
+	l := t.layout(r.Oid, m.At.LSN)
+	return m.EachVisible(ctx, r.File, func(_ heap.TID, tuple heap.Tuple) error {
 		fn(l.digest(tuple))
 		return nil
 	})
@@ -426,8 +426,8 @@ func (t *tally) ledger(c mvcc.Commit, table pg.Oid) *ledger {
 
 // blocks lists those of a file that the commits in a range may have written. since is as in Span.
 func (t *tally) blocks(ctx context.Context, file pg.RelFileLocator, since pg.LSN, r mvcc.Range) ([]pg.BlockNumber, error) {
-	at := pageapi.Position{Branch: t.after.at.Branch, LSN: r.Until}
-	changed, err := t.source.changedBlocks(ctx, at, cmp.Or(since, r.After), []pg.RelFileLocator{file})
+	at := pageapi.Position{Branch: t.after.At.Branch, LSN: r.Until}
+	changed, err := pageread.ChangedBlocks(ctx, t.source.Pages, at, cmp.Or(since, r.After), []pg.RelFileLocator{file})
 	if changed == nil && err == nil {
 		err = pageapi.Errorf(pageapi.OutOfWindow, "the history before %s was removed while it was being read; try a later start", r.After)
 	}
@@ -436,7 +436,7 @@ func (t *tally) blocks(ctx context.Context, file pg.RelFileLocator, since pg.LSN
 		return blocks, err
 	}
 	size, err := t.lineage.Blocks(ctx, pg.RelFork{RelFileLocator: file}, r.After)
-	return append(blockRange(0, size), blocks[len(below(blocks, size)):]...), err
+	return append(pageread.BlockRange(0, size), blocks[len(pageread.Below(blocks, size)):]...), err
 }
 
 // resolve is mvcc.Span.Resolve for a part of the window.
@@ -478,7 +478,7 @@ func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, fro
 // count enters the tuples of a stretch in the ledgers of their transactions.
 func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) error {
 	r, since := s.relation, t.since
-	if reason := whyUnreadable(r); reason != "" {
+	if reason := pageread.WhyUnreadable(r); reason != "" {
 		t.unreadable(d, r, reason)
 		return nil
 	}
@@ -497,7 +497,7 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 			t.ledger(v.Born, r.Oid).add(t.layout(r.Oid, v.Born.End), v.Tuple.Tuple)
 		}
 		if v.Died.End != 0 {
-			t.ledger(v.Died, r.Oid).remove(t.layout(r.Oid, v.Died.End), v.Tuple.Tuple, hasSuccessor(v.TID, v.Tuple.Tuple))
+			t.ledger(v.Died, r.Oid).remove(t.layout(r.Oid, v.Died.End), v.Tuple.Tuple, pageread.HasSuccessor(v.TID, v.Tuple.Tuple))
 		}
 	}))
 }
@@ -532,8 +532,8 @@ func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
 			return nil, err
 		}
 	}
-	for _, c := range []catalog{d.old, d.new} {
-		for _, r := range c.relations {
+	for _, c := range []pageread.Catalog{d.old, d.new} {
+		for _, r := range c.Relations {
 			for _, parent := range append([]pg.Oid{r.Parent}, r.Inherits...) {
 				children[parent] = append(children[parent], r.Oid)
 			}
@@ -555,20 +555,20 @@ func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
 
 // catalogVersions is versions for a system catalog, through all the files that it had.
 func (t *tally) catalogVersions(ctx context.Context, p relationPair, fn func(*mvcc.Version)) error {
-	r, to := p.new, t.after.at.LSN
+	r, to := p.new, t.after.At.LSN
 	for r.File != p.old.File {
-		before, after, err := t.source.fileAssigned(ctx, t.after.at.Branch, r, t.before.at.LSN, to)
+		before, after, err := t.source.fileAssigned(ctx, t.after.At.Branch, r, t.before.At.LSN, to)
 		if err != nil {
 			return err
 		}
-		if err := t.versions(ctx, r.File, 0, after.at.LSN, to, fn); err != nil {
+		if err := t.versions(ctx, r.File, 0, after.At.LSN, to, fn); err != nil {
 			return err
 		}
-		c, err := before.catalog(ctx, t.db)
+		c, err := before.Catalog(ctx, t.db)
 		if err != nil {
 			return err
 		}
-		r, to = c.relations[r.Oid], before.at.LSN
+		r, to = c.Relations[r.Oid], before.At.LSN
 	}
-	return t.versions(ctx, r.File, t.since, t.before.at.LSN, to, fn)
+	return t.versions(ctx, r.File, t.since, t.before.At.LSN, to, fn)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -19,7 +20,7 @@ func (s *Source) Find(ctx context.Context, branch uint32, xid pg.TransactionID) 
 	if t.Subtransactions, err = s.subtransactions(ctx, t.Branch, pageapi.Commit{XID: t.XID, Start: t.Start, End: t.End}); err != nil {
 		return nil, err
 	}
-	if t.First, err = s.FirstWrite(ctx, t.Branch, t.XID, t.Start); err != nil {
+	if t.First, err = pageread.FirstWrite(ctx, s.Pages, t.Branch, t.XID, t.Start); err != nil {
 		return nil, err
 	}
 	return t, nil
@@ -37,7 +38,7 @@ func (s *Source) findCommit(ctx context.Context, branch uint32, xid pg.Transacti
 		}
 		var c pageapi.Commit
 		if c, err = s.parentCommit(ctx, now, xid); !missing(err) {
-			return &Transaction{XID: c.XID, Branch: now.at.Branch, Start: c.Start, End: c.End, Time: c.Time}, err
+			return &Transaction{XID: c.XID, Branch: now.At.Branch, Start: c.Start, End: c.End, Time: c.Time}, err
 		}
 	}
 	if branch == 0 {
@@ -65,11 +66,11 @@ func commitIn(r *pageapi.Resolution, xid pg.TransactionID) (pageapi.Commit, erro
 }
 
 // parentCommit finds the commit record that set the pg_xact bits of an xid that has no record of its own.
-func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.TransactionID) (commit pageapi.Commit, err error) {
-	branch := now.at.Branch
+func (s *Source) parentCommit(ctx context.Context, now *pageread.Moment, xid pg.TransactionID) (commit pageapi.Commit, err error) {
+	branch := now.At.Branch
 	tooOld := pageapi.Errorf(pageapi.NotFound, "transaction %d ended before the retained history begins", xid)
 	switch {
-	case xid < pg.FirstNormalXID || !now.begun(xid):
+	case xid < pg.FirstNormalXID || !now.Begun(xid):
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d is not in the history: it has not begun, or has not been received yet; if it ran in a branch, use --branch", xid)
 	case mvcc.Precedes(xid, now.Counters.OldestXID):
 		return commit, tooOld
@@ -80,7 +81,7 @@ func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.Transacti
 		return commit, pageapi.Errorf(pageapi.NotFound, "transaction %d has not committed: it is in progress, prepared or rolled back, or its commit has not been received yet", xid)
 	}
 	// The start of the retained history is unknown, so step back to any LSN at which it had not committed.
-	before, end, err := searchBack(now.LSN, func(_, _ pg.LSN) bool { return true }, func(lsn pg.LSN) (bool, error) {
+	before, end, err := pageread.SearchBack(now.LSN, func(_, _ pg.LSN) bool { return true }, func(lsn pg.LSN) (bool, error) {
 		m, err := s.moment(ctx, branch, lsn)
 		if err != nil {
 			return false, err
@@ -90,7 +91,7 @@ func (s *Source) parentCommit(ctx context.Context, now *moment, xid pg.Transacti
 	if err != nil || before == 0 {
 		return commit, cmp.Or(err, tooOld)
 	}
-	commits, err := mvcc.ParentCommits(ctx, s.Lineage(branch), mvcc.Range{After: before, Until: end}, []pg.TransactionID{xid})
+	commits, err := mvcc.ParentCommits(ctx, pageread.NewLineage(s.Pages, branch), mvcc.Range{After: before, Until: end}, []pg.TransactionID{xid})
 	return pageapi.Commit(commits[xid]), err
 }
 
@@ -104,7 +105,7 @@ func (s *Source) subtransactions(ctx context.Context, branch uint32, c pageapi.C
 	if err != nil {
 		return nil, err
 	}
-	for xid := c.XID + 1; after.begun(xid); xid++ {
+	for xid := c.XID + 1; after.Begun(xid); xid++ {
 		if was, err := before.Committed(ctx, xid); err != nil {
 			return nil, err
 		} else if is, err := after.Committed(ctx, xid); err != nil {
@@ -118,7 +119,7 @@ func (s *Source) subtransactions(ctx context.Context, branch uint32, c pageapi.C
 
 // since returns Span.Since for a span: where the oldest transaction that commits in it began. The rows that a
 // transaction wrote before the span become visible without a page version in it.
-func (s *Source) since(ctx context.Context, from *moment, to pageapi.Position) (pg.LSN, error) {
+func (s *Source) since(ctx context.Context, from *pageread.Moment, to pageapi.Position) (pg.LSN, error) {
 	oldest := from.Counters.NextXID.XID()
 	err := s.Pages.Commits(ctx, to, from.LSN, func(c pageapi.Commit) error {
 		if mvcc.Precedes(c.XID, oldest) {
@@ -126,52 +127,8 @@ func (s *Source) since(ctx context.Context, from *moment, to pageapi.Position) (
 		}
 		return nil
 	})
-	if err != nil || !from.begun(oldest) {
+	if err != nil || !from.Begun(oldest) {
 		return from.LSN, err
 	}
-	return s.FirstWrite(ctx, to.Branch, oldest, from.LSN)
-}
-
-// FirstWrite returns an LSN, at most at, up to which a transaction wrote nothing, or 0 if it began before the retained
-// history. The same holds for all transactions with later xids.
-func (s *Source) FirstWrite(ctx context.Context, branch uint32, xid pg.TransactionID, at pg.LSN) (pg.LSN, error) {
-	begun := func(lsn pg.LSN) (bool, error) {
-		m, err := s.moment(ctx, branch, lsn)
-		return err == nil && m.begun(xid), err
-	}
-	if ok, err := begun(at); err != nil || !ok {
-		return at, err
-	}
-	// A little too early costs a few more candidate blocks.
-	first, _, err := searchBack(at, func(lo, hi pg.LSN) bool { return hi-lo <= max(64, (at-hi)/64) }, begun)
-	return first, err
-}
-
-func exactly(lo, hi pg.LSN) bool { return hi-lo == 1 }
-
-// searchBack finds where a condition that holds at an LSN began to hold: not at lo, but at hi. It narrows the two until
-// near accepts them. lo is 0 if the condition holds in all of the retained history.
-func searchBack(at pg.LSN, near func(lo, hi pg.LSN) bool, holds func(pg.LSN) (bool, error)) (lo, hi pg.LSN, err error) {
-	retained := false // of lo
-	hi = at
-	for step := pg.LSN(1024); hi-lo > 1 && (!retained || !near(lo, hi)); {
-		probe := lo + (hi-lo)/2
-		if lo == 0 && step < hi/2 {
-			probe, step = hi-step, step*4
-		}
-		switch ok, err := holds(probe); {
-		case pageapi.CodeOf(err) == pageapi.OutOfWindow:
-			lo, retained = probe, false
-		case err != nil:
-			return 0, 0, err
-		case ok:
-			hi = probe
-		default:
-			lo, retained = probe, true
-		}
-	}
-	if !retained {
-		lo = 0
-	}
-	return lo, hi, nil
+	return pageread.FirstWrite(ctx, s.Pages, to.Branch, oldest, from.LSN)
 }

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -17,8 +18,6 @@ import (
 
 // OIDs that are the same in all supported major versions.
 const (
-	heapMethod pg.Oid = 2
-
 	pgShdepend            pg.Oid = 1214
 	pgType                pg.Oid = 1247
 	pgAttribute           pg.Oid = 1249
@@ -38,45 +37,6 @@ const (
 	pgEnum                pg.Oid = 3501
 )
 
-// catalog is pg_class of one database at one moment. It is empty if the database does not exist.
-type catalog struct {
-	database  string
-	encoding  string
-	relations map[pg.Oid]*pgcatalog.Relation
-}
-
-func (m *moment) catalog(ctx context.Context, db pg.Oid) (c catalog, err error) {
-	names, err := m.catalogs(ctx)
-	if err != nil {
-		return c, err
-	}
-	if c.database = names.Databases()[db]; c.database == "" {
-		return c, nil
-	}
-	encodings, err := names.Encodings(ctx)
-	if err != nil {
-		return c, err
-	}
-	c.encoding = encodings[db]
-	c.relations, err = names.Relations(ctx, db)
-	return c, err
-}
-
-// root returns the top of a relation's partition tree, or the relation itself.
-func (c catalog) root(r *pgcatalog.Relation) *pgcatalog.Relation {
-	for c.relations[r.Parent] != nil {
-		r = c.relations[r.Parent]
-	}
-	return r
-}
-
-// under reports whether a relation is one of the given tables or a partition of one, or inherits from one.
-func (c catalog) under(oid pg.Oid, tables map[pg.Oid]bool) bool {
-	r := c.relations[oid]
-	return r != nil && (tables[oid] || c.under(r.Parent, tables) ||
-		slices.ContainsFunc(r.Inherits, func(parent pg.Oid) bool { return c.under(parent, tables) }))
-}
-
 func nameOf(r *pgcatalog.Relation) string {
 	return pgcatalog.RelName{Schema: r.Schema, Relation: r.Name}.String()
 }
@@ -90,29 +50,14 @@ func isTable(r *pgcatalog.Relation) bool {
 	return (r.Kind == 'r' || r.Kind == 'p' || r.Kind == 'm' || r.Kind == 'f') && r.Persistence != 't' && !isSystem(r)
 }
 
-// whyUnreadable is empty if the history has the rows of a table, or if r is nil.
-func whyUnreadable(r *pgcatalog.Relation) string {
-	switch {
-	case r == nil || r.Kind == 'p':
-		return ""
-	case r.Kind == 'f':
-		return "it is a foreign table, whose rows are on another server"
-	case r.Persistence == 'u':
-		return "it is unlogged, so its rows are not in the WAL"
-	case r.Method != heapMethod:
-		return "its access method is not heap"
-	}
-	return ""
-}
-
 // tableID identifies a table in a cluster.
 type tableID struct{ db, oid pg.Oid }
 
 // lookup returns the tables that have a name at any of the moments.
-func lookup(ctx context.Context, name pgcatalog.RelName, moments ...*moment) (found []tableID, err error) {
+func lookup(ctx context.Context, name pgcatalog.RelName, moments ...*pageread.Moment) (found []tableID, err error) {
 	var missing error
 	for _, m := range moments {
-		names, err := m.catalogs(ctx)
+		names, err := m.Names(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -155,16 +100,16 @@ func (p relationPair) sameFile() bool { return p.both() && p.old.File == p.new.F
 // database is one database at both moments of a comparison.
 type database struct {
 	oid      pg.Oid
-	old, new catalog
+	old, new pageread.Catalog
 	named    map[pg.Oid]bool // the tables of the filter; nil selects all
 	// contents is set if a span compares what one name stands for. It has the table at each moment, which is another one
 	// at the later moment if the name has passed on.
 	contents *[2]map[pg.Oid]bool
 }
 
-func (d *database) name() string { return cmp.Or(d.new.database, d.old.database) }
+func (d *database) name() string { return cmp.Or(d.new.Database, d.old.Database) }
 
-func (d *database) encoding() string { return cmp.Or(d.new.encoding, d.old.encoding) }
+func (d *database) encoding() string { return cmp.Or(d.new.Encoding, d.old.Encoding) }
 
 func (d *database) unreadable(r *pgcatalog.Relation, reason string) Unreadable {
 	return Unreadable{Database: d.name(), Table: nameOf(r), Reason: reason, Encoding: d.encoding()}
@@ -176,12 +121,12 @@ func (d *database) table(r *pgcatalog.Relation) *Table {
 }
 
 func (d *database) pair(oid pg.Oid) relationPair {
-	return relationPair{d.old.relations[oid], d.new.relations[oid]}
+	return relationPair{d.old.Relations[oid], d.new.Relations[oid]}
 }
 
 // pairs returns the relations of either moment that satisfy a condition, by OID.
 func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationPair) {
-	oids := slices.AppendSeq(slices.Collect(maps.Keys(d.old.relations)), maps.Keys(d.new.relations))
+	oids := slices.AppendSeq(slices.Collect(maps.Keys(d.old.Relations)), maps.Keys(d.new.Relations))
 	slices.Sort(oids)
 	for _, oid := range slices.Compact(oids) {
 		if p := d.pair(oid); want(p.latest()) {
@@ -194,17 +139,17 @@ func (d *database) pairs(want func(*pgcatalog.Relation) bool) (pairs []relationP
 // tables returns the selected tables.
 func (d *database) tables() []relationPair {
 	return d.pairs(func(r *pgcatalog.Relation) bool {
-		return isTable(r) && (d.named == nil || d.old.under(r.Oid, d.named) || d.new.under(r.Oid, d.named))
+		return isTable(r) && (d.named == nil || d.old.Under(r.Oid, d.named) || d.new.Under(r.Oid, d.named))
 	})
 }
 
 // contained leaves out the moments at which a table's rows are not among the contents.
 func (d *database) contained(p relationPair) relationPair {
 	oid := p.latest().Oid
-	if !d.old.under(oid, d.contents[earlier]) {
+	if !d.old.Under(oid, d.contents[earlier]) {
 		p.old = nil
 	}
-	if !d.new.under(oid, d.contents[later]) {
+	if !d.new.Under(oid, d.contents[later]) {
 		p.new = nil
 	}
 	return p
@@ -222,14 +167,14 @@ func (d *database) files() (files []pg.RelFileLocator) {
 
 func (d *database) root(p relationPair) *pgcatalog.Relation {
 	if p.new != nil {
-		return d.new.root(p.new)
+		return d.new.Root(p.new)
 	}
-	return d.old.root(p.old)
+	return d.old.Root(p.old)
 }
 
 // oidAt returns the OID at an offset of a catalog row.
 func oidAt(t heap.Tuple, offset int) pg.Oid {
-	if data := dataOf(t); len(data) >= offset+4 {
+	if data := pageread.DataOf(t); len(data) >= offset+4 {
 		return binary.LittleEndian.Uint32(data[offset:])
 	}
 	return 0
@@ -244,7 +189,7 @@ type catalogRow struct {
 // rowBalance returns by how many the rows of a system catalog have become more or fewer, where that is not 0.
 func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalogRow]int, error) {
 	rows := map[catalogRow]int{}
-	count := func(n int) tupleFunc {
+	count := func(n int) pageread.TupleFunc {
 		return func(_ heap.TID, t heap.Tuple) error {
 			rows[catalogRow{oidAt(t, 0), t.Xmin()}] += n
 			return nil
@@ -252,9 +197,9 @@ func (c *comparison) rowBalance(ctx context.Context, p relationPair) (map[catalo
 	}
 	var err error
 	if p.sameFile() {
-		err = c.eachDifference(ctx, p.new.File, count(-1), count(1))
+		err = c.diff().Each(ctx, p.new.File, count(-1), count(1))
 	} else if p.both() {
-		err = errors.Join(c.before.eachVisible(ctx, p.old.File, count(-1)), c.after.eachVisible(ctx, p.new.File, count(1)))
+		err = errors.Join(c.before.EachVisible(ctx, p.old.File, count(-1)), c.after.EachVisible(ctx, p.new.File, count(1)))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not read %s: %w", nameOf(p.latest()), err)

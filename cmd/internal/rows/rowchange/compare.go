@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -55,12 +56,12 @@ func (s *Source) Diff(ctx context.Context, branch uint32, from, to pg.LSN, table
 // comparison is one call of Changes or Between.
 type comparison struct {
 	source        *Source
-	before, after *moment
+	before, after *pageread.Moment
 	oneCommit     bool                                   // only a commit record lies between the moments
 	candidates    map[pg.RelFileLocator][]pg.BlockNumber // nil: all blocks of all files
 	transaction   *Transaction                           // of that commit, if it is known
 	clones        *clones
-	commitCache   *commitCache // shared by its tallies
+	commitCache   *pageread.CommitCache // shared by its tallies
 	output
 
 	wrote      bool // tuples differ, even if no row does
@@ -73,11 +74,15 @@ func (s *Source) newComparison(ctx context.Context, span Span, oneCommit bool) (
 	if c.after, err = s.moment(ctx, span.Branch, span.To); err != nil {
 		return nil, err
 	}
-	if span.From == 0 || span.From > c.after.at.LSN || span.Since > span.From {
-		return nil, pageapi.Errorf(pageapi.Invalid, "the span from %s to %s is invalid", span.From, c.after.at.LSN)
+	if span.From == 0 || span.From > c.after.At.LSN || span.Since > span.From {
+		return nil, pageapi.Errorf(pageapi.Invalid, "the span from %s to %s is invalid", span.From, c.after.At.LSN)
 	}
-	c.before, err = s.moment(ctx, c.after.at.Branch, span.From)
+	c.before, err = s.moment(ctx, c.after.At.Branch, span.From)
 	return c, err
+}
+
+func (c *comparison) diff() pageread.Diff {
+	return pageread.Diff{Before: c.before, After: c.after, OneCommit: c.oneCommit, Candidates: c.candidates}
 }
 
 // compare reads no rows if fn is nil. t is nil unless the span is its commit record.
@@ -86,7 +91,7 @@ func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filte
 	if err != nil {
 		return nil, err
 	}
-	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	c.fn, c.clones = fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
 	c.Filter, c.transaction = f, t
 	if len(f.Tables) > 0 {
@@ -102,35 +107,19 @@ func (s *Source) compare(ctx context.Context, span Span, t *Transaction, f Filte
 
 // findCandidates lists the blocks of the given files, or of all, that may have tuples of the compared transactions.
 func (c *comparison) findCandidates(ctx context.Context, since pg.LSN, files []pg.RelFileLocator) (err error) {
-	c.candidates, err = c.source.changedBlocks(ctx, c.after.at, since, files)
+	c.candidates, err = pageread.ChangedBlocks(ctx, c.source.Pages, c.after.At, since, files)
 	if c.candidates == nil && err == nil {
 		c.report.Notes = append(c.report.Notes, "a transaction began before the retained history, so whole tables were read")
 	}
 	return err
 }
 
-// changedBlocks returns nil if the history does not reach back to since.
-func (s *Source) changedBlocks(ctx context.Context, at pageapi.Position, since pg.LSN, files []pg.RelFileLocator) (map[pg.RelFileLocator][]pg.BlockNumber, error) {
-	if since == 0 {
-		return nil, nil
-	}
-	changed := map[pg.RelFileLocator][]pg.BlockNumber{}
-	err := s.Pages.ChangedBlocks(ctx, at, since, files, func(file pg.RelFileLocator, blocks []pg.BlockNumber) error {
-		changed[file] = slices.Clone(blocks)
-		return nil
-	})
-	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
-		return nil, nil
-	}
-	return changed, err
-}
-
-func openDatabase(ctx context.Context, before, after *moment, db pg.Oid) (d *database, err error) {
+func openDatabase(ctx context.Context, before, after *pageread.Moment, db pg.Oid) (d *database, err error) {
 	d = &database{oid: db}
-	if d.old, err = before.catalog(ctx, db); err != nil {
+	if d.old, err = before.Catalog(ctx, db); err != nil {
 		return nil, err
 	}
-	d.new, err = after.catalog(ctx, db)
+	d.new, err = after.Catalog(ctx, db)
 	return d, err
 }
 
@@ -193,11 +182,11 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 		return nil, nil
 	}
 	if files = slices.Clone(c.transaction.files); !c.transaction.Plain {
-		notes, err := c.source.Pages.Notable(ctx, c.after.at, c.before.at.LSN, 0)
+		notes, err := c.source.Pages.Notable(ctx, c.after.At, c.before.At.LSN, 0)
 		if err != nil || len(notes.Transactions) != 1 { // without a note the search only takes longer
 			return nil, ctx.Err()
 		}
-		if note := notes.Transactions[0]; !note.Partial && !note.DDL && note.End == c.after.at.LSN {
+		if note := notes.Transactions[0]; !note.Partial && !note.DDL && note.End == c.after.At.LSN {
 			for _, f := range note.Files {
 				files = append(files, f.File)
 			}
@@ -210,9 +199,9 @@ func (c *comparison) writtenFiles(ctx context.Context) (files []pg.RelFileLocato
 	if db == 0 {
 		return nil, nil
 	}
-	catalog, err := c.after.catalog(ctx, db)
-	for _, r := range catalog.relations { // notes count only the records of heap
-		if isTable(r) && r.File.Rel != 0 && r.Method != heapMethod && !slices.Contains(files, r.File) {
+	catalog, err := c.after.Catalog(ctx, db)
+	for _, r := range catalog.Relations { // notes count only the records of heap
+		if isTable(r) && r.File.Rel != 0 && r.Method != pageread.HeapMethod && !slices.Contains(files, r.File) {
 			files = append(files, r.File)
 		}
 	}
@@ -231,7 +220,7 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 	for file := range c.candidates {
 		written[file.DB] = true
 	}
-	names, err := c.after.catalogs(ctx)
+	names, err := c.after.Names(ctx)
 	if err != nil {
 		return err
 	}
@@ -247,7 +236,7 @@ func (c *comparison) allTables(ctx context.Context, since pg.LSN) error {
 			if err != nil {
 				return err
 			}
-			if d.old.database == "" { // it was created, which pg_database shows
+			if d.old.Database == "" { // it was created, which pg_database shows
 				continue
 			}
 			if err := c.compareDatabase(ctx, d); err != nil {
@@ -300,7 +289,7 @@ func (c *comparison) compareDatabase(ctx context.Context, d *database) error {
 		} else if p = d.contained(p); p.latest() == nil {
 			continue
 		}
-		if reason := cmp.Or(whyUnreadable(p.new), whyUnreadable(p.old)); reason != "" {
+		if reason := cmp.Or(pageread.WhyUnreadable(p.new), pageread.WhyUnreadable(p.old)); reason != "" {
 			if err := c.skip(ctx, d, p, reason); err != nil {
 				return err
 			}
@@ -352,7 +341,7 @@ func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPa
 		return false, nil
 	}
 	likeHeap := false
-	err = c.after.eachVisible(ctx, d.new.relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
+	err = c.after.EachVisible(ctx, d.new.Relations[pgAm].File, func(_ heap.TID, t heap.Tuple) error {
 		likeHeap = likeHeap || oidAt(t, 0) == p.new.Method && oidAt(t, handlerOffset) == heapHandler
 		return nil
 	})
@@ -363,7 +352,7 @@ func (c *comparison) mayBeWritten(ctx context.Context, d *database, p relationPa
 		written = true
 		return nil
 	}
-	err = c.eachDifference(ctx, p.new.File, differs, differs)
+	err = c.diff().Each(ctx, p.new.File, differs, differs)
 	return written, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"hash/maphash"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/datadir"
 	"everpage/wal/heap"
@@ -29,9 +30,9 @@ type layout struct {
 	key []int16 // the attnums of the primary key
 }
 
-// layouts reads pg_attribute and pg_index for some tables of a database.
-func (m *moment) layouts(ctx context.Context, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]layout, error) {
-	s, layouts := tabledef.Open(ctx, datadir.CatalogSource(m.past), m.LSN, db), map[pg.Oid]layout{}
+// layoutsAt reads pg_attribute and pg_index for some tables of a database.
+func layoutsAt(ctx context.Context, m *pageread.Moment, db pg.Oid, tables map[pg.Oid]*Table) (map[pg.Oid]layout, error) {
+	s, layouts := tabledef.Open(ctx, datadir.CatalogSource(m.Past), m.LSN, db), map[pg.Oid]layout{}
 	for table, l := range s.Layouts(ctx, func(table pg.Oid) bool { return tables[table] != nil }) {
 		layouts[table] = layout{Layout: l}
 	}

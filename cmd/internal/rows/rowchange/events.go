@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -45,7 +46,7 @@ func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Eve
 			e := Event{Kind: kind, Database: d.name(), Table: nameOf(p.latest()), OID: p.latest().Oid, Encoding: d.encoding()}
 			if kind == Altered && columnsChanged[e.OID] {
 				if columns == nil {
-					if columns, err = c.source.ColumnEvents(ctx, c.after.at.Branch, c.before.at.LSN, c.after.at.LSN, d.oid); err != nil {
+					if columns, err = c.source.ColumnEvents(ctx, c.after.At.Branch, c.before.At.LSN, c.after.At.LSN, d.oid); err != nil {
 						return nil, err
 					}
 				}
@@ -59,7 +60,7 @@ func (c *comparison) tableEvents(ctx context.Context, d *database) (events []Eve
 
 // replacement says why a commit gave a table a new file.
 func replacement(old, new *pgcatalog.Relation) EventKind {
-	if new.Copied || new.File.Spc != old.File.Spc {
+	if pageread.Rewritten(old, new) {
 		return Rewritten
 	}
 	return Truncated
@@ -73,8 +74,8 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 	if c.oneCommit {
 		return []EventKind{replacement(p.old, p.new)}, nil
 	}
-	for r, at := p.new, c.after.at.LSN; r != nil && r.File != p.old.File && at > c.before.at.LSN && len(kinds) < 2; {
-		before, after, err := c.source.fileAssigned(ctx, c.after.at.Branch, r, c.before.at.LSN, at)
+	for r, at := p.new, c.after.At.LSN; r != nil && r.File != p.old.File && at > c.before.At.LSN && len(kinds) < 2; {
+		before, after, err := c.source.fileAssigned(ctx, c.after.At.Branch, r, c.before.At.LSN, at)
 		if err != nil {
 			return nil, err
 		}
@@ -86,14 +87,14 @@ func (c *comparison) replacements(ctx context.Context, p relationPair) (kinds []
 		if step.both() && !slices.Contains(kinds, replacement(step.old, step.new)) {
 			kinds = slices.Insert(kinds, 0, replacement(step.old, step.new))
 		}
-		r, at = step.old, before.at.LSN
+		r, at = step.old, before.At.LSN
 	}
 	return kinds, nil
 }
 
 // fileAssigned returns the moments on both sides of the record in (from, to] that gave a relation the file it has at to.
-func (s *Source) fileAssigned(ctx context.Context, branch uint32, r *pgcatalog.Relation, from, to pg.LSN) (before, after *moment, err error) {
-	lo, hi, err := searchBack(to, exactly, func(lsn pg.LSN) (bool, error) {
+func (s *Source) fileAssigned(ctx context.Context, branch uint32, r *pgcatalog.Relation, from, to pg.LSN) (before, after *pageread.Moment, err error) {
+	lo, hi, err := pageread.SearchBack(to, pageread.Exactly, func(lsn pg.LSN) (bool, error) {
 		if lsn <= from {
 			return false, nil
 		}
@@ -101,7 +102,7 @@ func (s *Source) fileAssigned(ctx context.Context, branch uint32, r *pgcatalog.R
 		if err != nil {
 			return false, err
 		}
-		names, err := m.catalogs(ctx)
+		names, err := m.Names(ctx)
 		if err != nil {
 			return false, err
 		}
@@ -206,7 +207,7 @@ func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, o
 	if len(oids) == 0 {
 		return nil
 	}
-	return c.after.eachVisible(ctx, p.new.File, func(_ heap.TID, t heap.Tuple) error {
+	return c.after.EachVisible(ctx, p.new.File, func(_ heap.TID, t heap.Tuple) error {
 		if name := secondName(t); strings.HasPrefix(name, "pg_temp_") || strings.HasPrefix(name, "pg_toast_temp_") {
 			delete(oids, oidAt(t, 0))
 		}
@@ -217,7 +218,7 @@ func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, o
 // secondName returns the name that follows the OID in a row of pg_class or pg_namespace.
 func secondName(t heap.Tuple) string {
 	const start, end = 4, 68
-	data := dataOf(t)
+	data := pageread.DataOf(t)
 	if len(data) < end {
 		return ""
 	}

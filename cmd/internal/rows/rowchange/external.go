@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/pgcatalog"
@@ -28,7 +29,7 @@ func (s *Source) CheckExternalRows(ctx context.Context, branch uint32, from, to 
 
 // appendExternal adds the hypertables with compressed chunks to a list, if they or their chunks are selected by name, or
 // have lost a file. Other changes to them are complete as changes to the extension's own tables.
-func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *moment) ([]Unreadable, error) {
+func (d *database) appendExternal(ctx context.Context, list []Unreadable, before, after *pageread.Moment) ([]Unreadable, error) {
 	affected := map[pg.Oid]bool{}
 	for _, p := range d.tables() {
 		if d.named != nil || p.old != nil && !p.sameFile() {
@@ -40,24 +41,24 @@ func (d *database) appendExternal(ctx context.Context, list []Unreadable, before
 	if len(affected) == 0 {
 		return list, nil
 	}
-	for i, m := range []*moment{before, after} {
-		compressed, err := m.compressedHypertables(ctx, d.oid, []catalog{d.old, d.new}[i])
+	for i, m := range []*pageread.Moment{before, after} {
+		compressed, err := compressedHypertables(ctx, m, d.oid, []pageread.Catalog{d.old, d.new}[i])
 		if err != nil {
 			return nil, fmt.Errorf("could not read the catalog of extension timescaledb: %w", err)
 		}
 		for _, r := range compressed {
 			if affected[r.Oid] && !slices.ContainsFunc(list, func(u Unreadable) bool { return u.Table == nameOf(r) }) {
-				list = append(list, d.unreadable(r, hint.ExternalRows("timescaledb", d.name(), nameOf(r), m.at.Branch, m.at.LSN)))
+				list = append(list, d.unreadable(r, hint.ExternalRows("timescaledb", d.name(), nameOf(r), m.At.Branch, m.At.LSN)))
 			}
 		}
 	}
 	return list, nil
 }
 
-func (m *moment) compressedHypertables(ctx context.Context, db pg.Oid, c catalog) (tables []*pgcatalog.Relation, err error) {
+func compressedHypertables(ctx context.Context, m *pageread.Moment, db pg.Oid, c pageread.Catalog) (tables []*pgcatalog.Relation, err error) {
 	const extensionSchema, compressedStatus = "_timescaledb_catalog", 1
 	byName := map[[2]string]*pgcatalog.Relation{}
-	for _, r := range c.relations {
+	for _, r := range c.Relations {
 		byName[[2]string{r.Schema, r.Name}] = r
 	}
 	chunks, hypertables := byName[[2]string{extensionSchema, "chunk"}], byName[[2]string{extensionSchema, "hypertable"}]
@@ -66,7 +67,7 @@ func (m *moment) compressedHypertables(ctx context.Context, db pg.Oid, c catalog
 	}
 	var id, status pg.Oid
 	var name [2]string
-	compressed, s := map[pg.Oid]bool{}, tabledef.Open(ctx, datadir.CatalogSource(m.past), m.at.LSN, db)
+	compressed, s := map[pg.Oid]bool{}, tabledef.Open(ctx, datadir.CatalogSource(m.Past), m.At.LSN, db)
 	s.Each(ctx, chunks.Oid, tabledef.Fields{"hypertable_id": tabledef.Int(&id), "status": tabledef.Int(&status)}, func() {
 		compressed[id] = compressed[id] || status&compressedStatus != 0
 	})

@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -71,7 +72,7 @@ type rowVersion struct {
 func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
 
 func (v *rowVersion) updated() bool {
-	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= maxItems
+	return v.died != nil && v.ctid != v.tid() && v.ctid.Item <= mvcc.MaxItems
 }
 
 // transient reports whether one transaction wrote and removed it.
@@ -129,7 +130,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 					f.drops = append(f.drops, c)
 				}
 			}
-			if part[0].Kind != 'p' && whyUnreadable(part[0].Relation) == "" {
+			if part[0].Kind != 'p' && pageread.WhyUnreadable(part[0].Relation) == "" {
 				g.files = append(g.files, f)
 			}
 		}
@@ -268,11 +269,11 @@ func (g *versionGraph) readBetween(ctx context.Context) error {
 			}
 			continue
 		}
-		var open []identity
+		var open []pageread.TupleID
 		for v := range versionsIn(f) {
 			if v.born.isSelected() && v.born.End < horizon || v.losesColumn() {
 				if written = f.table; !v.died.isSelected() && (v.died != nil || v.seen < horizon) {
-					open = append(open, identity{v.tid(), v.xmin})
+					open = append(open, pageread.TupleID{TID: v.tid(), Xmin: v.xmin})
 				}
 			}
 		}
@@ -307,7 +308,7 @@ func (g *versionGraph) markMoves(horizon pg.LSN) (found bool) {
 func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN) (err error) {
 	since := f.extent().After
 	if f.began == nil {
-		since, err = g.source.since(ctx, g.values.before, g.values.after.at)
+		since, err = g.source.since(ctx, g.values.before, g.values.after.At)
 	} else if f.ended != nil && f.ended.End <= horizon {
 		since = 0
 	}
@@ -322,17 +323,17 @@ func (g *versionGraph) readFile(ctx context.Context, f *heapFile, horizon pg.LSN
 }
 
 // follow reads the blocks through which the update chains of some versions lead, up to a member or the horizon.
-func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []identity, horizon pg.LSN) error {
+func (g *versionGraph) follow(ctx context.Context, f *heapFile, open []pageread.TupleID, horizon pg.LSN) error {
 	for len(open) > 0 {
 		missing, rest := map[pg.BlockNumber]bool{}, open[:0]
 		for _, id := range open {
-			v := f.find(id.tid, id.xmin)
+			v := f.find(id.TID, id.Xmin)
 			for v != nil && v.updated() && !v.died.selected && v.died.End <= horizon {
-				id = identity{v.ctid, v.updater}
-				v = f.find(id.tid, id.xmin)
+				id = pageread.TupleID{TID: v.ctid, Xmin: v.updater}
+				v = f.find(id.TID, id.Xmin)
 			}
-			if b := f.blocks[id.tid.Block]; (v == nil || v.died == nil && v.seen < horizon) && (b == nil || !b.complete) {
-				missing[id.tid.Block], rest = true, append(rest, id)
+			if b := f.blocks[id.TID.Block]; (v == nil || v.died == nil && v.seen < horizon) && (b == nil || !b.complete) {
+				missing[id.TID.Block], rest = true, append(rest, id)
 			}
 		}
 		if err := g.read(ctx, f, slices.Sorted(maps.Keys(missing)), nil, nil); err != nil {

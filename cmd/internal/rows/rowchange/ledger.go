@@ -3,30 +3,21 @@ package rowchange
 import (
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
-	"everpage/wal/pg"
 )
-
-// heapUpdated is the bit of t_infomask that marks a tuple that an update wrote (HEAP_UPDATED).
-const heapUpdated = 0x2000
-
-// identity names a tuple in a file. A TID alone does not, because items are reused.
-type identity struct {
-	tid  heap.TID
-	xmin pg.TransactionID
-}
 
 // interim is a version that one transaction both wrote and replaced or deleted.
 type interim struct {
-	next              identity
+	next              pageread.TupleID
 	inserted, deleted bool
 }
 
 // ledger collects the tuples that one transaction removed from a table and added to it.
 type ledger struct {
 	removed, added []posting
-	interim        map[identity]interim
+	interim        map[pageread.TupleID]interim
 	files          [2]contents // of the old and the new file, if the transaction created, dropped or replaced one
 }
 
@@ -56,7 +47,7 @@ func (c *contents) add(d digest) {
 }
 
 func (l *ledger) add(layout layout, t heap.Tuple) {
-	l.added = append(l.added, newPosting(layout, t, t.Infomask()&heapUpdated != 0))
+	l.added = append(l.added, newPosting(layout, t, t.Infomask()&pageread.HeapUpdated != 0))
 }
 
 func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
@@ -65,10 +56,10 @@ func (l *ledger) remove(layout layout, t heap.Tuple, updated bool) {
 
 func (l *ledger) pass(v *mvcc.Version) {
 	if l.interim == nil {
-		l.interim = map[identity]interim{}
+		l.interim = map[pageread.TupleID]interim{}
 	}
-	l.interim[identity{v.TID, v.Xmin()}] = interim{
-		next: identity{v.Ctid(), v.Updater}, inserted: v.Infomask()&heapUpdated == 0, deleted: !hasSuccessor(v.TID, v.Tuple.Tuple),
+	l.interim[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = interim{
+		next: pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater}, inserted: v.Infomask()&pageread.HeapUpdated == 0, deleted: !pageread.HasSuccessor(v.TID, v.Tuple.Tuple),
 	}
 }
 

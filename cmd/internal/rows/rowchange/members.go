@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -41,10 +42,10 @@ func (s *Source) selectXIDs(ctx context.Context, branch uint32, xids []pg.Transa
 		if err != nil {
 			return nil, err
 		}
-		if commits, err = s.Pages.CommitsOf(ctx, now.at, xids); err != nil {
+		if commits, err = s.Pages.CommitsOf(ctx, now.At, xids); err != nil {
 			return nil, err
 		}
-		set.Branch, first.Branch = now.at.Branch, now.at.Branch
+		set.Branch, first.Branch = now.At.Branch, now.At.Branch
 	}
 	for _, xid := range xids[1:] {
 		t := newTransaction(set.Branch, commits[xid])
@@ -97,7 +98,7 @@ func (s *Source) complete(ctx context.Context, set *Set) error {
 // completeUnnoted halves a list of transactions until no subtransaction commits among them, or one is left.
 func (s *Source) completeUnnoted(ctx context.Context, branch uint32, members []*Transaction) error {
 	oldest := slices.MinFunc(members, func(a, b *Transaction) int { return int(int32(a.XID - b.XID)) })
-	first, err := s.FirstWrite(ctx, branch, oldest.XID, members[0].Start)
+	first, err := pageread.FirstWrite(ctx, s.Pages, branch, oldest.XID, members[0].Start)
 	if err != nil {
 		return err
 	}

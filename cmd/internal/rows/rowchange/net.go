@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
@@ -29,7 +30,7 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	if err != nil {
 		return nil, err
 	}
-	c.Filter, c.fn, c.clones = f, fn, &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	c.Filter, c.fn, c.clones = f, fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
 	n := &netting{comparison: c, set: set, writers: map[filenode][]*Transaction{}}
 	databases, err := c.databases(ctx, slices.MinFunc(set.Transactions, func(a, b *Transaction) int { return cmp.Compare(a.First, b.First) }).First)
@@ -113,7 +114,7 @@ func (n *netting) findWriters(ctx context.Context, databases map[pg.Oid]*tally) 
 		}
 	}
 	for _, w := range windows(others) {
-		changed, err := n.source.changedBlocks(ctx, pageapi.Position{Branch: n.set.Branch, LSN: w.Until}, w.since, nil)
+		changed, err := pageread.ChangedBlocks(ctx, n.source.Pages, pageapi.Position{Branch: n.set.Branch, LSN: w.Until}, w.since, nil)
 		if err != nil {
 			return nil, err
 		} else if changed == nil {
@@ -150,8 +151,8 @@ func (n *netting) database(ctx context.Context, t *tally) error {
 			continue
 		}
 		root := list.last().root
-		if r := h.ends.new.relations[root]; r != nil {
-			root = h.ends.new.root(r).Oid
+		if r := h.ends.new.Relations[root]; r != nil {
+			root = h.ends.new.Root(r).Oid
 		}
 		trees[root], selected[oid] = append(trees[root], list), true
 		if err := n.checkReadable(ctx, h, list); err != nil {
@@ -193,14 +194,14 @@ func (n *netting) mayAffect(h *schemaHistory, table pg.Oid) bool {
 		}
 	}
 	p := h.ends.pair(table)
-	return whyUnreadable(p.old)+whyUnreadable(p.new) != "" ||
+	return pageread.WhyUnreadable(p.old)+pageread.WhyUnreadable(p.new) != "" ||
 		slices.ContainsFunc(h.filenodes[table], func(number pg.Oid) bool { return len(n.writersOf(h.db, number)) > 0 })
 }
 
 // checkReadable reports a table whose rows are not in the history.
 func (n *netting) checkReadable(ctx context.Context, h *schemaHistory, list definitions) error {
 	for _, d := range list {
-		reason, written := whyUnreadable(d.Relation), d.named
+		reason, written := pageread.WhyUnreadable(d.Relation), d.named
 		if reason == "" || d.Kind == 'f' && !d.named {
 			continue
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -28,7 +29,7 @@ type printer struct {
 
 func (p *printer) connect(ctx context.Context) error {
 	p.clones.launch(ctx)
-	for i, name := range []string{p.database.old.database, p.database.new.database} {
+	for i, name := range []string{p.database.old.Database, p.database.new.Database} {
 		if name == "" || p.conns[i] != nil {
 			continue
 		}
@@ -300,7 +301,7 @@ func (r *printedRows) next(tid heap.TID) ([][]byte, error) {
 func (r *printedRows) close() { _, _ = r.result.Close() }
 
 // each prints a set of tuples.
-func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn func(storedRow) error) error {
+func (p *printer) each(ctx context.Context, s side, t *Table, set pageread.TIDSet, fn func(storedRow) error) error {
 	var tids []heap.TID
 	flush := func() error {
 		if len(tids) == 0 {
@@ -320,7 +321,7 @@ func (p *printer) each(ctx context.Context, s side, t *Table, set tidSet, fn fun
 		tids = tids[:0]
 		return nil
 	}
-	for tid := range set.all() {
+	for tid := range set.All() {
 		if tids = append(tids, tid); len(tids) == batchRows {
 			if err := flush(); err != nil {
 				return err

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -23,6 +24,10 @@ type Source struct {
 	Pages *pageapi.Client
 	// Clone runs fn on a private clone at a position, as clone.Pool.Once does. Calls may run concurrently.
 	Clone func(ctx context.Context, at pageapi.Position, fn func(*pgconn.Config) error) error
+}
+
+func (s *Source) moment(ctx context.Context, branch uint32, lsn pg.LSN) (*pageread.Moment, error) {
+	return pageread.Open(ctx, s.Pages, branch, lsn)
 }
 
 // Transaction is a committed transaction. Xids repeat; Branch and End identify it.

@@ -8,6 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -18,9 +21,9 @@ const batchRows = 4096
 // leaf is a table with storage, and those of its changed tuples that no update chain connects.
 type leaf struct {
 	relationPair
-	gone, fresh tidSet
-	moved       tidSet // for one commit: those of gone whose rows went to another partition
-	table       *Table // set once it has changes
+	gone, fresh pageread.TIDSet
+	moved       pageread.TIDSet // for one commit: those of gone whose rows went to another partition
+	table       *Table          // set once it has changes
 }
 
 // compareTree emits the changes of one table, or of the partitions of one tree.
@@ -28,7 +31,7 @@ func (c *comparison) compareTree(ctx context.Context, p *printer, pairs []relati
 	d := p.database
 	var groups [][]*leaf // rows are paired within each
 	for _, pair := range pairs {
-		l := &leaf{relationPair: pair, gone: tidSet{}, fresh: tidSet{}, moved: tidSet{}}
+		l := &leaf{relationPair: pair, gone: pageread.TIDSet{}, fresh: pageread.TIDSet{}, moved: pageread.TIDSet{}}
 		err := c.scanLeaf(ctx, p, l)
 		c.wrote = c.wrote || l.table != nil || len(l.gone)+len(l.fresh) > 0
 		if err == nil && len(l.gone)+len(l.fresh) == 0 {
@@ -74,7 +77,7 @@ func (c *comparison) noteLostDefault(l *leaf) {
 
 // exchangeRows reports whether a row that left one partition is recognized in another.
 func (d *database) exchangeRows(a, b *leaf) bool {
-	stayed := func(l *leaf) bool { return l.both() && d.old.root(l.old).Oid == d.new.root(l.new).Oid }
+	stayed := func(l *leaf) bool { return l.both() && d.old.Root(l.old).Oid == d.new.Root(l.new).Oid }
 	child := func(l *leaf) bool { return len(l.latest().Inherits) > 0 && !d.named[l.latest().Oid] }
 	return !child(a) && !child(b) && (d.contents != nil || stayed(a) && stayed(b)) && sameColumns(a.table, b.table)
 }
@@ -102,16 +105,16 @@ func (c *comparison) failed(ctx context.Context, d *database, err error, leaves 
 
 // scanLeaf finds the changed tuples of a table. It emits the updates that t_ctid shows, and leaves the rest in l.
 func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
-	into := func(set tidSet) tupleFunc {
+	into := func(set pageread.TIDSet) pageread.TupleFunc {
 		return func(tid heap.TID, _ heap.Tuple) error {
 			c.clones.launch(ctx)
-			set.add(tid)
+			set.Add(tid)
 			return nil
 		}
 	}
 	was, is := l.old != nil, l.new != nil
 	if d := p.database; d.named != nil && d.contents == nil && !c.oneCommit {
-		was, is = d.old.under(l.latest().Oid, d.named), d.new.under(l.latest().Oid, d.named)
+		was, is = d.old.Under(l.latest().Oid, d.named), d.new.Under(l.latest().Oid, d.named)
 	}
 	if was && is && l.sameFile() {
 		if c.oneCommit {
@@ -120,15 +123,15 @@ func (c *comparison) scanLeaf(ctx context.Context, p *printer, l *leaf) error {
 			}
 			return c.scanChains(ctx, p, l, into(l.fresh))
 		}
-		return c.scanDifferences(ctx, l.new.File, c.advance, into(l.gone), into(l.fresh))
+		return c.diff().Scan(ctx, l.new.File, c.advance, into(l.gone), into(l.fresh))
 	}
 	if was {
-		if err := c.before.scanVisible(ctx, l.old.File, c.advance, into(l.gone)); err != nil {
+		if err := c.before.ScanVisible(ctx, l.old.File, c.advance, into(l.gone)); err != nil {
 			return err
 		}
 	}
 	if is {
-		return c.after.scanVisible(ctx, l.new.File, c.advance, into(l.fresh))
+		return c.after.ScanVisible(ctx, l.new.File, c.advance, into(l.fresh))
 	}
 	return nil
 }
@@ -141,7 +144,7 @@ func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) err
 		return nil
 	}
 	var tids []heap.TID
-	err := c.before.scanVisible(ctx, l.old.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+	err := c.before.ScanVisible(ctx, l.old.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
 		stays, err := c.after.Visible(ctx, t)
 		if stays {
 			tids = append(tids, tid)
@@ -157,9 +160,9 @@ func (c *comparison) emitUnwritten(ctx context.Context, p *printer, l *leaf) err
 	return c.emitUpdates(ctx, p, l, tids, tids)
 }
 
-func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh tupleFunc) error {
+func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh pageread.TupleFunc) error {
 	f := &follower{after: c.after, file: l.new.File, pages: map[pg.BlockNumber]pg.Page{}, moved: l.moved}
-	successors := tidSet{}
+	successors := pageread.TIDSet{}
 	var chains []chain
 	flush := func() error {
 		olds, news, deleted, err := f.follow(ctx, chains)
@@ -168,18 +171,18 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 		}
 		chains = chains[:0]
 		for _, tid := range deleted {
-			l.gone.add(tid)
+			l.gone.Add(tid)
 		}
 		for _, tid := range news {
-			successors.add(tid)
+			successors.Add(tid)
 		}
 		return c.emitUpdates(ctx, p, l, olds, news)
 	}
-	err := c.scanDifferences(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
+	err := c.diff().Scan(ctx, l.new.File, c.advance, func(tid heap.TID, t heap.Tuple) error {
 		c.clones.launch(ctx)
-		if !hasSuccessor(tid, t) {
-			if l.gone.add(tid); movedAway(t) {
-				l.moved.add(tid)
+		if !pageread.HasSuccessor(tid, t) {
+			if l.gone.Add(tid); pageread.MovedAway(t) {
+				l.moved.Add(tid)
 			}
 			return nil
 		}
@@ -192,7 +195,7 @@ func (c *comparison) scanChains(ctx context.Context, p *printer, l *leaf, fresh 
 	if err == nil {
 		err = flush()
 	}
-	l.fresh.subtract(successors)
+	l.fresh.Subtract(successors)
 	return err
 }
 
@@ -236,7 +239,7 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 	}
 	for _, l := range group {
 		err := c.pairWithin(ctx, p, l, func(change Change) error {
-			if across == nil || change.Kind == Update || change.Kind == Delete && c.oneCommit && !l.moved.has(change.OldTID) {
+			if across == nil || change.Kind == Update || change.Kind == Delete && c.oneCommit && !l.moved.Has(change.OldTID) {
 				return c.emit(change)
 			}
 			return across.add(change)
@@ -279,4 +282,9 @@ func (c *comparison) pairWithin(ctx context.Context, p *printer, l *leaf, fn fun
 		return err
 	}
 	return m.flush(fn)
+}
+
+// isDamage reports whether an error is about a page that the nodes cannot reconstruct, or whose contents are invalid.
+func isDamage(err error) bool {
+	return pageapi.CodeOf(err) == pageapi.Corrupt || errors.Is(err, mvcc.ErrDamaged)
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/datadir"
@@ -144,22 +145,22 @@ func (h *schemaHistory) definitions(ctx context.Context, table pg.Oid) (list def
 }
 
 func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) error {
-	m, err := h.source.moment(ctx, h.after.at.Branch, max(commit.End, h.before.LSN))
+	m, err := h.source.moment(ctx, h.after.At.Branch, max(commit.End, h.before.LSN))
 	if err != nil {
 		return err
 	}
-	c, err := m.catalog(ctx, h.db)
+	c, err := m.Catalog(ctx, h.db)
 	if err != nil {
 		return err
 	}
 	h.addNamed(c)
-	s, snapshot := tabledef.Open(ctx, tabledef.Cached(datadir.CatalogSource(m.past), cachedPages), m.LSN, h.db), map[pg.Oid]*definition{}
+	s, snapshot := tabledef.Open(ctx, tabledef.Cached(datadir.CatalogSource(m.Past), cachedPages), m.LSN, h.db), map[pg.Oid]*definition{}
 	for oid, table := range s.Tables(ctx, func(oid pg.Oid) bool { return h.filenodes[oid] != nil && h.commits[oid][commit.End] == commit }) {
-		r := c.relations[oid]
-		r.Copied = r.Copied || r.File.Rel != oid && c.relations[r.File.Rel] != nil // pg_repack drops its transient table later
-		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit, root: c.root(r).Oid, named: c.under(oid, h.named)}
+		r := c.Relations[oid]
+		r.Copied = r.Copied || r.File.Rel != oid && c.Relations[r.File.Rel] != nil // pg_repack drops its transient table later
+		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit, root: c.Root(r).Oid, named: c.Under(oid, h.named)}
 		if snapshot[oid] = d; table.ToastIndex != 0 {
-			d.toast = stored.Toast{Heap: c.relations[table.Toast].File, Index: c.relations[table.ToastIndex].File}
+			d.toast = stored.Toast{Heap: c.Relations[table.Toast].File, Index: c.Relations[table.ToastIndex].File}
 		}
 	}
 	h.snapshots[commit.End] = snapshot
@@ -169,8 +170,8 @@ func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) er
 // databases returns a tally for each database that exists at either end of the compared span.
 func (c *comparison) databases(ctx context.Context, since pg.LSN) (map[pg.Oid]*tally, error) {
 	tallies := map[pg.Oid]*tally{}
-	for _, m := range []*moment{c.before, c.after} {
-		names, err := m.catalogs(ctx)
+	for _, m := range []*pageread.Moment{c.before, c.after} {
+		names, err := m.Names(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
@@ -31,14 +32,14 @@ func (s *Source) Select(ctx context.Context, selection Selection) (*Set, error) 
 		return nil, err
 	}
 	r := &selector{Selection: selection, comparison: c, found: map[pg.LSN]*Transaction{}}
-	if r.since, err = s.since(ctx, c.before, c.after.at); err != nil {
+	if r.since, err = s.since(ctx, c.before, c.after.At); err != nil {
 		return nil, err
 	}
-	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.at, c.after.at}}
+	c.clones = &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
 	if err := errors.Join(r.run(ctx), c.clones.close()); err != nil {
 		return nil, err
 	}
-	set := &Set{Branch: c.after.at.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
+	set := &Set{Branch: c.after.At.Branch, Transactions: inCommitOrder(slices.Collect(maps.Values(r.found))), Notes: c.report.Notes}
 	return set, s.complete(ctx, set)
 }
 
@@ -80,7 +81,7 @@ type selector struct {
 
 func (r *selector) add(c mvcc.Commit) {
 	if c.End != 0 && r.found[c.End] == nil {
-		r.found[c.End] = newTransaction(r.after.at.Branch, pageapi.Commit(c))
+		r.found[c.End] = newTransaction(r.after.At.Branch, pageapi.Commit(c))
 	}
 }
 
@@ -129,7 +130,7 @@ func (r *selector) touching(ctx context.Context, name pgcatalog.RelName) error {
 			if !d.named {
 				continue
 			}
-			if reason := whyUnreadable(d.Relation); reason != "" {
+			if reason := pageread.WhyUnreadable(d.Relation); reason != "" {
 				return pageapi.Errorf(pageapi.Invalid, "cannot select transactions by table %s: %s", nameOf(d.Relation), reason)
 			}
 			if err := r.redefinitions(ctx, values, list, i); err != nil {
@@ -150,11 +151,11 @@ func (r *selector) redefinitions(ctx context.Context, values *valueReader, list 
 		if commit.End == 0 || d.Kind == 'p' {
 			return nil
 		}
-		m, err := r.source.moment(ctx, r.after.at.Branch, at)
+		m, err := r.source.moment(ctx, r.after.At.Branch, at)
 		if err != nil {
 			return err
 		}
-		return m.eachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
+		return m.EachVisible(ctx, d.File, func(_ heap.TID, t heap.Tuple) error { return r.test(ctx, values, d, slices.Clone(t), at, commit) })
 	}
 	if filled := i == 0 || list.event(i-1) == Truncated; filled && r.wants("insert") {
 		if err := byRows(d.began, d.After); err != nil {
@@ -207,7 +208,7 @@ func (r *selector) test(ctx context.Context, values *valueReader, d *definition,
 func (r *selector) writers(ctx context.Context, values *valueReader, files map[pg.RelFileLocator]definitions) error {
 	kinds := r.writes()
 	var unclear []*Transaction
-	gaps, err := r.source.Pages.Writes(ctx, r.after.at, r.before.LSN, func(c pageapi.CommitWrites) error {
+	gaps, err := r.source.Pages.Writes(ctx, r.after.At, r.before.LSN, func(c pageapi.CommitWrites) error {
 		wrote := slices.ContainsFunc(c.Files, func(f pageapi.FileWrites) bool {
 			list := files[f.File]
 			if list == nil || f.Kinds&kinds == 0 {
@@ -250,8 +251,8 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 						failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
 					}
 				}
-				test(v.Born, pageapi.Inserts, v.Infomask()&heapUpdated != 0, v.Born.End)
-				test(v.Died, pageapi.Deletes, hasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
+				test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
+				test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
 			})
 			if err := errors.Join(err, failure); err != nil {
 				return fmt.Errorf("could not search table %s: %w", nameOf(list.last().Relation), err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -26,7 +27,7 @@ func (s *Source) Spell(ctx context.Context, name pgcatalog.RelName, at pageapi.P
 
 // spell returns a name that the user typed in UTF-8 as the catalogs have it at one of the moments. Only a name outside
 // ASCII that is not found as it is needs a clone, which converts it to the encodings of the databases.
-func (s *Source) spell(ctx context.Context, name pgcatalog.RelName, moments ...*moment) (pgcatalog.RelName, error) {
+func (s *Source) spell(ctx context.Context, name pgcatalog.RelName, moments ...*pageread.Moment) (pgcatalog.RelName, error) {
 	if text := name.Schema + name.Relation; !utf8.ValidString(text) || utf8.RuneCountInString(text) == len(text) {
 		return name, nil
 	}
@@ -34,7 +35,7 @@ func (s *Source) spell(ctx context.Context, name pgcatalog.RelName, moments ...*
 		return name, nil
 	}
 	last := moments[len(moments)-1]
-	names, err := last.catalogs(ctx)
+	names, err := last.Names(ctx)
 	if err != nil {
 		return name, err
 	}
@@ -46,7 +47,7 @@ func (s *Source) spell(ctx context.Context, name pgcatalog.RelName, moments ...*
 	if len(encodings) == 0 {
 		return name, nil
 	}
-	err = s.Clone(ctx, last.at, func(config *pgconn.Config) error {
+	err = s.Clone(ctx, last.At, func(config *pgconn.Config) error {
 		conn, err := pgconn.ConnectConfig(ctx, config)
 		if err != nil {
 			return err

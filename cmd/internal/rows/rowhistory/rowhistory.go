@@ -21,6 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/rows/tabledef"
@@ -81,7 +82,7 @@ type History struct {
 type reader struct {
 	Request
 	pages    *pageapi.Client
-	past     rowchange.Lineage
+	past     pageread.Lineage
 	catalogs pgcatalog.Source
 	database pg.Oid
 	table    pg.Oid
@@ -91,7 +92,7 @@ type reader struct {
 
 // Read returns all versions of a row, or an error. The caller must keep garbage collection away from the span.
 func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, error) {
-	r := &reader{Request: req, pages: src.Pages, past: src.Lineage(req.Branch), history: History{Key: req.Key}}
+	r := &reader{Request: req, pages: src.Pages, past: pageread.NewLineage(src.Pages, req.Branch), history: History{Key: req.Key}}
 	r.catalogs = tabledef.Cached(datadir.CatalogSource(r.past), math.MaxInt)
 	var err error
 	if r.Table, err = src.Spell(ctx, r.Table, r.at(r.To)); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
@@ -16,7 +17,7 @@ import (
 // history applies the work of other transactions to a plan's rows. See docs/internals/undo-history.md.
 type history struct {
 	plan       *Plan
-	tracer     *rowchange.Tracer
+	tracer     *rowtrace.Tracer
 	priors     []*priorUndo // in commit order
 	file       *os.File     // their rows
 	counters   []*counter
@@ -27,7 +28,7 @@ type history struct {
 
 func newHistory(ctx context.Context, p *Plan) (*history, error) {
 	h := &history{plan: p}
-	h.tracer = &rowchange.Tracer{Source: p.Source, From: p.Set.First().End, Until: p.Now, Undos: func(deleter mvcc.Commit) (undos []mvcc.Commit) {
+	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: func(deleter mvcc.Commit) (undos []mvcc.Commit) {
 		for _, m := range p.Undos.All { // an undo itself updates some rows by deleting and inserting them
 			if m.End == deleter.End || m.End > deleter.End && m.Covers(deleter.XID) {
 				undos = append(undos, mvcc.Commit{XID: m.XID, Start: m.Start, End: m.End})
@@ -55,7 +56,7 @@ func (h *history) resolve(ctx context.Context, rows []row) error {
 			return err
 		}
 	}
-	later, byTable := make([]laterWrites, len(rows)), map[*rowchange.Table][]*rowchange.Trace{}
+	later, byTable := make([]laterWrites, len(rows)), map[*rowchange.Table][]*rowtrace.Trace{}
 	for i := range rows {
 		r, l := &rows[i], &later[i]
 		last := segment{Change: r.Change, end: h.plan.Set.Of(r.XID).End}
@@ -68,7 +69,7 @@ func (h *history) resolve(ctx context.Context, rows []row) error {
 			h.compose(r, segments)
 		}
 		if r.state == rowPending && r.Kind != rowchange.Delete {
-			l.history, l.Trace = h, rowchange.Trace{TID: last.NewTID, Xmin: last.NewXmin, At: last.end, Wrote: l.add}
+			l.history, l.Trace = h, rowtrace.Trace{TID: last.NewTID, Xmin: last.NewXmin, At: last.end, Wrote: l.add}
 			r.untouched, byTable[last.Table] = last.NewXmin, append(byTable[last.Table], &l.Trace)
 		}
 	}
@@ -95,7 +96,7 @@ type write struct {
 
 // laterWrites collects the trace of a row. Its size depends on the number of undos, not of writes.
 type laterWrites struct {
-	rowchange.Trace
+	rowtrace.Trace
 	history *history
 	writes  []write // in the order of their last commits
 }
@@ -164,14 +165,14 @@ func (l *laterWrites) apply(r *row) {
 		r.writer = w.xid
 	}
 	switch {
-	case l.Fate == rowchange.RowDeleted:
+	case l.Fate == rowtrace.RowDeleted:
 		r.state = rowGone
-	case l.Fate == rowchange.RowLost, l.Fate == rowchange.RowRekeyed && len(standing) > 0 && (!keyless || r.Unwritten):
+	case l.Fate == rowtrace.RowLost, l.Fate == rowtrace.RowRekeyed && len(standing) > 0 && (!keyless || r.Unwritten):
 		r.state = rowLost
 	default:
 		return
 	}
-	if n := len(l.writes); n > 0 && l.Fate != rowchange.RowRekeyed {
+	if n := len(l.writes); n > 0 && l.Fate != rowtrace.RowRekeyed {
 		r.writer = l.writes[n-1].xid
 		// An undo of both the insertion and the deletion had nothing to write.
 		if r.Kind == rowchange.Insert && slices.ContainsFunc(l.writes[n-1].undos, func(m *undomark.Mark) bool { return m.Standing && m.Covers(r.XID) }) {

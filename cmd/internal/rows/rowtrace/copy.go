@@ -1,4 +1,4 @@
-package rowchange
+package rowtrace
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -60,11 +61,11 @@ func (e *epoch) copied(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	after, err := e.tracer.catalog(ctx, e.table.DatabaseOID, e.replaced.End)
-	if r := after.relations[e.relation.Oid]; err != nil || r != nil && replacement(e.relation, r) == Rewritten {
+	if r := after.Relations[e.relation.Oid]; err != nil || r != nil && pageread.Rewritten(e.relation, r) {
 		return true, err
 	}
 	next, err := e.tracer.epoch(ctx, e.table, e.replaced.End)
-	for _, r := range before.relations {
+	for _, r := range before.Relations {
 		if next != nil && r.File == next.relation.File {
 			return true, err
 		}
@@ -112,7 +113,7 @@ func (e *epoch) find(ctx context.Context, commit mvcc.Commit, traces []*Trace) (
 	if err != nil || next == nil || len(traces) == 0 {
 		return nil, err
 	}
-	m, err := e.Source.moment(ctx, e.end.at.Branch, commit.End)
+	m, err := pageread.Open(ctx, e.tracer.Pages, e.end.At.Branch, commit.End)
 	if err = errors.Join(err, e.describe(ctx), next.describe(ctx)); err != nil {
 		return nil, err
 	}
@@ -162,20 +163,21 @@ func (e *epoch) find(ctx context.Context, commit mvcc.Commit, traces []*Trace) (
 }
 
 // eachArrival calls fn for the tuples that a commit made visible. m is at its end.
-func (e *epoch) eachArrival(ctx context.Context, m *moment, commit mvcc.Commit, rebuild bool, fn tupleFunc) error {
+func (e *epoch) eachArrival(ctx context.Context, m *pageread.Moment, commit mvcc.Commit, rebuild bool, fn pageread.TupleFunc) error {
 	if rebuild {
-		return m.eachVisible(ctx, e.relation.File, fn)
+		return m.EachVisible(ctx, e.relation.File, fn)
 	}
-	c, err := e.Source.newComparison(ctx, Span{Branch: m.at.Branch, From: commit.Start, To: commit.End}, true)
+	before, err := pageread.Open(ctx, e.tracer.Pages, m.At.Branch, commit.Start)
 	if err != nil {
 		return err
 	}
-	first, err := e.Source.FirstWrite(ctx, m.at.Branch, commit.XID, commit.Start)
+	first, err := pageread.FirstWrite(ctx, e.tracer.Pages, m.At.Branch, commit.XID, commit.Start)
 	if err != nil {
 		return err
 	}
-	if err := c.findCandidates(ctx, first, []pg.RelFileLocator{e.relation.File}); err != nil {
+	diff := pageread.Diff{Before: before, After: m, OneCommit: true}
+	if diff.Candidates, err = pageread.ChangedBlocks(ctx, e.tracer.Pages, m.At, first, []pg.RelFileLocator{e.relation.File}); err != nil {
 		return err
 	}
-	return c.eachDifference(ctx, e.relation.File, func(heap.TID, heap.Tuple) error { return nil }, fn)
+	return diff.Each(ctx, e.relation.File, func(heap.TID, heap.Tuple) error { return nil }, fn)
 }

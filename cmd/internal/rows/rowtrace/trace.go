@@ -1,4 +1,5 @@
-package rowchange
+// Package rowtrace follows rows forward in the history, and tells which later transactions changed which columns.
+package rowtrace
 
 import (
 	"cmp"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -46,33 +49,34 @@ type Trace struct {
 // Tracer follows rows forward by their stored values, without a clone. It is not safe for concurrent use. See
 // docs/internals/undo-history.md.
 type Tracer struct {
-	Source *Source
-	From   pg.LSN // no trace begins earlier
-	Until  pageapi.Position
+	Pages *pageapi.Client
+	From  pg.LSN // no trace begins earlier
+	Until pageapi.Position
 	// Undos returns the commits that may have inserted rows again that a commit deleted, in order.
 	Undos func(deleter mvcc.Commit) []mvcc.Commit
 
 	definitions pgcatalog.Source
-	catalogs    map[catalogAt]catalog
+	catalogs    map[catalogAt]pageread.Catalog
 	tree        pg.Oid // the partition tree that epochs are of
-	epochs      map[*Table][]*epoch
+	epochs      map[*rowchange.Table][]*epoch
 }
 
 const (
-	traceRows  = 512      // are followed at once
-	traceBytes = 32 << 20 // bounds the tuple versions of a window, unless it is the shortest
-	minWindow  = 1 << 20  // in bytes of WAL
+	traceRows   = 512      // are followed at once
+	traceBytes  = 32 << 20 // bounds the tuple versions of a window, unless it is the shortest
+	cachedPages = 2048     // of system catalogs
+	minWindow   = 1 << 20  // in bytes of WAL
 )
 
 var errWindowFull = errors.New("the window has too many tuple versions")
 
 // Follow advances traces of one table or partition to Until.
-func (t *Tracer) Follow(ctx context.Context, table *Table, traces []*Trace) error {
+func (t *Tracer) Follow(ctx context.Context, table *rowchange.Table, traces []*Trace) error {
 	if t.definitions == nil {
-		t.definitions = tabledef.Cached(datadir.CatalogSource(t.Source.Pages.Past(t.Until.Branch)), cachedPages)
+		t.definitions = tabledef.Cached(datadir.CatalogSource(t.Pages.Past(t.Until.Branch)), cachedPages)
 	}
 	if t.tree != table.Top().OID {
-		t.tree, t.epochs = table.Top().OID, map[*Table][]*epoch{}
+		t.tree, t.epochs = table.Top().OID, map[*rowchange.Table][]*epoch{}
 	}
 	for traces = slices.DeleteFunc(slices.Clone(traces), func(r *Trace) bool { return r.At >= t.Until.LSN }); len(traces) > 0; {
 		slices.SortStableFunc(traces, func(a, b *Trace) int { return cmp.Compare(a.At, b.At) })
@@ -137,19 +141,19 @@ func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace,
 }
 
 // eachTuple calls fn for each trace, with the tuple that is visible at its TID, or nil.
-func (e *epoch) eachTuple(ctx context.Context, m *moment, traces []*Trace, fn func(*Trace, heap.Tuple) error) error {
+func (e *epoch) eachTuple(ctx context.Context, m *pageread.Moment, traces []*Trace, fn func(*Trace, heap.Tuple) error) error {
 	byBlock := map[pg.BlockNumber][]*Trace{}
 	for _, t := range traces {
 		byBlock[t.TID.Block] = append(byBlock[t.TID.Block], t)
 	}
-	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(byBlock)), batchBlocks) {
-		pages, err := m.readPages(ctx, e.relation.File, blocks)
+	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(byBlock)), pageapi.MaxBatch) {
+		pages, err := m.ReadPages(ctx, e.relation.File, blocks)
 		if err != nil {
 			return err
 		}
 		for i, block := range blocks {
 			for _, t := range byBlock[block] {
-				tuple, err := m.visibleAt(ctx, pages[i], t.TID)
+				tuple, err := m.VisibleAt(ctx, pages[i], t.TID)
 				if err == nil {
 					err = fn(t, tuple)
 				}
@@ -164,22 +168,21 @@ func (e *epoch) eachTuple(ctx context.Context, m *moment, traces []*Trace, fn fu
 
 // followWindow advances traces by the commits in a range. Each round reads the blocks that they have reached.
 func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace) error {
-	lineage := e.Source.Lineage(e.end.at.Branch)
+	lineage := pageread.NewLineage(e.tracer.Pages, e.end.At.Branch)
 	span, err := mvcc.OpenSpan(ctx, lineage, r)
 	if err != nil {
 		return err
 	}
 	traces = slices.DeleteFunc(slices.Clone(traces), func(t *Trace) bool { return t.At > r.Until })
-	starts, missing := tidSet{}, map[pg.BlockNumber]bool{}
+	starts, missing := pageread.TIDSet{}, map[pg.BlockNumber]bool{}
 	for _, t := range traces {
-		starts.add(t.TID)
+		starts.Add(t.TID)
 		missing[t.TID.Block] = true
 	}
 	var size atomic.Int64
 	filter := func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
-		const overhead = 256       // of a Version and its commit
-		const heapUpdated = 0x2000 // HEAP_UPDATED: it is the new version of an update
-		tuples = slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool { return t.Infomask()&heapUpdated == 0 && !starts.has(t.TID) })
+		const overhead = 256 // of a Version and its commit
+		tuples = slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) })
 		for _, t := range tuples {
 			if size.Add(int64(len(t.Tuple)+overhead)) > traceBytes && r.Until-r.After > minWindow {
 				return nil, errWindowFull
@@ -187,17 +190,17 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		}
 		return tuples, nil
 	}
-	versions, read := map[identity]*mvcc.Version{}, map[pg.BlockNumber]bool{}
-	heads := make([]identity, len(traces))
+	versions, read := map[pageread.TupleID]*mvcc.Version{}, map[pg.BlockNumber]bool{}
+	heads := make([]pageread.TupleID, len(traces))
 	for i, t := range traces {
-		heads[i] = identity{t.TID, t.Xmin}
+		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
 	}
 	for len(missing) > 0 {
 		whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
 		err := mvcc.ScanVersions(ctx, lineage, e.relation.File, slices.Sorted(maps.Keys(missing)), whole, filter, func(found []*mvcc.Version, _ int) error {
 			found, err := span.Resolve(ctx, found)
 			for _, v := range found {
-				versions[identity{v.TID, v.Xmin()}] = v
+				versions[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = v
 			}
 			return err
 		})
@@ -208,20 +211,20 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		clear(missing)
 		for i := range heads {
 			for n := len(versions); n > 0 && updated(versions[heads[i]]); n-- {
-				heads[i] = identity{versions[heads[i]].Ctid(), versions[heads[i]].Updater}
+				heads[i] = pageread.TupleID{TID: versions[heads[i]].Ctid(), Xmin: versions[heads[i]].Updater}
 			}
-			if !read[heads[i].tid.Block] {
-				missing[heads[i].tid.Block] = true
+			if !read[heads[i].TID.Block] {
+				missing[heads[i].TID.Block] = true
 			}
 		}
 	}
 	for i, t := range traces {
 		if last := versions[heads[i]]; last == nil || updated(last) {
-			return pageapi.Errorf(pageapi.Corrupt, "the update chain of tuple %s of table %s breaks off at %s", t.TID, e.table, heads[i].tid)
+			return pageapi.Errorf(pageapi.Corrupt, "the update chain of tuple %s of table %s breaks off at %s", t.TID, e.table, heads[i].TID)
 		}
-		v := versions[identity{t.TID, t.Xmin}]
+		v := versions[pageread.TupleID{TID: t.TID, Xmin: t.Xmin}]
 		for updated(v) {
-			next := versions[identity{v.Ctid(), v.Updater}]
+			next := versions[pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater}]
 			columns, err := t.advance(ctx, tracedRow{e, v.Tuple, v.Died.Start}, tracedRow{e, next.Tuple, v.Died.End})
 			if err != nil {
 				return err
@@ -230,7 +233,7 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 			v = next
 		}
 		if t.At, t.last = r.Until, v.Tuple.Tuple; v.Died.End != 0 {
-			if t.Fate, t.ended = RowDeleted, v.Died; movedAway(t.last) {
+			if t.Fate, t.ended = RowDeleted, v.Died; pageread.MovedAway(t.last) {
 				t.Fate = RowLost
 			}
 			t.Wrote(v.Died, nil)
@@ -241,7 +244,7 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 
 // updated reports whether a commit has replaced a version by another in the same file.
 func updated(v *mvcc.Version) bool {
-	return v != nil && v.Died.End != 0 && hasSuccessor(v.TID, v.Tuple.Tuple)
+	return v != nil && v.Died.End != 0 && pageread.HasSuccessor(v.TID, v.Tuple.Tuple)
 }
 
 // advance moves the trace from a version of its row to the next, and returns the columns in which they differ.

@@ -1,4 +1,4 @@
-package rowchange
+package pageread
 
 import (
 	"errors"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -23,33 +24,33 @@ func TestSearchBack(t *testing.T) {
 		if begins <= oldest {
 			wantLo, wantHi = 0, oldest
 		}
-		if lo, hi, err := searchBack(now, exactly, holds); lo != wantLo || hi != wantHi || err != nil {
+		if lo, hi, err := SearchBack(now, Exactly, holds); lo != wantLo || hi != wantHi || err != nil {
 			t.Errorf("from %s on: got %s, %s, %v; want %s, %s", begins, lo, hi, err, wantLo, wantHi)
 		}
 		// A coarse search must still find a retained position if there is one.
-		lo, _, err := searchBack(now, func(_, _ pg.LSN) bool { return true }, holds)
+		lo, _, err := SearchBack(now, func(_, _ pg.LSN) bool { return true }, holds)
 		if err != nil || lo >= begins || (lo == 0) != (begins <= oldest) {
 			t.Errorf("from %s on, coarsely: got %s, %v", begins, lo, err)
 		}
 	}
 	down := errors.New("the node is down")
-	if _, _, err := searchBack(now, exactly, func(pg.LSN) (bool, error) { return false, down }); !errors.Is(err, down) {
+	if _, _, err := SearchBack(now, Exactly, func(pg.LSN) (bool, error) { return false, down }); !errors.Is(err, down) {
 		t.Errorf("got %v, want %v", err, down)
 	}
 }
 
 func TestTIDSet(t *testing.T) {
-	set, other := tidSet{}, tidSet{}
-	want := []heap.TID{{Block: 0, Item: 1}, {Block: 0, Item: 64}, {Block: 9, Item: maxItems}}
+	set, other := TIDSet{}, TIDSet{}
+	want := []heap.TID{{Block: 0, Item: 1}, {Block: 0, Item: 64}, {Block: 9, Item: mvcc.MaxItems}}
 	for _, tid := range []heap.TID{{Block: 0, Item: 63}, {Block: 4, Item: 2}} {
-		set.add(tid)
-		other.add(tid)
+		set.Add(tid)
+		other.Add(tid)
 	}
 	for _, tid := range slices.Backward(want) {
-		set.add(tid)
+		set.Add(tid)
 	}
-	set.subtract(other)
-	if got := slices.Collect(set.all()); !slices.Equal(got, want) || len(set) != 2 {
+	set.Subtract(other)
+	if got := slices.Collect(set.All()); !slices.Equal(got, want) || len(set) != 2 {
 		t.Errorf("got %v in %d blocks, want %v in 2", got, len(set), want)
 	}
 }

@@ -1,4 +1,4 @@
-package rowchange
+package rowtrace
 
 import (
 	"bytes"
@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/stored"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi/mvcc"
@@ -20,12 +22,11 @@ import (
 
 // epoch is a range in which one file holds the rows of a traced table, or of its successor.
 type epoch struct {
-	Source *Source
 	mvcc.Range
 	tracer   *Tracer
-	table    *Table
+	table    *rowchange.Table
 	relation *pgcatalog.Relation
-	end      *moment
+	end      *pageread.Moment
 	size     pg.BlockNumber   // at the end
 	changed  []pg.BlockNumber // within the range
 	replaced mvcc.Commit      // that ends the epoch; zero for the last one
@@ -42,18 +43,18 @@ type catalogAt struct {
 	lsn pg.LSN
 }
 
-func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (catalog, error) {
+func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (pageread.Catalog, error) {
 	const maxCatalogs = 16
 	if c, ok := t.catalogs[catalogAt{db, lsn}]; ok {
 		return c, nil
 	} else if len(t.catalogs)%maxCatalogs == 0 {
-		t.catalogs = map[catalogAt]catalog{}
+		t.catalogs = map[catalogAt]pageread.Catalog{}
 	}
-	m, err := t.Source.moment(ctx, t.Until.Branch, lsn)
+	m, err := pageread.Open(ctx, t.Pages, t.Until.Branch, lsn)
 	if err != nil {
-		return catalog{}, err
+		return pageread.Catalog{}, err
 	}
-	c, err := m.catalog(ctx, db)
+	c, err := m.Catalog(ctx, db)
 	if err == nil {
 		t.catalogs[catalogAt{db, lsn}] = c
 	}
@@ -61,16 +62,16 @@ func (t *Tracer) catalog(ctx context.Context, db pg.Oid, lsn pg.LSN) (catalog, e
 }
 
 // epoch returns the one that includes an LSN, or nil if there is no such table then.
-func (t *Tracer) epoch(ctx context.Context, table *Table, at pg.LSN) (*epoch, error) {
+func (t *Tracer) epoch(ctx context.Context, table *rowchange.Table, at pg.LSN) (*epoch, error) {
 	if i := slices.IndexFunc(t.epochs[table], func(e *epoch) bool { return e.After <= at && at <= e.Until }); i >= 0 {
 		return t.epochs[table][i], nil
 	}
-	e := &epoch{Source: t.Source, Range: mvcc.Range{After: t.From, Until: t.Until.LSN}, tracer: t, table: table, arrivals: map[mvcc.Commit]*arrivals{}}
+	e := &epoch{Range: mvcc.Range{After: t.From, Until: t.Until.LSN}, tracer: t, table: table, arrivals: map[mvcc.Commit]*arrivals{}}
 	first, err := t.catalog(ctx, table.DatabaseOID, t.From)
 	if err != nil {
 		return nil, err
 	}
-	e.relation = first.relations[table.OID]
+	e.relation = first.Relations[table.OID]
 	if over, err := e.isOver(ctx, e.Until); err != nil {
 		return nil, err
 	} else if over {
@@ -78,15 +79,15 @@ func (t *Tracer) epoch(ctx context.Context, table *Table, at pg.LSN) (*epoch, er
 			return nil, err
 		}
 	}
-	if e.end, err = t.Source.moment(ctx, t.Until.Branch, e.Until); err != nil {
+	if e.end, err = pageread.Open(ctx, t.Pages, t.Until.Branch, e.Until); err != nil {
 		return nil, err
 	}
-	if e.size, err = e.end.past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
+	if e.size, err = e.end.Past.Blocks(ctx, pg.RelFork{RelFileLocator: e.relation.File}, e.Until); err != nil {
 		return nil, err
 	}
-	changed, err := t.Source.changedBlocks(ctx, e.end.at, e.After, []pg.RelFileLocator{e.relation.File})
+	changed, err := pageread.ChangedBlocks(ctx, t.Pages, e.end.At, e.After, []pg.RelFileLocator{e.relation.File})
 	if e.changed = changed[e.relation.File]; changed == nil {
-		e.changed = blockRange(0, e.size)
+		e.changed = pageread.BlockRange(0, e.size)
 	}
 	t.epochs[table] = append(t.epochs[table], e)
 	return e, err
@@ -95,30 +96,30 @@ func (t *Tracer) epoch(ctx context.Context, table *Table, at pg.LSN) (*epoch, er
 // isOver reports whether the relation no longer has the epoch's file at an LSN.
 func (e *epoch) isOver(ctx context.Context, lsn pg.LSN) (bool, error) {
 	c, err := e.tracer.catalog(ctx, e.table.DatabaseOID, max(lsn, e.After))
-	return e.relation == nil || !relationPair{e.relation, c.relations[e.relation.Oid]}.sameFile(), err
+	return e.relation == nil || c.Relations[e.relation.Oid] == nil || c.Relations[e.relation.Oid].File != e.relation.File, err
 }
 
 // delimit begins the epoch at an LSN, with the readable relation that has the table's OID or else its name, if any.
 func (e *epoch) delimit(ctx context.Context, at pg.LSN) error {
 	c, err := e.tracer.catalog(ctx, e.table.DatabaseOID, at)
-	e.After, e.relation = at, c.relations[e.table.OID]
-	for _, r := range c.relations {
+	e.After, e.relation = at, c.Relations[e.table.OID]
+	for _, r := range c.Relations {
 		if e.relation == nil && r.Kind == 'r' && r.Schema == e.table.Schema && r.Name == e.table.Name {
 			e.relation = r
 		}
 	}
-	if e.relation == nil || whyUnreadable(e.relation) != "" {
+	if e.relation == nil || pageread.WhyUnreadable(e.relation) != "" {
 		e.relation = nil
 		return err
 	}
 	if over, err := e.isOver(ctx, e.Until); err != nil || !over {
 		return err
 	}
-	_, end, err := searchBack(e.Until, exactly, func(lsn pg.LSN) (bool, error) { return e.isOver(ctx, lsn) })
+	_, end, err := pageread.SearchBack(e.Until, pageread.Exactly, func(lsn pg.LSN) (bool, error) { return e.isOver(ctx, lsn) })
 	if err != nil {
 		return err
 	}
-	e.replaced, err = e.Source.Lineage(e.tracer.Until.Branch).CommitAt(ctx, end)
+	e.replaced, err = pageread.NewLineage(e.tracer.Pages, e.tracer.Until.Branch).CommitAt(ctx, end)
 	e.Until = e.replaced.Start
 	return err
 }
@@ -138,7 +139,7 @@ func (e *epoch) describe(ctx context.Context) error {
 		return s.Err
 	}
 	if e.layout = table.Layout; table.ToastIndex != 0 {
-		e.toast = stored.Toast{Heap: c.relations[table.Toast].File, Index: c.relations[table.ToastIndex].File}
+		e.toast = stored.Toast{Heap: c.Relations[table.Toast].File, Index: c.Relations[table.ToastIndex].File}
 	}
 	e.attributes = make([]*tabledef.Attribute, len(e.table.Columns))
 	for i, column := range e.table.Columns {
@@ -188,11 +189,13 @@ func content(a *tabledef.Attribute, v []byte, fetch func(heap.ToastPointer) ([]b
 // rawSize returns va_rawsize of a TOAST pointer.
 func rawSize(pointer []byte) []byte { return pointer[2:6] }
 
+var identitySeed = maphash.MakeSeed()
+
 // identity hashes some columns of a tuple; of an external value, only its size. It is 0 for a malformed tuple.
 func (e *epoch) identity(t heap.Tuple, columns []int) uint64 {
 	values, err := e.layout.Values(t, len(e.layout.Attributes))
 	var h maphash.Hash
-	h.SetSeed(digestSeed)
+	h.SetSeed(identitySeed)
 	for _, i := range columns {
 		a := e.attributes[i]
 		v := values[a.Number-1]
@@ -250,7 +253,7 @@ func (r tracedRow) differences(ctx context.Context, next tracedRow) (columns []i
 		if v[0] != nil && v[1] != nil && !bytes.Equal(v[0], v[1]) && (!a.External(v[0]) || !b.External(v[1]) || bytes.Equal(rawSize(v[0]), rawSize(v[1]))) {
 			var errs [2]error
 			for j, row := range rows {
-				v[j], errs[j] = content(row.attributes[i], v[j], func(p heap.ToastPointer) ([]byte, error) { return row.toast.Fetch(ctx, row.end.past, row.at, p) })
+				v[j], errs[j] = content(row.attributes[i], v[j], func(p heap.ToastPointer) ([]byte, error) { return row.toast.Fetch(ctx, row.end.Past, row.at, p) })
 			}
 			if err := errors.Join(errs[:]...); err != nil {
 				return nil, err

@@ -1,4 +1,4 @@
-package rowchange
+package pageread
 
 import (
 	"cmp"
@@ -18,9 +18,9 @@ type Lineage struct {
 	branch uint32
 }
 
-// Lineage returns a reader of a lineage.
-func (s *Source) Lineage(branch uint32) Lineage {
-	return Lineage{s.Pages.Past(branch), s.Pages, branch}
+// NewLineage returns a reader of a lineage.
+func NewLineage(pages *pageapi.Client, branch uint32) Lineage {
+	return Lineage{pages.Past(branch), pages, branch}
 }
 
 // Snapshot implements mvcc.Transactions.
@@ -54,8 +54,8 @@ func (l Lineage) CommitAt(ctx context.Context, end pg.LSN) (commit mvcc.Commit, 
 	return commit, err
 }
 
-// commitCache lists all commits of a range at once, when that has become cheaper than looking up more of them.
-type commitCache struct {
+// CommitCache lists all commits of a range at once, when that has become cheaper than looking up more of them.
+type CommitCache struct {
 	Lineage
 	mvcc.Range
 	xids int // that were assigned in the range
@@ -65,8 +65,14 @@ type commitCache struct {
 	commits []mvcc.Commit // by xid
 }
 
+// NewCommitCache returns a cache for the range between two moments.
+func NewCommitCache(before, after *Moment) *CommitCache {
+	return &CommitCache{Lineage: NewLineage(after.client, after.At.Branch), Range: mvcc.Range{After: before.LSN, Until: after.LSN},
+		xids: max(0, int(after.Counters.NextXID-before.Counters.NextXID))}
+}
+
 // CommitsOf implements mvcc.CommitIndex for the commits of the range.
-func (c *commitCache) CommitsOf(ctx context.Context, at pg.LSN, xids []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
+func (c *CommitCache) CommitsOf(ctx context.Context, at pg.LSN, xids []pg.TransactionID) (map[pg.TransactionID]mvcc.Commit, error) {
 	const listedPerLookup, maxListed = 256, 2 << 20
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,6 +1,6 @@
 //go:build long
 
-package rowchange_test
+package rowtrace_test
 
 import "testing"
 

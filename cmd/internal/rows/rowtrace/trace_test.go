@@ -1,4 +1,4 @@
-package rowchange_test
+package rowtrace_test
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/deploy/recording"
 	"everpage/pageapi/mvcc"
 )
@@ -13,7 +14,7 @@ import (
 // traceCase is transactions, separated by "|", that follow the insertion of row -1 into table @.
 type traceCase struct {
 	later string
-	fate  rowchange.Fate
+	fate  rowtrace.Fate
 	want  [4]int // the changes of id, n and body, and all writes
 }
 
@@ -25,7 +26,7 @@ func checkTraces(t *testing.T, cases []traceCase) {
 		named := strings.NewReplacer("@", table.Name).Replace
 		start := r.Commit(named("create table @ (id int primary key, n int, body text); insert into @ values (2, 0, ''), (-1, 40, (table big))"))
 		var got [4]int
-		trace := &rowchange.Trace{Xmin: start.XID, At: start.LSN, Wrote: func(_ mvcc.Commit, columns []int) {
+		trace := &rowtrace.Trace{Xmin: start.XID, At: start.LSN, Wrote: func(_ mvcc.Commit, columns []int) {
 			for _, i := range append(columns, 3) {
 				got[i]++
 			}
@@ -34,11 +35,11 @@ func checkTraces(t *testing.T, cases []traceCase) {
 		oids := r.Primary.MustSQL(t, recording.Database, named("select '@'::regclass::oid || ' ' || oid from pg_database where datname = current_database()"))
 		fmt.Sscan(oids[0][0], &table.OID, &table.DatabaseOID)
 		r.Primary.MustSQL(t, recording.Database, strings.Split(named(c.later), "|")...)
-		tracer := &rowchange.Tracer{Source: &rowchange.Source{Pages: r.Pages}, From: start.LSN, Until: r.Commit(named("create schema @")).Position,
+		tracer := &rowtrace.Tracer{Pages: r.Pages, From: start.LSN, Until: r.Commit(named("create schema @")).Position,
 			Undos: func(mvcc.Commit) []mvcc.Commit { return nil }}
-		if err := tracer.Follow(t.Context(), table, []*rowchange.Trace{trace}); err != nil || trace.Fate != c.fate || got != c.want {
+		if err := tracer.Follow(t.Context(), table, []*rowtrace.Trace{trace}); err != nil || trace.Fate != c.fate || got != c.want {
 			t.Errorf("%s: got fate %d and %v (%v), want %d and %v", c.later, trace.Fate, got, err, c.fate, c.want)
-		} else if c.fate == rowchange.RowExists {
+		} else if c.fate == rowtrace.RowExists {
 			if xmin := r.Primary.MustSQL(t, recording.Database, named("select xmin from @ where id = -1"))[0][0]; xmin != fmt.Sprint(trace.Xmin) {
 				t.Errorf("%s: got xmin %d, want %s", c.later, trace.Xmin, xmin)
 			}
@@ -56,9 +57,9 @@ func TestTrace(t *testing.T) {
 		{later: "alter table @ alter n type bigint using n * 2", want: [4]int{0, 1, 0, 1}},
 		{later: "alter table @ add m int | update @ set m = n | alter table @ drop n; alter table @ rename m to n", want: [4]int{3: 1}},
 		{later: "create table @x as select body, n, id from @ order by id | drop table @; alter table @x rename to @"},
-		{"update @ set id = id + 9 | vacuum full @", rowchange.RowRekeyed, [4]int{1, 0, 0, 1}},
-		{"delete from @ | vacuum @ | insert into @ values (2), (-1)", rowchange.RowDeleted, [4]int{3: 1}},
-		{"truncate @; insert into @ values (2), (-1)", rowchange.RowDeleted, [4]int{3: 1}},
-		{"alter table @ set unlogged", rowchange.RowLost, [4]int{3: 1}},
+		{"update @ set id = id + 9 | vacuum full @", rowtrace.RowRekeyed, [4]int{1, 0, 0, 1}},
+		{"delete from @ | vacuum @ | insert into @ values (2), (-1)", rowtrace.RowDeleted, [4]int{3: 1}},
+		{"truncate @; insert into @ values (2), (-1)", rowtrace.RowDeleted, [4]int{3: 1}},
+		{"alter table @ set unlogged", rowtrace.RowLost, [4]int{3: 1}},
 	})
 }

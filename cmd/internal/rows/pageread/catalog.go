@@ -1,0 +1,70 @@
+package pageread
+
+import (
+	"context"
+	"slices"
+
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// HeapMethod is the OID of the access method heap.
+const HeapMethod pg.Oid = 2
+
+// Catalog is pg_class of one database at one moment. It is empty if the database does not exist.
+type Catalog struct {
+	Database  string
+	Encoding  string
+	Relations map[pg.Oid]*pgcatalog.Relation
+}
+
+// Catalog reads that of a database.
+func (m *Moment) Catalog(ctx context.Context, db pg.Oid) (c Catalog, err error) {
+	names, err := m.Names(ctx)
+	if err != nil {
+		return c, err
+	}
+	if c.Database = names.Databases()[db]; c.Database == "" {
+		return c, nil
+	}
+	encodings, err := names.Encodings(ctx)
+	if err != nil {
+		return c, err
+	}
+	c.Encoding = encodings[db]
+	c.Relations, err = names.Relations(ctx, db)
+	return c, err
+}
+
+// Root returns the top of a relation's partition tree, or the relation itself.
+func (c Catalog) Root(r *pgcatalog.Relation) *pgcatalog.Relation {
+	for c.Relations[r.Parent] != nil {
+		r = c.Relations[r.Parent]
+	}
+	return r
+}
+
+// Under reports whether a relation is one of the given tables or a partition of one, or inherits from one.
+func (c Catalog) Under(oid pg.Oid, tables map[pg.Oid]bool) bool {
+	r := c.Relations[oid]
+	return r != nil && (tables[oid] || c.Under(r.Parent, tables) ||
+		slices.ContainsFunc(r.Inherits, func(parent pg.Oid) bool { return c.Under(parent, tables) }))
+}
+
+// WhyUnreadable is empty if the history has the rows of a table, or if r is nil.
+func WhyUnreadable(r *pgcatalog.Relation) string {
+	switch {
+	case r == nil || r.Kind == 'p':
+		return ""
+	case r.Kind == 'f':
+		return "it is a foreign table, whose rows are on another server"
+	case r.Persistence == 'u':
+		return "it is unlogged, so its rows are not in the WAL"
+	case r.Method != HeapMethod:
+		return "its access method is not heap"
+	}
+	return ""
+}
+
+// Rewritten reports whether the commit that gave a table a new file copied its rows, unlike TRUNCATE.
+func Rewritten(old, new *pgcatalog.Relation) bool { return new.Copied || new.File.Spc != old.File.Spc }

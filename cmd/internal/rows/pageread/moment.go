@@ -1,0 +1,75 @@
+// Package pageread reads the tuples and catalogs of a lineage from its pages, without a server, and searches its history
+// for positions. It connects packages mvcc and pgcatalog to the page API.
+package pageread
+
+import (
+	"context"
+	"slices"
+
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
+)
+
+// Moment reads one position of a lineage without a server. It is for one goroutine.
+type Moment struct {
+	*mvcc.Snapshot
+	client *pageapi.Client
+	At     pageapi.Position
+	Past   *pageapi.Past
+	names  *pgcatalog.Names
+}
+
+// Open returns the moment at an LSN, or the latest one for 0.
+func Open(ctx context.Context, pages *pageapi.Client, branch uint32, lsn pg.LSN) (*Moment, error) {
+	past, at, err := pages.Catalogs(ctx, pageapi.Position{Branch: branch, LSN: lsn})
+	if err != nil {
+		return nil, err
+	}
+	snapshot, err := Lineage{past, pages, at.Branch}.Snapshot(ctx, at.LSN)
+	if err != nil {
+		return nil, err
+	}
+	if branch != 0 {
+		at.Branch = branch // the node may answer with an ancestor, which lacks the later positions
+	}
+	return &Moment{Snapshot: snapshot, client: pages, At: at, Past: past}, nil
+}
+
+// Names returns a reader of the names of databases and relations.
+func (m *Moment) Names(ctx context.Context) (_ *pgcatalog.Names, err error) {
+	if m.names == nil {
+		names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(m.Past), m.At.LSN)
+		if err != nil {
+			return nil, err
+		}
+		m.names = names
+	}
+	return m.names, nil
+}
+
+// ReadPages reads blocks of a table's main fork.
+func (m *Moment) ReadPages(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber) ([]pg.Page, error) {
+	if len(blocks) == 0 {
+		return nil, nil
+	}
+	buf := make([]byte, len(blocks)*pg.BlockSize)
+	if _, err := m.client.Pages(ctx, m.At, pg.RelFork{RelFileLocator: file}, blocks, buf); err != nil {
+		return nil, err
+	}
+	pages := make([]pg.Page, 0, len(blocks))
+	for page := range slices.Chunk(buf, pg.BlockSize) {
+		if err := mvcc.CheckPage(page, file, blocks[len(pages)], m.LSN); err != nil {
+			return nil, err
+		}
+		pages = append(pages, page)
+	}
+	return pages, nil
+}
+
+// Begun reports whether the WAL up to here shows that an xid was assigned.
+func (m *Moment) Begun(xid pg.TransactionID) bool {
+	return mvcc.Precedes(xid, m.Counters.NextXID.XID())
+}
