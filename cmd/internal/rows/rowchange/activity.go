@@ -459,15 +459,20 @@ func (t *tally) versions(ctx context.Context, file pg.RelFileLocator, since, fro
 		return nil
 	}
 	r := mvcc.Range{After: from, Until: to}
+	return t.versionsOf(ctx, file, since, r, r, fn)
+}
+
+// versionsOf is versions for the commits of a range, but reads the file only in the part r of it.
+func (t *tally) versionsOf(ctx context.Context, file pg.RelFileLocator, since pg.LSN, commits, r mvcc.Range, fn func(*mvcc.Version)) error {
 	blocks, err := t.blocks(ctx, file, since, r)
 	if err != nil {
 		return err
 	}
 	whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
 	return mvcc.ScanVersions(ctx, t.lineage, file, blocks, whole, nil, func(versions []*mvcc.Version, _ int) error {
-		versions, err := t.resolve(ctx, r, versions)
+		versions, err := t.resolve(ctx, commits, versions)
 		for _, v := range versions {
-			if v.Died.End != 0 || v.Born.End != 0 && v.Seen == to { // a tuple that vanished undeleted was never visible
+			if v.Died.End != 0 || v.Born.End != 0 && v.Seen == r.Until { // a tuple that vanished undeleted was never visible
 				fn(v)
 			}
 		}

@@ -215,7 +215,7 @@ func (c *comparison) dropTemporarySchemas(ctx context.Context, p relationPair, o
 	})
 }
 
-// secondName returns the name that follows the OID in a row of pg_class or pg_namespace.
+// secondName returns the name that follows the OID in a row of pg_class, pg_attribute or pg_namespace.
 func secondName(t heap.Tuple) string {
 	const start, end = 4, 68
 	data := pageread.DataOf(t)

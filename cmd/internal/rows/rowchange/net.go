@@ -1,7 +1,6 @@
 package rowchange
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +32,16 @@ func (s *Source) NetChanges(ctx context.Context, set *Set, f Filter, fn func(Cha
 	c.Filter, c.fn, c.clones = f, fn, &clones{source: s, at: [2]pageapi.Position{c.before.At, c.after.At}}
 	defer func() { err = errors.Join(err, c.clones.close()) }()
 	n := &netting{comparison: c, set: set, writers: map[filenode][]*Transaction{}}
-	databases, err := c.databases(ctx, slices.MinFunc(set.Transactions, func(a, b *Transaction) int { return cmp.Compare(a.First, b.First) }).First)
+	// Another transaction may have run DDL before the first member began, and commit between the members. Beyond
+	// maxListed transactions, reading whole catalogs is cheaper than finding the oldest.
+	const maxListed = 2 << 20
+	var since pg.LSN
+	if c.after.Counters.NextXID <= c.before.Counters.NextXID+maxListed {
+		if since, err = s.since(ctx, c.before, c.after.At); err != nil {
+			return nil, err
+		}
+	}
+	databases, err := c.databases(ctx, since)
 	if err != nil {
 		return nil, err
 	}

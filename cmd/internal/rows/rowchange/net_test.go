@@ -235,11 +235,19 @@ func TestSetsWithDDL_Slow(t *testing.T) {
 	if h := must(source.Transactions(t.Context(), end.Branch, r.Start.LSN, end.LSN, pgcatalog.RelName{Relation: "again"})); len(h.Transactions) != 4 {
 		t.Errorf("the transactions of the table are %+v", h)
 	}
-	for _, c := range []struct{ table, kinds, matching, want string }{
+	checkSelections(t, r, commits, end, []selectionCase{
 		{"again", "", "", "[2 3 4 5]"}, {"again", "insert", "", "[2 5]"}, {"again", "", "again.id % 3 = 0", "[2 3]"}, {"columns", "delete drop", "", "[6 9]"},
 		{"reloaded", "", "", "[20 21]"}, {"retyped", "insert", "", "[]"}, {"passing", "", "", "[18 19]"},
 		{"", "truncate", "", "[20]"}, {"", "drop", "", "[3 6 13 16 19 22]"},
-	} {
+	})
+}
+
+// selectionCase lists the selected transactions by their indexes.
+type selectionCase struct{ table, kinds, matching, want string }
+
+func checkSelections(t *testing.T, r *recording.Recording, commits []recording.Commit, end recording.Commit, cases []selectionCase) {
+	source := &Source{Pages: r.Pages, Clone: r.Clone}
+	for _, c := range cases {
 		selection := Selection{Branch: end.Branch, From: r.Start.LSN, To: end.LSN, Kinds: strings.Fields(c.kinds), Matching: c.matching}
 		if c.table != "" {
 			selection.Touching = []pgcatalog.RelName{{Relation: c.table}}
@@ -252,4 +260,59 @@ func TestSetsWithDDL_Slow(t *testing.T) {
 			t.Errorf("%+v: selected %d", c, got)
 		}
 	}
+}
+
+func twoRows(tables string) (setup []string) {
+	for _, table := range strings.Fields(tables) {
+		setup = append(setup, fmt.Sprintf("create table %[1]s (id int primary key, n int); insert into %[1]s values (1, 1), (2, 2)", table))
+	}
+	return setup
+}
+
+func TestSetWithConcurrentDDL_Slow(t *testing.T) {
+	r := recording.New(t, twoRows("emptied rewritten widened unkeyed")...)
+	source, migration := &Source{Pages: r.Pages, Clone: r.Clone}, must(pgconn.Connect(t.Context(), r.Primary.URI(recording.Database)))
+	defer migration.Close(t.Context())
+	// The migration writes the catalogs before the first member begins, and commits after it.
+	must(migration.Exec(t.Context(), "begin; alter table rewritten alter n type bigint; alter table widened add m int default 7").ReadAll())
+	xids := []pg.TransactionID{r.Commit("delete from emptied").XID}
+	must(migration.Exec(t.Context(), "commit").ReadAll())
+	xids = append(xids, r.Commit("delete from rewritten where id = 1; delete from widened where id = 1").XID)
+	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: xids})), 9),
+		[]string{"emptied [1 1]>[]", "emptied [2 2]>[]", "rewritten [1 1]>[]", "widened [1 1 7]>[]"})
+
+	// Dropping a key changes no row of the table in pg_class or pg_attribute. VACUUM truncates the other table's file.
+	xids = []pg.TransactionID{r.Commit("delete from unkeyed where id = 1; delete from widened").XID}
+	r.Primary.MustSQL(t, recording.Database, "alter table unkeyed drop constraint unkeyed_pkey", "vacuum widened")
+	xids = append(xids, r.Commit("insert into unkeyed values (1, 3), (1, 4); comment on table widened is 'empty'").XID)
+	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: xids})), 9),
+		[]string{"unkeyed [1 1]>[]", "unkeyed []>[1 3]", "unkeyed []>[1 4]", "widened [2 2 7]>[]"})
+
+	xids = []pg.TransactionID{r.Commit("alter table rewritten add m int default 7").XID}
+	r.Commit("update rewritten set m = null")
+	xids = append(xids, r.Commit("delete from rewritten").XID)
+	sameLines(t, netLines(t, source, must(source.Select(t.Context(), Selection{XIDs: xids})), 9), []string{"public.rewritten is unreadable"})
+}
+
+func TestSelectAroundDDL_Slow(t *testing.T) {
+	r := recording.New(t, append(twoRows("migrated scaled repacked"), "alter table scaled add m int default 7",
+		"create table top (id int) partition by list (id)", "create table middle (id int) partition by list (id)", "create table leaf partition of middle default")...)
+	var commits []recording.Commit
+	for _, sql := range []string{
+		0: "update migrated set n = 5 where id = 1; alter table migrated alter n type bigint",
+		1: "alter table migrated alter n type int; savepoint s; delete from migrated where id = 1",
+		2: "insert into migrated values (1, 1)", "update migrated set n = 6 where id = 2; alter table migrated alter n type bigint", "cluster migrated using migrated_pkey",
+		5: "cluster scaled using scaled_pkey", "alter table scaled alter n type int using n * 100",
+		7: "insert into leaf values (1)", "alter table top attach partition middle default; insert into top values (3)", "delete from top",
+		10: "alter table top detach partition middle", "insert into leaf values (2)",
+		// As pg_repack does: copy the table, apply the changes that were made meanwhile, and swap the files.
+		12: "create table copy as table repacked", "update repacked set n = 3", "update copy set n = 3",
+		15: "update pg_class c set relfilenode = o.relfilenode from pg_class o where (c.relname, o.relname) in (('copy', 'repacked'), ('repacked', 'copy'))",
+	} {
+		commits = append(commits, r.Commit(sql))
+	}
+	checkSelections(t, r, commits, commits[len(commits)-1], []selectionCase{
+		{"migrated", "", "id = 1", "[0 1 2]"}, {"migrated", "update", "", "[0 3]"}, {"scaled", "", "", "[6]"},
+		{"top", "insert delete", "", "[8 9]"}, {"repacked", "", "", "[13]"},
+	})
 }

@@ -212,6 +212,7 @@ type netRow struct {
 	earlier  []Change
 	old      *definition // of change.Old
 	previous [][]byte    // the latest version
+	nulled   []int       // the added columns in which another transaction replaced the default by NULL
 }
 
 // removed takes the version that a selected transition begins with.
@@ -237,6 +238,8 @@ func (r *netRow) removed(t transition, values [][]byte) {
 	for i, column := range table.described.Columns {
 		if column.Added && sameValue(values[i], column.Missing) {
 			values[i] = nil
+		} else if column.Added && values[i] == nil && (r.previous == nil || c.Between[i]) {
+			r.nulled = append(r.nulled, i)
 		}
 	}
 	*c, r.old = Change{Table: table.described, Old: values, OldTID: t.old.tid(), OldXmin: t.old.xmin, Unwritten: t.old == t.new}, d
@@ -280,6 +283,11 @@ func (r *netRow) finish(t transition) error {
 		return nil
 	} else if t.new == nil {
 		c = Change{Table: cmp.Or(c.Moved, c.Table), Kind: Delete, Old: c.Old, OldTID: c.OldTID, OldXmin: c.OldXmin, XID: t.end.XID}
+	}
+	for _, i := range r.nulled { // in Old, nil stands for the default
+		if c.New == nil || c.New[i] != nil {
+			return inexact{fmt.Errorf("another transaction stored NULL in the added column %q; select the transaction that added it separately", c.Table.Columns[i].Name)}
+		}
 	}
 	if c.Earlier = r.earlier; c.Old != nil {
 		if err := cmp.Or(t.old, t.new).block.file.table.checkComplete(r.old); err != nil {

@@ -22,8 +22,9 @@ type definition struct {
 	mvcc.Range               // the positions at which it holds
 	began, ended mvcc.Commit // zero at the ends of the window
 	toast        stored.Toast
-	root         pg.Oid // of its partition tree
-	named        bool   // it is, or descends from, one of tally.named
+	root         pg.Oid   // of its partition tree
+	named        bool     // it is, or descends from, one of tally.named
+	altered      []string // the columns whose rows in pg_attribute began wrote
 }
 
 func (d *definition) has(column int) bool {
@@ -72,6 +73,13 @@ type schemaHistory struct {
 	commits   map[pg.Oid]map[pg.LSN]mvcc.Commit // for each table of the window: those that changed its catalog rows
 	filenodes map[pg.Oid][]pg.Oid               // that each had
 	snapshots map[pg.LSN]map[pg.Oid]*definition // of the tables that a commit changed; 0 is the start of the window
+	altered   map[tableAt][]string              // as in definition
+}
+
+// tableAt is a table at the end of a commit record.
+type tableAt struct {
+	table pg.Oid
+	end   pg.LSN
 }
 
 // classRow decodes relfilenode, relpersistence and relkind of a row of pg_class.
@@ -85,23 +93,38 @@ func (t *tally) classRow(v *mvcc.Version) (filenode pg.Oid, persistence, kind by
 }
 
 func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error) {
-	h = &schemaHistory{tally: t, commits: map[pg.Oid]map[pg.LSN]mvcc.Commit{}, filenodes: map[pg.Oid][]pg.Oid{}, snapshots: map[pg.LSN]map[pg.Oid]*definition{}}
+	h = &schemaHistory{tally: t, commits: map[pg.Oid]map[pg.LSN]mvcc.Commit{}, filenodes: map[pg.Oid][]pg.Oid{},
+		snapshots: map[pg.LSN]map[pg.Oid]*definition{}, altered: map[tableAt][]string{}}
 	if err := t.refuseMovedDatabase(ctx); err != nil {
 		return nil, err
 	}
 	if h.ends, err = openDatabase(ctx, t.before, t.after, t.db); err != nil {
 		return nil, err
 	}
+	children := map[pg.Oid][]pg.Oid{} // at any time
 	for _, p := range h.ends.tables() {
+		for _, parent := range append([]pg.Oid{p.latest().Parent}, p.latest().Inherits...) {
+			children[parent] = append(children[parent], p.latest().Oid)
+		}
 		h.filenodes[p.latest().Oid] = []pg.Oid{p.latest().File.Rel}
 	}
-	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits} {
+	var links []*mvcc.Version // of pg_inherits
+	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits, pgIndex} {
 		err := t.catalogVersions(ctx, h.ends.pair(catalog), func(v *mvcc.Version) {
 			oid := oidAt(v.Tuple.Tuple, 0)
 			if v.Born.End == v.Died.End {
 				return
 			}
-			if catalog == pgClass {
+			switch catalog {
+			case pgAttribute:
+				at := tableAt{oid, v.Born.End}
+				h.altered[at] = append(h.altered[at], secondName(v.Tuple.Tuple))
+			case pgInherits:
+				parent := oidAt(v.Tuple.Tuple, 4)
+				links, children[parent] = append(links, v), append(children[parent], oid)
+			case pgIndex: // the key may change
+				oid = oidAt(v.Tuple.Tuple, 4)
+			case pgClass:
 				filenode, persistence, kind := t.classRow(v)
 				if oid >= pg.FirstNormalOid && isTable(&pgcatalog.Relation{Kind: kind, Persistence: persistence}) {
 					h.filenodes[oid] = append(h.filenodes[oid], filenode)
@@ -109,17 +132,29 @@ func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error)
 					_, _ = fmt.Sscanf(secondName(v.Tuple.Tuple), "pg_toast_%d", &oid)
 				}
 			}
-			if h.commits[oid] == nil {
-				h.commits[oid] = map[pg.LSN]mvcc.Commit{}
-			}
-			h.commits[oid][v.Born.End], h.commits[oid][v.Died.End] = v.Born, v.Died
-			delete(h.commits[oid], 0)
+			h.addCommits(oid, v)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
+	for _, v := range links { // a table joins or leaves a tree with all its descendants
+		tree := []pg.Oid{oidAt(v.Tuple.Tuple, 0)}
+		for i := 0; i < len(tree); i++ {
+			h.addCommits(tree[i], v)
+			tree = appendNew(tree, children[tree[i]]...)
+		}
+	}
 	return h, nil
+}
+
+// addCommits notes that the commits that wrote and removed a catalog row redefined a table.
+func (h *schemaHistory) addCommits(table pg.Oid, v *mvcc.Version) {
+	if h.commits[table] == nil {
+		h.commits[table] = map[pg.LSN]mvcc.Commit{}
+	}
+	h.commits[table][v.Born.End], h.commits[table][v.Died.End] = v.Born, v.Died
+	delete(h.commits[table], 0)
 }
 
 // oids lists the tables that existed at any time.
@@ -158,7 +193,8 @@ func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) er
 	for oid, table := range s.Tables(ctx, func(oid pg.Oid) bool { return h.filenodes[oid] != nil && h.commits[oid][commit.End] == commit }) {
 		r := c.Relations[oid]
 		r.Copied = r.Copied || r.File.Rel != oid && c.Relations[r.File.Rel] != nil // pg_repack drops its transient table later
-		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit, root: c.Root(r).Oid, named: c.Under(oid, h.named)}
+		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit,
+			altered: h.altered[tableAt{oid, commit.End}], root: c.Root(r).Oid, named: c.Under(oid, h.named)}
 		if snapshot[oid] = d; table.ToastIndex != 0 {
 			d.toast = stored.Toast{Heap: c.Relations[table.Toast].File, Index: c.Relations[table.ToastIndex].File}
 		}

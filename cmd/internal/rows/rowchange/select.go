@@ -190,6 +190,10 @@ func (list definitions) event(i int) EventKind {
 	case nameOf(d.Relation) != nameOf(next.Relation), !slices.Equal(d.Declarations, next.Declarations),
 		!slices.EqualFunc(d.Attributes, next.Attributes, func(a, b tabledef.Attribute) bool { return a.Name == b.Name && a.Type == b.Type }):
 		return Altered
+	case d.File != next.File && slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool {
+		return a.Missing == nil && slices.Contains(next.altered, a.Name) // any rewrite clears attmissingval
+	}):
+		return Altered // ALTER COLUMN TYPE ... USING may keep the type
 	}
 	return ""
 }
@@ -214,8 +218,9 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 			if list == nil || f.Kinds&kinds == 0 {
 				return false
 			}
-			d := list.at(c.Start) // a rewrite inserts into the next file
-			return d.named && (d.File == f.File || f.Kinds&kinds != pageapi.Inserts)
+			// A rewrite inserts into the next file, and pg_repack writes that before the table has it.
+			return list.namedAround(mvcc.Commit(c.Commit)) &&
+				(list.at(c.Start).File == f.File || list.at(c.End).File == f.File && f.Kinds&kinds != pageapi.Inserts)
 		})
 		if wrote && r.Matching == "" {
 			r.add(mvcc.Commit(c.Commit))
@@ -236,30 +241,50 @@ func (r *selector) writers(ctx context.Context, values *valueReader, files map[p
 		scans = append(scans, window{Range: mvcc.Range{After: gap.After, Until: gap.At}, since: r.since})
 	}
 	for file, list := range files {
-		extent := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return d.File != file }).extent()
+		held := slices.DeleteFunc(slices.Clone(list), func(d *definition) bool { return d.File != file })
 		for _, w := range scans {
-			var failure error
-			err := values.versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), func(v *mvcc.Version) {
-				test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
-					if updated {
-						kind = pageapi.Updates
-					}
-					if v.Born == v.Died { // its columns and TOAST values exist just after the commit
-						at = c.End
-					}
-					if failure == nil && c.End != 0 && kinds&kind != 0 && list.at(c.Start).named {
-						failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
-					}
-				}
-				test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
-				test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
-			})
-			if err := errors.Join(err, failure); err != nil {
+			if err := r.scan(ctx, values, held, w); err != nil {
 				return fmt.Errorf("could not search table %s: %w", nameOf(list.last().Relation), err)
 			}
 		}
 	}
 	return values.flush(ctx)
+}
+
+// scan adds the transactions of a window that wrote tuples of one file, given the definitions that had that file.
+func (r *selector) scan(ctx context.Context, values *valueReader, list definitions, w window) error {
+	file, extent, kinds := list[0].File, list.extent(), r.writes()
+	var failure error
+	visit := func(v *mvcc.Version) {
+		test := func(c mvcc.Commit, kind pageapi.WriteKinds, updated bool, at pg.LSN) {
+			if updated {
+				kind = pageapi.Updates
+			}
+			if v.Born == v.Died { // its columns and TOAST values exist just after the commit
+				at = c.End
+			}
+			at = min(max(at, extent.After), extent.Until)
+			filled := c == list[0].began && kind == pageapi.Inserts // a copy, or left to redefinitions
+			if failure == nil && c.End != 0 && kinds&kind != 0 && !filled && list.namedAround(c) {
+				failure = r.test(ctx, values, list.at(at), v.Tuple.Tuple, at, c)
+			}
+		}
+		test(v.Born, pageapi.Inserts, v.Infomask()&pageread.HeapUpdated != 0, v.Born.End)
+		test(v.Died, pageapi.Deletes, pageread.HasSuccessor(v.TID, v.Tuple.Tuple), v.Died.Start)
+	}
+	err := values.versions(ctx, file, w.since, max(w.After, extent.After), min(w.Until, extent.Until), visit)
+	// The transactions that created and removed the file may have written rows too, as a migration does.
+	for _, c := range []mvcc.Commit{list[0].began, list.last().ended} {
+		if at := min(c.End, extent.Until); err == nil && w.After < c.End && c.End <= w.Until && r.found[c.End] == nil {
+			err = values.versionsOf(ctx, file, w.since, mvcc.Range{After: c.Start, Until: c.End}, mvcc.Range{After: at, Until: at}, visit)
+		}
+	}
+	return errors.Join(err, failure)
+}
+
+// namedAround reports whether the table is among the wanted ones before or after a commit.
+func (list definitions) namedAround(c mvcc.Commit) bool {
+	return list.at(c.Start).named || list.at(c.End).named
 }
 
 // objectCatalogs have a row for each object, which begins with its OID. pg_class must come first.
