@@ -22,8 +22,6 @@ import (
 	"everpage/cmd/internal/relation"
 	"everpage/cmd/internal/rows/rescue"
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/sequences"
-	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -212,7 +210,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 			}
 		}
 		if r.definition || r.each.Append || len(r.columns) > 0 {
-			if batch.Sequences, err = readSequences(ctx, client, pos, from); err != nil {
+			if err := batch.UseHistory(ctx, client, pos, from); err != nil {
 				return err
 			}
 		}
@@ -236,19 +234,6 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 		}
 		return g.print(report, v, func(w io.Writer) error { return r.print(w, v) })
 	})
-}
-
-// readSequences reads the sequences of the database that a session on the clone is connected to.
-func readSequences(ctx context.Context, c *pageapi.Client, at pageapi.Position, from *pgconn.PgConn) ([]sequences.State, error) {
-	rows, err := session.Query(ctx, from, "SELECT oid FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()")
-	if err != nil {
-		return nil, err
-	}
-	var db pg.Oid
-	if _, err := fmt.Sscan(rows[0][0], &db); err != nil {
-		return nil, err
-	}
-	return sequences.Read(ctx, c, at.Branch, db, at.LSN)
 }
 
 // batch takes the database out of the names, and sets r.database if one of them tells it.

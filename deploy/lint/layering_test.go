@@ -105,7 +105,7 @@ var may = map[string][]string{
 	"cmd/internal/doctor":      {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
 	"cmd/internal/prove":       {"wal/pg"},
-	"cmd/internal/rows/rescue": {"wal/pg"},
+	"cmd/internal/rows/rescue": rows,
 
 	"chunk/internal/notable":             {"redo", "wal", "wal/pg"},
 	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},

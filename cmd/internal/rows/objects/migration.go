@@ -17,12 +17,15 @@ const (
 	RecordsState              // the current version or a lock, which tools replace by deleting and inserting
 )
 
+const flywayBefore5 = "schema_version checksum description execution_time installed_by installed_on installed_rank script success type version"
+
 // recordTables has the default tables of migration tools, in lower case: a name, and all columns in alphabetical order.
 // A name without columns is one that no application would use.
 var recordTables = map[RecordKind][]string{
 	RecordsHistory: {
-		"schema_migrations version", "schema_migrations inserted_at version", "schema_migrations filename", // Rails, Ecto, Sequel
-		"schema_migrations name statements version", "schema_migrations applied_at version", "schema_migrations applied_at name version",
+		"schema_migrations", "migration apply_time version", "schemaversions applied schemaversionsid scriptname", // many tools, Yii, DbUp
+		"versioninfo appliedon description version", "migrations batch class group id namespace time version", // FluentMigrator, CodeIgniter
+		flywayBefore5, flywayBefore5 + " version_rank", "migrations applied_at id name",
 		"migrations id name timestamp", "migrations batch id migration", "migrations id name run_on", // TypeORM, Laravel, db-migrate
 		"migrations id name", "migrations executed_at hash id name", "migrations currentversion id name version",
 		"django_migrations", "flyway_schema_history", "_prisma_migrations", "knex_migrations", "sequelizemeta", "databasechangelog",
@@ -43,8 +46,8 @@ func RecordsIn(t *rowchange.Table) RecordKind {
 		columns = append(columns, strings.ToLower(c.Name))
 	}
 	slices.Sort(columns)
-	for kind, known := range recordTables {
-		if slices.Contains(known, name) || slices.Contains(known, name+" "+strings.Join(columns, " ")) {
+	for _, kind := range []RecordKind{RecordsState, RecordsHistory} { // both have schema_migrations
+		if known := recordTables[kind]; slices.Contains(known, name) || slices.Contains(known, name+" "+strings.Join(columns, " ")) {
 			return kind
 		}
 	}

@@ -5,7 +5,6 @@ package objects
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +12,7 @@ import (
 	"sort"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/tabledef"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -98,15 +98,7 @@ func (d *Difference) LastValues(ctx context.Context, src pgcatalog.Source) (map[
 			continue
 		}
 		sort.Search(len(d.DDL), func(i int) bool { // each read that finds the file is later than those before it
-			failed := mvcc.Scan(ctx, src, r.File, d.DDL[i].Start, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
-				const isCalled = 16 // after last_value and log_cnt
-				for _, t := range tuples {
-					if data := t.Tuple[t.Hoff():]; len(data) > isCalled && data[isCalled] != 0 {
-						values[o.OID] = int64(binary.LittleEndian.Uint64(data))
-					}
-				}
-				return nil
-			})
+			failed := sequences.Logged(ctx, src, r.File, d.DDL[i].Start, func(value int64) { values[o.OID] = value })
 			if !errors.Is(failed, mvcc.ErrAbsent) {
 				err = cmp.Or(err, failed)
 			}

@@ -211,7 +211,7 @@ func (s Snapshot) add(c *Catalog, r row, major pg.Major) {
 	o := &Object{ID: id, Catalog: c, Kind: cmp.Or(relationKinds[byte(r.number("relkind"))], c.kind), Owner: r.number(c.owner)}
 	tabledef.Name(&o.Name)(r.get(c.Name))
 	r.digest(o, c.ACL)
-	o.Grants, o.Internal = grants(c, r.get(c.ACL), major), r.number("contype") == 'n'
+	o.Grants, o.Internal = grants(o, r.get(c.ACL), major), r.number("contype") == 'n'
 	if schema := s[ID{schemas, r.number(c.Schema), 0}]; schema != nil {
 		o.Schema = schema.Name
 	} else if c.Schema != "" || c.OID == schemas && (strings.HasPrefix(o.Name, "pg_temp") || strings.HasPrefix(o.Name, "pg_toast")) {
@@ -242,7 +242,7 @@ func (s Snapshot) add(c *Catalog, r row, major pg.Major) {
 		return
 	}
 	if c.Shared {
-		o.Irrecoverable = "it does not belong to one database"
+		o.Irrecoverable = "an undo runs inside one database"
 	} else if r.number("relpersistence") == 'u' && (r.number("relkind") == 'r' || o.Kind == "sequence") {
 		o.Irrecoverable = Unlogged
 	}
@@ -257,11 +257,25 @@ var defaultGrants = map[pg.Oid][]Grant{
 	functions: {{Privilege: "EXECUTE"}}, types: {{Privilege: "USAGE"}}, databases: {{Privilege: "TEMPORARY"}, {Privilege: "CONNECT"}},
 }
 
+// ownerPrivileges are those of the owner of an object without an ACL, by its kind.
+var ownerPrivileges = map[string][]string{
+	"table": privileges[:7], "view": privileges[:7], "materialized view": privileges[:7], "foreign table": privileges[:7],
+	"sequence": {"SELECT", "UPDATE", "USAGE"}, "function": {"EXECUTE"}, "type": {"USAGE"}, "schema": {"USAGE", "CREATE"},
+	"database": {"CREATE", "TEMPORARY", "CONNECT"}, "tablespace": {"CREATE"}, "server": {"USAGE"}, "foreign-data wrapper": {"USAGE"},
+}
+
 // grants decodes an aclitem[]. An item has a grantee, a grantor, and the bits of the privileges and of their options.
-func grants(c *Catalog, acl []byte, major pg.Major) (list []Grant) {
+func grants(o *Object, acl []byte, major pg.Major) (list []Grant) {
 	const arrayHeader = 20
 	if acl == nil {
-		return defaultGrants[c.OID]
+		list = slices.Clone(defaultGrants[o.Class])
+		for _, name := range ownerPrivileges[o.Kind] {
+			list = append(list, Grant{Grantee: o.Owner, Privilege: name})
+			if name == "TRIGGER" && major >= 17 {
+				list = append(list, Grant{Grantee: o.Owner, Privilege: "MAINTAIN"})
+			}
+		}
+		return list
 	}
 	half := 2
 	if major >= 16 {

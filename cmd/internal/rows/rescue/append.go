@@ -38,7 +38,7 @@ func (a *appender) run(ctx context.Context) error {
 	if err := a.describe(ctx); err != nil {
 		return err
 	}
-	keys, err := firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, literals(a.columnNames())), a.oid))
+	keys, err := firsts(session.Query(ctx, a.conn, fmt.Sprintf(keysQuery, literals(rawNames(a.columns))), a.oid))
 	if err != nil {
 		return err
 	}
@@ -160,13 +160,6 @@ func (a *appender) describe(ctx context.Context) error {
 		a.note("columns that the original did not have get their defaults: " + strings.Join(names(today), ", "))
 	}
 	return nil
-}
-
-func (a *appender) columnNames() (list []string) {
-	for _, c := range a.columns {
-		list = append(list, c.name)
-	}
-	return list
 }
 
 // stored returns the copied columns that the target does not generate itself.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/sqlscript"
 	"everpage/cmd/internal/session"
 )
@@ -28,7 +27,7 @@ type Batch struct {
 	// Columns are added to the one table of the batch, instead of copying that table.
 	Columns []string
 
-	Sequences []sequences.State // as of the recovery target
+	history history
 }
 
 // method is one of the ways to rescue a batch.
@@ -44,7 +43,7 @@ func (b *Batch) method(to sink) (method, error) {
 	case len(b.Columns) > 0 && (len(b.Tables) != 1 || b.Definitions != nil || len(b.Schemas) > 0):
 		return nil, errors.New("columns are rescued from exactly one table, and without definitions")
 	case len(b.Columns) > 0:
-		return &columnRestorer{job: &job{Request: b.Tables[0], sink: to, earlier: b.Sequences}, typed: b.Columns}, nil
+		return &columnRestorer{job: &job{Request: b.Tables[0], sink: to, history: b.history}, typed: b.Columns}, nil
 	case len(b.Tables)+len(b.Schemas) == 0:
 		return nil, errors.New("there is nothing to rescue")
 	case b.Definitions != nil:
@@ -52,7 +51,7 @@ func (b *Batch) method(to sink) (method, error) {
 	case len(b.Schemas) > 0:
 		return nil, errors.New("schemas are rescued only with their definitions")
 	}
-	return &copier{requests: b.Tables, sink: to, earlier: b.Sequences}, nil
+	return &copier{Batch: b, sink: to}, nil
 }
 
 func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, to sink) (_ *Result, err error) {
@@ -84,15 +83,14 @@ func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, t
 
 // copier copies the rows of tables, without their definitions.
 type copier struct {
-	requests []Request
-	sink     sink
-	jobs     []*job
-	earlier  []sequences.State
+	*Batch
+	sink sink
+	jobs []*job
 }
 
 func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error) {
-	for _, r := range c.requests {
-		j := &job{Request: r, source: from, sink: c.sink, earlier: c.earlier}
+	for _, r := range c.Tables {
+		j := &job{Request: r, source: from, sink: c.sink, history: c.history}
 		if j.table, err = from.describe(ctx, r.Table); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package rescue
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,6 +24,7 @@ type columnRestorer struct {
 	*job
 	typed        []string // the columns, as the user named them
 	key, dropped []column
+	others       []column
 }
 
 func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (err error) {
@@ -45,10 +47,7 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 			return err
 		}
 	}
-	var dropped []string
-	for _, d := range c.dropped {
-		dropped = append(dropped, d.name)
-	}
+	dropped := rawNames(c.dropped)
 	key, err := firsts(session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, literals(dropped)), t.oid))
 	if err != nil {
 		return err
@@ -59,6 +58,7 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 	for _, name := range key {
 		c.key = append(c.key, t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == name })])
 	}
+	c.others = slices.DeleteFunc(t.columns, func(k column) bool { return slices.Contains(key, k.name) || slices.Contains(dropped, k.name) })
 	t.columns = c.dropped // only their large objects are copied
 	return nil
 }
@@ -94,26 +94,40 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 	if err := c.job.load(ctx, func() error { return c.update(ctx) }); err != nil {
 		return nil, err
 	}
-	c.note(`rows are matched by key alone; "everpage undo" also detects a key that another row has taken`)
 	result := c.report()
-	for _, d := range c.dropped {
-		result.Columns = append(result.Columns, d.name)
-	}
+	result.Columns = rawNames(c.dropped)
 	return &result, nil
 }
 
-func (c *columnRestorer) update(ctx context.Context) (err error) {
+// stage copies the keys and the rescued values. A row that has given up its key also gets the texts of its other values.
+func (c *columnRestorer) stage(ctx context.Context) error {
+	key, err := firsts(session.Query(ctx, c.source.conn, "SELECT ARRAY["+literals(rawNames(c.key))+"]"))
+	if err != nil {
+		return err
+	}
+	vacancies, err := c.findVacancies(ctx, c.table.oid, key[0], "true")
+	if err != nil {
+		return err
+	}
 	copied := slices.Concat(c.key, c.dropped)
+	query := fmt.Sprintf("SELECT %s, CASE WHEN %s THEN ARRAY[%s]::pg_catalog.text[] END FROM %s p", strings.Join(names(copied), ", "),
+		cmp.Or(vacancies.condition, "false"), strings.Join(append(names(c.others), "NULL"), "::pg_catalog.text, "), rowsOf(c.table.quoted(), c.table.partitioned))
+	copied = append(copied, column{name: "everpage_vacated", typ: "text[]"})
 	if err := c.sink.exec(ctx, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s,\n    everpage_conflict boolean\n) ON COMMIT DROP", staged, definitions(copied))); err != nil {
 		return err
 	}
-	if c.result.Rows, err = c.copyRows(ctx, staged, copied); err != nil {
+	c.result.Rows, err = c.copyQuery(ctx, staged, copied, query)
+	return err
+}
+
+func (c *columnRestorer) update(ctx context.Context) (err error) {
+	if err := c.stage(ctx); err != nil {
 		return err
 	}
-	var add, set, same, key, dropped []string
+	var add, set, same, key, dropped, keep []string
 	for _, d := range c.dropped {
 		add, set = append(add, "ADD COLUMN IF NOT EXISTS "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
-		dropped = append(dropped, d.name)
+		dropped, keep = append(dropped, d.name), append(keep, d.quoted()+" = t."+d.quoted())
 	}
 	for _, k := range c.key {
 		same, key = append(same, "t."+k.quoted()+" = s."+k.quoted()), append(key, k.name)
@@ -137,8 +151,8 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 				keyColumns, c.target(), staged, match),
 			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
 			fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match),
-			match,
-		}), literals(dropped), c.SkipConflicts)))
+			match, strings.Join(keep, ", "),
+		}), literals(dropped), literals(rawNames(c.others)), c.SkipConflicts)))
 		if err != nil {
 			return err
 		}
@@ -192,12 +206,14 @@ const (
     FROM %[4]s WHERE NOT EXISTS (SELECT FROM %[5]s WHERE %[6]s) ORDER BY ROW(%[3]s) LIMIT 10)`
 
 	// updateColumns updates the rows while the table's triggers and rules are disabled, as appender.disabling does. It takes
-	// the table, queries for a key that several current or several rescued rows have, the UPDATE and its join condition;
-	// then the columns, and whether to skip conflicts. A successor's value counts as unwritten if it is NULL, or the default
-	// with which the column was added.
+	// the table, queries for a key that several current or several rescued rows have, the UPDATE, its join condition, and
+	// the assignments that keep a row's values; then the columns, the other columns, and whether to skip conflicts. A
+	// successor's value counts as unwritten if it is NULL, or the default with which the column was added. A row with a
+	// vacated key is the same row only if it has other columns, and all are equal.
 	updateColumns = `DECLARE
     given text[] := ARRAY[%s];
     columns name[] := ARRAY[%s];
+    others name[] := ARRAY[%s]::name[];
     skip_conflicts boolean := %t;
     conflicts bigint;
     target regclass := given[1];
@@ -241,6 +257,16 @@ BEGIN
             RAISE WARNING '%% rows keep their current value in column %%', conflicts, o.attname;
         END IF;
     END LOOP;
+    EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%s, everpage_conflict = true FROM %%s t WHERE %%s AND s.everpage_vacated IS NOT NULL AND (%%s)',
+        given[6], target, given[5], (SELECT coalesce(pg_catalog.string_agg(pg_catalog.format(
+                't.%%I::text COLLATE "C" IS DISTINCT FROM s.everpage_vacated[%%s]::%%s::text', attname, n, pg_catalog.format_type(atttypid, atttypmod)), ' OR '), 'true')
+            FROM pg_catalog.unnest(others) WITH ORDINALITY u (attname, n) JOIN pg_catalog.pg_attribute USING (attname) WHERE attrelid = target));
+    GET DIAGNOSTICS conflicts = ROW_COUNT;
+    IF conflicts > 0 AND NOT skip_conflicts THEN
+        RAISE '%% rows of %% have taken the keys of other rows, so nothing was written: --skip-conflicts leaves them alone and fills the other rows', conflicts, target;
+    ELSIF conflicts > 0 THEN
+        RAISE WARNING '%% rows have taken the keys of other rows, and get no value', conflicts;
+    END IF;
     FOR o IN SELECT tgrelid::regclass AS relation, 'TRIGGER' AS kind, tgname AS name, tgenabled AS mode FROM pg_catalog.pg_trigger
             WHERE (tgrelid = target OR tgrelid IN (SELECT relid FROM pg_catalog.pg_partition_tree(target))) AND tgtype & 16 <> 0 AND tgenabled IN ` + firing + `
                 AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> 0)

@@ -23,13 +23,8 @@ const (
 	lockNotAvailable       = "55P03"
 )
 
-// Into copies the table into another database, in one transaction. After an error the caller must close to, which rolls
+// Into copies the batch into another database, in one transaction. After an error the caller must close to, which rolls
 // the transaction back.
-func Into(ctx context.Context, from, to *pgconn.PgConn, r Request) (*Result, error) {
-	return (&Batch{Tables: []Request{r}}).Into(ctx, from, to)
-}
-
-// Into is like the function Into, for a batch.
 func (b *Batch) Into(ctx context.Context, from, to *pgconn.PgConn) (*Result, error) {
 	result, err := b.run(ctx, from, transferEncoding(from, to), &database{from, to})
 	if sqlscript.State(err) == lockNotAvailable {

@@ -155,6 +155,7 @@ var ownedKinds = map[string]string{
 	"FUNCTION": "ROUTINE", "PROCEDURE": "ROUTINE", "AGGREGATE": "ROUTINE", "TYPE": "TYPE", "DOMAIN": "TYPE",
 	"COLLATION": "", "CONVERSION": "", "STATISTICS": "", "TEXT SEARCH DICTIONARY": "", "TEXT SEARCH CONFIGURATION": "", "OPERATOR": "",
 	"OPERATOR CLASS": "", "OPERATOR FAMILY": "", "EVENT TRIGGER": "", "PROCEDURAL LANGUAGE": "", "FOREIGN DATA WRAPPER": "", "SERVER": "",
+	"PUBLICATION": "",
 }
 
 // statements returns an entry's definition with what pg_restore would add to it, and with a sequence's value.
@@ -218,7 +219,7 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 	if err := r.checkComplete(ctx); err != nil { // only now is it known whether indexes are valid
 		return nil, err
 	}
-	if err := r.result.advanceSequences(ctx, r.sink, r.Sequences, filled...); err != nil {
+	if err := r.result.advanceSequences(ctx, r.sink, r.history.sequences, filled...); err != nil {
 		return nil, err
 	}
 	outcomes, err := r.sink.query(ctx, outcomesQuery)

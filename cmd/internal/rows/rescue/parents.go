@@ -1,6 +1,7 @@
 package rescue
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -29,7 +30,7 @@ func (a *appender) parents(ctx context.Context) (list []parent, err error) {
 			SELECT string_agg('p.' || quote_ident(p.attname), ', '), string_agg('s.' || quote_ident(s.attname), ', '), array_agg(s.attname), array_agg(p.attname)
 			FROM unnest(confkey, conkey) u (pk, fk) JOIN pg_attribute p ON (p.attrelid, p.attnum) = (confrelid, pk)
 				JOIN pg_attribute s ON (s.attrelid, s.attnum) = (conrelid, fk)) x (key, referring, columns, key_array)
-		WHERE conrelid = $1::oid AND columns <@ ARRAY[`+literals(a.columnNames())+`]::name[]
+		WHERE conrelid = $1::oid AND columns <@ ARRAY[`+literals(rawNames(a.columns))+`]::name[]
 			AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid) ORDER BY k.oid`, a.oid)
 	for _, r := range rows {
 		p := parent{table: table{oid: r[0], schema: r[1], name: r[2], partitioned: r[3] == "t"}, file: r[4], key: r[5], foreign: r[6], keyArray: r[8]}
@@ -52,8 +53,7 @@ func (j *job) follows(other *job) bool {
 	return other != nil && slices.Index(j.batch, other) < slices.Index(j.batch, j)
 }
 
-// removeDependents deletes the staged rows whose parent is in conflict: it was skipped, or it differs from the source's
-// in a table that has new storage. Any other parent that differs was probably updated, and gets a note.
+// removeDependents deletes the staged rows whose parent is in conflict.
 func (a *appender) removeDependents(ctx context.Context, parents []parent) error {
 	descend := "false"
 	for _, p := range parents {
@@ -62,24 +62,18 @@ func (a *appender) removeDependents(ctx context.Context, parents []parent) error
 		}
 	}
 	for _, p := range parents {
-		differing, replaced, err := a.stageParent(ctx, p)
+		dependents, err := a.findDependents(ctx, p)
 		if err != nil {
 			return fmt.Errorf("could not compare the referenced rows of %s: %w", p.quoted(), err)
-		} else if differing == "" {
+		} else if dependents == "" {
 			continue
 		}
-		conflict, sql := p.job != nil || replaced, fmt.Sprintf("SELECT s.ctid FROM %s s WHERE (%s) IN (%s)", staged, p.foreign, differing)
-		if conflict {
-			sql = fmt.Sprintf(`WITH RECURSIVE d (id) AS (%s UNION SELECT s.ctid FROM d JOIN %[2]s p ON p.ctid = d.id JOIN %[2]s s ON %s)
-				DELETE FROM %[2]s WHERE ctid IN (TABLE d)`, sql, staged, descend)
-		}
-		rows, err := a.count(ctx, sql)
+		rows, err := a.count(ctx, fmt.Sprintf(`WITH RECURSIVE d (id) AS (%s UNION SELECT s.ctid FROM d JOIN %[2]s p ON p.ctid = d.id JOIN %[2]s s ON %s)
+			DELETE FROM %[2]s WHERE ctid IN (TABLE d)`, dependents, staged, descend))
 		switch text := fmt.Sprintf("%d rescued rows of %s depend on rows of %s that are different now", rows, a.target(), p.quoted()); {
 		case err != nil:
 			return err
 		case rows == 0:
-		case !conflict:
-			a.note(text + `; they were added. Only "everpage undo" can tell an updated row from another row with its key`)
 		case a.SkipConflicts:
 			a.note(text + "; they were skipped")
 		default:
@@ -94,9 +88,10 @@ func (a *appender) removeDependents(ctx context.Context, parents []parent) error
 
 const stagedParent = "pg_temp.everpage_parents"
 
-// stageParent copies the referenced rows from the source. It returns a query for the keys of those that differ in the
-// destination, or "" if the source has no such table or key.
-func (a *appender) stageParent(ctx context.Context, p parent) (differing string, replaced bool, err error) {
+// findDependents copies the referenced rows from the source. It returns a query for the staged rows whose parents are in
+// conflict, or "" if the source has no such table or key. A parent that differs is in conflict if it gave up its key.
+// Where the history cannot tell, it is in conflict if it was skipped, or if its table has new storage.
+func (a *appender) findDependents(ctx context.Context, p parent) (string, error) {
 	name := p.quoted()
 	if p.job != nil {
 		name = p.job.table.quoted()
@@ -104,32 +99,49 @@ func (a *appender) stageParent(ctx context.Context, p parent) (differing string,
 	found, err := session.Query(ctx, a.source.conn, `SELECT c.oid, relkind = 'p', `+filesOf+` FROM pg_class c WHERE oid = to_regclass($1) AND relpersistence = 'p'
 		AND $2::name[] <@ ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid)`, name, p.keyArray)
 	if err != nil || len(found) == 0 {
-		return "", false, err
+		return "", err
 	}
 	old, err := columnsOf(ctx, a.source.conn, found[0][0])
 	if err != nil {
-		return "", false, err
+		return "", err
 	}
 	today, err := columnsOf(ctx, a.conn, p.oid)
 	if err != nil {
-		return "", false, err
+		return "", err
 	}
 	common := slices.DeleteFunc(today, func(c column) bool { return !slices.ContainsFunc(old, func(o column) bool { return o.name == c.name }) })
 	if err := session.Exec(ctx, a.conn, fmt.Sprintf("CREATE TEMPORARY TABLE %s (%s)", stagedParent, definitions(common))); err != nil {
-		return "", false, err
+		return "", err
 	}
 	columns, current := strings.Join(names(common), ", "), rowsOf(p.quoted(), p.partitioned)
-	err = a.onRows(ctx, func() error {
-		return a.source.reading(ctx, &table{userPath: true}, func() error {
-			_, err := a.sink.copy(ctx, stagedParent, names(common), fmt.Sprintf("SELECT %s FROM %s p WHERE (%s) IN (SELECT %s FROM %s s)",
-				columns, rowsOf(name, found[0][1] == "t"), p.key, p.foreign, rowsOf(a.table.quoted(), a.table.partitioned)))
+	referred := fmt.Sprintf("(%s) IN (SELECT %s FROM %s s)", p.key, p.foreign, rowsOf(a.table.quoted(), a.table.partitioned))
+	stage := func(condition string) error {
+		if err := session.Exec(ctx, a.conn, "TRUNCATE "+stagedParent); err != nil {
 			return err
+		}
+		return a.onRows(ctx, func() error {
+			return a.source.reading(ctx, &table{userPath: true}, func() error {
+				_, err := a.sink.copy(ctx, stagedParent, names(common), fmt.Sprintf("SELECT %s FROM %s p WHERE %s", columns, rowsOf(name, found[0][1] == "t"), condition))
+				return err
+			})
 		})
-	})
-	differing = fmt.Sprintf(`SELECT %[1]s FROM %[2]s p WHERE NOT EXISTS (SELECT FROM (SELECT %[1]s, ROW(%[3]s)::pg_catalog.text FROM %[4]s p) t
+	}
+	if err := stage(referred); err != nil {
+		return "", err
+	}
+	differing := fmt.Sprintf(`SELECT %[1]s FROM %[2]s p WHERE NOT EXISTS (SELECT FROM (SELECT %[1]s, ROW(%[3]s)::pg_catalog.text FROM %[4]s p) t
 		WHERE ROW(t.*) = ROW(%[1]s, ROW(p.*)::pg_catalog.text))`, p.key, stagedParent, columns, current)
 	if !a.follows(p.job) { // a missing parent may still come; if not, the foreign key fails
 		differing += fmt.Sprintf(" AND (%[1]s) IN (SELECT %[1]s FROM %s p)", p.key, current)
 	}
-	return differing, found[0][2] != p.file, err
+	dependents := fmt.Sprintf("SELECT s.ctid FROM %s s WHERE (%s) IN (%s)", staged, p.foreign, differing)
+	if some, err := a.exists(ctx, "("+dependents+") d"); err != nil || !some || name != p.quoted() {
+		return dependents, err
+	}
+	vacancies, err := a.findVacancies(ctx, found[0][0], p.keyArray, referred)
+	if err != nil || !vacancies.files[p.file] && (p.job != nil || found[0][2] != p.file) {
+		return dependents, err
+	}
+	a.note("referenced rows of " + p.quoted() + " that differ count as updated, unless the history shows that other rows took their keys")
+	return dependents, stage(cmp.Or(vacancies.condition, "false"))
 }

@@ -259,7 +259,8 @@ var grantKinds = map[string]string{
 	"server": "foreign server", "foreign-data wrapper": "foreign data wrapper",
 }
 
-// addGrants adds the privileges that were revoked, and those of destroyed objects for their successors.
+// addGrants adds the privileges that were revoked, and those of destroyed objects for their successors, among which
+// are the members of a restored extension.
 func (r *Recovery) addGrants(ctx context.Context) error {
 	rows, err := session.Query(ctx, r.dump.source.conn, `SELECT oid, quote_ident(rolname) FROM pg_roles UNION ALL SELECT 0, 'PUBLIC'`)
 	roles := map[string]string{}
@@ -272,7 +273,7 @@ func (r *Recovery) addGrants(ctx context.Context) error {
 		if !destroyed && o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
 			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
 		}
-		if r.Then[o.ID] == nil || destroyed && (whole == nil || o.Catalog.Shared) || !destroyed && r.Now[o.ID] == nil {
+		if r.Then[o.ID] == nil || destroyed && (whole == nil && !o.Internal || o.Catalog.Shared) || !destroyed && r.Now[o.ID] == nil {
 			continue
 		}
 		if o.Column != 0 {

@@ -114,7 +114,7 @@ type job struct {
 	table       *table
 	sink        sink
 	result      Result
-	earlier     []sequences.State
+	history     history
 	batch       []*job // all jobs of a copier, in order
 }
 
@@ -133,7 +133,7 @@ func (j *job) load(ctx context.Context, copyRows func() error) error {
 
 // advanceSequences advances the target's sequences past the given rows, which are as in sequences.Table.
 func (j *job) advanceSequences(ctx context.Context, rows string) error {
-	return j.result.advanceSequences(ctx, j.sink, j.earlier, sequences.Table{Name: j.target(), Rows: rows})
+	return j.result.advanceSequences(ctx, j.sink, j.history.sequences, sequences.Table{Name: j.target(), Rows: rows})
 }
 
 func (r *Result) advanceSequences(ctx context.Context, to sink, earlier []sequences.State, tables ...sequences.Table) error {
@@ -163,10 +163,14 @@ func (j *job) onRows(ctx context.Context, fn func() error) error {
 }
 
 // copyRows copies the given columns of all rows into a table.
-func (j *job) copyRows(ctx context.Context, into string, columns []column) (rows int64, err error) {
+func (j *job) copyRows(ctx context.Context, into string, columns []column) (int64, error) {
+	return j.copyQuery(ctx, into, columns, j.table.query(columns))
+}
+
+func (j *job) copyQuery(ctx context.Context, into string, columns []column, query string) (rows int64, err error) {
 	err = j.onRows(ctx, func() error {
 		return j.source.reading(ctx, j.table, func() (err error) {
-			rows, err = j.sink.copy(ctx, into, names(columns), j.table.query(columns))
+			rows, err = j.sink.copy(ctx, into, names(columns), query)
 			return err
 		})
 	})

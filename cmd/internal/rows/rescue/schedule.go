@@ -47,6 +47,7 @@ func phaseOf(e *entry) phase {
 // Schedule is the part of a Recovery that a destination lacks.
 type Schedule struct {
 	// Before and After are PL/pgSQL statements that enclose the writing of rows. One that fails adds a row to Failures.
+	// The caller drops the temporary routines that they create.
 	Before, After string
 
 	Restored      []string
@@ -107,8 +108,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 	if len(result.Restored) > 0 {
 		result.Before = "EXECUTE " + session.Literal(setUpStatements+existsFunction+"CREATE TEMPORARY TABLE "+Failures+" (object text, reason text) ON COMMIT DROP") +
 			";\n" + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
-		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() +
-			"DROP ROUTINE pg_temp.everpage_exists, pg_temp.everpage_reset_privileges;\n"
+		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String()
 	}
 	return result, nil
 }

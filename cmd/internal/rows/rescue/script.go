@@ -14,13 +14,8 @@ import (
 	"everpage/cmd/internal/session"
 )
 
-// Script writes a psql script that creates the table, with COPY or with an INSERT for each row. The script is one
+// Script writes a psql script that rescues the batch, with COPY or with an INSERT for each row. The script is one
 // transaction, and stops at its first error.
-func Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, r Request, inserts bool) (*Result, error) {
-	return (&Batch{Tables: []Request{r}}).Script(ctx, from, w, inserts)
-}
-
-// Script is like the function Script, for a batch.
 func (b *Batch) Script(ctx context.Context, from *pgconn.PgConn, w io.Writer, inserts bool) (*Result, error) {
 	s := &script{from: from, w: bufio.NewWriterSize(w, 1<<16), inserts: inserts}
 	if b.Definitions != nil {

@@ -24,6 +24,14 @@ func names(columns []column) []string {
 	return list
 }
 
+// rawNames returns the unquoted names of columns.
+func rawNames(columns []column) (list []string) {
+	for _, c := range columns {
+		list = append(list, c.name)
+	}
+	return list
+}
+
 // definitions is the column list of CREATE TABLE.
 func definitions(columns []column) string {
 	list := make([]string, len(columns))

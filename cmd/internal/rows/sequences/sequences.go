@@ -47,21 +47,26 @@ func Read(ctx context.Context, pages *pageapi.Client, branch uint32, db pg.Oid, 
 			if r.Kind != 'S' || r.Persistence != 'p' {
 				continue
 			}
-			err := mvcc.Scan(ctx, past, r.File, lsn, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
-				const isCalled = 16 // after last_value and log_cnt
-				for _, t := range tuples {
-					if data := t.Tuple[t.Hoff():]; len(data) > isCalled && data[isCalled] != 0 {
-						states = append(states, State{r.Schema + "." + r.Name, r.Oid, r.File.Rel, int64(binary.LittleEndian.Uint64(data))})
-					}
-				}
-				return nil
-			})
+			err := Logged(ctx, past, r.File, lsn, func(value int64) { states = append(states, State{r.Schema + "." + r.Name, r.Oid, r.File.Rel, value}) })
 			if err != nil {
 				return nil, fmt.Errorf("could not read sequence %s.%s: %w", r.Schema, r.Name, err)
 			}
 		}
 	}
 	return states, nil
+}
+
+// Logged calls fn with the value that the WAL has for a sequence, unless the sequence is unused.
+func Logged(ctx context.Context, src mvcc.Pages, file pg.RelFileLocator, at pg.LSN, fn func(int64)) error {
+	return mvcc.Scan(ctx, src, file, at, func(_, _ pg.BlockNumber, tuples []mvcc.Tuple) error {
+		const isCalled = 16 // after last_value and log_cnt
+		for _, t := range tuples {
+			if data := t.Tuple[t.Hoff():]; len(data) > isCalled && data[isCalled] != 0 {
+				fn(int64(binary.LittleEndian.Uint64(data)))
+			}
+		}
+		return nil
+	})
 }
 
 // Table is a table that has received rows or values.

@@ -28,14 +28,7 @@ type history struct {
 
 func newHistory(ctx context.Context, p *Plan) (*history, error) {
 	h := &history{plan: p}
-	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: func(deleter mvcc.Commit) (undos []mvcc.Commit) {
-		for _, m := range p.Undos.All { // an undo itself updates some rows by deleting and inserting them
-			if m.End == deleter.End || m.End > deleter.End && m.Covers(deleter.XID) {
-				undos = append(undos, mvcc.Commit{XID: m.XID, Start: m.Start, End: m.End})
-			}
-		}
-		return undos
-	}}
+	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: p.Undos.Reinserting}
 	if err := h.readPriors(ctx); err != nil {
 		return h, err
 	}

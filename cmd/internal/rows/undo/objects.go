@@ -131,7 +131,7 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 
 // complete follows the last change.
 func (o *restoration) complete(ctx context.Context) error {
-	if o.recovery != nil { // a dropped table returns to its schema, whatever that is called now
+	if o.recovery != nil { // a dropped table returns under its first name to its first schema, whatever that is called now
 		renamed := map[string]string{}
 		for id, then := range o.recovery.Then {
 			if then.Kind == "schema" && o.now[id] != nil {
@@ -141,7 +141,8 @@ func (o *restoration) complete(ctx context.Context) error {
 		for _, b := range o.plan.batches {
 			for _, t := range append(slices.Collect(maps.Values(b.leaves)), b.table) {
 				if id := (objects.ID{Class: objects.Relations, OID: t.OID}); o.now[id] == nil && o.recovery.Then[id] != nil {
-					t.Schema = cmp.Or(renamed[o.recovery.Then[id].Schema], t.Schema)
+					then := o.recovery.Then[id]
+					t.Schema, t.Name = cmp.Or(renamed[then.Schema], then.Schema), then.Name
 				}
 			}
 		}

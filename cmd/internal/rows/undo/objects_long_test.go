@@ -4,12 +4,24 @@ package undo_test
 
 import "testing"
 
+// From PostgreSQL 18 on, the files of an extension can be in the data directory.
+func TestUndoDDLOfConfiguredExtension(t *testing.T) {
+	const setup = `copy (select 'default_version = 1') to program 'mkdir -p extension; cat > extension/units.control';
+		copy (values ('create table units (id serial primary key, size int); insert into units (size) values (1), (2);'),
+			('create table seeds as select 1 n; select pg_extension_config_dump(''units'', ''where id > 2'');')) to program 'cat > extension/units--1.sql';
+		select set_config('extension_control_path', '$system:' || current_setting('data_directory'), false);
+		alter database postgres set extension_control_path from current;
+		create extension units; insert into units (size) values (3); insert into seeds values (1), (2); grant insert on units to reader`
+	runDDL(t, 18, []ddlCase{{name: "rows and grants", setup: setup, accident: []string{"drop extension units"}}})
+}
+
 func TestUndoEachKindOfDDL(t *testing.T) {
 	const harmless = `alter table sales add extra int default 1, alter id type bigint; alter table base alter v set default 'w';
 		create table fresh as select 1 id; delete from alembic_version; insert into alembic_version values ('b');`
+	const recorded = "insert into schema_migrations values ('3'); insert into migration values ('1');"
 	const lossy = "alter table sales alter price type int, alter ratio type real"
 	const irrecoverable = "alter type address drop attribute city; drop role gone;"
-	runDDL(t, []ddlCase{
+	runDDL(t, *ddlMajor, []ddlCase{
 		{name: "many transactions", accident: []string{"drop table sales cascade", "good:select setval('numbers', 7000); drop table migrations",
 			`good:insert into "Users" (email) values ('new')`, `drop table "Users" cascade; drop sequence numbers`, "drop type tier; drop extension citext"}},
 		{name: "successors", accident: []string{"drop table sales, schema_migrations cascade; drop sequence numbers", `create sequence numbers;
@@ -47,6 +59,12 @@ func TestUndoEachKindOfDDL(t *testing.T) {
 			create table hashed (t tier primary key) partition by hash (t); create table h0 partition of hashed for values with (modulus 1, remainder 0);
 			insert into hashed values ('a'); create trigger touch after delete on log for each row execute function touch()`,
 			accident: []string{"drop schema s cascade"}},
+		{name: "owners", setup: "create publication own; alter publication own owner to reader; alter table base owner to reader",
+			accident: []string{"drop publication own; revoke all on base from reader; revoke all on numbers from current_user"}},
+		{name: "wider since", accident: []string{"delete from heir"}, later: "alter table heir alter w type bigint"},
+		{name: "other tools", setup: "alter table schema_migrations add checksum text; create table migration (version text, apply_time int)",
+			accident: []string{recorded + "update sales set n = 7"}, stays: recorded},
+		{name: "renamed first", accident: []string{`alter table heir rename w to x; alter table heir rename to old; alter table sales rename price to cost`, "drop table old; alter table sales drop cost"}},
 		{name: "extension", accident: []string{"drop extension citext cascade"}},
 	})
 }

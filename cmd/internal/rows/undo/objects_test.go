@@ -60,7 +60,7 @@ type ddlCase struct {
 }
 
 func TestUndoDDL_Slow(t *testing.T) {
-	runDDL(t, []ddlCase{
+	runDDL(t, *ddlMajor, []ddlCase{
 		{name: "schema", accident: []string{"drop schema s cascade; create schema s"}, reports: "schema s (created again)"},
 		{name: "columns", script: true, accident: []string{`drop type tier cascade; alter table "Users" drop phone, drop badge, drop email;
 			alter table sales drop total cascade; alter table log drop note; alter table base drop v; insert into schema_migrations values ('3')`},
@@ -69,10 +69,10 @@ func TestUndoDDL_Slow(t *testing.T) {
 	})
 }
 
-func runDDL(t *testing.T, cases []ddlCase) {
+func runDDL(t *testing.T, major int, cases []ddlCase) {
 	const shared, path = "create role reader; create publication feed", "set search_path = s;"
-	release := map[int]string{17: "17.10", 18: "18.4"}[*ddlMajor] // builds that have pg_dump; that of 19 has none
-	r, twin := recording.NewOf(t, *ddlMajor, release, shared), pgtest.New(t, pgtest.Config{Major: *ddlMajor, Release: release})
+	release := map[int]string{17: "17.10", 18: "18.4"}[major] // builds that have pg_dump; that of 19 has none
+	r, twin := recording.NewOf(t, major, release, shared), pgtest.New(t, pgtest.Config{Major: major, Release: release})
 	twin.MustSQL(t, recording.Database, shared)
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	for _, c := range cases {
@@ -117,6 +117,11 @@ func runDDL(t *testing.T, cases []ddlCase) {
 				if err != nil {
 					return nil, err
 				} else if !c.script {
+					defer func() { // the end of the session would drop them, in a transaction with DDL
+						if left := r.Primary.MustSQL(t, recording.Database, "select proname from pg_proc where proname ~ '^everpage'"); len(left) > 0 {
+							t.Errorf("temporary functions remain: %v", left)
+						}
+					}()
 					return program.Apply(ctx, conn)
 				}
 				report, err := program.Rehearse(ctx, conn)

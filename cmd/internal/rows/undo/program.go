@@ -332,8 +332,14 @@ func (p *Program) write() string {
 			whole = append(whole, notExists(s.staged, "NOT selected"))
 		}
 	}
-	return sql + p.usePath() + sequences.Advance(tables, p.sequences) + ";\n" + useCatalogPath + p.mark(allOf(whole...))
+	return sql + p.usePath() + sequences.Advance(tables, p.sequences) + ";\n" + useCatalogPath + dropFunctions + p.mark(allOf(whole...))
 }
+
+// dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.
+const dropFunctions = `FOR everpage_name IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = pg_my_temp_schema() AND proname ~ '^everpage_' LOOP
+    EXECUTE concat('DROP ROUTINE ', everpage_name);
+END LOOP;
+`
 
 // partlyMerged tests an entry of conflictsTable.
 const partlyMerged = "merged AND pg_catalog.cardinality(unreverted) > 0"

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -107,6 +108,17 @@ func From(notable *pageapi.Notable) *Marks {
 		m.Standing, m.Whole = !whole, m.Whole && len(by) == 0
 	}
 	return marks
+}
+
+// Reinserting returns the undos that may have inserted rows again that a commit deleted, in order. An undo itself updates
+// some rows by deleting and inserting them.
+func (s *Marks) Reinserting(deleter mvcc.Commit) (undos []mvcc.Commit) {
+	for _, m := range s.All {
+		if m.End == deleter.End || m.End > deleter.End && m.Covers(deleter.XID) {
+			undos = append(undos, mvcc.Commit{XID: m.XID, Start: m.Start, End: m.End})
+		}
+	}
+	return undos
 }
 
 // Of returns the mark of a top-level transaction, or nil.
