@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -236,7 +235,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 		v.Notes = append(v.Notes, "could not look up all later transactions: "+err.Error())
 	}
 	if err := u.print(cmd, g, out, v); err != nil || !v.Blocked() {
-		return cmp.Or(err, v.Incomplete())
+		return err
 	}
 	return conflictError{fmt.Errorf("nothing was written: %s in conflict with later changes", count(int(v.ConflictCount), "row"))}
 }

@@ -70,6 +70,9 @@ func elements(array []byte) []byte {
 	return array[min(header, len(array)):]
 }
 
+// Numbers stores an array of column numbers.
+func Numbers(to *[]int16) func([]byte) { return vector(to, 2) }
+
 // vector stores an int2vector or an oidvector, whose elements have the given size.
 func vector[T int16 | pg.Oid](to *[]T, size int) func([]byte) {
 	return func(v []byte) {

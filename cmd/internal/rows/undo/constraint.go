@@ -181,12 +181,24 @@ func (l link) rejectAdopted() string {
 	regained := each(l.to.columns(func(c column) bool { return c.touched && l.parent.covers(c) }), func(c column) string {
 		return anyOf("p.revert"+c.slot, "NOT "+changed(c), "pg_catalog.get_bit(p.changed, "+strconv.Itoa(c.index)+") = 0")
 	})
-	parents := l.to.stagedKeys(l.parent, oldVersion,
-		allOf(l.to.lostKey(l.parent), notExists(l.to.plan+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...)))))
-	repointed := each(l.from.columns(func(c column) bool { return c.touched && l.child.covers(c) }), field("revert"))
-	children := l.from.planned(l.child, l.from.carried(), "after", anyOf(append(repointed, "action IN ('i', 'k')")...))
-	return l.from.reject("another row has taken the key of the row that it referred to by foreign key "+l.name,
-		fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, children, parents, l.compare("p", "c", l.operators)))
+	missing := allOf(l.to.lostKey(l.parent), notExists(l.to.plan+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...))))
+	children := func(parents string) string {
+		return fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, l.from.repointed(l.child), l.to.stagedKeys(l.parent, oldVersion, parents), l.compare("p", "c", l.operators))
+	}
+	if l.former == nil {
+		return l.from.reject(reasonAdopted+l.name, children(missing))
+	}
+	// Without the constraint, a row may return without a parent that the user has left out.
+	return l.from.reject(reasonAdopted+l.name, children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
+		l.from.reject("the row that it referred to by foreign key "+l.name+" is in conflict", children(allOf(missing, "selected")))
+}
+
+const reasonAdopted = "another row has taken the key of the row that it referred to by foreign key "
+
+// repointed is a subquery for the keys of the planned rows that get their old references back.
+func (s *step) repointed(d side) string {
+	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
+	return s.planned(d, s.carried(), "after", anyOf(append(reverts, "action IN ('i', 'k')")...))
 }
 
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
@@ -226,7 +238,8 @@ func (all steps) resolve() string {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	return all.join(roleTarget, (*step).rejectMisfits) + untilStable(untilStable(sql.String())+withoutNestedLoops(adopted))
+	return all.join(roleTarget, (*step).rejectMisfits) + withoutNestedLoops(all.join(roleParent, (*step).rejectDisplaced)) +
+		untilStable(untilStable(sql.String())+withoutNestedLoops(adopted))
 }
 
 func notExists(from, condition string) string {

@@ -68,6 +68,7 @@ func (c column) typed(text string) string { return "(" + text + ")::" + c.base +
 type constraint struct {
 	name          string
 	foreign       bool
+	former        *reference // set if it stands for a foreign key of the history, which is not enforced
 	child, parent side
 	operators     []string // parent's key to child's
 	parentEquals  []string // parent's key to parent's

@@ -133,7 +133,8 @@ func (s *step) markReturned() (sql string) {
 	}
 	wanted, pairs := "s.action = 'i'", ""
 	if s.key != nil {
-		equal := each(s.columns(column.stable), func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
+		known := s.columns(func(c column) bool { return (c.old >= 0 || c.touched) && !c.generated })
+		equal := each(known, func(c column) string { return printed(c) + " IS NOT DISTINCT FROM s.old" + c.slot })
 		// coalesce keeps the planner from multiplying the selectivities down to one row.
 		pairs = fmt.Sprintf("%s s JOIN %s t ON %s", s.staged, s.now.from, allOf(wanted, s.sameKey(field("s.old")), "coalesce("+allOf(equal...)+", false)"))
 	} else if s.succeeds() {

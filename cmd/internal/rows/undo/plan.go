@@ -115,6 +115,13 @@ func (p *Plan) read(ctx context.Context) error {
 			b.since, b.formerName = p.Set.First().XID, nameOf(r)
 		}
 	}
+	for _, t := range slices.Compact([]*rowchange.Transaction{p.Set.First(), p.Set.Last()}) {
+		if former == nil { // the database is newer than the first transaction
+			break
+		} else if err := p.readReferences(ctx, t); err != nil {
+			return err
+		}
+	}
 	p.sequences, err = sequences.Read(ctx, p.Source.Pages, p.Now.Branch, p.databaseOID, p.Set.First().First, p.Set.First().Start, p.Set.Last().Start)
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -68,7 +69,8 @@ func (r *Report) Print(w io.Writer) error {
 	if err := r.merged.print(b, "Rows that are merged with later changes", r.MergedCount); err != nil {
 		return err
 	}
-	for i, note := range r.Notes {
+	// The caller's first line tells how many rows are undone already.
+	for i, note := range slices.DeleteFunc(slices.Clone(r.Notes), func(note string) bool { return note == noteUndone && r.AlreadyUndone > 0 }) {
 		if i == 0 {
 			fmt.Fprintln(b)
 		}
@@ -118,7 +120,7 @@ func (r *Report) leftOut(lost bool) string {
 		if lost {
 			item += " (" + l.Reason + ")"
 		}
-		if l.Lost == lost {
+		if strings.HasPrefix(l.Reason, notSelected) != lost {
 			items, rows = append(items, item), rows+l.Rows
 		}
 	}

@@ -129,6 +129,7 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn) (err error
 		}
 		all = append(all, newStep(i, b, found[i], now))
 	}
+	all.addReferences()
 	all.assignRoles(p.Related)
 	for _, s := range all {
 		if s.role != roleTarget {

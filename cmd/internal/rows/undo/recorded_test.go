@@ -19,6 +19,16 @@ import (
 // applyUndo undoes transactions on the primary, and returns the report with its text.
 func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
 	t.Helper()
+	report, text := tryUndo(t, r, o, xids...)
+	if report == nil {
+		t.Fatal(text)
+	}
+	return report, text
+}
+
+// tryUndo is applyUndo, but returns nil and the message if Prepare fails.
+func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
+	t.Helper()
 	check := func(err error) {
 		if t.Helper(); err != nil {
 			t.Fatal(err)
@@ -38,7 +48,9 @@ func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.
 	check(err)
 	defer conn.Close(ctx)
 	program, err := plan.Prepare(ctx, conn)
-	check(err)
+	if err != nil {
+		return nil, err.Error()
+	}
 	report, err := program.Apply(ctx, conn)
 	check(err)
 	defer report.Close()
@@ -102,8 +114,9 @@ const (
 	threeRows   = "create table t (id int primary key, v int); insert into t values (1, 10), (2, 20), (3, null);"
 	partitioned = `create table t (id int primary key, v int) partition by list (id); create table t1 partition of t for values in (1);
 		create table t2 partition of t for values in (2); insert into t values (1, 10), (2, 20)`
-	misfit  = ": the old row does not fit: "
-	adopted = ": another row has taken the key"
+	children = "create table c (id int primary key, up int references t); insert into c select id, id from t"
+	misfit   = ": the old row does not fit: "
+	adopted  = ": another row has taken the key"
 )
 
 func TestNetChangesUnderLaterWork(t *testing.T) {
@@ -125,6 +138,33 @@ func TestNetChangesUnderLaterWork(t *testing.T) {
 				insert into c select id from t; insert into g table c`,
 			accident: "truncate t cascade", later: "insert into t values (1, 99), (2, 20); insert into c values (1)",
 			from: "g", want: "(2) (3)", conflicts: []string{"t id=1: another row is in the way", "c id=1" + adopted, "g id=1" + adopted},
+		},
+		"later_strangers": { // the parents are replaced, rekeyed, updated, and inserted again unchanged
+			setup: threeRows + "insert into t values (4, 40);" + children, accident: "delete from c where id <> 2; update c set up = null",
+			later: "delete from t where id in (1, 4); update t set id = 9 where id = 2; update t set v = 0; insert into t values (1, 99), (2, 99), (4, 40)",
+			from:  "c", want: "(2,) (3,3) (4,4)", conflicts: []string{"c id=1" + adopted, "c id=2" + adopted},
+		},
+		"reloaded": {
+			setup: partitioned + ";" + children, accident: "delete from c", later: "truncate t cascade; insert into t values (1, 99), (2, 20)",
+			from: "c", want: "(2,2)", conflicts: []string{"c id=1" + adopted},
+		},
+		"newer_parent": {
+			setup: `create table t (v int, a text default 'it''s \', b uuid default md5('')::uuid, d timestamptz default '2020-01-01', unique (a, b, d));
+				create table c (like t, primary key (v), foreign key (a, b, d) references t (a, b, d))`,
+			between: "insert into t values (1); insert into c table t", second: "delete from c", later: "delete from t; insert into t values (2)",
+			from: "c", conflicts: []string{"c v=1" + adopted},
+		},
+		"rebuilt_parent": {
+			setup: threeRows + children, accident: "delete from c", between: "update t set v = 0", later: "alter table t alter id type bigint",
+			from: "c", want: "(1,1) (2,2) (3,3)",
+		},
+		"unconstrained": {
+			setup: threeRows + children, accident: "truncate t, c", later: "alter table c drop constraint c_up_fkey; insert into t values (1, 99)",
+			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: another row is in the way", "c id=1" + adopted},
+		},
+		"new_default": {
+			setup: threeRows, accident: "alter table t add w int default 7", between: "update t set w = id where id < 3", second: "delete from t",
+			later: "cluster t using t_pkey; insert into t values (2, 20)", want: "(1,10,1) (2,20,7) (3,,7)", conflicts: []string{"t id=2: another row is in the way"},
 		},
 		"replaced": {
 			setup: threeRows, accident: "delete from t", want: "(1,10.0,7) (2,20.0,7) (3,,7)",
@@ -179,6 +219,11 @@ func TestMigrations_Slow(t *testing.T) {
 			setup: threeRows + "alter table t add w int default 1", accident: "update t set w = 0; alter table t drop v", later: "update t set w = 2 where id = 1",
 			want: "(1,2,10) (2,1,20) (3,1,)", conflicts: []string{"t id=1: a later transaction overwrote w"},
 		},
+		"rewritten": {setup: threeRows, accident: "alter table t drop v, add v int default 0", later: "cluster t using t_pkey", want: all},
+		"late_foreign_key": { // one to a partitioned table is restored after the rows
+			setup: partitioned + ";" + children, accident: "alter table c drop constraint c_up_fkey; truncate t, c", later: "insert into t values (1, 99)",
+			from: "c", want: "(2,2)", conflicts: []string{"t id=1: another row is in the way", "c id=1" + adopted},
+		},
 		"dropped_key": {setup: threeRows, accident: "alter table t drop id", want: "(,3) (10,1) (20,2)"},
 		"recreated": {
 			setup: threeRows, accident: "drop table t", later: "create table t (v bigint, id int); insert into t values (10, 1)", want: "(,3) (10,1) (20,2)",
@@ -215,6 +260,29 @@ func TestSelectedRows(t *testing.T) {
 		got := r.Primary.MustSQL(t, recording.Database, sortedRows("task join pin on task = task.id"))[0][0]
 		if !strings.Contains(text, c.want) || got != "(2,,1,1,1,2)" {
 			t.Errorf("%s: got the rows %s, and\n%s", c.table, got, text)
+		}
+	}
+}
+
+func TestSuccessorLacksNewColumn_Slow(t *testing.T) {
+	r := recording.New(t, threeRows)
+	first, _, second := r.Commit("alter table t add w int"), r.Commit("update t set w = id"), r.Commit("delete from t")
+	r.Commit("drop table t; create table t (id int, v int)")
+	if _, text := tryUndo(t, r, undo.Options{}, first.XID, second.XID); !strings.Contains(text, "has no column w") {
+		t.Errorf("got %s", text)
+	}
+}
+
+// One tenant returns into restored tables, then the other, and then nothing is left.
+func TestRelatedObjects_Slow(t *testing.T) {
+	r := recording.New(t, partitioned+";"+children+"; create table g (id int references c); insert into g values (1), (2)")
+	accident := r.Commit("drop table t, g cascade; delete from c")
+	one := undo.Options{Tables: []pgcatalog.RelName{{Relation: "t"}}, Where: "id = 1", Related: true}
+	for i, want := range []string{"(1,10,1)", "(1,10,1) (2,20,2)", "(1,10,1) (2,20,2)"} {
+		report, text := applyUndo(t, r, [3]undo.Options{one}[i], accident.XID)
+		got := r.Primary.MustSQL(t, recording.Database, sortedRows("t full join c using (id) full join g using (id)"))[0][0]
+		if got != want || report.Rows()+report.AlreadyUndone != min(3+3*int64(i), 6) || i == 2 && text != "" {
+			t.Errorf("undo %d: got the rows %s, and\n%s", i, got, text)
 		}
 	}
 }

@@ -53,7 +53,6 @@ type LeftOut struct {
 	Object string `json:"object,omitempty"`
 	Rows   int64  `json:"rows,omitempty"`
 	Reason string `json:"reason"`
-	Lost   bool   `json:"lost,omitempty"` // the user did not ask to leave it out
 }
 
 // Partial counts the merged rows in which some changes of the transactions remain.
@@ -72,14 +71,6 @@ type Unreverted struct {
 
 // Writes reports whether the undo writes rows or restores objects.
 func (r *Report) Writes() bool { return len(r.Tables)+len(r.Restored) > 0 }
-
-// Incomplete returns an error if something is left out that the user has selected.
-func (r *Report) Incomplete() error {
-	if lost := r.leftOut(true); lost != "" {
-		return errors.New("the undo is incomplete: it cannot restore " + rowout.Escape(lost))
-	}
-	return nil
-}
 
 // Close removes the temporary files.
 func (r *Report) Close() {
@@ -122,6 +113,8 @@ func (p *Program) newReport() *Report {
 	return r
 }
 
+const noteUndone = "there is nothing to undo: the selected changes are undone already"
+
 func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ *Report, err error) {
 	r := p.newReport()
 	defer func() {
@@ -142,9 +135,10 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 			return nil, err
 		}
 	}
+	_, undone := p.Undos.UndoneBy(p.Set.Last().XID, p.Set.Last().End)
 	switch idle := !r.Writes() && r.ConflictCount == 0; {
-	case idle && r.AlreadyUndone > 0:
-		r.Notes = append(r.Notes, "there is nothing to undo: the selected changes are undone already")
+	case idle && (r.AlreadyUndone > 0 || undone):
+		r.Notes, r.Kept = append(r.Notes, noteUndone), []string{} // the restored objects would count as created again
 	case idle:
 		r.Notes = append(r.Notes, "there is nothing to undo: no selected row was changed")
 	case r.AlreadyUndone > 0:

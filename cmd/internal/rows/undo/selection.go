@@ -127,8 +127,8 @@ type link struct {
 
 func (all steps) links() (links []link) {
 	for _, s := range all {
-		for _, k := range s.now.constraints {
-			if !k.foreign || k.child.root != s.now.oid {
+		for _, k := range s.foreignKeys {
+			if k.parent.root == "" || k.child.root != s.now.oid {
 				continue
 			}
 			if i := slices.IndexFunc(all, func(s *step) bool { return s.now.oid == k.parent.root }); i >= 0 {

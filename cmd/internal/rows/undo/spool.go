@@ -50,6 +50,8 @@ type batch struct {
 	leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
 	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
+	references []*reference
+
 	since      pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
 

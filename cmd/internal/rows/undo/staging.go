@@ -85,7 +85,7 @@ func (s *step) sent(c column) bool {
 // stagedRows returns the batch as COPY text, arranged by the destination's columns. Of an update it has only the columns
 // that changed or that select the row.
 func (s *step) stagedRows() io.Reader {
-	p := &projection{step: s, in: bufio.NewReaderSize(io.NewSectionReader(s.owner.file, s.start, s.end-s.start), 1<<16)}
+	p := &projection{step: s, in: s.records()}
 	for _, c := range s.now.columns {
 		p.always, p.parentKey = append(p.always, s.selectsBy(c)), append(p.parentKey, s.referenced(c))
 	}

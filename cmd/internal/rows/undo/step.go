@@ -23,8 +23,9 @@ type step struct {
 	*batch
 	id                    int
 	role                  role
-	found, now            *table      // before and after objects are restored
-	key                   *constraint // nil if there is none
+	found, now            *table        // before and after objects are restored
+	key                   *constraint   // nil if there is none
+	foreignKeys           []*constraint // from and to the table, including former ones
 	staged, plan, written string
 	names                 []byte // its rows of namesTable, as COPY text
 }
@@ -50,7 +51,9 @@ func newStep(id int, b *batch, found, now *table) *step {
 		s.role = roleTarget
 	}
 	for _, k := range now.constraints {
-		if k.identifies && s.key == nil && !slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 || c.filled }) {
+		if k.foreign {
+			s.foreignKeys = append(s.foreignKeys, k)
+		} else if k.identifies && s.key == nil && !slices.ContainsFunc(s.columns(k.child.covers), func(c column) bool { return c.old < 0 || c.filled }) {
 			s.key = k
 		}
 	}
@@ -73,13 +76,13 @@ func (s *step) carried() func(column) bool {
 		slices.ContainsFunc(s.now.columns, func(c column) bool { return c.always && c.touched })
 	return func(c column) bool {
 		return whole || c.touched || slices.ContainsFunc(s.now.checks, func(k *constraint) bool { return s.needs(k.child, c) }) ||
-			slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.foreign && (s.needs(k.child, c) || s.needs(k.parent, c)) })
+			slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.child, c) || s.needs(k.parent, c) })
 	}
 }
 
 // referenced reports whether the plan has a column's value before the undo.
 func (s *step) referenced(c column) bool {
-	return slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.foreign && s.needs(k.parent, c) })
+	return slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.parent, c) })
 }
 
 func (s *step) columns(keep func(column) bool) []column { return s.now.filter(keep) }

@@ -59,6 +59,9 @@ func (s *step) bind() {
 			c.filled = true
 			c.restored = !slices.ContainsFunc(s.found.columns, func(f column) bool { return f.number == c.number })
 		}
+		if f := element(former, c.new); c.missing == nil && f.Added && f.Type == c.typ { // a rewrite clears attmissingval
+			c.missing = f.Missing
+		}
 		c.touched = element(s.updated, c.old) || element(s.updated, c.new)
 	}
 }
@@ -69,9 +72,9 @@ func (s *step) succeeds() bool { return s.now.oid != formatOID(s.table.OID) }
 // checkColumns fails if lost values have no place in the table, and notes those that later DDL has made obsolete.
 func (s *step) checkColumns() error {
 	for i, f := range s.table.Columns {
-		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i })
+		j := slices.IndexFunc(s.now.columns, func(c column) bool { return c.old == i || f.Added && c.new == i })
 		switch {
-		case f.Added || f.Generated || !s.updated[i] && !s.has(insertRow):
+		case f.Generated || !s.updated[i] && (f.Added || !s.has(insertRow)):
 		case j < 0 && (f.Dropped || s.succeeds()):
 			return s.refuse("table %s has no column %s for the lost values", s.now.name, f.Name)
 		case j < 0:

@@ -10,6 +10,14 @@ import (
 	"everpage/wal/pg"
 )
 
+func TestWarningTellsWhyAnObjectIsLeftOut(t *testing.T) {
+	r := Report{LeftOut: []LeftOut{{Object: "view v", Reason: notSelected}, {Object: "index i", Reason: "duplicate key"}}}
+	want := []string{"the undo is partial: the selection leaves out view v", "the undo cannot restore index i (duplicate key)"}
+	if got := r.omissions(); !reflect.DeepEqual(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestListKeepsRowsOutOfMemory(t *testing.T) {
 	const rows, width = 20_000, 1000
 	heap := func() int64 {

@@ -22,6 +22,8 @@ func (p *Plan) relationsAt(ctx context.Context, lsn pg.LSN) (map[pg.Oid]*pgcatal
 	return names.Relations(ctx, p.databaseOID)
 }
 
+const heapMethod = 2 // the OID of the access method
+
 const otherTables = "--table undoes its changes to other tables"
 
 func (p *Plan) refuseUnreadable(table, reason string) error {
@@ -31,7 +33,6 @@ func (p *Plan) refuseUnreadable(table, reason string) error {
 // findUnreadable lists the tables that the transactions may have changed without a trace in the history. That is no reason
 // to refuse them, unless such a table was named, or rows may have moved between it and one that is undone.
 func (p *Plan) findUnreadable(ctx context.Context) error {
-	const heapMethod = 2
 	relations, err := p.relationsAt(ctx, p.Set.Last().End)
 	if err != nil {
 		return err
