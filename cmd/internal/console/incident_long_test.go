@@ -72,7 +72,7 @@ const oddTable = "\"<img src=x>'\n\u202egnp\""
 func newIncident(t *testing.T) *incident {
 	pgtest.NeedsServer(t)
 	build(t)
-	in := &incident{primary: pgtest.New(t, pgtest.Config{Major: 17, Settings: map[string]string{"autovacuum": "off"}})}
+	in := &incident{primary: pgtest.New(t, pgtest.Config{Major: 16, Settings: map[string]string{"autovacuum": "off"}})}
 	in.primary.MustSQL(t, "postgres", "create database shop")
 	in.primary.MustSQL(t, "shop",
 		"create table orders (id int primary key, customer text, status text, amount numeric(8, 2), note text)",
@@ -108,7 +108,7 @@ func newIncident(t *testing.T) *incident {
 			t.Error(err)
 		}
 	})
-	programs, err := pgtest.Fetch(t.Context(), 17)
+	programs, err := pgtest.Fetch(t.Context(), 16)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -44,6 +44,6 @@ function item(incident, signal) {
     h('p', { class: 'quiet' }, moment(incident.time), incident.database && [' · database ', h('bdi', {}, incident.database)], ' · ',
       incident.transaction_count === 1 ? 'transaction' : count(incident.transaction_count, 'transaction'), links,
       selection.xids?.length > linksShown && ' …'),
-    status(incident), incident.note && h('p', {}, sentence(incident.note)),
+    status(incident), state !== 'undone' && incident.note && h('p', {}, sentence(incident.note)),
     incident.command && h('div', { class: 'remedy' }, verbatim(incident.command), script?.form), script?.outcome);
 }
