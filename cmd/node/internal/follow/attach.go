@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"everpage/cluster"
 	"everpage/cluster/command"
@@ -348,7 +349,7 @@ func (a *Attacher) retryImport(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, beginWait)
 	defer cancel()
-	for waits && ctx.Err() == nil {
+	for poll := time.Tick(20 * time.Millisecond); waits && ctx.Err() == nil; <-poll {
 		_, waits = a.importerOf(ctx)
 	}
 	return nil

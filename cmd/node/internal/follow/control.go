@@ -19,13 +19,15 @@ type control struct {
 
 	mu      sync.Mutex
 	target  target
+	index   uint64        // of the cluster state that target is derived from
 	using   uint32        // the lineage that is being imported or followed, or was last
 	paused  bool          // a detach is in progress
 	changed chan struct{} // closed and replaced to end the current round
 	idle    chan struct{} // closed once the current round no longer follows a primary
 }
 
-// refresh derives the target from a cluster state, and ends the current round if necessary.
+// refresh derives the target from a cluster state, and ends the current round if necessary. Callers run
+// concurrently, so a state that is older than the last one is ignored.
 func (c *control) refresh(s *cluster.State) error {
 	next, err := c.targetOf(s)
 	if err != nil {
@@ -33,10 +35,13 @@ func (c *control) refresh(s *cluster.State) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if s.Index < c.index {
+		return nil
+	}
 	if c.target.needsRestart(next, c.using) {
 		c.restartLocked()
 	}
-	c.target = next
+	c.target, c.index = next, s.Index
 	return nil
 }
 

@@ -178,6 +178,7 @@ func dropSpools(spool string, s *cluster.State) error {
 	for _, e := range entries {
 		place := uint64(0)
 		if number, ok := strings.CutPrefix(e.Name(), placePrefix); ok {
+			var err error
 			if place, err = strconv.ParseUint(number, 10, 32); err != nil {
 				continue
 			}

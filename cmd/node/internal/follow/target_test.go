@@ -1,6 +1,7 @@
 package follow
 
 import (
+	"os"
 	"testing"
 	"time"
 
@@ -13,6 +14,25 @@ func TestRestartWait(t *testing.T) {
 		if got := restartWait(n); got != want {
 			t.Errorf("%d restarts: %s, want %s", n, got, want)
 		}
+	}
+}
+
+func TestRefreshIgnoresOlderState(t *testing.T) {
+	c := control{changed: make(chan struct{}), targetOf: func(s *fsm.State) (target, error) { return target{Branch: s.Main}, nil }}
+	for _, s := range []*fsm.State{{Index: 8, Main: 2}, {Index: 7, Main: 1}} {
+		if err := c.refresh(s); err != nil || c.view().Branch != 2 {
+			t.Errorf("after state %d the target is lineage %d, want 2: %v", s.Index, c.view().Branch, err)
+		}
+	}
+}
+
+func TestDropSpoolsIgnoresStrayFile(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/"+placePrefix+"x", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := dropSpools(dir, &fsm.State{Branches: []fsm.Branch{{Number: 1}}, Follow: fsm.Follow{Several: true}}); err != nil {
+		t.Error(err)
 	}
 }
 
