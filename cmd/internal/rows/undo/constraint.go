@@ -175,7 +175,7 @@ func (s *step) rejectMisfits() (sql string) {
 // rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
 // the key now is another one. That also disqualifies a row that seemed to have returned.
 func (l link) rejectAdopted() string {
-	if !l.from.addsKeys(l.child) || !l.to.addsKeys(l.parent) {
+	if !l.restoresParents() {
 		return ""
 	}
 	regained := each(l.to.columns(func(c column) bool { return c.touched && l.parent.covers(c) }), func(c column) string {

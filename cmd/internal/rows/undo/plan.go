@@ -146,6 +146,9 @@ func (p *Plan) review(report *rowchange.Report) error {
 	}
 	var written []*batch
 	for _, b := range p.batches {
+		for _, leaf := range b.leaves {
+			b.truncated = b.truncated || had(leaf, rowchange.Truncated)
+		}
 		for _, leaf := range b.alone {
 			if !had(leaf, rowchange.Dropped) {
 				return fmt.Errorf("cannot undo %s in partition %s alone: rows may have moved between partitions, and would be lost or duplicated; "+

@@ -158,7 +158,7 @@ func (all steps) assignRoles(related bool) {
 		spread(roleTarget, func(l link) (*step, bool) { return l.from, l.to.role != roleNone })
 	}
 	spread(ancestors, func(l link) (*step, bool) {
-		return l.to, l.from.role != roleNone && l.from.addsKeys(l.child) && l.to.addsKeys(l.parent)
+		return l.to, l.from.role != roleNone && l.restoresParents()
 	})
 }
 
@@ -213,7 +213,17 @@ func (all steps) selectRelated() string {
 }
 
 // lostKey tests whether the transactions deleted staged row s or changed its key.
-func (s *step) lostKey(d side) string { return anyOf(each(s.columns(d.covers), changed)...) }
+func (s *step) lostKey(d side) string {
+	if s.truncated {
+		return "true"
+	}
+	return anyOf(each(s.columns(d.covers), changed)...)
+}
+
+// restoresParents reports whether the undo returns references together with rows that they referred to.
+func (l link) restoresParents() bool {
+	return l.from.addsKeys(l.child) && (l.to.addsKeys(l.parent) || l.to.truncated)
+}
 
 // untilStable repeats statements until none of them sets everpage_again.
 func untilStable(statements string) string {

@@ -51,6 +51,7 @@ type batch struct {
 	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
 	references []*reference
+	truncated  bool // so an update may pair two different rows that had the same key
 
 	since      pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
