@@ -65,7 +65,7 @@ func TestNoRequestAppliesAnUndo(t *testing.T) {
 	if len(ran) < 3 || !strings.HasPrefix(ran[2], "--file=/") {
 		t.Fatalf("ran %q, without a file", ran)
 	}
-	want := []string{"undo", "--limit=20", ran[2], "--xid=7 --apply", "--table=--into=x", "--merge=--apply", "--"}
+	want := []string{"undo", "--limit=20", ran[2], "--xid=7 --apply", "--xid=--apply", "--table=--into=x", "--merge=--apply", "--"}
 	if !slices.Equal(ran, want) {
 		t.Errorf("ran %q, want %q", ran, want)
 	}
