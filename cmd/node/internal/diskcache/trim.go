@@ -300,9 +300,11 @@ func (c candidate) due(to pg.LSN, share float64) bool {
 	return c.old(to) >= max(leastTrimmed, uint64(share*float64(c.bytes)))
 }
 
-// trim trims shards up to an LSN, in batches. A shard that fails keeps its versions, and the others go on.
+// trim trims shards in batches, up to an LSN or to the start of the local history if that has passed it meanwhile. A
+// shard that fails keeps its versions, and the others continue.
 func (t *Trimmer) trim(ctx context.Context, branch uint32, list []candidate, to pg.LSN, opt chunk.CollectOptions) (total chunk.Collected, failed error) {
 	for len(list) > 0 && ctx.Err() == nil {
+		to = max(to, t.Start(branch))
 		batch := chunk.Trimming{From: to}
 		for bytes := uint64(0); len(list) > 0 && bytes < batchBytes; list = list[1:] {
 			c := list[0]

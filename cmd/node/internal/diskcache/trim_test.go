@@ -12,6 +12,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -139,5 +140,28 @@ func TestPassDurationOutlastsThePass(t *testing.T) {
 	_ = trimmer.Run(ctx)
 	if after := trimmer.PassDuration(); after == 0 || after < during {
 		t.Errorf("%s during the pass, and %s after it", during, after)
+	}
+}
+
+// Versions that expire during a slow pass must not be rewritten by its later batches and left for the next pass.
+func TestEachBatchTrimsToTheCurrentStart(t *testing.T) {
+	b, ends := newHistory(t)
+	trimmer, end := b.opt.Trimmer, ends[5]+0x1000
+	trimmer.opt.History = time.Minute
+	list, err := trimmer.candidates(t.Context(), 1)
+	must(t, err)
+
+	w, err := b.store.Writer(1)
+	must(t, err)
+	defer w.Close()
+	must(t, w.Transaction(redo.TransactionEnd{Commit: true, XID: 700, Time: pg.TimestampOf(time.Now().Add(-time.Hour))}, end-0x20, end))
+	must(t, w.Commit(chunk.Progress{Start: 0x1000, Consistent: 0x1000, Readable: end, Resume: end}))
+	must(t, b.store.Flush())
+	backUp(t, b)
+
+	_, err = trimmer.trim(t.Context(), 1, list, ends[1], chunk.CollectOptions{BytesPerSecond: unlimited})
+	must(t, err)
+	if have := b.store.Coverage(1, 0); have.From != end || !readsLocally(t, b, end) {
+		t.Errorf("the shard has %+v, want history from %s", have, end)
 	}
 }
