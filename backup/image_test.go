@@ -3,10 +3,13 @@ package backup
 import (
 	"bytes"
 	"errors"
+	"log/slog"
 	"slices"
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/chunk"
+	"everpage/cluster/placement"
 	"everpage/deploy/randtest"
 	"everpage/wal/pg"
 )
@@ -131,6 +134,43 @@ func TestOlderImageLayers(t *testing.T) {
 		t.Errorf("with the horizon after the first of %v, the older image layers are %v", m.OlderImages, after.OlderImages)
 	}
 	scrubbed(t, objects, dir, 0)
+}
+
+// A fill of recent history needs no layer below the newest image layer, or below the previous one if that is lost.
+func TestFillSkipsOldLayers(t *testing.T) {
+	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w.s, w.keys = openStoreOf(t, worldBlocks), w.keys[:worldBlocks]
+	u, registry := w.uploader(objects, t.TempDir())
+	u.policy.imageSaves, u.policy.imageSpacing, u.policy.imageShare = 1, 1, 1
+	w.grow(len(w.keys))
+	for range 12 {
+		w.check(w.rewrite(w.keys))
+		w.check(u.upload(t.Context()))
+	}
+	pages := func() []byte {
+		dst := make([]byte, len(w.keys)*pg.BlockSize)
+		w.check(w.s.Pages(t.Context(), testBranch, w.keys[0].RelFork, 0, w.lsn, dst))
+		return dst
+	}
+	want, k := pages(), placement.ChunkOf(w.keys[0], worldBlocks)
+	f := &ShardRestorer{Source: NewSource(objects, registry), Store: objects, Target: w.s, Log: slog.New(slog.DiscardHandler),
+		Start: func(uint32, bool) pg.LSN { return w.lsn }}
+	m, err := f.Source.manifest(t.Context(), shardKey{testBranch, w.s.Shard(w.keys[0])})
+	w.check(err)
+	if len(m.OlderImages) == 0 {
+		t.Fatal("no older image layer was retained")
+	}
+	for _, lost := range []Layer{m.Layers[0], *m.Image} {
+		w.check(objects.Delete(t.Context(), lost.Object))
+		f.Source = NewSource(objects, registry)
+		w.check(w.s.Evict(t.Context(), testBranch, chunk.Eviction{Chunk: k, UpTo: w.lsn}))
+		if n, err := f.ChunkBytes(t.Context(), testBranch, k); err != nil || n == 0 || n > int64(len(want)) {
+			t.Errorf("without %s: estimated %d bytes, %v", lost.Object, n, err)
+		}
+		if w.check(f.Chunk(t.Context(), testBranch, k)); !bytes.Equal(pages(), want) {
+			t.Errorf("without %s: the pages differ", lost.Object)
+		}
+	}
 }
 
 func TestOlderImageLayersStayFew(t *testing.T) {

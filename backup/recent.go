@@ -40,6 +40,9 @@ func oldestFilled(t recentTarget, m *Manifest) pg.LSN {
 	return max(m.Lo(), p.Horizon)
 }
 
+// imageAttempts is how many image layers a fill tries before it merges all layers.
+const imageAttempts = 2
+
 // fillRecent fills a shard, or one chunk of it, with its history from start on. The target has the versions above have.
 func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
 	spec := chunk.MergeSpec{From: min(start, have), Chunk: k, WithoutPins: true}
@@ -47,14 +50,15 @@ func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manif
 	if last := slices.IndexFunc(layers, func(l Layer) bool { return l.Hi >= have }); last >= 0 {
 		layers = layers[:last+1]
 	}
-	// The image layer spares reading nearly all history. It may start later than is wanted, be damaged, or lack a newer fork.
-	if image, ok := m.imageAt(have); ok && image.Hi >= m.Layers[0].Hi {
+	// An image layer spares reading nearly all history. It may start later than is wanted, be damaged, or lack a newer fork.
+	images := slices.DeleteFunc(slices.Clone(m.Images()), func(l Layer) bool { return l.Hi > have || l.Hi < m.Layers[0].Hi })
+	for _, image := range slices.Backward(images[max(0, len(images)-imageAttempts):]) {
 		deltas := slices.DeleteFunc(slices.Clone(layers), func(l Layer) bool { return l.Hi <= image.Hi })
 		err := f.importMerged(ctx, t, m, append([]Layer{image}, deltas...), spec)
 		if err == nil || ctx.Err() != nil || isUnavailable(err) {
 			return err
 		}
-		f.Log.Info("could not fill a shard from its image layer; reading all its layers", "branch", m.Branch, "shard", m.Shard, "error", err)
+		f.Log.Info("could not fill a shard from an image layer; reading older layers", "branch", m.Branch, "shard", m.Shard, "error", err)
 	}
 	return f.importMerged(ctx, t, m, layers, spec)
 }

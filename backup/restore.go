@@ -325,34 +325,37 @@ func (f *ShardRestorer) fitting(ctx context.Context, list []shardKey) []shardKey
 	return slices.DeleteFunc(list, func(key shardKey) bool { return crowded && !filling[key] && !f.Room(coming+size(key)) })
 }
 
-// layersOf are the layers of a shard that a chunk may be in, and the bytes of them that are to be read for it.
-func (f *ShardRestorer) layersOf(ctx context.Context, branch uint32, k placement.Chunk) (m *Manifest, files []*chunk.LayerFile, bytes int64, err error) {
-	if m, err = f.Source.manifest(ctx, shardKey{branch, placement.ShardOf(k, f.Target.Shards())}); err != nil {
-		return nil, nil, 0, err
-	}
-	for _, l := range m.Layers {
-		file, err := f.Source.open(m, l)
-		if err != nil {
-			return nil, nil, 0, f.Source.failed(ctx, l, err)
-		}
-		files = append(files, file)
-		bytes += file.ChunkBytes(k)
-	}
-	return m, files, bytes, nil
+func (f *ShardRestorer) manifestOf(ctx context.Context, branch uint32, k placement.Chunk) (*Manifest, error) {
+	return f.Source.manifest(ctx, shardKey{branch, placement.ShardOf(k, f.Target.Shards())})
 }
 
 // ChunkBytes estimates the bytes fetched to fill a chunk.
-func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placement.Chunk) (int64, error) {
-	m, _, n, err := f.layersOf(ctx, branch, k)
-	if t, start := f.recent(branch, true); err == nil && start != 0 {
-		n = min(n, recentChunkBytes(t, m, k, start))
+func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placement.Chunk) (n int64, err error) {
+	m, err := f.manifestOf(ctx, branch, k)
+	if err != nil {
+		return 0, err
 	}
-	return n, err
+	layers, limit := m.Layers, m.Bytes()
+	if t, start := f.recent(branch, true); start != 0 {
+		layers, limit = m.path(m.Hi, true), recentChunkBytes(t, m, k, start)
+	}
+	for _, l := range layers {
+		file, err := f.Source.open(m, l)
+		switch {
+		case err == nil:
+			n += file.ChunkBytes(k)
+		case slices.Contains(m.Images(), l) && !isUnavailable(err): // the fill can do without it
+			n += l.Length
+		default:
+			return 0, f.Source.failed(ctx, l, err)
+		}
+	}
+	return min(n, limit), nil
 }
 
 // Chunk refills a chunk from which the page store has evicted versions.
 func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Chunk) error {
-	m, files, _, err := f.layersOf(ctx, branch, k)
+	m, err := f.manifestOf(ctx, branch, k)
 	if err != nil {
 		return err
 	}
@@ -370,8 +373,11 @@ func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Ch
 	if err != nil {
 		return err
 	}
-	for i, file := range files {
-		l := m.Layers[i]
+	for _, l := range m.Layers {
+		file, err := f.Source.open(m, l)
+		if err != nil {
+			return f.Source.failed(ctx, l, err)
+		}
 		if err := im.AddFile(ctx, file, func(offset, length int64) io.ReadCloser {
 			r := newLayerReader(ctx, f.Store, Layer{Object: l.Object, Offset: l.Offset + offset, Length: length})
 			r.part = true // its tables have checksums of their own
