@@ -16,6 +16,7 @@ import (
 type scaleRun struct {
 	bytes                           float64
 	list, show, undo, clone, branch series // seconds
+	idleList                        series // seconds, once the restarted node has finished its background work
 	command, node                   series // MiB
 }
 
@@ -40,6 +41,8 @@ func (b *bench) scale(ctx context.Context) error {
 		note = ""
 	}
 	compare("`changes`", "s", large.list, small.list)
+	note = "the same after all other commands, but it waits until the restarted node has finished its background work"
+	compare("`changes` on an idle node", "s", large.idleList, small.idleList)
 	compare("`changes --xid` of 1,000 rows", "s", large.show, small.show)
 	compare("`undo --apply` of them", "s", large.undo, small.undo)
 	compare("first row of a new clone", "s", large.clone, small.clone)
@@ -60,9 +63,27 @@ func (s *scaleRun) measure(ctx context.Context, r *branchRun) (err error) {
 	for run := 0; run < r.coldRuns() && err == nil; run++ {
 		err = errors.Join(s.accident(ctx, r.shop, run), s.copies(ctx, r, fmt.Sprint("copy", run)))
 	}
+	for run := 0; run < r.coldRuns() && err == nil; run++ {
+		err = s.idleList.add(r.listWhenIdle(ctx, 2*r.coldRuns()))
+	}
 	err = errors.Join(err, r.emptyCaches(ctx)) // records the peak
 	s.node = series{r.node.peak}
 	return err
+}
+
+// listWhenIdle times `changes` on a restarted node that has nothing else to do.
+func (s *shop) listWhenIdle(ctx context.Context, transactions int) (float64, error) {
+	if err := s.emptyCaches(ctx); err != nil {
+		return 0, err
+	}
+	stop := s.node.profile(ctx, "restart")
+	err := waitIdle(ctx, s.node.Pid(), 2*time.Second)
+	stop()
+	if err = errors.Join(err, uncache(s.node.Data())); err != nil {
+		return 0, err
+	}
+	seconds, _, err := s.ask(ctx, question{[]string{"changes"}, func(got rowsResult) bool { return len(got.Transactions) == transactions }})
+	return seconds, err
 }
 
 // accident updates rows all over the table, finds that transaction, and undoes it.
