@@ -12,13 +12,14 @@ import (
 	"everpage/chunk"
 )
 
-// change is the next manifest of a shard. It differs from the current one by one new layer.
+// change is the next manifest of a shard. It differs from the current one by at most one new layer.
 type change struct {
 	key      shardKey
 	old      Current
 	manifest *Manifest
 	layer    *Layer // in manifest; its Object is empty until it is uploaded
 	file     *pack  // that holds the layer until then
+	ref      string // of manifest, once it is the current one
 }
 
 // stage has write produce a layer in a temporary file, which the caller must close.
@@ -58,7 +59,7 @@ func (u *Uploader) replace(ctx context.Context, old Current, m *Manifest, s span
 	u.mu.Lock()
 	u.st.Layers++
 	u.mu.Unlock()
-	return &change{shardKey{m.Branch, m.Shard}, old, &next, &next.Layers[s.from], p}, nil
+	return &change{key: shardKey{m.Branch, m.Shard}, old: old, manifest: &next, layer: &next.Layers[s.from], file: p}, nil
 }
 
 // gathering packs layers into objects. An object stays in the store as long as one of its layers is named, so that layers go together that cost little beside what
@@ -153,6 +154,11 @@ func (g *gathering) publish(ctx context.Context) error {
 		return nil
 	}
 	err := g.u.publish(ctx, g.branch, g.epoch, whole, g.oldest)
+	for _, c := range whole {
+		if c.ref != "" {
+			g.u.known[c.key], g.u.refs[c.key] = c.manifest, c.ref
+		}
+	}
 	g.changes, g.oldest, g.since = rest, time.Time{}, time.Time{}
 	g.u.setBegan(time.Time{})
 	if errors.Is(err, ErrConflict) {
@@ -207,7 +213,8 @@ func (g *gathering) put(ctx context.Context, p *gathered) error {
 	return g.publish(ctx)
 }
 
-// publish writes manifests, all in one object, and makes them the current ones. oldest is when the first of the objects was written that are new in them.
+// publish writes manifests, all in one object, and makes them the current ones. oldest is the write time of their first
+// new layer, or zero. It is safe for concurrent use.
 func (u *Uploader) publish(ctx context.Context, branch uint32, epoch uint64, changes []*change, oldest time.Time) error {
 	p, err := newPack(u.opt.Dir, &u.packs)
 	if err != nil {
@@ -233,7 +240,7 @@ func (u *Uploader) publish(ctx context.Context, branch uint32, epoch uint64, cha
 	if err != nil {
 		return err
 	}
-	if object.Modified.Before(oldest) {
+	if oldest.IsZero() || object.Modified.Before(oldest) {
 		oldest = object.Modified
 	}
 	var errs []error
@@ -244,7 +251,7 @@ func (u *Uploader) publish(ctx context.Context, branch uint32, epoch uint64, cha
 			errs = append(errs, fmt.Errorf("manifest of shard %d: %w", c.key.shard, err))
 			continue
 		}
-		u.known[c.key], u.refs[c.key] = c.manifest, ref
+		c.ref = ref
 	}
 	return errors.Join(errs...)
 }

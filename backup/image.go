@@ -157,7 +157,7 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 		next.OlderImages = u.policy.retainedImages(m)
 	}
 	g := &gathering{u: u, branch: key.branch}
-	if err := g.add(ctx, &change{key, old, &next, next.Image, p}); err != nil {
+	if err := g.add(ctx, &change{key: key, old: old, manifest: &next, layer: next.Image, file: p}); err != nil {
 		return err
 	}
 	if err := g.finish(ctx); err != nil {
@@ -165,6 +165,53 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 	}
 	u.images[key] = next.Image.Length
 	return nil
+}
+
+// DropImages removes the image layers in corrupt or missing objects from the manifests, and returns their number. A
+// shard with any other layer in those objects keeps them, because their intact parts may be the only copy. Any node may
+// call it, also during Run.
+func (u *Uploader) DropImages(ctx context.Context, corrupt []string) (dropped int, err error) {
+	if len(corrupt) == 0 {
+		return 0, nil
+	}
+	if u.opt.Owns != nil {
+		if err := u.opt.Owns(ctx); err != nil {
+			return 0, err
+		}
+	}
+	damaged := func(l Layer) bool { return slices.Contains(corrupt, l.Object) }
+	for _, branch := range u.branches() {
+		for _, shard := range allShards(u.opt.History.Shards()) {
+			n, failed := u.dropImages(ctx, shardKey{branch, shard}, damaged)
+			if dropped, err = dropped+n, cmp.Or(err, failed); isUnavailable(failed) {
+				return dropped, err
+			}
+		}
+	}
+	if dropped > 0 {
+		err = errors.Join(err, u.writeRoot(ctx))
+	}
+	return dropped, err
+}
+
+func (u *Uploader) dropImages(ctx context.Context, key shardKey, damaged func(Layer) bool) (int, error) {
+	old := u.opt.Registry.Current(key.branch, key.shard)
+	if old.Ref == "" {
+		return 0, nil
+	}
+	m, err := ReadManifest(ctx, u.opt.Store, old.Ref)
+	if err != nil || !slices.ContainsFunc(m.Images(), damaged) || slices.ContainsFunc(m.Layers, damaged) {
+		return 0, err
+	}
+	before, intact := len(m.Images()), slices.DeleteFunc(m.Images(), damaged)
+	m.Epoch, m.OlderImages, m.Image = old.Epoch, nil, nil
+	if n := len(intact); n > 0 {
+		m.OlderImages, m.Image = intact[:n-1], &intact[n-1]
+	}
+	if err := u.publish(ctx, key.branch, old.Epoch, []*change{{key: key, old: old, manifest: m}}, time.Time{}); err != nil {
+		return 0, err
+	}
+	return before - len(intact), nil
 }
 
 // bounded is a pack that takes at most so many bytes.

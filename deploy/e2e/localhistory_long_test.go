@@ -5,9 +5,12 @@ package e2e
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"everpage/backup"
+	"everpage/backup/store"
 	"everpage/deploy/nodetest"
 	"everpage/deploy/randtest"
 	"everpage/wal/pg"
@@ -133,6 +136,90 @@ func TestLocalHistoryAndLosses(t *testing.T) {
 	if r := n.Run(t.Context(), "backup", "now", "--rebuild"); r.Code == 0 || !strings.Contains(r.Stderr, "shard") {
 		t.Errorf("a rebuild without the kept point: %+v", r)
 	}
+}
+
+// Three nodes read old moments through an older image layer, also on a new timeline that forks just after it, and so
+// does a recovered node. When that layer is lost, no row is, and verify reports it once.
+func TestLocalHistoryWithOlderImages(t *testing.T) {
+	t.Parallel()
+	args, c := localHistoryArgs(t), newChurned(t)
+	objects, err := store.Open(t.Context(), args[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	first := newNode(t, append(args, "--shards", "1", "--replicas", "3")...)
+	attach(t, first, c.Server)
+	nodes := []*nodetest.Node{first, joinNode(t, "node2", first, args...), joinNode(t, "node3", first, args...)}
+	settled(t, first, map[string]int{"node1": 1, "node2": 1, "node3": 1})
+
+	var moments []pg.LSN
+	var images []backup.Layer
+	for ; len(images) == 0; images = olderImages(t, objects) {
+		if moments = append(moments, c.churn(t, first, 4)); len(moments) > 40 {
+			t.Fatal("no older image layer is retained")
+		}
+		first.Must(t, "backup", "now")
+	}
+	after, _ := slices.BinarySearch(moments, images[0].Hi+1)
+	moments = slices.Clone(moments[after-2 : after+1])
+	c.churn(t, first, 1)
+	for i, n := range nodes {
+		trimmedBeyond(t, n, moments[2])
+		c.compare(t, n, moments[i])
+	}
+
+	dir := filepath.Join(t.TempDir(), "old")
+	first.Must(t, "restore", dir, "--in-place", "--lsn", moments[2].String(), "--quiet")
+	c.Server = inPlace(t, c.Server, dir)
+	onBranch(t, first, 2, 5) // each restore takes a timeline
+	moments = append(moments, c.churn(t, first, 1))
+	for _, n := range nodes {
+		waitReadable(t, n, moments[3])
+		restored(t, n)
+	}
+	c.compare(t, nodes[1], moments[3])
+	first.Must(t, "backup", "now")
+	for _, n := range nodes {
+		n.Kill9()
+	}
+
+	n := newNode(t, append(args, "--recover", "--node", "recovered")...)
+	waitReadable(t, n, moments[3])
+	restored(t, n)
+	c.compare(t, n, moments[2])
+	follower := joinNode(t, "follower", n, args...)
+	waitReadable(t, follower, moments[3])
+	if err := objects.Delete(t.Context(), images[0].Object); err != nil {
+		t.Fatal(err)
+	}
+	if r := follower.Run(t.Context(), "verify"); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, images[0].Object) {
+		t.Errorf("verify without an image layer: %+v", r)
+	}
+	follower.Must(t, "backup", "now")
+	follower.Must(t, "verify")
+	for _, at := range moments {
+		c.compare(t, n, at)
+	}
+}
+
+// olderImages lists the older image layers of the first lineage in a backup.
+func olderImages(t *testing.T, objects store.Store) (images []backup.Layer) {
+	t.Helper()
+	eventually(t, "the newest root's manifests are readable", func() (bool, string) {
+		root, err := backup.ReadRoot(t.Context(), objects)
+		if images = nil; err != nil || len(root.Branches) == 0 {
+			return false, fmt.Sprint(err)
+		}
+		for _, shard := range root.Branches[0].Manifests {
+			m, err := backup.ReadManifest(t.Context(), objects, shard.Ref)
+			if err != nil {
+				return false, err.Error()
+			}
+			images = append(images, m.OlderImages...)
+		}
+		return true, ""
+	})
+	return images
 }
 
 // trimmedBeyond collects garbage until a node's local history starts after an LSN.

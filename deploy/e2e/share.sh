@@ -29,7 +29,8 @@ shares=(
 	"TestAccidentsOnEachMajor/$major TestAccidentsInEachSituation TestAccidentsOfRealTools"
 	"TestRollingUpgrade TestRollingUpgradeEnds TestWritesInEachSituation"
 	"TestStoreFaults TestPausedNodes TestTakeover TestRecoveredWithoutPassword TestDiskBudget"
-	"TestLocalHistoryRestoredInPlace TestLocalHistoryOnThreeNodes TestLocalHistoryAndLosses TestTenRestoresInPlace TestThousandClients"
+	"TestLocalHistoryRestoredInPlace TestLocalHistoryOnThreeNodes TestLocalHistoryAndLosses TestTenRestoresInPlace TestThousandClients
+		TestLocalHistoryWithOlderImages"
 	"TestStandbysAtRandom TestPrimaryCommitsAtRandom TestPrimaryFaultsAreDiagnosed TestPrimaryFaultsBehindProxy TestDutiesFailInTurn"
 	"TestFromStandbyOnThreeNodes/$major TestFromStandbyOfAnArchive"
 	"TestBranchesUnderRealClients"

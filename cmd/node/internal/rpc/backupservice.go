@@ -223,6 +223,11 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 			note(fmt.Sprintf("branch %q was uploaded again", name))
 		}
 	})
+	if dropped, err := b.Uploader.DropImages(ctx, scrub.Corrupt); err != nil {
+		report(fmt.Sprintf("could not drop damaged image layers: %v", err))
+	} else if dropped > 0 {
+		note(fmt.Sprintf(`damaged image layers dropped: %d; other layers have their pages. Run "everpage backup now", then verify again`, dropped))
+	}
 	pages, err := b.CompareSample(ctx, report)
 	if err := errors.Join(err, sendErr); err != nil {
 		return storeStatus(err)
