@@ -76,10 +76,8 @@ func (s *shop) listWhenIdle(ctx context.Context, transactions int) (float64, err
 	if err := s.emptyCaches(ctx); err != nil {
 		return 0, err
 	}
-	stop := s.node.profile(ctx, "restart")
-	err := waitIdle(ctx, s.node.Pid(), 2*time.Second)
-	stop()
-	if err = errors.Join(err, uncache(s.node.Data())); err != nil {
+	// Its first measurement of disk usage starts after some seconds, and mostly waits for the disk.
+	if err := errors.Join(waitIdle(ctx, s.node.Pid(), 12*time.Second), uncache(s.node.Data())); err != nil {
 		return 0, err
 	}
 	seconds, _, err := s.ask(ctx, question{[]string{"changes"}, func(got rowsResult) bool { return len(got.Transactions) == transactions }})
