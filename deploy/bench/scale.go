@@ -41,7 +41,7 @@ func (b *bench) scale(ctx context.Context) error {
 		note = ""
 	}
 	compare("`changes`", "s", large.list, small.list)
-	note = "the same after all other commands, but it waits until the restarted node has finished its background work"
+	note = "the same after all other commands; the node's files are removed from the page cache again once it is idle"
 	compare("`changes` on an idle node", "s", large.idleList, small.idleList)
 	compare("`changes --xid` of 1,000 rows", "s", large.show, small.show)
 	compare("`undo --apply` of them", "s", large.undo, small.undo)
