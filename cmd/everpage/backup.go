@@ -128,7 +128,8 @@ func newVerify(g *globals) *cobra.Command {
 		Long: `Verify the backup in the object store: read every object that a recovery needs, check it against its
 checksums and manifests, and look for missing WAL. Then reconstruct a sample of pages both from the
 node's page store and from the object store, and compare them. If the backup of a branch is
-corrupt, the node uploads that branch again.
+corrupt, the node uploads that branch again. Damaged image layers are dropped if the other
+layers of their shard are intact.
 
 Unless a source is selected, this covers all sources with their branches. The exit code is 6 if a
 problem is found in any of them.` + checksHelp,
