@@ -86,6 +86,7 @@ const (
 	tolBeyond    = "SLRU bytes beyond the next id"
 	tolMoved     = "tablespace in another place, as in a copied directory"
 	tolLeftover  = "files of a transaction that a crash ended before its WAL was written"
+	tolUnwritten = "pages of a transaction that a crash ended before its WAL was written"
 	tolOrigin    = "replication origin that nothing was replayed from"
 )
 
@@ -261,6 +262,16 @@ func (f *final) block(key pg.PageKey, size uint32, theirs pg.Page) error {
 	case f.control.Major >= 16 && key.Block >= size && unloggedBloom(key, theirs):
 		f.rep.Tolerated[tolBloomInit]++
 		return nil
+	case ours.IsZero():
+		// As in unknownRelation, but the crash came after the file's creation was flushed to WAL.
+		leftover, err := f.pages.Leftover(f.ctx, key.RelFileLocator)
+		if err != nil {
+			return err
+		}
+		if leftover {
+			f.rep.Tolerated[tolUnwritten]++
+			return nil
+		}
 	}
 	kind := kindOf(theirs)
 	if kind == pageHeap && ours.Flags()&^theirs.Flags()&pg.PageAllVisible != 0 {
