@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -148,8 +149,14 @@ func (s *Server) WaitReplayed(ctx context.Context, lsn string) error {
 	return s.WaitTrue(ctx, fmt.Sprintf("select coalesce(pg_last_wal_replay_lsn() >= '%s', false)", lsn))
 }
 
-// WaitTrue waits until a query in database postgres returns true.
+// WaitTrue waits until a query in database postgres returns true. If ctx has no deadline it waits for 10 minutes, so
+// that a test fails with the server's log rather than by the timeout of its package.
 func (s *Server) WaitTrue(ctx context.Context, query string) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 10*time.Minute)
+		defer cancel()
+	}
 	conn, err := s.Conn(ctx, "postgres")
 	if err != nil {
 		return fmt.Errorf("wait until %s: %w; log: %s", abbreviate(query), err, s.LogTail())

@@ -87,13 +87,21 @@ func OracleSettings(_ int) map[string]string {
 }
 
 // ArchiveSettings make a server archive each finished segment and history file to dir, which must be an existing
-// directory that the server's user may write. A file appears there complete or not at all.
+// directory that the server's user may write. A file appears there complete or not at all. Archiving it twice fails.
 func ArchiveSettings(dir string) map[string]string {
 	return map[string]string{
 		"archive_mode": "on",
 		"archive_command": fmt.Sprintf(`test ! -e "%[1]s/%%f" && cp "%%p" "%[1]s/.%%f.new" && mv "%[1]s/.%%f.new" "%[1]s/%%f"`,
 			strings.ReplaceAll(dir, "%", "%%")),
 	}
+}
+
+// IdempotentArchiveSettings are ArchiveSettings that accept a file which the archive has with the same content. A server
+// that may crash while it archives needs them: it archives the file again, and the failure would block all later files.
+func IdempotentArchiveSettings(dir string) map[string]string {
+	settings := ArchiveSettings(dir)
+	settings["archive_command"] += fmt.Sprintf(` || cmp "%%p" "%s/%%f"`, strings.ReplaceAll(dir, "%", "%%"))
+	return settings
 }
 
 // Merge returns the union of settings, the last one to name a key winning.

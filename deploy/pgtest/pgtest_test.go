@@ -3,6 +3,7 @@ package pgtest_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -178,6 +179,30 @@ func TestArchiveAndColdCopyRecoverToAnLSN(t *testing.T) {
 		!strings.Contains(err.Error(), "recovery ended before configured recovery target was reached") {
 		t.Errorf("a target after the end: %v", err)
 	}
+}
+
+// A server that crashes after archive_command, but before it has marked the segment as done, archives it again.
+func TestSegmentIsArchivedAgain(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must := func(errs ...error) {
+		if t.Helper(); errors.Join(errs...) != nil {
+			t.Fatal(errors.Join(errs...))
+		}
+	}
+	archive := filepath.Join(t.TempDir(), "archive")
+	s := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--wal-segsize=1"},
+		Settings: pgtest.Merge(pgtest.IdempotentArchiveSettings(archive), map[string]string{"wal_keep_size": "1GB"})})
+	must(s.MakeDir(archive))
+	switchWAL := func() (status string) {
+		segment := s.MustSQL(t, "postgres", "create temporary table t ()", "select pg_walfile_name(pg_switch_wal())")[0][0]
+		status = filepath.Join(s.WALDir(), "archive_status", segment)
+		must(s.WaitTrue(ctx, "select pg_stat_file('"+status+".done', true)::text is not null"))
+		return status
+	}
+	status := switchWAL()
+	must(s.Stop(ctx, pgtest.Immediate), os.Rename(status+".done", status+".ready"), s.StartAgain(ctx))
+	switchWAL()
 }
 
 func TestPasswordRole(t *testing.T) {

@@ -36,7 +36,7 @@ type site struct {
 func newSite(t *testing.T, major int) site {
 	dir := t.TempDir()
 	p := site{t, pgtest.New(t, pgtest.Config{Major: major, InitdbArgs: []string{"--wal-segsize=1"},
-		Settings: pgtest.Merge(pgtest.ArchiveSettings(dir+"/archive"), map[string]string{"autovacuum": "off"})}), dir}
+		Settings: pgtest.Merge(pgtest.IdempotentArchiveSettings(dir+"/archive"), map[string]string{"autovacuum": "off"})}), dir}
 	p.ok(p.MakeDir(dir+"/archive"), p.MakeDir(dir+"/space"), p.MakeDir(dir+"/space2"))
 	p.sql("create tablespace s location '"+dir+"/space'", "create table t (i int) tablespace s",
 		"alter system set archive_cleanup_command = 'rm -r "+dir+"/archive'", "alter system set recovery_target = immediate",
