@@ -127,7 +127,8 @@ func (p *planner) repair(src *source) {
 func (p *planner) add(src *source, n *node, why string) {
 	n.load += src.weight
 	n.arriving++
-	p.step(src, n, &command.SetHost{Node: n.ID, Leaving: !n.usable()}, why)
+	// SetHost is refused unless some host stays. Until there is one, a draining node is not marked as leaving.
+	p.step(src, n, &command.SetHost{Node: n.ID, Leaving: !n.usable() && len(src.good) > 0}, why)
 }
 
 func (p *planner) retire(src *source, n *node, why string) {

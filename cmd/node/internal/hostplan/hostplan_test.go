@@ -374,6 +374,19 @@ func TestLastHostStaysWhenNoNodeIsActive(t *testing.T) {
 	}
 }
 
+func TestDrainingStandbyIsAddedWhileAllHostsLeave(t *testing.T) {
+	w := newWorld(t, make([]string, 4)...)
+	w.must("", &command.SetReplicas{Replicas: 1})
+	id := w.attachMany(1)[0]
+	w.must(id, &command.SetHost{Node: "n2", Replaces: "n1"})
+	w.must("", &command.RemoveNode{ID: "n2"})
+	for _, node := range []string{"n1", "n3"} {
+		w.must("", &command.SetNodeState{ID: node, State: command.Draining})
+	}
+	w.must(id, &command.SetStandbys{Standbys: command.Standbys{Names: []string{"n3"}}})
+	w.wantHosts(id, "(n3) n4")
+}
+
 // Whatever happens in the middle of moves, no shard is lost, plans end, and they end where they should.
 func TestRandomEvents(t *testing.T) {
 	r := randtest.New(t)
