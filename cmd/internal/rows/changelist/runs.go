@@ -268,6 +268,7 @@ func (f *runFinder) readTables(ctx context.Context, db pg.Oid, at pg.LSN) error 
 func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, share map[activity]float64, err error) {
 	i, share, scanned := &Incident{Kind: "run", Time: c.First.Time().UTC(), until: c.Last.Time()}, map[activity]float64{}, 0
 	kinds := map[pageapi.WriteKinds]string{pageapi.Inserts: "insert into", pageapi.Updates: "update", pageapi.Deletes: "delete from"}
+	writes := map[pageapi.FileWrites]float64{}
 	err = f.scan(ctx, c.Start, c.End, func(w pageapi.CommitWrites, t *rowchange.Transaction) error {
 		if scanned++; scanned > maxScanned {
 			i.Count = max(i.Count, c.Transactions)
@@ -276,15 +277,18 @@ func (f *runFinder) describe(ctx context.Context, c candidate) (_ *Incident, sha
 		if f.marks.Of(t.XID) == nil && slices.ContainsFunc(w.Files, func(w pageapi.FileWrites) bool { return f.tables[w.File] == c.table && w.Kinds&c.kind != 0 }) {
 			i.members, i.Count = append(i.members, t), i.Count+1
 			for _, file := range w.Files {
-				for kind := range kinds {
-					share[activity{f.tables[file.File], file.Kinds & kind}]++
-				}
+				writes[file]++
 			}
 		}
 		return nil
 	})
 	if err != nil || i.Count < minRun || len(i.members) == 0 {
 		return nil, nil, err
+	}
+	for file, n := range writes {
+		for kind := range kinds {
+			share[activity{f.tables[file.File], file.Kinds & kind}] += n
+		}
 	}
 	updated := 0
 	for a := range share {
