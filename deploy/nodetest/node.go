@@ -2,14 +2,12 @@
 package nodetest
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -17,7 +15,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -62,7 +59,7 @@ type process struct {
 	cmd     *exec.Cmd
 	address string
 	held    *pgtest.Port // of address, while the node is down, too; nil where it is of another network namespace
-	log     *logBuffer
+	log     logFile
 	done    chan struct{}
 	err     error // of the process, once done is closed
 }
@@ -73,7 +70,11 @@ const readyTimeout = time.Minute
 
 // Start starts a node on a free port and waits until it answers. It ends with this process.
 func Start(ctx context.Context, cfg Config) (*Node, error) {
-	n := &Node{process: &process{cfg: cfg, log: &logBuffer{}}}
+	log, err := newLogFile()
+	if err != nil {
+		return nil, err
+	}
+	n := &Node{process: &process{cfg: cfg, log: log}}
 	return n, n.StartAgain(ctx)
 }
 
@@ -114,46 +115,49 @@ func (n *Node) StartAgain(ctx context.Context) error {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Env = append(os.Environ(), n.cfg.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	stderr, err := cmd.StderrPipe()
+	cmd.Stderr = n.log.file
+	offset, err := n.log.size()
 	if err != nil {
 		return err
 	}
-	up := make(chan string, 1)
 	done := make(chan struct{})
 	if err := pgtest.StartChild(cmd, syscall.SIGKILL, func() {
-		n.readLog(stderr, up)
 		n.err = cmd.Wait()
 		close(done)
 	}); err != nil {
 		return err
 	}
 	n.cmd, n.done = cmd, done
-	timeout := time.NewTimer(readyTimeout)
-	defer timeout.Stop()
-	select {
-	case n.address = <-up:
-		return nil
-	case <-done:
-		return fmt.Errorf("the node ended: %v\n%s", n.err, n.Log())
-	case <-timeout.C:
+	if err = n.waitUntilUp(ctx, offset); err != nil {
 		n.Kill9()
-		return fmt.Errorf("the node was not up after %s\n%s", readyTimeout, n.Log())
-	case <-ctx.Done():
-		n.Kill9()
-		return ctx.Err()
 	}
+	return err
 }
 
-func (n *Node) readLog(r io.Reader, up chan<- string) {
-	s := bufio.NewScanner(r)
-	s.Buffer(nil, 1<<20)
-	for s.Scan() {
-		n.log.add(s.Text())
-		if m := listenRE.FindStringSubmatch(s.Text()); m != nil {
-			select {
-			case up <- m[1]:
-			default:
-			}
+// waitUntilUp reads the log from an offset until the node reports its address.
+func (n *Node) waitUntilUp(ctx context.Context, offset int64) error {
+	timeout := time.After(readyTimeout)
+	for ended := false; ; {
+		text, err := n.log.from(offset)
+		if err != nil {
+			return err
+		}
+		offset += int64(len(text))
+		if m := listenRE.FindStringSubmatch(text); m != nil {
+			n.address = m[1]
+			return nil
+		}
+		if ended {
+			return fmt.Errorf("the node ended: %v\n%s", n.err, n.Log())
+		}
+		select {
+		case <-time.After(2 * time.Millisecond):
+		case <-n.done:
+			ended = true
+		case <-timeout:
+			return fmt.Errorf("the node was not up after %s\n%s", readyTimeout, n.Log())
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
 }
@@ -179,8 +183,14 @@ func (n *Node) Data() string { return n.cfg.Data }
 // Pid is its process id.
 func (n *Node) Pid() int { return n.cmd.Process.Pid }
 
-// Log is the end of what it logged.
-func (n *Node) Log() string { return n.log.String() }
+// Log is the end of what it has logged until now.
+func (n *Node) Log() string {
+	text, err := n.log.tail()
+	if err != nil {
+		panic(err) // an empty log would pass the tests that look for leaked secrets
+	}
+	return text
+}
 
 // Done is closed when the process has ended.
 func (n *Node) Done() <-chan struct{} { return n.done }
@@ -293,27 +303,4 @@ func (n *Node) status(ctx context.Context, within time.Duration) (*pb.StatusResp
 		return nil, err
 	}
 	return admin.Status(ctx, &pb.StatusRequest{})
-}
-
-// logBuffer keeps the last lines of a log.
-type logBuffer struct {
-	mu    sync.Mutex
-	lines []string
-}
-
-const logLines = 200
-
-func (l *logBuffer) add(line string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.lines) == logLines {
-		l.lines = append(l.lines[:0], l.lines[1:]...)
-	}
-	l.lines = append(l.lines, line)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Join(l.lines, "\n")
 }
