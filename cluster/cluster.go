@@ -148,6 +148,7 @@ type member struct {
 	gossip  atomic.Pointer[members.Members] // members, for Raft's own goroutines
 	cached  atomic.Pointer[State]           // until the log has come as far
 
+	slots     atomic.Pointer[decryptedSlots]
 	gathering gathering
 	lease     lease
 

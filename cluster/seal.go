@@ -43,14 +43,27 @@ func (c *Cluster) open(s *State) *State {
 	return &next
 }
 
-// SlotRecords returns the recorded replication slots of all sources, with their connection strings decrypted.
+// decryptedSlots caches the result of SlotRecords, which every source polls.
+type decryptedSlots struct {
+	of      *State
+	secrets uint64 // version
+	list    fsm.SlotRecords
+}
+
+// SlotRecords returns the recorded replication slots of all sources, with their connection strings decrypted. The
+// caller must not modify them.
 func (c *Cluster) SlotRecords() fsm.SlotRecords {
-	list := slices.Clone(c.State().Whole().Slots)
+	s, version := c.newer(c.machine.State()), c.cfg.Secrets.Version()
+	if d := c.slots.Load(); d != nil && d.of == s && d.secrets == version {
+		return d.list
+	}
+	list := slices.Clone(s.Slots)
 	for i, r := range list {
 		if plain, err := c.cfg.Secrets.Unseal(r.Conninfo); err == nil { // otherwise connecting fails
 			list[i].Conninfo = plain
 		}
 	}
+	c.slots.Store(&decryptedSlots{s, version, list})
 	return list
 }
 

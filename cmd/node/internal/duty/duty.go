@@ -160,11 +160,25 @@ func (b *Board) Forget(kind Kind, subject string) {
 
 // Retain forgets the duties of a kind whose subject keep rejects.
 func (b *Board) Retain(kind Kind, keep func(subject string) bool) {
-	for _, s := range b.List() {
-		if s.Kind == kind && !keep(s.Subject) {
-			b.Forget(kind, s.Subject)
+	for _, subject := range b.subjects(kind) {
+		if !keep(subject) {
+			b.Forget(kind, subject)
 		}
 	}
+}
+
+func (b *Board) subjects(kind Kind) (list []string) {
+	if b == nil {
+		return nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for k := range b.entries {
+		if k.kind == kind {
+			list = append(list, k.subject)
+		}
+	}
+	return list
 }
 
 // List returns all duties, sorted by kind and subject.

@@ -40,3 +40,12 @@ func TestFailureBecomesFault(t *testing.T) {
 		}
 	})
 }
+
+// Every source calls Retain several times a second, usually for a kind of which it has no duty.
+func TestRetainDoesNotCopyOtherKinds(t *testing.T) {
+	var b Board
+	b.Report(Trim, "", nil)
+	if n := testing.AllocsPerRun(100, func() { b.Retain(Slots, func(string) bool { return false }) }); n > 0 || len(b.List()) != 1 {
+		t.Errorf("%v allocations; duties: %v", n, b.List())
+	}
+}
