@@ -3,7 +3,7 @@ SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
 # The newest release in the table of docs/upgrading.md. Programs that were written for it must keep working.
-RELEASE := 0.3
+RELEASE := 0.4
 
 # Only what is built to be run is optimised by the profile: all its dependencies are compiled for it once more. All else is compiled quickly: without debug
 # information, and without inlining in large modules whose speed hardly counts.
@@ -48,7 +48,7 @@ install-test: ## install from a fresh clone, delete the clone, and run the demo 
 
 .PHONY: package
 package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
-package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.4.0 names a release
+package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.5.0 names a release
 	@deploy/package/build.sh $(VERSION)
 
 .PHONY: arm64-test

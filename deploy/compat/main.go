@@ -1,7 +1,7 @@
 // Command compat checks that programs written for a release keep working: it compares the exported Go API, the protobuf
 // definitions, the command line, the JSON fields, the exit codes and the metrics of two source trees. Additions pass.
 //
-//	go run ./deploy/compat "$(deploy/package/before.sh --source 0.3)" .
+//	go run ./deploy/compat "$(deploy/package/before.sh --source 0.4)" .
 package main
 
 import (

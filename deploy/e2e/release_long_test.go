@@ -29,6 +29,8 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.2"), addsSource) })
 	t.Run("0.3", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.3"), allowsDowngrade) })
 	t.Run("0.3 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.3")) })
+	t.Run("0.4", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.4"), allowsDowngrade) })
+	t.Run("0.4 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.4")) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.

@@ -27,10 +27,12 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedMasking(t, releaseBefore(t, "0.3"))
 	})
-	t.Run("0.3 sources", func(t *testing.T) {
-		t.Parallel()
-		testReleasedSources(t, releaseBefore(t, "0.3"))
-	})
+	for _, version := range []string{"0.3", "0.4"} {
+		t.Run(version+" sources", func(t *testing.T) {
+			t.Parallel()
+			testReleasedSources(t, releaseBefore(t, version))
+		})
+	}
 	for _, c := range []struct {
 		name, version     string
 		clones, encrypted bool
@@ -40,6 +42,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "0.2 encrypted", version: "0.2", encrypted: true},
 		{name: "0.3", version: "0.3", clones: true},
 		{name: "0.3 encrypted", version: "0.3", encrypted: true},
+		{name: "0.4", version: "0.4", clones: true},
+		{name: "0.4 encrypted", version: "0.4", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
