@@ -27,7 +27,11 @@ import (
 //   - 7: compressed images
 //   - 8: reclaiming the timelines of clones, kept points, multiple sources, and branches
 //   - 9: replication slots recorded by server, following standbys, superseded lineages, and older image layers
-const Format = SlotsFormat
+//   - 10: the commands and fields that are marked with OperationsFormat
+const Format = OperationsFormat
+
+// OperationsFormat is the cluster format of release 0.5.
+const OperationsFormat = 10
 
 // ImagesFormat is the format of clusters whose shards may have several image layers.
 const ImagesFormat = 9
