@@ -76,6 +76,7 @@ const (
 	kindSetBranchBackup
 	kindRecordSlots
 	kindReleaseSlots
+	kindRecordRoots
 )
 
 // known are all commands, once each.
@@ -88,7 +89,7 @@ var known = []Command{
 	&AddPoint{}, &RemovePoint{}, &AddSource{}, &RemoveSource{}, &ForgetSource{}, &InSource{},
 	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
-	&RecordSlots{}, &ReleaseSlots{},
+	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
 }
 
 // types are the known commands by kind.

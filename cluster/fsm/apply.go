@@ -108,6 +108,8 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.ReleaseSlots:
 		s.Slots = s.Slots.Without(c.SlotServer, c.Slots)
 		return nil, nil
+	case *command.RecordRoots:
+		return nil, recordRoots(s, c)
 	case *command.SetManifest:
 		return nil, s.setManifest(c)
 	case *command.CollectObjects:

@@ -55,6 +55,7 @@ type Source struct {
 	Restored     []Restored             `json:",omitempty"`
 	Files        []command.FilesVersion `json:",omitempty"`
 	Proofs       []command.Proof        `json:",omitempty"`
+	Roots        RootStamps             `json:",omitempty"`
 
 	Retention      time.Duration `json:",omitempty"`
 	RetentionBytes uint64        `json:",omitempty"`
@@ -202,7 +203,7 @@ func (src *Source) view(whole *State) *State {
 		Replicas: whole.Replicas, NextBranch: whole.NextBranch, NextLease: whole.NextLease, Security: whole.Security, Former: whole.Former,
 
 		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Named: src.Named, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
-		Restored: src.Restored, Files: src.Files, Proofs: src.Proofs,
+		Restored: src.Restored, Files: src.Files, Proofs: src.Proofs, Roots: src.Roots,
 		Retention: src.Retention, RetentionBytes: src.RetentionBytes, Keep: src.Keep, Points: src.Points, Horizons: src.Horizons, Leases: src.Leases,
 		Map: src.Map, MapEpoch: src.MapEpoch, Chunks: src.Chunks, Inventory: src.Inventory, Manifests: src.Manifests, CollectedUS: src.CollectedUS,
 	}
@@ -222,7 +223,7 @@ func (src *Source) view(whole *State) *State {
 func sourceOf(v *State) *Source {
 	return &Source{
 		SourceInfo: v.Source, Follow: v.Follow, Branches: v.Branches, Named: v.Named, Main: v.Main, NextTimeline: v.NextTimeline, Left: v.Left,
-		Restored: v.Restored, Files: v.Files, Proofs: v.Proofs,
+		Restored: v.Restored, Files: v.Files, Proofs: v.Proofs, Roots: v.Roots,
 		Retention: v.Retention, RetentionBytes: v.RetentionBytes, Keep: v.Keep, Points: v.Points, Horizons: v.Horizons, Leases: v.Leases,
 		Map: v.Map, MapEpoch: v.MapEpoch, Chunks: v.Chunks, Inventory: v.Inventory, Manifests: v.Manifests, CollectedUS: v.CollectedUS,
 	}

@@ -101,6 +101,8 @@ type State struct {
 
 	Proofs []command.Proof `json:",omitempty"` // the newest proofs and the last successful one, oldest first
 
+	Roots RootStamps `json:",omitempty"` // the roots in the object store from which this state descends
+
 	Former []string `json:",omitempty"` // cluster IDs from before each use of Alone, oldest first
 
 	Source  SourceInfo `json:",omitzero"`

@@ -9,6 +9,7 @@ const (
 	Standby      Kind = "standby"       // check that a followed standby receives WAL
 	Commits      Kind = "commits"       // acknowledge the primary's commits as a synchronous standby
 	Slots        Kind = "slots"         // drop replication slots that are no longer needed
+	Reconcile    Kind = "reconcile"     // check that the object store is this cluster's, and not newer than its state
 	Archive      Kind = "archive"       // upload WAL
 	ArchiveOld   Kind = "archive-old"   // upload the rest of a timeline that the primary has left
 	HoldSlot     Kind = "hold-slot"     // advance the slot that retains WAL for the archive
@@ -42,6 +43,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Archive: {"lag", "WAL is not being archived, so the primary retains it and its disk fills", backupNow},
 	HoldSlot: {"slots", "the slot that retains WAL for the archive is not advancing, so the primary's disk fills",
 		"allow the role used by everpage attach to open an SQL connection to the primary: check pg_hba.conf, dbname and the CONNECT privilege"},
+	Reconcile:    {"object store", "the node has not reconciled with the object store, and writes nothing there", retried},
 	ArchiveOld:   {"lag", "the WAL of an old timeline is not being archived", backupNow},
 	Upload:       {"lag", "pages are not being uploaded to the object store", backupNow},
 	UploadBranch: {"duties", "a branch is not being uploaded to the object store", backupNow},

@@ -762,6 +762,7 @@ type StoreHealth struct {
 	ArchiveEverySeconds float64                `protobuf:"fixed64,4,opt,name=archive_every_seconds,json=archiveEverySeconds,proto3" json:"archive_every_seconds,omitempty"`
 	BackupEverySeconds  float64                `protobuf:"fixed64,5,opt,name=backup_every_seconds,json=backupEverySeconds,proto3" json:"backup_every_seconds,omitempty"`
 	BackupSeen          bool                   `protobuf:"varint,6,opt,name=backup_seen,json=backupSeen,proto3" json:"backup_seen,omitempty"` // the node has seen a backup there since it started
+	State               string                 `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`                              // reconciling, reconciled, outdated, fenced or read-only; empty before release 0.5
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -836,6 +837,13 @@ func (x *StoreHealth) GetBackupSeen() bool {
 		return x.BackupSeen
 	}
 	return false
+}
+
+func (x *StoreHealth) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
 }
 
 // BackupStall is a stage of the backup that has work and makes no progress.
@@ -1277,7 +1285,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x16\n" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12\x18\n" +
 	"\aseconds\x18\x05 \x01(\x01R\aseconds\x12\x14\n" +
-	"\x05fault\x18\x06 \x01(\bR\x05fault\"\xbf\x02\n" +
+	"\x05fault\x18\x06 \x01(\bR\x05fault\"\xd5\x02\n" +
 	"\vStoreHealth\x120\n" +
 	"\x06stalls\x18\x01 \x03(\v2\x18.everpage.v1.BackupStallR\x06stalls\x125\n" +
 	"\bproblems\x18\x02 \x03(\v2\x19.everpage.v1.StoreProblemR\bproblems\x12@\n" +
@@ -1285,7 +1293,8 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x15archive_every_seconds\x18\x04 \x01(\x01R\x13archiveEverySeconds\x120\n" +
 	"\x14backup_every_seconds\x18\x05 \x01(\x01R\x12backupEverySeconds\x12\x1f\n" +
 	"\vbackup_seen\x18\x06 \x01(\bR\n" +
-	"backupSeen\"\x81\x01\n" +
+	"backupSeen\x12\x14\n" +
+	"\x05state\x18\a \x01(\tR\x05state\"\x81\x01\n" +
 	"\vBackupStall\x12\x14\n" +
 	"\x05stage\x18\x01 \x01(\tR\x05stage\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x14\n" +
