@@ -46,6 +46,22 @@ type AmbiguousTargetError string
 
 func (e AmbiguousTargetError) Error() string { return string(e) }
 
+// ReplayError is the cause of Unavailable for a target that depends on WAL which the node has yet to replay. The caller
+// can try again.
+type ReplayError struct {
+	Branch   uint32 // the lineage that is being replayed, which may be an ancestor of the target's
+	Replayed pg.LSN
+	End      pg.LSN // the WAL reaches at least this far
+	Growing  bool   // the primary is sending more, and End covers all that the node had received
+}
+
+func (e *ReplayError) Error() string {
+	if e.End <= e.Replayed {
+		return fmt.Sprintf("the node has not yet read the WAL of lineage %d after %s", e.Branch, e.Replayed)
+	}
+	return fmt.Sprintf("the WAL of lineage %d has been replayed only up to %s of %s", e.Branch, e.Replayed, e.End)
+}
+
 // Errorf formats an error with a code.
 func Errorf(code Code, format string, args ...any) error {
 	return &Error{code, fmt.Errorf(format, args...)}
@@ -105,6 +121,9 @@ func toGRPC(err error) error {
 	if _, ambiguous := errors.AsType[AmbiguousTargetError](err); ambiguous {
 		s, _ = s.WithDetails(&pb.AmbiguousTarget{}) // fails only for the code OK
 	}
+	if e, ok := errors.AsType[*ReplayError](err); ok {
+		s, _ = s.WithDetails(&pb.Replaying{Branch: e.Branch, ReplayedLsn: uint64(e.Replayed), EndLsn: uint64(e.End), Growing: e.Growing})
+	}
 	return s.Err()
 }
 
@@ -131,6 +150,14 @@ func fromGRPC(address string, err error) error {
 	if !ok {
 		return Errorf(CodeOf(err), "%s: %w", address, err)
 	}
+	for _, detail := range s.Details() {
+		switch d := detail.(type) {
+		case *pb.AmbiguousTarget:
+			return &Error{NotFound, AmbiguousTargetError(s.Message())}
+		case *pb.Replaying:
+			return &Error{Unavailable, &ReplayError{Branch: d.Branch, Replayed: pg.LSN(d.ReplayedLsn), End: pg.LSN(d.EndLsn), Growing: d.Growing}}
+		}
+	}
 	switch s.Code() {
 	case codes.Unavailable:
 		return Errorf(Unavailable, "node %s: %s", address, dialError.ReplaceAllString(s.Message(), "$1"))
@@ -138,11 +165,6 @@ func fromGRPC(address string, err error) error {
 		return errTimeout(address)
 	case codes.Unimplemented:
 		return Errorf(Invalid, "node %s %w: %s", address, errUnsupported, s.Message())
-	}
-	for _, detail := range s.Details() {
-		if _, ambiguous := detail.(*pb.AmbiguousTarget); ambiguous {
-			return &Error{NotFound, AmbiguousTargetError(s.Message())}
-		}
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {

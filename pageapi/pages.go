@@ -130,6 +130,9 @@ type Target struct {
 	// CatchUp, for a target on main, is how long the node first waits for the commits that have returned on the
 	// primary.
 	CatchUp time.Duration
+	// AwaitReplay makes the call fail with a [*ReplayError] while the target may lie in WAL that a node or the archive
+	// has, but that is not readable yet. CatchUp implies it for main.
+	AwaitReplay bool
 }
 
 // Resolution is a target's LSN.

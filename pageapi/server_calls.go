@@ -183,6 +183,7 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 	if err != nil {
 		return nil, toGRPC(err)
 	}
+	t.AwaitReplay = req.AwaitReplay
 	t.CatchUp = time.Duration(req.CatchUpMs) * time.Millisecond
 	r, err := s.pages.Resolve(ctx, t)
 	if err != nil {

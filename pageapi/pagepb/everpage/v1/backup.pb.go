@@ -466,8 +466,11 @@ func (x *StoreUsage) GetDownloadedBytes() uint64 {
 }
 
 type BackupNowRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Rebuild       bool                   `protobuf:"varint,1,opt,name=rebuild,proto3" json:"rebuild,omitempty"` // the backup is lost: accept an empty object store, and upload everything again
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Rebuild bool                   `protobuf:"varint,1,opt,name=rebuild,proto3" json:"rebuild,omitempty"` // the backup is lost: accept an empty object store, and upload everything again
+	// Between nodes: only replace missing objects and those in damaged, as far as this node has their contents.
+	RepairOnly    bool     `protobuf:"varint,2,opt,name=repair_only,json=repairOnly,proto3" json:"repair_only,omitempty"`
+	Damaged       []string `protobuf:"bytes,3,rep,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -507,6 +510,20 @@ func (x *BackupNowRequest) GetRebuild() bool {
 		return x.Rebuild
 	}
 	return false
+}
+
+func (x *BackupNowRequest) GetRepairOnly() bool {
+	if x != nil {
+		return x.RepairOnly
+	}
+	return false
+}
+
+func (x *BackupNowRequest) GetDamaged() []string {
+	if x != nil {
+		return x.Damaged
+	}
+	return nil
 }
 
 type SetRetentionRequest struct {
@@ -2311,9 +2328,12 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x05lists\x18\x05 \x01(\x04R\x05lists\x12\x1a\n" +
 	"\bfailures\x18\x06 \x01(\x04R\bfailures\x12%\n" +
 	"\x0euploaded_bytes\x18\a \x01(\x04R\ruploadedBytes\x12)\n" +
-	"\x10downloaded_bytes\x18\b \x01(\x04R\x0fdownloadedBytes\",\n" +
+	"\x10downloaded_bytes\x18\b \x01(\x04R\x0fdownloadedBytes\"g\n" +
 	"\x10BackupNowRequest\x12\x18\n" +
-	"\arebuild\x18\x01 \x01(\bR\arebuild\"\xb1\x02\n" +
+	"\arebuild\x18\x01 \x01(\bR\arebuild\x12\x1f\n" +
+	"\vrepair_only\x18\x02 \x01(\bR\n" +
+	"repairOnly\x12\x18\n" +
+	"\adamaged\x18\x03 \x03(\tR\adamaged\"\xb1\x02\n" +
 	"\x13SetRetentionRequest\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x04R\aseconds\x12\x1b\n" +
 	"\twal_bytes\x18\x02 \x01(\x04R\bwalBytes\x12\x1f\n" +

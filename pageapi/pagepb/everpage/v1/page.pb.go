@@ -2059,7 +2059,10 @@ type ResolveTargetRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Target *Target                `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// First wait up to this long until main has every commit that has returned on its server.
-	CatchUpMs     uint32 `protobuf:"varint,2,opt,name=catch_up_ms,json=catchUpMs,proto3" json:"catch_up_ms,omitempty"`
+	CatchUpMs uint32 `protobuf:"varint,2,opt,name=catch_up_ms,json=catchUpMs,proto3" json:"catch_up_ms,omitempty"`
+	// Fail with Replaying while the target may lie in WAL that a node or the archive has, but that is not readable yet.
+	// catch_up_ms implies this for main.
+	AwaitReplay   bool `protobuf:"varint,3,opt,name=await_replay,json=awaitReplay,proto3" json:"await_replay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2108,6 +2111,13 @@ func (x *ResolveTargetRequest) GetCatchUpMs() uint32 {
 	return 0
 }
 
+func (x *ResolveTargetRequest) GetAwaitReplay() bool {
+	if x != nil {
+		return x.AwaitReplay
+	}
+	return false
+}
+
 // AmbiguousTarget is a detail of ResolveTarget's NOT_FOUND: the target is not on main, but on several other lineages.
 type AmbiguousTarget struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2145,6 +2155,75 @@ func (*AmbiguousTarget) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_page_proto_rawDescGZIP(), []int{30}
 }
 
+// Replaying is a detail of ResolveTarget's UNAVAILABLE: the node has yet to replay WAL on which the result depends.
+type Replaying struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
+	ReplayedLsn   uint64                 `protobuf:"varint,2,opt,name=replayed_lsn,json=replayedLsn,proto3" json:"replayed_lsn,omitempty"`
+	EndLsn        uint64                 `protobuf:"varint,3,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // the WAL reaches at least this far
+	Growing       bool                   `protobuf:"varint,4,opt,name=growing,proto3" json:"growing,omitempty"`             // the primary is sending more, and end_lsn covers all that the node had received
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Replaying) Reset() {
+	*x = Replaying{}
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Replaying) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Replaying) ProtoMessage() {}
+
+func (x *Replaying) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Replaying.ProtoReflect.Descriptor instead.
+func (*Replaying) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *Replaying) GetBranch() uint32 {
+	if x != nil {
+		return x.Branch
+	}
+	return 0
+}
+
+func (x *Replaying) GetReplayedLsn() uint64 {
+	if x != nil {
+		return x.ReplayedLsn
+	}
+	return 0
+}
+
+func (x *Replaying) GetEndLsn() uint64 {
+	if x != nil {
+		return x.EndLsn
+	}
+	return 0
+}
+
+func (x *Replaying) GetGrowing() bool {
+	if x != nil {
+		return x.Growing
+	}
+	return false
+}
+
 type ResolveTargetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
@@ -2160,7 +2239,7 @@ type ResolveTargetResponse struct {
 
 func (x *ResolveTargetResponse) Reset() {
 	*x = ResolveTargetResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2251,7 @@ func (x *ResolveTargetResponse) String() string {
 func (*ResolveTargetResponse) ProtoMessage() {}
 
 func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[31]
+	mi := &file_everpage_v1_page_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2264,7 @@ func (x *ResolveTargetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveTargetResponse.ProtoReflect.Descriptor instead.
 func (*ResolveTargetResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ResolveTargetResponse) GetLsn() uint64 {
@@ -2251,7 +2330,7 @@ type CommitEntry struct {
 
 func (x *CommitEntry) Reset() {
 	*x = CommitEntry{}
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2263,7 +2342,7 @@ func (x *CommitEntry) String() string {
 func (*CommitEntry) ProtoMessage() {}
 
 func (x *CommitEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[32]
+	mi := &file_everpage_v1_page_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2276,7 +2355,7 @@ func (x *CommitEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitEntry.ProtoReflect.Descriptor instead.
 func (*CommitEntry) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CommitEntry) GetStartLsn() uint64 {
@@ -2335,7 +2414,7 @@ type LeaseLsnRequest struct {
 
 func (x *LeaseLsnRequest) Reset() {
 	*x = LeaseLsnRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2347,7 +2426,7 @@ func (x *LeaseLsnRequest) String() string {
 func (*LeaseLsnRequest) ProtoMessage() {}
 
 func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[33]
+	mi := &file_everpage_v1_page_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2360,7 +2439,7 @@ func (x *LeaseLsnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnRequest.ProtoReflect.Descriptor instead.
 func (*LeaseLsnRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LeaseLsnRequest) GetBranch() uint32 {
@@ -2417,7 +2496,7 @@ type LeaseLsnResponse struct {
 
 func (x *LeaseLsnResponse) Reset() {
 	*x = LeaseLsnResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2429,7 +2508,7 @@ func (x *LeaseLsnResponse) String() string {
 func (*LeaseLsnResponse) ProtoMessage() {}
 
 func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[34]
+	mi := &file_everpage_v1_page_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2442,7 +2521,7 @@ func (x *LeaseLsnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseLsnResponse.ProtoReflect.Descriptor instead.
 func (*LeaseLsnResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LeaseLsnResponse) GetLease() uint64 {
@@ -2483,7 +2562,7 @@ type GetFingerprintRequest struct {
 
 func (x *GetFingerprintRequest) Reset() {
 	*x = GetFingerprintRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2495,7 +2574,7 @@ func (x *GetFingerprintRequest) String() string {
 func (*GetFingerprintRequest) ProtoMessage() {}
 
 func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[35]
+	mi := &file_everpage_v1_page_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2508,7 +2587,7 @@ func (x *GetFingerprintRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintRequest.ProtoReflect.Descriptor instead.
 func (*GetFingerprintRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetFingerprintRequest) GetAt() *Position {
@@ -2540,7 +2619,7 @@ type GetFingerprintResponse struct {
 
 func (x *GetFingerprintResponse) Reset() {
 	*x = GetFingerprintResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[36]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2552,7 +2631,7 @@ func (x *GetFingerprintResponse) String() string {
 func (*GetFingerprintResponse) ProtoMessage() {}
 
 func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[36]
+	mi := &file_everpage_v1_page_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2565,7 +2644,7 @@ func (x *GetFingerprintResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFingerprintResponse.ProtoReflect.Descriptor instead.
 func (*GetFingerprintResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetFingerprintResponse) GetCluster() string {
@@ -2625,7 +2704,7 @@ type GetShardMapRequest struct {
 
 func (x *GetShardMapRequest) Reset() {
 	*x = GetShardMapRequest{}
-	mi := &file_everpage_v1_page_proto_msgTypes[37]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2637,7 +2716,7 @@ func (x *GetShardMapRequest) String() string {
 func (*GetShardMapRequest) ProtoMessage() {}
 
 func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[37]
+	mi := &file_everpage_v1_page_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2650,7 +2729,7 @@ func (x *GetShardMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapRequest.ProtoReflect.Descriptor instead.
 func (*GetShardMapRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{38}
 }
 
 type GetShardMapResponse struct {
@@ -2677,7 +2756,7 @@ type GetShardMapResponse struct {
 
 func (x *GetShardMapResponse) Reset() {
 	*x = GetShardMapResponse{}
-	mi := &file_everpage_v1_page_proto_msgTypes[38]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2768,7 @@ func (x *GetShardMapResponse) String() string {
 func (*GetShardMapResponse) ProtoMessage() {}
 
 func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[38]
+	mi := &file_everpage_v1_page_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2781,7 @@ func (x *GetShardMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardMapResponse.ProtoReflect.Descriptor instead.
 func (*GetShardMapResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetShardMapResponse) GetEpoch() uint64 {
@@ -2807,7 +2886,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_everpage_v1_page_proto_msgTypes[39]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2819,7 +2898,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[39]
+	mi := &file_everpage_v1_page_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2832,7 +2911,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Node) GetName() string {
@@ -2865,7 +2944,7 @@ type ShardReplicas struct {
 
 func (x *ShardReplicas) Reset() {
 	*x = ShardReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[40]
+	mi := &file_everpage_v1_page_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +2956,7 @@ func (x *ShardReplicas) String() string {
 func (*ShardReplicas) ProtoMessage() {}
 
 func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[40]
+	mi := &file_everpage_v1_page_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +2969,7 @@ func (x *ShardReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplicas.ProtoReflect.Descriptor instead.
 func (*ShardReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ShardReplicas) GetNodes() []uint32 {
@@ -2912,7 +2991,7 @@ type ChunkReplicas struct {
 
 func (x *ChunkReplicas) Reset() {
 	*x = ChunkReplicas{}
-	mi := &file_everpage_v1_page_proto_msgTypes[41]
+	mi := &file_everpage_v1_page_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +3003,7 @@ func (x *ChunkReplicas) String() string {
 func (*ChunkReplicas) ProtoMessage() {}
 
 func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_page_proto_msgTypes[41]
+	mi := &file_everpage_v1_page_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3016,7 @@ func (x *ChunkReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkReplicas.ProtoReflect.Descriptor instead.
 func (*ChunkReplicas) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_page_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_page_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ChunkReplicas) GetRel() *RelFork {
@@ -3123,11 +3202,17 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"ConfigFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
-	"\acontent\x18\x03 \x01(\fR\acontent\"c\n" +
+	"\acontent\x18\x03 \x01(\fR\acontent\"\x86\x01\n" +
 	"\x14ResolveTargetRequest\x12+\n" +
 	"\x06target\x18\x01 \x01(\v2\x13.everpage.v1.TargetR\x06target\x12\x1e\n" +
-	"\vcatch_up_ms\x18\x02 \x01(\rR\tcatchUpMs\"\x11\n" +
-	"\x0fAmbiguousTarget\"\xde\x01\n" +
+	"\vcatch_up_ms\x18\x02 \x01(\rR\tcatchUpMs\x12!\n" +
+	"\fawait_replay\x18\x03 \x01(\bR\vawaitReplay\"\x11\n" +
+	"\x0fAmbiguousTarget\"y\n" +
+	"\tReplaying\x12\x16\n" +
+	"\x06branch\x18\x01 \x01(\rR\x06branch\x12!\n" +
+	"\freplayed_lsn\x18\x02 \x01(\x04R\vreplayedLsn\x12\x17\n" +
+	"\aend_lsn\x18\x03 \x01(\x04R\x06endLsn\x12\x18\n" +
+	"\agrowing\x18\x04 \x01(\bR\agrowing\"\xde\x01\n" +
 	"\x15ResolveTargetResponse\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x120\n" +
@@ -3230,7 +3315,7 @@ func file_everpage_v1_page_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_page_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_everpage_v1_page_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_everpage_v1_page_proto_goTypes = []any{
 	(Absence)(0),                      // 0: everpage.v1.Absence
 	(*GetPagesRequest)(nil),           // 1: everpage.v1.GetPagesRequest
@@ -3264,46 +3349,47 @@ var file_everpage_v1_page_proto_goTypes = []any{
 	(*ConfigFile)(nil),                // 29: everpage.v1.ConfigFile
 	(*ResolveTargetRequest)(nil),      // 30: everpage.v1.ResolveTargetRequest
 	(*AmbiguousTarget)(nil),           // 31: everpage.v1.AmbiguousTarget
-	(*ResolveTargetResponse)(nil),     // 32: everpage.v1.ResolveTargetResponse
-	(*CommitEntry)(nil),               // 33: everpage.v1.CommitEntry
-	(*LeaseLsnRequest)(nil),           // 34: everpage.v1.LeaseLsnRequest
-	(*LeaseLsnResponse)(nil),          // 35: everpage.v1.LeaseLsnResponse
-	(*GetFingerprintRequest)(nil),     // 36: everpage.v1.GetFingerprintRequest
-	(*GetFingerprintResponse)(nil),    // 37: everpage.v1.GetFingerprintResponse
-	(*GetShardMapRequest)(nil),        // 38: everpage.v1.GetShardMapRequest
-	(*GetShardMapResponse)(nil),       // 39: everpage.v1.GetShardMapResponse
-	(*Node)(nil),                      // 40: everpage.v1.Node
-	(*ShardReplicas)(nil),             // 41: everpage.v1.ShardReplicas
-	(*ChunkReplicas)(nil),             // 42: everpage.v1.ChunkReplicas
-	(*Position)(nil),                  // 43: everpage.v1.Position
-	(*RelFork)(nil),                   // 44: everpage.v1.RelFork
-	(*Status)(nil),                    // 45: everpage.v1.Status
-	(*Target)(nil),                    // 46: everpage.v1.Target
+	(*Replaying)(nil),                 // 32: everpage.v1.Replaying
+	(*ResolveTargetResponse)(nil),     // 33: everpage.v1.ResolveTargetResponse
+	(*CommitEntry)(nil),               // 34: everpage.v1.CommitEntry
+	(*LeaseLsnRequest)(nil),           // 35: everpage.v1.LeaseLsnRequest
+	(*LeaseLsnResponse)(nil),          // 36: everpage.v1.LeaseLsnResponse
+	(*GetFingerprintRequest)(nil),     // 37: everpage.v1.GetFingerprintRequest
+	(*GetFingerprintResponse)(nil),    // 38: everpage.v1.GetFingerprintResponse
+	(*GetShardMapRequest)(nil),        // 39: everpage.v1.GetShardMapRequest
+	(*GetShardMapResponse)(nil),       // 40: everpage.v1.GetShardMapResponse
+	(*Node)(nil),                      // 41: everpage.v1.Node
+	(*ShardReplicas)(nil),             // 42: everpage.v1.ShardReplicas
+	(*ChunkReplicas)(nil),             // 43: everpage.v1.ChunkReplicas
+	(*Position)(nil),                  // 44: everpage.v1.Position
+	(*RelFork)(nil),                   // 45: everpage.v1.RelFork
+	(*Status)(nil),                    // 46: everpage.v1.Status
+	(*Target)(nil),                    // 47: everpage.v1.Target
 }
 var file_everpage_v1_page_proto_depIdxs = []int32{
-	43, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
-	44, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
-	45, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
-	44, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
-	39, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
-	43, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
-	44, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
-	43, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
+	44, // 0: everpage.v1.GetPagesRequest.at:type_name -> everpage.v1.Position
+	45, // 1: everpage.v1.GetPagesRequest.rel:type_name -> everpage.v1.RelFork
+	46, // 2: everpage.v1.GetPagesResponse.status:type_name -> everpage.v1.Status
+	45, // 3: everpage.v1.GetPagesResponse.rel:type_name -> everpage.v1.RelFork
+	40, // 4: everpage.v1.GetPagesResponse.map:type_name -> everpage.v1.GetShardMapResponse
+	44, // 5: everpage.v1.GetRelSizeRequest.at:type_name -> everpage.v1.Position
+	45, // 6: everpage.v1.GetRelSizeRequest.rel:type_name -> everpage.v1.RelFork
+	44, // 7: everpage.v1.ListRelationsRequest.at:type_name -> everpage.v1.Position
 	7,  // 8: everpage.v1.ListRelationsResponse.relations:type_name -> everpage.v1.Relation
-	44, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
-	43, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
-	43, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
+	45, // 9: everpage.v1.Relation.rel:type_name -> everpage.v1.RelFork
+	44, // 10: everpage.v1.GetSlruSegmentRequest.at:type_name -> everpage.v1.Position
+	44, // 11: everpage.v1.ListSlruSegmentsRequest.at:type_name -> everpage.v1.Position
 	12, // 12: everpage.v1.ListSlruSegmentsResponse.segments:type_name -> everpage.v1.SlruSegment
-	43, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
-	44, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
+	44, // 13: everpage.v1.GetPageHistoryRequest.at:type_name -> everpage.v1.Position
+	45, // 14: everpage.v1.GetPageHistoryRequest.rel:type_name -> everpage.v1.RelFork
 	15, // 15: everpage.v1.GetPageHistoryResponse.versions:type_name -> everpage.v1.PageVersion
-	43, // 16: everpage.v1.ListChangedBlocksRequest.at:type_name -> everpage.v1.Position
-	44, // 17: everpage.v1.ListChangedBlocksRequest.files:type_name -> everpage.v1.RelFork
+	44, // 16: everpage.v1.ListChangedBlocksRequest.at:type_name -> everpage.v1.Position
+	45, // 17: everpage.v1.ListChangedBlocksRequest.files:type_name -> everpage.v1.RelFork
 	17, // 18: everpage.v1.ListChangedBlocksRequest.excluded:type_name -> everpage.v1.ChunkID
 	17, // 19: everpage.v1.ListChangedBlocksRequest.chunks:type_name -> everpage.v1.ChunkID
-	44, // 20: everpage.v1.ChunkID.rel:type_name -> everpage.v1.RelFork
-	43, // 21: everpage.v1.ListCommitsRequest.at:type_name -> everpage.v1.Position
-	43, // 22: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
+	45, // 20: everpage.v1.ChunkID.rel:type_name -> everpage.v1.RelFork
+	44, // 21: everpage.v1.ListCommitsRequest.at:type_name -> everpage.v1.Position
+	44, // 22: everpage.v1.GetClusterStateRequest.at:type_name -> everpage.v1.Position
 	24, // 23: everpage.v1.GetClusterStateResponse.databases:type_name -> everpage.v1.DatabaseDir
 	25, // 24: everpage.v1.GetClusterStateResponse.relation_maps:type_name -> everpage.v1.RelationMap
 	26, // 25: everpage.v1.GetClusterStateResponse.tablespaces:type_name -> everpage.v1.Tablespace
@@ -3311,15 +3397,15 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	28, // 27: everpage.v1.GetClusterStateResponse.origins:type_name -> everpage.v1.Origin
 	29, // 28: everpage.v1.GetClusterStateResponse.files:type_name -> everpage.v1.ConfigFile
 	23, // 29: everpage.v1.GetClusterStateResponse.damage:type_name -> everpage.v1.Damage
-	44, // 30: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
-	46, // 31: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
-	33, // 32: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
-	43, // 33: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
+	45, // 30: everpage.v1.Damage.rel:type_name -> everpage.v1.RelFork
+	47, // 31: everpage.v1.ResolveTargetRequest.target:type_name -> everpage.v1.Target
+	34, // 32: everpage.v1.ResolveTargetResponse.around:type_name -> everpage.v1.CommitEntry
+	44, // 33: everpage.v1.GetFingerprintRequest.at:type_name -> everpage.v1.Position
 	0,  // 34: everpage.v1.GetFingerprintResponse.absence:type_name -> everpage.v1.Absence
-	40, // 35: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
-	41, // 36: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
-	42, // 37: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
-	44, // 38: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
+	41, // 35: everpage.v1.GetShardMapResponse.nodes:type_name -> everpage.v1.Node
+	42, // 36: everpage.v1.GetShardMapResponse.replicas:type_name -> everpage.v1.ShardReplicas
+	43, // 37: everpage.v1.GetShardMapResponse.chunks:type_name -> everpage.v1.ChunkReplicas
+	45, // 38: everpage.v1.ChunkReplicas.rel:type_name -> everpage.v1.RelFork
 	1,  // 39: everpage.v1.PageService.GetPages:input_type -> everpage.v1.GetPagesRequest
 	3,  // 40: everpage.v1.PageService.GetRelSize:input_type -> everpage.v1.GetRelSizeRequest
 	5,  // 41: everpage.v1.PageService.ListRelations:input_type -> everpage.v1.ListRelationsRequest
@@ -3328,9 +3414,9 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	13, // 44: everpage.v1.PageService.GetPageHistory:input_type -> everpage.v1.GetPageHistoryRequest
 	21, // 45: everpage.v1.PageService.GetClusterState:input_type -> everpage.v1.GetClusterStateRequest
 	30, // 46: everpage.v1.PageService.ResolveTarget:input_type -> everpage.v1.ResolveTargetRequest
-	34, // 47: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
-	38, // 48: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
-	36, // 49: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
+	35, // 47: everpage.v1.PageService.LeaseLsn:input_type -> everpage.v1.LeaseLsnRequest
+	39, // 48: everpage.v1.PageService.GetShardMap:input_type -> everpage.v1.GetShardMapRequest
+	37, // 49: everpage.v1.PageService.GetFingerprint:input_type -> everpage.v1.GetFingerprintRequest
 	16, // 50: everpage.v1.PageService.ListChangedBlocks:input_type -> everpage.v1.ListChangedBlocksRequest
 	19, // 51: everpage.v1.PageService.ListCommits:input_type -> everpage.v1.ListCommitsRequest
 	2,  // 52: everpage.v1.PageService.GetPages:output_type -> everpage.v1.GetPagesResponse
@@ -3340,10 +3426,10 @@ var file_everpage_v1_page_proto_depIdxs = []int32{
 	11, // 56: everpage.v1.PageService.ListSlruSegments:output_type -> everpage.v1.ListSlruSegmentsResponse
 	14, // 57: everpage.v1.PageService.GetPageHistory:output_type -> everpage.v1.GetPageHistoryResponse
 	22, // 58: everpage.v1.PageService.GetClusterState:output_type -> everpage.v1.GetClusterStateResponse
-	32, // 59: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
-	35, // 60: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
-	39, // 61: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
-	37, // 62: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
+	33, // 59: everpage.v1.PageService.ResolveTarget:output_type -> everpage.v1.ResolveTargetResponse
+	36, // 60: everpage.v1.PageService.LeaseLsn:output_type -> everpage.v1.LeaseLsnResponse
+	40, // 61: everpage.v1.PageService.GetShardMap:output_type -> everpage.v1.GetShardMapResponse
+	38, // 62: everpage.v1.PageService.GetFingerprint:output_type -> everpage.v1.GetFingerprintResponse
 	18, // 63: everpage.v1.PageService.ListChangedBlocks:output_type -> everpage.v1.ListChangedBlocksResponse
 	20, // 64: everpage.v1.PageService.ListCommits:output_type -> everpage.v1.ListCommitsResponse
 	52, // [52:65] is the sub-list for method output_type
@@ -3359,14 +3445,14 @@ func file_everpage_v1_page_proto_init() {
 		return
 	}
 	file_everpage_v1_types_proto_init()
-	file_everpage_v1_page_proto_msgTypes[31].OneofWrappers = []any{}
+	file_everpage_v1_page_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_page_proto_rawDesc), len(file_everpage_v1_page_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
