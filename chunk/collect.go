@@ -36,6 +36,7 @@ type CollectOptions struct {
 	BytesPerSecond int64           // maximum scan rate; default 32 MiB
 	Worth          float64         // fraction of a key range that must be garbage for a rewrite; default 0.25
 	Note           func(Collected) // if set, receives the running totals after each key range
+	Resume         bool            // Collect continues the lineage's unfinished pass, if there is one; see LastPass
 }
 
 // Collected holds the statistics of a garbage collection.
@@ -98,7 +99,7 @@ func (s *Store) Collect(ctx context.Context, branch uint32, opt CollectOptions) 
 	if err != nil {
 		return Collected{}, err
 	}
-	return c.run()
+	return c.runPass()
 }
 
 // newCollector prepares a collection up to the durable horizon.
@@ -141,6 +142,10 @@ type collector struct {
 	total   Collected
 	began   time.Time
 
+	// Keys are visited in ascending order, so that a pass can be resumed.
+	from    format.Prefix            // earlier keys are skipped
+	reached func(next format.Prefix) // if set, is called after each key range
+
 	// State of the current key range.
 	r     *reader // walks versions in tables
 	pages *reader // reconstructs pages
@@ -169,25 +174,42 @@ func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
 	c.began, c.buf = time.Now(), make(pg.Page, pg.BlockSize)
+	chunks := c.ownedChunks()
 	for i := range placement.Shard(c.s.opt.Shards) {
-		if have := c.b.cover.Load().shard(i); !have.Owned || !have.Complete || !wanted(i, have) {
+		if have := c.b.cover.Load().shard(i); have.Owned && have.Complete && wanted(i, have) {
+			lo, hi := format.ShardRange(c.b.num, i)
+			if err := c.ranges(lo, hi); err != nil {
+				return fmt.Errorf("garbage collection of lineage %d, shard %d: %w", c.b.num, i, err)
+			}
 			continue
 		}
-		lo, hi := format.ShardRange(c.b.num, i)
-		if err := c.ranges(lo, hi); err != nil {
-			return fmt.Errorf("garbage collection of lineage %d, shard %d: %w", c.b.num, i, err)
-		}
-	}
-	for _, k := range c.s.OwnedChunks(c.b.num) {
-		if have := c.s.ChunkCoverage(c.b.num, k); !have.Owned || !have.Complete || !wanted(placement.ShardOf(k, c.s.opt.Shards), have) {
-			continue
-		}
-		lo, hi := c.s.chunkRange(c.b.num, k)
-		if err := c.ranges(lo, hi); err != nil {
-			return fmt.Errorf("garbage collection of lineage %d, chunk %s: %w", c.b.num, k, err)
+		for _, k := range chunks[i] {
+			if have := c.s.ChunkCoverage(c.b.num, k); !have.Owned || !have.Complete || !wanted(i, have) {
+				continue
+			}
+			lo, hi := c.s.chunkRange(c.b.num, k)
+			if err := c.ranges(lo, hi); err != nil {
+				return fmt.Errorf("garbage collection of lineage %d, chunk %s: %w", c.b.num, k, err)
+			}
 		}
 	}
 	return nil
+}
+
+// ownedChunks returns the individually owned chunks of each shard, in key order.
+func (c *collector) ownedChunks() map[placement.Shard][]placement.Chunk {
+	chunks := c.s.OwnedChunks(c.b.num)
+	slices.SortFunc(chunks, func(a, b placement.Chunk) int {
+		first, _ := c.s.chunkRange(c.b.num, a)
+		second, _ := c.s.chunkRange(c.b.num, b)
+		return first.Compare(&second)
+	})
+	byShard := map[placement.Shard][]placement.Chunk{}
+	for _, k := range chunks {
+		shard := placement.ShardOf(k, c.s.opt.Shards)
+		byShard[shard] = append(byShard[shard], k)
+	}
+	return byShard
 }
 
 func (c *collector) run() (Collected, error) {
@@ -209,6 +231,9 @@ func (c *collector) run() (Collected, error) {
 
 // ranges collects the keys [lo, hi), one range at a time.
 func (c *collector) ranges(lo, hi format.Prefix) error {
+	if lo.Compare(&c.from) < 0 {
+		lo = c.from
+	}
 	for lo.Compare(&hi) < 0 {
 		next, err := c.measure(lo, hi)
 		if err != nil {
@@ -230,6 +255,9 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		if worth || !c.write {
 			c.total.GoneBytes += found.GoneBytes
 			c.total.GoneVersions += found.GoneVersions
+		}
+		if c.reached != nil {
+			c.reached(next)
 		}
 		if c.opt.Note != nil {
 			c.opt.Note(c.total)

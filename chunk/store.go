@@ -32,7 +32,7 @@ import (
 //  1. Store.covering serializes changes of coverage.
 //  2. Store.tables serializes ingestions, excises and range deletions.
 //  3. Store.mu guards the memtables and the mutable state of each lineage.
-//  4. At most one of Store.opening, Store.upgrading, branchState.mu, iterators.mu and redoFailures.mu.
+//  4. At most one of Store.opening, Store.upgrading, branchState.mu, iterators.mu, passes.mu and redoFailures.mu.
 //  5. The internal locks of Pebble and of the subpackages. Pebble's callbacks take none of the locks above.
 //
 // The flusher takes tables and mu, but never covering. A goroutine may therefore wait for a flush while it holds
@@ -68,6 +68,7 @@ type Store struct {
 	lock          io.Closer
 	sublevelLimit int // maxSublevels, or fewer to fit Options.DiskBytes
 	redoFailures  redoFailures
+	passes        passes
 
 	compactions compactions.Scheduler
 	compacting  compactions.Running
@@ -244,6 +245,7 @@ func Open(opt Options) (_ *Store, err error) {
 		return nil, fmt.Errorf("open page store %s: %w", opt.Dir, err)
 	}
 	s.loadRedoFailures()
+	s.loadPasses()
 	s.flusher.Add(2)
 	go s.flushLoop()
 	go s.idleLoop()

@@ -48,14 +48,13 @@ type Retention struct {
 	importSeen  atomic.Pointer[time.Time] // see importIsNew
 
 	mu   sync.Mutex
-	last Status                    // of collecting
-	done map[uint32]chunk.Progress // the horizon and the pins of the last pass, by branch
-	fail time.Time                 // when one failed last
+	last Status    // of collecting
+	fail time.Time // when a pass failed last
 }
 
 // New collects nothing until it runs.
 func New(opt Options) *Retention {
-	return &Retention{opt: opt, store: opt.Store, done: map[uint32]chunk.Progress{}}
+	return &Retention{opt: opt, store: opt.Store}
 }
 
 // Status is how collecting what lies below the horizon goes.
@@ -95,7 +94,7 @@ func (r *Retention) Run(ctx context.Context) error {
 	g.Go(func() error {
 		return r.eachHorizon(ctx, func(_ *cluster.State, branch uint32) {
 			if r.worthPass(branch) {
-				_, _ = r.pass(ctx, branch, r.opt.Rate) // it reports its outcome
+				_, _ = r.pass(ctx, branch, chunk.CollectOptions{BytesPerSecond: r.opt.Rate, Resume: true}) // it reports its outcome
 			}
 		})
 	})
@@ -161,13 +160,14 @@ func (r *Retention) worthPass(branch uint32) bool {
 		return false
 	}
 	r.mu.Lock()
-	done, fail := r.done[branch], r.fail
+	fail := r.fail
 	r.mu.Unlock()
 	if !fail.IsZero() && time.Since(fail) < collectRetry {
 		return false
 	}
-	if done.Horizon == 0 {
-		return true // since the start
+	done := r.store.LastPass(branch)
+	if !done.Finished {
+		return true
 	}
 	if slices.ContainsFunc(done.Pins, func(at pg.LSN) bool { return !p.Retains(at) }) {
 		return true // a lease has ended
@@ -176,7 +176,7 @@ func (r *Retention) worthPass(branch uint32) bool {
 }
 
 // pass collects a branch once.
-func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.Collected, error) {
+func (r *Retention) pass(ctx context.Context, branch uint32, opt chunk.CollectOptions) (chunk.Collected, error) {
 	r.one.Lock()
 	defer r.one.Unlock()
 	p, ok := r.store.Progress(branch)
@@ -187,11 +187,12 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 	r.last.Running, r.last.Branch, r.last.Horizon, r.last.Seen, r.last.Gone = true, branch, p.Horizon, 0, 0
 	r.mu.Unlock()
 	began := time.Now()
-	got, err := r.store.Collect(ctx, branch, chunk.CollectOptions{BytesPerSecond: rate, Note: func(now chunk.Collected) {
+	opt.Note = func(now chunk.Collected) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.last.Seen, r.last.Gone = now.Bytes, now.GoneBytes
-	}})
+	}
+	got, err := r.store.Collect(ctx, branch, opt)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.last.Running, r.last.Seen, r.last.Gone, r.last.Err = false, got.Bytes, got.GoneBytes, ""
@@ -206,7 +207,6 @@ func (r *Retention) pass(ctx context.Context, branch uint32, rate int64) (chunk.
 		r.last.Err = fmt.Sprintf("lineage %d up to %s: %v", branch, p.Horizon, err)
 	default:
 		r.last.Passes++
-		r.done[branch] = p
 		r.opt.Log.Debug("garbage-collected versions below the horizon", "branch", branch, "horizon", p.Horizon, "bytes", got.Bytes, "gone", got.GoneBytes, "in", time.Since(began))
 	}
 	return got, err
@@ -222,10 +222,10 @@ func (r *Retention) Status() Status {
 // hurried is how much faster than in the background versions are collected that somebody waits for.
 const hurried = 4
 
-// Collect collects a branch now.
+// Collect collects all of a branch now. It resumes no pass, since an earlier one may have had an older horizon.
 func (r *Retention) Collect(ctx context.Context, branch uint32) (chunk.Collected, error) {
 	if err := r.take(r.opt.Cluster.State(), branch); err != nil {
 		return chunk.Collected{}, err
 	}
-	return r.pass(ctx, branch, hurried*r.opt.Rate)
+	return r.pass(ctx, branch, chunk.CollectOptions{BytesPerSecond: hurried * r.opt.Rate})
 }

@@ -60,7 +60,7 @@ func TestPinsFollowLeases(t *testing.T) {
 		if p, _ := store.Progress(1); p.Horizon != 50 || !slices.Equal(p.Pins, c.pins) || r.worthPass(1) != c.pass {
 			t.Fatalf("%s: horizon %s, pins %v, worth a pass: %v", c.what, p.Horizon, p.Pins, r.worthPass(1))
 		}
-		_, err := r.pass(t.Context(), 1, 0)
+		_, err := r.pass(t.Context(), 1, chunk.CollectOptions{})
 		must(err)
 	}
 }
