@@ -304,15 +304,7 @@ func (c *Collector) garbage(ctx context.Context, before time.Time, dryRun bool) 
 	}
 	histories := c.WAL()
 	for _, w := range histories {
-		from := inv.neededFrom(w)
-		if w.Keep > 0 {
-			kept, err := archive.KeptFrom(ctx, c.Store, w.ID, w.Keep)
-			if err != nil {
-				return nil, err
-			}
-			from = min(from, kept)
-		}
-		old, err := archive.Before(ctx, c.Store, w.ID, from, before)
+		old, err := inv.expiredWAL(ctx, c.Store, w, before)
 		if err != nil {
 			return nil, err
 		}
@@ -334,20 +326,6 @@ func (inv *Inventory) rootWithin(histories []WAL) bool {
 	return inv.root != nil && !slices.ContainsFunc(inv.root.Lines, func(l BranchRecord) bool {
 		return !slices.ContainsFunc(histories, func(w WAL) bool { return slices.Contains(w.Branches, l.Branch) })
 	})
-}
-
-// neededFrom is from where a history's WAL is needed. That goes by the root, too, not only by what is current: whoever recovers knows nothing newer.
-func (inv *Inventory) neededFrom(w WAL) pg.LSN {
-	from, rooted := w.From, false
-	for _, b := range w.Branches {
-		if at, ok := inv.WALFrom[b]; ok {
-			from, rooted = min(from, at), true
-		}
-	}
-	if !rooted {
-		return 0
-	}
-	return from
 }
 
 // inventory takes one in which nothing is missing that is needed. It looks so, too, where a manifest was replaced and collected for while it was taken; then it is

@@ -60,7 +60,7 @@ func TestWALOfABranchThatIsNotWholeStays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if from := inv.neededFrom(WAL{Branches: []uint32{testBranch, 2}, From: w.lsn}); from != fork {
+	if from := inv.neededWAL(WAL{ID: inv.root.SystemOf(2).ID, Branches: []uint32{testBranch, 2}, From: w.lsn})(1); from != fork {
 		t.Errorf("WAL is needed from %s on, want %s", from, fork)
 	}
 }

@@ -150,6 +150,11 @@ func (inv *Inventory) Obsolete() []string {
 // older. That segment is kept even if it ends at lsn, because a node that resumes there compares its last page to
 // verify the primary.
 func Before(ctx context.Context, s store.Store, id ID, lsn pg.LSN, older time.Time) (list []store.Info, err error) {
+	return BeforeOnTimeline(ctx, s, id, func(pg.TimelineID) pg.LSN { return lsn }, older)
+}
+
+// BeforeOnTimeline is like Before, with an LSN for each timeline.
+func BeforeOnTimeline(ctx context.Context, s store.Store, id ID, lsn func(pg.TimelineID) pg.LSN, older time.Time) (list []store.Info, err error) {
 	inv := &Inventory{ID: id, segments: map[key][]object{}, histories: map[pg.TimelineID]bool{}}
 	infos := map[string]store.Info{}
 	err = s.List(ctx, id.dir(), func(i store.Info) error {
@@ -159,7 +164,7 @@ func Before(ctx context.Context, s store.Store, id ID, lsn pg.LSN, older time.Ti
 		}
 		inv.add(o)
 		infos[i.Name] = i
-		if o.end(id.SegmentSize) <= id.SegmentSize.Floor(max(lsn, 1)-1) && i.Modified.Before(older) {
+		if o.end(id.SegmentSize) <= id.SegmentSize.Floor(max(lsn(o.timeline), 1)-1) && i.Modified.Before(older) {
 			list = append(list, i)
 		}
 		return nil

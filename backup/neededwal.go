@@ -1,0 +1,101 @@
+package backup
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"everpage/backup/archive"
+	"everpage/backup/store"
+	"everpage/wal/pg"
+)
+
+// This file decides which archived WAL is still needed. It goes by the newest root, because a recovery knows nothing
+// newer.
+
+// expiredWAL lists the WAL objects of a history that were written before a time, and that neither a recovery nor the
+// retention policy needs.
+func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, before time.Time) ([]store.Info, error) {
+	kept := ^pg.LSN(0)
+	if w.Keep > 0 {
+		var err error
+		kept, err = archive.KeptFrom(ctx, s, w.ID, w.Keep)
+		if err != nil {
+			return nil, err
+		}
+	}
+	needed := inv.neededWAL(w)
+	return archive.BeforeOnTimeline(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN { return min(needed(tli), kept) }, before)
+}
+
+// neededWAL returns a function that tells from which LSN the WAL of each timeline is needed.
+//
+// A lineage needs its own timeline from the end of its layers. One that has ended needs nothing else, so it does not
+// retain the WAL of its successors. Main, and a lineage that a recovery must replay from its fork, may also read the
+// timelines of their ancestors. A timeline that the root does not know is needed whole.
+func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
+	root := inv.root
+	if root == nil || !slices.Contains(w.Branches, root.Main) {
+		from := inv.neededByAll(w)
+		return func(pg.TimelineID) pg.LSN { return from }
+	}
+	needed := map[pg.TimelineID]pg.LSN{}
+	need := func(tli pg.TimelineID, from pg.LSN) {
+		if have, ok := needed[tli]; !ok || from < have {
+			needed[tli] = from
+		}
+	}
+	inLayers := map[uint32]bool{}
+	for _, l := range root.Lines { // parents come first
+		if !slices.Contains(w.Branches, l.Branch) {
+			continue
+		}
+		from := inv.WALFrom[l.Branch]
+		whole := slices.ContainsFunc(root.Branches, func(b BranchRoot) bool { return b.Branch == l.Branch && b.whole(root.Shards) })
+		hasFork := l.Parent == 0 || (inLayers[l.Parent] && inv.WALFrom[l.Parent] >= l.Fork)
+		inLayers[l.Branch] = whole && hasFork
+		if !inLayers[l.Branch] {
+			from = l.Fork
+		}
+		switch {
+		case l.Branch == root.Main:
+			from = min(from, w.From)
+		case root.replayedFrom(l, from):
+			continue
+		case inLayers[l.Branch]:
+			need(l.Timeline, from)
+			continue
+		}
+		need(l.Timeline, from)
+		segment := w.ID.SegmentSize.Floor(max(from, 1) - 1)
+		for line := l; line.Parent != 0 && segment < line.Fork; {
+			line = root.record(line.Parent)
+			need(line.Timeline, from)
+		}
+	}
+	return func(tli pg.TimelineID) pg.LSN { return needed[tli] }
+}
+
+// replayedFrom reports whether a repair has given a lineage's WAL after an LSN to a child on the same timeline.
+func (r *Root) replayedFrom(l BranchRecord, from pg.LSN) bool {
+	return slices.ContainsFunc(r.Lines, func(child BranchRecord) bool {
+		return child.Parent == l.Branch && child.Timeline == l.Timeline && child.Fork <= from
+	})
+}
+
+// neededByAll returns the oldest LSN that any lineage of a history needs. It applies to older histories, which stay as
+// they are, and to roots that do not describe their lineages.
+func (inv *Inventory) neededByAll(w WAL) pg.LSN {
+	from := w.From
+	rooted := false
+	for _, b := range w.Branches {
+		if at, ok := inv.WALFrom[b]; ok {
+			from = min(from, at)
+			rooted = true
+		}
+	}
+	if !rooted {
+		return 0
+	}
+	return from
+}
