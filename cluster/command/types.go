@@ -77,6 +77,8 @@ const (
 	kindRecordSlots
 	kindReleaseSlots
 	kindRecordRoots
+	kindExpireLineage
+	kindForgetLineage
 )
 
 // known are all commands, once each.
@@ -90,6 +92,7 @@ var known = []Command{
 	&SetHost{}, &RemoveHost{}, &SetLead{}, &SetStandbys{}, &SetSize{},
 	&PutNamedBranch{}, &DropNamedBranch{}, &StartEpoch{}, &FenceEpoch{}, &EndEpoch{}, &OpenNamedBranch{}, &ReleaseWAL{}, &SetBranchBackup{},
 	&RecordSlots{}, &ReleaseSlots{}, &RecordRoots{},
+	&ExpireLineage{}, &ForgetLineage{},
 }
 
 // types are the known commands by kind.

@@ -121,6 +121,10 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, s.planHorizon(c)
 	case *command.ApplyHorizon:
 		return nil, s.applyHorizon(c)
+	case *command.ExpireLineage:
+		return nil, expireLineage(s, c)
+	case *command.ForgetLineage:
+		return nil, forgetLineage(s, c)
 	case *command.Lease:
 		return s.lease(c)
 	case *command.EndLeases:

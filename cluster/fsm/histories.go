@@ -119,7 +119,7 @@ func (s *State) Earlier(system uint64, major pg.Major, timeline pg.TimelineID) *
 		if of := s.SystemOf(b.Number); !b.Imported || of.SystemIdentifier != system || of.Major != major {
 			continue
 		}
-		if b.Dropped > 0 || b.Timeline != timeline || len(s.Offspring(b.Number)) > 1 {
+		if b.Dropped > 0 || s.Horizon(b.Number).Expired || b.Timeline != timeline || len(s.Offspring(b.Number)) > 1 {
 			return nil
 		}
 		return b
@@ -203,11 +203,15 @@ func (s *State) ageDropped() {
 	if s.Source.Purging() && s.Source.ID == "" { // the default source stays, as it was before its first attach
 		s.Source.Removed, s.Retention, s.RetentionBytes, s.Keep, s.Proofs, s.Follow.Primary = 0, 0, 0, command.Keep{}, nil, ""
 	}
-	if len(over) == 0 {
-		return
+	if len(over) > 0 {
+		forgetLineages(s, over)
 	}
-	gone := func(branch uint32) bool { return slices.Contains(over, branch) }
-	s.Branches = slices.DeleteFunc(s.Branches, func(b Branch) bool { return gone(b.Number) })
+}
+
+// forgetLineages removes lineages from the state, with everything that refers to them.
+func forgetLineages(s *State, lineages []uint32) {
+	gone := func(branch uint32) bool { return slices.Contains(lineages, branch) }
+	s.Branches = slices.DeleteFunc(slices.Clone(s.Branches), func(b Branch) bool { return gone(b.Number) })
 	s.Manifests = slices.DeleteFunc(slices.Clone(s.Manifests), func(m Manifest) bool { return gone(m.Branch) })
 	s.Horizons = slices.DeleteFunc(slices.Clone(s.Horizons), func(h Horizon) bool { return gone(h.Branch) })
 	s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return gone(l.Branch) })

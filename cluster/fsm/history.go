@@ -207,7 +207,7 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	case len(c.History) == 0 && c.Timeline > parent.Timeline:
 		return nil, refuse("timeline %d has no history", c.Timeline)
 	}
-	if h := s.Horizon(c.Parent); c.Fork < h.Planned {
+	if h := s.Horizon(c.Parent); h.Excludes(c.Fork) {
 		return nil, refuse("timeline %d ended at %s, below the horizon of lineage %d, which is planned at %s; "+
 			`run "everpage attach CONNINFO --new-history" to start a new history and keep the current one`, parent.Timeline, c.Fork, c.Parent, h.Planned)
 	}

@@ -55,7 +55,7 @@ func (s *State) forkable(parent uint32, at pg.LSN) error {
 	if parent == 0 {
 		return nil
 	}
-	if h := s.Horizon(s.Keeper(parent, at)); at < h.Planned {
+	if h := s.Horizon(s.Keeper(parent, at)); h.Excludes(at) {
 		return refuse("cannot fork lineage %d at %s: its horizon is planned at %s", parent, at, h.Planned)
 	}
 	return nil
@@ -67,7 +67,10 @@ func (s *State) forkable(parent uint32, at pg.LSN) error {
 func (s *State) OldestFork(branch uint32) pg.LSN {
 	var oldest pg.LSN
 	for _, b := range s.Branches {
-		if b.Parent != 0 && s.Horizon(b.Number).Applied <= b.Fork && s.Keeper(b.Parent, b.Fork) == branch && (oldest == 0 || b.Fork < oldest) {
+		if h := s.Horizon(b.Number); h.Applied > b.Fork || h.Expired {
+			continue
+		}
+		if b.Parent != 0 && s.Keeper(b.Parent, b.Fork) == branch && (oldest == 0 || b.Fork < oldest) {
 			oldest = b.Fork
 		}
 	}
@@ -192,7 +195,7 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if s.Branch(c.Branch) == nil || c.Branch == 0 {
 		return nil, refuse("lineage %d does not exist", c.Branch)
 	}
-	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); c.LSN < h.Planned && !(c.Moment && s.IsPoint(c.Branch, c.LSN)) {
+	if h := s.Horizon(s.Keeper(c.Branch, c.LSN)); h.Excludes(c.LSN) && !(c.Moment && s.IsPoint(c.Branch, c.LSN)) {
 		return nil, refuse("%s is below the horizon of lineage %d, which is planned at %s", c.LSN, c.Branch, h.Planned)
 	}
 	if s.Lease(c.Number) != nil {

@@ -234,7 +234,7 @@ func checkNamedParent(s *State, c *command.PutNamedBranch) error {
 	case s.Keeper(c.Parent, c.Fork) != c.Parent:
 		return refuse("lineage %d starts after %s", c.Parent, c.Fork)
 	}
-	if h := s.Horizon(c.Parent); c.Fork < h.Planned && !slices.Contains(s.Pins(c.Parent), c.Fork) {
+	if h := s.Horizon(c.Parent); h.Excludes(c.Fork) && !slices.Contains(s.Pins(c.Parent), c.Fork) {
 		return refuse("%s is below the horizon of lineage %d, which is planned at %s", c.Fork, c.Parent, h.Planned)
 	}
 	return nil

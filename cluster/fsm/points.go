@@ -86,7 +86,7 @@ func (s *State) addPoint(p command.Point) error {
 	case p.Kind() == command.Named && len(s.Points.OfKind(command.Named)) >= command.MaxPoints:
 		return refuse("at most %d named points can be kept", command.MaxPoints)
 	}
-	if h := s.Horizon(p.Branch); p.LSN < h.Planned && !s.IsPoint(p.Branch, p.LSN) {
+	if h := s.Horizon(p.Branch); h.Excludes(p.LSN) && !s.IsPoint(p.Branch, p.LSN) {
 		return refuse("%s is below the horizon of lineage %d, which is planned at %s", p.LSN, p.Branch, h.Planned)
 	}
 	s.Points = slices.Insert(slices.Clone(s.Points), i, p).prune(s.Keep)

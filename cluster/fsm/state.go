@@ -212,6 +212,7 @@ type Horizon struct {
 	Branch  uint32
 	Planned pg.LSN
 	Applied pg.LSN
+	Expired bool `json:",omitempty"` // the lineage has ended, and only its pins are retained
 }
 
 // Lease protects an LSN from garbage collection until it is released or the leader expires it.

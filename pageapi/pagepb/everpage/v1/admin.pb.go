@@ -2144,6 +2144,7 @@ type BranchInfo struct {
 	Damaged           []*DamagedRelation     `protobuf:"bytes,35,rep,name=damaged,proto3" json:"damaged,omitempty"`                                        // of main
 	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`         // hours of leader uptime until the deletion is final; 0: not deleted
 	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`       // the newest restorable ones, oldest first
+	Expired           bool                   `protobuf:"varint,40,opt,name=expired,proto3" json:"expired,omitempty"`                                       // it has ended and left the retention period: only its pins are readable
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2386,6 +2387,13 @@ func (x *BranchInfo) GetRestorePoints() []*RestorePoint {
 		return x.RestorePoints
 	}
 	return nil
+}
+
+func (x *BranchInfo) GetExpired() bool {
+	if x != nil {
+		return x.Expired
+	}
+	return false
 }
 
 type RestorePoint struct {
@@ -5526,7 +5534,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\afailure\x18\b \x01(\tR\afailure\">\n" +
 	"\x12ReportProofRequest\x12(\n" +
 	"\x05proof\x18\x01 \x01(\v2\x12.everpage.v1.ProofR\x05proof\"\x15\n" +
-	"\x13ReportProofResponse\"\xfe\b\n" +
+	"\x13ReportProofResponse\"\x98\t\n" +
 	"\n" +
 	"BranchInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
@@ -5566,7 +5574,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"lost_count\x18\" \x01(\x04R\tlostCount\x126\n" +
 	"\adamaged\x18# \x03(\v2\x1c.everpage.v1.DamagedRelationR\adamaged\x12#\n" +
 	"\rdropped_hours\x18$ \x01(\rR\fdroppedHours\x12@\n" +
-	"\x0erestore_points\x18% \x03(\v2\x19.everpage.v1.RestorePointR\rrestorePointsB\x11\n" +
+	"\x0erestore_points\x18% \x03(\v2\x19.everpage.v1.RestorePointR\rrestorePoints\x12\x18\n" +
+	"\aexpired\x18( \x01(\bR\aexpiredB\x11\n" +
 	"\x0f_oldest_time_usB\x11\n" +
 	"\x0f_newest_time_usJ\x04\b\x17\x10\x18R\x0fwal_store_bytes\"M\n" +
 	"\fRestorePoint\x12\x12\n" +

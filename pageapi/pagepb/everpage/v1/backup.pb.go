@@ -1486,6 +1486,7 @@ type Costs struct {
 	WalRatio       float64                `protobuf:"fixed64,11,opt,name=wal_ratio,json=walRatio,proto3" json:"wal_ratio,omitempty"`                    // bytes of archived WAL for each byte of WAL
 	RecentWalBytes uint64                 `protobuf:"varint,12,opt,name=recent_wal_bytes,json=recentWalBytes,proto3" json:"recent_wal_bytes,omitempty"` // WAL written in the last recent_seconds
 	RecentSeconds  float64                `protobuf:"fixed64,13,opt,name=recent_seconds,json=recentSeconds,proto3" json:"recent_seconds,omitempty"`
+	BranchBytes    uint64                 `protobuf:"varint,14,opt,name=branch_bytes,json=branchBytes,proto3" json:"branch_bytes,omitempty"` // layers of branches, and the versions at which they start
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -1607,6 +1608,13 @@ func (x *Costs) GetRecentWalBytes() uint64 {
 func (x *Costs) GetRecentSeconds() float64 {
 	if x != nil {
 		return x.RecentSeconds
+	}
+	return 0
+}
+
+func (x *Costs) GetBranchBytes() uint64 {
+	if x != nil {
+		return x.BranchBytes
 	}
 	return 0
 }
@@ -2004,6 +2012,7 @@ type BranchHorizon struct {
 	HeldBy         string                 `protobuf:"bytes,6,opt,name=held_by,json=heldBy,proto3" json:"held_by,omitempty"`           // what holds target_lsn behind the retention policy; empty: nothing
 	Leases         uint32                 `protobuf:"varint,7,opt,name=leases,proto3" json:"leases,omitempty"`
 	OldestLeaseLsn uint64                 `protobuf:"varint,8,opt,name=oldest_lease_lsn,json=oldestLeaseLsn,proto3" json:"oldest_lease_lsn,omitempty"` // 0: there is none
+	Expired        bool                   `protobuf:"varint,9,opt,name=expired,proto3" json:"expired,omitempty"`                                       // only its pins are readable; held_by names what keeps the lineage
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2092,6 +2101,13 @@ func (x *BranchHorizon) GetOldestLeaseLsn() uint64 {
 		return x.OldestLeaseLsn
 	}
 	return 0
+}
+
+func (x *BranchHorizon) GetExpired() bool {
+	if x != nil {
+		return x.Expired
+	}
+	return false
 }
 
 type ProbeStoreRequest struct {
@@ -2422,7 +2438,7 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x04keep\x18\x04 \x01(\v2\x17.everpage.v1.KeepPolicyR\x04keep\x12.\n" +
 	"\x06points\x18\x05 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\x12(\n" +
 	"\x05costs\x18\x06 \x01(\v2\x12.everpage.v1.CostsR\x05costs\x12\x18\n" +
-	"\awarning\x18\a \x01(\tR\awarning\"\xb4\x03\n" +
+	"\awarning\x18\a \x01(\tR\awarning\"\xd7\x03\n" +
 	"\x05Costs\x12\x1d\n" +
 	"\n" +
 	"node_bytes\x18\x01 \x01(\x04R\tnodeBytes\x12!\n" +
@@ -2441,7 +2457,8 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	" \x01(\x01R\fhistoryRatio\x12\x1b\n" +
 	"\twal_ratio\x18\v \x01(\x01R\bwalRatio\x12(\n" +
 	"\x10recent_wal_bytes\x18\f \x01(\x04R\x0erecentWalBytes\x12%\n" +
-	"\x0erecent_seconds\x18\r \x01(\x01R\rrecentSeconds\"\xd8\x01\n" +
+	"\x0erecent_seconds\x18\r \x01(\x01R\rrecentSeconds\x12!\n" +
+	"\fbranch_bytes\x18\x0e \x01(\x04R\vbranchBytes\"\xd8\x01\n" +
 	"\tKeptPoint\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -2464,7 +2481,7 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"\x13RemovePointResponse\"\x13\n" +
 	"\x11ListPointsRequest\"D\n" +
 	"\x12ListPointsResponse\x12.\n" +
-	"\x06points\x18\x01 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\"\x82\x02\n" +
+	"\x06points\x18\x01 \x03(\v2\x16.everpage.v1.KeptPointR\x06points\"\x9c\x02\n" +
 	"\rBranchHorizon\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x1d\n" +
 	"\n" +
@@ -2477,7 +2494,8 @@ const file_everpage_v1_backup_proto_rawDesc = "" +
 	"target_lsn\x18\x05 \x01(\x04R\ttargetLsn\x12\x17\n" +
 	"\aheld_by\x18\x06 \x01(\tR\x06heldBy\x12\x16\n" +
 	"\x06leases\x18\a \x01(\rR\x06leases\x12(\n" +
-	"\x10oldest_lease_lsn\x18\b \x01(\x04R\x0eoldestLeaseLsn\"-\n" +
+	"\x10oldest_lease_lsn\x18\b \x01(\x04R\x0eoldestLeaseLsn\x12\x18\n" +
+	"\aexpired\x18\t \x01(\bR\aexpired\"-\n" +
 	"\x11ProbeStoreRequest\x12\x18\n" +
 	"\aexamine\x18\x01 \x01(\bR\aexamine\"\x8a\x01\n" +
 	"\x12ProbeStoreResponse\x12!\n" +
