@@ -122,7 +122,7 @@ var may = map[string][]string{
 	"cmd/internal/rows/rowout":           rows,
 	"cmd/internal/rows/undoscope":        rows,
 	"cmd/internal/rows/undomark":         rows,
-	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg"},
+	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/undoguard":        append([]string{"wal", "wal/retry"}, rows...),
 	"cmd/internal/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
 	"cmd/internal/hba":                   {"pageapi/datadir", "wal/disk", "wal/pg"},

@@ -3,7 +3,9 @@ package target
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"everpage/cmd/internal/values"
@@ -13,15 +15,15 @@ import (
 // lookUpCurrent is lookUp in a history that has every commit that returned before the Resolver was first used. It waits
 // for the primary only if more WAL could change the result, so a target in the past does not depend on the primary.
 func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
-	p, err := r.lookUp(ctx, s)
-	if err != nil && pageapi.CodeOf(err) != pageapi.NotFound || !r.dependsOnNewWAL(ctx, s, p, err == nil) {
+	p, err := r.lookUpReplayed(ctx, s)
+	if (err != nil && pageapi.CodeOf(err) != pageapi.NotFound) || !r.dependsOnNewWAL(ctx, s, p, err == nil) {
 		return p, err
 	}
 	if r.latest == nil {
-		// The second half of the time is for the node's answer.
-		waiting, cancel := context.WithTimeout(ctx, 2*r.Timeout)
-		defer cancel()
-		found, failure := r.Client.Resolve(waiting, pageapi.Target{CatchUp: r.Timeout})
+		found, failure := r.CatchUp(ctx)
+		if isReplay(failure) {
+			return p, failure
+		}
 		if failure != nil {
 			return p, cmp.Or(err, failure)
 		}
@@ -44,6 +46,41 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 		p.Warning = JoinNotes(p.Warning, stale)
 	}
 	return p, err
+}
+
+// lookUpReplayed is lookUp after the replays that CatchUp does not cover: up to the fork of a lineage that the node
+// lacks, up to a given LSN, and to the end of other lineages than main.
+func (r *Resolver) lookUpReplayed(ctx context.Context, s Spec) (p Point, err error) {
+	err = r.duringReplay(ctx, func() error {
+		p, err = r.lookUp(ctx, s)
+		return err
+	})
+	missing := pageapi.CodeOf(err) == pageapi.NotFound
+	if err != nil && !missing {
+		return p, err
+	}
+	branch, _ := ParseBranch(s.Branch) // lookUp has checked it
+	followed := slices.ContainsFunc(p.Around, func(e pageapi.CommitEntry) bool { return e.End >= p.LSN })
+	var awaited pageapi.Target
+	switch {
+	case !missing && !p.AtEnd && !followed: // an LSN or a kept point can lie beyond what is readable
+		awaited = pageapi.Target{Branch: p.Branch, LSN: p.LSN}
+	case branch != 0 && (missing || p.AtEnd):
+		awaited = pageapi.Target{Branch: branch}
+	case missing && s.Anywhere:
+		awaited = pageapi.Target{Anywhere: true}
+	default:
+		return p, err
+	}
+	if _, failure := r.resolveReplayed(ctx, awaited); pageapi.CodeOf(failure) == pageapi.Unavailable {
+		return p, failure
+	}
+	return r.lookUp(ctx, s)
+}
+
+func isReplay(err error) bool {
+	_, ok := errors.AsType[*pageapi.ReplayError](err)
+	return ok
 }
 
 // dependsOnNewWAL reports whether WAL that main has yet to ingest could change the result of lookUp.

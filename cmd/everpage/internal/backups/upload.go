@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"
@@ -21,9 +22,8 @@ import (
 func Upload(ctx context.Context, c *pageapi.Client, phase fsm.Phase, timeout time.Duration, rebuild bool) (*State, error) {
 	var latest pageapi.Resolution
 	if phase == fsm.Following || phase == fsm.Reimporting {
-		waiting, cancel := context.WithTimeout(ctx, 2*timeout) // the second half is for the node's answer
-		defer cancel()
-		if found, err := c.Resolve(waiting, pageapi.Target{CatchUp: timeout}); err != nil {
+		targets := &target.Resolver{Client: c, Timeout: timeout, Quiet: true}
+		if found, err := targets.CatchUp(ctx); err != nil {
 			latest.Stale = err.Error()
 		} else {
 			latest = *found

@@ -157,6 +157,11 @@ func (w *lineageWAL) fillFromStore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	return w.appendArchived(ctx, inv, at)
+}
+
+// appendArchived appends the contiguous WAL that an inventory has from an LSN on.
+func (w *lineageWAL) appendArchived(ctx context.Context, inv *archive.Inventory, at pg.LSN) error {
 	end := inv.End(w.st.History, w.spool.SegmentSize().Floor(at))
 	src := archive.NewSource(ctx, w.opt.Objects, inv, w.st.History, w.opt.Pack)
 	defer src.Close()
@@ -170,6 +175,6 @@ func (w *lineageWAL) fillFromStore(ctx context.Context) error {
 		}
 		at += pg.LSN(n)
 	}
-	_, err = w.spool.Sync()
+	_, err := w.spool.Sync()
 	return err
 }

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"everpage/cluster"
+	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -89,8 +91,34 @@ func (k *tailKeeper) run(ctx context.Context, followed uint32) error {
 	return context.Cause(ctx)
 }
 
+// forkDetached creates a missing lineage of main's ancestry while no primary is attached, once its parent has reached
+// the fork. A node that serves no shards copies the lineage instead.
+func (k *tailKeeper) forkDetached(ctx context.Context, st target) error {
+	s := k.cluster.State()
+	_, here := k.store.Progress(st.Branch)
+	if here || st.Parent == 0 || s.Follow.Conninfo != "" || !fsm.Serves(s.Map, k.cluster.ID()) {
+		return nil
+	}
+	if !slices.ContainsFunc(s.Line(s.Main), func(b *fsm.Branch) bool { return b.Number == st.Branch }) {
+		return nil
+	}
+	if parent := s.Branch(st.Parent); parent == nil || parent.Timeline == st.Timeline { // a repair needs the primary
+		return nil
+	}
+	if err := k.store.Wait(ctx, st.Parent, st.Fork); err != nil {
+		return err
+	}
+	if err := MarkCopy(k.opt.Data, st.Branch, st.Fork); err != nil {
+		return err
+	}
+	return k.store.Fork(st.Parent, st.Branch, st.Fork)
+}
+
 // keepTail fetches, ingests, archives and trims the WAL of one tail.
 func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
+	if err := k.forkDetached(ctx, t.target); err != nil {
+		return err
+	}
 	if err := k.store.Wait(ctx, t.Branch, 0); err != nil { // until the lineage has been copied
 		return err
 	}

@@ -2,27 +2,110 @@ package rpc
 
 import (
 	"context"
+	"errors"
+	"strings"
+	"time"
 
+	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
-// catchUp implements pageapi.Target.CatchUp, and returns pageapi.Resolution.Stale.
-func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string) {
-	ctx, cancel := context.WithTimeout(ctx, t.CatchUp)
-	defer cancel()
-	if b := n.cluster.State().Named.Number(n.pages.branch(t.Branch)); b != nil {
-		err := n.cluster.ReadBarrier(ctx) // this node may not know the latest epoch yet
-		if err == nil {
-			_, err = n.opt.Named.Newest(ctx, b.Number)
+// catchUp implements pageapi.Target.CatchUp and AwaitReplay, and returns pageapi.Resolution.Stale.
+func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string, err error) {
+	lineage := n.pages.branch(t.Branch)
+	switch {
+	case n.cluster.State().Named.Number(lineage) != nil:
+		return n.catchUpBranch(ctx, lineage, t.CatchUp), nil
+	case t.CatchUp > 0:
+		t.Branch = 0 // a failover can move main meanwhile
+		return n.home().catchUpMain(ctx, *t)
+	case t.Anywhere:
+		for _, b := range n.cluster.State().Branches {
+			if r := n.follow.LocalReplay(b.Number); r.Replayed < r.End && r.Branch != lineage {
+				return "", replayError(r, false)
+			}
 		}
-		if err != nil {
-			return "the latest commits of the branch could not be confirmed within the timeout"
-		}
+		return "", nil
+	}
+	_, err = n.awaitReplay(ctx, lineage, t.LSN)
+	return "", err
+}
+
+func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.Duration) (stale string) {
+	if wait == 0 {
 		return ""
 	}
-	t.Branch = 0 // a failover can move main meanwhile
-	if err := n.home().opt.Latest.Wait(ctx); err != nil {
-		return err.Error()
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	err := n.cluster.ReadBarrier(ctx) // this node may not know the latest epoch yet
+	if err == nil {
+		_, err = n.opt.Named.Newest(ctx, branch)
+	}
+	if err != nil {
+		return "the latest commits of the branch could not be confirmed within the timeout"
 	}
 	return ""
+}
+
+// catchUpMain waits for the primary. If that fails, main must at least have all WAL of the cluster and its archive.
+func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale string, err error) {
+	waiting, cancel := context.WithTimeout(ctx, t.CatchUp)
+	defer cancel()
+	reason := n.opt.Latest.Wait(waiting)
+	if reason == nil {
+		return "", nil
+	}
+	doubts, err := n.awaitReplay(ctx, n.cluster.State().Main, 0)
+	if replay, ok := errors.AsType[*pageapi.ReplayError](err); ok && replay.Growing && !t.AwaitReplay {
+		err = nil // a node that lags behind a busy primary may never be done
+	}
+	return strings.Join(append([]string{reason.Error()}, doubts...), ", and "), err
+}
+
+// replayWait is how long a call waits for a replay before it reports the progress to the client.
+const replayWait = time.Second
+
+// awaitReplay waits briefly for the known WAL of a lineage, up to an LSN unless that is 0.
+func (n *Services) awaitReplay(ctx context.Context, lineage uint32, upTo pg.LSN) (doubts []string, err error) {
+	if upTo != 0 && n.pages.Readable(lineage) >= upTo {
+		return nil, nil
+	}
+	r := n.follow.ClusterReplay(ctx, lineage)
+	if upTo != 0 && r.Branch == lineage && r.End >= upTo {
+		r.End = upTo
+		r.Partial = false
+	}
+	if !r.Done() {
+		ctx, cancel := context.WithTimeout(ctx, replayWait)
+		defer cancel()
+		_ = n.store.Wait(ctx, r.Branch, r.End) // the progress tells the outcome
+		r.Replayed = max(r.Replayed, n.pages.Readable(r.Branch))
+	}
+	if r.Done() {
+		return r.Doubts, nil
+	}
+	growing := !r.Partial && r.Branch == n.cluster.State().Main && n.follow.Status().State == follow.StateStreaming
+	return r.Doubts, replayError(r, growing)
+}
+
+// checkReplayed fails while this node has WAL on its disk that it must replay for a lineage. For a branch, that is the
+// WAL of its source up to the fork.
+func (n *Services) checkReplayed(lineage uint32) error {
+	named := n.cluster.State().Named
+	for b := named.Number(lineage); b != nil; b = named.Number(lineage) {
+		if n.pages.Readable(b.Parent) >= b.Fork {
+			return nil
+		}
+		lineage = b.Parent
+	}
+	if r := n.follow.LocalReplay(lineage); !r.Done() {
+		return replayError(r, false)
+	}
+	return nil
+}
+
+func replayError(r follow.Replay, growing bool) error {
+	cause := &pageapi.ReplayError{Branch: r.Branch, Replayed: r.Replayed, End: r.End, Growing: growing}
+	return &pageapi.Error{Code: pageapi.Unavailable, Err: cause}
 }

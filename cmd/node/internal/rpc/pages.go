@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -42,7 +43,9 @@ type pages struct {
 	awaitLatest func(ctx context.Context, branch uint32) error
 	state       func() *fsm.State
 	// catchUp waits for the commits that have returned, and says why some may be missing.
-	catchUp func(ctx context.Context, t *pageapi.Target) (stale string)
+	catchUp func(ctx context.Context, t *pageapi.Target) (stale string, err error)
+	// checkReplayed fails while this node replays WAL that a lineage needs.
+	checkReplayed func(branch uint32) error
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
 	files       func(branch uint32, at pg.LSN) (files []ingest.ConfigFile, known, partly bool, err error)
 	askForFiles func(ctx context.Context, branch uint32, at pg.LSN) (current bool)
@@ -443,10 +446,16 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 	}
 	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
 	var stale string
-	if t.CatchUp > 0 {
-		stale = p.catchUp(ctx, &t)
+	if t.CatchUp > 0 || t.AwaitReplay {
+		var err error
+		if stale, err = p.catchUp(ctx, &t); err != nil {
+			return nil, err
+		}
 	}
 	r, err := resolver.Resolve(ctx, t)
+	if pageapi.CodeOf(err) == pageapi.Unavailable { // the replay may have yet to reach the lineage's fork
+		return nil, cmp.Or(p.checkReplayed(p.branch(t.Branch)), err)
+	}
 	if err == nil {
 		r.Stale = stale
 	}

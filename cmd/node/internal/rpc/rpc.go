@@ -87,7 +87,7 @@ func newServices(opt Options) *Services {
 		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
 	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, awaitLatest: n.awaitLatest, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
-		files: n.follow.Config.At, askForFiles: n.follow.Config.Refresh, catchUp: n.catchUp}
+		files: n.follow.Config.At, askForFiles: n.follow.Config.Refresh, catchUp: n.catchUp, checkReplayed: n.checkReplayed}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
 	}
