@@ -102,10 +102,18 @@ type countedPeer struct {
 	close func()
 }
 
-// check fails once the client may not go on. A client without TLS is disconnected: it may be a node, which then comes back with TLS.
+// refusalGrace is how long a connection stays open to tell a client why its credentials were rejected.
+const refusalGrace = 500 * time.Millisecond
+
+// check fails once the client may not go on, and disconnects it. It may come back with a renewed certificate, or, if it
+// is a node that had none, with TLS.
 func (c countedPeer) check() error {
 	err := c.who.Check()
-	if err == nil || c.who.Role != pki.Anybody {
+	if err == nil {
+		return nil
+	}
+	if c.who.Role != pki.Anybody {
+		time.AfterFunc(refusalGrace, c.close)
 		return err
 	}
 	c.close()

@@ -115,7 +115,7 @@ type Access struct {
 	Insecure bool      `json:"insecure,omitempty"` // without TLS
 }
 
-// Dialer reads the certificates, if any are named.
+// Dialer reads the certificates, if any are named. It reads them again for each connection.
 func (a Access) Dialer() (*Dialer, error) {
 	d := &Dialer{}
 	if a.Insecure {
@@ -124,7 +124,7 @@ func (a Access) Dialer() (*Dialer, error) {
 	if a.TLS.Certificate == "" {
 		return d, nil
 	}
-	own, err := pki.Load(a.TLS)
-	d.Own = Showing(own)
+	own, err := pki.Reloading(a.TLS, pki.Load)
+	d.Own = own
 	return d, err
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -25,7 +24,6 @@ import (
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/pageapi"
-	"everpage/wal/disk"
 )
 
 // sqlFlags configure the SQL endpoint.
@@ -164,7 +162,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 		cluster.CloneFlags = " --clones " + hint.Quote(home)
 	}
 	defer cluster.Close()
-	certificate, err := s.certificate()
+	certificates, err := s.certificates()
 	if err != nil {
 		return usageError{err}
 	}
@@ -182,7 +180,7 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{
 		Backend: cluster, Log: log,
-		TLS: &tls.Config{GetCertificate: s.showing(&certificate), NextProtos: []string{"postgresql"}},
+		TLS: &tls.Config{GetCertificate: certificates, NextProtos: []string{"postgresql"}},
 	})
 }
 
@@ -200,34 +198,4 @@ func advertisedAddress(advertised string, listening net.Addr) (string, error) {
 	}
 	host, err := os.Hostname()
 	return net.JoinHostPort(host, fmt.Sprint(at.Port)), err
-}
-
-// showing chooses the certificate for each client. Unless the flags name one, that of the node comes first: the node renews it.
-func (s *sqlFlags) showing(own *tls.Certificate) func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	return func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if s.cert != "" || s.node == nil {
-			return own, nil
-		}
-		c, err := s.node.Certificate(hello)
-		return cmp.Or(c, own), err
-	}
-}
-
-// certificate is what clients see: the one of the flags, or one that nobody has signed.
-func (s *sqlFlags) certificate() (tls.Certificate, error) {
-	if s.cert != "" || s.key != "" {
-		if s.cert == "" {
-			return tls.Certificate{}, errors.New("--tls-key requires --tls-cert")
-		}
-		cert, err := disk.ReadInput(s.cert)
-		if err != nil {
-			return tls.Certificate{}, err
-		}
-		key, err := disk.ReadInput(cmp.Or(s.key, s.cert))
-		if err != nil {
-			return tls.Certificate{}, err
-		}
-		return tls.X509KeyPair(disk.Text(cert), disk.Text(key))
-	}
-	return sqlproxy.SelfSigned()
 }
