@@ -52,6 +52,7 @@ func MakeAloneWithout(cfg Config, sources []string, slot func(name string) (stri
 		return nil, err
 	}
 	id.ClusterID = next.ID
+	id.Excluded = "" // from the old cluster
 	return lost, id.save(cfg.Dir)
 }
 

@@ -17,6 +17,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -127,6 +128,7 @@ type JoinAnswer struct {
 	Shards, SegmentBlocks, Format uint32
 	Gossip                        []string
 	Refused                       string
+	Removed                       bool // with Refused: the node was removed, and must stop
 }
 
 // Cluster is this node's handle on the cluster, scoped to one source; see [Cluster.Source].
@@ -152,6 +154,11 @@ type member struct {
 	gathering gathering
 	lease     lease
 
+	removing      sync.Mutex      // held during RemoveMember
+	configuring   sync.Mutex      // held while the Raft configuration is compared with the state and changed
+	membership    context.Context // ends when this node is excluded
+	endMembership context.CancelCauseFunc
+
 	stop  context.CancelFunc
 	group *errgroup.Group
 }
@@ -168,6 +175,10 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if c.id, err = loadIdentity(&cfg); err != nil {
 		return nil, err
 	}
+	if c.id.Excluded != "" {
+		return nil, fmt.Errorf("%s; %s", c.id.Excluded, rejoinRemedy)
+	}
+	c.membership, c.endMembership = context.WithCancelCause(context.Background())
 	c.cfg = cfg
 	cached, err := loadCache(cfg.Dir)
 	if err != nil {
@@ -199,6 +210,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	}
 	c.group.Go(func() error { return c.keepCache(runCtx) })
 	c.group.Go(func() error { return c.stayMember(runCtx) })
+	c.group.Go(func() error { return c.stopIfDiverged(runCtx) })
 	c.group.Go(func() error { return c.lead(runCtx) })
 	c.group.Go(func() error { return c.proposeGathered(runCtx) })
 	c.group.Go(func() error { return c.lease.renew(runCtx, c) })

@@ -26,6 +26,7 @@ type identity struct {
 	ClusterID string `json:"cluster_id,omitempty"` // empty until it is a member
 	Raft      string `json:"raft,omitempty"`       // where it listened last
 	Gossip    string `json:"gossip,omitempty"`
+	Excluded  string `json:"excluded,omitempty"` // why it must not start again
 }
 
 const (

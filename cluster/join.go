@@ -69,6 +69,7 @@ func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, er
 		c.cfg.Logger.Warn("rejected a join request", "node", r.Name, "address", r.Page, "reason", reason)
 		return JoinAnswer{Refused: reason}, nil
 	}
+	c.meet(r)
 	if !c.raft.Leads() {
 		leader := c.raft.Leader()
 		address := c.PageAddress(leader)
@@ -78,18 +79,26 @@ func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, er
 		r.Forwarded = true
 		return c.cfg.Peers.Join(ctx, address, r)
 	}
+	if err := c.raft.Barrier(ctx); err != nil { // a new leader may not have applied its log yet
+		return JoinAnswer{}, err
+	}
+	if r.ClusterID != "" && c.State().Node(r.ID) == nil {
+		return c.answerFormerMember(ctx, r)
+	}
 	put := c.put(r)
 	if other := c.State().NodeNamed(r.Name); other != nil && other.ID != r.ID {
 		// Two processes can't be at one address, and a dead node that lost its directory comes back under a new id.
 		alive, since := c.Alive(other.ID)
 		put.ReplacesDeadNodeOfSameName = other.PageAddress == r.Page || !alive && !since.IsZero()
 	}
-	o, err := c.applyHere(ctx, put)
-	if err != nil {
-		return JoinAnswer{}, err
-	}
-	if o.Refused != "" {
-		return JoinAnswer{Refused: o.Refused}, nil
+	if !c.recorded(r) {
+		o, err := c.applyHere(ctx, put)
+		if err != nil {
+			return JoinAnswer{}, err
+		}
+		if o.Refused != "" {
+			return JoinAnswer{Refused: o.Refused}, nil
+		}
 	}
 	if err := c.admit(ctx); err != nil { // without this the new node hears nothing of the log
 		return JoinAnswer{}, err
@@ -102,6 +111,29 @@ func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, er
 		}
 	}
 	return answer, nil
+}
+
+// meet starts to gossip with a member that has announced itself. Raft takes its addresses from gossip, so nodes that
+// have all moved can elect a leader, which then records where they are.
+func (c *Cluster) meet(r JoinRequest) {
+	alive, _ := c.Alive(r.ID)
+	if alive || r.ClusterID == "" || r.Forwarded {
+		return
+	}
+	if err := c.members.Join([]string{r.Gossip}); err != nil {
+		c.cfg.Logger.Warn("a node does not respond on its gossip port", "node", r.Name, "address", r.Gossip, "error", err)
+	}
+}
+
+// answerFormerMember is the leader's answer to a node that was admitted once, but is not in the state.
+func (c *Cluster) answerFormerMember(ctx context.Context, r JoinRequest) (JoinAnswer, error) {
+	if err := c.admit(ctx); err != nil { // it must not stop while it has a vote
+		return JoinAnswer{}, err
+	}
+	// If removals are recorded and this one is not, the leader's own state may have been set back.
+	s := c.State()
+	removed := s.Format < fsm.OperationsFormat || s.Membership.WasRemoved(r.ID)
+	return JoinAnswer{Refused: "it is no longer a member; " + rejoinRemedy, Removed: removed}, nil
 }
 
 // refuses is why a node can't be a member, as far as that can be told without the state.
@@ -134,7 +166,7 @@ func (c *Cluster) put(r JoinRequest) *command.PutNode {
 
 // announce makes the state say where this node is, as its leader.
 func (c *Cluster) announce(ctx context.Context) error {
-	if c.announced() {
+	if c.recorded(c.request()) || c.absentFromState() {
 		return nil
 	}
 	o, err := c.applyHere(ctx, c.put(c.request()))
@@ -144,9 +176,15 @@ func (c *Cluster) announce(ctx context.Context) error {
 	return err
 }
 
-// announced tells whether the state says where this node is.
-func (c *Cluster) announced() bool {
-	n, r := c.State().Node(c.id.ID), c.request()
+// absentFromState reports whether the cluster has members, and this node is not among them.
+func (c *Cluster) absentFromState() bool {
+	s := c.State()
+	return len(s.Nodes) > 0 && s.Node(c.id.ID) == nil
+}
+
+// recorded reports whether the state describes a node as its request does.
+func (c *Cluster) recorded(r JoinRequest) bool {
+	n := c.State().Node(r.ID)
 	return n != nil && n.PageAddress == r.Page && n.RaftAddress == r.Raft && n.GossipAddress == r.Gossip && n.Zone == r.Zone && n.Format == r.Format &&
 		n.Secrets == c.put(r).Secrets
 }
@@ -170,21 +208,37 @@ func (c *Cluster) stayMember(ctx context.Context) error {
 	}
 }
 
-// ensureAnnounced records this node's addresses in the cluster state, unless they are current.
+// ensureAnnounced records this node's addresses in the cluster state, unless they are current. A node that hears from no
+// leader also announces itself, because the others may have moved or removed it.
 func (c *Cluster) ensureAnnounced(ctx context.Context) error {
-	if c.announced() {
+	switch {
+	case c.Exclusion() != nil:
 		return nil
-	}
-	if c.raft.Leads() {
+	case c.raft.Leads():
 		return c.announce(ctx)
+	case !c.recorded(c.request()):
+		return c.announceToOthers(ctx)
+	case c.raft.Leader() == "" && c.State().AllKnow(fsm.OperationsFormat): // an older leader would readmit a removed node
+		if err := c.announceToOthers(ctx); errors.Is(err, ErrRefused) { // the lack of a leader is reported elsewhere
+			return err
+		}
 	}
+	return nil
+}
+
+// announceToOthers sends a join request to each known node in turn, until one reaches the leader.
+func (c *Cluster) announceToOthers(ctx context.Context) error {
 	var errs []error
 	for _, address := range c.contacts() {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		answer, err := c.cfg.Peers.Join(callCtx, address, c.request())
 		cancel()
+		if answer.Removed {
+			c.exclude(ErrRemoved)
+			return nil
+		}
 		if answer.Refused != "" {
-			err = errors.New("the cluster rejected this node; it still serves reads of its local data: " + answer.Refused)
+			err = fmt.Errorf("%w; it still serves reads of its local data: %s", ErrRefused, answer.Refused)
 		} else if err == nil {
 			return nil
 		}
@@ -216,11 +270,11 @@ func (c *Cluster) contacts() []string {
 			add(m.Page)
 		}
 	}
-	for _, n := range c.State().Nodes {
-		add(n.PageAddress)
-	}
 	for _, a := range c.cfg.Join {
 		add(a)
+	}
+	for _, n := range c.State().Nodes {
+		add(n.PageAddress)
 	}
 	return out
 }

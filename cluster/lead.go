@@ -29,7 +29,7 @@ func (c *Cluster) lead(ctx context.Context) error {
 				c.cfg.Logger.Debug("could not transfer leadership", "error", err)
 			}
 		} else if c.raft.Leads() {
-			if err := errors.Join(c.admit(ctx), c.vote(ctx)); err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) {
+			if err := errors.Join(c.admit(ctx), c.vote(ctx), c.resignIfRemoved(ctx)); err != nil && ctx.Err() == nil && !errors.Is(err, raft.ErrNotLeader) {
 				failed = err
 			}
 		}
@@ -45,8 +45,28 @@ func (c *Cluster) lead(ctx context.Context) error {
 	}
 }
 
+// resignIfRemoved hands the leadership of a removed node to a member, which then takes it out of the configuration.
+func (c *Cluster) resignIfRemoved(ctx context.Context) error {
+	if !c.absentFromState() || !c.raft.Leads() {
+		return nil
+	}
+	return c.raft.Transfer(ctx)
+}
+
+// configuredAddress returns the address that the Raft configuration should have for a node. Raft rejects duplicates,
+// which arise when a node takes over the address of another. It then gets a placeholder until that address is free.
+// Connections do not depend on it; see raftAddress.
+func configuredAddress(servers []raft.Server, id, address string) string {
+	if slices.ContainsFunc(servers, func(x raft.Server) bool { return x.ID != id && x.Address == address }) {
+		return "moving-" + id
+	}
+	return address
+}
+
 // admit makes the log's servers the state's nodes.
 func (c *Cluster) admit(ctx context.Context) error {
+	c.configuring.Lock()
+	defer c.configuring.Unlock()
 	servers, err := c.raft.Servers()
 	if err != nil {
 		return err
@@ -57,12 +77,16 @@ func (c *Cluster) admit(ctx context.Context) error {
 	}
 	for _, n := range s.Nodes {
 		i := slices.IndexFunc(servers, func(x raft.Server) bool { return x.ID == n.ID })
-		if i >= 0 && servers[i].Address == n.RaftAddress {
+		address := configuredAddress(servers, n.ID, n.RaftAddress)
+		if i >= 0 && servers[i].Address == address {
 			continue
 		}
 		voter := i >= 0 && servers[i].Voter
-		if err := c.raft.Put(ctx, raft.Server{ID: n.ID, Address: n.RaftAddress, Voter: voter}); err != nil {
+		if err := c.raft.Put(ctx, raft.Server{ID: n.ID, Address: address, Voter: voter}); err != nil {
 			return fmt.Errorf("node %s: %w", n.Name, err)
+		}
+		if servers, err = c.raft.Servers(); err != nil {
+			return err
 		}
 	}
 	for _, x := range servers {
@@ -111,6 +135,8 @@ func (c *Cluster) MayRemove(id string) error {
 
 // vote gives votes to an odd number of nodes, MaxVoters at most. A voter that is gone, or drained, hands its vote to a node that is there.
 func (c *Cluster) vote(ctx context.Context) error {
+	c.configuring.Lock()
+	defer c.configuring.Unlock()
 	servers, err := c.raft.Servers()
 	if err != nil {
 		return err
@@ -164,7 +190,7 @@ func (c *Cluster) vote(ctx context.Context) error {
 	}
 	if len(voters) > want {
 		for _, x := range slices.Backward(voters) {
-			if x.ID != c.id.ID && (len(voters) > want+1 || gone(x.ID) || !good(x.ID)) {
+			if x.ID != c.id.ID && !c.absentFromState() && (len(voters) > want+1 || gone(x.ID) || !good(x.ID)) {
 				return c.raft.Demote(ctx, x.ID)
 			}
 		}

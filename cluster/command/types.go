@@ -150,6 +150,8 @@ type RemoveNode struct {
 	// Force removes a node that still has the only full replica of a shard.
 	Force bool
 	Slot  string // the node's slot on the primary, to be dropped
+	// NextEpoch, unless it is 0, must be one more than fsm.Membership.Epoch. It requires fsm.OperationsFormat.
+	NextEpoch uint64 `json:",omitempty"`
 }
 
 // SetReplicas sets the number of replicas per shard. 0 means one per node, at most 3.

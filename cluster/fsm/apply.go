@@ -64,7 +64,7 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.SetNodeState:
 		return nil, s.setNodeState(c)
 	case *command.RemoveNode:
-		return nil, s.removeNode(c)
+		return nil, s.removeCheckedNode(c)
 	case *command.SetReplicas:
 		return nil, s.setReplicas(c)
 	case *command.AddReplica:
@@ -233,6 +233,9 @@ func (s *State) putNode(c *command.PutNode) error {
 	if c.Format < s.LeastFormat() {
 		return refuse("node %s supports formats up to %d, but the cluster uses %d; run the newer release on it", c.Name, c.Format, s.LeastFormat())
 	}
+	if s.Membership.WasRemoved(c.ID) {
+		return refuse("node %s was removed from the cluster; it can join again with an empty data directory", c.Name)
+	}
 	other := s.NodeNamed(c.Name)
 	if other != nil && other.ID != c.ID {
 		if !c.ReplacesDeadNodeOfSameName {
@@ -254,6 +257,8 @@ func (s *State) putNode(c *command.PutNode) error {
 			return refuse("node %s cannot be renamed to %s", old.Name, c.Name)
 		}
 		n.State = old.State
+	} else {
+		s.advanceMembership()
 	}
 	first := len(s.Nodes) == 0
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(x Node) bool { return x.ID == c.ID })
@@ -308,6 +313,7 @@ func (s *State) setNodeState(c *command.SetNodeState) error {
 	}
 	s.Nodes = slices.Clone(s.Nodes)
 	s.Node(c.ID).State = c.State
+	s.advanceMembership()
 	if c.State == command.Draining && !slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == command.Active }) {
 		return refuse("cannot drain node %s: no other node could take its shards", s.Node(c.ID).Name)
 	}
@@ -328,6 +334,7 @@ func (s *State) removeNode(c *command.RemoveNode) error {
 			`run "everpage node drain %s" first, or restart a node that has another replica`, name, shard, name)
 	}
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(x Node) bool { return x.ID == c.ID })
+	s.recordRemoval(c.ID)
 	withdrawNode(s, c.ID, len(s.Branches) == 0)
 	if c.Slot != "" && s.Follow.keepsSlots() {
 		s.Left = append(slices.Clone(s.Left), LeftSlot{Slot: c.Slot, Conninfo: s.Follow.Conninfo, Primary: s.Follow.Primary})

@@ -99,6 +99,8 @@ type State struct {
 
 	Security Security `json:",omitzero"`
 
+	Membership Membership `json:",omitzero"` // empty in views
+
 	Proofs []command.Proof `json:",omitempty"` // the newest proofs and the last successful one, oldest first
 
 	Roots RootStamps `json:",omitempty"` // the roots in the object store from which this state descends

@@ -52,6 +52,7 @@ type Raft struct {
 	transport *raft.NetworkTransport
 	store     *reserving
 	fresh     bool
+	diverged  chan struct{}
 	stop      context.CancelFunc
 	running   sync.WaitGroup
 }
@@ -118,9 +119,10 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 		}
 	}
 	r = &Raft{opt: o, machine: machine, transport: transport, store: store, fresh: !has}
-	if r.raft, err = raft.NewRaft(cfg, machine, store, store, snapshots, transport); err != nil {
+	if r.raft, err = raft.NewRaft(cfg, machine, store, store, snapshots, checkedTransport{transport, addresses{o}}); err != nil {
 		return nil, fmt.Errorf("raft in %s: %w", o.Dir, err)
 	}
+	r.watchDivergence()
 	if r.Alone() {
 		r.stand()
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -85,7 +86,8 @@ func (n *node) join(ctx context.Context, security raft.Security) (*cluster.Clust
 	return c, nil
 }
 
-// watchLog reports what this node cannot apply of the Raft log. That ends nothing: reads go on.
+// watchLog reports what this node cannot apply of the Raft log. That ends nothing: reads go on. It stops the
+// node once that is excluded from the cluster.
 func (n *node) watchLog(ctx context.Context) error {
 	failed, skipped := n.cluster.Failed(), uint64(0)
 	for {
@@ -97,6 +99,13 @@ func (n *node) watchLog(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
+		case <-n.cluster.Excluded():
+			reason := n.cluster.Exclusion()
+			if !errors.Is(reason, cluster.ErrRemoved) {
+				return reason
+			}
+			n.cfg.Logger.Warn("shutting down", "reason", reason)
+			return context.Canceled // an orderly exit, which a service manager does not answer with a restart
 		case <-failed:
 			n.duties.Report(duty.Node, "applying the cluster's Raft log", duty.WithRemedy(n.cluster.Err(), "upgrade this node; until then it serves reads from its last known state"))
 			failed = nil

@@ -4,7 +4,7 @@
 // A node keeps streaming while synchronous commits need it, and leaves only after other hosts have all WAL that it may
 // have acknowledged.
 //
-// The package takes no locks. Run publishes its results in atomic fields, and Host.Removing is for callers.
+// The package takes no locks. Run publishes its results in atomic fields.
 package host
 
 import (
@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -55,8 +54,6 @@ type Host struct {
 	Streams atomic.Int32
 	// ChecksGap is set while a leader that is not chosen must find out whether the primary has removed needed WAL.
 	ChecksGap atomic.Bool
-	// Removing is held from CheckRemoval until the node is removed, so that two removals do not rely on each other.
-	Removing sync.Mutex
 
 	obstacle atomic.Pointer[string]           // why the node has not left
 	needed   atomic.Bool                      // the node is not chosen, but commits would hang without it

@@ -167,7 +167,8 @@ func (p *Peers) Join(ctx context.Context, address string, r cluster.JoinRequest)
 		return cluster.JoinAnswer{}, pageapi.CallError(address, err)
 	}
 	return cluster.JoinAnswer{
-		Cluster: a.Cluster, ClusterID: a.ClusterId, Shards: a.Shards, SegmentBlocks: a.SegmentBlocks, Format: a.Format, Gossip: a.GossipAddresses, Refused: a.Refused,
+		Cluster: a.Cluster, ClusterID: a.ClusterId, Shards: a.Shards, SegmentBlocks: a.SegmentBlocks, Format: a.Format, Gossip: a.GossipAddresses,
+		Refused: a.Refused, Removed: a.Removed,
 	}, nil
 }
 

@@ -17,7 +17,6 @@ import (
 	"everpage/cmd/node/internal/follow"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
-	"everpage/wal/stream"
 )
 
 // nodesProgress asks all nodes how far they are, this one included. Those that don't answer in time are missing.
@@ -123,36 +122,7 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 	case "undrain":
 		cmd = &command.SetNodeState{ID: id, State: command.Active}
 	case "remove":
-		a.n.follow.Host.Removing.Lock()
-		defer a.n.follow.Host.Removing.Unlock()
-		slot, err := stream.NodeSlot(a.n.opt.ClusterName, r.Name)
-		if err != nil {
-			return nil, adminError(err)
-		}
-		if err := a.n.cluster.MayRemove(id); err != nil {
-			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("could not remove node %s: %v", r.Name, err))
-		}
-		if alive, _ := a.n.cluster.Alive(id); alive && !r.Force {
-			if err := a.n.follow.Host.CheckRemoval(ctx, id); err != nil {
-				return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: %v; change that setting first, or use --force", r.Name, err)
-			}
-			for _, src := range a.n.cluster.State().Sources {
-				if src.Standbys.Lists(r.Name) {
-					return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: commits of source %q may wait for it; "+
-						"remove it from synchronous_standby_names on the primary first, or stop the node", r.Name, src.Name)
-				}
-				if h := src.Host(id); h != nil && h.Leaving && !src.Purging() {
-					return nil, status.Errorf(codes.FailedPrecondition, "cannot remove node %s: it is still handing over source %q, and may have the only copy of some WAL; "+
-						"try again later, or use --force", r.Name, src.Name)
-				}
-			}
-		}
-		if !r.Force {
-			if err := a.n.checkBranchesWithout(ctx, id); err != nil {
-				return nil, status.Errorf(codes.FailedPrecondition, `cannot remove node %s: %v; drain it and try again later, or use --force`, r.Name, err)
-			}
-		}
-		cmd = &command.RemoveNode{ID: id, Force: r.Force, Slot: slot}
+		return &pb.SetNodeResponse{}, a.removeNode(ctx, id, r)
 	default:
 		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown action %q", r.Action))
 	}

@@ -33,7 +33,8 @@ func (s *nodeService) Join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinResp
 		return nil, status.Error(codes.Unavailable, err.Error())
 	}
 	return &pb.JoinResponse{
-		Cluster: a.Cluster, ClusterId: a.ClusterID, Shards: a.Shards, SegmentBlocks: a.SegmentBlocks, Format: a.Format, GossipAddresses: a.Gossip, Refused: a.Refused,
+		Cluster: a.Cluster, ClusterId: a.ClusterID, Shards: a.Shards, SegmentBlocks: a.SegmentBlocks, Format: a.Format, GossipAddresses: a.Gossip,
+		Refused: a.Refused, Removed: a.Removed,
 	}, nil
 }
 

@@ -169,6 +169,7 @@ type JoinResponse struct {
 	Format          uint32                 `protobuf:"varint,5,opt,name=format,proto3" json:"format,omitempty"`
 	GossipAddresses []string               `protobuf:"bytes,6,rep,name=gossip_addresses,json=gossipAddresses,proto3" json:"gossip_addresses,omitempty"` // of the members alive
 	Refused         string                 `protobuf:"bytes,7,opt,name=refused,proto3" json:"refused,omitempty"`                                        // why the node was rejected; empty on success
+	Removed         bool                   `protobuf:"varint,8,opt,name=removed,proto3" json:"removed,omitempty"`                                       // with refused: the node was removed from the cluster, and must stop
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -250,6 +251,13 @@ func (x *JoinResponse) GetRefused() string {
 		return x.Refused
 	}
 	return ""
+}
+
+func (x *JoinResponse) GetRemoved() bool {
+	if x != nil {
+		return x.Removed
+	}
+	return false
 }
 
 type ProposeRequest struct {
@@ -1515,7 +1523,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	" \x01(\rR\rsegmentBlocks\x12\x14\n" +
 	"\x05proof\x18\v \x01(\fR\x05proof\x12\x1c\n" +
 	"\tforwarded\x18\f \x01(\bR\tforwarded\x12\x18\n" +
-	"\asecrets\x18\r \x01(\x04R\asecrets\"\xe3\x01\n" +
+	"\asecrets\x18\r \x01(\x04R\asecrets\"\xfd\x01\n" +
 	"\fJoinResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -1524,7 +1532,8 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x0esegment_blocks\x18\x04 \x01(\rR\rsegmentBlocks\x12\x16\n" +
 	"\x06format\x18\x05 \x01(\rR\x06format\x12)\n" +
 	"\x10gossip_addresses\x18\x06 \x03(\tR\x0fgossipAddresses\x12\x18\n" +
-	"\arefused\x18\a \x01(\tR\arefused\"H\n" +
+	"\arefused\x18\a \x01(\tR\arefused\x12\x18\n" +
+	"\aremoved\x18\b \x01(\bR\aremoved\"H\n" +
 	"\x0eProposeRequest\x12\x18\n" +
 	"\acommand\x18\x01 \x01(\fR\acommand\x12\x1c\n" +
 	"\tforwarded\x18\x02 \x01(\bR\tforwarded\"Y\n" +
