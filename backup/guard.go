@@ -61,7 +61,13 @@ func (g *Guard) CheckPresent(ctx context.Context) error {
 func (g *Guard) HasBackup(ctx context.Context) (bool, error) {
 	landmark := ""
 	for _, dir := range []string{ownerDir, rootDir} {
-		if err := g.Store.List(ctx, dir, func(i store.Info) error { landmark = i.Name; return nil }); err != nil {
+		err := g.Store.List(ctx, dir, func(i store.Info) error {
+			if !strings.HasPrefix(i.Name, heartbeatPrefix) {
+				landmark = i.Name
+			}
+			return nil
+		})
+		if err != nil {
 			return false, err
 		}
 		if landmark != "" {

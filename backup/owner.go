@@ -19,8 +19,7 @@ var ErrTaken = errors.New("the object store belongs to another cluster")
 
 // Owner is a cluster's claim on a store. Two clusters must not write to one store, because each would collect the
 // other's objects as garbage. Claims are numbered, immutable objects, and the newest determines the owner. A cluster
-// claims a store only once, so a newer claim always means that it has been superseded, no matter how long it was
-// paused.
+// never takes a store back from a successor, no matter how long it was paused.
 type Owner struct {
 	Store   store.Store
 	ID      string          // of the cluster
@@ -32,14 +31,18 @@ type Owner struct {
 	number uint64 // of our claim; 0: not known yet
 }
 
-// claim is one claim.
-type claim struct {
-	ID   string
-	Name string
-	Time time.Time
+// Claim is one claim on a store.
+type Claim struct {
+	Number uint64 `json:"-"` // 0: the store has no claim
+	ID     string // of the cluster; empty if the claim cannot be read
+	Name   string
+	Time   time.Time
 }
 
 const ownerDir = "owner/"
+
+// IsOwnerObject reports whether a name is that of a claim or a heartbeat.
+func IsOwnerObject(name string) bool { return strings.HasPrefix(name, ownerDir) }
 
 func claimName(number uint64) string { return fmt.Sprintf("%s%016x", ownerDir, number) }
 
@@ -68,42 +71,76 @@ func (o *Owner) Take(ctx context.Context) error {
 	return o.settle(ctx, true)
 }
 
+// Newest returns the claim that determines the owner. It writes nothing, and makes the next Check read the claims again.
+func (o *Owner) Newest(ctx context.Context) (Claim, error) {
+	o.mu.Lock()
+	o.number = 0
+	o.mu.Unlock()
+	return newestClaim(ctx, o.Store)
+}
+
+// Supersede writes the claim that follows another one. It does nothing if that already has a successor.
+func (o *Owner) Supersede(ctx context.Context, previous Claim) error {
+	b, err := sealJSON(Claim{ID: o.ID, Name: o.Name, Time: time.Now().UTC()})
+	if err != nil {
+		return err
+	}
+	err = o.Store.Put(ctx, claimName(previous.Number+1), store.Bytes(b))
+	if errors.Is(err, store.ErrExists) {
+		return nil
+	}
+	return err
+}
+
+// TakenBy returns the ErrTaken that describes another cluster's claim.
+func (o *Owner) TakenBy(c Claim) error {
+	if c.ID == "" {
+		return fmt.Errorf("%w, or its claim is damaged: %s in %s cannot be read", ErrTaken, claimName(c.Number), o.Store)
+	}
+	return fmt.Errorf(`%w: %s (cluster id %s) claimed %s at %s, but this is cluster id %s; "everpage doctor" shows the remedies`,
+		ErrTaken, c.Name, c.ID, o.Store, c.Time.Format(time.RFC3339), o.ID)
+}
+
+// settle reads the newest claim, and supersedes it if this cluster may, until that claim is its own or another's.
 func (o *Owner) settle(ctx context.Context, take bool) error {
 	for {
-		numbers, err := claims(ctx, o.Store)
+		c, err := newestClaim(ctx, o.Store)
 		if err != nil {
 			return err
 		}
-		var newest uint64
-		if len(numbers) > 0 {
-			newest = numbers[len(numbers)-1]
-			c, err := readClaim(ctx, o.Store, newest)
-			if err != nil && !(take && errors.Is(err, store.ErrArchived)) { // a recovery need not know whose it was
-				return err
-			}
-			switch {
-			case c.ID == o.ID:
-				o.own(newest)
-				return nil
-			case take, o.number == 0 && slices.Contains(o.Former(), c.ID):
-			default:
-				return fmt.Errorf("%w: %s (cluster id %s) claimed %s at %s, but this is cluster id %s; use another --store for this cluster", ErrTaken, c.Name, c.ID, o.Store,
-					c.Time.Format(time.RFC3339), o.ID)
-			}
-		}
-		b, err := sealJSON(claim{o.ID, o.Name, time.Now().UTC()})
-		if err != nil {
-			return err
-		}
-		err = o.Store.Put(ctx, claimName(newest+1), store.Bytes(b))
-		if err == nil {
-			o.own(newest + 1)
+		if c.Number != 0 && c.ID == o.ID {
+			o.own(c.Number)
 			return nil
 		}
-		if !errors.Is(err, store.ErrExists) { // else: another node of this cluster, or of another one, was faster; or an answer was lost
+		inherited := o.number == 0 && c.Number != 0 && slices.Contains(o.Former(), c.ID)
+		if c.Number != 0 && !take && !inherited {
+			return o.TakenBy(c)
+		}
+		if err := o.Supersede(ctx, c); err != nil {
 			return err
 		}
+		written, err := readClaim(ctx, o.Store, c.Number+1) // another node may have been faster
+		if err != nil {
+			return err
+		}
+		if written.ID == o.ID {
+			o.own(written.Number)
+			return nil
+		}
 	}
+}
+
+func newestClaim(ctx context.Context, s store.Store) (Claim, error) {
+	numbers, err := claims(ctx, s)
+	if err != nil || len(numbers) == 0 {
+		return Claim{}, err
+	}
+	number := numbers[len(numbers)-1]
+	c, err := readClaim(ctx, s, number)
+	if errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrArchived) {
+		return Claim{Number: number}, nil
+	}
+	return c, err
 }
 
 func (o *Owner) own(number uint64) {
@@ -125,7 +162,8 @@ func claims(ctx context.Context, s store.Store) (numbers []uint64, err error) {
 	return numbers, err
 }
 
-func readClaim(ctx context.Context, s store.Store, number uint64) (c claim, err error) {
+func readClaim(ctx context.Context, s store.Store, number uint64) (c Claim, err error) {
+	c.Number = number
 	name := claimName(number)
 	b, err := store.ReadAll(ctx, s, name, 0, -1)
 	if err == nil {

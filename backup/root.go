@@ -37,6 +37,8 @@ type Root struct {
 	Epoch   uint64 // of the writing cluster: increases with every start and leader
 	Counter uint64
 	Written time.Time
+	// Stamps identifies the roots from which this one descends, and last this one. Releases before 0.5 write none.
+	Stamps []Stamp `json:",omitempty"`
 
 	Cluster       string
 	Shards        uint32
@@ -77,6 +79,13 @@ type Root struct {
 	// Only the root of the default source has these, and only while there are other sources.
 	Sources    []SourceRecord `json:",omitempty"`
 	NextBranch uint32         `json:",omitempty"` // no source has used this number or a higher one
+}
+
+// Stamp identifies a root by who wrote it: see command.RootStamp.
+type Stamp struct {
+	Cluster string
+	Writer  string
+	Serial  uint64
 }
 
 // Lease is recorded for its holder, who cannot take a new one below the horizon after a recovery.
@@ -259,6 +268,18 @@ func openRoots(ctx context.Context, s store.Store, term uint64) (*rootWriter, er
 		w.epoch = epoch + 1
 	}
 	return w, nil
+}
+
+// current reports whether the newest root in the store is still the one that the writer last wrote or found.
+func (w *rootWriter) current(ctx context.Context) (bool, error) {
+	names, err := roots(ctx, w.store)
+	if err != nil {
+		return false, err
+	}
+	if len(names) == 0 || len(w.names) == 0 {
+		return len(names) == len(w.names), nil
+	}
+	return names[len(names)-1] == w.names[len(w.names)-1], nil
 }
 
 // write writes the next root. After an error the writer is of no more use: the root may be there, and an epoch that another one has taken is not shared.

@@ -48,6 +48,8 @@ type Options struct {
 	History  History
 	// Root returns the root without its Branches, or false if no primary is followed yet.
 	Root func() (Root, bool)
+	// Stamper, if not nil, is consulted before a root is written.
+	Stamper Stamper
 	// RetainImages reports whether shards may have several image layers. Older releases would collect all but the
 	// newest. If nil, they may not.
 	RetainImages func() bool

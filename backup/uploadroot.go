@@ -8,6 +8,14 @@ import (
 	"everpage/cluster/placement"
 )
 
+// Stamper keeps an Uploader from superseding a root that says more than its cluster knows.
+type Stamper interface {
+	// Reconcile reads the newest root, and fails unless the cluster's state includes it.
+	Reconcile(ctx context.Context) error
+	// Stamp records in the cluster's state that a root is about to be written, and returns its Root.Stamps.
+	Stamp(ctx context.Context) ([]Stamp, error)
+}
+
 // writeRoot writes a root if what it would say has changed.
 func (u *Uploader) writeRoot(ctx context.Context) error {
 	release, err := u.holdRoots(ctx)
@@ -58,27 +66,46 @@ func (u *Uploader) branches() []uint32 {
 	return u.opt.History.Branches()
 }
 
-// writeHeld is writeRoot while rooting is held.
-func (u *Uploader) writeHeld(ctx context.Context) (err error) {
+// prepareRoots sets u.roots to a writer whose next root will be the newest. The caller holds rooting.
+func (u *Uploader) prepareRoots(ctx context.Context) error {
 	term := u.opt.Registry.Term()
 	if !u.opt.Registry.Leads() {
-		u.roots = nil // whoever leads next numbers anew
+		u.roots = nil
 		return ErrNotLeader
 	}
-	if u.roots == nil || u.roots.term != term {
-		if u.roots, err = openRoots(ctx, u.opt.Store, term); err != nil {
+	if u.roots != nil && u.roots.term == term {
+		// The store, or a snapshot of this machine with its memory, may have been set back since the last root.
+		current, err := u.roots.current(ctx)
+		if err != nil || current {
 			return err
 		}
-		u.root = ""
-		// Whoever led after this one would find its epoch taken, or takes a later one: it must still have led when it looked.
-		if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
-			u.roots = nil
+	}
+	u.roots = nil
+	u.root = ""
+	writer, err := openRoots(ctx, u.opt.Store, term)
+	if err != nil {
+		return err
+	}
+	if u.opt.Stamper != nil {
+		if err := u.opt.Stamper.Reconcile(ctx); err != nil {
 			return err
 		}
-		if !u.opt.Registry.Leads() || u.opt.Registry.Term() != term {
-			u.roots = nil
-			return ErrNotLeader
-		}
+	}
+	// If this node still leads after the listing, a later leader finds this epoch taken or takes a higher one.
+	if err := u.opt.Registry.ReadBarrier(ctx); err != nil {
+		return err
+	}
+	if !u.opt.Registry.Leads() || u.opt.Registry.Term() != term {
+		return ErrNotLeader
+	}
+	u.roots = writer
+	return nil
+}
+
+// writeHeld is writeRoot while rooting is held.
+func (u *Uploader) writeHeld(ctx context.Context) error {
+	if err := u.prepareRoots(ctx); err != nil {
+		return err
 	}
 	r, ok := u.nextRoot()
 	if !ok {
@@ -87,6 +114,13 @@ func (u *Uploader) writeHeld(ctx context.Context) (err error) {
 	text := fmt.Sprintf("%+v", r)
 	if text == u.root {
 		return nil
+	}
+	if u.opt.Stamper != nil {
+		stamps, err := u.opt.Stamper.Stamp(ctx)
+		if err != nil {
+			return err
+		}
+		r.Stamps = stamps
 	}
 	if err := u.roots.write(ctx, r); err != nil {
 		u.roots = nil // it may be there or not, and another one may have taken the epoch

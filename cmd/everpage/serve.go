@@ -44,6 +44,10 @@ The node tests the object store (--store) at startup. It refuses to start if the
 a required feature, such as conditional writes. It only logs a warning if the cluster has already
 written to that object store, if the object store is unavailable, or with --recover.
 
+A node whose data is older than the object store, as after a disk snapshot was restored, stops and
+prints the remedies. --recover first watches the object store for 15 seconds, and refuses to take it
+from a running cluster. For a drill beside that cluster, add --read-only.
+
 With an object store, the history can be larger than the node's disk. With --local-history, the node
 keeps the current pages and the recent versions, and reads older versions from the object store.
 
@@ -60,6 +64,9 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 
   # Accept other machines, and back up to an object store
   everpage serve --data /var/lib/everpage --listen 10.0.0.5:5430 --store s3://backups/everpage
+
+  # Test the backup of a running cluster on a spare machine
+  everpage serve --data /tmp/drill --store s3://backups/everpage --recover --read-only
 
   # Join a cluster
   everpage serve --data /var/lib/everpage --listen 10.0.0.6:5430 --node node2 \
@@ -147,6 +154,8 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	values.SpanVar(f, &c.LocalHistory, "local-history", "`duration` of history to keep on this node; older versions are read from the object store (default: all history)")
 	values.SizeVar(f, &c.DiskBudget, "disk-budget", "maximum `size` of --data, at least ten WAL segments; beyond it, old versions and then current pages are read from the object store (default: no limit)")
 	f.BoolVar(&c.Recover, "recover", false, "recover the cluster from the object store into an empty --data; the object store holds no passwords, so set PGPASSWORD or attach again; the old cluster's replication slots are dropped once unused for --slot-grace")
+	f.BoolVar(&c.RecoverForce, "recover-force", false, "let --recover take the object store even from a running cluster, whose backup then ends")
+	f.BoolVar(&c.ReadOnly, "read-only", false, "with --recover, serve restores and clones without writing to the object store or contacting the primary")
 	f.StringSliceVar(&c.RecoverSkip, "recover-skip", nil, "`names` of sources that --recover leaves out because their backup is damaged; their objects are not deleted")
 	values.SpanVar(f, &c.BackupEvery, "backup-every", "maximum `duration` between two uploads of pages")
 	values.SizeVar(f, &c.CollectRate, "gc-rate", "maximum `bytes` per second that garbage collection reads, unless --local-history requires more")

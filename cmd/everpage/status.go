@@ -203,7 +203,9 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	add("source", source)
 	add("state", f.State)
 	add("", f.Message)
-	if f.State == "detached" && f.Primary == "" {
+	if doctor.ReadOnly(st) {
+		add("", "read-only: the node writes nothing to the object store, and does not contact the primary")
+	} else if f.State == "detached" && f.Primary == "" {
 		add("hint", hint.For(source, `run "everpage attach CONNINFO" to attach a primary`))
 	}
 	server := "primary"

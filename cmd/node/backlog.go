@@ -43,7 +43,7 @@ func (s *source) measureBacklog(objects *objectstore.Objects) backlog {
 	if free, err := disk.Free(s.dir); err == nil {
 		b.free = free
 	}
-	if objects == nil {
+	if objects == nil || objects.ReadOnly() {
 		return b
 	}
 	archive, _ := s.follower.Archiver.Status()

@@ -64,6 +64,8 @@ type Config struct {
 	LocalHistory  time.Duration // length of history to keep in Data; 0 means all. Requires Store
 	Recover       bool          // rebuild an empty Data from the object store
 	RecoverSkip   []string      // sources that Recover leaves out
+	RecoverForce  bool          // let Recover take the object store from a running cluster
+	ReadOnly      bool          // with Recover: never write to the object store or contact the primary; overrides RecoverForce
 	ArchiveEvery  time.Duration // maximum delay before new WAL is archived
 	BackupEvery   time.Duration // maximum interval between uploads of page versions
 	TakeoverAfter time.Duration // how long a leader may fail to archive before it is replaced; negative means forever
@@ -134,6 +136,9 @@ func (c *Config) fillIn() error {
 	}
 	if len(c.RecoverSkip) > 0 && !c.Recover {
 		return fmt.Errorf("--recover-skip requires --recover")
+	}
+	if c.ReadOnly && (!c.Recover || len(c.Join) > 0) {
+		return fmt.Errorf("--read-only requires --recover, and cannot be used with --join")
 	}
 	if c.Replicas < 0 {
 		return fmt.Errorf("invalid --replicas %d: use 1 or more, or 0 for one replica per node up to 3", c.Replicas)

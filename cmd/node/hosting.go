@@ -178,7 +178,7 @@ func (n *node) runSource(ctx context.Context, source fsm.SourceInfo, stay fsm.Ho
 		return err
 	}
 	defer func() { err = errors.Join(err, s.store.Close()) }()
-	if err := s.assemble(started); err != nil {
+	if err := s.assemble(ctx, started); err != nil {
 		return err
 	}
 	n.server.Add(s.services)

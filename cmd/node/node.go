@@ -137,7 +137,8 @@ func (n *node) openObjects(ctx context.Context) (err error) {
 		return len(s.Manifests) > 0 || slices.ContainsFunc(s.Sources, func(other *fsm.Source) bool { return len(other.Manifests) > 0 })
 	}
 	n.backend, err = objectstore.OpenBackend(ctx, objectstore.BackendOptions{
-		URL: cfg.Store, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Log: cfg.Logger,
+		URL: cfg.Store, Keys: cfg.StoreKeys, Data: cfg.Data, BackedUp: backedUp, ReadOnly: cfg.ReadOnly,
+		UploadRate: cfg.BackupRate, RestoreRate: cfg.RestoreRate, Log: cfg.Logger,
 	})
 	return err
 }
@@ -161,7 +162,7 @@ func (n *node) path(name string) string { return filepath.Join(n.cfg.Data, name)
 func (n *node) run(ctx context.Context, home *source, listeners []net.Listener, started time.Time, beside func(context.Context, Running) error) error {
 	cfg := &n.cfg
 	n.server = rpc.NewServer(n.cluster, n.door, cfg.Logger)
-	if err := home.assemble(started); err != nil {
+	if err := home.assemble(ctx, started); err != nil {
 		return err
 	}
 	n.server.Add(home.services)

@@ -14,18 +14,28 @@ func (n *node) beginRecovery(ctx context.Context) (r *recovery.Recovery, plan *r
 	case !n.cfg.Recover && recovery.Half(n.cfg.Data):
 		return nil, nil, fmt.Errorf("the recovery of %s is incomplete; start the node with --recover again", n.cfg.Data)
 	case !n.cfg.Recover:
-		return nil, nil, nil
+		return nil, nil, recovery.CheckReadOnly(n.cfg.Data, false)
 	case n.backend == nil:
 		return nil, nil, &ConfigError{errors.New("--recover requires --store: specify the object store to recover from")}
 	}
 	r = &recovery.Recovery{
 		Data: n.cfg.Data, ClusterDir: n.path(clusterDir), SourceDirs: []string{n.path(storeDir), n.path(spoolDir), n.path(sourcesDir)},
-		Objects: n.backend.Objects, Node: n.cfg.Node, Skip: n.cfg.RecoverSkip, Joins: len(n.cfg.Join) > 0, Log: n.cfg.Logger,
+		Objects: n.backend.Objects, Mode: n.cfg.recoveryMode(), Node: n.cfg.Node, Skip: n.cfg.RecoverSkip, Joins: len(n.cfg.Join) > 0, Log: n.cfg.Logger,
 	}
 	if plan, err = r.Begin(ctx); plan != nil {
 		n.cfg.Shards, n.cfg.SegmentBlocks, n.cfg.Cluster = plan.Shards, plan.SegmentBlocks, plan.Cluster
 	}
 	return r, plan, err
+}
+
+func (c *Config) recoveryMode() recovery.Mode {
+	switch {
+	case c.ReadOnly:
+		return recovery.ReadOnly
+	case c.RecoverForce:
+		return recovery.Force
+	}
+	return recovery.Succeed
 }
 
 // recoverSources fills the data directory, one source after the other. home is the default source, which is open already.

@@ -100,8 +100,8 @@ func (s *source) othersDir() string {
 	return s.path(sourcesDir)
 }
 
-// assemble makes the parts of the source, each after those that it builds on.
-func (s *source) assemble(started time.Time) (err error) {
+// assemble makes the parts of the source, each after those that it builds on. It fails if the source is outdated.
+func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	n, cfg := s.node, &s.node.cfg
 	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.dir, Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties}
 	if s.backend != nil {
@@ -119,7 +119,13 @@ func (s *source) assemble(started time.Time) (err error) {
 	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log, Duties: s.duties}
 	s.parts = append(s.parts, s.follower.Run, s.follower.WatchDuties, s.named.Run, horizons.Run)
 	if objects != nil {
-		keeping.Objects, s.parts = objects.Source, append(s.parts, objects.Run)
+		if err := objects.RefuseOutdated(ctx); err != nil {
+			return err
+		}
+		keeping.Objects = objects.Source
+		s.parts = append(s.parts, objects.Run)
+	}
+	if objects != nil && !cfg.ReadOnly {
 		s.parts = append(s.parts, func(ctx context.Context) error { return s.requestUploads(ctx, objects) })
 	}
 	if cfg.LocalHistory > 0 {
@@ -195,6 +201,7 @@ func (s *source) newFollower() (*follow.Follower, error) {
 	}
 	if s.backend != nil { // else an interface that holds nil
 		opt.Objects = s.backend.Objects
+		opt.ReadOnly = cfg.ReadOnly
 	}
 	if cfg.DiskBudget > 0 {
 		opt.Room = func(ctx context.Context) (uint64, error) { return s.cache.Free(ctx) } // asked once both run

@@ -65,6 +65,12 @@ func run(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+	// Most tests have killed the object store's owner themselves, and need not watch its heartbeat. Those that are about
+	// ownership pass --recover-force=false.
+	if err := os.Setenv("EVERPAGE_RECOVER_FORCE", "true"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
 	races := filepath.Join(dir, "races")
 	if *raceNode {
 		if err := detectRaces(races); err != nil {

@@ -148,6 +148,7 @@ var may = map[string][]string{
 	"cmd/node/internal/hostdir":     engine(),
 	"cmd/node/internal/latest":      engine("pageapi/pagepb", "wal/heap"),
 	"cmd/node/internal/named":       engine("cmd/node/internal/peer"),
+	"cmd/node/internal/reconcile":   engine(),
 	"cmd/node/internal/syncrep":     engine(),
 	"cmd/node/internal/slotkeeper":  engine(),
 	"cmd/node/internal/keys":        engine(),

@@ -2,6 +2,7 @@
 package doctor
 
 import (
+	"slices"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -99,7 +100,7 @@ func checks(r *Report) []check {
 	if hasStore(r) {
 		lagWhat, proofWhat = "reads and backups are not lagging", "everpage verify and everpage prove passed recently"
 	}
-	return []check{
+	all := []check{
 		{"nodes", "all nodes respond", nodes, silentNodes, nil, ofCluster},
 		{"primary", "the " + followed(r) + " is attached and correctly configured", primary, primaryUnchecked, nil, ofSource},
 		{"slots", "the " + followed(r) + " retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil, ofSource},
@@ -119,6 +120,10 @@ func checks(r *Report) []check {
 		{"masking", "no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
 		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil, ofCluster},
 	}
+	if ReadOnly(r.Status) { // it has no primary and makes no backup
+		return slices.DeleteFunc(all, func(c check) bool { return slices.Contains([]string{"primary", "slots", "store key", "lag"}, c.name) })
+	}
+	return all
 }
 
 // Run runs the checks that apply to a deployment with one source.

@@ -14,6 +14,11 @@ func hasStore(r *Report) bool {
 		slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore() != nil })
 }
 
+// ReadOnly reports whether the status is that of a node that was started with --read-only.
+func ReadOnly(st *pb.StatusResponse) bool {
+	return slices.ContainsFunc(st.GetNodes(), func(n *pb.NodeStatus) bool { return n.GetHealth().GetStore().GetState() == "read-only" })
+}
+
 // hasBackup reports whether the pages of some lineage are completely in the object store.
 func hasBackup(r *Report) bool {
 	return slices.ContainsFunc(r.Stores, func(s Store) bool {

@@ -174,7 +174,7 @@ func whileLeading(ctx context.Context, c *cluster.Cluster, fn func(context.Conte
 // startTail archives the rest of a tail in the background, until end is called. archived returns the LSN up to which
 // its spool may be trimmed.
 func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (archived func() pg.LSN, end func()) {
-	if x.opt.Objects == nil {
+	if x.opt.Objects == nil || x.opt.ReadOnly {
 		return func() pg.LSN { return ^pg.LSN(0) }, func() {}
 	}
 	a, unregister := x.register(st, archive.Options{})

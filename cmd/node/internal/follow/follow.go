@@ -66,6 +66,7 @@ type Options struct {
 	Peers   *peer.Peers
 
 	Objects      store.Store   // destination of the WAL archive; may be nil
+	ReadOnly     bool          // Objects is only read; no primary is attached then
 	ArchiveEvery time.Duration // maximum delay before new WAL is archived
 	Pack         string        // directory for temporary objects
 

@@ -33,6 +33,7 @@ type BackendOptions struct {
 	Keys     store.Keys
 	Data     string      // the node's data directory
 	BackedUp func() bool // whether the cluster's state refers to objects; false while that is not known
+	ReadOnly bool        // nothing is written or deleted
 	Log      *slog.Logger
 
 	// Bytes a second, for all sources together; 0: no limit.
@@ -43,9 +44,10 @@ type BackendOptions struct {
 // Backend is a source's place in an opened object store.
 type Backend struct {
 	*shared
-	Objects *store.Counter // of this source; guarded and encrypted
+	Objects *store.Counter // of this source; gated, encrypted and guarded
 
-	dir string // of Objects in the whole store; empty for the default source
+	gate *gate
+	dir  string // of Objects in the whole store; empty for the default source
 }
 
 // shared is an opened object store, and what the node has found out about it. All sources have it in common.
@@ -64,7 +66,7 @@ type shared struct {
 
 	mu       sync.Mutex
 	problems []store.Problem
-	returned chan struct{} // closed and replaced when the store was empty and is no longer
+	changed  chan struct{} // closed and replaced by announceChange
 }
 
 // OpenBackend opens an object store for the default source. It fails if the store says soon that a key is missing; otherwise each call asks first.
@@ -77,7 +79,7 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	b := &Backend{shared: &shared{opt: opt, uploads: store.NewRate(opt.UploadRate), restores: store.NewRate(opt.RestoreRate), returned: make(chan struct{})}}
+	b := &Backend{shared: &shared{opt: opt, uploads: store.NewRate(opt.UploadRate), restores: store.NewRate(opt.RestoreRate), changed: make(chan struct{})}}
 	b.claimed.Store(string(claimed) == raw.String()+"\n")
 	b.guard = &backup.Guard{Store: raw, Used: func() bool { return !b.rebuilding.Load() && (b.claimed.Load() || opt.BackedUp()) }}
 	encrypted := store.Encrypt(b.guard, opt.Keys)
@@ -86,7 +88,8 @@ func OpenBackend(ctx context.Context, opt BackendOptions) (*Backend, error) {
 	if b.away = encrypted.Check(soon); errors.Is(b.away, store.ErrKey) {
 		return nil, b.away
 	}
-	b.Objects = store.Count(encrypted)
+	b.gate = &gate{Store: encrypted, readOnly: opt.ReadOnly}
+	b.Objects = store.Count(b.gate)
 	b.encrypted, b.whole = encrypted, b.Objects
 	return b, nil
 }
@@ -114,6 +117,9 @@ const (
 // Admit examines the store when the node starts. It refuses one that lacks something and that the cluster has never
 // written to; in every other case it only warns.
 func (b *Backend) Admit(ctx context.Context, start Start) error {
+	if b.opt.ReadOnly { // the examination writes
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, examinePatience)
 	defer cancel()
 	err := b.away
@@ -143,6 +149,9 @@ func (b *Backend) Admit(ctx context.Context, start Start) error {
 
 // Examine tests the store and reviews its settings. An error means that it is unavailable.
 func (b *Backend) Examine(ctx context.Context) ([]store.Problem, error) {
+	if b.opt.ReadOnly {
+		return nil, ErrReadOnly
+	}
 	problems, err := b.guard.Examine(ctx)
 	if err != nil {
 		return nil, err
@@ -165,6 +174,22 @@ func (b *Backend) record(problems []store.Problem) {
 		}
 	}
 	b.problems = problems
+}
+
+// announceChange tells all sources that the store was taken, set back or empty for a while. They reconcile with it
+// again, and upload what it lacks.
+func (b *Backend) announceChange() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	close(b.changed)
+	b.changed = make(chan struct{})
+}
+
+// nextChange returns a channel that the next announceChange closes.
+func (b *Backend) nextChange() <-chan struct{} {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.changed
 }
 
 // CheckPresent returns an error that wraps backup.ErrEmptyStore if the store is in use and empty.

@@ -19,6 +19,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -72,7 +73,8 @@ type Objects struct {
 	namedUploads namedUploads
 	purgedTerm   uint64          // in which purgeSecrets last finished
 	purgedEpoch  uint64          // of fsm.Follow, in which purgeDefault last finished
-	returned     <-chan struct{} // for which refill waits
+	changed      <-chan struct{} // for which refill waits
+	reconciler   *reconcile.Reconciler
 
 	Backend  *Backend
 	Store    *store.Counter
@@ -83,23 +85,23 @@ type Objects struct {
 	Uploader *backup.Uploader
 }
 
-// Claim claims an object store for a node's cluster.
-func Claim(s store.Store, c *cluster.Cluster, clusterName, node string) *backup.Owner {
-	return &backup.Owner{Store: s, ID: c.State().ID, Name: "cluster " + clusterName + ", node " + node, Former: func() []string { return c.State().Former }}
-}
-
 // New uploads and takes nothing until it runs.
 func New(opt Options) *Objects {
 	o := &Objects{opt: opt, cluster: opt.Cluster, store: opt.Store, Backend: opt.Backend, Store: opt.Backend.Objects, Registry: opt.Registry}
-	o.returned = o.Backend.nextReturn()
+	o.changed = o.Backend.nextChange()
 	o.Owner = Claim(o.Backend.whole, opt.Cluster, opt.ClusterName, opt.Node)
 	o.Owner.Claimed = o.Backend.markClaimed
+	o.reconciler = reconcile.New(reconcile.Options{
+		Cluster: opt.Cluster, Objects: o.Store, Owner: o.Owner, Changed: o.Backend.nextChange, Duties: opt.Duties, Log: opt.Log,
+	})
+	o.Backend.gate.reconciler = o.reconciler
 	o.Source = backup.NewSource(o.Store, o.Registry)
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
 		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.End, Hurry: opt.Archive.Hurry, Owns: o.owns,
-		Known: o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
+		Stamper: o.reconciler,
+		Known:   o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
 		Report: opt.Duties.For(duty.Housekeeping), RetainImages: func() bool { return o.cluster.State().Format >= fsm.ImagesFormat },
 	})
 	return o
@@ -108,14 +110,19 @@ func New(opt Options) *Objects {
 // Run uploads, fills and collects until ctx ends.
 func (o *Objects) Run(ctx context.Context) error {
 	defer o.Backend.caches.Forget(o.Source)
+	if o.ReadOnly() {
+		return o.runReadOnly(ctx)
+	}
 	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return o.reconciler.Run(ctx) })
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.runNamed(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
 	g.Go(func() error { return o.watchDuties(ctx) })
-	g.Go(func() error { return o.repeat(ctx, "refilling an empty object store", o.refill) })
+	g.Go(func() error { return o.repeat(ctx, "uploading what the object store has lost", o.refill) })
 	if !o.named() { // the default source runs on every node, and looks after the store as a whole
+		g.Go(func() error { return o.runHeartbeat(ctx) })
 		g.Go(func() error { return o.repeat(ctx, "testing the object store", o.examine) })
 		g.Go(func() error { return o.repeat(ctx, "claiming the object store", o.claim) })
 		g.Go(func() error { return o.repeat(ctx, "watching an empty object store", o.watchEmpty) })
@@ -127,14 +134,6 @@ func (o *Objects) Run(ctx context.Context) error {
 
 // named reports whether the source is another than the default one.
 func (o *Objects) named() bool { return o.Backend.dir != "" }
-
-// owns makes sure that this source may write layers and roots, and delete objects.
-func (o *Objects) owns(ctx context.Context) error {
-	if err := o.Owner.Check(ctx); err != nil {
-		return err
-	}
-	return o.Backend.checkFormat(ctx)
-}
 
 // WriteRoot brings the source's root up to date. Only its leader can.
 func (o *Objects) WriteRoot(ctx context.Context) error {

@@ -55,7 +55,7 @@ func PurgeSources(ctx context.Context, c *cluster.Cluster, home *Objects, duties
 
 func purge(ctx context.Context, c *cluster.Cluster, home *Objects, source fsm.SourceInfo, log *slog.Logger) (err error) {
 	deleted := 0
-	if home != nil {
+	if home != nil && !home.ReadOnly() {
 		if deleted, err = home.deleteSource(ctx, recordOf(source)); err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (o *Objects) deleteSource(ctx context.Context, source backup.SourceRecord) 
 	if err := o.WriteRoot(ctx); err != nil {
 		return 0, err
 	}
-	deleted, err := backup.DeleteSource(ctx, o.Store, source, o.Owner.Check)
+	deleted, err := backup.DeleteSource(ctx, o.Store, source, o.CheckOwner)
 	if err != nil {
 		return deleted, err
 	}

@@ -60,30 +60,21 @@ func (o *Objects) watchEmpty(ctx context.Context) (time.Duration, error) {
 		return 2 * time.Second, nil
 	}
 	b.guard.WasEmpty.Store(false)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	close(b.returned)
-	b.returned = make(chan struct{})
+	b.announceChange()
 	return time.Second, nil
 }
 
-func (b *Backend) nextReturn() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.returned
-}
-
-// refill uploads once a store that was empty is no longer: on an idle primary nothing else would.
+// refill uploads after the store has changed unexpectedly: on an idle primary nothing else would.
 func (o *Objects) refill(ctx context.Context) (time.Duration, error) {
 	select {
 	case <-ctx.Done():
 		return 0, nil
-	case <-o.returned:
+	case <-o.changed:
 	}
-	next := o.Backend.nextReturn()
+	next := o.Backend.nextChange()
 	err := o.uploadAll(ctx)
 	if err == nil {
-		o.returned = next
+		o.changed = next
 	}
 	return 0, err
 }

@@ -71,7 +71,7 @@ func (o *Objects) purgeSecrets(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	if len(tainted) > 0 {
-		if err := o.Owner.Check(ctx); err != nil { // they may be another cluster's
+		if err := o.CheckOwner(ctx); err != nil { // they may be another cluster's
 			return 0, err
 		}
 		if err := o.recordExposure(tainted); err != nil { // first, so that a crash cannot lose the warning

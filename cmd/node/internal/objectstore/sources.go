@@ -24,7 +24,8 @@ func (b *Backend) For(source fsm.SourceInfo) *Backend {
 		return nil
 	}
 	dir := recordOf(source).Dir()
-	return &Backend{shared: b.shared, Objects: store.Count(store.Below(b.encrypted, dir)), dir: dir}
+	gated := &gate{Store: store.Below(b.encrypted, dir), readOnly: b.opt.ReadOnly}
+	return &Backend{shared: b.shared, Objects: store.Count(gated), gate: gated, dir: dir}
 }
 
 // alwaysRooted reports whether a source gets a root even while it has no branch. A recovery then knows that it exists,

@@ -55,5 +55,5 @@ func (o *Objects) claim(ctx context.Context) (time.Duration, error) {
 	case s.Follow.Conninfo == "" && len(s.Sources) == 0:
 		return upkeepEvery, nil
 	}
-	return upkeepEvery, o.Owner.Check(ctx)
+	return upkeepEvery, o.CheckOwner(ctx)
 }

@@ -12,10 +12,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/objectstore"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal/disk"
 )
 
@@ -35,6 +37,7 @@ type Recovery struct {
 	ClusterDir string   // what of it says that it was whole before
 	SourceDirs []string // what of it has the data of sources
 	Objects    store.Store
+	Mode       Mode
 	Node       string
 	Skip       []string // sources that are left out
 	Joins      bool     // the node is told to join a cluster
@@ -47,15 +50,21 @@ func (r *Recovery) Begin(ctx context.Context) (*Plan, error) {
 	half := Half(r.Data)
 	if _, err := os.Stat(r.ClusterDir); err == nil && !half {
 		r.Log.Info("skipping recovery: the data directory already exists", "data", r.Data)
-		return nil, nil
+		return nil, CheckReadOnly(r.Data, r.Mode == ReadOnly)
 	}
 	// Whoever gave a wrong address or keys is to learn it soon; a store that is away for a moment is waited for.
-	plan, err := readPlan(ctx, patient(r.Objects, recoverPatience, r.Log), r.Skip, r.Log)
+	objects := patient(r.Objects, recoverPatience, r.Log)
+	plan, err := readPlan(ctx, objects, r.Skip, r.Log)
 	if err != nil {
 		return nil, fmt.Errorf("could not recover the cluster: %w", err)
 	}
 	if r.Joins && len(plan.sources) > 1 {
 		return nil, errors.New("--recover cannot be used with --join: recover one node, then let the others join it")
+	}
+	if r.Mode == Succeed {
+		if err := r.refuseLiveOwner(ctx, objects); err != nil {
+			return nil, err
+		}
 	}
 	if half {
 		return plan, r.discardAttempt()
@@ -90,9 +99,13 @@ func patient(objects store.Store, bound time.Duration, log *slog.Logger) store.S
 
 // Run recovers the sources of a plan into a new cluster. with opens the source that has an ID, calls fill, and closes it.
 func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with func(id string, fill func(Target) error) error) error {
-	// From here on whoever wrote there before writes no more, should it still be there. One claim covers all sources.
-	if err := objectstore.Claim(patient(r.Objects, 0, r.Log), c, plan.Cluster, r.Node).Take(ctx); err != nil {
+	if err := r.recordMode(); err != nil {
 		return err
+	}
+	if r.Mode != ReadOnly {
+		if err := r.takeStore(ctx, plan, c); err != nil {
+			return err
+		}
 	}
 	for _, s := range plan.sources {
 		if s.ID != "" {
@@ -102,10 +115,8 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 		}
 		switch {
 		case s.root != nil:
-			if err := with(s.ID, func(t Target) error {
-				t.Objects = patient(t.Objects, 0, t.Log)
-				return (&source{Target: t, node: r.Node, nextBranch: plan.nextBranch}).from(ctx, s.root)
-			}); err != nil {
+			err := with(s.ID, func(t Target) error { return r.recoverSource(ctx, t, s.root, plan.nextBranch) })
+			if err != nil {
 				return skippable(s.SourceRecord, err)
 			}
 		case s.ID != "" && !s.Purging:
@@ -116,4 +127,34 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 		return err
 	}
 	return disk.Sync(r.Data)
+}
+
+// takeStore fences the previous owner out of all sources. It then reads the plan again, because that owner may have
+// written roots until now.
+func (r *Recovery) takeStore(ctx context.Context, plan *Plan, c *cluster.Cluster) error {
+	objects := patient(r.Objects, 0, r.Log)
+	if err := objectstore.Claim(objects, c, plan.Cluster, r.Node).Take(ctx); err != nil {
+		return err
+	}
+	final, err := readPlan(ctx, objects, r.Skip, slog.New(slog.DiscardHandler)) // Begin has logged the warnings
+	if err != nil {
+		return fmt.Errorf("could not recover the cluster: %w", err)
+	}
+	*plan = *final
+	return nil
+}
+
+// recoverSource recovers one source from its root.
+func (r *Recovery) recoverSource(ctx context.Context, t Target, root *backup.Root, nextBranch uint32) error {
+	var err error
+	if r.Mode == ReadOnly {
+		err = detach(root)
+	} else {
+		err = reconcile.Adopt(ctx, t.Cluster, root)
+	}
+	if err != nil {
+		return err
+	}
+	t.Objects = patient(t.Objects, 0, t.Log)
+	return (&source{Target: t, node: r.Node, nextBranch: nextBranch}).from(ctx, root)
 }

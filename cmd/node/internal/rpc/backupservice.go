@@ -128,6 +128,8 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 				return nil, status.Errorf(codes.FailedPrecondition, "node %s may still rely on the lost backup; restart it with this release and the same --store, then try again", n.Name)
 			}
 		}
+	} else if err := b.CheckOwner(ctx); errors.Is(err, backup.ErrTaken) { // the upload would first wait for the archive
+		return nil, storeStatus(err)
 	}
 	upload := b.UploadNow
 	if req.Rebuild {
@@ -249,6 +251,10 @@ func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreReques
 	}
 	p, _ := s.n.store.Progress(s.n.cluster.State().MainBranch())
 	resp := &pb.ProbeStoreResponse{ReadableLsn: uint64(p.Readable), Examined: req.Examine}
+	if b.ReadOnly() { // reading is the only capability that it needs
+		_, err := b.Owner.Newest(ctx)
+		return resp, storeStatus(err)
+	}
 	if req.Examine {
 		problems, err := b.Backend.Examine(ctx)
 		if err != nil {
@@ -259,7 +265,7 @@ func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreReques
 			return resp, nil // an error below would hide them
 		}
 	}
-	if err := b.Owner.Check(ctx); err != nil {
+	if err := b.CheckOwner(ctx); err != nil {
 		return nil, storeStatus(err)
 	}
 	if _, err := backup.Probe(ctx, b.Store, s.n.cluster.ID()); err != nil {

@@ -28,7 +28,7 @@ var savePause = retry.Backoff{Min: time.Second, Max: 30 * time.Second}
 
 // awaitRoot gives the leader a moment to record in the object store what was just agreed.
 func (n *Services) awaitRoot(ctx context.Context) {
-	if n.objects != nil && n.cluster.IsLeader() {
+	if n.objects != nil && !n.objects.ReadOnly() && n.cluster.IsLeader() {
 		ctx, cancel := context.WithTimeout(ctx, saveWait)
 		defer cancel()
 		n.saver.await(ctx, n.cluster.State().Index)

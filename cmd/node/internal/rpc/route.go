@@ -142,6 +142,9 @@ var (
 
 // dispatch has a call answered, here or by a host of its source. It returns the error of the gRPC call.
 func (s *Server) dispatch(ctx context.Context, c *call) error {
+	if err := s.checkReadOnly(c); err != nil {
+		return err
+	}
 	name, err := pageapi.NamedSource(ctx)
 	if err != nil {
 		return pageapi.StatusError(err)

@@ -109,7 +109,7 @@ func (n *Services) Parts() Options { return n.opt }
 
 // Run records new leases in the object store until ctx ends.
 func (n *Services) Run(ctx context.Context) error {
-	if n.objects != nil {
+	if n.objects != nil && !n.objects.ReadOnly() {
 		n.saver.run(ctx, n.cluster, n.objects, n.opt.Duties)
 	}
 	return nil

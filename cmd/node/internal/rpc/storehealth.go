@@ -22,6 +22,7 @@ func (n *Services) StoreHealth() *pb.StoreHealth {
 	}
 	archiveEvery, backupEvery := n.objects.Intervals()
 	h := &pb.StoreHealth{Problems: problemsToWire(n.objects.Backend.Problems()), ArchiveEverySeconds: archiveEvery.Seconds(), BackupEverySeconds: backupEvery.Seconds()}
+	h.State = string(n.objects.State())
 	h.BackupSeen = n.objects.Backend.Seen()
 	for _, d := range n.opt.Duties.List() {
 		if f, stage := dutyToWire(d).Failure, backupStages[d.Kind]; f != nil && stage != "" {

@@ -1,0 +1,242 @@
+// Package reconcile decides whether a node may write and delete a source's objects.
+//
+// Garbage collection deletes what the cluster's state does not need, and each root supersedes the previous one. Both are
+// safe only if the state includes everything that the object store has. That is not so after a node's disk was set back
+// to a snapshot, or after another cluster was recovered from the store. Every source therefore starts in the state
+// [Reconciling], and returns to it whenever the store turns out to have changed unexpectedly.
+//
+// A store that is older than the state passes. Uploading what it lacks is the job of package objectstore.
+package reconcile
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"everpage/backup"
+	"everpage/backup/store"
+	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/duty"
+	"everpage/wal/retry"
+)
+
+// State is a source's standing with the object store. The names appear in JSON output.
+type State string
+
+// Only a source that is Reconciled writes or deletes.
+const (
+	Reconciling State = "reconciling" // the store or the cluster has not answered yet
+	Reconciled  State = "reconciled"  // the cluster's state includes all that the store has
+	Outdated    State = "outdated"    // the store is newer than the cluster's state, so the source must stop
+	Fenced      State = "fenced"      // the store belongs to another cluster
+	ReadOnly    State = "read-only"   // the node was started with --read-only
+)
+
+// ErrOutdated is the error of a source that is Outdated. That of a Fenced one is backup.ErrTaken.
+var ErrOutdated = errors.New("the object store is newer than this cluster's state")
+
+var errClaimLost = errors.New("the object store has lost this cluster's claim; it is claimed again unless another cluster writes there")
+
+const remedy = `to continue from the object store, stop all nodes, move their data directories aside, and start one with --recover; ` +
+	`to continue from the nodes' data instead, restart all nodes with an empty location as --store, and run "everpage backup now --rebuild"`
+
+// Cluster is a source's view of the cluster.
+type Cluster interface {
+	State() *fsm.State
+	ReadBarrier(ctx context.Context) error
+	Propose(ctx context.Context, c command.Command) (fsm.Outcome, error)
+}
+
+// Options holds the dependencies of a Reconciler.
+type Options struct {
+	Cluster Cluster
+	Objects store.Store   // of the source; only read
+	Owner   *backup.Owner // of the whole store
+	// Changed returns a channel that is closed when the store is next found to have changed unexpectedly.
+	Changed func() <-chan struct{}
+	Duties  *duty.Board
+	Log     *slog.Logger
+}
+
+// Reconciler reconciles one source on one node. It implements backup.Stamper.
+type Reconciler struct {
+	opt      Options
+	checking *semaphore.Weighted // held during a check
+	last     atomic.Pointer[outcome]
+	failed   chan struct{} // wakes Run after a check has failed
+
+	writer string
+	serial atomic.Uint64
+}
+
+// outcome is the result of a check.
+type outcome struct {
+	state   State
+	err     error             // nil only if Reconciled
+	claim   backup.Claim      // the newest in the store
+	root    command.RootStamp // of the newest root, if the state includes it
+	expired <-chan struct{}
+}
+
+// New returns a Reconciler in the state Reconciling.
+func New(opt Options) *Reconciler {
+	r := &Reconciler{opt: opt, checking: semaphore.NewWeighted(1), failed: make(chan struct{}, 1), writer: rand.Text()}
+	r.last.Store(&outcome{state: Reconciling})
+	return r
+}
+
+// State returns the current state.
+func (r *Reconciler) State() State {
+	last := r.last.Load()
+	select {
+	case <-last.expired:
+		return Reconciling
+	default:
+		return last.state
+	}
+}
+
+// Admit returns nil if the source may write and delete. It makes no request while the source is Reconciled.
+func (r *Reconciler) Admit(ctx context.Context) error {
+	if r.State() == Reconciled {
+		return nil
+	}
+	return r.Reconcile(ctx)
+}
+
+// Reconcile compares the store with the cluster's state, and returns nil if the source is then Reconciled.
+func (r *Reconciler) Reconcile(ctx context.Context) error {
+	if err := r.checking.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.checking.Release(1)
+
+	next := &outcome{expired: r.opt.Changed()}
+	next.err = r.check(ctx, next)
+	switch {
+	case next.err == nil:
+		next.state = Reconciled
+	case errors.Is(next.err, ErrOutdated):
+		next.state = Outdated
+	case errors.Is(next.err, backup.ErrTaken):
+		next.state = Fenced
+	default:
+		next.state = Reconciling
+	}
+	r.last.Store(next)
+	r.opt.Duties.Report(duty.Reconcile, "", next.err)
+	if next.err != nil {
+		select {
+		case r.failed <- struct{}{}:
+		default:
+		}
+	}
+	return next.err
+}
+
+// check reads the newest claim and root, notes them in found, and returns why the source may not write.
+func (r *Reconciler) check(ctx context.Context, found *outcome) error {
+	claim, err := r.opt.Owner.Newest(ctx)
+	if err != nil {
+		return err
+	}
+	found.claim = claim
+	root, err := r.readRoot(ctx)
+	if err != nil {
+		return err
+	}
+	s := r.opt.Cluster.State()
+	if compare(root, s) == newer { // this node may merely lag behind the leader
+		if err := r.opt.Cluster.ReadBarrier(ctx); err != nil {
+			err = fmt.Errorf("%s has %s that this node does not know, and the cluster cannot be asked: %w", r.opt.Objects, describe(root), err)
+			return duty.WithRemedy(err, "start the other nodes; if they stop again, follow the remedy in their logs")
+		}
+		s = r.opt.Cluster.State()
+	}
+	relation := compare(root, s)
+	if relation == known {
+		found.root = stampOf(root)
+	}
+
+	switch {
+	case claim.Number != 0 && !isOurs(s, claim.ID):
+		// A claim without an ID is damaged. One of a predecessor is the newest again if the store was set back.
+		if root != nil && relation == known && (claim.ID == "" || descendsFrom(s, claim.ID)) {
+			return errClaimLost
+		}
+		return duty.WithRemedy(r.opt.Owner.TakenBy(claim), remedy)
+	case relation == foreign && claim.Number == 0:
+		return duty.WithRemedy(fmt.Errorf("%w: %s has %s", backup.ErrTaken, r.opt.Objects, describe(root)), remedy)
+	case relation == newer:
+		return fmt.Errorf("%w: %s has %s that the cluster does not know, as when a disk was set back to a snapshot; "+
+			"the backup was left as it is; %s", ErrOutdated, r.opt.Objects, describe(root), remedy)
+	}
+	// A foreign root under this cluster's claim was in flight when a recovery took the store from a live owner.
+	return nil
+}
+
+// readRoot returns the root from which a recovery would start, or nil if there is none.
+func (r *Reconciler) readRoot(ctx context.Context) (*backup.Root, error) {
+	root, err := backup.ReadRoot(ctx, r.opt.Objects)
+	if errors.Is(err, backup.ErrNoRoot) || errors.Is(err, store.ErrCorrupt) {
+		return nil, nil
+	}
+	return root, err
+}
+
+var backoff = retry.Backoff{Min: time.Second, Max: 15 * time.Second}
+
+// Run keeps the source reconciled until ctx ends. It returns an error if the source is Outdated.
+func (r *Reconciler) Run(ctx context.Context) error {
+	for failures := 0; ctx.Err() == nil; {
+		err := r.Admit(ctx)
+		// The claim covers all sources, and the default source runs on every node.
+		if errors.Is(err, errClaimLost) && r.opt.Cluster.State().Source.ID == "" {
+			err = r.reclaim(ctx)
+			r.opt.Duties.Report(duty.Reconcile, "", err)
+		}
+		switch {
+		case errors.Is(err, ErrOutdated):
+			return err
+		case err != nil:
+			failures++
+			_ = retry.Sleep(ctx, backoff.After(failures)) // the loop ends with ctx
+		default:
+			failures = 0
+			select {
+			case <-ctx.Done():
+			case <-r.failed:
+			case <-r.last.Load().expired:
+			}
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// reclaim replaces a lost claim, unless another cluster is writing to the store.
+func (r *Reconciler) reclaim(ctx context.Context) error {
+	owner := r.opt.Owner
+	claim := r.last.Load().claim
+	live, err := backup.OwnerIsLive(ctx, owner.Store, owner.ID)
+	if err != nil {
+		return err
+	}
+	if err := r.Reconcile(ctx); !errors.Is(err, errClaimLost) { // the store has changed meanwhile
+		return err
+	}
+	if live {
+		return duty.WithRemedy(owner.TakenBy(claim), remedy)
+	}
+	r.opt.Log.Warn("claiming the object store again: it was set back, or its newest claim is damaged", "store", owner.Store.String())
+	if err := owner.Supersede(ctx, claim); err != nil {
+		return err
+	}
+	return r.Reconcile(ctx)
+}
