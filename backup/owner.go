@@ -97,7 +97,7 @@ func (o *Owner) TakenBy(c Claim) error {
 	if c.ID == "" {
 		return fmt.Errorf("%w, or its claim is damaged: %s in %s cannot be read", ErrTaken, claimName(c.Number), o.Store)
 	}
-	return fmt.Errorf(`%w: %s (cluster id %s) claimed %s at %s, but this is cluster id %s; "everpage doctor" shows the remedies`,
+	return fmt.Errorf("%w: %s (cluster id %s) claimed %s at %s, but this is cluster id %s; use another --store for this cluster",
 		ErrTaken, c.Name, c.ID, o.Store, c.Time.Format(time.RFC3339), o.ID)
 }
 

@@ -74,6 +74,9 @@ func (u *Uploader) prepareRoots(ctx context.Context) error {
 		return ErrNotLeader
 	}
 	if u.roots != nil && u.roots.term == term {
+		if u.opt.Stamper == nil { // nothing could tell whether another root may be superseded
+			return nil
+		}
 		// The store, or a snapshot of this machine with its memory, may have been set back since the last root.
 		current, err := u.roots.current(ctx)
 		if err != nil || current {

@@ -192,7 +192,7 @@ func TestDrill_Slow(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.Count(string(log), "connection received")
+		return strings.Count(string(log), "connection received: host=127.0.0.1") // a restore tries sockets to find a free port
 	}
 	s.MustSQL(t, "postgres", "select 1") // the owner's last connection is logged by then
 	connections := countConnections()

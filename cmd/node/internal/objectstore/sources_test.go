@@ -47,7 +47,7 @@ func TestNamedSourceWaitsForTheNewRootFormat(t *testing.T) {
 	for _, format := range []int{2, 3} {
 		body := fmt.Appendf(nil, `{"Format":%d}`, format)
 		body = fmt.Appendf(body, "\n%08x\n", crc32.Checksum(body, crc32.MakeTable(crc32.Castagnoli)))
-		if err := home.Objects.Put(ctx, fmt.Sprintf("root/%016x-%016x", 1, format), store.Bytes(body)); err != nil {
+		if err := home.encrypted.Put(ctx, fmt.Sprintf("root/%016x-%016x", 1, format), store.Bytes(body)); err != nil {
 			t.Fatal(err)
 		}
 		if err := named.checkFormat(ctx); (err == nil) != (format == 3) || home.checkFormat(ctx) != nil {
