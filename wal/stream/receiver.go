@@ -20,7 +20,8 @@ const (
 	setupTimeout          = 30 * time.Second // connection to START_REPLICATION
 )
 
-// ReceiverOptions configures a Receiver. Conninfo, Name, Slot, SystemID, Major and SegmentSize are required.
+// ReceiverOptions configures a Receiver. Conninfo, Name, SystemID, Major and SegmentSize are required, and so is Slot
+// unless Passive is set.
 type ReceiverOptions struct {
 	Conninfo    string
 	Name        string // application_name: what synchronous_standby_names and pg_stat_replication show
@@ -30,6 +31,9 @@ type ReceiverOptions struct {
 	SegmentSize wal.SegmentSize
 	Newest      pg.TimelineID // with several hosts, skip those on an older timeline; 0: the sink's timeline
 	Kind        pg.ServerKind
+	// Passive streams without a slot, and reports no flush position. The server then never treats the receiver as a
+	// synchronous standby, whatever synchronous_standby_names is (SyncRepGetCandidateStandbys).
+	Passive bool
 
 	StatusInterval time.Duration // at most this long between status updates; default 10 s
 	// ReceiveTimeout is the silence after which the server is considered dead. It is pinged after half of that time.
@@ -103,7 +107,7 @@ const settled = time.Minute
 // NewReceiver creates a receiver; Run starts it.
 func NewReceiver(o ReceiverOptions, sink Sink) (*Receiver, error) {
 	o = o.withDefaults()
-	if err := checkSlotName(o.Slot); err != nil {
+	if err := checkSlotName(o.Slot); err != nil && !o.Passive {
 		return nil, err
 	}
 	if o.Name == "" || o.SystemID == 0 || o.Major < pg.MajorFirst || o.Major > pg.MajorLast || !o.SegmentSize.Valid() {
@@ -230,7 +234,8 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 		return nil, fmt.Errorf("%s: %w", c.where, err)
 	}
 	s := &session{r: r, pos: pos, from: from, server: server, history: h, dirty: make(chan struct{}, 1), stop: make(chan struct{})}
-	s.slot = !from.switched || pos.Next < from.at // nothing is left to receive from a timeline that was left before our end
+	// Nothing is left to receive from a timeline that was left before our end.
+	s.slot = !r.o.Passive && (!from.switched || pos.Next < from.at)
 	if s.slot && server.Major >= 15 {
 		if _, err := ReadSlot(setup, c, r.o.Slot); err != nil {
 			return nil, adviseSlot(r.o.Slot, from.start, err)

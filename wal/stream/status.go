@@ -103,6 +103,9 @@ func (s *session) sendStatus(force, replyRequested bool) error {
 	}
 	apply := min(max(s.r.sink.Applied(), s.pos.First), flush)
 	now := [3]pg.LSN{write, flush, apply}
+	if s.r.o.Passive {
+		now = [3]pg.LSN{write, 0, 0} // a server that shuts down waits for the write position instead
+	}
 	if !force && now == s.sent {
 		return nil
 	}

@@ -23,7 +23,7 @@ import (
 
 // This file archives WAL and advances the hold slot, which makes the primary retain WAL until it is archived. Every
 // node has an archiver for each open spool, but only the leader runs them. The hold slot is never advanced beyond the
-// archive.
+// archive, except during a base backup (see backupstream.go).
 //
 // Archiver.mu guards only the map. holdKeeper.mu is held during calls to the primary; the two are never held together.
 

@@ -150,7 +150,7 @@ func New(opt Options) (*Follower, error) {
 	f.Archiver = &Archiver{env: e, inUse: f.control.inUse, status: f.status, keeper: keeper, by: map[uint32]*archive.Archiver{}}
 	f.Attacher = &Attacher{env: e, control: f.control, status: f.status, slots: f.Slots, host: f.Host, current: f.Status}
 	f.Files = Files{env: e, spools: f.spools, current: f.Status}
-	f.imports = &imports{env: e, control: f.control, status: f.status, slots: f.Slots, announced: f.Config.Trigger}
+	f.imports = &imports{env: e, control: f.control, status: f.status, slots: f.Slots, spools: f.spools, announced: f.Config.Trigger}
 	f.ingester = &ingester{announce: f.imports.announce, unredone: unredone{log: e.log, types: map[string]*UnredoneType{}}}
 	f.tails = &tailKeeper{env: e, status: f.status, spools: f.spools, archiver: f.Archiver, imports: f.imports}
 	if _, err := stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
@@ -289,6 +289,13 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		return err
 	}
 	defer spooled.close()
+	if pending != nil && spooled.spool.Durable() > pending.checkpoint {
+		// The first acknowledgement covers all WAL that came during the backup, so the backup must be durable by then.
+		if err := spooled.finishImport(ctx, pending); err != nil {
+			return err
+		}
+		pending = nil
+	}
 	w := &feed{lineageWAL: spooled, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
 	w.receiver, err = stream.NewReceiver(stream.ReceiverOptions{
 		Conninfo: st.Conninfo, Name: st.Node, Slot: st.Slot, SystemID: st.SystemIdentifier, Major: st.Major, SegmentSize: wal.SegmentSize(st.WALSegmentSize),

@@ -29,6 +29,7 @@ type imports struct {
 	control   *control
 	status    *reporter
 	slots     *Slots
+	spools    *spools
 	announced func()       // called when a base backup has become main
 	restarts  atomic.Int32 // consecutive base backups that had to be discarded
 }
@@ -89,7 +90,10 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 			im.Close()
 		}
 	}()
-	result, err := stream.Backup(ctx, conn, stream.BackupOptions{
+	copying, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	var stopStream func()
+	result, err := stream.Backup(copying, conn, stream.BackupOptions{
 		Label:         "everpage " + m.opt.SlotOwner + " " + st.Node,
 		SkipChecksums: true, // the importer verifies them, and continues after a corrupt page
 		Kind:          st.Kind,
@@ -109,10 +113,22 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 			if err != nil {
 				return err
 			}
+			if st.Kind != pg.KindReplay { // a replay is paused during its backup
+				stopStream, err = m.streamDuringBackup(ctx, *st, abort)
+				if err != nil {
+					return err
+				}
+			}
 			m.log.Info("starting base backup", "start", b.Start, "timeline", b.Timeline, "bytes", b.Total)
 			return im.Tablespaces(b.Tablespaces)
 		},
 	}, func(file stream.BackupFile) error { return im.File(file) })
+	if stopStream != nil {
+		stopStream()
+	}
+	if cause := context.Cause(copying); cause != nil {
+		return nil, failedBackup{cause}
+	}
 	if began.Server.InRecovery {
 		end, endErr := stream.StandbyBackupEnd(ctx, st.Conninfo, backupName, began)
 		result.End, err = max(result.End, end), errors.Join(endErr, err) // a promotion makes any failure transient
@@ -125,6 +141,10 @@ func (m *imports) run(ctx context.Context, st *target) (pending *pendingImport, 
 	}
 	if err != nil {
 		return nil, err
+	}
+	// The primary may have invalidated the slots meanwhile. If this fails, the regular stream tries again.
+	if err := m.slots.ensure(ctx, *st); err != nil {
+		m.log.Warn("could not check the replication slots after the base backup", "error", err)
 	}
 	for _, d := range im.Damaged {
 		m.status.warn(d + ": the page has a wrong checksum on the primary; it cannot be read until WAL replaces it")
