@@ -207,8 +207,20 @@ func (c *Client) Hydrate(ctx context.Context, name string) (State, error) {
 // Keep has a clone stay until it is removed, whoever uses it. Sessions that begin later don't share it any more.
 func (c *Client) Keep(ctx context.Context, name string) (State, error) { return c.one(ctx, name, keep) }
 
-// Remove stops a clone and deletes all of it, also one that was not finished.
+// Remove stops a clone and deletes all of it, also one that was not finished. It refuses a clone that nodes follow as
+// their primary.
 func (c *Client) Remove(ctx context.Context, name string) error {
+	if err := CheckName(name); err != nil {
+		return err
+	}
+	if err := c.home.checkNotFollowed(name); err != nil {
+		return err
+	}
+	return c.ForceRemove(ctx, name)
+}
+
+// ForceRemove is Remove even for a clone that nodes follow.
+func (c *Client) ForceRemove(ctx context.Context, name string) error {
 	if err := CheckName(name); err != nil {
 		return err
 	}

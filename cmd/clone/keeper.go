@@ -268,7 +268,7 @@ func (k *keeper) unused(ctx context.Context) bool {
 		k.used = now
 	}
 	idle := time.Since(k.used)
-	if idle < unusedFor {
+	if idle < unusedFor || k.home.checkNotFollowed(k.name) != nil {
 		return false
 	}
 	if k.clone.Once {

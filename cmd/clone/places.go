@@ -182,6 +182,9 @@ func (p *Pool) makeRoom(ctx context.Context, role string) error {
 // evict ends the server of a clone without sessions. The clone is removed if nobody wrote to it. Otherwise it is only
 // stopped, and can be kept until its day is over.
 func (p *Pool) evict(ctx context.Context, c *Clone) (ended bool) {
+	if p.Home.checkNotFollowed(c.Name) != nil {
+		return false
+	}
 	p.mu.Lock()
 	busy, retired := p.users[c.Name] != nil, p.retired[c.Name]
 	p.retired[c.Name] = retired || !busy

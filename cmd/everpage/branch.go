@@ -31,11 +31,12 @@ func newBranch(g *globals) *cobra.Command {
 		Long: `Manage branches. A branch is a writable copy of a source or another branch, stored in the cluster.
 Creating one copies nothing. "everpage sql" starts its server at the first connection, and stops it
 when it is idle. Other commands take the name of a branch as --branch.`,
-		Example: `  psql "$(everpage branch create try-index --ttl 2d)"
+		Example: `  everpage branch create try-index --ttl 2d
+  everpage branch exec try-index -- psql
   everpage branch create staging --init mask.sql
   everpage branch create pr-17 --from staging`,
 	}
-	c.AddCommand(newBranchCreate(g), newBranchList(g), newBranchURL(g), newBranchReset(g), newBranchRestore(g), newBranchRemove(g))
+	c.AddCommand(newBranchCreate(g), newBranchList(g), newBranchExec(g), newBranchURL(g), newBranchReset(g), newBranchRestore(g), newBranchRemove(g))
 	return c
 }
 
@@ -118,6 +119,22 @@ func (f *branchFlags) find(ctx context.Context, args []string) (*pb.Branch, erro
 		return nil, err
 	}
 	return f.callBranch(ctx, args[0], getBranch)
+}
+
+// findUsable is find for a branch that must accept connections.
+func (f *branchFlags) findUsable(ctx context.Context, args []string) (*pb.Branch, error) {
+	b, err := f.find(ctx, args)
+	if err != nil {
+		return nil, err
+	}
+	switch b.State {
+	case "expired", "failed":
+		return nil, fmt.Errorf(`branch %q has %s; "everpage branch reset %[1]s" starts it again`, b.Name, strings.TrimSuffix(b.State+": "+b.Failure, ": "))
+	case "revoked":
+		return nil, fmt.Errorf(`branch %q is closed, because the certificate of %s was revoked; `+
+			`once there is a new one, "everpage branch restore %[1]s latest" reopens it`, b.Name, pg.Text(b.Owner))
+	}
+	return b, nil
 }
 
 // listBranches returns the branches of all sources.
@@ -297,20 +314,15 @@ func newBranchURL(g *globals) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "url NAME",
 		Short: "Print the connection string of a branch",
-		Long:  `Print the connection string of a branch. It contains the password, and stays the same after a reset.`,
-		Example: `  everpage branch url pr-17
-  psql "$(everpage branch url pr-17)"`,
-		Args: cobra.ExactArgs(1),
+		Long: `Print the connection string of a branch. It contains the password, and stays the same after a reset.
+To run a client, use "everpage branch exec": if this command fails, a client that is given its empty
+output connects to the default server, which may be the primary.`,
+		Example: `  everpage branch url pr-17`,
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			b, err := f.find(cmd.Context(), args)
+			b, err := f.findUsable(cmd.Context(), args)
 			if err != nil {
 				return err
-			}
-			if b.State == "expired" || b.State == "failed" {
-				return fmt.Errorf(`branch %q has %s; "everpage branch reset %[1]s" starts it again`, b.Name, strings.TrimSuffix(b.State+": "+b.Failure, ": "))
-			}
-			if b.State == "revoked" {
-				return fmt.Errorf(`branch %q is closed, because the certificate of %s was revoked; once there is a new one, "everpage branch restore %[1]s latest" reopens it`, b.Name, pg.Text(b.Owner))
 			}
 			v := branchlist.New(b, f.endpoint)
 			return f.printf(cmd.OutOrStdout(), v, "%s\n", v.URL)

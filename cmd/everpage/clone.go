@@ -369,22 +369,27 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 }
 
 func newCloneRemove(g *globals, home homeFunc) *cobra.Command {
-	return &cobra.Command{
+	var force bool
+	c := &cobra.Command{
 		Use:   "rm NAME [NAME …]",
 		Short: "Stop clones and delete their data",
 		Long: `Stop clones, delete everything that was written to them, and release their leases. This cannot be
-undone. The primary and its history are not affected.
+undone. A clone that nodes follow as their primary, such as a promoted standby, is refused.
 
 The command also deletes a clone whose creation was interrupted.`,
 		Example: `  everpage clone rm audit`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return supervised(home, func(s *clone.Client) error {
+				remove := s.Remove
+				if force {
+					remove = s.ForceRemove
+				}
 				var errs []error
 				for _, name := range args {
 					err := checkCloneSource(g, home, name)
 					if err == nil {
-						err = s.Remove(cmd.Context(), name)
+						err = remove(cmd.Context(), name)
 					}
 					errs = append(errs, err)
 					if err == nil && g.output != "json" {
@@ -395,6 +400,9 @@ The command also deletes a clone whose creation was interrupted.`,
 			})
 		},
 	}
+	c.Flags().BoolVar(&force, "force", false, "delete a clone even if nodes follow it as their primary")
+	_ = c.Flags().SetAnnotation("force", values.CommandLineOnly, []string{"true"}) // the flag exists
+	return c
 }
 
 func newCloneSupervise(home homeFunc) *cobra.Command {

@@ -61,6 +61,7 @@ func TestUnreachable(t *testing.T) {
 		"diff": {"orders", "--from", "0/1"}, "row history": {"orders", "id=1"}, "undo": {"--xid", "4711"},
 		"restore":             {filepath.Join(t.TempDir(), "d")},
 		"retention end-lease": {"1"}, "retention set": {"7d"}, "keep add": {"audit"}, "keep rm": {"audit"}, "source rm": {"billing"}, "node drain": {"node2"}, "node remove": {"node2"}, "shard move": {"1", "node2"}, "chunk show": {"base/5/1"}, "chunk move": {"base/5/1", "node2"},
+		"branch exec":           {"a", "--", "false"},
 		"cluster forget-server": {"db:5432"}, "import": {t.TempDir()},
 		"cluster set": {"replicas", "2"}, "cert issue": {"ann", "--out", filepath.Join(t.TempDir(), "ann.pem")}, "cert revoke": {"ann"}, "history drop": {"1"}, "history undrop": {"1"}, "store confirm-copy": {keys}, "clone create": {"a"},
 		"branch create": {"a"}, "branch url": {"a"}, "branch reset": {"a"}, "branch restore": {"a", "latest"}, "branch rm": {"a"}, "rescue": {"--table", "t", "--file", "-"}, "bisect": {"--query", "select 1", "--from", "0/1"},
@@ -72,8 +73,8 @@ func TestUnreachable(t *testing.T) {
 			continue
 		}
 		for _, output := range []string{"table", "json"} {
-			line := append(strings.Fields(path), args[path]...)
-			code, err := invoke(t, t.Context(), append(line, "--server", closed, "--timeout", "2s", "-o", output)...)
+			line := append(strings.Fields(path), "--server", closed, "--timeout", "2s", "-o", output)
+			code, err := invoke(t, t.Context(), append(line, args[path]...)...)
 			if code != exitUnreachable || !strings.Contains(err.Error(), closed) {
 				t.Errorf("everpage %s: exit code %d, %v", path, code, err)
 			}

@@ -127,7 +127,8 @@ without root, let clones run under the node's account: export EVERPAGE_ALLOW_NOD
   everpage undo 4711 --into 'host=db.example user=postgres dbname=shop' --apply
 
   # Work on a writable copy
-  psql "$(everpage branch create dev)"`,
+  everpage branch create dev
+  everpage branch exec dev -- psql`,
 		Version:       node.Version(),
 		SilenceErrors: true,
 		SilenceUsage:  true,

@@ -137,7 +137,11 @@ func (c *Clones) Close() error {
 	list, err := c.List(ctx)
 	errs := []error{err}
 	for _, s := range list {
-		if r := c.node.Run(ctx, "clone", "rm", s.Name, "--clones", c.Dir); r.Code != 0 {
+		r := c.node.Run(ctx, "clone", "rm", s.Name, "--clones", c.Dir)
+		if r.Code != 0 && s.Standby { // it may have become the primary; earlier releases lack the flag
+			r = c.node.Run(ctx, "clone", "rm", s.Name, "--clones", c.Dir, "--force")
+		}
+		if r.Code != 0 {
 			errs = append(errs, fmt.Errorf("clone rm %s: %s", s.Name, r.Stderr))
 		}
 	}
