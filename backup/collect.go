@@ -247,9 +247,7 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 	}
 	before := c.uploadsBegan(ctx, now, dryRun).Add(-c.Grace).Truncate(time.Microsecond)
 	if !dryRun {
-		if err := c.Registry.Collecting(ctx, before); err != nil {
-			return nil, err
-		}
+		c = c.fencing(now, before)
 	}
 	list, err := c.garbage(ctx, before, dryRun)
 	if err != nil || dryRun {

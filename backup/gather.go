@@ -193,7 +193,7 @@ func (g *gathering) put(ctx context.Context, p *gathered) error {
 		g.since = time.Now()
 		g.u.setBegan(g.since)
 	}
-	object, err := p.upload(ctx, g.u.opt.Store, "layers", g.branch, g.epoch)
+	object, err := g.u.uploadPack(ctx, p.pack, "layers", g.branch, g.epoch)
 	if err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func (u *Uploader) publish(ctx context.Context, branch uint32, epoch uint64, cha
 		}
 		refs[i] = Ref{Offset: p.from, Length: p.length(), CRC: p.part.Sum32()}
 	}
-	object, err := p.upload(ctx, u.opt.Store, "manifests", branch, epoch)
+	object, err := u.uploadPack(ctx, p, "manifests", branch, epoch)
 	if err != nil {
 		return err
 	}

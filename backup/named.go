@@ -37,7 +37,7 @@ func (u *Uploader) UploadLayer(ctx context.Context, write func(io.Writer) (chunk
 		return Layer{}, time.Time{}, err
 	}
 	defer p.close()
-	object, err := p.upload(ctx, u.opt.Store, "layers", exported.Branch, 0)
+	object, err := u.uploadPack(ctx, p, "layers", exported.Branch, 0)
 	l := p.describe(exported)
 	l.Object = object.Name
 	return l, object.Modified, err

@@ -102,7 +102,8 @@ func (r *reader) commitAt(branch uint32, lsn pg.LSN) (e commitEntry, ok bool, er
 }
 
 // FirstCommitAfter returns the first commit or abort, in WAL order, whose time is later than t, or equal to t if
-// orEqual is set. ok is false if there is none. Later records may have earlier times.
+// orEqual is set. ok is false if there is none. Later records may have earlier times. One commit in the future hides
+// all that follow it, even after it has expired; see ClockRuns.
 func (s *Store) FirstCommitAfter(branch uint32, t pg.Timestamp, orEqual bool) (c Commit, ok bool, err error) {
 	return s.firstCommit(branch, func(e *commitEntry) bool { return e.maxTime > t || orEqual && e.maxTime == t })
 }

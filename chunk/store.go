@@ -29,7 +29,7 @@ import (
 //
 // Lock order. A goroutine acquires the store's locks in this order, and may skip any of them:
 //
-//  1. Store.covering serializes changes of coverage.
+//  1. Store.covering, which serializes changes of coverage, or clockScans.mu.
 //  2. Store.tables serializes ingestions, excises and range deletions.
 //  3. Store.mu guards the memtables and the mutable state of each lineage.
 //  4. At most one of Store.opening, Store.upgrading, branchState.mu, iterators.mu, passes.mu and redoFailures.mu.
@@ -68,6 +68,7 @@ type Store struct {
 	lock          io.Closer
 	sublevelLimit int // maxSublevels, or fewer to fit Options.DiskBytes
 	redoFailures  redoFailures
+	clockScans    clockScans
 	passes        passes
 
 	compactions compactions.Scheduler

@@ -60,3 +60,22 @@ func TestKeptFrom(t *testing.T) {
 		}
 	}
 }
+
+// An object that is dated in the future does not make the others expire.
+func TestKeptFromWithAClockAhead(t *testing.T) {
+	const day = 24 * time.Hour
+	dir, id := t.TempDir(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
+	s, err := store.Open(t.Context(), "file://"+dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for number, age := range []time.Duration{9 * day, 5 * day, -365 * day} {
+		name, at := id.segmentName(1, uint64(number)), time.Now().Add(-age)
+		if err := errors.Join(s.Put(t.Context(), name, store.Bytes([]byte("x"))), os.Chtimes(filepath.Join(dir, name), at, at)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := KeptFrom(t.Context(), s, id, 7*day); err != nil || got != id.SegmentSize.Start(1) {
+		t.Errorf("kept from %s, %v; want segment 1", got, err)
+	}
+}

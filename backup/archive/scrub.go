@@ -180,30 +180,6 @@ func BeforeOnTimeline(ctx context.Context, s store.Store, id ID, lsn func(pg.Tim
 	return list, nil
 }
 
-// KeptFrom returns the LSN at which the WAL begins that was archived within a period, or the largest LSN if there is no
-// WAL. The period ends with the newest object, not with the present: WAL must not expire because the primary is down.
-// An object is written after its records, so the result errs on the side of keeping more.
-func KeptFrom(ctx context.Context, s store.Store, id ID, period time.Duration) (pg.LSN, error) {
-	written := map[uint64]time.Time{} // by segment number, whatever the timeline
-	var newest time.Time
-	err := s.List(ctx, id.dir(), func(i store.Info) error {
-		if o, ok := id.parse(i.Name); ok && i.Modified.After(written[o.number]) {
-			written[o.number] = i.Modified
-			if i.Modified.After(newest) {
-				newest = i.Modified
-			}
-		}
-		return nil
-	})
-	from := ^pg.LSN(0)
-	for number, at := range written {
-		if newest.Sub(at) <= period {
-			from = min(from, id.SegmentSize.Start(number))
-		}
-	}
-	return from, err
-}
-
 // Others lists the objects that predate older and belong to none of the known histories.
 func Others(ctx context.Context, s store.Store, known []ID, older time.Time) (list []store.Info, err error) {
 	err = s.List(ctx, dir, func(i store.Info) error {

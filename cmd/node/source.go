@@ -15,6 +15,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/diskcache"
 	"everpage/cmd/node/internal/duty"
@@ -36,6 +37,8 @@ const (
 	storeDir = "store"
 	spoolDir = "spool"
 	packDir  = "pack" // where objects are gathered that go to the object store
+
+	journalFile = "arrivals.json" // within storeDir, so that it goes with the lineages that it describes
 )
 
 // source is this node's part in one source. It has a page store, a spool and a place in the object store of its own.
@@ -50,6 +53,7 @@ type source struct {
 	backend *objectstore.Backend // nil: there is no object store
 
 	store    *chunk.Store
+	journal  *clocks.Journal
 	redoers  redoers
 	registry *objectstore.Registry // nil without an object store
 
@@ -103,7 +107,12 @@ func (s *source) othersDir() string {
 // assemble makes the parts of the source, each after those that it builds on. It fails if the source is outdated.
 func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	n, cfg := s.node, &s.node.cfg
-	branches := named.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Dir: s.dir, Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties}
+	s.journal = clocks.OpenJournal(filepath.Join(s.path(storeDir), journalFile))
+	watcher := &clocks.Watcher{Journal: s.journal, Cluster: s.cluster, Store: s.store, Duties: s.duties}
+	s.parts = append(s.parts, watcher.Record, watcher.Check)
+	branches := named.Options{
+		Cluster: s.cluster, Store: s.store, Journal: s.journal, Peers: s.peers, Dir: s.dir, Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties,
+	}
 	if s.backend != nil {
 		branches.Objects = s.backend.Objects
 	}
@@ -113,6 +122,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	}
 	usage := inventory.NewUsage(s.store)
 	horizons := retention.New(retention.Options{
+		Journal: s.journal,
 		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend != nil, DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log, Duties: s.duties,
 	})
 	objects := s.objectStore()
@@ -219,7 +229,7 @@ func (s *source) objectStore() *objectstore.Objects {
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
 		Node: cfg.Node, Archive: s.follower.Archiver, Newest: s.named.Newest, HoldError: s.follower.Archiver.HoldError,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
-		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace,
+		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, Journal: s.journal,
 	}
 	opt.Shared = s.node.uploads()
 	if cfg.DiskBudget > 0 {

@@ -144,6 +144,7 @@ var may = map[string][]string{
 	"cmd/node/internal/peer":        engine("pageapi", "pageapi/pagepb"),
 	"cmd/node/internal/duty":        {"wal/disk"},
 	"cmd/node/internal/target":      engine("pageapi"),
+	"cmd/node/internal/clocks":      engine(),
 	"cmd/node/internal/hostplan":    engine(),
 	"cmd/node/internal/hostdir":     engine(),
 	"cmd/node/internal/latest":      engine("pageapi/pagepb", "wal/heap"),

@@ -53,6 +53,7 @@ type Server struct {
 	foreign bool // see Of
 
 	password, options string     // see OfBranch
+	clockEnv          []string   // see ShiftClock
 	locks             []*os.File // held until Close
 }
 
@@ -183,6 +184,7 @@ func (s *Server) StartAgain(ctx context.Context) error {
 	args := []string{"-D", s.data, "-p", strconv.Itoa(s.port), "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=" + s.sockets,
 		"-c", "logging_collector=off", "-c", "log_destination=stderr"}
 	cmd := s.serverCommand(context.WithoutCancel(ctx), filepath.Join(s.bin, "postgres"), append(args, s.cfg.Args...)...)
+	cmd.Env = append(cmd.Env, s.clockEnv...)
 	cmd.Stdout, cmd.Stderr = log, log
 	// A group of its own keeps a terminal's interrupt, which means Fast to it, away from the server.
 	cmd.SysProcAttr.Setpgid = true

@@ -89,7 +89,8 @@ type scope int
 const (
 	ofSource scope = iota
 	ofCluster
-	ofBoth // those of its faults that are shared are about the cluster
+	ofBoth             // those of its faults that are shared are about the cluster
+	ofClusterAndDuties // the check is about the cluster, but each source has duties under it
 )
 
 func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
@@ -118,7 +119,7 @@ func checks(r *Report) []check {
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
 		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
 		{"masking", "no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
-		{"clocks", "the clocks of the nodes and of this machine agree", clocks, silentNodes, nil, ofCluster},
+		{"clocks", "the clocks of the nodes and of this machine agree, and commit times are in order", clocks, silentNodes, nil, ofClusterAndDuties},
 	}
 	if ReadOnly(r.Status) { // it has no primary and makes no backup
 		return slices.DeleteFunc(all, func(c check) bool { return slices.Contains([]string{"primary", "slots", "store key", "lag"}, c.name) })

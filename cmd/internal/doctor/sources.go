@@ -35,7 +35,9 @@ func RunSources(cluster *Report, sources []Source) (results []Result) {
 			// The default source also has the duties of the whole node and of removed sources, even if it is not in use.
 			result, applies = check{name: c.name, what: c.what, find: func(*Report) []Fault { return nil }}.run(cluster), true
 		}
-		if c.scope != ofCluster {
+		if c.scope == ofClusterAndDuties {
+			c.addDuties(sources, &result)
+		} else if c.scope != ofCluster {
 			applies = c.runEach(sources, &result) || applies
 		}
 		if applies {
@@ -43,6 +45,16 @@ func RunSources(cluster *Report, sources []Source) (results []Result) {
 		}
 	}
 	return slices.Insert(results, 1, running(cluster, sources))
+}
+
+// addDuties adds the failing duties of the sources to a result, which has those of the default source already.
+func (c check) addDuties(sources []Source, result *Result) {
+	duties := check{name: c.name, find: func(*Report) []Fault { return nil }}
+	for _, s := range sources {
+		if s.Report != nil && s.Status.Name != "default" {
+			result.add(s.Status.Name, duties.run(s.Report))
+		}
+	}
 }
 
 // runEach adds what a check finds in each source to a result, and reports whether the check applies to any.

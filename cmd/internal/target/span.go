@@ -120,7 +120,8 @@ func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowou
 	oldest, err := oldestLSN(ctx, c, span.Branch)
 	span.From = min(oldest, span.To)
 	if s.Since.IsZero() && s.Length != 0 && !span.ToTime.IsZero() {
-		s.Since = span.ToTime.Add(-s.Length)
+		ahead := max(0, time.Until(span.ToTime)) // a commit in the future must not hide the recent ones
+		s.Since = span.ToTime.Add(-ahead).Add(-s.Length)
 	}
 	if err != nil || s.Since.IsZero() {
 		return err
@@ -129,7 +130,7 @@ func defaultFrom(ctx context.Context, c *pageapi.Client, s SpanSpec, span *rowou
 	if err == nil && found.LSN >= oldest {
 		span.From, span.FromTime = min(found.LSN, span.To), s.Since
 	}
-	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
+	if code := pageapi.CodeOf(err); code == pageapi.OutOfWindow || code == pageapi.Invalid { // too old, or ambiguous
 		return nil
 	}
 	return err

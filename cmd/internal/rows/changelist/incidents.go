@@ -278,7 +278,7 @@ func (a *Advisor) addMigrationRecords(ctx context.Context, i *Incident, l *List)
 	r := &resolver{source: datadir.CatalogSource(a.Source.Pages.Past(a.Now.Branch))}
 	until := i.members[len(i.members)-1].Time.Time().Add(maxPause)
 	from, err := a.Source.Pages.Resolve(ctx, pageapi.Target{Branch: a.Now.Branch, Time: new(pg.TimestampOf(i.Time.Add(-maxPause)))})
-	if pageapi.CodeOf(err) == pageapi.OutOfWindow {
+	if code := pageapi.CodeOf(err); code == pageapi.OutOfWindow || code == pageapi.Invalid { // too old, or ambiguous
 		from = &pageapi.Resolution{}
 	} else if err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -210,7 +211,9 @@ func (t *Trimmer) Start(branch uint32) pg.LSN {
 	if limit == 0 || t.opt.History == 0 {
 		return 0
 	}
-	next, ok, err := t.store.FirstCommitAfter(branch, pg.TimestampOf(time.Now().Add(-t.opt.History)), false)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // the next call continues a longer scan
+	defer cancel()
+	next, ok, err := clocks.CommitAfter(ctx, t.store, branch, pg.TimestampOf(time.Now().Add(-t.opt.History)))
 	if err != nil {
 		return 0
 	}

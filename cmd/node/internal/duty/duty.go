@@ -30,7 +30,7 @@ type State struct {
 // Fault reports whether the duty's failure needs the operator's attention. Any other failure is only a warning.
 func (s State) Fault() bool {
 	switch s.Kind {
-	case Housekeeping:
+	case Housekeeping, Clock:
 		return false
 	case Verify, Prove:
 		return s.Err != nil

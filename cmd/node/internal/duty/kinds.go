@@ -25,6 +25,7 @@ const (
 	Maintain     Kind = "maintain"      // any other recurring task for a source; the subject names it
 	Node         Kind = "node"          // the same for the node as a whole
 	Housekeeping Kind = "housekeeping"  // a task that neither the history nor its backup depends on
+	Clock        Kind = "clock"         // watch the primary's commit times for jumps
 	Verify       Kind = "verify"        // the last run of everpage verify
 	Prove        Kind = "prove"         // the last run of everpage prove
 )
@@ -57,6 +58,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Maintain:     {"duties", "a background task is failing", retried},
 	Node:         {"nodes", "a background task is failing", retried},
 	Housekeeping: {"duties", "a background task is failing", retried},
+	Clock:        {"clocks", "a clock has jumped or is wrong", "run on the machine whose clock is wrong: timedatectl set-ntp true"},
 	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
 	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
 }

@@ -72,7 +72,7 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 		if len(b.Epochs) > 0 {
 			active = append(active, b.Number)
 		}
-		if b.Expired(now.Add(-l.opt.Grace).UnixMicro()) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 {
+		if l.outlived(b) && now.Sub(l.since) >= l.opt.Grace && len(s.Named.Children(b.Name)) == 0 {
 			l.opt.Log.Info("deleting an expired branch", "name", b.Name)
 			l.propose(ctx, b, &command.DropNamedBranch{Branch: b.Number})
 		}
@@ -102,6 +102,11 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 		}
 	}
 	l.heard = heard
+}
+
+// outlived reports whether a branch expired at least a grace period ago.
+func (l *leader) outlived(b *command.NamedBranch) bool {
+	return b.ExpiresUS != 0 && l.opt.Journal.Outlived(b.Number, time.UnixMicro(b.CreatedUS), time.UnixMicro(b.ExpiresUS).Add(l.opt.Grace))
 }
 
 // release returns a command that releases the WAL that a majority of the replicas has stored and no other host is about

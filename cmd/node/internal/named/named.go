@@ -28,6 +28,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal/retry"
@@ -44,6 +45,7 @@ const (
 type Options struct {
 	Cluster *cluster.Cluster
 	Store   *chunk.Store
+	Journal *clocks.Journal
 	Peers   *peer.Peers
 	Objects store.Store   // nil without an object store
 	Dir     string        // the source's directory

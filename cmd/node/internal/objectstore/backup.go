@@ -17,6 +17,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/reconcile"
@@ -30,6 +31,7 @@ type Options struct {
 	ClusterName string
 	Cluster     *cluster.Cluster
 	Store       *chunk.Store
+	Journal     *clocks.Journal
 	Log         *slog.Logger
 	Duties      *duty.Board
 	Shared      *backup.Shared // by the node's uploaders

@@ -24,6 +24,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/internal/hba"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/redo"
 	"everpage/wal/pg"
@@ -202,7 +203,7 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 		c.seen = seen
 		return nil
 	}
-	if v.LSN, err = c.inForceSince(st.Branch, p, now.Loaded, !known); err != nil {
+	if v.LSN, err = c.inForceSince(ctx, st.Branch, p, now.Loaded, !known); err != nil {
 		return err
 	}
 	if !known {
@@ -217,9 +218,9 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 // inForceSince returns the LSN from which files that were loaded at some time apply: that of the first commit or
 // restore point after that time. The first captured files apply from the consistency point, unless a commit preceded
 // them.
-func (c *Config) inForceSince(branch uint32, p chunk.Progress, loaded pg.Timestamp, first bool) (pg.LSN, error) {
+func (c *Config) inForceSince(ctx context.Context, branch uint32, p chunk.Progress, loaded pg.Timestamp, first bool) (pg.LSN, error) {
 	store, since := c.opt.Store, p.Readable
-	next, ok, err := store.FirstCommitAfter(branch, loaded, false)
+	next, ok, err := clocks.CommitAfter(ctx, store, branch, loaded)
 	if err != nil {
 		return 0, err
 	}
@@ -231,7 +232,7 @@ func (c *Config) inForceSince(branch uint32, p chunk.Progress, loaded pg.Timesta
 		return 0, err
 	}
 	for _, point := range points {
-		if point.Time > loaded {
+		if point.Time > loaded && (clocks.InFuture(loaded) || !clocks.InFuture(point.Time)) {
 			since = min(since, point.Start)
 		}
 	}

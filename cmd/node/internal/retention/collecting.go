@@ -16,6 +16,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal/pg"
@@ -26,6 +27,7 @@ import (
 type Options struct {
 	Cluster *cluster.Cluster
 	Store   *chunk.Store
+	Journal *clocks.Journal
 	Peers   *peer.Peers
 	Objects bool // there is an object store: history stays until it has it
 

@@ -34,7 +34,7 @@ func (r *Retention) namedTargets(s *cluster.State, newest time.Time) (out []Targ
 func (r *Retention) retainedOf(s *cluster.State, b *command.NamedBranch, newest time.Time) (pg.LSN, error) {
 	p, _ := r.store.Progress(b.Number)
 	switch {
-	case b.Opened == 0, s.Retention != 0 && time.Since(time.UnixMicro(b.CreatedUS)) < s.Retention:
+	case b.Opened == 0, r.isYoung(s, b):
 		return 0, nil
 	case s.Retention == 0:
 		return p.Readable - min(p.Readable, pg.LSN(s.RetentionBytes)), nil

@@ -9,9 +9,9 @@ import (
 	"time"
 	_ "time/tzdata" // every node must know the policy's zone
 
-	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/wal/pg"
 )
 
@@ -24,12 +24,12 @@ func (r *Retention) Plan(ctx context.Context, s *cluster.State, gone func(id str
 		r.warnOfClock.Do(func() { r.opt.Log.Warn(warning) })
 	}
 	for _, kind := range []command.PointKind{command.Daily, command.Monthly} {
-		due, err := duePoints(r.store, s, kind)
+		due, err := r.duePoints(s, kind)
 		if err != nil {
 			return nil, fmt.Errorf("could not find the %s points: %w", kind, err)
 		}
 		for _, p := range due {
-			_, err := r.opt.Cluster.Propose(ctx, &command.AddPoint{Point: p})
+			err := r.addPoint(ctx, p)
 			if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
 				r.opt.Log.Warn("could not keep a point", "name", p.Name, "reason", err)
 			} else if err != nil {
@@ -40,18 +40,43 @@ func (r *Retention) Plan(ctx context.Context, s *cluster.State, gone func(id str
 	return targets, nil
 }
 
-// PointsWarning explains why no daily and monthly points are added, if a commit lies in the future. The commit index is
-// searched by the latest time so far, so no period ends before that commit's.
+// addPoint adds a daily or monthly point.
+func (r *Retention) addPoint(ctx context.Context, p command.Point) error {
+	if old, ok := misdatedBefore(r.opt.Cluster.State(), p); ok {
+		if _, err := r.opt.Cluster.Propose(ctx, &command.RemovePoint{Name: old.Name, LSN: old.LSN}); err != nil {
+			return err
+		}
+	}
+	_, err := r.opt.Cluster.Propose(ctx, &command.AddPoint{Point: p})
+	return err
+}
+
+// misdatedBefore returns the point that has to make room for p, if that is dated in the future. The cluster removes
+// points in the order of their names, so it would keep such a point at the cost of newer ones.
+func misdatedBefore(s *cluster.State, p command.Point) (oldest command.Point, ok bool) {
+	have := s.Points.OfKind(p.Kind())
+	if len(have) == 0 || len(have) < s.Keep.Count(p.Kind()) {
+		return oldest, false
+	}
+	order := func(a, b command.Point) int {
+		return cmp.Or(cmp.Compare(s.Keeper(a.Branch, a.LSN), s.Keeper(b.Branch, b.LSN)), cmp.Compare(a.LSN, b.LSN))
+	}
+	oldest = slices.MinFunc(have, order)
+	return oldest, clocks.InFuture(oldest.Time) && order(oldest, p) < 0
+}
+
+// PointsWarning explains why daily and monthly points may be missing, if the latest commit lies in the future.
 func (r *Retention) PointsWarning(s *cluster.State) string {
 	if s.Keep.Daily+s.Keep.Monthly == 0 {
 		return ""
 	}
-	c, found, err := r.store.FirstCommitAfter(s.Main, pg.TimestampOf(time.Now().Add(24*time.Hour)), false)
-	if err != nil || !found {
+	p, _ := r.store.Progress(s.Main)
+	last, _, err := r.store.Neighbours(s.Main, p.Readable)
+	if err != nil || last == nil || !clocks.InFuture(last.Time) {
 		return ""
 	}
-	return fmt.Sprintf("a commit at or before %s is dated %s, so no daily or monthly point is added until then; "+
-		`correct the primary's clock, and run "everpage attach CONNINFO --new-history"`, c.End, c.Time.Time().UTC().Format(time.DateOnly))
+	return fmt.Sprintf("the latest commit is dated %s, and no daily or monthly point is added for a date in the future; "+
+		"correct the clock of the primary or of this node", clocks.Format(last.Time))
 }
 
 // WouldAddAgain reports whether the policy would add a point again if it were removed.
@@ -61,57 +86,89 @@ func (r *Retention) WouldAddAgain(s *cluster.State, p command.Point) bool {
 	}
 	without := *s
 	without.Points = slices.DeleteFunc(slices.Clone(s.Points), func(x command.Point) bool { return x == p })
-	due, _ := duePoints(r.store, &without, p.Kind()) // after an error it adds none
+	due, _ := r.duePoints(&without, p.Kind()) // after an error it adds none
 	return slices.ContainsFunc(due, func(x command.Point) bool { return x.Name == p.Name })
 }
 
 // duePoints lists the points of a kind that the policy wants, that main's history can still provide, and that are not
 // kept yet.
 //
-// Only commit times count, not a node's clock. A period has ended once a later one has a commit, and a period without
-// commits gets no point. So neither an idle primary nor a clock that jumps ahead can displace the older points.
+// A period has ended once a later one has a commit, and the node's clock agrees. A period without commits gets no point.
+// So neither an idle primary nor a clock that jumps ahead can displace the older points.
 //
 // A point lies right after the period's last commit. The start of the next commit, which a time target means, can be
 // hours later, and DROP DATABASE removes its files before it commits.
-func duePoints(index *chunk.Store, s *cluster.State, kind command.PointKind) (due []command.Point, err error) {
-	count, oldest := s.Keep.Count(kind), index.Oldest(s.Main)
+func (r *Retention) duePoints(s *cluster.State, kind command.PointKind) (due []command.Point, err error) {
+	count, oldest := s.Keep.Count(kind), r.store.Oldest(s.Main)
 	if count == 0 || oldest == 0 || s.Branch(s.Main) == nil || s.Branch(s.Main).Dropped > 0 {
 		return nil, nil
 	}
+	ends, err := r.periodEnds(s, kind)
+	if err != nil {
+		return nil, err
+	}
+	have := s.Points.OfKind(kind)
+	for _, end := range ends {
+		at := max(end.Before.End, oldest)
+		at = max(at, s.Horizon(s.Keeper(s.Main, at)).Planned)
+		p := command.Point{Name: end.name, Branch: s.Main, LSN: at, Time: end.Before.Time}
+		_, kept := s.Points.Named(p.Name)
+		if kept || at > end.After.Start || slices.ContainsFunc(due, func(x command.Point) bool { return x.Name == p.Name }) {
+			continue
+		}
+		if _, makesRoom := misdatedBefore(s, p); len(have) < count || p.Name > have[0].Name || makesRoom {
+			due = append(due, p)
+		}
+	}
+	return due[max(0, len(due)-count):], nil
+}
+
+// periodEnd is the place at which a day or a month ended.
+type periodEnd struct {
+	name string
+	clocks.Place
+}
+
+// periodEnds lists the ends of the days or months in main's history, in WAL order. If the policy has all its points, it
+// leaves out the ends before the newest.
+func (r *Retention) periodEnds(s *cluster.State, kind command.PointKind) (ends []periodEnd, err error) {
 	zone, err := time.LoadLocation(s.Keep.Zone)
 	if err != nil {
 		return nil, err
 	}
-	before, after, err := index.Neighbours(s.Main, oldest)
-	if err != nil || before == nil && after == nil {
+	history, err := r.history(s.Main)
+	if err != nil {
 		return nil, err
 	}
-	from, displaced := cmp.Or(before, after).Time, ""
-	if have := s.Points.OfKind(kind); len(have) >= count {
-		from, displaced = max(from, have[len(have)-1].Time), have[0].Name
+	// A jump of the node's clock is doubted for a day, unless the horizon could pass the point meanwhile.
+	doubt := 24 * time.Hour
+	if s.Retention != 0 || s.RetentionBytes != 0 {
+		doubt = min(doubt, s.Retention/2)
 	}
-	for {
-		name, end := period(kind, from.Time().In(zone))
-		next, ended, err := index.FirstCommitAfter(s.Main, end, true)
-		if err != nil || !ended {
-			return due[max(0, len(due)-count):], err
+	now := pg.TimestampOf(r.opt.Journal.Now(doubt).Add(clocks.Skew))
+	have := s.Points.OfKind(kind)
+	for i, run := range history.Runs {
+		from := run.First.Time
+		if len(have) >= s.Keep.Count(kind) && have[len(have)-1].Time <= now {
+			from = max(from, have[len(have)-1].Time)
 		}
-		from = max(end, next.Time)
-		if _, kept := s.Points.Named(name); kept || name < displaced {
-			continue
-		}
-		last, _, err := index.Neighbours(s.Main, next.Start)
-		if err != nil {
-			return nil, err
-		}
-		if last == nil {
-			continue
-		}
-		at := max(last.End, oldest)
-		if at = max(at, s.Horizon(s.Keeper(s.Main, at)).Planned); at <= next.Start {
-			due = append(due, command.Point{Name: name, Branch: s.Main, LSN: at, Time: last.Time})
+		for {
+			name, end := period(kind, from.Time().In(zone))
+			place, ended, err := history.Passing(run, end-1)
+			if err != nil {
+				return nil, err
+			}
+			if !ended || end > now || place.Before == nil {
+				break
+			}
+			from = place.After.Time
+			// A leap ends no period if the clock returned into that, or was only in it by mistake.
+			if setback, leapt := history.Leap(i, place, 0); !leapt || setback.After.Time >= end {
+				ends = append(ends, periodEnd{name, place})
+			}
 		}
 	}
+	return ends, nil
 }
 
 // period returns the name of the point for the day or month that contains t, and the first instant after that period.

@@ -72,7 +72,7 @@ func TestDuePoints(t *testing.T) {
 		"full":    {kind: command.Daily, keep: command.Keep{Daily: 1}, have: fsm.Points{{Name: "daily-2026-02-09"}}},
 	} {
 		s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: c.keep, Points: c.have, Horizons: []fsm.Horizon{{Branch: 1, Planned: c.planned}}}
-		due, err := duePoints(store, s, c.kind)
+		due, err := r.duePoints(s, c.kind)
 		var got []string
 		for _, p := range due {
 			got = append(got, fmt.Sprint(p.Name, " ", uint64(p.LSN)))
@@ -99,5 +99,48 @@ func TestDaysEndWhereTheDateChanges(t *testing.T) {
 			}
 			at = next
 		}
+	}
+}
+
+func TestPointsAcrossClockJumps(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	parse := func(text string) pg.Timestamp {
+		at, err := time.Parse("2006-01-02 15", text)
+		must(err)
+		return pg.TimestampOf(at)
+	}
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+	must(err)
+	defer store.Close()
+	w, err := store.Writer(1)
+	must(err)
+	defer w.Close()
+	for i, text := range []string{
+		"2025-03-01 10", "2199-01-01 23", "2199-01-02 01", "2025-03-01 15", "2025-03-02 10", "2001-01-01 00", "2025-03-02 15", "2025-03-03 10",
+	} {
+		start := pg.LSN(1000 * (i + 1))
+		must(w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: parse(text)}, start, start+40))
+	}
+	must(w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
+	r := New(Options{Store: store})
+	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: command.Keep{Daily: 9}}
+	want := []command.Point{
+		{Name: "daily-2025-03-01", Branch: 1, LSN: 4040, Time: parse("2025-03-01 15")},
+		{Name: "daily-2025-03-02", Branch: 1, LSN: 7040, Time: parse("2025-03-02 15")},
+	}
+	if due, err := r.duePoints(s, command.Daily); err != nil || !slices.Equal(due, want) {
+		t.Errorf("due are %v, %v; want %v", due, err, want)
+	}
+
+	// A point with a date in the future does not keep newer ones out.
+	s.Keep.Daily = 1
+	s.Points = fsm.Points{{Name: "daily-2199-01-01", Branch: 1, LSN: 2040, Time: parse("2199-01-01 23")}}
+	if due, err := r.duePoints(s, command.Daily); err != nil || !slices.Equal(due, want[1:]) {
+		t.Errorf("after a misdated point, due are %v, %v; want %v", due, err, want[1:])
 	}
 }

@@ -98,7 +98,7 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 		return min(end-pg.LSN(s.RetentionBytes), p.Readable), nil
 	}
 	// In WAL order: the state at a time is that before the first commit which is later.
-	c, ok, err := r.store.FirstCommitAfter(branch, pg.TimestampOf(newest.Add(-s.Retention)), false)
+	c, ok, err := r.firstRetainedCommit(s, branch, newest)
 	if err != nil {
 		return 0, err
 	}

@@ -268,8 +268,10 @@ func (s *backupService) ProbeStore(ctx context.Context, req *pb.ProbeStoreReques
 	if err := b.CheckOwner(ctx); err != nil {
 		return nil, storeStatus(err)
 	}
-	if _, err := backup.Probe(ctx, b.Store, s.n.cluster.ID()); err != nil {
+	warnings, err := b.Probe(ctx)
+	if err != nil {
 		return nil, storeStatus(err)
 	}
+	resp.Problems = append(resp.Problems, problemsToWire(warnings)...)
 	return resp, nil
 }

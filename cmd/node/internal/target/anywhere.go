@@ -37,7 +37,11 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 		}
 		other := t
 		other.Branch = b.Number
-		if x, err := rs.Resolve(ctx, other); err == nil && x.LSN > ownFrom(s, b) && rs.received(b, x.LSN) {
+		x, err := rs.Resolve(ctx, other)
+		if t.Time != nil && pageapi.CodeOf(err) == pageapi.Invalid { // the time is ambiguous there
+			return nil, pageapi.Errorf(pageapi.Invalid, "with --branch %d, where the primary was at that time: %v", b.Number, err)
+		}
+		if err == nil && x.LSN > ownFrom(s, b) && rs.received(b, x.LSN) {
 			found = append(found, x)
 		}
 	}

@@ -7,14 +7,12 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster/fsm"
 	"everpage/pageapi"
-	"everpage/wal/pg"
 )
 
 // timeLayout prints times for people.
@@ -52,7 +50,7 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 	if err != nil {
 		return nil, err
 	}
-	r, err := rs.target(branch, progress, t)
+	r, err := rs.target(ctx, branch, progress, t)
 	if err != nil {
 		return nil, err
 	}
@@ -97,14 +95,14 @@ func commitEntry(c chunk.Commit) pageapi.CommitEntry {
 	return pageapi.CommitEntry{Start: c.Start, End: c.End, Kind: kind, XID: c.XID, Time: c.Time}
 }
 
-func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Target) (*pageapi.Resolution, error) {
+func (rs *Resolver) target(ctx context.Context, branch uint32, progress chunk.Progress, t pageapi.Target) (*pageapi.Resolution, error) {
 	switch {
 	case t.LSN != 0 && t.Before:
 		return &pageapi.Resolution{LSN: t.LSN - 1}, nil
 	case t.LSN != 0:
 		return &pageapi.Resolution{LSN: t.LSN}, nil
 	case t.Time != nil:
-		return rs.timeTarget(branch, progress, *t.Time, t.Before)
+		return rs.timeTarget(ctx, branch, progress, *t.Time, t.Before)
 	case t.XID != nil:
 		c, ok, err := rs.Store.CommitOfXID(branch, *t.XID)
 		if err != nil {
@@ -148,46 +146,4 @@ func (rs *Resolver) target(branch uint32, progress chunk.Progress, t pageapi.Tar
 		return r, nil
 	}
 	return &pageapi.Resolution{LSN: progress.Readable}, nil
-}
-
-// timeTarget finds the first commit or abort in WAL order whose time is after t (at or after with before).
-func (rs *Resolver) timeTarget(branch uint32, progress chunk.Progress, t pg.Timestamp, before bool) (*pageapi.Resolution, error) {
-	// The commit index cannot tell a time before the history from one before its first commit. A time that has expired
-	// since needs no check here: the last commit below the horizon is kept, so it resolves to an LSN that is too old.
-	began, err := baseBackupTime(progress)
-	if err != nil {
-		return nil, rs.Coded(err)
-	}
-	if t < began {
-		return nil, pageapi.Errorf(pageapi.OutOfWindow, "%s is before the base backup of %s", t.Time().Format(timeLayout), began.Time().Format(timeLayout))
-	}
-	c, ok, err := rs.Store.FirstCommitAfter(branch, t, before)
-	if err != nil {
-		return nil, rs.Coded(err)
-	}
-	if ok {
-		return &pageapi.Resolution{LSN: c.Start}, nil
-	}
-	r := &pageapi.Resolution{LSN: progress.Readable}
-	r.Note = fmt.Sprintf("%s is after the last commit received; using the latest readable LSN %s", t.Time().Format(timeLayout), r.LSN)
-	last, _, err := rs.Store.Neighbours(branch, r.LSN)
-	if err != nil {
-		return nil, rs.Coded(err)
-	}
-	if last != nil {
-		r.Note = fmt.Sprintf("%s is after the last commit received (%s, LSN %s); using the latest readable LSN %s",
-			t.Time().Format(timeLayout), last.Time.Time().Format(timeLayout), last.End, r.LSN)
-	}
-	return r, nil
-}
-
-// baseBackupTime returns the time of the checkpoint with which a branch's history begins. It reads the note of the
-// import, which every fork inherits and garbage collection never deletes.
-func baseBackupTime(progress chunk.Progress) (pg.Timestamp, error) {
-	note, err := ingest.NoteOf(progress.Note)
-	if err != nil {
-		return 0, err
-	}
-	control, err := pg.ReadControl(note.ControlFile)
-	return pg.TimestampOf(time.Unix(control.Copy.Time, 0)), err
 }
