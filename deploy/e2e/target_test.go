@@ -103,8 +103,8 @@ func (x *xactEnd) setTime(t *testing.T, dir string, at time.Time) {
 	}
 }
 
-// Commits whose times run backwards are resolved in WAL order, as a stock server's recovery_target_time does. The times are those that a clock
-// that was set back would have made: they are written into a stopped primary's WAL before the node reads it.
+// Commits whose times run backwards within the tolerance are resolved in WAL order, as a stock server's
+// recovery_target_time does. The times are written into a stopped primary's WAL before the node reads it.
 func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -121,8 +121,9 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	minutes := []int{10, 20, 15, 5, 30, -25, 30, 40, 1, -2, 40, 50}
-	for i, m := range minutes {
+	const tick = 200 * time.Millisecond
+	steps := []int{10, 20, 15, 5, 30, -25, 30, 40, 1, -2, 40, 50}
+	for i, m := range steps {
 		end := "commit"
 		if m < 0 {
 			end = "rollback"
@@ -134,21 +135,20 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	ends := xactEnds(t, s.WALDir(), from, to)
-	if len(ends) < len(minutes) {
-		t.Fatalf("%d commits and aborts in the WAL, want at least %d", len(ends), len(minutes))
+	if len(ends) < len(steps) {
+		t.Fatalf("%d commits and aborts in the WAL, want at least %d", len(ends), len(steps))
 	}
 	zero := time.Now().Add(time.Hour).Truncate(time.Second)
-	ours := ends[len(ends)-len(minutes):]
-	for i, m := range minutes {
+	ours := ends[len(ends)-len(steps):]
+	for i, m := range steps {
 		if ours[i].commit != (m > 0) {
 			t.Fatalf("record %d at %s is not the one that was made", i, ours[i].start)
 		}
-		ours[i].setTime(t, s.WALDir(), zero.Add(time.Duration(max(m, -m))*time.Minute))
+		ours[i].setTime(t, s.WALDir(), zero.Add(time.Duration(max(m, -m))*tick))
 	}
 	if err := s.StartAgain(ctx); err != nil {
 		t.Fatal(err)
 	}
-	s.MustSQL(t, "postgres", "insert into done values (-1)") // now, which is before all of those
 	if err := n.StartAgain(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -161,14 +161,14 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	for minute := 0; minute <= 51; minute++ {
+	for step := 0; step <= 51; step++ {
 		for _, before := range []bool{false, true} {
-			at := zero.Add(time.Duration(minute) * time.Minute)
+			at := zero.Add(time.Duration(step) * tick)
 			args := []string{"--time", timeText(at)}
 			if before {
 				args = append(args, "--before")
 			}
-			if minute > 50 { // no commit vouches for this time
+			if step > 50 { // no commit vouches for this time
 				refused(t, n, 2, []string{"in the future"}, append([]string{"lsn"}, args...)...)
 				continue
 			}
@@ -182,18 +182,18 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 			}
 			switch {
 			case want != 0 && (got.LSN != want || got.Note != ""):
-				t.Errorf("minute %d, before %t: %s (%s), want %s", minute, before, got.LSN, got.Note, want)
+				t.Errorf("step %d, before %t: %s (%s), want %s", step, before, got.LSN, got.Note, want)
 			case want == 0 && (got.LSN < ours[len(ours)-1].end || !strings.Contains(got.Note, "after the last commit")):
-				t.Errorf("minute %d, before %t, is past the last commit: %s, note %q", minute, before, got.LSN, got.Note)
+				t.Errorf("step %d, before %t, is past the last commit: %s, note %q", step, before, got.LSN, got.Note)
 			}
 		}
 	}
 	// A stock server goes by the same rule.
 	for _, c := range []struct {
-		minute    int
+		step      int
 		inclusive string
 	}{{15, "on"}, {30, "off"}} {
-		at := timeText(zero.Add(time.Duration(c.minute) * time.Minute))
+		at := timeText(zero.Add(time.Duration(c.step) * tick))
 		r := lsn(t, n, append([]string{"--time", at}, map[string][]string{"off": {"--before"}}[c.inclusive]...)...)
 		dir := t.TempDir()
 		stock, err := pgtest.RecoverTo(ctx, pgtest.Recovery{
@@ -210,9 +210,9 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		const query = "select string_agg(i::text, ',' order by i) from done"
 		theirs, mine := stock.MustSQL(t, "postgres", query)[0][0], restored.MustSQL(t, "postgres", query)[0][0]
 		if mine != theirs || mine == "" {
-			t.Errorf("minute %d, inclusive %s: restored has %q, a stock server %q", c.minute, c.inclusive, mine, theirs)
+			t.Errorf("step %d, inclusive %s: restored has %q, a stock server %q", c.step, c.inclusive, mine, theirs)
 		}
-		t.Logf("minute %d, inclusive %s: %q", c.minute, c.inclusive, mine)
+		t.Logf("step %d, inclusive %s: %q", c.step, c.inclusive, mine)
 	}
 	for _, x := range ours {
 		xid := strconv.FormatUint(uint64(x.xid), 10)

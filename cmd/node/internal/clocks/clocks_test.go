@@ -216,6 +216,10 @@ func TestRetentionAcrossJumps(t *testing.T) {
 					t.Fatalf("in hour %d, the commit of hour %d is still retained", now, retained)
 				}
 			}
+			m.pass(2 * day)
+			if first, _, err := m.FirstRetained(p.history(), 1, m.wall(), day); err != nil || first.XID == 0 || first.XID > 120-23 {
+				t.Errorf("while the primary is down, the history expires up to hour %d: %v", first.XID, err)
+			}
 		})
 	}
 }

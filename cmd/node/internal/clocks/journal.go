@@ -145,19 +145,19 @@ func (j *Journal) Latest(lineage uint32) pg.LSN {
 	return arrivedBy(j.arrivals(lineage))
 }
 
-// RecentAfter returns the LSN after which the commits of a lineage arrived within the last period. It errs towards a
-// later LSN, by Skew or the journal's precision, so that it holds nothing back while the clocks are right. ok is false
-// if the journal cannot tell.
-func (j *Journal) RecentAfter(lineage uint32, period time.Duration) (lsn pg.LSN, ok bool) {
-	list, now := j.arrivals(lineage)
+// RecentAfter returns the LSN after which the commits of a lineage arrived within a period. It errs towards a later LSN,
+// by Skew and the journal's precision, so that it holds nothing back while the clocks are right. ok is false if the
+// journal cannot tell.
+func (j *Journal) RecentAfter(lineage, main uint32, period time.Duration) (lsn pg.LSN, ok bool) {
+	list, _ := j.arrivals(lineage)
 	if len(list) == 0 || period <= Skew {
 		return 0, false
 	}
-	return max(list[0].LSN, arrivedBy(list, now-period+Skew+period/precision)), true
+	return max(list[0].LSN, j.OldUpTo(lineage, main, period-Skew-period/precision)), true
 }
 
-// OldUpTo returns the LSN up to which the commits of a lineage arrived at least a period before the latest commit, of
-// that lineage or of main. It is 0 if none did.
+// OldUpTo returns the LSN up to which the commits of a lineage arrived before a period, or 0. As in the retention policy,
+// the period ends with the latest commit, of that lineage or of main.
 func (j *Journal) OldUpTo(lineage, main uint32, period time.Duration) pg.LSN {
 	own, _ := j.arrivals(lineage)
 	if len(own) == 0 {

@@ -28,7 +28,7 @@ func (j *Journal) FirstRetained(h *History, main uint32, newest time.Time, perio
 			return h.following(old)
 		}
 	}
-	if recent, known := j.RecentAfter(h.lineage, period); known && (!ok || recent < c.End) {
+	if recent, known := j.RecentAfter(h.lineage, main, period); known && (!ok || recent < c.End) {
 		return h.following(recent)
 	}
 	return c, ok, nil

@@ -50,7 +50,7 @@ func (o *Objects) retainedWAL() []backup.WAL {
 		w := &list[i]
 		for _, number := range w.Branches {
 			b := s.Branch(number)
-			from, ok := o.opt.Journal.RecentAfter(number, w.Keep)
+			from, ok := o.opt.Journal.RecentAfter(number, s.Main, w.Keep)
 			if ok && b != nil && from < o.opt.Journal.Latest(number) {
 				w.From = min(w.From, max(from, b.Fork))
 			}
