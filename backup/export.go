@@ -82,7 +82,7 @@ func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement
 // extend exports the next layer of a shard; nil if the shard has reached cut.
 func (u *Uploader) extend(ctx context.Context, key shardKey, cut, to pg.LSN) (*change, error) {
 	old, history := u.opt.Registry.Current(key.branch, key.shard), u.opt.History
-	m := &Manifest{Format: manifestFormat, Branch: key.branch, Shard: key.shard, Shards: history.Shards(), SegmentBlocks: history.SegmentBlocks()}
+	m := u.emptyManifest(key)
 	if old.Ref != "" {
 		current, err := u.manifest(ctx, key, old.Ref)
 		switch {
@@ -107,6 +107,11 @@ func (u *Uploader) extend(ctx context.Context, key shardKey, cut, to pg.LSN) (*c
 		s.from = 0
 	}
 	return u.replace(ctx, old, m, s, func(w *pack) (chunk.Layer, error) { return u.export(ctx, m, s.from, to, w) })
+}
+
+func (u *Uploader) emptyManifest(key shardKey) *Manifest {
+	history := u.opt.History
+	return &Manifest{Format: manifestFormat, Branch: key.branch, Shard: key.shard, Shards: history.Shards(), SegmentBlocks: history.SegmentBlocks()}
 }
 
 // checkRebuild decides whether a shard whose manifest is missing can start again with a base layer. If not, it returns an error that wraps missing.

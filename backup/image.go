@@ -203,15 +203,23 @@ func (u *Uploader) dropImages(ctx context.Context, key shardKey, damaged func(La
 	if err != nil || !slices.ContainsFunc(m.Images(), damaged) || slices.ContainsFunc(m.Layers, damaged) {
 		return 0, err
 	}
-	before, intact := len(m.Images()), slices.DeleteFunc(m.Images(), damaged)
-	m.Epoch, m.OlderImages, m.Image = old.Epoch, nil, nil
-	if n := len(intact); n > 0 {
-		m.OlderImages, m.Image = intact[:n-1], &intact[n-1]
-	}
-	if err := u.publish(ctx, key.branch, old.Epoch, []*change{{key: key, old: old, manifest: m}}, time.Time{}); err != nil {
+	next := m.withoutImages(damaged)
+	if err := u.republish(ctx, key, old, next); err != nil {
 		return 0, err
 	}
-	return before - len(intact), nil
+	return len(m.Images()) - len(next.Images()), nil
+}
+
+// withoutImages returns a copy of a manifest that lacks some image layers.
+func (m *Manifest) withoutImages(drop func(Layer) bool) *Manifest {
+	next := *m
+	next.Image = nil
+	next.OlderImages = slices.DeleteFunc(slices.Clone(m.Images()), drop)
+	if n := len(next.OlderImages); n > 0 {
+		next.Image = new(next.OlderImages[n-1])
+		next.OlderImages = next.OlderImages[:n-1]
+	}
+	return &next
 }
 
 // bounded is a pack that takes at most so many bytes.

@@ -48,6 +48,9 @@ func (u *Uploader) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
+		case task := <-u.tasks:
+			task(ctx)
+			continue
 		case asked = <-u.now:
 			if err := u.schedule.awaitArchive(ctx); err != nil {
 				asked <- err

@@ -30,7 +30,9 @@ type Scrub struct {
 	Objects int
 	Bytes   int64
 	Layers  int
-	Corrupt []string // the objects with a layer that is corrupt or missing
+	Corrupt []string // the objects that are corrupt or missing
+
+	intact map[Layer]bool // another call of Run does not read these again
 }
 
 // Run verifies the checksums of every needed object, and looks for missing and orphaned objects. Problems with the
@@ -38,11 +40,10 @@ type Scrub struct {
 func (s *Scrub) Run(ctx context.Context) error {
 	inv, err := TakeInventory(ctx, s.Store, s.Registry, s.Branches, s.Shards)
 	if err != nil {
-		if store.Temporary(err) {
-			return err
-		}
-		s.Report(err.Error())
-		return nil
+		return s.manifests(ctx, err)
+	}
+	if s.intact == nil {
+		s.intact = map[Layer]bool{}
 	}
 	s.Objects, s.Bytes = len(inv.Objects), inv.Bytes
 	for _, name := range inv.Missing() {
@@ -81,6 +82,34 @@ func (s *Scrub) Run(ctx context.Context) error {
 	return s.wal(ctx, resume)
 }
 
+// manifests finds all damaged manifests, after an inventory has failed for a cause.
+func (s *Scrub) manifests(ctx context.Context, cause error) error {
+	if store.Temporary(cause) && !errors.Is(cause, store.ErrTruncated) {
+		return cause
+	}
+	damaged := !store.Temporary(cause)
+	for _, branch := range s.Branches {
+		for _, shard := range append(allShards(s.Shards), placement.Metadata) {
+			ref, err := ParseRef(s.Registry.Current(branch, shard).Ref)
+			if err != nil || ref.Object == "" {
+				continue
+			}
+			err = CheckLayer(ctx, s.Store, ref.extent())
+			if store.IsDamage(err) {
+				s.Corrupt = append(s.Corrupt, ref.Object)
+				damaged = true
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	if !damaged {
+		return cause
+	}
+	s.Report(cause.Error())
+	return nil
+}
+
 // scrubRounds bounds how often the layers are looked up again that took the place of those that were being read.
 const scrubRounds = 4
 
@@ -96,13 +125,14 @@ func (s *Scrub) layers(ctx context.Context, inv *Inventory) error {
 		for _, m := range slices.Concat(inv.Lists, inv.Rooted, inv.named) {
 			for _, l := range m.all() {
 				key := layerKey{l.Object, l.Offset}
-				if read[key] {
+				if read[key] || s.intact[l] {
 					continue
 				}
 				read[key] = true
 				err := s.layer(ctx, l)
 				switch {
 				case err == nil:
+					s.intact[l] = true
 				case errors.Is(err, store.ErrNotExist) && round < scrubRounds:
 					gone = append(gone, placed{m, l})
 				case store.Temporary(err) && !errors.Is(err, store.ErrTruncated):
@@ -144,6 +174,7 @@ func (s *Scrub) roots(ctx context.Context) error {
 		case store.Temporary(err) && !errors.Is(err, store.ErrTruncated):
 			return err
 		default:
+			s.Corrupt = append(s.Corrupt, name)
 			s.Report("corrupt: " + err.Error())
 		}
 	}
@@ -219,6 +250,7 @@ func (s *Scrub) archive(ctx context.Context, id archive.ID) (*archive.Inventory,
 	}
 	bad, err := inv.Scrub(ctx, s.Store)
 	for _, d := range bad {
+		s.Corrupt = append(s.Corrupt, d.Name)
 		s.Report("corrupt: " + d.Err.Error())
 	}
 	return inv, err

@@ -73,7 +73,8 @@ type Options struct {
 type Uploader struct {
 	opt   Options
 	now   chan chan error
-	packs atomic.Int64 // bytes of temporary files
+	tasks chan func(context.Context) // to be run between two rounds
+	packs atomic.Int64               // bytes of temporary files
 
 	// The following belong to the goroutine of Run.
 	policy   policy
@@ -120,7 +121,7 @@ func New(opt Options) *Uploader {
 		opt.Shared = NewShared(nil)
 	}
 	u := &Uploader{
-		opt: opt, now: make(chan chan error), rooting: make(chan struct{}, 1),
+		opt: opt, now: make(chan chan error), tasks: make(chan func(context.Context)), rooting: make(chan struct{}, 1),
 		policy: policy{maxLayers: maxLayers, maxBytes: mergePacks * opt.PackBytes, imageSaves: minImageSaves, imageShare: imageShare, imageSpacing: minImageSpacing},
 		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{},
 		images: map[shardKey]int64{}, blocks: map[uint32][]int64{}, extended: map[uint32][]placement.Shard{},

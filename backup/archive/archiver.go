@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -177,18 +176,8 @@ func (a *Archiver) persist(ctx context.Context, fn func() error) error {
 // begin finds out what the store has already.
 func (a *Archiver) begin(ctx context.Context, spool Spool) error {
 	id, tli := a.opt.ID, a.opt.History.Timeline
-	if len(a.opt.History.Parents) > 0 {
-		text := a.opt.History.Format()
-		err := a.opt.Store.Put(ctx, id.historyName(tli), store.Bytes(text))
-		if errors.Is(err, store.ErrExists) {
-			var there []byte
-			if there, err = store.ReadAll(ctx, a.opt.Store, id.historyName(tli), 0, -1); err == nil && !bytes.Equal(there, text) {
-				err = fmt.Errorf("%w: history of timeline %d", ErrDiverged, tli)
-			}
-		}
-		if err != nil {
-			return err
-		}
+	if err := a.putHistory(ctx); err != nil {
+		return err
 	}
 	if spool.Durable() == 0 {
 		// Nothing was received yet: where it begins is not known.

@@ -127,12 +127,11 @@ func newVerify(g *globals) *cobra.Command {
 		Short: "Verify that the backup in the object store is complete and intact",
 		Long: `Verify the backup in the object store: read every object that a recovery needs, check it against its
 checksums and manifests, and look for missing WAL. Then reconstruct a sample of pages both from the
-node's page store and from the object store, and compare them. If the backup of a branch is
-corrupt, the node uploads that branch again. Damaged image layers are dropped if the other
-layers of their shard are intact.
+node's page store and from the object store, and compare them. The nodes upload missing and damaged
+objects again, as far as they have their contents.
 
 Unless a source is selected, this covers all sources with their branches. The exit code is 6 if a
-problem is found in any of them.` + checksHelp,
+problem is found in any of them, even if it was repaired.` + checksHelp,
 		Example: "  everpage verify\n  everpage verify -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

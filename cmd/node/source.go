@@ -228,6 +228,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	opt := objectstore.Options{
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
 		Node: cfg.Node, Archive: s.follower.Archiver, Newest: s.named.Newest, HoldError: s.follower.Archiver.HoldError,
+		Data: s.dir, RepairArchive: s.follower.RepairArchive,
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, Journal: s.journal,
 	}

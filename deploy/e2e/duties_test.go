@@ -68,7 +68,7 @@ func TestDoctorAfterFailedVerify(t *testing.T) {
 	flip := func() {
 		for _, path := range layers {
 			b, err := os.ReadFile(path)
-			if err == nil {
+			if err == nil && len(b) > 128<<10 { // the base layer of a shard
 				b[len(b)/2] ^= 1
 				err = os.WriteFile(path, b, 0o600)
 			}
@@ -77,7 +77,9 @@ func TestDoctorAfterFailedVerify(t *testing.T) {
 			}
 		}
 	}
+	n.Kill9()
 	flip()
+	n = newNode(t, "--store", "file://"+store, "--recover") // it has no copy from which to repair them
 	refused(t, n, 6, nil, "verify")
 	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
 		t.Fatal(err)

@@ -15,6 +15,7 @@ const (
 	HoldSlot     Kind = "hold-slot"     // advance the slot that retains WAL for the archive
 	Upload       Kind = "upload"        // upload the source's pages
 	UploadBranch Kind = "upload-branch" // upload a branch
+	Repair       Kind = "repair"        // upload missing and damaged objects again
 	Branch       Kind = "branch"        // accept, copy and ingest the WAL of a branch
 	StartBranch  Kind = "start-branch"  // start the server of a branch
 	Trim         Kind = "trim"          // remove versions that the object store has
@@ -61,6 +62,10 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Clock:        {"clocks", "a clock has jumped or is wrong", "run on the machine whose clock is wrong: timedatectl set-ntp true"},
 	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
 	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
+
+	Repair: {"archive", "the backup is damaged, and no node could repair it",
+		"start all nodes, or restore the objects from a copy of the object store; then run everpage backup now. If they are lost, " +
+			"take a new base backup with everpage attach CONNINFO --new-history, and drop the damaged history when it is no longer needed"},
 }
 
 // Check names the check of "everpage doctor" under which the duty's failures appear.

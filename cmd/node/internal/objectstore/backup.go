@@ -42,6 +42,10 @@ type Options struct {
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
 
+	Data string // the source's directory
+	// RepairArchive uploads archived WAL again from this node's spools.
+	RepairArchive func(ctx context.Context, suspects []string, r *backup.Repairs) error
+
 	// Newest waits until this node has ingested all acknowledged commits of a branch.
 	Newest func(ctx context.Context, branch uint32) (pg.LSN, error)
 
@@ -70,6 +74,7 @@ type Objects struct {
 	cluster *cluster.Cluster
 	store   *chunk.Store
 
+	repairs      repairs
 	health       health
 	files        storedFiles
 	namedUploads namedUploads
@@ -120,6 +125,7 @@ func (o *Objects) Run(ctx context.Context) error {
 	g.Go(func() error { return o.Uploader.Run(ctx) })
 	g.Go(func() error { return o.Restorer.Run(ctx) })
 	g.Go(func() error { return o.runNamed(ctx) })
+	g.Go(func() error { return o.runRepairs(ctx) })
 	g.Go(func() error { return o.collect(ctx) })
 	g.Go(func() error { return o.watchDuties(ctx) })
 	g.Go(func() error { return o.repeat(ctx, "uploading what the object store has lost", o.refill) })

@@ -54,6 +54,9 @@ func (o *Objects) collect(ctx context.Context) error {
 			idle.collected(s, time.Now())
 		default:
 			failures++
+			if failures == 1 { // objects may be missing
+				o.RequestRepair()
+			}
 			tick.Reset(retry.Backoff{Min: 5 * time.Second, Max: time.Minute}.After(failures))
 		}
 		o.opt.Duties.Report(duty.Maintain, subject, err)

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"everpage/backup"
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
@@ -142,7 +141,7 @@ func (o *Objects) checkIngested(ctx context.Context, b *command.NamedBranch) err
 	return nil
 }
 
-// uploadNamed uploads the branches that are due. With all, those are the ones that have anything new or lost.
+// uploadNamed uploads the branches that are due. With all, those are the ones that have anything new.
 func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 	u := &o.namedUploads
 	u.one.Lock()
@@ -183,20 +182,13 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 			}
 			continue
 		}
-		keep := len(b.Backup)
 		if all {
 			if err := o.checkIngested(ctx, b); err != nil {
 				report(b, err)
 			}
-			if keep = slices.IndexFunc(b.Backup, func(l command.BranchLayer) bool {
-				_, err := o.Store.Stat(ctx, l.Object)
-				return errors.Is(err, store.ErrNotExist)
-			}); keep < 0 {
-				keep = len(b.Backup)
-			}
 		}
 		p, _ := o.store.Progress(b.Number)
-		if p.Readable < b.BackedUp() || p.Readable == b.BackedUp() && keep == len(b.Backup) {
+		if p.Readable <= b.BackedUp() {
 			if end := max(b.End, b.Released); end <= b.BackedUp() {
 				delete(behind, b.Number)
 			} else if overdue {
@@ -210,7 +202,7 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 			reported[b.Subject()] = succeeded[b.Subject()] || !failed[b.Number].IsZero()
 			continue
 		}
-		err := o.extendNamed(ctx, b, min(keep, unmerged(b.Backup)))
+		err := o.extendNamed(ctx, b, unmerged(b.Backup))
 		if report(b, err); err == nil || o.cluster.State().Named.Number(b.Number) == nil {
 			delete(behind, b.Number)
 			delete(failed, b.Number)
@@ -259,20 +251,8 @@ func (o *Objects) extendNamed(ctx context.Context, b *command.NamedBranch, keep 
 	return err
 }
 
-// ReplaceNamed uploads again the branches that have a layer in one of some objects, and reports how each went.
-func (o *Objects) ReplaceNamed(ctx context.Context, objects []string, report func(name string, err error)) {
-	o.namedUploads.one.Lock()
-	defer o.namedUploads.one.Unlock()
-	for _, b := range o.cluster.State().Named {
-		keep := slices.IndexFunc(b.Backup, func(l command.BranchLayer) bool { return slices.Contains(objects, l.Object) })
-		if keep >= 0 {
-			report(b.Subject(), o.extendNamed(ctx, b, keep))
-		}
-	}
-}
-
-// UploadNow uploads what is new of the source and its branches.
-func (o *Objects) UploadNow(ctx context.Context) error {
+// uploadNew uploads what is new of the source and its branches.
+func (o *Objects) uploadNew(ctx context.Context) error {
 	branches, source := o.uploadNamed(ctx, true), o.Uploader.Now(ctx)
 	if errors.Is(branches, errParentBehind) && source == nil { // the source's upload has waited for the archive
 		branches, source = o.uploadNamed(ctx, true), o.Uploader.Now(ctx)

@@ -12,9 +12,6 @@ import (
 
 	"everpage/backup"
 	"everpage/backup/store"
-	"everpage/chunk"
-	"everpage/cluster/placement"
-	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/objectstore"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -131,6 +128,10 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 	} else if err := b.CheckOwner(ctx); errors.Is(err, backup.ErrTaken) { // the upload would first wait for the archive
 		return nil, storeStatus(err)
 	}
+	if req.RepairOnly {
+		_, err := b.RepairHere(ctx, req.Damaged)
+		return &pb.BackupsResponse{}, storeStatus(err)
+	}
 	upload := b.UploadNow
 	if req.Rebuild {
 		upload = b.Rebuild
@@ -157,90 +158,6 @@ func (s *backupService) collectStore(ctx context.Context, dryRun bool) (*pb.Coll
 		resp.Bytes += uint64(i.Size)
 	}
 	return resp, storeStatus(err)
-}
-
-func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupService_VerifyBackupServer) error {
-	b, err := s.objects()
-	if err != nil {
-		return err
-	}
-	ctx := out.Context()
-	var sendErr, saveErr error
-	problems := 0
-	report := func(problem string) {
-		if problems++; problems == 1 { // recorded at once, in case the run is interrupted
-			saveErr = duty.SaveVerification(s.n.opt.Data, problem)
-		}
-		if sendErr == nil {
-			sendErr = out.Send(&pb.VerifyBackupResponse{Problem: problem})
-		}
-	}
-	note := func(text string) {
-		if sendErr == nil {
-			sendErr = out.Send(&pb.VerifyBackupResponse{Note: text})
-		}
-	}
-	scrub := &backup.Scrub{
-		Store: b.Store, Registry: b.Registry, Branches: b.Branches(), Shards: s.n.store.Shards(), ID: b.MainWAL(), Grace: s.n.opt.Grace, Report: report, Note: note,
-	}
-	for _, w := range b.WAL() {
-		if w.ID != scrub.ID {
-			scrub.Others = append(scrub.Others, w.ID)
-		}
-	}
-	root, err := backup.ReadRoot(ctx, b.Store)
-	switch {
-	case err == nil && len(root.Branches) == 0:
-		report("root: the object store has no backup of this source yet")
-	case err == nil:
-		scrub.Root = root
-	case store.Temporary(err) && !errors.Is(err, backup.ErrNoRoot):
-		return storeStatus(err)
-	default:
-		report("root: " + err.Error())
-	}
-	if err := errors.Join(scrub.Run(ctx), sendErr); err != nil {
-		return storeStatus(err)
-	}
-	for _, branch := range s.n.store.Branches() {
-		if err := s.n.store.Scrub(ctx, branch, func(shard placement.Shard, err error) {
-			report(fmt.Sprintf("corrupt: shard %d of lineage %d on the disk of node %s: %v; "+
-				"it will be fetched again from another replica or the object store", shard, branch, s.n.opt.Node, err))
-		}); err != nil {
-			return storeStatus(err)
-		}
-	}
-	if err := chunk.ScrubUnsharded(ctx, s.n.store, func(branch uint32, err error) {
-		if named := s.n.cluster.State().Named.Number(branch); named != nil {
-			report(fmt.Sprintf("corrupt: branch %q on the disk of node %s: %v; "+
-				"reset or remove the branch, or start the node on an empty data directory, with --recover if it is the only node", named.Name, s.n.opt.Node, err))
-		}
-	}); err != nil {
-		return storeStatus(err)
-	}
-	b.ReplaceNamed(ctx, scrub.Corrupt, func(name string, err error) {
-		if err != nil {
-			report(fmt.Sprintf("could not upload branch %q again: %v", name, err))
-		} else {
-			note(fmt.Sprintf("branch %q was uploaded again", name))
-		}
-	})
-	if dropped, err := b.Uploader.DropImages(ctx, scrub.Corrupt); err != nil {
-		report(fmt.Sprintf("could not drop damaged image layers: %v", err))
-	} else if dropped > 0 {
-		note(fmt.Sprintf(`damaged image layers dropped: %d; other layers have their pages. Run "everpage backup now", then verify again`, dropped))
-	}
-	pages, err := b.CompareSample(ctx, report)
-	if err := errors.Join(err, sendErr); err != nil {
-		return storeStatus(err)
-	}
-	if problems == 0 {
-		saveErr = duty.SaveVerification(s.n.opt.Data, "")
-	}
-	if saveErr != nil {
-		return storeStatus(fmt.Errorf("could not record the result: %w", saveErr))
-	}
-	return out.Send(&pb.VerifyBackupResponse{Done: true, Objects: uint64(scrub.Objects), Bytes: uint64(scrub.Bytes), Layers: uint64(scrub.Layers), Pages: uint64(pages)})
 }
 
 // ProbeStore tells whether this node reaches the store, and may write there.

@@ -1,0 +1,39 @@
+package follow
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"everpage/backup"
+)
+
+// RepairArchive uploads missing and corrupt archived WAL again from this node's spools, and adds the outcome to r.
+func (f *Follower) RepairArchive(ctx context.Context, suspects []string, r *backup.Repairs) error {
+	f.Archiver.mu.Lock()
+	archivers := maps.Clone(f.Archiver.by)
+	f.Archiver.mu.Unlock()
+	for branch, a := range archivers {
+		b := f.cluster.State().Branch(branch)
+		spool, _ := f.spools.get(branch)
+		if b == nil || spool == nil {
+			continue
+		}
+		needed := max(f.Archiver.recoveryStart(branch), b.Fork, b.Begin)
+		if needed == 0 { // its base backup has not been uploaded yet
+			continue
+		}
+		result, err := a.Repair(ctx, spool, needed, suspects)
+		for _, gap := range result.Uploaded {
+			r.Done = append(r.Done, fmt.Sprintf("the WAL of %s was uploaded again", gap))
+		}
+		for _, gap := range result.Lost {
+			r.Left = append(r.Left, fmt.Errorf("WAL is missing or corrupt, and this node no longer has it: %s", gap))
+		}
+		r.Damaged = append(r.Damaged, result.Damaged...)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
