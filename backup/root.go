@@ -213,7 +213,7 @@ func ReadRoot(ctx context.Context, s store.Store) (*Root, error) {
 	}
 	var damaged error
 	for _, name := range slices.Backward(names) {
-		r, err := readRoot(ctx, s, name)
+		r, err := checkRoot(ctx, s, name)
 		if err != nil {
 			if store.Temporary(err) {
 				return nil, err

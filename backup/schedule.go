@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -238,8 +239,12 @@ func (s *schedule) awaitArchive(ctx context.Context) error {
 	}
 	s.look()
 	want := map[uint32]pg.LSN{}
+	root, _ := s.opt.Root()
 	for b, l := range s.seen {
-		want[b] = l[len(l)-1]
+		// An ended lineage that is all in layers needs no WAL, and a recovery may have found none.
+		if b == root.Main || s.opt.Registry.Current(b, placement.Metadata).LSN < l[len(l)-1] {
+			want[b] = l[len(l)-1]
+		}
 	}
 	awaited := maps.Clone(want)
 	tick := time.NewTicker(50 * time.Millisecond)

@@ -86,6 +86,7 @@ DIR, or of the directory in which DIR is created.`,
 
 type restore struct {
 	release      func() // of the lease of what is restored
+	warning      string // about the target
 	g            *globals
 	client       *pageapi.Client
 	at           *targetFlags
@@ -104,6 +105,7 @@ type restored struct {
 	Dir       string   `json:"dir"`
 	LSN       pg.LSN   `json:"lsn"`
 	Note      string   `json:"note,omitempty"`
+	Warning   string   `json:"warning,omitempty"`
 	Last      *ending  `json:"last_transaction,omitempty"`
 	Timeline  uint32   `json:"timeline"`
 	Major     pg.Major `json:"major"`
@@ -170,7 +172,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	v := restored{
 		Dir: dir, LSN: tree.At, Note: resolution.Note, Timeline: tree.Timeline, Major: tree.Major, Files: tree.Files, Bytes: tree.Bytes,
 		Seconds: time.Since(began).Seconds(), Missing: []string{}, Notes: append([]string{}, tree.Notes...),
-		StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
+		Warning: r.warning, StartWith: startCommand(dir, tree.Settings, owner, r.inPlace),
 	}
 	for _, e := range resolution.Around {
 		if e.End <= tree.At {

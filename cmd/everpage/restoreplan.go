@@ -33,6 +33,7 @@ func (r *restore) plan(ctx context.Context, dir string) (*datadir.Tree, *pageapi
 		}
 	}
 	point, err := r.g.targets(r.client, "restore").Resolve(ctx, r.at.Spec)
+	r.warning = point.Warning
 	pos, resolution := point.Position(), &point.Resolution
 	short, cancel := context.WithTimeout(ctx, r.g.timeout)
 	defer cancel()

@@ -196,16 +196,16 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	}
 
 	// The first recovery fails halfway, at the last source, and is repeated. The old node still runs.
-	manifests := s.glob("sources/crm.*/manifests")[0]
-	if err := os.Rename(manifests, manifests+".away"); err != nil {
+	layers := s.glob("sources/crm.*/layers")[0]
+	if err := os.Rename(layers, layers+".away"); err != nil {
 		t.Fatal(err)
 	}
 	cfg := s.config("--node", "second", "--recover")
 	if n, err := nodetest.Start(ctx, cfg); err == nil || !strings.Contains(err.Error(), "--recover-skip crm.") {
 		n.Kill9()
-		t.Fatalf("a recovery without the manifests of one source: %v", err)
+		t.Fatalf("a recovery without the layers of one source: %v", err)
 	}
-	if err := os.Rename(manifests+".away", manifests); err != nil {
+	if err := os.Rename(layers+".away", layers); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"billing", "default"} {

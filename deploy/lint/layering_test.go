@@ -97,7 +97,7 @@ var may = map[string][]string{
 	"pageapi/quota":            {"cluster/ratelog"},
 	"backup/store":             {"wal/disk", "wal/retry"},
 	"backup/archive":           {"backup/store", "wal", "wal/pg", "wal/retry"},
-	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/pg", "wal/retry"},
+	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd":                      {""},
 	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/bisect": {"redo", "wal", "wal/pg"},

@@ -16,6 +16,7 @@ const (
 	Upload       Kind = "upload"        // upload the source's pages
 	UploadBranch Kind = "upload-branch" // upload a branch
 	Repair       Kind = "repair"        // upload missing and damaged objects again
+	Recover      Kind = "recover"       // what --recover could not bring back
 	Branch       Kind = "branch"        // accept, copy and ingest the WAL of a branch
 	StartBranch  Kind = "start-branch"  // start the server of a branch
 	Trim         Kind = "trim"          // remove versions that the object store has
@@ -63,6 +64,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Verify:       {"proof", "the last run of everpage verify found a problem", "correct that, then run: everpage verify"},
 	Prove:        {"proof", "the last run of everpage prove found a problem", "correct that, then run: everpage prove"},
 
+	Recover: {"archive", "the recovery from the object store was incomplete", retried},
 	Repair: {"archive", "the backup is damaged, and no node could repair it",
 		"start all nodes, or restore the objects from a copy of the object store; then run everpage backup now. If they are lost, " +
 			"take a new base backup with everpage attach CONNINFO --new-history, and drop the damaged history when it is no longer needed"},

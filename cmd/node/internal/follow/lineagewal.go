@@ -157,24 +157,17 @@ func (w *lineageWAL) fillFromStore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return w.appendArchived(ctx, inv, at)
+	_, err = w.appendArchived(ctx, inv, at)
+	return err
 }
 
-// appendArchived appends the contiguous WAL that an inventory has from an LSN on.
-func (w *lineageWAL) appendArchived(ctx context.Context, inv *archive.Inventory, at pg.LSN) error {
-	end := inv.End(w.st.History, w.spool.SegmentSize().Floor(at))
-	src := archive.NewSource(ctx, w.opt.Objects, inv, w.st.History, w.opt.Pack)
-	defer src.Close()
-	for buf := make([]byte, 1<<20); at < end; {
-		n, err := src.ReadWAL(buf[:min(uint64(len(buf)), uint64(end-at))], at)
-		if err != nil {
-			return err
-		}
-		if err := w.spool.Append(at, buf[:n]); err != nil {
-			return err
-		}
-		at += pg.LSN(n)
+// appendArchived appends the intact WAL that an inventory has from an LSN on, and returns its end.
+func (w *lineageWAL) appendArchived(ctx context.Context, inv *archive.Inventory, at pg.LSN) (pg.LSN, error) {
+	download := archive.Download{Store: w.opt.Objects, Inventory: inv, Dir: w.opt.Pack}
+	end, err := download.Copy(ctx, w.st.History, at, inv.End(w.st.History, at), w.spool.Append)
+	if err != nil {
+		return end, err
 	}
-	_, err := w.spool.Sync()
-	return err
+	_, err = w.spool.Sync()
+	return end, err
 }

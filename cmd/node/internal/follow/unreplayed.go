@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"everpage/backup/archive"
-	"everpage/backup/store"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
@@ -152,8 +151,8 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		if inv.End(st.History, at) <= at {
 			return
 		}
-		err = w.appendArchived(ctx, inv, at)
-		if errors.Is(err, store.ErrCorrupt) {
+		end, err := w.appendArchived(ctx, inv, at)
+		if err == nil && end == at {
 			r.Doubts = append(r.Doubts, "the next archived WAL is corrupt")
 			return
 		}

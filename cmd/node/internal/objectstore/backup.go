@@ -102,11 +102,12 @@ func New(opt Options) *Objects {
 		Cluster: opt.Cluster, Objects: o.Store, Owner: o.Owner, Changed: o.Backend.nextChange, Duties: opt.Duties, Log: opt.Log,
 	})
 	o.Backend.gate.reconciler = o.reconciler
-	o.Source = backup.NewSource(o.Store, o.Registry)
+	withSalvaged := backup.WithSalvaged(o.Store, opt.Data)
+	o.Source = backup.NewSource(withSalvaged, o.Registry)
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
-		Store: o.Backend.uploads.Limit(o.Store), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.End, Hurry: opt.Archive.Hurry, Owns: o.owns,
+		Store: o.Backend.uploads.Limit(withSalvaged), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.End, Hurry: opt.Archive.Hurry, Owns: o.owns,
 		Stamper: o.reconciler,
 		Known:   o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
 		Report: opt.Duties.For(duty.Housekeeping), RetainImages: func() bool { return o.cluster.State().Format >= fsm.ImagesFormat },

@@ -22,8 +22,16 @@ func (o *Objects) Collector() *backup.Collector {
 	sweeper := store.SweeperBelow(o.Backend.guard.Store, o.Backend.dir)
 	return &backup.Collector{
 		Store: o.Store, Registry: o.Registry, Branches: o.Branches, Shards: o.store.Shards(), WAL: o.retainedWAL, Several: o.cluster.State().Follow.Several, Grace: o.opt.Grace, Owns: o.owns,
-		HoldRoots: o.Uploader.HoldRoots, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
+		HoldRoots: o.beginCollection, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
 	}
+}
+
+// beginCollection holds the roots for a garbage collection, unless the losses of a recovery forbid one.
+func (o *Objects) beginCollection(ctx context.Context) (release func(), err error) {
+	if err := o.checkNoLosses(ctx); err != nil {
+		return nil, err
+	}
+	return o.Uploader.HoldRoots(ctx)
 }
 
 // collect removes garbage from the store, from time to time, until ctx ends.

@@ -62,6 +62,7 @@ type health struct {
 func (o *Objects) ReportDuties() {
 	o.health.mu.Lock()
 	defer o.health.mu.Unlock()
+	o.reportLosses()
 	board := o.opt.Duties
 	if st, ok := o.opt.Archive.Status(); ok && o.cluster.IsLeader() {
 		seen := observation{advanced: st.Moved, err: st.Err}

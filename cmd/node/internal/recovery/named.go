@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"everpage/backup"
+	"everpage/backup/store"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
@@ -28,6 +29,9 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 		b := &command.NamedBranch{}
 		if err := json.Unmarshal(r.Record, b); err != nil {
 			return fmt.Errorf("lineage %d in the object store: %w", r.Branch, err)
+		}
+		if err := n.cutAtDamage(ctx, b, r.Layers); err != nil {
+			return err
 		}
 		records = append(records, b)
 	}
@@ -62,6 +66,28 @@ func (n *source) recoverNamed(ctx context.Context, root *backup.Root, ends map[u
 	}
 	if count := len(slices.DeleteFunc(slices.Clone(recovered), (*command.NamedBranch).Superseded)); count > 0 {
 		n.Log.Warn(`the recovered branches have new passwords; "everpage branch url" prints them`, "branches", count)
+	}
+	return nil
+}
+
+// cutAtDamage ends a branch before the first of its layers that is missing or corrupt.
+func (n *source) cutAtDamage(ctx context.Context, b *command.NamedBranch, layers []backup.Layer) error {
+	for i, l := range layers {
+		err := backup.CheckLayer(ctx, n.Objects, l)
+		if err == nil {
+			continue
+		}
+		if !store.IsDamage(err) {
+			return err
+		}
+		b.Backup = b.Backup[:i]
+		n.lose(objectstore.Loss{Branch: b.Number, Text: fmt.Sprintf("branch %q ends at %s instead of %s: %v", b.Subject(), b.BackedUp(), b.End, err)})
+		b.End = b.BackedUp()
+		b.Released = b.End
+		if b.Opened > b.End { // it must be initialized again
+			b.Opened = 0
+		}
+		break
 	}
 	return nil
 }

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"everpage/backup"
 	"everpage/backup/archive"
 	"everpage/backup/store"
@@ -19,9 +17,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/objectstore"
-	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -44,7 +40,10 @@ type source struct {
 	Target
 	node       string
 	nextBranch uint32
-	archived   *archive.Inventory // of main's history
+
+	salvage  backup.Salvage
+	archives []*archive.Download // one for each history
+	losses   []objectstore.Loss
 }
 
 // from recovers what a root says.
@@ -52,10 +51,18 @@ func (n *source) from(ctx context.Context, root *backup.Root) (err error) {
 	var lines []backup.BranchRecord
 	if root.Complete() {
 		lines, err = n.recoverHistory(ctx, root)
-	} else {
+	}
+	if errors.Is(err, errNoLineage) && len(root.Sources) > 0 { // the default source cannot be skipped for the others
+		n.lose(objectstore.Loss{Text: err.Error()})
+		root.Branches = nil
+	}
+	if !root.Complete() {
 		err = errors.Join(n.recoverRetention(ctx, root), n.recoverNamed(ctx, root, nil)) // it leaves out all branches
 	}
 	if err != nil {
+		return err
+	}
+	if err := n.saveDamage(); err != nil {
 		return err
 	}
 	switch {
@@ -76,53 +83,6 @@ func (n *source) from(ctx context.Context, root *backup.Root) (err error) {
 		_, err = n.Cluster.Propose(ctx, &command.RemoveSource{})
 	}
 	return err
-}
-
-// recoverHistory recovers what is small, and the spool. The pages come behind, or when they are asked for.
-func (n *source) recoverHistory(ctx context.Context, root *backup.Root) ([]backup.BranchRecord, error) {
-	var resume map[uint32]chunk.Progress
-	g, both := errgroup.WithContext(ctx)
-	g.Go(func() (err error) {
-		resume, err = backup.RestoreMetadata(both, n.Objects, n.Store, root)
-		return err
-	})
-	g.Go(func() (err error) {
-		if id := root.SystemOf(root.Main).ID; id.SystemID != 0 { // else main's history was deleted
-			n.archived, err = archive.List(both, n.Objects, id)
-		}
-		return err
-	})
-	if err := g.Wait(); err != nil {
-		return nil, err
-	}
-	if err := n.Store.Flush(); err != nil {
-		return nil, err
-	}
-	lines, main, err := recoverLines(root, resume)
-	if err != nil {
-		return nil, err
-	}
-	var end pg.LSN
-	ends := map[uint32]pg.LSN{}
-	for _, l := range lines {
-		at, err := n.recoverLine(ctx, root, l, resume)
-		if err != nil && l.Branch == main {
-			return nil, err
-		} else if err != nil {
-			n.Log.Warn("could not recover the WAL of an old timeline", "branch", l.Branch, "timeline", l.Timeline, "error", err)
-		}
-		for _, p := range root.Points {
-			if p.Branch == l.Branch && p.LSN > max(at, resume[l.Branch].Resume) {
-				n.Log.Warn("the archived WAL ends before a kept point; it is readable only if the primary supplies the rest", "name", p.Name, "lsn", p.LSN)
-			}
-		}
-		end, ends[l.Branch] = max(end, at), max(at, resume[l.Branch].Readable)
-	}
-	if err := n.recoverState(ctx, root, lines, main, ends); err != nil {
-		return nil, err
-	}
-	n.Log.Info("recovered from the object store", "branch", main, "layers_up_to", resume[main].Resume, "wal_up_to", end, "written", root.Written)
-	return lines, nil
 }
 
 // recoverLines lists the branches that the store gives back, each after the one that it forked off, and which of them is main. One that forked off is made anew
@@ -157,33 +117,6 @@ func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []
 		return nil, 0, errors.New("the object store has no complete backup of any lineage")
 	}
 	return lines, main, nil
-}
-
-// recoverLine brings the WAL of a branch's own timeline into the spool: that which its store must be fed from, and all behind it.
-func (n *source) recoverLine(ctx context.Context, root *backup.Root, l backup.BranchRecord, resume map[uint32]chunk.Progress) (end pg.LSN, err error) {
-	history := wal.History{Timeline: l.Timeline}
-	if len(l.History) > 0 {
-		if history, err = wal.ParseHistory(l.Timeline, l.History); err != nil {
-			return 0, err
-		}
-	}
-	p, whole := resume[l.Branch]
-	if !whole {
-		p.Resume = l.Fork
-	}
-	p.Resume = max(p.Resume, l.Begin)
-	begins := p.Resume == max(l.Fork, l.Begin) && l.Parent != 0
-	if begins { // nothing of its own timeline was relied on
-		if err := follow.MarkCopy(n.Dir, l.Branch, l.Fork); err != nil {
-			return 0, err
-		}
-	}
-	end, err = n.recoverSpool(ctx, root, l.Branch, p.Resume, history, begins)
-	if err != nil && !whole {
-		n.Log.Info("no archived WAL for the new timeline yet", "timeline", l.Timeline, "reason", err)
-		return 0, nil
-	}
-	return end, err
 }
 
 // recoverState has the new cluster agree on what the root says.
@@ -330,62 +263,4 @@ func (n *source) recoverFiles(ctx context.Context, root *backup.Root) error {
 		}
 	}
 	return nil
-}
-
-// recoverSpool writes the WAL from which the store must be fed, and all behind it. Where the store resumes at the end of a segment, that segment is written, too: it has
-// the last page, which is held against the primary's. It is not of a timeline that begins there.
-func (n *source) recoverSpool(ctx context.Context, root *backup.Root, branch uint32, resume pg.LSN, history wal.History, begins bool) (end pg.LSN, err error) {
-	of := root.SystemOf(branch)
-	id := of.ID
-	inv := n.archived
-	if inv == nil || inv.ID != id {
-		if inv, err = archive.List(ctx, n.Objects, id); err != nil {
-			return 0, err
-		}
-	}
-	from := id.SegmentSize.Floor(resume - 1)
-	if begins || inv.End(history, from) < resume {
-		from = id.SegmentSize.Floor(resume)
-	}
-	if from == resume { // the segment before is not there; nothing needs it
-		if err := follow.MarkCopy(n.Dir, branch, resume); err != nil {
-			return 0, err
-		}
-	}
-	end = inv.End(history, from)
-	if end < resume {
-		return 0, fmt.Errorf("WAL is missing: the archived WAL ends at %s, before the end of the page backup at %s", end, resume)
-	}
-	spool, err := wal.OpenSpool(wal.SpoolOptions{
-		Dir: follow.SpoolDir(n.Spool, id.Place), SegmentSize: id.SegmentSize, Major: of.Major, SystemID: id.SystemID, History: history,
-		Reserve: n.SpoolReserve,
-	})
-	if err != nil {
-		return 0, err
-	}
-	defer func() { err = errors.Join(err, spool.Close()) }()
-	src := archive.NewSource(ctx, n.Objects, inv, history, n.Pack)
-	defer src.Close()
-	buf := make([]byte, 1<<20)
-	for at := from; at < end; {
-		m, err := src.ReadWAL(buf[:min(uint64(len(buf)), uint64(end-at))], at)
-		if err != nil {
-			return 0, err
-		}
-		if err := spool.Append(at, buf[:m]); err != nil {
-			return 0, err
-		}
-		at += pg.LSN(m)
-	}
-	durable, err := spool.Sync()
-	if err != nil {
-		return 0, err
-	}
-	if durable == 0 && from == resume {
-		return resume, nil // nothing came behind
-	}
-	if durable < resume {
-		return 0, fmt.Errorf("the archived WAL is complete only up to %s, but the page backup requires it up to %s", durable, resume)
-	}
-	return durable, nil
 }

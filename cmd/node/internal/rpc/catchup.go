@@ -11,6 +11,8 @@ import (
 	"everpage/wal/pg"
 )
 
+const endsEarly = `the recovery stopped at a gap in the backup (see "everpage doctor")`
+
 // catchUp implements pageapi.Target.CatchUp and AwaitReplay, and returns pageapi.Resolution.Stale.
 func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string, err error) {
 	lineage := n.pages.branch(t.Branch)
@@ -45,6 +47,9 @@ func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.D
 	if err != nil {
 		return "the latest commits of the branch could not be confirmed within the timeout"
 	}
+	if n.objects.EndsEarly(branch) {
+		return endsEarly
+	}
 	return ""
 }
 
@@ -59,6 +64,9 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 	doubts, err := n.awaitReplay(ctx, n.cluster.State().Main, 0)
 	if replay, ok := errors.AsType[*pageapi.ReplayError](err); ok && replay.Growing && !t.AwaitReplay {
 		err = nil // a node that lags behind a busy primary may never be done
+	}
+	if n.objects.EndsEarly(n.cluster.State().Main) {
+		doubts = append(doubts, endsEarly)
 	}
 	return strings.Join(append([]string{reason.Error()}, doubts...), ", and "), err
 }
@@ -85,7 +93,8 @@ func (n *Services) awaitReplay(ctx context.Context, lineage uint32, upTo pg.LSN)
 	if r.Done() {
 		return r.Doubts, nil
 	}
-	growing := !r.Partial && r.Branch == n.cluster.State().Main && n.follow.Status().State == follow.StateStreaming
+	arriving := n.follow.Status().State == follow.StateStreaming || n.objects.ReadOnly() // the owner keeps archiving
+	growing := arriving && !r.Partial && r.Branch == n.cluster.State().Main
 	return r.Doubts, replayError(r, growing)
 }
 
