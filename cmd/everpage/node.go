@@ -77,7 +77,7 @@ names it. --undo allows it to receive shards again.
 
   everpage node drain node2 && everpage node list
   everpage node remove node2        # once it has no shards left`),
-		g.nodeAction("remove", "Remove a node from the cluster permanently", `Remove a node from the cluster permanently, and drop its replication slot. Stop the node. To let it
+		g.nodeAction("remove", "Remove a node from the cluster permanently", `Remove a node from the cluster permanently, and drop its replication slot. The node exits. To let it
 join again, start it with an empty --data.
 
 The command fails if the node holds the only replica of a shard, or if it is running and a primary

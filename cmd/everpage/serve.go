@@ -34,7 +34,8 @@ history in --data, and serves requests on --listen. Only one process at a time c
 
 A single node is a complete installation and needs no other service. To add a node, start it with
 --join and the address of one or more members; the shards are then distributed over all nodes. A
-restarted node rejoins its cluster automatically, even if its address has changed.
+restarted node rejoins its cluster automatically, even if its address has changed. If all nodes have
+moved, --join must name the new addresses.
 
 Connections use TLS with certificates on both sides. The first node creates the certificates, and a
 node on another machine obtains its own with a token ("everpage node token"). Commands on a node's

@@ -34,7 +34,9 @@ func tellSystemd(ctx context.Context, n node.Running) error {
 	for {
 		select {
 		case <-ctx.Done():
-			_, _ = daemon.SdNotify(false, "STOPPING=1\nSTATUS=stopping")
+			if !node.Restarting(ctx) {
+				_, _ = daemon.SdNotify(false, "STOPPING=1\nSTATUS=stopping")
+			}
 			return ctx.Err()
 		case <-tick.C:
 			_, _ = daemon.SdNotify(false, "WATCHDOG=1\nSTATUS="+oneLine(n.Health())) // if it gets lost, the next one tells it

@@ -160,6 +160,7 @@ func (n *node) host(ctx context.Context, source fsm.SourceInfo, stay fsm.Host, s
 		if err := lead.Resign(ctx, n.cluster.Source(source.ID)); err != nil {
 			n.sourceLog(source).Warn("could not hand the source's lead to another host", "error", err)
 		}
+		n.discardStranded(ctx, source.ID, err)
 		if retry.Sleep(ctx, wait) != nil {
 			return
 		}

@@ -44,8 +44,19 @@ type node struct {
 // invalid configuration results in a [*ConfigError]. An unrecoverable failure of the page store exits the process.
 //
 // If beside is not nil, it runs in its own goroutine once the node is listening, and must return when its context ends.
-// If it returns an error, the node stops.
-func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) error) (err error) {
+// If it returns an error, the node stops. It runs again if the node starts over; see [Restarting].
+func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) error) error {
+	for {
+		if err := runOnce(ctx, cfg, beside); !isStranded(err) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Running) error) (err error) {
 	started := time.Now()
 	if err := cfg.complete(); err != nil {
 		return err
@@ -109,6 +120,7 @@ func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) 
 	if err := n.agreeKeys(ctx); err != nil {
 		return fmt.Errorf("could not create the cluster's certificates: %w", err)
 	}
+	defer func() { n.discardStranded(ctx, "", err) }()
 	home, err := n.openSource("", n.backend)
 	if err != nil {
 		return err

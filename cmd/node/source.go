@@ -160,7 +160,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		DeadAfter: cfg.DeadAfter, SlotGrace: cfg.SlotGrace, HorizonGrace: cfg.HorizonGrace, TakeoverAfter: cfg.TakeoverAfter, DroppedHour: cfg.DroppedHour,
 		Recovered: cfg.Recover,
 	}
-	s.parts = append(s.parts, inspector.Run, replicas.Run, s.services.Run, s.watch,
+	s.parts = append(s.parts, inspector.Run, replicas.Run, s.follower.WatchStranded, s.services.Run, s.watch,
 		func(ctx context.Context) error { return s.reportBacklog(ctx, objects) },
 		func(ctx context.Context) error { return waiter.Watch(ctx, s.duties) },
 		func(ctx context.Context) error { return usage.Measure(ctx, s.duties) },

@@ -33,7 +33,7 @@ shares=(
 		TestLocalHistoryWithOlderImages"
 	"TestStandbysAtRandom TestPrimaryCommitsAtRandom TestPrimaryFaultsAreDiagnosed TestPrimaryFaultsBehindProxy TestDutiesFailInTurn"
 	"TestFromStandbyOnThreeNodes/$major TestFromStandbyOfAnArchive"
-	"TestBranchesUnderRealClients"
+	"TestRefillInEachSituation TestBranchesUnderRealClients"
 	"TestImportIsDurable TestImportChoosesAndConfinesPgBackRest"
 	"TestBackupToolsAreImported TestBackupsOfEachMajor/$major"
 	"TestLongRunPages TestLongRunKills TestLongRunCloneFaults"

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/wal"
@@ -55,17 +54,7 @@ func (f *Follower) ensureLineage(ctx context.Context, st target) error {
 		return f.imports.copyMetadata(ctx, line)
 	}
 	for ; at < len(line)-1; at++ {
-		err := f.fork(ctx, line[at], line[at+1])
-		if errors.Is(err, errCopyInstead) {
-			err := f.imports.copyMetadata(ctx, line[at+1:])
-			if errors.Is(err, chunk.ErrNoBranch) {
-				err = fmt.Errorf("%w; WAL of timeline %d from %s to %s is no longer available: "+
-					`remove this node with "everpage node remove %s", then rejoin it with an empty data directory`,
-					err, line[at].Timeline, f.applied(line[at].Branch), line[at+1].Fork, f.opt.Node)
-			}
-			return err
-		}
-		if err != nil {
+		if err := f.fork(ctx, line[at], line[at+1]); err != nil {
 			return err
 		}
 	}

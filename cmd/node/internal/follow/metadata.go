@@ -10,7 +10,6 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/internal/peer"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
@@ -53,7 +52,7 @@ func (m *imports) copyLineage(ctx context.Context, st target) error {
 		return err
 	}
 	var errs []error
-	for _, address := range peer.Others(m.cluster) {
+	for _, address := range m.furthestFirst(ctx, st.Branch) { // another peer may be stranded
 		r, err := m.peers.Metadata(ctx, address, st.Branch)
 		if err == nil {
 			var p chunk.Progress
@@ -101,18 +100,11 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 
 // copyFromFurthest copies a lineage from the peer that has ingested the most of it, since no more WAL may arrive.
 func (m *imports) copyFromFurthest(ctx context.Context, branch uint32) error {
-	var address string
-	var furthest uint64
-	for id, progress := range m.peers.Progress(ctx, m.cluster) {
-		for _, b := range progress.Branches {
-			if b.Branch == branch && b.Readable > furthest {
-				address, furthest = m.cluster.PageAddress(id), b.Readable
-			}
-		}
-	}
-	if address == "" {
+	holders := m.askPositions(ctx).beyond(branch, 0)
+	if len(holders) == 0 {
 		return errors.New("no node that responds has it")
 	}
+	address := holders[0].address
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r, err := m.peers.Metadata(ctx, address, branch)

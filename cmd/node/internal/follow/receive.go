@@ -226,7 +226,7 @@ func (f *feed) receive(ctx context.Context) error {
 			}
 		case errors.Is(err, stream.ErrWALRemoved):
 			err = f.recoverRemovedWAL(ctx, err)
-			if errors.Is(err, errCopyInstead) || errors.Is(err, errBackupWALRemoved) {
+			if errors.Is(err, errBackupWALRemoved) {
 				return err
 			}
 		case errors.Is(err, stream.ErrSegment) && f.st.Until == 0 && f.cluster.IsLeader(): // pg_resetwal --wal-segsize
@@ -268,9 +268,6 @@ func (f *feed) recreateSlot(ctx context.Context, reason error) (again bool, err 
 	return true, reason
 }
 
-// errCopyInstead means that the WAL up to a fork is gone, so the child lineage must be copied from a peer.
-var errCopyInstead = errors.New("the lineage is copied from another node")
-
 // recoverRemovedWAL fetches WAL that the primary has removed from peers, the object store or the user's archive. If it
 // is available nowhere, the leader starts a new history.
 func (f *feed) recoverRemovedWAL(ctx context.Context, reason error) error {
@@ -288,7 +285,7 @@ func (f *feed) recoverRemovedWAL(ctx context.Context, reason error) error {
 		f.log.Info("found WAL that the primary no longer has", "from", before, "to", now)
 		return nil
 	case f.st.Until != 0:
-		return errCopyInstead
+		return reason // see WatchStranded
 	case !f.st.Imported && p.Consistent == 0: // the base backup is not consistent yet
 		return fmt.Errorf("%w: %w", errBackupWALRemoved, reason)
 	case restoreErr != nil:

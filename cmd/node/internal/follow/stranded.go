@@ -1,0 +1,131 @@
+package follow
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/peer"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+	"everpage/wal/stream"
+)
+
+// This file finds stranded lineages: a peer has more of them, but the WAL that this node needs next is gone. That
+// happens after a long absence, or when the disk was set back. One watcher covers all open spools, so it does not matter
+// whether the node streams from the primary or from peers, has missed failovers, or has no primary.
+
+const (
+	strandedEvery = 5 * time.Second
+	// strandedAfter is the number of consecutive checks in which the WAL must be missing. It gives the receiver time to
+	// reconnect, because the primary may still have it.
+	strandedAfter = 3
+
+	refilling = "refilling this node from the others"
+	// An unreachable or outdated replica is the usual obstacle.
+	refillRemedy = "start the nodes that are down, or supply the missing WAL with --restore-command; " +
+		`to give up what only this node has, run "everpage node remove %s --force"`
+)
+
+// stall records for how many checks the WAL at a position has been missing.
+type stall struct {
+	at     pg.LSN
+	checks int
+}
+
+// WatchStranded returns a *StrandedError once a lineage is stranded and other nodes can replace this node's copy of its
+// history. Otherwise it runs until ctx ends.
+func (f *Follower) WatchStranded(ctx context.Context) error {
+	var stalls map[uint32]stall
+	for retry.Sleep(ctx, retry.UntilTick(f.opt.Duties.Scale(strandedEvery))) == nil {
+		stalls = f.updateStalls(ctx, stalls)
+		var obstacle error
+		for branch, s := range stalls {
+			if s.checks < strandedAfter {
+				continue
+			}
+			stranded := f.stranded(branch, s.at)
+			err := stranded.checkReplaceable(ctx, f.store)
+			if err == nil && f.opt.MayLeave != nil {
+				err = f.opt.MayLeave(ctx)
+			}
+			if err == nil {
+				return stranded
+			}
+			obstacle = fmt.Errorf("%v, but its copy cannot be replaced: %w", stranded, err)
+		}
+		if obstacle == nil {
+			f.opt.Duties.Forget(duty.Maintain, refilling)
+		} else {
+			f.opt.Duties.Report(duty.Maintain, refilling, duty.WithRemedy(obstacle, fmt.Sprintf(refillRemedy, f.opt.Node)))
+		}
+	}
+	return ctx.Err()
+}
+
+// updateStalls checks the spools that have not advanced since the previous call.
+func (f *Follower) updateStalls(ctx context.Context, previous map[uint32]stall) map[uint32]stall {
+	stalls := map[uint32]stall{}
+	var peers peerPositions
+	for _, w := range f.unfedSpools() {
+		branch := w.st.Branch
+		now := stall{at: max(w.spool.Durable(), f.applied(branch))}
+		if before := previous[branch]; before.at == now.at {
+			if peers == nil {
+				peers = f.askPositions(ctx)
+			}
+			if w.nextIsGone(ctx, peers.beyond(branch, now.at)) {
+				now.checks = before.checks + 1
+			}
+		}
+		stalls[branch] = now
+	}
+	return stalls
+}
+
+// unfedSpools lists the open spools that neither the primary nor the restore command is filling. They remain the
+// property of those who opened them.
+func (f *Follower) unfedSpools() (list []*lineageWAL) {
+	var fed uint32
+	if w := f.feeding.Load(); w != nil {
+		inGap, mayRestore := f.Gap()
+		streaming := f.Host.StreamsDirectly() && w.receiver.Status().State == stream.Streaming
+		if streaming || (inGap && mayRestore) {
+			fed = w.st.Branch
+		}
+	}
+	s := f.cluster.State()
+	for _, b := range s.Branches {
+		spool, _ := f.spools.get(b.Number)
+		if spool == nil || !b.Imported || b.Number == fed {
+			continue
+		}
+		st, err := target{}.of(s, &b)
+		if err != nil {
+			continue // then the spool could not have been opened
+		}
+		durable, _ := f.store.Durable(b.Number)
+		first := spool.SegmentSize().Floor(max(durable.Resume, st.Begin))
+		list = append(list, &lineageWAL{env: f.env, st: st, spool: spool, first: first})
+	}
+	return list
+}
+
+// nextIsGone tries to extend the spool from the peers that are ahead, and from the archive. It reports whether there are
+// such peers, all of them deny having the WAL, and the archive has supplied none.
+func (w *lineageWAL) nextIsGone(ctx context.Context, ahead []peerPosition) bool {
+	if len(ahead) == 0 {
+		return false
+	}
+	before := w.spool.Durable()
+	for _, p := range ahead {
+		if p.starting || !peer.LacksWAL(w.fillFrom(ctx, p.address, false)) {
+			return false
+		}
+	}
+	if err := w.fillFromStore(ctx); err != nil {
+		w.log.Warn("could not fetch missing WAL from the object store", "branch", w.st.Branch, "error", err)
+	}
+	return w.spool.Err() == nil && w.spool.Durable() == before
+}
