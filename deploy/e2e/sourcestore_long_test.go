@@ -289,13 +289,13 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 
 	// A source that is skipped keeps its objects.
 	third.Kill9()
-	layers := s.glob("sources/billing.*/layers/*/*")
+	skipped := s.glob("sources/billing.*/layers/*/*")
 	last := newNode(t, s.args("--recover", "--recover-skip", "billing", "--gc-grace", "1ms")...)
 	s.awaitPhases(last, map[string]string{"crm": "following"})
 	s.compare(last, "crm")
 	last.Must(t, "gc")
 	last.Source("default").Must(t, "gc")
-	if left := s.glob("sources/billing.*/layers/*/*"); len(layers) == 0 || !slices.Equal(left, layers) {
-		t.Errorf("of the layers %q, %q are left", layers, left)
+	if left := s.glob("sources/billing.*/layers/*/*"); len(skipped) == 0 || !slices.Equal(left, skipped) {
+		t.Errorf("of the layers %q, %q are left", skipped, left)
 	}
 }
