@@ -1,6 +1,10 @@
 package e2e
 
 import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -56,4 +60,28 @@ func TestOneCommitInTheFuture_Slow(t *testing.T) {
 		t.Errorf("once the misdated commit has expired, a time means %s, want %s", got, before(last))
 	}
 	refused(t, n, 4, nil, "lsn", "--time", unclear)
+}
+
+// Garbage that the store has dated a day ahead is collected. That moves the cutoff there, and uploads still go on.
+func TestCutoffInTheFuture_Slow(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	n := newNode(t, "--store", "file://"+dir)
+	s := shopPrimary(t, n)
+	n.Must(t, "backup", "now")
+	garbage, tomorrow := filepath.Join(dir, "layers", "1", "garbage"), time.Now().Add(24*time.Hour)
+	if err := errors.Join(os.WriteFile(garbage, []byte("x"), 0o600), os.Chtimes(garbage, tomorrow, tomorrow)); err != nil {
+		t.Fatal(err)
+	}
+	n.Must(t, "gc")
+	if _, err := os.Stat(garbage); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("the misdated garbage was not collected: %v", err)
+	}
+	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	s.MustSQL(t, "shop", "insert into orders values (1)")
+	caughtUp(t, n, s)
+	n.Must(t, "backup", "now")
+	n.Must(t, "verify")
 }

@@ -130,7 +130,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		}
 		s.MustSQL(t, "postgres", fmt.Sprintf("begin; insert into done values (%d); %s", i, end))
 	}
-	to := position(t, s)
+	to := parseLSN(t, s.MustSQL(t, "postgres", "select pg_current_wal_lsn()")[0][0]) // position would add a commit
 	if err := s.Stop(ctx, pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}
@@ -152,7 +152,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 	if err := n.StartAgain(ctx); err != nil {
 		t.Fatal(err)
 	}
-	caughtUp(t, n, s)
+	waitReadable(t, n, to)
 	if err := s.Stop(ctx, pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}

@@ -167,7 +167,7 @@ func (l *List) group() (found []*Incident) {
 				delete(open, k)
 			}
 		}
-		if at, ok := open[k]; ok && t.Time.Sub(series[at][len(series[at])-1].Time) <= maxPause {
+		if at, ok := open[k]; ok && t.Time.Sub(series[at][len(series[at])-1].Time).Abs() <= maxPause {
 			series[at] = append(series[at], t)
 		} else {
 			open[k], series = len(series), append(series, []*Transaction{t})
@@ -208,7 +208,7 @@ func (l *List) split(series []*Transaction, created map[relationID]pg.LSN) (foun
 			continue
 		}
 		b := open[s == scratch]
-		if b == nil || t.Time.Sub(b.members[len(b.members)-1].Time) > maxPause {
+		if b == nil || t.Time.Sub(b.members[len(b.members)-1].Time).Abs() > maxPause {
 			b = &burst{}
 			open[s == scratch], bursts = b, append(bursts, b)
 		}

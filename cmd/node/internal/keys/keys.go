@@ -38,6 +38,7 @@ type Keys struct {
 	next    *pki.Secrets
 	digest  string
 	own     *pki.Credentials
+	issued  time.Time // of own
 	renew   time.Time
 }
 
@@ -119,6 +120,7 @@ func (k *Keys) use(s *pki.Secrets) error {
 	if err != nil {
 		return err
 	}
+	k.issued = now
 	k.secrets, k.digest, k.renew = s, digest, now.Add(pki.NodeLife/2)
 	if next := s.NextChange(now); !next.IsZero() && next.Before(k.renew) {
 		k.renew = next
@@ -219,6 +221,21 @@ type Peers interface {
 
 const retryEvery = 2 * time.Second
 
+// clockCheckEvery is how soon the certificate is renewed after the clock has jumped out of its validity.
+const clockCheckEvery = 10 * time.Second
+
+// untilRenewal returns the time until the node's certificate must be renewed. It goes by the wall clock, as the
+// certificate does: one that was made while that clock was wrong is not valid after its correction.
+func (k *Keys) untilRenewal(now time.Time) time.Duration {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	now = now.Round(0) // without the monotonic reading
+	if now.Before(k.issued) {
+		return 0
+	}
+	return k.renew.Sub(now)
+}
+
 // Run keeps the secrets as the cluster agreed on, and the certificate valid.
 func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers, duties *duty.Board) error {
 	for {
@@ -226,7 +243,7 @@ func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers, duties 
 		if own := k.Own(); own != nil {
 			own.Revoke(s.Revoked())
 		}
-		wait := time.Hour
+		wait := clockCheckEvery
 		var err error
 		if s.Security.Secrets > 0 && k.Digest() != s.Security.Digest {
 			if err = k.catchUp(ctx, s, c.ID(), peers); err != nil {
@@ -235,9 +252,7 @@ func (k *Keys) Run(ctx context.Context, c *cluster.Cluster, peers Peers, duties 
 		}
 		duties.Report(duty.Node, "fetching the cluster's latest certificates", err)
 		if secrets := k.Secrets(); secrets != nil {
-			k.mu.Lock()
-			due := time.Until(k.renew)
-			k.mu.Unlock()
+			due := k.untilRenewal(time.Now())
 			if due <= 0 {
 				err := k.use(secrets)
 				duties.Report(duty.Node, "renewing the node's certificate", err)

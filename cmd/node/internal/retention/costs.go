@@ -2,6 +2,7 @@ package retention
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/wal/pg"
 )
 
@@ -103,7 +105,9 @@ func (r *Retention) RecentWAL(s *cluster.State) (bytes uint64, in time.Duration,
 	if age := now.Sub(first.Time.Time()); age < ratePeriod {
 		return uint64(max(p.Readable, first.End) - first.End), max(age, 0), nil
 	}
-	c, ok, err := r.store.FirstCommitAfter(s.Main, pg.TimestampOf(now.Add(-ratePeriod)), true)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	c, ok, err := clocks.CommitAfter(ctx, r.store, s.Main, pg.TimestampOf(now.Add(-ratePeriod)))
 	if err != nil || !ok {
 		return 0, ratePeriod, err
 	}
