@@ -300,14 +300,13 @@ func (x *exporter) have(spec LayerSpec) (Coverage, error) {
 
 // walk exports the objects with lo <= prefix < hi.
 func (x *exporter) walk(lo, hi format.Prefix) {
-	for ok := x.it.SeekGE(lo[:]); ok && x.err == nil; ok = x.it.NextPrefix() {
+	// Without an upper bound, the search for a changed object would open the tables of all following shards.
+	x.it.SetBounds(lo[:], hi[:])
+	for ok := x.it.First(); ok && x.err == nil; ok = x.it.NextPrefix() {
 		p, _, known := format.SplitKey(x.it.Key())
 		if !known {
 			x.err = x.r.corrupt(&lo, 0, format.ErrShape)
 			return
-		}
-		if p.Compare(&hi) >= 0 {
-			break
 		}
 		if x.err = x.ctx.Err(); x.err == nil {
 			x.object(&p)

@@ -4,6 +4,7 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -42,7 +43,15 @@ type resources struct {
 	ids *atomic.Uint64
 }
 
-const maxOpenFiles = 1000
+// maxOpenFiles returns the number of tables that stay open. Opening one costs about as much as reading a page from it,
+// and an open one takes about 5 kB. Connections may use half of the process's file descriptors, so tables get a quarter.
+func maxOpenFiles() int {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return 1000
+	}
+	return int(min(limit.Cur/4, 8192))
+}
 
 // acquire returns the resources for one more store.
 func (sh *Shared) acquire(opt *Options) resources {
@@ -55,7 +64,7 @@ func (sh *Shared) acquire(opt *Options) resources {
 	}
 	sh.resources = resources{
 		blocks:  pebble.NewCache(opt.CacheBytes),
-		files:   pebble.NewFileCache(runtime.GOMAXPROCS(0), pebble.FileCacheSize(maxOpenFiles)),
+		files:   pebble.NewFileCache(runtime.GOMAXPROCS(0), pebble.FileCacheSize(maxOpenFiles())),
 		cache:   pagecache.New(opt.PageCacheBytes),
 		depths:  depths.New(opt.DepthBytes),
 		memory:  memtable.NewBudget(opt.MemtableBytes, maxMemtables),
