@@ -2,7 +2,9 @@ package main
 
 import (
 	"os"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 	"time"
 )
 
@@ -14,6 +16,25 @@ func limitMemory(bytes int64) {
 	if os.Getenv("GOMEMLIMIT") == "" && bytes > 0 {
 		debug.SetMemoryLimit(bytes)
 	}
+}
+
+// adaptMemoryLimit sets the limit to neededMemory, now and after each garbage collection.
+func adaptMemoryLimit() {
+	limitMemory(neededMemory())
+	garbage := new([64]byte) // too large to share an allocation with a live object
+	runtime.AddCleanup(garbage, func(struct{}) { adaptMemoryLimit() }, struct{}{})
+}
+
+// neededMemory returns defaultMemory, or more if the garbage collector would otherwise take much of the CPU time.
+//
+// The cost of a collection depends on the bytes that contain pointers. Caches and memtables have few, but the list of a
+// large page store's tables has many. Room for garbage in proportion to them keeps the cost of an allocation constant.
+func neededMemory() int64 {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/heap:bytes"}}
+	metrics.Read(samples)
+	live := int64(samples[0].Value.Uint64())
+	scanned := int64(samples[1].Value.Uint64())
+	return max(defaultMemory, live+2*scanned)
 }
 
 const (

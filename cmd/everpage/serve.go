@@ -110,6 +110,9 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 				}
 			}
 			limitMemory(memory)
+			if !cmd.Flags().Changed("memory") && memory == defaultMemory {
+				adaptMemoryLimit()
+			}
 			if sql != "" && os.Geteuid() != 0 && !proxy.like.NodeAccount {
 				return usageError{errors.New(`--sql: clones must not run under the node's account; run "everpage sql" under another account, ` +
 					"run the node as root, or accept the risk with --allow-node-account, or for all commands of this shell with: export EVERPAGE_ALLOW_NODE_ACCOUNT=true")}
@@ -170,7 +173,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.MarkHidden("segment-blocks") // for tests, which cross chunks and shards with small relations
 	f.StringVar(&sql, "sql", "", "also run the SQL endpoint (see \"everpage sql\") on this `host:port`; requires running as root, or --allow-node-account")
 	proxy.serveFlags(f)
-	values.SizeVar(f, &memory, "memory", "soft limit on the `size` of the Go runtime's memory")
+	values.SizeVar(f, &memory, "memory", "soft limit on the `size` of the Go runtime's memory; unless it is set, it grows as a large node needs")
 	f.StringVar(&logLevel, "log-level", "info", "log `level`: debug, info, warn or error")
 	return cmd
 }
