@@ -146,6 +146,10 @@ bench-growth: build servers ## measure a load with ten times the history and the
 bench-scale: build servers ## measure commands at 2 GB and at 20 GB into docs/performance.md; about 25 minutes and 40 GB of disk
 	$(GO) run ./deploy/bench -only scale $(PUBLISH_BENCH)
 
+.PHONY: bench-files
+bench-files: build servers ## measure a node with the 135,000 files of a 2 TB database into docs/performance.md; about 5 minutes and 6 GB of disk
+	$(GO) run ./deploy/bench -only files $(PUBLISH_BENCH)
+
 .PHONY: bench-large
 bench-large: SCALE = 1000
 bench-large: build servers ## measure clones of a 15 GB database into docs/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory

@@ -85,6 +85,7 @@ var parts = []part{
 	{name: "import", title: "Importing a backup", run: (*bench).importBackup},
 	{name: "branches", title: "Branches", run: (*bench).branches},
 	{name: "scale", title: "Commands on a large database", run: (*bench).scale, target: "bench-scale"},
+	{name: "files", title: "The files of terabytes", run: (*bench).files, target: "bench-files"},
 	{name: "large", title: "Clones of a large database", run: (*bench).largeClones, target: "bench-large"},
 }
 
@@ -98,6 +99,7 @@ type bench struct {
 	seed     int64
 
 	profiles string // directory for CPU profiles of the node, or empty
+	fixtures string // directory that keeps the large node of the part files, or empty
 
 	shopLoad        workload
 	largeScale      int  // pgbench scale of the large part
@@ -124,10 +126,12 @@ func exit(err error) {
 func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of an hour")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
-	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, job, import, branches, scale, large (default: all but growth, scale and large)")
+	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, rereplicate, sources, clones, rows, job, "+
+		"import, branches, scale, files, large (default: all but growth, scale, files and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
-	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth and import (default 1, 0.1 with -quick)")
+	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, import and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
+	fixtures := flag.String("fixtures", "", "`directory` that keeps the large node of the part files for later runs")
 	work := flag.String("dir", "", "directory for databases and WAL, tens of GB in a full run (default: a temporary one)")
 	large := flag.Int("clone-scale", 1000, "pgbench `scale` of the large part; 1000 is 15 GB")
 	shopDir := flag.String("shop", "", "`directory` with other versions of shop.sql and shop.pgbench, the database and the load of the parts cost, growth, rows, job and import")
@@ -159,7 +163,7 @@ func run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles}
+	b := &bench{sizes: full, seed: *seed, largeScale: *large, profiles: *profiles, fixtures: *fixtures}
 	if b.shopLoad, err = readShop(*shopDir); err != nil {
 		return err
 	}
