@@ -140,6 +140,7 @@ type collector struct {
 	opt     CollectOptions
 	write   bool
 	total   Collected
+	pruner  *pruner
 	began   time.Time
 
 	// Keys are visited in ascending order, so that a pass can be resumed.
@@ -147,25 +148,26 @@ type collector struct {
 	reached func(next format.Prefix) // if set, is called after each key range
 
 	// State of the current key range.
-	r     *reader // walks versions in tables
-	pages *reader // reconstructs pages
-	it    iterator
-	view  view
-	out   *sstable.Writer
-	pairs format.PairWriter
-	any   bool
-	piece Collected
-	forks []pg.LSN // fork points of sharded children
-	upTo  pg.LSN   // effective horizon of the current object
-	above bool     // upTo exceeded the lineage's horizon for some object
-	fork  pg.RelFork
-	have  Coverage // coverage for which extra was computed
-	known bool
-	extra []pg.LSN    // cached result of needed for fork
-	sizes []sizeEntry // size of fork at each LSN in extra
-	low   uint64      // newer size entries already cut off the blocks from here on
-	buf   pg.Page
-	image []byte
+	r      *reader // walks versions in tables
+	pages  *reader // reconstructs pages
+	it     iterator
+	view   view
+	out    *sstable.Writer
+	pairs  format.PairWriter
+	any    bool
+	piece  Collected
+	forks  []pg.LSN // fork points of sharded children
+	upTo   pg.LSN   // effective horizon of the current object
+	cutoff pg.LSN   // of the current object; see prune.go
+	above  bool     // upTo exceeded the lineage's horizon for some object
+	fork   pg.RelFork
+	have   Coverage // coverage for which extra was computed
+	known  bool
+	extra  []pg.LSN    // cached result of needed for fork
+	sizes  []sizeEntry // size of fork at each LSN in extra
+	low    uint64      // newer size entries already cut off the blocks from here on
+	buf    pg.Page
+	image  []byte
 }
 
 // pagesOf collects the pages of the complete shards, and of the complete individually owned chunks, that wanted
@@ -174,6 +176,7 @@ func (c *collector) pagesOf(wanted func(placement.Shard, Coverage) bool) error {
 	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
 	c.began, c.buf = time.Now(), make(pg.Page, pg.BlockSize)
+	c.pruner = c.s.newPruner(c.b.num)
 	chunks := c.ownedChunks()
 	for i := range placement.Shard(c.s.opt.Shards) {
 		if have := c.b.cover.Load().shard(i); have.Owned && have.Complete && wanted(i, have) {
@@ -378,8 +381,13 @@ func (c *collector) each(lo, hi format.Prefix, fn func(p *format.Prefix) error) 
 }
 
 // needed returns the LSNs at or below an object's horizon at which it must stay readable, newest first, or nil if all
-// its versions are kept. It sets c.upTo to that horizon.
+// its versions are kept. It sets c.upTo to that horizon, and c.cutoff.
 func (c *collector) needed(p *format.Prefix) ([]pg.LSN, error) {
+	cutoff, err := c.pruner.cutoff(p)
+	if err != nil {
+		return nil, err
+	}
+	c.cutoff = cutoff
 	c.upTo = c.horizon
 	have := everything.rest
 	switch p.Class() {
@@ -498,6 +506,10 @@ func (c *collector) measureObject(p *format.Prefix) error {
 			needs = needs[1:]
 		}
 		switch {
+		case first && p.Class() == format.ClassPage && isPruned(v.value):
+		case c.prunes(v):
+			n++
+			gone += int64(len(v.value))
 		case first && (p.Class() != format.ClassPage || VersionKind(v.value[0]) == KindImage):
 		case first: // an image will replace it
 			chain += int64(len(v.value)) - 4096
@@ -518,6 +530,11 @@ func (c *collector) measureObject(p *format.Prefix) error {
 		return errPieceEnds
 	}
 	return nil
+}
+
+// prunes reports whether a version of the current object is pruned.
+func (c *collector) prunes(v version) bool {
+	return v.lsn > c.cutoff && v.lsn <= c.horizon && VersionKind(v.value[0]) != KindMissing
 }
 
 // visible reports whether the fork's size at LSN at allows a read there to see the page's version at lsn.
@@ -656,8 +673,8 @@ func dropped(needs []pg.LSN, lsn pg.LSN) []pg.LSN {
 
 const (
 	madeNothing = iota // the page does not exist, or the version is cut off
-	madeImage
-	madeAsIs // the page cannot be reconstructed, so its chain is kept
+	madeImage          // or the marker of a pruned version
+	madeAsIs           // the page cannot be reconstructed, so its chain is kept
 )
 
 // make reconstructs a page at an LSN where v is its newest version. If the result is madeImage, c.image replaces v.
@@ -667,6 +684,10 @@ func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 	}
 	if !c.visible(p, at, v.lsn) {
 		return madeNothing, nil
+	}
+	if c.prunes(v) {
+		c.image = prunedMarker(c.image, p, v.lsn)
+		return madeImage, nil
 	}
 	key := p.PageKey()
 	origin := originOf(v.value)

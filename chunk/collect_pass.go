@@ -26,6 +26,7 @@ type Pass struct {
 	// Horizon and Pins are those at the start of the pass. Later keys may be collected up to a newer horizon.
 	Horizon  pg.LSN
 	Pins     []pg.LSN
+	Released Release `json:",omitzero"` // also at the start
 	Finished bool
 }
 
@@ -57,7 +58,11 @@ func (c *collector) runPass() (Collected, error) {
 	}
 	record := c.s.passes.of(c.b.num)
 	if !c.opt.Resume || record.Finished || record.Horizon == 0 {
-		record = passRecord{Pass: Pass{Horizon: c.horizon, Pins: c.pins}}
+		released, err := c.s.Released(c.ctx, c.b.num)
+		if err != nil {
+			return Collected{}, err
+		}
+		record = passRecord{Pass: Pass{Horizon: c.horizon, Pins: c.pins, Released: released}}
 	}
 	saved := time.Now()
 	c.from = record.Next

@@ -61,7 +61,7 @@ type DamagedError struct {
 	Key    pg.PageKey
 	LSN    pg.LSN // of the version that cannot be reconstructed
 	Reason string
-	Err    error // the Redoer's error, if any
+	Err    error // the Redoer's error, or ErrBelowHorizon if the version was pruned; may be nil
 }
 
 // Error describes the page, the LSN and the cause.

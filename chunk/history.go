@@ -184,6 +184,9 @@ func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
 
 func (h *historyWalk) list(branch uint32, v version) error {
 	h.last = v.lsn
+	if isPruned(v.value) {
+		return nil
+	}
 	entry := Version{LSN: v.lsn, Kind: VersionKind(v.value[0]), Origin: originOf(v.value), Bytes: len(format.Body(v.value))}
 	if entry.Kind == KindDamaged || entry.Kind == KindMissing {
 		entry.Reason = damaged(branch, h.key, v).Reason

@@ -148,7 +148,7 @@ func (s *Store) ExportLayer(ctx context.Context, spec LayerSpec, w io.Writer) (L
 		if err := x.r.planBase(&l, have, horizon, x.r.ancestry.children(spec.Branch)); err != nil {
 			return l, fmt.Errorf("export of %s: %w", l.what(), err)
 		}
-		x.filter = newBaseFilter(&l, x.r.shrinks)
+		x.filter = newBaseFilter(&l, s.newPruner(l.Branch), x.r.shrinks)
 	}
 	lo, hi := format.ShardRange(spec.Branch, spec.Shard)
 	if spec.Chunk != nil {
@@ -330,6 +330,7 @@ func (x *exporter) object(p *format.Prefix) {
 		if !ok || x.l.Delta && v.lsn <= x.l.Lo || v.lsn <= x.progress.Fork {
 			return
 		}
+		v = x.filter.prune(p, v)
 		if x.filter.keeps(v) {
 			x.err = x.add(p, v)
 		}

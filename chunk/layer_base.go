@@ -17,6 +17,9 @@ type BaseUsage struct {
 	Total   int64
 	History int64            // versions above Lo
 	Moments map[pg.LSN]int64 // the others, by the newest moment that needs them
+
+	// Of an expired lineage: the pages that its children still inherit, and their part of Total.
+	InheritedPages, Inherited int64
 }
 
 // planBase fills in the moments below l.Lo that a base layer serves. have is the coverage of its input, and forks are
@@ -78,6 +81,8 @@ func (r *reader) shrinks(branch uint32, fork pg.RelFork, at pg.LSN) (list []size
 // baseFilter selects the versions of pages that a base layer keeps. A nil filter keeps all.
 type baseFilter struct {
 	l           *Layer
+	pruner      *pruner
+	marker      []byte // scratch
 	listShrinks func(branch uint32, fork pg.RelFork, at pg.LSN) ([]sizeEntry, error)
 
 	// Of the current fork, newest first. moments is empty before the first page.
@@ -87,21 +92,31 @@ type baseFilter struct {
 
 	// Of the current page.
 	block      uint32
+	cutoff     pg.LSN
+	inherited  bool   // a child inherits the page
 	nextMoment int    // index of the first moment that the walk has not passed
 	nextShrink int    // likewise for shrinks
 	neededAt   pg.LSN // newest moment that needs older versions; 0 if none
 }
 
 // newBaseFilter makes the filter for a layer that planBase has completed. It fills in l.Usage as it goes.
-func newBaseFilter(l *Layer, listShrinks func(branch uint32, fork pg.RelFork, at pg.LSN) ([]sizeEntry, error)) *baseFilter {
+func newBaseFilter(l *Layer, pruner *pruner, listShrinks func(branch uint32, fork pg.RelFork, at pg.LSN) ([]sizeEntry, error)) *baseFilter {
 	l.Usage = &BaseUsage{Moments: map[pg.LSN]int64{}}
-	return &baseFilter{l: l, listShrinks: listShrinks}
+	return &baseFilter{l: l, pruner: pruner, listShrinks: listShrinks}
 }
 
 // start begins a walk down the versions of a page.
 func (f *baseFilter) start(p *format.Prefix) (err error) {
 	if f == nil {
 		return nil
+	}
+	f.cutoff, err = f.pruner.cutoff(p)
+	if err != nil {
+		return err
+	}
+	f.inherited = f.pruner.forChild(f.cutoff)
+	if f.inherited {
+		f.l.Usage.InheritedPages++
 	}
 	fork, block := forkOf(p.PageKey())
 	f.block, f.nextMoment, f.nextShrink, f.neededAt = block, 0, 0, 0
@@ -118,6 +133,15 @@ func (f *baseFilter) start(p *format.Prefix) (err error) {
 	slices.Reverse(f.moments)
 	f.shrinks, err = f.listShrinks(f.l.Branch, fork, f.l.Lo)
 	return err
+}
+
+// prune returns a version of the current page, or the marker that replaces it. The result is passed to keeps.
+func (f *baseFilter) prune(p *format.Prefix, v version) version {
+	if f == nil || v.lsn <= f.cutoff || v.lsn > f.l.Lo {
+		return v
+	}
+	f.marker = prunedMarker(f.marker, p, v.lsn)
+	return version{lsn: v.lsn, value: f.marker, lent: true}
 }
 
 // keeps reports whether the page's next older version belongs in the layer.
@@ -137,7 +161,13 @@ func (f *baseFilter) keeps(v version) bool {
 		return false
 	}
 	usage.Total += size
-	usage.Moments[f.neededAt] += size
+	if v.lsn <= f.cutoff {
+		moment := min(f.neededAt, f.cutoff)
+		usage.Moments[moment] += size
+		if f.inherited && moment == f.cutoff {
+			usage.Inherited += size
+		}
+	}
 	if ends(v.value[0]) {
 		f.neededAt = 0
 	}

@@ -53,7 +53,7 @@ func (s *Store) MergeLayers(ctx context.Context, layers []*LayerFile, spec Merge
 	m := merger{layerWriter: layerWriter{s: s}}
 	if !l.Delta {
 		// A reader holds memtables and tables, so none is kept for the duration of the merge.
-		m.filter = newBaseFilter(&l, func(branch uint32, fork pg.RelFork, at pg.LSN) ([]sizeEntry, error) {
+		m.filter = newBaseFilter(&l, s.newPruner(l.Branch), func(branch uint32, fork pg.RelFork, at pg.LSN) ([]sizeEntry, error) {
 			r, err := s.reader()
 			if err != nil {
 				return nil, err
@@ -158,8 +158,8 @@ func (m *merger) run(ctx context.Context) error {
 		}
 		for _, in := range m.inputs {
 			for in.valid && in.page == page {
-				if m.filter.keeps(in.version) {
-					if err := m.add(&page, in.version); err != nil {
+				if v := m.filter.prune(&page, in.version); m.filter.keeps(v) {
+					if err := m.add(&page, v); err != nil {
 						return err
 					}
 				}

@@ -286,6 +286,9 @@ func damaged(branch uint32, key pg.PageKey, v version) *DamagedError {
 	} else {
 		e.Reason = string(format.Body(v.value))
 	}
+	if isPruned(v.value) {
+		e.Err = ErrBelowHorizon
+	}
 	return e
 }
 

@@ -70,6 +70,8 @@ type Store struct {
 	redoFailures  redoFailures
 	clockScans    clockScans
 	passes        passes
+	retained      atomic.Pointer[map[uint32]*retainedTree] // see SetRetained
+	independent   independentCounts
 
 	compactions compactions.Scheduler
 	compacting  compactions.Running

@@ -38,6 +38,7 @@ type Writer struct {
 	// writer then uses branchState.sizes, which readers share.
 	replay map[pg.RelFork]sizeEntry
 	memo   sizeMemo
+	groups map[pageGroup]*cachedGroup // see noteReplaced
 
 	maxTime    pg.Timestamp // the running maximum of commit times
 	hasMaxTime bool
@@ -314,6 +315,9 @@ func (w *Writer) Image(key pg.PageKey, lsn pg.LSN, origin Origin, page pg.Page) 
 	if err := w.grow(key); err != nil {
 		return err
 	}
+	if err := w.noteReplaced(key); err != nil {
+		return err
+	}
 	return w.page(&key, KindImage, origin, page, false)
 }
 
@@ -334,6 +338,9 @@ func (w *Writer) Delta(key pg.PageKey, lsn pg.LSN, origin Origin, base Base, del
 	switch {
 	case base == BaseInit:
 		kind = KindInit
+		if err := w.noteReplaced(key); err != nil {
+			return err
+		}
 	case base == BaseZeroed || key.Spc == 0:
 		kind = KindZeroed
 	case base == BaseOptional:
