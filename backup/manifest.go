@@ -75,11 +75,12 @@ type Manifest struct {
 // BaseStats estimates what the bytes of a manifest's base layer are kept for. Reads never depend on it.
 type BaseStats struct {
 	Written time.Time
-	From    pg.LSN    // where the layer's history starts
-	History int64     `json:",omitempty"` // bytes for the versions above From
-	Pages   int64     `json:",omitempty"` // bytes for the pages as of From
-	Blocks  int64     `json:",omitempty"` // size of the shard's relations at From
-	Pins    []PinSize `json:",omitempty"`
+	From    pg.LSN     // where the layer's history starts
+	History int64      `json:",omitempty"` // bytes for the versions above From
+	Pages   int64      `json:",omitempty"` // bytes for the pages as of From
+	Blocks  int64      `json:",omitempty"` // size of the shard's relations at From
+	Pins    []PinSize  `json:",omitempty"`
+	Pruned  PruneStats `json:",omitzero"`
 }
 
 // PinSize is how many bytes a base layer keeps for a pin and for no later moment.

@@ -141,7 +141,10 @@ func (x *merges) plan(ctx context.Context, m *Manifest) (s span, size int64, ok 
 		return s, 0, false
 	}
 	if p.Horizon != 0 {
-		r := retained{p.Horizon, p.Pins, x.u.shardBlocks(ctx, m.Branch, m.Shard)}
+		r := retained{horizon: p.Horizon, pins: p.Pins, blocks: -1, released: x.u.released(ctx, shardKey{m.Branch, m.Shard})}
+		if r.released.Readers == 0 { // the relations of an expired lineage no longer change
+			r.blocks = x.u.shardBlocks(ctx, m.Branch, m.Shard)
+		}
 		if s, ok := x.u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], avoided) {
 			return s, bytesOf(m.Layers[:s.to]) - m.garbage(s.to, r), true
 		}
@@ -252,6 +255,7 @@ func countBlocks(ctx context.Context, history merger, branch uint32, at pg.LSN, 
 func (u *Uploader) baseStats(ctx context.Context, m *Manifest, l chunk.Layer, bytes int64) BaseStats {
 	p, _ := u.opt.History.Progress(m.Branch)
 	stats := BaseStats{Written: time.Now().UTC().Truncate(time.Second), From: min(max(l.Lo, p.Fork), l.Hi)}
+	stats.Pruned.Released = u.released(ctx, shardKey{m.Branch, m.Shard})
 	if l.Metadata {
 		if stats.From = min(oldestOwn(p), l.Hi); stats.From < l.Hi {
 			stats.History = bytes / 2 // a guess: sizes and control files stay, the indexes of commits expire
@@ -263,6 +267,8 @@ func (u *Uploader) baseStats(ctx context.Context, m *Manifest, l chunk.Layer, by
 	}
 	scale := func(n int64) int64 { return int64(float64(bytes) * float64(n) / float64(l.Usage.Total)) }
 	stats.History, stats.Pages = scale(l.Usage.History), scale(l.Usage.Moments[l.Lo])
+	stats.Pruned.InheritedPages = l.Usage.InheritedPages
+	stats.Pruned.Inherited = scale(l.Usage.Inherited)
 	stats.Blocks = max(u.shardBlocks(ctx, m.Branch, m.Shard), 0)
 	if l.Hi < p.Horizon { // it still has what was dropped between its end and the horizon
 		stats.Blocks = max(stats.Blocks, m.Base.Blocks)

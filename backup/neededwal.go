@@ -32,7 +32,7 @@ func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, befo
 //
 // A lineage needs its own timeline from the end of its layers. One that has ended needs nothing else, so it does not
 // retain the WAL of its successors. Main, and a lineage that a recovery must replay from its fork, may also read the
-// timelines of their ancestors. A timeline that the root does not know is needed whole.
+// timelines of their ancestors. An expired lineage needs no WAL. A timeline that the root does not know is needed whole.
 func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 	root := inv.root
 	if root == nil || !slices.Contains(w.Branches, root.Main) {
@@ -60,6 +60,9 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 		switch {
 		case l.Branch == root.Main:
 			from = min(from, w.From)
+		case l.Expired && (inLayers[l.Branch] || !root.hasChild(l.Branch)):
+			need(l.Timeline, ^pg.LSN(0))
+			continue
 		case root.replayedFrom(l, from):
 			continue
 		case inLayers[l.Branch]:
@@ -74,6 +77,10 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 		}
 	}
 	return func(tli pg.TimelineID) pg.LSN { return needed[tli] }
+}
+
+func (r *Root) hasChild(branch uint32) bool {
+	return slices.ContainsFunc(r.Lines, func(l BranchRecord) bool { return l.Parent == branch })
 }
 
 // replayedFrom reports whether a repair has given a lineage's WAL after an LSN to a child on the same timeline.

@@ -32,6 +32,10 @@ func TestWALIsNeededByTimeline(t *testing.T) {
 			change: func(r *Root) { r.Lines[2].Timeline = 2 },
 		},
 		{
+			name: "an expired lineage", layers: [3]pg.LSN{10, 20, 30}, mainFrom: 30, want: [4]pg.LSN{^pg.LSN(0) / segment, 20, 30},
+			change: func(r *Root) { r.Lines[0].Expired = true },
+		},
+		{
 			name: "an older history", layers: [3]pg.LSN{10, 20, 30}, mainFrom: 10, want: [4]pg.LSN{10, 10, 10, 10},
 			change: func(r *Root) { r.Main = 9 },
 		},

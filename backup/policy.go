@@ -40,9 +40,10 @@ type span struct{ from, to int }
 
 // retained is what a shard's layers must still answer.
 type retained struct {
-	horizon pg.LSN
-	pins    []pg.LSN
-	blocks  int64 // of the shard's relations at the horizon; negative if unknown
+	horizon  pg.LSN
+	pins     []pg.LSN
+	blocks   int64 // of the shard's relations at the horizon; negative if unknown
+	released Release
 }
 
 // rebase chooses the oldest layers of a shard if it pays to replace them by a new base layer. It does if that frees as many
@@ -56,6 +57,10 @@ func (p policy) rebase(m *Manifest, r retained, now time.Time) (best span, ok bo
 	counts := []int{expired, expired + 1} // without and with the layer that the horizon lies in
 	if m.Shard == placement.Metadata {
 		counts = []int{len(m.Layers)} // a recovery takes the horizon from the last layer, which must not be older than the base
+	}
+	if r.released.Readers != 0 && (r.released.Readers != m.Base.Pruned.Released.Readers || expired > 1) {
+		// No estimate covers this, and it happens only a few times for a lineage.
+		return span{0, min(slices.Max(counts), len(m.Layers))}, true
 	}
 	patience := 1.0
 	if !m.Base.Written.IsZero() {
@@ -92,6 +97,7 @@ func (m *Manifest) garbage(n int, r retained) int64 {
 	for _, l := range m.Layers[1:n] {
 		sum += expired(l.Length, l.Lo, l.Hi)
 	}
+	sum += base.Pruned.garbage(r.released)
 	for _, pin := range base.Pins {
 		if pin.LSN < r.horizon && !slices.Contains(r.pins, pin.LSN) {
 			sum += pin.Bytes

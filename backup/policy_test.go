@@ -87,14 +87,14 @@ func TestWhenABaseIsReplaced(t *testing.T) {
 		days time.Duration
 		want int // layers that are replaced
 	}{
-		{"nothing has expired", retained{100, both, 50}, 1000, 0},
-		{"little has expired", retained{200, both, 50}, 1, 0},
-		{"little has expired, and the base is old", retained{200, both, 50}, 11, 2},
-		{"a small pin has ended", retained{200, both[:1], 50}, 0, 0},
-		{"a large pin has ended", retained{200, both[1:], 50}, 0, 2},
-		{"another node wrote the base at a later horizon", retained{5, nil, 50}, 1000, 0},
-		{"the relations were dropped", retained{290, both[:1], 0}, 0, 3},
-		{"their size is unknown", retained{290, both[:1], -1}, 0, 0},
+		{"nothing has expired", retained{horizon: 100, pins: both, blocks: 50}, 1000, 0},
+		{"little has expired", retained{horizon: 200, pins: both, blocks: 50}, 1, 0},
+		{"little has expired, and the base is old", retained{horizon: 200, pins: both, blocks: 50}, 11, 2},
+		{"a small pin has ended", retained{horizon: 200, pins: both[:1], blocks: 50}, 0, 0},
+		{"a large pin has ended", retained{horizon: 200, pins: both[1:], blocks: 50}, 0, 2},
+		{"another node wrote the base at a later horizon", retained{horizon: 5, pins: nil, blocks: 50}, 1000, 0},
+		{"the relations were dropped", retained{horizon: 290, pins: both[:1], blocks: 0}, 0, 3},
+		{"their size is unknown", retained{horizon: 290, pins: both[:1], blocks: -1}, 0, 0},
 	} {
 		if s, _ := (policy{}).rebase(m, c.keep, now.Add(c.days*rebasePatience)); s != (span{0, c.want}) {
 			t.Errorf("%s: got %v, want the first %d layers", c.name, s, c.want)

@@ -125,6 +125,7 @@ type BranchRecord struct {
 	// System identifies the system whose history begins with this lineage; nil means that of the root.
 	System  *System `json:",omitempty"`
 	Deleted bool    `json:",omitempty"` // marked as deleted
+	Expired bool    `json:",omitempty"` // only its pins are retained, and none of its WAL
 }
 
 // System identifies the PostgreSQL system of a history and the location of its WAL.

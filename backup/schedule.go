@@ -113,6 +113,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	defer u.setBegan(time.Time{})
 	u.schedule.roundAt = time.Now()
 	clear(u.blocks)
+	clear(u.releases)
 	clear(u.extended)
 	if u.opt.Owns != nil {
 		if err := u.opt.Owns(ctx); err != nil {
@@ -180,6 +181,9 @@ func (s *schedule) retention() (text string) {
 	for _, b := range s.opt.History.Branches() {
 		if p, _ := s.opt.History.Progress(b); p.Horizon != 0 {
 			text += fmt.Sprintln(b, p.Horizon, p.Pins)
+		}
+		if history, ok := s.opt.History.(pruner); ok && history.Prunable(b) {
+			text += fmt.Sprintln("expired", collectedFor(history, b))
 		}
 	}
 	return text

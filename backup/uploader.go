@@ -85,6 +85,7 @@ type Uploader struct {
 	images   map[shardKey]int64           // bytes that a shard's next image layer is expected to take, where the manifest does not tell
 	extended map[uint32][]placement.Shard // that got a layer in this round, by branch
 	blocks   map[uint32][]int64           // see shardBlocks
+	releases map[uint32]lineageRelease    // see released
 
 	rooting chan struct{} // holds one while a root is being written, or must not be; it guards what follows
 	roots   *rootWriter   // nil: not open
@@ -123,7 +124,7 @@ func New(opt Options) *Uploader {
 	u := &Uploader{
 		opt: opt, now: make(chan chan error), tasks: make(chan func(context.Context)), rooting: make(chan struct{}, 1),
 		policy: policy{maxLayers: maxLayers, maxBytes: mergePacks * opt.PackBytes, imageSaves: minImageSaves, imageShare: imageShare, imageSpacing: minImageSpacing},
-		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{},
+		known:  map[shardKey]*Manifest{}, refs: map[shardKey]string{}, releases: map[uint32]lineageRelease{},
 		images: map[shardKey]int64{}, blocks: map[uint32][]int64{}, extended: map[uint32][]placement.Shard{},
 	}
 	u.schedule = schedule{opt: &u.opt, seen: map[uint32][]pg.LSN{}}

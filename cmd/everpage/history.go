@@ -46,6 +46,7 @@ type historyView struct {
 	Server       string `json:"server"`
 	Oldest       pg.LSN `json:"oldest_lsn"`
 	Newest       pg.LSN `json:"newest_lsn"`
+	Expired      bool   `json:"expired,omitempty"`
 	OldestTime   string `json:"oldest_time,omitempty"`
 	NewestTime   string `json:"newest_time,omitempty"`
 	LocalBytes   uint64 `json:"local_bytes"` // of the node that was asked
@@ -60,6 +61,7 @@ func historyViews(list []*pb.BranchInfo) []historyView {
 		out = append(out, historyView{
 			Branch: b.Number, Parent: b.Parent, Main: b.Alias != "", Server: fmt.Sprintf("PostgreSQL %d, system %d, timeline %d", b.Major, b.SystemIdentifier, b.Timeline),
 			Oldest: v.Oldest, Newest: v.Newest, OldestTime: v.OldestTime, NewestTime: v.NewestTime, LocalBytes: b.LocalBytes, StoreBytes: b.StoreBytes, DeletedHours: b.DroppedHours,
+			Expired: b.Expired,
 		})
 	}
 	return out
@@ -78,6 +80,9 @@ func printHistories(w io.Writer, list []historyView, current string) error {
 		note := ""
 		if v.DeletedHours > 0 {
 			note = fmt.Sprintf("deleted; data is removed in %d h", v.DeletedHours)
+		}
+		if v.Expired {
+			name += " (expired)"
 		}
 		rows = append(rows, []string{name, v.Server, strings.TrimSpace(v.Oldest.String() + " " + v.OldestTime), strings.TrimSpace(v.Newest.String() + " " + v.NewestTime),
 			values.Size(v.LocalBytes), values.Size(v.StoreBytes), note})

@@ -81,6 +81,7 @@ type branchView struct {
 	Damaged          []damagedRelation `json:"damaged"`
 
 	DeletedHours uint32 `json:"deleted_in_hours,omitempty"`
+	Expired      bool   `json:"expired,omitempty"` // only its kept points can be read
 
 	Parent      uint32     `json:"parent,omitempty"`
 	Fork        pg.LSN     `json:"fork_lsn,omitempty"`
@@ -139,6 +140,7 @@ func branchJSON(b *pb.BranchInfo) branchView {
 		v.LostCommits = append(v.LostCommits, lostView{XID: c.Xid, Time: values.Time(pg.Timestamp(c.TimeUs)), LSN: pg.LSN(c.Lsn)})
 	}
 	v.LocalBytes, v.DeletedHours = b.LocalBytes, b.DroppedHours
+	v.Expired = b.Expired
 	if b.BackedUp {
 		v.Backup = &lagView{pg.LSN(b.StoreOldestLsn), pg.LSN(b.StoreNewestLsn), b.BackupLagBytes, b.BackupLagSeconds, b.ArchiveLagBytes, b.ArchiveLagSeconds, b.StoreBytes}
 	}
@@ -166,6 +168,9 @@ func printInfo(w io.Writer, v infoView, current string) error {
 		return err
 	}
 	for _, b := range v.Branches {
+		if b.Expired && b.DeletedHours == 0 { // the tree shows it
+			continue
+		}
 		name := strconv.Itoa(int(b.Number))
 		if b.Alias != "" {
 			name += " (" + current + ")"
@@ -245,6 +250,9 @@ func printTree(w io.Writer, list []branchView) error {
 			}
 			if parent != 0 {
 				fork, from = b.Fork.String(), "the fork"
+			}
+			if b.Expired {
+				from = "expired"
 			}
 			rows = append(rows, []string{name, fork, from, b.NewestTime})
 			add(b.Number, indent+"  ")

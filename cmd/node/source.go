@@ -123,7 +123,8 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	usage := inventory.NewUsage(s.store)
 	horizons := retention.New(retention.Options{
 		Journal: s.journal,
-		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: s.backend != nil, DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log, Duties: s.duties,
+		Cluster: s.cluster, Store: s.store, Peers: s.peers, Objects: branches.Objects, BackupEvery: cfg.BackupEvery, ReadOnly: cfg.ReadOnly,
+		DeadAfter: cfg.DeadAfter, Grace: cfg.HorizonGrace, Rate: cfg.CollectRate, Log: s.log, Duties: s.duties,
 	})
 	objects := s.objectStore()
 	keeping := replicate.Options{Cluster: s.cluster, Store: s.store, Peers: s.peers, Took: n.reads.Fetched, Log: s.log, Duties: s.duties}

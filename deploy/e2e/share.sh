@@ -34,6 +34,7 @@ shares=(
 	"TestStandbysAtRandom TestPrimaryCommitsAtRandom TestPrimaryFaultsAreDiagnosed TestPrimaryFaultsBehindProxy TestDutiesFailInTurn"
 	"TestFromStandbyOnThreeNodes/$major TestFromStandbyOfAnArchive"
 	"TestRefillInEachSituation TestBranchesUnderRealClients"
+	"TestRetentionAfterTwentyFailovers TestRetentionAfterRestoresInPlace"
 	"TestImportIsDurable TestImportChoosesAndConfinesPgBackRest"
 	"TestBackupToolsAreImported TestBackupsOfEachMajor/$major"
 	"TestLongRunPages TestLongRunKills TestLongRunCloneFaults"

@@ -78,6 +78,7 @@ func costsOf(r *pb.RetentionResponse, now time.Time) *Costs {
 		points[command.Daily], points[command.Monthly], points[command.Named],
 		{"image layers", in.ImageBytes, in.ImageBytes},
 		{"leases", in.PinBytes, in.PinBytes},
+		{"branches", in.BranchBytes, in.BranchBytes},
 		{"older histories", in.OtherBytes, in.OtherBytes},
 	} {
 		if always := i < 3; always || p.Bytes+p.InAMonth > 0 {

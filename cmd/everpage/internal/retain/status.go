@@ -25,13 +25,17 @@ type Horizon struct {
 	Target  pg.LSN `json:"target_lsn"`
 	HeldBy  string `json:"held_by,omitempty"`
 	Leases  uint32 `json:"leases"`
+	Expired bool   `json:"expired,omitempty"`
 }
 
 // StatusOf converts a response.
 func StatusOf(r *pb.RetentionResponse) Status {
 	s := Status{Policy: PolicyOf(r.Seconds, r.WalBytes, r.Keep), Branches: []Horizon{}, Costs: costsOf(r, time.Now())}
 	for _, b := range r.Branches {
-		s.Branches = append(s.Branches, Horizon{b.Branch, pg.LSN(b.OldestLsn), pg.LSN(b.PlannedLsn), pg.LSN(b.AppliedLsn), pg.LSN(b.TargetLsn), b.HeldBy, b.Leases})
+		s.Branches = append(s.Branches, Horizon{
+			Branch: b.Branch, Oldest: pg.LSN(b.OldestLsn), Planned: pg.LSN(b.PlannedLsn), Applied: pg.LSN(b.AppliedLsn), Target: pg.LSN(b.TargetLsn),
+			HeldBy: b.HeldBy, Leases: b.Leases, Expired: b.Expired,
+		})
 	}
 	return s
 }
@@ -43,6 +47,10 @@ func (s Status) BranchRows() [][]string {
 	}
 	rows := [][]string{{"LINEAGE", "OLDEST LSN", "PLANNED HORIZON", "POSSIBLE HORIZON", "LEASES", "HELD BY"}}
 	for _, b := range s.Branches {
+		if b.Expired {
+			rows = append(rows, []string{fmt.Sprint(b.Branch), "expired", "-", "-", fmt.Sprint(b.Leases), b.HeldBy})
+			continue
+		}
 		rows = append(rows, []string{fmt.Sprint(b.Branch), b.Oldest.String(), b.Planned.String(), b.Target.String(), fmt.Sprint(b.Leases), b.HeldBy})
 	}
 	return rows

@@ -24,6 +24,7 @@ const (
 	Budget       Kind = "budget"        // stay within the disk budget
 	Backlog      Kind = "backlog"       // keep up with the write load; the subject names the stage
 	Collect      Kind = "collect"       // garbage collection
+	Retention    Kind = "retention"     // advance horizons and collections at all; the subject names what has stopped
 	Maintain     Kind = "maintain"      // any other recurring task for a source; the subject names it
 	Node         Kind = "node"          // the same for the node as a whole
 	Housekeeping Kind = "housekeeping"  // a task that neither the history nor its backup depends on
@@ -57,6 +58,7 @@ var kinds = map[Kind]struct{ check, effect, remedy string }{
 	Budget:       {"disk", "the node cannot keep its disk budget", "run everpage backup now, so that more can be evicted, or restart the node with a larger --disk-budget"},
 	Backlog:      {"disk", "the node's disk is filling because a stage is falling behind", retried},
 	Collect:      {"duties", "garbage collection is failing", retried},
+	Retention:    {"duties", "retention has stopped, so expired history is not being deleted", "correct that, then run: everpage gc"},
 	Maintain:     {"duties", "a background task is failing", retried},
 	Node:         {"nodes", "a background task is failing", retried},
 	Housekeeping: {"duties", "a background task is failing", retried},

@@ -73,13 +73,20 @@ func (x *Archiver) Status() (st archive.Status, ok bool) {
 }
 
 // End returns the end of a lineage's WAL in the object store, as far as recovery can replay it, or 0 if that is
-// unknown. Without an archiver, a lineage of another history needs no more WAL, and the result is the maximum LSN.
+// unknown. A lineage that has expired, or is not an ancestor of main and has no archiver, gets no more WAL, and the
+// result is the maximum LSN.
 func (x *Archiver) End(branch uint32) pg.LSN {
+	s := x.cluster.State()
+	if s.Horizon(branch).Expired {
+		return ^pg.LSN(0)
+	}
 	if st, ok := x.statusOf(branch); ok {
 		return st.End
 	}
 	using := x.inUse()
-	if s := x.cluster.State(); using != 0 && s.Branch(branch) != nil && s.Branch(using) != nil && !s.SameHistory(branch, using) {
+	_, isAncestor := s.MainLeft(branch)
+	abandoned := !isAncestor && branch < s.Main
+	if using != 0 && s.Branch(branch) != nil && s.Branch(using) != nil && (abandoned || !s.SameHistory(branch, using)) {
 		return ^pg.LSN(0)
 	}
 	st, _ := x.statusOf(using)
@@ -174,7 +181,7 @@ func whileLeading(ctx context.Context, c *cluster.Cluster, fn func(context.Conte
 // startTail archives the rest of a tail in the background, until end is called. archived returns the LSN up to which
 // its spool may be trimmed.
 func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (archived func() pg.LSN, end func()) {
-	if x.opt.Objects == nil || x.opt.ReadOnly {
+	if x.opt.Objects == nil || x.opt.ReadOnly || x.cluster.State().Horizon(st.Branch).Expired {
 		return func() pg.LSN { return ^pg.LSN(0) }, func() {}
 	}
 	a, unregister := x.register(st, archive.Options{})

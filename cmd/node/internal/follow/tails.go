@@ -1,7 +1,6 @@
 package follow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal"
-	"everpage/wal/pg"
 )
 
 // This file maintains tails, the lineages that are no longer followed. Peers may still need their WAL, and WAL beyond a
@@ -39,7 +37,7 @@ const (
 // tail is a lineage that is no longer followed.
 type tail struct {
 	target
-	next uint32 // the child that continues it, or 0
+	tip uint32 // the last lineage that continues it, or its own number
 }
 
 // tails lists main, the last lineage of each ended history, and the ancestors of these and of followed, except followed
@@ -56,14 +54,12 @@ func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 				continue
 			}
 			seen[b.Number] = true
-			t := tail{}
+			t := tail{tip: tip.Number}
 			if t.target, err = (target{}).of(s, b); err != nil {
 				return nil, err
 			}
-			if i < len(line)-1 {
-				if t.next = line[i+1].Number; line[i+1].Timeline == b.Timeline {
-					continue // the child replays this WAL and owns its spool
-				}
+			if i < len(line)-1 && line[i+1].Timeline == b.Timeline {
+				continue // the child replays this WAL and owns its spool
 			}
 			list = append(list, t)
 		}
@@ -79,9 +75,13 @@ func (k *tailKeeper) run(ctx context.Context, followed uint32) error {
 	}
 	var keeping sync.WaitGroup
 	keeping.Go(func() { k.imports.copyOtherLineages(ctx) })
+	keeping.Go(func() { k.sweep(ctx) })
 	for _, t := range left {
 		keeping.Go(func() {
-			if err := k.keepTail(ctx, t); err != nil && ctx.Err() == nil {
+			err := k.keepTail(ctx, t)
+			if errors.Is(err, errTailExpired) {
+				k.spools.share(t.Branch, nil)
+			} else if err != nil && ctx.Err() == nil {
 				k.log.Info("this node does not keep the WAL of an old timeline", "branch", t.Branch, "timeline", t.Timeline, "reason", err)
 			}
 		})
@@ -114,6 +114,9 @@ func (k *tailKeeper) forkDetached(ctx context.Context, st target) error {
 	return k.store.Fork(st.Parent, st.Branch, st.Fork)
 }
 
+// errTailExpired ends keepTail once the spool may be deleted.
+var errTailExpired = errors.New("the lineage has expired")
+
 // keepTail fetches, ingests, archives and trims the WAL of one tail.
 func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 	if err := k.forkDetached(ctx, t.target); err != nil {
@@ -122,6 +125,9 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 	if err := k.store.Wait(ctx, t.Branch, 0); err != nil { // until the lineage has been copied
 		return err
 	}
+	if k.spoolExpired(k.cluster.State(), t.Branch) {
+		return errTailExpired
+	}
 	w, err := k.spools.open(t.target, nil)
 	if err != nil {
 		k.spools.share(t.Branch, nil)
@@ -129,7 +135,7 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 	}
 	defer w.close()
 	defer func() {
-		if ctx.Err() == nil { // other nodes may still need what the spool has
+		if ctx.Err() == nil && !errors.Is(err, errTailExpired) { // other nodes may still need what the spool has
 			task := fmt.Sprint("updating the WAL of the old timeline ", t.Timeline)
 			k.opt.Duties.Report(duty.Maintain, task, duty.WithRemedy(err, "correct that, then restart the node"))
 			defer k.opt.Duties.Forget(duty.Maintain, task)
@@ -141,6 +147,9 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 	tick := time.NewTicker(tailEvery)
 	defer tick.Stop()
 	for {
+		if k.spoolExpired(k.cluster.State(), t.Branch) {
+			return errTailExpired
+		}
 		round, cancel := context.WithTimeout(ctx, tailWait)
 		err := w.fill(round)
 		cancel()
@@ -154,12 +163,10 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 		if err := w.ingestTail(ctx); err != nil {
 			return err
 		}
-		// A node that has not reached the switch point needs this WAL, so it is retained as long as the child's.
-		keep := pg.LSN(k.opt.spoolKeep())
-		if durable, ok := k.store.Durable(cmp.Or(t.next, t.Branch)); ok && durable.Resume > keep {
-			if _, err := w.spool.Trim(min(durable.Resume-keep, archived())); err != nil {
-				return err
-			}
+		// A node that has not reached the switch point needs this WAL, so it counts as part of the tip's.
+		durable, _ := k.store.Durable(t.Branch)
+		if _, err := w.spool.Trim(min(k.keptFrom(t.tip), max(durable.Resume, 1)-1, archived())); err != nil {
+			return err
 		}
 		select {
 		case <-ctx.Done():

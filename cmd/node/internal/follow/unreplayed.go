@@ -38,7 +38,7 @@ func (f *Follower) LocalReplay(branch uint32) Replay {
 		if !here {
 			continue
 		}
-		if p.Consistent == 0 || replayedByChild(s, b) {
+		if p.Consistent == 0 || replayedByChild(s, b) || (s.Horizon(b.Number).Expired && b.Number == branch) {
 			break
 		}
 		r := Replay{Branch: b.Number, Replayed: max(p.Readable, b.Begin)}

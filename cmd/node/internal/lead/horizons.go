@@ -69,5 +69,5 @@ func (l *leader) moveHorizons(ctx context.Context, s *cluster.State) error {
 			}
 		}
 	}
-	return nil
+	return l.opt.Retention.Expire(ctx, targets, s.Kept())
 }

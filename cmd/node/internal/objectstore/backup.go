@@ -245,6 +245,7 @@ func (o *Objects) root() (backup.Root, bool) {
 			of := systemOf(s, b.Number)
 			l.System = &of
 		}
+		l.Expired = s.Horizon(b.Number).Expired
 		r.Lines = append(r.Lines, l)
 	}
 	for _, h := range s.Horizons {

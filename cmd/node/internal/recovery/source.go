@@ -214,6 +214,9 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 		branches = append(branches, fsm.Branch{Number: b.Number})
 	}
 	for _, b := range slices.Backward(branches) {
+		if err := n.recoverExpiry(ctx, root, b.Number); err != nil {
+			return err
+		}
 		h := root.Horizons[b.Number]
 		if h == 0 {
 			continue
@@ -229,6 +232,19 @@ func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uin
 		}
 	}
 	return nil
+}
+
+// recoverExpiry marks a lineage that had expired. If that is refused, reads of its pruned pages still fail.
+func (n *source) recoverExpiry(ctx context.Context, root *backup.Root, branch uint32) error {
+	if !slices.ContainsFunc(root.Lines, func(l backup.BranchRecord) bool { return l.Branch == branch && l.Expired }) {
+		return nil
+	}
+	_, err := n.Cluster.Propose(ctx, &command.ExpireLineage{Branch: branch})
+	if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
+		n.Log.Warn("could not recover the expiry of a lineage", "branch", branch, "reason", err)
+		return nil
+	}
+	return err
 }
 
 // leaseNumbersSkipped is far more than the leases that a root can lack.

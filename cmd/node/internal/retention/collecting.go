@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cmd/node/internal/clocks"
@@ -29,13 +30,15 @@ type Options struct {
 	Store   *chunk.Store
 	Journal *clocks.Journal
 	Peers   *peer.Peers
-	Objects bool // there is an object store: history stays until it has it
+	Objects store.Store // history stays until the object store has it; nil: there is none
 
-	DeadAfter time.Duration // after which a node that is gone holds no history any more
-	Grace     time.Duration // between announcing that history is about to begin later and it doing so
-	Rate      int64         // bytes a second that collecting reads at most in the background
-	Log       *slog.Logger
-	Duties    *duty.Board
+	ReadOnly    bool          // the node uploads nothing, so its horizons are expected to stand still
+	BackupEvery time.Duration // for which the backup may hold a horizon
+	DeadAfter   time.Duration // after which a node that is gone holds no history any more
+	Grace       time.Duration // between announcing that history is about to begin later and it doing so
+	Rate        int64         // bytes a second that collecting reads at most in the background
+	Log         *slog.Logger
+	Duties      *duty.Board
 }
 
 // Retention is a node's part in it.
@@ -100,6 +103,9 @@ func (r *Retention) Run(ctx context.Context) error {
 			}
 		})
 	})
+	g.Go(func() error { return r.publishRetained(ctx) })
+	g.Go(func() error { return r.prune(ctx) })
+	g.Go(func() error { return r.watchStalls(ctx) })
 	return g.Wait()
 }
 
@@ -140,7 +146,7 @@ func (r *Retention) take(s *cluster.State, branch uint32) error {
 	// What forked off needs each page's newest version before the fork: it must be here, and must not be read before it any more.
 	for _, b := range s.Branches {
 		if b.Parent == branch && b.Fork < to {
-			if child, here := r.store.Progress(b.Number); !here || child.Horizon <= b.Fork {
+			if child, here := r.store.Progress(b.Number); !here || (child.Horizon <= b.Fork && !s.Horizon(b.Number).Expired) {
 				to = b.Fork
 			}
 		}

@@ -16,12 +16,13 @@ import (
 
 // LayerCosts divides the bytes of the current layers by what they are kept for.
 type LayerCosts struct {
-	Pages   int64                // one version of each page, where the history starts
-	History int64                // the versions since
-	Images  int64                // image layers
-	Pins    int64                // versions for leases and forks
-	Others  int64                // histories that are no longer attached
-	Points  map[string]PointCost // by name
+	Pages    int64                // one version of each page, where the history starts
+	History  int64                // the versions since
+	Images   int64                // image layers
+	Pins     int64                // versions for leases and forks
+	Branches int64                // the layers of branches, and the versions at which they start
+	Others   int64                // histories that are no longer attached
+	Points   map[string]PointCost // by name
 
 	HistoryRatio float64 // bytes of history for each byte of WAL; 0: unknown
 }
@@ -36,6 +37,11 @@ type PointCost struct {
 // CostsOf adds up manifests.
 func CostsOf(s *cluster.State, manifests []*backup.Manifest) LayerCosts {
 	c := LayerCosts{Points: map[string]PointCost{}}
+	for _, b := range s.Named {
+		for _, l := range b.Backup {
+			c.Branches += l.Length
+		}
+	}
 	branchBytes := map[uint32]float64{}
 	for _, m := range manifests {
 		if m.Shard != placement.Metadata {
@@ -60,6 +66,8 @@ func CostsOf(s *cluster.State, manifests []*backup.Manifest) LayerCosts {
 			if p, ok := payer(s, m.Branch, pin.LSN); ok {
 				have := c.Points[p.Name]
 				c.Points[p.Name] = PointCost{have.Bytes + pin.Bytes, have.Share + float64(m.Bytes())/max(branchBytes[m.Branch], 1)}
+			} else if slices.ContainsFunc(s.Named, func(b *command.NamedBranch) bool { return b.Parent == m.Branch && b.Fork == pin.LSN }) {
+				c.Branches += pin.Bytes
 			} else {
 				c.Pins += pin.Bytes
 			}

@@ -18,11 +18,11 @@ func (r *Retention) namedTargets(s *cluster.State, newest time.Time) (out []Targ
 		if b.Superseded() { // a restore can be taken back
 			t.LSN = min(t.LSN, b.End)
 		}
-		if lease := s.OldestLease(b.Number); lease != 0 && lease < t.LSN {
-			t.LSN, t.HeldBy = lease, "a lease, which requires "+lease.String()
+		if lease := s.OldestLease(b.Number); lease != 0 {
+			t.lower(lease, heldByLease, "a lease, which requires "+lease.String())
 		}
-		if r.opt.Objects && b.BackedUp() < t.LSN {
-			t.LSN, t.HeldBy = b.BackedUp(), fmt.Sprint("the backup, which extends only to ", b.BackedUp())
+		if r.opt.Objects != nil {
+			t.lower(b.BackedUp(), heldByLag, fmt.Sprint("the backup, which extends only to ", b.BackedUp()))
 		}
 		if err == nil && t.LSN > b.Fork {
 			out = append(out, t)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"everpage/cluster"
@@ -17,6 +18,29 @@ type Target struct {
 	Branch uint32
 	LSN    pg.LSN
 	HeldBy string // what keeps it from being what retention says
+	// Outlived is set if the lineage had ended when the retention period began.
+	Outlived bool
+
+	hold holdKind
+}
+
+// holdKind classifies Target.HeldBy.
+type holdKind int
+
+const (
+	notHeld       holdKind = iota
+	heldOnPurpose          // for as long as the manual says
+	heldByLease
+	heldByLag // of a node or of the backup, or by an error
+)
+
+// lower holds the target at an LSN, unless it is older already.
+func (t *Target) lower(to pg.LSN, kind holdKind, why string) {
+	if to < t.LSN {
+		t.LSN = to
+		t.hold = kind
+		t.HeldBy = why
+	}
 }
 
 // Targets finds out where the branches' history could begin: what retention says, unless something needs older versions. 0 where that isn't known.
@@ -27,6 +51,13 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 	stored := r.opt.Peers.Stored(ctx, r.opt.Cluster)
 	stored[r.opt.Cluster.ID()] = r.storedHere()
 	newest, importIsNew := r.newestCommit(s), r.importIsNew(s)
+	starts := map[uint32]pg.LSN{}
+	failures := map[uint32]error{}
+	for _, b := range s.Branches {
+		if s.SameHistory(b.Number, s.Main) {
+			starts[b.Number], failures[b.Number] = r.retained(s, b.Number, newest)
+		}
+	}
 	for _, b := range s.Branches {
 		if !b.Imported && b.Parent == 0 {
 			continue
@@ -37,12 +68,18 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 			out = append(out, t)
 			continue
 		}
-		want, err := r.retained(s, b.Number, newest)
+		want := starts[b.Number]
 		switch {
-		case err != nil:
-			t.HeldBy = err.Error()
+		case failures[b.Number] != nil:
+			t.hold = heldByLag
+			t.HeldBy = "an error: " + failures[b.Number].Error()
 		case importIsNew:
 			t.HeldBy = "a recent import, which is kept whole for one retention period"
+		case r.outlived(s, b, starts):
+			p, _ := r.store.Progress(b.Number)
+			t.LSN = p.Resume
+			t.Outlived = true
+			r.hold(&t, s, b, stored, gone)
 		case want > r.store.Oldest(b.Number) && want > b.Fork:
 			t.LSN = want
 			r.hold(&t, s, b, stored, gone)
@@ -102,10 +139,12 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 	if err != nil {
 		return 0, err
 	}
+	// The WAL between two commits has no time, and may be recent. It stays with the later commit.
+	until := p.Readable
 	if ok {
-		return c.Start, nil
+		until = c.Start
 	}
-	last, _, err := r.store.Neighbours(branch, p.Readable)
+	last, _, err := r.store.Neighbours(branch, until)
 	if err != nil || last == nil {
 		return 0, err
 	}
@@ -114,43 +153,58 @@ func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) 
 
 // hold lowers a target to what is needed or not yet safe elsewhere.
 func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[string]map[uint32]pg.LSN, gone func(id string) time.Duration) {
-	lower := func(to pg.LSN, why string) {
-		if to < t.LSN {
-			t.LSN, t.HeldBy = to, why
-		}
+	if l := holdingLease(s, b); l != nil {
+		t.lower(l.LSN, heldByLease, describeLease(*l)+", which requires "+l.LSN.String())
 	}
-	if pin := s.OldestLease(b.Number); pin != 0 {
-		who := "a lease"
-		for _, l := range s.Leases {
-			if l.LSN == pin && !l.Moment && l.Holder != "" {
-				who = "the lease of " + l.Holder
-			}
-		}
-		lower(pin, who+", which requires "+pin.String())
-	}
-	if p, ok := r.store.Progress(b.Number); ok && b.Number == s.Main {
+	// The record that awaits a repair may be in an ancestor.
+	if _, isAncestor := s.MainLeft(b.Number); isAncestor || b.Number == s.Main {
+		p, _ := r.store.Progress(s.Main)
 		if from, held := p.RereadFrom(); held {
-			lower(from, "a record at "+from.String()+" that cannot be redone: a newer release can repair it (everpage repair)")
+			t.lower(from, heldOnPurpose, "a record at "+from.String()+" that cannot be redone: a newer release can repair it (everpage repair)")
 		}
 	}
 	if fork := s.OldestFork(b.Number); fork != 0 {
-		lower(fork, "a lineage that forked at "+fork.String())
+		t.lower(fork, heldOnPurpose, "a lineage that forked at "+fork.String())
 	}
 	for _, x := range s.Nodes {
 		durable, answered := stored[x.ID]
 		if !answered {
 			if gone(x.ID) < r.opt.DeadAfter {
-				lower(0, "node "+x.Name+", which does not respond")
+				t.lower(0, heldByLag, "node "+x.Name+", which does not respond")
 			}
 			continue
 		}
 		if at, there := durable[b.Number]; there {
-			lower(at, fmt.Sprintf("node %s, which has flushed versions only up to %s", x.Name, at))
+			t.lower(at, heldByLag, fmt.Sprintf("node %s, which has flushed versions only up to %s", x.Name, at))
 		}
 	}
-	if at, there := s.BackedUp(b.Number); there || r.opt.Objects {
-		lower(at, "the backup, which extends only to "+at.String())
+	if at, there := s.BackedUp(b.Number); there || r.opt.Objects != nil {
+		t.lower(at, heldByLag, "the backup, which extends only to "+at.String())
 	}
+	if t.LSN <= b.Fork { // that is the parent's history
+		t.LSN = 0
+	}
+}
+
+// holdingLease returns the oldest lease that needs a lineage's history, or nil. It may start in an ancestor.
+func holdingLease(s *cluster.State, b fsm.Branch) (oldest *fsm.Lease) {
+	for i, l := range s.Leases {
+		if l.Moment || (oldest != nil && oldest.LSN <= l.LSN) {
+			continue
+		}
+		crosses := l.LSN <= b.Fork && slices.Contains(s.Offspring(b.Number), l.Branch)
+		if crosses || s.Keeper(l.Branch, l.LSN) == b.Number {
+			oldest = &s.Leases[i]
+		}
+	}
+	return oldest
+}
+
+func describeLease(l fsm.Lease) string {
+	if l.Holder == "" {
+		return "a lease"
+	}
+	return "the lease of " + l.Holder
 }
 
 // storedHere is up to where this node has made each branch durable.
@@ -192,6 +246,7 @@ func (r *Retention) Advance(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+	policy := st.Kept()
 	st = c.State()
 	for _, h := range st.Horizons {
 		if to := st.Applicable(h); to > h.Applied {
@@ -200,7 +255,7 @@ func (r *Retention) Advance(ctx context.Context) error {
 			}
 		}
 	}
-	return nil
+	return r.Expire(ctx, targets, policy)
 }
 
 // Silence is how long a node has not been seen.

@@ -140,6 +140,7 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 	info := &pb.BranchInfo{Number: b, Timeline: p.Timeline, OldestLsn: uint64(n.store.Oldest(b)), NewestLsn: uint64(p.Readable)}
 	h := n.cluster.State().Horizon(b)
 	info.PlannedLsn, info.HorizonLsn = uint64(h.Planned), uint64(h.Applied)
+	info.Expired = h.Expired
 	if b == n.cluster.State().MainBranch() {
 		info.Alias = "main"
 	}

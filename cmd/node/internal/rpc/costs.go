@@ -31,6 +31,7 @@ func (n *Services) measureCosts(ctx context.Context, s *fsm.State, c *pb.Costs, 
 	layers := retention.CostsOf(s, manifests)
 	c.PagesBytes, c.HistoryBytes, c.ImageBytes = uint64(max(layers.Pages, 0)), uint64(layers.History), uint64(layers.Images)
 	c.PinBytes, c.OtherBytes, c.HistoryRatio = uint64(layers.Pins), uint64(layers.Others), layers.HistoryRatio
+	c.BranchBytes = uint64(layers.Branches)
 	for _, p := range points {
 		p.Bytes, p.MeasuredShare = uint64(layers.Points[p.Name].Bytes), layers.Points[p.Name].Share
 	}

@@ -75,6 +75,8 @@ func coded(err error) error {
 	var damaged *chunk.DamagedError
 	code := pageapi.Internal
 	switch {
+	case errors.As(err, &damaged) && errors.Is(damaged.Err, chunk.ErrBelowHorizon):
+		code = pageapi.OutOfWindow
 	case errors.As(err, &corrupt), errors.As(err, &damaged):
 		code = pageapi.Corrupt
 	case errors.Is(err, chunk.ErrBelowHorizon), errors.Is(err, chunk.ErrNotConsistent):
@@ -154,6 +156,9 @@ func (p *pages) positionOn(ctx context.Context, at pageapi.Position, progress ch
 		at.LSN = progress.Readable
 	case progress.Consistent != 0 && at.LSN < p.store.Oldest(at.Branch) && !p.leased(at):
 		return at, tooOld(at, p.store.Oldest(at.Branch))
+	}
+	if err := target.CheckExpired(p.state(), at.Branch, at.LSN); err != nil {
+		return at, err
 	}
 	if at.LSN > progress.Readable {
 		if err := p.reached(ctx, at, wait); err != nil {

@@ -166,6 +166,6 @@ func (s *backupService) points(st *fsm.State) (list []*pb.KeptPoint) {
 func (s *backupService) pointToWire(st *fsm.State, p command.Point) *pb.KeptPoint {
 	return &pb.KeptPoint{
 		Name: p.Name, Kind: string(p.Kind()), Branch: p.Branch, Lsn: uint64(p.LSN), TimeUs: int64(p.Time),
-		BelowHorizon: p.LSN < max(st.Horizon(p.Branch).Planned, s.n.store.Oldest(p.Branch)),
+		BelowHorizon: st.Horizon(p.Branch).Excludes(p.LSN) || p.LSN < s.n.store.Oldest(p.Branch),
 	}
 }

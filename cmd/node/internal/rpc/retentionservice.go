@@ -100,6 +100,10 @@ func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (
 			Branch: b.Number, OldestLsn: uint64(oldest), PlannedLsn: uint64(h.Planned), AppliedLsn: uint64(h.Applied), TargetLsn: uint64(max(t.LSN, oldest)), HeldBy: t.HeldBy,
 			OldestLeaseLsn: uint64(st.OldestLease(b.Number)),
 		}
+		if h.Expired {
+			bh.Expired = true
+			bh.HeldBy = retention.Keepers(st, b.Number)
+		}
 		for _, l := range st.Leases {
 			if l.Branch == b.Number {
 				bh.Leases++

@@ -16,7 +16,7 @@ func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequ
 	s := a.n.cluster.State()
 	c := &command.ReserveTimeline{Branch: req.Branch, Fork: pg.LSN(req.ForkLsn), Begin: pg.LSN(req.BeginLsn), Seconds: req.LeaseSeconds, Changed: req.Changed}
 	// The copy of a kept point may lie below the horizon. No branch can fork there, so no lease has to wait for one.
-	belowHorizon := c.Branch != 0 && c.Fork < s.Horizon(s.Keeper(c.Branch, c.Fork)).Planned && len(s.Points) > 0
+	belowHorizon := c.Branch != 0 && s.Horizon(s.Keeper(c.Branch, c.Fork)).Excludes(c.Fork) && len(s.Points) > 0
 	if belowHorizon {
 		c.Seconds = 0
 	}

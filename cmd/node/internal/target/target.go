@@ -72,6 +72,9 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 		}
 		return nil, pageapi.Errorf(pageapi.OutOfWindow, "the target is %s, before the oldest readable LSN %s%s", r.LSN, oldest, hint)
 	}
+	if err := CheckExpired(s, branch, r.LSN); err != nil {
+		return nil, err
+	}
 	before, after, err := rs.Store.Neighbours(branch, r.LSN)
 	if err != nil {
 		return nil, rs.Coded(err)
@@ -85,6 +88,15 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 		}
 	}
 	return r, nil
+}
+
+// CheckExpired refuses an LSN of an expired lineage, unless it is a pin.
+func CheckExpired(s *fsm.State, branch uint32, at pg.LSN) error {
+	if !fsm.ExpiredAt(s, branch, at) {
+		return nil
+	}
+	return pageapi.Errorf(pageapi.OutOfWindow, `lineage %d ended before the retention period and has expired; "everpage keep list" shows the points that are kept`,
+		s.Keeper(branch, at))
 }
 
 func commitEntry(c chunk.Commit) pageapi.CommitEntry {
