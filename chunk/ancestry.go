@@ -125,6 +125,7 @@ func (p *Progress) forked(parent uint32, at pg.LSN) Progress {
 	n := *p
 	n.Parent, n.Fork, n.Readable, n.Resume = parent, at, at, at
 	n.Horizon, n.Pins, n.Copied = 0, nil, 0
+	n.Forgotten = 0
 	if n.Consistent > at {
 		n.Consistent = 0
 	}

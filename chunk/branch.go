@@ -195,6 +195,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 			p.Consistent = o.Consistent
 		}
 		p.Parent, p.Fork, p.Horizon, p.Pins, p.Copied, p.Unsharded = o.Parent, o.Fork, o.Horizon, o.Pins, o.Copied, o.Unsharded
+		p.Forgotten = o.Forgotten
 		if o.Unproven != 0 {
 			p.Unproven, p.UnprovenReason = o.Unproven, o.UnprovenReason
 		}

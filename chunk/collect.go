@@ -29,7 +29,7 @@ import (
 // table that atomically replaces the range, holding Store.covering and Store.tables.
 //
 // A size entry that cut pages off is deleted only if a newer one cuts off the same pages for all remaining reads.
-// Otherwise it stays, because a layer may bring those pages back. A dropped fork thus keeps one entry.
+// Otherwise it stays, because a layer may bring those pages back. For the last entry of a dropped fork, see forget.go.
 
 // CollectOptions limits the cost of garbage collection. A zero field selects the default.
 type CollectOptions struct {
@@ -37,6 +37,10 @@ type CollectOptions struct {
 	Worth          float64         // fraction of a key range that must be garbage for a rewrite; default 0.25
 	Note           func(Collected) // if set, receives the running totals after each key range
 	Resume         bool            // Collect continues the lineage's unfinished pass, if there is one; see LastPass
+
+	// Backup returns what the lineage's layers in the object store still serve: zero if that is unknown, and the largest
+	// From if there is no object store. If it is nil, each dropped fork keeps one size entry.
+	Backup func(context.Context) Served
 }
 
 // Collected holds the statistics of a garbage collection.
@@ -143,6 +147,10 @@ type collector struct {
 	pruner  *pruner
 	began   time.Time
 
+	// The backup is examined only if the pass finds a fork that it might forget.
+	foundDropped bool
+	served       *Served
+
 	// Keys are visited in ascending order, so that a pass can be resumed.
 	from    format.Prefix            // earlier keys are skipped
 	reached func(next format.Prefix) // if set, is called after each key range
@@ -241,6 +249,12 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		next, err := c.measure(lo, hi)
 		if err != nil {
 			return err
+		}
+		if c.foundDropped && c.served == nil {
+			if err := c.beginForgetting(); err != nil {
+				return err
+			}
+			continue // measure the range again
 		}
 		found := c.piece
 		c.total.Bytes += found.Bytes
@@ -479,6 +493,13 @@ func (c *collector) measureObject(p *format.Prefix) error {
 	if err != nil {
 		return err
 	}
+	forgotten, err := c.forgets(p, needs)
+	if err != nil {
+		return err
+	}
+	if forgotten {
+		needs = []pg.LSN{0}
+	}
 	all := needs == nil
 	var gone, chain, base int64 // chain: net bytes saved by replacing deltas with images
 	n := 0
@@ -496,7 +517,7 @@ func (c *collector) measureObject(p *format.Prefix) error {
 		if all || v.lsn > c.upTo {
 			continue
 		}
-		if c.keepsShrink(p, v, needs) {
+		if !forgotten && c.keepsShrink(p, v, needs) {
 			needs = dropped(needs, v.lsn)
 			continue
 		}
@@ -610,6 +631,9 @@ func (c *collector) add(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 func (c *collector) keep(p *format.Prefix) error {
 	needs, err := c.needed(p)
 	if err != nil {
+		return err
+	}
+	if forgotten, err := c.forgets(p, needs); err != nil || forgotten {
 		return err
 	}
 	all := needs == nil

@@ -33,7 +33,8 @@ func collectOnce(x *world, branch uint32, pins []pg.LSN) (pg.LSN, []pg.LSN) {
 	if err := x.s.SetHorizon(branch, h, keep); err != nil {
 		x.t.Fatal(err)
 	}
-	got, err := x.s.Collect(context.Background(), branch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+	noBackup := func(context.Context) Served { return Served{From: h} }
+	got, err := x.s.Collect(context.Background(), branch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9, Backup: noBackup})
 	if err != nil {
 		x.t.Fatal(err)
 	}

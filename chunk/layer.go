@@ -214,6 +214,7 @@ func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.L
 		return l, fmt.Errorf("export of %s: %w", l.what(), ErrBelowHorizon)
 	} else {
 		p.Horizon, p.Pins = now.Horizon, now.Pins
+		p.Forgotten = now.Forgotten
 	}
 	x.begin(w, &l)
 	for class := uint8(format.ClassSize); class < format.ClassProgress; class++ {

@@ -113,6 +113,9 @@ func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	if l.Metadata {
 		return l, fmt.Errorf("import of %s: not a shard layer", l.what())
 	}
+	if err := s.checkNotForgotten(l); err != nil {
+		return l, err
+	}
 	im, err := s.Import(l.Branch, l.Shard, l.Chunk)
 	if err != nil {
 		return l, err
@@ -756,6 +759,7 @@ func (im *Import) finishMetadata() error {
 	}
 	p := *im.progress
 	p.Note, p.Copied, p.Noted = slices.Clone(p.Note), p.Resume, im.noted
+	p.Forgotten = max(p.Forgotten, im.base.Forgotten)
 	// The last layer may come from a node that still listed a pin that the base layer has dropped.
 	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), func(at pg.LSN) bool { return !im.base.Retains(at) })
 	bp := branchProgress{b: b, p: &p, high: p.Readable}

@@ -120,6 +120,9 @@ type Progress struct {
 	Horizon pg.LSN   `json:",omitempty"`
 	Pins    []pg.LSN `json:",omitempty"`
 
+	// Forgotten is the LSN up to which dropped forks may have lost their last size entry, or 0.
+	Forgotten pg.LSN `json:",omitempty"`
+
 	// Copied is the value of Resume at which Store.ImportMetadata created the lineage, or 0. This store has not read
 	// the WAL before it.
 	Copied pg.LSN `json:",omitempty"`

@@ -157,13 +157,17 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	if !answers {
 		return nil, &NotHereError{Branch: branch, Key: key, Shard: shard, At: at, Have: have}
 	}
+	dropped, err := r.droppedAt(branch, key, at)
+	if err != nil {
+		return nil, err
+	}
 	r.readAsOf(at)
 	var out []PageVersion
 	p := s.pagePrefix(branch, key)
 	r.seek(&p, at)
 	for {
 		v, ok, err := r.next()
-		if err != nil || !ok {
+		if err != nil || !ok || v.lsn <= dropped {
 			return out, err // the caller continues in the parent, if any
 		}
 		out = append(out, PageVersion{v.lsn, append([]byte{}, v.value...)})

@@ -1,0 +1,55 @@
+package chunk
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/wal/pg"
+)
+
+func TestDroppedForkIsForgotten(t *testing.T) {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	key := testPage(5, 0)
+	noError(t, w.Image(key, 200, Origin{}, image(200)))
+	noError(t, w.Drop(key.RelFork, 300))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 400, Resume: 400}))
+	var old bytes.Buffer
+	_, err := s.ExportLayer(t.Context(), LayerSpec{Branch: testBranch, Shard: s.Shard(key)}, &old)
+	noError(t, err)
+
+	for _, c := range []struct {
+		name   string
+		pins   []pg.LSN
+		backup Served
+		kept   bool
+	}{
+		{"a pin sees the fork", []pg.LSN{150, 250}, Served{400, []pg.LSN{150, 250}}, true},
+		{"the backup still has that pin", []pg.LSN{150}, Served{400, []pg.LSN{150, 250}}, true},
+		{"the backup starts before the drop", []pg.LSN{150}, Served{299, []pg.LSN{150}}, true},
+		{"only a pin from before the fork is left", []pg.LSN{150}, Served{300, []pg.LSN{150}}, false},
+	} {
+		noError(t, s.SetHorizon(testBranch, 400, c.pins))
+		_, err := s.Collect(t.Context(), testBranch, CollectOptions{Backup: func(context.Context) Served { return c.backup }})
+		noError(t, err)
+		kept := false
+		noError(t, s.Forks(t.Context(), testBranch, 400, func(ForkState) error {
+			kept = true
+			return nil
+		}))
+		if kept != c.kept {
+			t.Errorf("%s: the fork's entry is kept: %t", c.name, kept)
+		}
+	}
+
+	// The name is used again, for a file whose first page is never written.
+	noError(t, w.Image(testPage(5, 1), 500, Origin{}, image(500)))
+	noError(t, w.Commit(Progress{Readable: 500, Resume: 500}))
+	if _, err := s.ImportLayer(t.Context(), &old); !errors.Is(err, ErrNotYet) {
+		t.Errorf("a layer with the old page was not rejected: %v", err)
+	}
+	noError(t, samePage(s, key, 500, pageState{what: 'p', page: make(pg.Page, pg.BlockSize)}))
+}
