@@ -19,7 +19,7 @@ import (
 func (u *Uploader) branch(ctx context.Context, branch uint32) error {
 	p, ok := u.opt.History.Progress(branch)
 	cut, isCut := u.schedule.cuts[branch]
-	if !ok || !isCut {
+	if !ok || !isCut || len(u.schedule.seen[branch]) == 0 {
 		return nil
 	}
 	seen := u.schedule.seen[branch]
@@ -161,6 +161,10 @@ func (u *Uploader) export(ctx context.Context, m *Manifest, keep int, to pg.LSN,
 		if l, err = u.opt.History.ExportLayer(ctx, spec, w); err == nil && replacesBase {
 			err = u.checkComplete(l)
 		}
+	}
+	if err == nil && replacesBase && l.Lo < m.Lo() {
+		// It would bring back pages of dropped relations that other nodes have forgotten.
+		err = fmt.Errorf("%w: its horizon has yet to reach %s", errIncomplete, m.Lo())
 	}
 	if err == nil && l.Hi != to {
 		err = fmt.Errorf("the layer of shard %d ends at %s, expected %s", m.Shard, l.Hi, to)

@@ -141,10 +141,7 @@ func (x *merges) plan(ctx context.Context, m *Manifest) (s span, size int64, ok 
 		return s, 0, false
 	}
 	if p.Horizon != 0 {
-		r := retained{horizon: p.Horizon, pins: p.Pins, blocks: -1, released: x.u.released(ctx, shardKey{m.Branch, m.Shard})}
-		if r.released.Readers == 0 { // the relations of an expired lineage no longer change
-			r.blocks = x.u.shardBlocks(ctx, m.Branch, m.Shard)
-		}
+		r := retained{p.Horizon, p.Pins, x.u.shardBlocks(ctx, m.Branch, m.Shard), x.u.released(ctx, shardKey{m.Branch, m.Shard})}
 		if s, ok := x.u.policy.rebase(m, r, time.Now()); ok && !slices.ContainsFunc(m.Layers[:s.to], avoided) {
 			return s, bytesOf(m.Layers[:s.to]) - m.garbage(s.to, r), true
 		}
@@ -222,6 +219,9 @@ func (x *merges) reexport(ctx context.Context, old Current, m *Manifest, s span)
 func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placement.Shard) int64 {
 	history, ok := u.opt.History.(merger)
 	if !ok || shard == placement.Metadata {
+		return -1
+	}
+	if u.released(ctx, shardKey{branch, shard}).Readers != 0 { // the relations of an expired lineage no longer change
 		return -1
 	}
 	blocks, counted := u.blocks[branch]

@@ -214,6 +214,10 @@ const maxSeen = 600
 
 // look remembers where the branches can be resumed: between records.
 func (s *schedule) look() {
+	maps.DeleteFunc(s.seen, func(b uint32, _ []pg.LSN) bool {
+		_, exists := s.opt.History.Progress(b)
+		return !exists
+	})
 	for _, b := range s.opt.History.Branches() {
 		p, ok := s.opt.History.Progress(b)
 		if !ok || p.Consistent == 0 {

@@ -122,7 +122,16 @@ func countIndependent(ctx context.Context, s *Store, l Retained, at pg.LSN) ([]i
 		if err != nil {
 			return err
 		}
-		pages[s.shard(pg.PageKey{RelFork: group.fork, Block: group.first})] += int64(set.count())
+		shard := s.shard(pg.PageKey{RelFork: group.fork, Block: group.first})
+		if s.opt.SegmentBlocks%groupBlocks == 0 { // the group lies within one chunk
+			pages[shard] += int64(set.count())
+			return ctx.Err()
+		}
+		for i := range uint32(groupBlocks) {
+			if set.has(i) {
+				pages[s.shard(pg.PageKey{RelFork: group.fork, Block: group.first + i})]++
+			}
+		}
 		return ctx.Err()
 	})
 	if err != nil {

@@ -198,9 +198,10 @@ func (x *expiring) awaitOneTimeline() {
 // The same work and the same kept points take at most a third more space after 20 failovers than after 20 restarts.
 func TestRetentionAfterTwentyFailovers(t *testing.T) {
 	sizes := map[bool]int64{}
+	needed := map[bool]int64{}
 	for _, promote := range []bool{true, false} {
 		t.Run(fmt.Sprint("promote=", promote), func(t *testing.T) {
-			x := newExpiring(t, 10_000)
+			x := newExpiring(t, 10_000, "--segment-blocks", "131072") // the default
 			x.run("retention", "set", "8MB")
 			for round := range 20 {
 				x.work()
@@ -212,6 +213,7 @@ func TestRetentionAfterTwentyFailovers(t *testing.T) {
 			}
 			x.settle()
 			sizes[promote] = x.storeBytes()
+			needed[promote] = x.neededBytes()
 			if promote {
 				x.awaitOneTimeline()
 				x.compare(x.node)
@@ -219,11 +221,25 @@ func TestRetentionAfterTwentyFailovers(t *testing.T) {
 			}
 		})
 	}
-	ratio := float64(sizes[true]) / float64(sizes[false])
-	t.Logf("with failovers the object store is %.2f times as large", ratio)
-	if ratio > 4.0/3 {
-		t.Error("that is more than a third larger")
+	// The second measure leaves out dead layers in shared objects, which could favour either side.
+	for what, bytes := range map[string]map[bool]int64{"all objects": sizes, "the current layers and WAL": needed} {
+		ratio := float64(bytes[true]) / float64(bytes[false])
+		t.Logf("with failovers, %s take %.2f times as much", what, ratio)
+		if ratio > 4.0/3 {
+			t.Errorf("%s take more than a third more", what)
+		}
 	}
+}
+
+// neededBytes returns the total of retention show.
+func (x *expiring) neededBytes() int64 {
+	var shown struct {
+		Costs struct{ Parts []struct{ Bytes int64 } }
+	}
+	if err := x.node.JSON(x.t.Context(), &shown, "retention", "show"); err != nil || len(shown.Costs.Parts) == 0 {
+		x.t.Fatalf("retention show has no costs: %v", err)
+	}
+	return shown.Costs.Parts[len(shown.Costs.Parts)-1].Bytes
 }
 
 // A lineage that a restore in place abandons stays for its kept point, and disappears with that. The pruned lineages

@@ -16,7 +16,7 @@ func (f *Follower) RepairArchive(ctx context.Context, suspects []string, r *back
 	for branch, a := range archivers {
 		b := f.cluster.State().Branch(branch)
 		spool, _ := f.spools.get(branch)
-		if b == nil || spool == nil {
+		if b == nil || spool == nil || f.cluster.State().Horizon(branch).Expired {
 			continue
 		}
 		needed := max(f.Archiver.recoveryStart(branch), b.Fork, b.Begin)

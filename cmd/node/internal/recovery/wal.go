@@ -95,6 +95,9 @@ func forkOf(lines []backup.BranchRecord, history wal.History) (_ backup.BranchRe
 // recoverWAL fills the spool of a lineage from the end of its metadata, which is 0 if it has none, up to the first gap. It
 // returns the end of the last complete record.
 func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.BranchRecord, metadata pg.LSN, main bool) (_ pg.LSN, err error) {
+	if l.Expired && !main { // its WAL was deleted on purpose
+		return metadata, nil
+	}
 	system := root.SystemOf(l.Branch)
 	size := system.SegmentSize
 	archived, err := n.archiveOf(ctx, system.ID)

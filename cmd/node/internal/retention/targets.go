@@ -54,7 +54,7 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 	starts := map[uint32]pg.LSN{}
 	failures := map[uint32]error{}
 	for _, b := range s.Branches {
-		if s.SameHistory(b.Number, s.Main) {
+		if s.SameHistory(b.Number, s.Main) && !s.Horizon(b.Number).Expired {
 			starts[b.Number], failures[b.Number] = r.retained(s, b.Number, newest)
 		}
 	}

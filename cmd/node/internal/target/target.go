@@ -13,6 +13,7 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster/fsm"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // timeLayout prints times for people.
