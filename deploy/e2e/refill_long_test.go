@@ -4,8 +4,13 @@ package e2e
 
 import (
 	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"everpage/wal/pg"
 )
 
 func TestRefillInEachSituation(t *testing.T) {
@@ -35,19 +40,55 @@ func TestRefillInEachSituation(t *testing.T) {
 	})
 
 	t.Run("the archive has the WAL", func(t *testing.T) {
-		a := newAbsence(t, "", "--direct", "1", "--store", "file://"+t.TempDir(), "--archive-every", "300ms")
+		a := newAbsence(t, "", "--direct", "1", "--store", "file://"+t.TempDir(), "--archive-every", "300ms", "--backup-every", "1s")
 		a.away.Kill9()
-		at := a.write()
-		a.record(at)
-		a.primary.MustSQL(t, "postgres", "select pg_switch_wal()", "select txid_current()")
-		waitValue(t, a.primary, fmt.Sprintf("select count(*) from pg_replication_slots where slot_name ~ 'hold' and restart_lsn >= '%s'", at), "1")
+		a.record(a.write())
 		a.expireWAL()
 		a.comeBack(0)
 		a.checkAlone()
 	})
 
+	t.Run("retention has passed it", func(t *testing.T) {
+		store := t.TempDir()
+		a := newAbsence(t, "", "--store", "file://"+store, "--archive-every", "300ms", "--backup-every", "1s", "--gc-grace", "2s")
+		first := a.nodes[0]
+		a.failOver()
+		kept := a.write()
+		a.record(kept)
+		first.Must(t, "keep", "add", "audit", kept.String())
+		waitReadable(t, a.away, a.write())
+		a.must(a.away.Stop())
+		a.write()
+		a.failOver()
+		passed := a.write()
+		first.Must(t, "retention", "set", "256kB", "--yes")
+		a.expireWAL()
+		eventually(t, "the horizon has passed the failover", func() (bool, string) {
+			var shown struct {
+				Branches []struct {
+					Horizon pg.LSN `json:"horizon_lsn"`
+				}
+			}
+			a.must(first.JSON(t.Context(), &shown, "retention", "show"))
+			return shown.Branches[len(shown.Branches)-1].Horizon > passed, fmt.Sprint(shown)
+		})
+		eventually(t, "the archive has deleted the WAL that node3 needs", func() (bool, string) {
+			first.Run(t.Context(), "gc") // it reports that node3 is down
+			var left []string
+			err := filepath.WalkDir(store, func(path string, entry fs.DirEntry, err error) error {
+				if err == nil && strings.Contains(entry.Name(), slices.Max(a.segments(a.away))) {
+					left = append(left, path)
+				}
+				return err
+			})
+			return err == nil && len(left) == 0, fmt.Sprint(left, err)
+		})
+		a.comeBack(1)
+		a.checkAlone()
+	})
+
 	t.Run("the only replica is kept", func(t *testing.T) {
-		a := newAbsence(t, "")
+		a := newAbsence(t, "", "--dead-after", "1h")
 		a.record(a.write())
 		caughtUp(t, a.away, a.primary)
 		a.away.Must(t, "cluster", "set", "replicas", "1")

@@ -2,9 +2,9 @@ package e2e
 
 import (
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -32,7 +32,7 @@ func newAbsence(t *testing.T, source string, args ...string) *absence {
 		InitdbArgs: []string{"--wal-segsize=1"}, Settings: primarySettings(map[string]string{"wal_keep_size": "0", "autovacuum": "off"}),
 	})
 	fillTables(t, a.primary, 1000)
-	for _, n := range newCluster(t, 3, append([]string{"--shards", "3", "--dead-after", "1h"}, args...)...) {
+	for _, n := range newCluster(t, 3, append([]string{"--shards", "3", "--wal-keep-size", "1MB"}, args...)...) {
 		a.nodes = append(a.nodes, n.Source(source))
 	}
 	a.away = a.nodes[2]
@@ -81,35 +81,31 @@ func (a *absence) failOver() {
 	a.primary.MustSQL(a.t, "postgres", "select pg_promote()")
 }
 
-// expireWAL leaves the primary and the first two nodes only their newest WAL. A node would trim its spool by itself, but
-// only after a gigabyte.
+// expireWAL waits until neither the primary nor the first two nodes have the WAL that the third needs next.
 func (a *absence) expireWAL() {
 	a.t.Helper()
 	a.primary.MustSQL(a.t, "postgres", "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like '%node3'")
-	for _, n := range a.nodes[:2] {
-		a.must(n.Stop())
-		a.must(trimSpools(n.Data()))
-		a.must(n.StartAgain(a.t.Context()))
-	}
 	a.write()
+	needed := slices.Max(a.segments(a.away))
+	for _, n := range a.nodes[:2] {
+		eventually(a.t, "segment "+needed+" is trimmed", func() (bool, string) {
+			kept := a.segments(n)
+			return !slices.Contains(kept, needed), fmt.Sprint(kept)
+		})
+	}
 	a.primary.MustSQL(a.t, "postgres", "checkpoint")
 }
 
-// trimSpools deletes all but the last three segments of each timeline from the spools in a data directory.
-func trimSpools(data string) error {
-	const nameLength, numberLength = 24, 16
-	segments := map[string][]string{}
-	return filepath.WalkDir(data, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || filepath.Base(filepath.Dir(path)) != "spool" || len(entry.Name()) != nameLength {
-			return err
+// segments lists the names of the WAL segments in a node's spool.
+func (a *absence) segments(n *nodetest.Node) (names []string) {
+	for _, dir := range []string{"spool", "sources/*/spool"} {
+		paths, err := filepath.Glob(filepath.Join(n.Data(), dir, strings.Repeat("[0-9A-F]", 24)))
+		a.must(err)
+		for _, path := range paths {
+			names = append(names, filepath.Base(path))
 		}
-		timeline := path[:len(path)-numberLength]
-		segments[timeline] = append(segments[timeline], path)
-		if list := segments[timeline]; len(list) > 3 {
-			return os.Remove(list[len(list)-4])
-		}
-		return nil
-	})
+	}
+	return names
 }
 
 // comeBack starts the third node, and waits until it is a full replica after a number of refills in all.
