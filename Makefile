@@ -226,6 +226,11 @@ soak: build servers ## twenty minutes of load with two minutes of history: bytes
 loss: servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
 	$(LONG_TEST) -timeout 0 -run TestLongRunLoss -loss-lsns 50
 
+.PHONY: year
+year: STEPS = 40
+year: servers ## STEPS events of an operator, such as failovers, disks set back and disasters, on one node and on three; EVERPAGE_SEED=N repeats a run
+	$(LONG_TEST) -timeout 0 -run TestYearOfOperation -year-steps $(STEPS) -year-events '$(EVENTS)'
+
 .PHONY: kept-points
 kept-points: servers ## every command at a kept point, on three nodes, after a failover and collection: a few minutes
 	$(LONG_TEST) -timeout 20m -run TestKeptPoints

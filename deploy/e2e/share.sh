@@ -39,8 +39,9 @@ shares=(
 	"TestBackupToolsAreImported TestBackupsOfEachMajor/$major"
 	"TestLongRunPages TestLongRunKills TestLongRunCloneFaults"
 	"TestLongRunRestores TestLongRunClones TestLongRunLoss"
+	"TestYearOfOperation"
 )
-sizes=(-branch-faults 25 -sources-majors 15,17 -rows-sample 6 -standby-steps 44 -primary-steps 25 -longrun-major "$major" -longrun-copies 2)
+sizes=(-year-steps 10 -branch-faults 25 -sources-majors 15,17 -rows-sample 6 -standby-steps 44 -primary-steps 25 -longrun-major "$major" -longrun-copies 2)
 
 share=${1:-$((1 + 16#${commit:0:8} % ${#shares[@]}))}
 if ! [[ $share =~ ^[1-9][0-9]?$ && $major =~ ^1[4-9]$ ]] || ((share > ${#shares[@]})); then

@@ -24,6 +24,7 @@ type Fake struct {
 	mu      sync.Mutex
 	objects map[string]fakeObject
 	quirk   Quirk
+	ahead   time.Duration // see ShiftClock
 }
 
 type fakeObject struct {
@@ -102,7 +103,7 @@ func (f *Fake) serve(w http.ResponseWriter, r *http.Request) {
 	case r.Method == http.MethodPut && exists && r.Header.Get("If-None-Match") == "*":
 		Refuse(w, http.StatusPreconditionFailed, "PreconditionFailed", "")
 	case r.Method == http.MethodPut:
-		f.objects[key] = fakeObject{body, time.Now()}
+		f.objects[key] = fakeObject{body, time.Now().Add(f.ahead)}
 	case r.Method == http.MethodDelete:
 		delete(f.objects, key)
 		w.WriteHeader(http.StatusNoContent)
