@@ -184,3 +184,13 @@ func (inv *Inventory) Last(tli pg.TimelineID) (last pg.LSN) {
 	}
 	return last
 }
+
+// DeleteFrom deletes the objects of a timeline that begin at or after an LSN.
+func DeleteFrom(ctx context.Context, s store.Store, id ID, tli pg.TimelineID, from pg.LSN) error {
+	return s.List(ctx, id.timelineDir(tli), func(i store.Info) error {
+		if o, ok := id.parse(i.Name); !ok || o.begin(id.SegmentSize) < from {
+			return nil
+		}
+		return s.Delete(ctx, i.Name)
+	})
+}

@@ -188,4 +188,13 @@ func TestBranchesAreRecoveredOrReported(t *testing.T) {
 	branchFault(t, n, "could not be recovered", true)
 	n.Must(t, "branch", "create", "dev")
 	branchFault(t, n, "", false)
+
+	// A corrupt layer costs the commits of its branch, and no more.
+	n.Must(t, "backup", "now")
+	layers := filepath.Join(dir, "layers", fmt.Sprint(branchList(t, n)["young"].Number))
+	n.Kill9()
+	corruptFiles(t, objectFiles(t, layers)...)
+	n = newNode(t, append(args, "--recover")...)
+	statusWarns(t, n, `branch "young" ends at`, true)
+	want(t, newEndpoint(t, n).branch(n, "url", "young"), countOrders, "1")
 }

@@ -77,6 +77,15 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 		whole(t, recovered(t, corruptFiles, deltas, last))
 	})
 	t.Run("all WAL", func(t *testing.T) { lossNamed(t, recovered(t, removeFiles, objects("wal"), uploaded)) })
+	t.Run("accepted loss", func(t *testing.T) {
+		n := recovered(t, corruptFiles, segment(early+1<<20), early)
+		n.Must(t, "detach")
+		attach(t, n, newSmallSegmentPrimary(t))
+		n.Must(t, "backup", "now")
+		refused(t, n, 6, nil, "verify")
+		removeFiles(t, filepath.Join(n.Data(), "recovery-losses.json"))
+		whole(t, n)
+	})
 	t.Run("one segment", func(t *testing.T) {
 		n := recovered(t, corruptFiles, segment(early+1<<20), early)
 		n.Kill9()
@@ -126,7 +135,9 @@ func TestRecoveryFindsANewerTimeline_Slow(t *testing.T) {
 	s.Close()
 	must(os.CopyFS(filepath.Join(older, "wal"), os.DirFS(filepath.Join(dir, "wal"))))
 
-	recovered := newNode(t, "--store", "file://"+older, "--recover")
-	recovered.Must(t, "rel", "size", "after")
-	compareDigests(t, recovered, map[pg.LSN]uint64{end: sum})
+	for _, mode := range []string{"--read-only=true", "--read-only=false"} { // detached, and attached to a lost primary
+		recovered := newNode(t, "--store", "file://"+older, "--recover", mode)
+		recovered.Must(t, "rel", "size", "after")
+		compareDigests(t, recovered, map[pg.LSN]uint64{end: sum})
+	}
 }

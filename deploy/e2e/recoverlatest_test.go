@@ -27,6 +27,7 @@ func TestRestoreRightAfterRecovery_Slow(t *testing.T) {
 	s, n := newPrimary(t), newNode(t, args...)
 	attach(t, n, s)
 	n.Must(t, "backup", "now")
+	drill := newNode(t, append(args, "--recover", "--read-only")...) // only the archive has the later WAL for it
 	s.MustSQL(t, "postgres", "create table scratch as select generate_series(1, 1000000)", "drop table scratch")
 	end := archivedAll(t, n, s)
 	n.Kill9()
@@ -39,5 +40,8 @@ func TestRestoreRightAfterRecovery_Slow(t *testing.T) {
 	}
 	if result.LSN < end {
 		t.Errorf("the restore ends at %s, but the archive at %s", result.LSN, end)
+	}
+	if err := drill.JSON(t.Context(), &result, "lsn"); err != nil || result.LSN < end {
+		t.Errorf("the latest state of the read-only node is at %s, but the archive ends at %s: %v", result.LSN, end, err)
 	}
 }

@@ -30,11 +30,15 @@ type Loss struct {
 
 // SaveLosses replaces the record in a source's directory.
 func SaveLosses(dir string, losses []Loss) error {
-	path := filepath.Join(dir, lossesFile)
-	if len(losses) == 0 {
+	return saveList(filepath.Join(dir, lossesFile), losses)
+}
+
+// saveList writes a file of JSON, or deletes it if the list is empty.
+func saveList[T Loss | StrandedWAL](path string, list []T) error {
+	if len(list) == 0 {
 		return os.RemoveAll(path)
 	}
-	text, err := json.MarshalIndent(losses, "", "  ")
+	text, err := json.MarshalIndent(list, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -78,7 +82,7 @@ func (o *Objects) reportLosses() {
 	if len(open) > 0 {
 		o.opt.Duties.Report(duty.Recover, "", duty.WithRemedy(errors.Join(open...),
 			"attach the primary if it still exists. Or recover again from an intact copy of the object store. "+
-				"To accept the loss and resume garbage collection, delete "+filepath.Join(o.opt.Data, lossesFile)+" on the node"))
+				"To accept the loss and let the unusable objects go, delete "+filepath.Join(o.opt.Data, lossesFile)+" on the node"))
 		return
 	}
 	o.opt.Duties.Forget(duty.Recover, "")

@@ -18,7 +18,6 @@ import (
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 	"everpage/wal/retry"
 )
@@ -62,6 +61,9 @@ func (o *Objects) suspects() ([]string, error) {
 
 // RequestRepair has Repair run soon, and until it succeeds.
 func (o *Objects) RequestRepair() { o.repairs.requested.Store(true) }
+
+// ConfirmIntact withdraws the report of a failed repair, after the whole backup has been verified.
+func (o *Objects) ConfirmIntact() { o.opt.Duties.Forget(duty.Repair, "") }
 
 // runRepairs repairs the backup when this node becomes the leader, daily while it leads, and on request.
 func (o *Objects) runRepairs(ctx context.Context) error {
@@ -112,6 +114,9 @@ func (o *Objects) Repair(ctx context.Context, suspects []string) (done []string,
 	if err := SaveSuspects(o.opt.Data, suspects); err != nil {
 		return nil, err
 	}
+	if err := o.discardStranded(ctx); err != nil {
+		return nil, err
+	}
 	r, err := o.RepairHere(ctx, suspects)
 	done = r.Done
 	if err == nil && len(suspects)+len(r.Done)+len(r.Left) > 0 && len(peer.Others(o.cluster)) > 0 {
@@ -144,11 +149,7 @@ func (o *Objects) repairOnPeers(ctx context.Context, suspects []string) {
 		if alive, _ := o.cluster.Alive(n.ID); !alive || n.ID == o.cluster.ID() {
 			continue
 		}
-		service, err := o.Registry.peers.Backup(o.cluster.PageAddress(n.ID))
-		if err == nil {
-			_, err = service.BackupNow(ctx, &pb.BackupNowRequest{RepairOnly: true, Damaged: suspects})
-		}
-		if err != nil {
+		if err := o.Registry.peers.Repair(ctx, o.cluster.PageAddress(n.ID), suspects); err != nil {
 			o.opt.Log.Warn("another node could not repair the backup", "of", n.Name, "error", err)
 		}
 	}

@@ -153,6 +153,16 @@ func (p *Peers) Upload(ctx context.Context, address string) error {
 	return err
 }
 
+// Repair has a node upload again what is missing in the object store, and what is corrupt among some objects.
+func (p *Peers) Repair(ctx context.Context, address string, suspects []string) error {
+	c, err := p.Backup(address)
+	if err != nil {
+		return err
+	}
+	_, err = c.BackupNow(ctx, &pb.BackupNowRequest{RepairOnly: true, Damaged: suspects})
+	return err
+}
+
 // ProbeStore asks a node whether it reaches the object store and may write there. It answers up to where that node can read main.
 func (p *Peers) ProbeStore(ctx context.Context, address string) (readable pg.LSN, err error) {
 	c, err := p.conn(address)

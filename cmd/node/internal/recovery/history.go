@@ -163,5 +163,8 @@ func (n *source) saveDamage() error {
 	if err := objectstore.SaveSuspects(n.Dir, damaged); err != nil {
 		return err
 	}
+	if err := objectstore.SaveStranded(n.Dir, n.stranded); err != nil {
+		return err
+	}
 	return objectstore.SaveLosses(n.Dir, n.losses)
 }

@@ -44,6 +44,7 @@ type source struct {
 	salvage  backup.Salvage
 	archives []*archive.Download // one for each history
 	losses   []objectstore.Loss
+	stranded []objectstore.StrandedWAL
 }
 
 // from recovers what a root says.

@@ -145,13 +145,17 @@ func (n *source) recoverWAL(ctx context.Context, root *backup.Root, l backup.Bra
 	}
 	last, cause := archived.Beyond(l.Timeline, end)
 	text := fmt.Sprintf("WAL is missing on timeline %d from %s on, because %s", l.Timeline, end, cause)
-	switch reached := max(end, resume); {
+	reached := max(end, resume)
+	switch {
 	case last > reached && limit > reached:
 		// The last segment may end within a record, so any record in it proves that the gap is closed.
 		n.lose(objectstore.Loss{Branch: l.Branch, Until: max(reached, size.Floor(last-1)) + 1, Text: fmt.Sprintf("%s; the archive reaches %s", text, last)})
 	case end < resume && main && !begins:
 		n.lose(objectstore.Loss{Branch: l.Branch, Until: resume + 1, Text: fmt.Sprintf("%s; any commits after %s are lost", text, resume)})
+	default:
+		return spool.Sync()
 	}
+	n.stranded = append(n.stranded, objectstore.StrandedWAL{Branch: l.Branch, Gap: end, Reached: reached})
 	return spool.Sync()
 }
 

@@ -91,7 +91,7 @@ func (v *verification) checkAndRepairStore(ctx context.Context) error {
 		return nil
 	}
 	if v.open == 0 {
-		v.n.objects.RequestRepair() // it withdraws its report of objects that were restored from a copy
+		v.n.objects.ConfirmIntact()
 		return nil
 	}
 	for range repairRounds {
