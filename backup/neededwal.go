@@ -28,6 +28,13 @@ func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, befo
 	return archive.BeforeOnTimeline(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN { return min(needed(tli), kept) }, before)
 }
 
+// hasExpired reports whether garbage collection would delete the WAL of a gap anyway. A store that was set back has such
+// a gap, after the expired WAL that came back. Absent WAL has no date, so a policy that keeps WAL may always need it.
+func (inv *Inventory) hasExpired(w WAL, gap archive.Gap) bool {
+	needed := inv.neededWAL(w)(gap.Timeline)
+	return w.Keep == 0 && gap.End <= w.ID.SegmentSize.Floor(max(needed, 1)-1)
+}
+
 // neededWAL returns a function that tells from which LSN the WAL of each timeline is needed.
 //
 // A lineage needs its own timeline from the end of its layers. One that has ended needs nothing else, so it does not

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"testing"
+	"time"
 
 	"everpage/backup/archive"
 	"everpage/cluster/placement"
@@ -57,6 +58,28 @@ func TestWALIsNeededByTimeline(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: the timelines are needed from the segments %d, want %d", c.name, got, c.want)
+		}
+	}
+}
+
+func TestOnlyGapsInUnneededWALHaveExpired(t *testing.T) {
+	const segment = pg.LSN(wal.MinSegmentSize)
+	inv := &Inventory{WALFrom: map[uint32]pg.LSN{1: 10 * segment}}
+	for _, c := range []struct {
+		name      string
+		end, from pg.LSN // of the gap and of the needed WAL, in segments
+		keep      time.Duration
+		want      bool
+	}{
+		{name: "layers cover it", end: 9, from: 10, want: true},
+		{name: "a recovery reads its last page", end: 10, from: 10},
+		{name: "the root lags behind the layers", end: 12, from: 20},
+		{name: "a record awaits a repair", end: 9, from: 5},
+		{name: "the policy keeps WAL", end: 9, from: 10, keep: time.Hour},
+	} {
+		w := WAL{ID: archive.ID{SegmentSize: wal.MinSegmentSize}, Branches: []uint32{1}, From: c.from * segment, Keep: c.keep}
+		if got := inv.hasExpired(w, archive.Gap{Timeline: 1, Begin: segment, End: c.end * segment}); got != c.want {
+			t.Errorf("%s: expired is %v, want %v", c.name, got, c.want)
 		}
 	}
 }

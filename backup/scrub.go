@@ -22,6 +22,7 @@ type Scrub struct {
 	Shards   uint32
 	ID       archive.ID   // of the WAL of main
 	Others   []archive.ID // of other histories
+	WAL      []WAL        // as for Collector; without it, every gap in the archive is a problem
 	Root     *Root        // nil: the store's newest
 	Grace    time.Duration
 	Report   func(problem string)
@@ -79,7 +80,7 @@ func (s *Scrub) Run(ctx context.Context) error {
 	for b := range resume {
 		resume[b] = s.Registry.Current(b, placement.Metadata).LSN
 	}
-	return s.wal(ctx, resume)
+	return s.wal(ctx, inv, resume)
 }
 
 // manifests finds all damaged manifests, after an inventory has failed for a cause.
@@ -197,16 +198,16 @@ func (s *Scrub) corrupt(m *Manifest, l Layer, err error) {
 	s.Report(fmt.Sprintf("corrupt: layer of shard %d of lineage %d from %s to %s in %s at %d: %v", m.Shard, m.Branch, l.Lo, l.Hi, l.Object, l.Offset, err))
 }
 
-func (s *Scrub) wal(ctx context.Context, resume map[uint32]pg.LSN) error {
+func (s *Scrub) wal(ctx context.Context, pages *Inventory, resume map[uint32]pg.LSN) error {
 	for _, id := range s.Others {
-		if _, err := s.archive(ctx, id); err != nil {
+		if _, err := s.archive(ctx, pages, id); err != nil {
 			return err
 		}
 	}
 	if s.ID.SystemID == 0 {
 		return nil
 	}
-	inv, err := s.archive(ctx, s.ID)
+	inv, err := s.archive(ctx, pages, s.ID)
 	if err != nil {
 		return err
 	}
@@ -229,7 +230,7 @@ func (s *Scrub) wal(ctx context.Context, resume map[uint32]pg.LSN) error {
 }
 
 // archive reads the WAL of one history.
-func (s *Scrub) archive(ctx context.Context, id archive.ID) (*archive.Inventory, error) {
+func (s *Scrub) archive(ctx context.Context, pages *Inventory, id archive.ID) (*archive.Inventory, error) {
 	inv, err := archive.List(ctx, s.Store, id)
 	if err != nil {
 		return nil, err
@@ -245,7 +246,11 @@ func (s *Scrub) archive(ctx context.Context, id archive.ID) (*archive.Inventory,
 			continue
 		}
 		for _, gap := range inv.Gaps(tli, first) {
-			s.Report("hole: WAL is missing, " + gap.String())
+			if slices.ContainsFunc(s.WAL, func(w WAL) bool { return w.ID == id && pages.hasExpired(w, gap) }) {
+				s.Note("WAL that is no longer needed is absent: " + gap.String())
+			} else {
+				s.Report("hole: WAL is missing, " + gap.String())
+			}
 		}
 	}
 	bad, err := inv.Scrub(ctx, s.Store)

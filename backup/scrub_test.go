@@ -82,7 +82,7 @@ func TestScrubAfterFailover(t *testing.T) {
 			t.Helper()
 			var found []string
 			s := &Scrub{Store: objects, ID: id, Root: root, Report: func(p string) { found = append(found, p) }, Note: func(string) {}}
-			if err := s.wal(t.Context(), resume); err != nil || !slices.Equal(found, want) {
+			if err := s.wal(t.Context(), &Inventory{}, resume); err != nil || !slices.Equal(found, want) {
 				t.Errorf("%q, %v; want %q", found, err, want)
 			}
 		}

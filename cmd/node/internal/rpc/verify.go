@@ -35,9 +35,9 @@ func (s *backupService) VerifyBackup(_ *pb.VerifyBackupRequest, out pb.BackupSer
 	v := &verification{n: s.n, out: out, sent: map[string]bool{}}
 	v.scrub = &backup.Scrub{
 		Store: objects.Store, Registry: objects.Registry, Branches: objects.Branches(), Shards: s.n.store.Shards(), ID: objects.MainWAL(),
-		Grace: s.n.opt.Grace, Report: v.report, Note: v.note,
+		WAL: objects.WAL(), Grace: s.n.opt.Grace, Report: v.report, Note: v.note,
 	}
-	for _, w := range objects.WAL() {
+	for _, w := range v.scrub.WAL {
 		if w.ID != v.scrub.ID {
 			v.scrub.Others = append(v.scrub.Others, w.ID)
 		}
