@@ -36,3 +36,29 @@ func (r *Retention) isYoung(s *cluster.State, b *command.NamedBranch) bool {
 	age, _ := r.opt.Journal.Age(b.Number)
 	return max(age, time.Since(time.UnixMicro(b.CreatedUS))) < s.Retention
 }
+
+// jumpDoubt is how long a jump of the node's clock must last before it ends a day or a month, whose point then displaces
+// the oldest one.
+const jumpDoubt = 24 * time.Hour
+
+// pointInDoubt reports whether only a recent jump of the node's clock has ended a day or a month that gets a point. The
+// horizon has to wait, or it could pass that point before it is added.
+func (r *Retention) pointInDoubt(s *cluster.State) bool {
+	gained := r.opt.Journal.Gained(jumpDoubt)
+	if gained == 0 {
+		return false
+	}
+	zone, err := time.LoadLocation(s.Keep.Zone)
+	if err != nil { // Plan reports it
+		return false
+	}
+	now := time.Now().Add(clocks.Skew).In(zone)
+	for _, kind := range []command.PointKind{command.Daily, command.Monthly} {
+		shown, _ := period(kind, now)
+		trusted, _ := period(kind, now.Add(-gained))
+		if s.Keep.Count(kind) > 0 && shown != trusted {
+			return true
+		}
+	}
+	return false
+}

@@ -140,12 +140,7 @@ func (r *Retention) periodEnds(s *cluster.State, kind command.PointKind) (ends [
 	if err != nil {
 		return nil, err
 	}
-	// A jump of the node's clock is doubted for a day, unless the horizon could pass the point meanwhile.
-	doubt := 24 * time.Hour
-	if s.Retention != 0 || s.RetentionBytes != 0 {
-		doubt = min(doubt, s.Retention/2)
-	}
-	now := pg.TimestampOf(r.opt.Journal.Now(doubt).Add(clocks.Skew))
+	now := pg.TimestampOf(r.opt.Journal.Now(jumpDoubt).Add(clocks.Skew))
 	have := s.Points.OfKind(kind)
 	for i, run := range history.Runs {
 		from := run.First.Time

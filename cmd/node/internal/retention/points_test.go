@@ -2,6 +2,8 @@ package retention
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -135,6 +138,18 @@ func TestPointsAcrossClockJumps(t *testing.T) {
 	}
 	if due, err := r.duePoints(s, command.Daily); err != nil || !slices.Equal(due, want) {
 		t.Errorf("due are %v, %v; want %v", due, err, want)
+	}
+
+	// After the node's own clock has jumped from the first of these days, none has ended yet, and the horizon waits.
+	journal := filepath.Join(t.TempDir(), "arrivals.json")
+	must(os.WriteFile(journal, []byte(`{"Wall": "2025-03-01T16:00:00Z"}`), 0o600))
+	jumped := New(Options{Store: store, Journal: clocks.OpenJournal(journal)})
+	s.RetentionBytes = 1
+	if due, err := jumped.duePoints(s, command.Daily); err != nil || len(due) > 0 {
+		t.Errorf("after a jump of the node's clock, due are %v, %v", due, err)
+	}
+	if !jumped.pointInDoubt(s) || r.pointInDoubt(s) {
+		t.Errorf("the horizon waits after a jump: %t, and without one: %t", jumped.pointInDoubt(s), r.pointInDoubt(s))
 	}
 
 	// A point with a date in the future does not keep newer ones out.

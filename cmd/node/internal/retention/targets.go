@@ -75,6 +75,8 @@ func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id 
 			t.HeldBy = "an error: " + failures[b.Number].Error()
 		case importIsNew:
 			t.HeldBy = "a recent import, which is kept whole for one retention period"
+		case r.pointInDoubt(s):
+			t.HeldBy = "a daily or monthly point, which waits for up to a day after a jump of the node's clock or a downtime"
 		case r.outlived(s, b, starts):
 			p, _ := r.store.Progress(b.Number)
 			t.LSN = p.Resume
