@@ -108,6 +108,7 @@ func TestUploadLongerThanGrace(t *testing.T) {
 		w.grow(30)
 		u, registry := w.uploader(objects, dir)
 		c := &Collector{Store: objects, Registry: registry, Branches: func() []uint32 { return []uint32{testBranch} }, Shards: testShards}
+		c.Grace = time.Millisecond // each listing raises the cutoff by a microsecond
 		switch knows {
 		case "its own uploads":
 			c.Uploading = u.Uploading
@@ -115,7 +116,7 @@ func TestUploadLongerThanGrace(t *testing.T) {
 			c.Sweeper = objects
 		}
 		objects.during = func() {
-			for at := time.Now(); time.Since(at) < 2*time.Microsecond; { // times are truncated to microseconds
+			for at := time.Now(); time.Since(at) < 2*c.Grace; {
 			}
 			if _, err := c.Collect(t.Context(), false); err != nil {
 				t.Fatal(err)
