@@ -34,11 +34,13 @@ func (r *Retention) outlived(s *cluster.State, b fsm.Branch, starts map[uint32]p
 	if s.Format < fsm.OperationsFormat || b.Number == s.Main {
 		return false
 	}
-	if !slices.ContainsFunc(s.Branches, func(later fsm.Branch) bool { return later.Number > b.Number && starts[later.Number] > later.Fork }) {
-		return false
-	}
+	startsWithin := func(later fsm.Branch) bool { return later.Number > b.Number && starts[later.Number] > later.Fork }
 	if s.Retention == 0 {
-		return true
+		// Size counts back along main. An abandoned lineage may have the same LSNs as a retained part of its parent.
+		return slices.ContainsFunc(s.Line(s.Main), func(later *fsm.Branch) bool { return startsWithin(*later) })
+	}
+	if !slices.ContainsFunc(s.Branches, startsWithin) {
+		return false
 	}
 	// Two servers may have been primaries at the same time.
 	_, next, err := r.store.Neighbours(b.Number, starts[b.Number])

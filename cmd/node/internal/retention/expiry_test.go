@@ -76,6 +76,38 @@ func TestNothingExpiresEarly(t *testing.T) {
 	}
 }
 
+// Lineage 2 is a restore that was undone: main continues lineage 1 from a later LSN.
+func TestAbandonedRestoreDoesNotShortenRetentionBySize(t *testing.T) {
+	r, s, newest := restoredHistory(t)
+	s.Branches = append(s.Branches, fsm.Branch{Number: 3, Parent: 1, Fork: 2100})
+	s.Main = 3
+	if err := r.store.Fork(1, 3, 2100); err != nil {
+		t.Fatal(err)
+	}
+	w, err := r.store.Writer(3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	const end = 30_000
+	if err := w.Commit(chunk.Progress{Readable: end, Resume: end}); err != nil {
+		t.Fatal(err)
+	}
+	for start, want := range map[uint64]bool{1600: false, 2200: true} {
+		s.RetentionBytes = end - start
+		starts := map[uint32]pg.LSN{}
+		for _, b := range s.Branches {
+			starts[b.Number], err = r.retained(s, b.Number, newest)
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := r.outlived(s, s.Branches[0], starts); got != want {
+			t.Errorf("the retained WAL starts at %d, and lineage 1 is outlived: %t", start, got)
+		}
+	}
+}
+
 func TestLeaseHoldsHistoryAcrossAFork(t *testing.T) {
 	r, s, _ := restoredHistory(t)
 	s.Leases = []fsm.Lease{{Branch: 2, LSN: 1200, Holder: "undo"}}
