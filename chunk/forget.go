@@ -116,13 +116,13 @@ func (s *Store) checkNotForgotten(l Layer) error {
 	return nil
 }
 
-// droppedAt returns the LSN of the last drop of a page's fork at or below an LSN and the horizon, or 0. Another store
-// may have forgotten that drop.
+// droppedAt returns the LSN of the last drop of a page's fork at or below an LSN, or 0. Another store may have forgotten
+// that drop, even if this store's horizon has not passed it yet.
 func (r *reader) droppedAt(branch uint32, key pg.PageKey, at pg.LSN) (pg.LSN, error) {
 	if key.Spc == 0 {
 		return 0, nil
 	}
-	shrinks, err := r.shrinks(branch, key.RelFork, min(at, r.s.horizon(branch)))
+	shrinks, err := r.shrinks(branch, key.RelFork, at)
 	if err != nil {
 		return 0, err
 	}

@@ -53,3 +53,20 @@ func TestDroppedForkIsForgotten(t *testing.T) {
 	}
 	noError(t, samePage(s, key, 500, pageState{what: 'p', page: make(pg.Page, pg.BlockSize)}))
 }
+
+// A peer may forget a drop before this store's horizon has passed it. It would then take the old pages for those of a new
+// file with the same name.
+func TestLaggingStoreSendsNoDroppedPages(t *testing.T) {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	key := testPage(5, 0)
+	noError(t, w.Image(key, 200, Origin{}, image(200)))
+	noError(t, w.Drop(key.RelFork, 300))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 400, Resume: 400}))
+	for at, want := range map[pg.LSN]int{299: 1, 300: 0, 400: 0} {
+		versions, err := s.Versions(t.Context(), testBranch, key, at)
+		noError(t, err)
+		if len(versions) != want {
+			t.Errorf("at %d: %d versions, want %d", at, len(versions), want)
+		}
+	}
+}

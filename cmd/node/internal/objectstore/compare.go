@@ -100,10 +100,6 @@ func (o *Objects) comparePage(ctx context.Context, key pg.PageKey, at pg.LSN, re
 // and what was cut off is missing.
 func (o *Objects) sameCollected(ctx context.Context, key pg.PageKey, at pg.LSN, here, there []chunk.PageVersion) (bool, error) {
 	main := o.cluster.State().MainBranch()
-	from, _ := o.store.Since(main, o.store.Shard(key))
-	if p, _ := o.store.Progress(main); p.Horizon == 0 && from <= p.Start {
-		return false, nil
-	}
 	var cut pg.LSN
 	done := errors.New("found")
 	if key.Spc != 0 {
@@ -117,6 +113,11 @@ func (o *Objects) sameCollected(ctx context.Context, key pg.PageKey, at pg.LSN, 
 		if err != nil && !errors.Is(err, done) {
 			return false, err
 		}
+	}
+	// Even without any collection, the page store leaves out the versions from before a drop.
+	from, _ := o.store.Since(main, o.store.Shard(key))
+	if p, _ := o.store.Progress(main); cut == 0 && p.Horizon == 0 && from <= p.Start {
+		return false, nil
 	}
 	older := func(v chunk.PageVersion) bool { return v.LSN <= cut }
 	here, there = slices.DeleteFunc(here, older), slices.DeleteFunc(there, older)
