@@ -154,7 +154,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	s.services = rpc.New(rpc.Options{
 		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: s.dir, Spool: s.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
 		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Named: s.named, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
-		Latest: waiter, Trimmer: s.trimmer, Keys: n.keys, Log: s.log, Duties: s.duties,
+		Latest: waiter, Journal: s.journal, Trimmer: s.trimmer, Keys: n.keys, Log: s.log, Duties: s.duties,
 	})
 	leading := lead.Options{
 		SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Cluster: s.cluster, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Log: s.log, Duties: s.duties,

@@ -12,6 +12,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/diskcache"
 	"everpage/cmd/node/internal/duty"
@@ -38,6 +39,7 @@ type Options struct {
 	Server    *Server
 	Cluster   *cluster.Cluster
 	Store     *chunk.Store
+	Journal   *clocks.Journal
 	Peers     *peer.Peers
 	Follower  *follow.Follower
 	Latest    *latest.Waiter

@@ -168,11 +168,18 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	}
 	if !lent {
 		listed := command.Certificate{Serial: pki.Serial(c), Name: r.Name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " "), Quota: int(r.Quota)}
-		if _, err := a.n.cluster.Propose(ctx, &command.PutCertificate{Certificate: listed, Now: now.Unix()}); err != nil {
+		if err := a.n.recordCertificate(ctx, listed); err != nil {
 			return nil, adminError(err)
 		}
 	}
 	return &pb.IssueCertificateResponse{Certificate: c.Raw, Authorities: secrets.Trusted(now)}, nil
+}
+
+// recordCertificate also drops the records of expired certificates. It discounts what the clock has jumped ahead, because
+// a revoked certificate without a record would be accepted again once the clock is corrected.
+func (n *Services) recordCertificate(ctx context.Context, c command.Certificate) error {
+	_, err := n.cluster.Propose(ctx, &command.PutCertificate{Certificate: c, Now: n.opt.Journal.Now(longestLife).Unix()})
+	return err
 }
 
 // ListCertificates implements pb.AdminServiceServer.
