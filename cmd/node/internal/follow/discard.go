@@ -130,6 +130,17 @@ func (e *StrandedError) checkReplaceable(ctx context.Context, store *chunk.Store
 		return err
 	}
 	s := c.State()
+	for _, number := range e.inHistory(store, chunk.Unsharded(store)) {
+		b := s.Named.Number(number)
+		if b == nil {
+			continue // the cluster has deleted it
+		}
+		p, _ := store.Progress(number)
+		needed := min(p.Resume, b.Released) // the later WAL stays
+		if needed > b.BackedUp() && !e.peerHasBranch(ctx, number, needed) {
+			return fmt.Errorf("neither a running node nor the object store has branch %q up to %s", b.Subject(), needed)
+		}
+	}
 	for shard, a := range s.Map {
 		if slices.Equal(a.Serving(), []string{c.ID()}) {
 			return fmt.Errorf("it is the only full replica of shard %d", shard)
@@ -154,6 +165,24 @@ func (e *StrandedError) checkReplaceable(ctx context.Context, store *chunk.Store
 		}
 	}
 	return nil
+}
+
+// peerHasBranch reports whether a peer has stored the page versions of a named branch up to an LSN.
+func (e *StrandedError) peerHasBranch(ctx context.Context, number uint32, upTo pg.LSN) bool {
+	c := e.env.cluster
+	peers := peer.Branches{Peers: e.env.peers}
+	for _, n := range c.State().Nodes {
+		if alive, _ := c.Alive(n.ID); !alive || n.ID == c.ID() {
+			continue
+		}
+		asking, cancel := context.WithTimeout(ctx, peerIngestWait)
+		reports, err := peers.Report(asking, c.PageAddress(n.ID), n.ID, peer.BranchQuery{Branches: []uint32{number}})
+		cancel()
+		if err == nil && reports[number].Stored >= upTo {
+			return true
+		}
+	}
+	return false
 }
 
 // awaitPeers waits until a peer has ingested a lineage up to an LSN.
