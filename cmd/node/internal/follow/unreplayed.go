@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -124,6 +125,8 @@ func (f *Follower) opensSoon(branch uint32) bool {
 const (
 	listTimeout = 3 * time.Second // of one listing
 	fetchSlice  = time.Second     // after which fetchArchived begins no further segment
+
+	archiveUnchecked = "the object store could not be checked for more WAL"
 )
 
 // fetchArchived extends a spool from the archive for a moment, and notes in r why it may have left some WAL there.
@@ -145,10 +148,13 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		inv, err := archive.ListSegment(listing, f.opt.Objects, st.archiveID(), st.Timeline, at)
 		cancel()
 		if err != nil {
-			r.Doubts = append(r.Doubts, "the object store could not be checked for more WAL")
+			r.Doubts = append(r.Doubts, archiveUnchecked)
 			return
 		}
 		if inv.End(st.History, at) <= at {
+			if f.opt.ReadOnly && r.Branch == s.Main {
+				r.Doubts = append(r.Doubts, f.unreachableWAL(ctx, st, at)...)
+			}
 			return
 		}
 		end, err := w.appendArchived(ctx, inv, at)
@@ -162,4 +168,26 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		}
 	}
 	r.Partial = true
+}
+
+// unreachableWAL describes the archived WAL that a read-only node cannot replay after main's end. The store's owner may
+// have followed a failover, or deleted the next WAL as garbage.
+func (f *Follower) unreachableWAL(ctx context.Context, st target, end pg.LSN) (doubts []string) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	inv, err := archive.List(ctx, f.opt.Objects, st.archiveID())
+	if err != nil {
+		return []string{archiveUnchecked}
+	}
+	s := f.cluster.State()
+	for _, tli := range slices.Backward(inv.Timelines()) {
+		known := slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.Timeline == tli && s.SameHistory(b.Number, st.Branch) })
+		if tli > st.Timeline && !known && inv.Last(tli) != 0 {
+			return []string{fmt.Sprintf("the archive continues on timeline %d, which this read-only node does not follow", tli)}
+		}
+	}
+	if inv.Last(st.Timeline) > end && inv.End(st.History, end) == end {
+		return []string{"the archive continues after a gap, where its owner may have deleted old WAL"}
+	}
+	return nil
 }
