@@ -79,6 +79,15 @@ func (o *Owner) Newest(ctx context.Context) (Claim, error) {
 	return newestClaim(ctx, o.Store)
 }
 
+// IsSuperseded reports whether a claim has a successor. It costs one request.
+func (o *Owner) IsSuperseded(ctx context.Context, c Claim) (bool, error) {
+	_, err := o.Store.Stat(ctx, claimName(c.Number+1))
+	if errors.Is(err, store.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
 // Supersede writes the claim that follows another one. It does nothing if that already has a successor.
 func (o *Owner) Supersede(ctx context.Context, previous Claim) error {
 	b, err := sealJSON(Claim{ID: o.ID, Name: o.Name, Time: time.Now().UTC()})

@@ -83,6 +83,7 @@ type outcome struct {
 	claim   backup.Claim      // the newest in the store
 	root    command.RootStamp // of the newest root, if the state includes it
 	expired <-chan struct{}
+	checked time.Time // when claim was last known to be the newest
 }
 
 // New returns a Reconciler in the state Reconciling.
@@ -93,22 +94,38 @@ func New(opt Options) *Reconciler {
 }
 
 // State returns the current state.
-func (r *Reconciler) State() State {
-	last := r.last.Load()
+func (r *Reconciler) State() State { return r.last.Load().current() }
+
+func (o *outcome) current() State {
 	select {
-	case <-last.expired:
+	case <-o.expired:
 		return Reconciling
 	default:
-		return last.state
+		return o.state
 	}
 }
 
-// Admit returns nil if the source may write and delete. It makes no request while the source is Reconciled.
+// Admit returns nil if the source may write and delete. While the source is Reconciled, it only looks for a newer claim
+// now and then. The heartbeat does so too, but only on the node that leads the cluster.
 func (r *Reconciler) Admit(ctx context.Context) error {
-	if r.State() == Reconciled {
+	last := r.last.Load()
+	if last.current() != Reconciled {
+		return r.Reconcile(ctx)
+	}
+	if time.Since(last.checked) < backup.HeartbeatWatch {
 		return nil
 	}
-	return r.Reconcile(ctx)
+	renewed := *last
+	renewed.checked = time.Now()
+	superseded, err := r.opt.Owner.IsSuperseded(ctx, last.claim)
+	if err != nil {
+		return err
+	}
+	if superseded {
+		return r.Reconcile(ctx)
+	}
+	r.last.CompareAndSwap(last, &renewed)
+	return nil
 }
 
 // Reconcile compares the store with the cluster's state, and returns nil if the source is then Reconciled.
@@ -118,7 +135,7 @@ func (r *Reconciler) Reconcile(ctx context.Context) error {
 	}
 	defer r.checking.Release(1)
 
-	next := &outcome{expired: r.opt.Changed()}
+	next := &outcome{expired: r.opt.Changed(), checked: time.Now()}
 	next.err = r.check(ctx, next)
 	switch {
 	case next.err == nil:

@@ -234,3 +234,22 @@ func TestClaims(t *testing.T) {
 		}
 	})
 }
+
+// A node that leads only a named source archives WAL, but writes no heartbeat that would tell it of a successor.
+func TestWriterNoticesASuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := store.NewMemory()
+		r := newCluster(t, "a", fsm.Format).start(s)
+		writeRoot(t, r)
+		for range 2 {
+			time.Sleep(backup.HeartbeatWatch)
+			must(t, r.Admit(t.Context()))
+		}
+
+		must(t, newCluster(t, "b", fsm.Format).start(s).opt.Owner.Take(t.Context()))
+		time.Sleep(backup.HeartbeatWatch)
+		if err := r.Admit(t.Context()); !errors.Is(err, backup.ErrTaken) || r.State() != Fenced {
+			t.Errorf("after the store was taken: %s (%v)", r.State(), err)
+		}
+	})
+}
