@@ -19,13 +19,13 @@ type backupGate struct {
 	backups atomic.Int32
 }
 
-func newBackupGate(t *testing.T, s *pgtest.Server) *backupGate {
+func newBackupGate(t *testing.T, s *pgtest.Server, user string) *backupGate {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
-	g := &backupGate{uri: fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", listener.Addr()), open: make(chan struct{})}
+	g := &backupGate{uri: fmt.Sprintf("postgres://%s@%s/postgres?sslmode=disable", user, listener.Addr()), open: make(chan struct{})}
 	go func() {
 		for {
 			client, err := listener.Accept()
@@ -82,7 +82,7 @@ func TestWALIsStreamedDuringBaseBackup_Slow(t *testing.T) {
 	limit := s.MustSQL(t, "postgres", "select 3 * setting::bigint from pg_settings where name = 'wal_segment_size'")[0][0]
 	s.MustSQL(t, "postgres", "alter system set max_slot_wal_keep_size = '"+limit+"B'", "alter system set wal_keep_size = 0",
 		"select pg_reload_conf()", "create table t (i int)")
-	gate := newBackupGate(t, s)
+	gate := newBackupGate(t, s, "postgres")
 	nodes := newCluster(t, 3, "--store", "file://"+t.TempDir())
 	nodes[0].Must(t, "attach", gate.uri)
 	const stream = " from pg_stat_replication where application_name = 'everpage base backup WAL' and state = 'streaming'"
@@ -122,4 +122,30 @@ func TestWALIsStreamedDuringBaseBackup_Slow(t *testing.T) {
 	nodes[0].Must(t, "backup", "now")
 	nodes[0].Must(t, "verify")
 	compareStopped(t, nodes[0], s)
+}
+
+// The slot follows the stream even if the role may only replicate.
+func TestSlotMovesDuringBaseBackupWithoutSQL_Slow(t *testing.T) {
+	t.Parallel()
+	s := newPrimary(t)
+	s.MustSQL(t, "postgres", "create role replicator login replication", "revoke connect on database postgres, template1 from public")
+	gate := newBackupGate(t, s, "replicator")
+	n := newNode(t)
+	n.Must(t, "attach", gate.uri)
+	waitValue(t, s, "select count(*) from pg_stat_replication where state = 'streaming'", "1")
+	start := s.MustSQL(t, "postgres", "select pg_current_wal_lsn()")[0][0]
+	eventually(t, "the slot has passed the start of the backup", func() (bool, string) {
+		// The stream gets another segment only when it has been idle for a while, so that the node finds it caught up.
+		if len(s.MustSQL(t, "postgres", "select 1 from pg_control_checkpoint() where checkpoint_time < now() - interval '2s'")) > 0 {
+			s.MustSQL(t, "postgres", "checkpoint", "select pg_switch_wal()", "checkpoint")
+		}
+		rows := s.MustSQL(t, "postgres", "select restart_lsn > '"+start+"', restart_lsn from pg_replication_slots")
+		return len(rows) == 1 && rows[0][0] == "t", fmt.Sprint(rows)
+	})
+	close(gate.open)
+	caughtUp(t, n, s)
+	if n := gate.backups.Load(); n != 1 {
+		t.Errorf("%d base backups were taken", n)
+	}
+	compareStopped(t, n, s)
 }

@@ -18,6 +18,7 @@ import (
 // No commit may count on this stream, because its WAL is discarded if the backup fails. A name of its own would not
 // ensure that, since synchronous_standby_names may be '*'. The stream therefore reports no flush position. But only a
 // flush position moves the slot of a stream, so it uses no slot, and the slots are advanced over an SQL connection.
+// Without one, the node's slot is replaced by a new one instead.
 
 // backupStreamName is the application_name of that stream.
 const backupStreamName = "everpage base backup WAL"
@@ -30,6 +31,7 @@ type backupStream struct {
 	*lineageWAL
 	receiver *stream.Receiver
 	slots    []string // to advance
+	noSQL    bool     // the primary has refused an SQL connection; belongs to releaseWAL
 }
 
 // streamDuringBackup receives the WAL from st.Start on until stop is called, which closes the spool. It calls abort if
@@ -135,19 +137,58 @@ func (s *backupStream) releaseWAL(ctx context.Context) {
 func (s *backupStream) advanceSlots(ctx context.Context, to pg.LSN) error {
 	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
 	defer cancel()
+	if s.noSQL {
+		return s.replaceSlot(ctx)
+	}
 	c, err := stream.ConnectOne(ctx, s.st.Conninfo, stream.SQL, "everpage slots", s.st.identity())
 	if err != nil {
-		return err
+		s.noSQL = !stream.Passing(err)
+		return s.replaceSlot(ctx)
 	}
 	defer c.Close()
 	for _, slot := range s.slots {
 		err := stream.AdvanceSlot(ctx, c, slot, to)
 		switch {
-		case errors.Is(err, stream.ErrSlotMissing), errors.Is(err, stream.ErrSlotLost): // it is created after the backup
+		case errors.Is(err, stream.ErrSlotMissing), errors.Is(err, stream.ErrSlotLost):
+			if slot != s.st.Slot {
+				continue // it is created after the backup
+			}
+			if err := s.replaceSlot(ctx); err != nil {
+				return err
+			}
 		case errors.Is(err, stream.ErrSlotActive): // its node has not stopped streaming yet
 		case err != nil:
 			return err
 		}
 	}
 	return nil
+}
+
+// replaceSlot drops the node's slot and creates it again, so that it retains WAL from the last checkpoint on. It does
+// nothing unless the spool has reached the server's current segment, because that checkpoint might be ahead of it.
+func (s *backupStream) replaceSlot(ctx context.Context) error {
+	c, err := stream.ConnectOne(ctx, s.st.Conninfo, stream.Replication, "everpage slots", s.st.identity())
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	server, err := stream.IdentifySystem(ctx, c)
+	if err != nil {
+		return err
+	}
+	if server.SystemID != s.st.SystemIdentifier || server.Timeline != s.st.Timeline {
+		return fmt.Errorf("%s is no longer the server of the base backup", c.Where())
+	}
+	if s.spool.Durable() < s.spool.SegmentSize().Floor(server.Position) {
+		return nil
+	}
+
+	// The end of the backup must not come between the two commands.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), holdTimeout)
+	defer cancel()
+	if err := stream.DropSlot(ctx, c, s.st.Slot); err != nil {
+		return err
+	}
+	_, err = stream.EnsureSlot(ctx, c, s.st.Slot)
+	return err
 }
