@@ -207,6 +207,9 @@ func (r *Retention) pass(ctx context.Context, branch uint32, opt chunk.CollectOp
 		r.last.Seen, r.last.Gone = now.Bytes, now.GoneBytes
 	}
 	got, err := r.store.Collect(ctx, branch, opt)
+	if err == nil && got.Rewritten > 0 && r.store.Prunable(branch) {
+		err = r.store.Reclaim(ctx) // no new writes will cause a compaction of these keys
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.last.Running, r.last.Seen, r.last.Gone, r.last.Err = false, got.Bytes, got.GoneBytes, ""
