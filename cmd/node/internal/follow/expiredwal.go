@@ -16,7 +16,7 @@ import (
 )
 
 // This file deletes the spooled WAL of expired lineages. Trimming cannot: it keeps the last segment of a spool, and
-// abandoned lineages have no open spool at all.
+// an expired lineage may have no open spool at all.
 
 // keptFrom returns the LSN from which this node keeps the WAL of a lineage and its ancestors, for standbys, for peers
 // that lag, and for a repair.

@@ -9,6 +9,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/fsm"
+	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -87,7 +88,7 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 			if replayed || b.Parent != 0 && m.applied(b.Parent) < b.Fork {
 				continue
 			}
-			if err := m.copyFromFurthest(ctx, b.Number); err != nil {
+			if err := m.copyOrFork(ctx, s, &b); err != nil {
 				failed = fmt.Errorf("lineage %d: %w", b.Number, err)
 			}
 		}
@@ -98,11 +99,27 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 	}
 }
 
+var errNoHolder = errors.New("no node that responds has it")
+
+// copyOrFork copies a lineage whose parent has reached the fork. After a recovery, an abandoned lineage may have neither
+// layers nor a node that holds it. It is then forked, and replayed as a tail.
+func (m *imports) copyOrFork(ctx context.Context, s *fsm.State, b *fsm.Branch) error {
+	err := m.copyFromFurthest(ctx, b.Number)
+	_, inLayers := s.Manifest(b.Number, placement.Metadata)
+	if !errors.Is(err, errNoHolder) || inLayers || !isAbandoned(s, b) || !fsm.Serves(s.Map, m.cluster.ID()) {
+		return err
+	}
+	if err := MarkCopy(m.opt.Data, b.Number, b.Fork); err != nil {
+		return err
+	}
+	return m.store.Fork(b.Parent, b.Number, b.Fork)
+}
+
 // copyFromFurthest copies a lineage from the peer that has ingested the most of it, since no more WAL may arrive.
 func (m *imports) copyFromFurthest(ctx context.Context, branch uint32) error {
 	holders := m.askPositions(ctx).beyond(branch, 0)
 	if len(holders) == 0 {
-		return errors.New("no node that responds has it")
+		return errNoHolder
 	}
 	address := holders[0].address
 	ctx, cancel := context.WithCancel(ctx)

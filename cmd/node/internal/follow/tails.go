@@ -40,8 +40,8 @@ type tail struct {
 	tip uint32 // the last lineage that continues it, or its own number
 }
 
-// tails lists main, the last lineage of each ended history, and the ancestors of these and of followed, except followed
-// itself.
+// tails lists main, the last lineage of each ended history, the ancestors of these and of followed, and the abandoned
+// lineages, except followed itself.
 func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 	seen := map[uint32]bool{followed: true}
 	for _, tip := range s.Branches {
@@ -64,7 +64,32 @@ func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 			list = append(list, t)
 		}
 	}
+	for _, b := range s.Branches {
+		if seen[b.Number] || !isAbandoned(s, &b) {
+			continue
+		}
+		st, err := target{}.of(s, &b)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, tail{target: st, tip: b.Number})
+	}
 	return list, nil
+}
+
+// isAbandoned reports whether a lineage is retained, but no ancestor of main since a restore in place. After a crash or a
+// recovery, its last commits may be in the WAL alone. A lineage that shares its spool because of a repair does not count.
+func isAbandoned(s *cluster.State, b *fsm.Branch) bool {
+	_, isAncestor := s.MainLeft(b.Number)
+	if isAncestor || b.Number >= s.Main || b.Parent == 0 || !b.Imported {
+		return false
+	}
+	if !s.SameHistory(b.Number, s.Main) || s.Horizon(b.Number).Expired {
+		return false
+	}
+	return !slices.ContainsFunc(s.Branches, func(other fsm.Branch) bool {
+		return other.Number != b.Number && other.Timeline == b.Timeline && s.SameHistory(other.Number, b.Number)
+	})
 }
 
 // run maintains all tails until ctx ends. followed is the lineage that is being followed, or 0.
