@@ -51,6 +51,7 @@ var allYearEvents = []yearEvent{
 	{"store-clock", 1, (*operation).jumpStoreClock},
 	{"drill", 1, (*operation).drill},
 	{"nodes-lost", 1, (*operation).loseAllNodes},
+	{"nodes-lost-after-forks", 1, (*operation).loseNodesAfterForks},
 	{"disaster", 1, (*operation).loseNodesAndPrimary},
 	{"disaster-bad-wal", 1, (*operation).loseNodesPrimaryAndSegment},
 }

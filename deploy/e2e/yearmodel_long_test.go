@@ -34,6 +34,7 @@ type recordedMoment struct {
 	name     string
 	timeline uint32
 	lsn      pg.LSN
+	since    pg.LSN // main's WAL after this LSN is newer than the moment
 	time     string // by the primary's clock
 	digest   string
 	kept     bool // it is a kept point of that name
@@ -61,6 +62,7 @@ func (o *operation) observe() *recordedMoment {
 	lsn, err := o.primary.CurrentLSN(o.t.Context())
 	o.must(err)
 	m.lsn = parseLSN(o.t, lsn)
+	m.since = m.lsn
 	o.moments = append(o.moments, m)
 	return m
 }
@@ -110,13 +112,21 @@ func (o *operation) setPolicy(policy string) {
 	o.policy = policy
 }
 
+// forkAt notes that the primary goes back to an LSN. All that it writes from there on ages the moments that it leaves.
+func (o *operation) forkAt(lsn pg.LSN) {
+	for _, m := range o.moments {
+		m.since = min(m.since, lsn)
+		m.forked = m.forked || m.lsn == lsn
+	}
+}
+
 // applyPolicy forgets the moments that the cluster may have deleted by now.
 func (o *operation) applyPolicy() {
 	if o.policy != yearPolicyBySize {
 		return
 	}
 	end := flushed(o.t, o.primary)
-	o.moments = slices.DeleteFunc(o.moments, func(m *recordedMoment) bool { return !m.kept && m.lsn+yearWindow < end })
+	o.moments = slices.DeleteFunc(o.moments, func(m *recordedMoment) bool { return !m.kept && m.since+yearWindow < end })
 }
 
 // expireHistory shortens the retention until only the kept points are left. Nothing that happened before may hold the

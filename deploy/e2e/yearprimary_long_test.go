@@ -100,6 +100,7 @@ func (o *operation) switchOver() {
 // failOver promotes a standby that lacks the slots and the last commits. Those stay readable on the old lineage.
 func (o *operation) failOver() {
 	standby := o.newPath("standby")
+	fork := flushed(o.t, o.primary)
 	o.must(o.primary.Stop(o.t.Context(), pgtest.Fast))
 	o.must(o.primary.CopyCold(standby))
 	o.must(o.primary.StartAgain(o.t.Context()))
@@ -112,6 +113,7 @@ func (o *operation) failOver() {
 	if o.rng.IntN(2) == 0 {
 		o.keep(lost)
 	}
+	o.forkAt(fork)
 	o.replacePrimary(standby)
 	o.sql("select pg_promote()")
 }
@@ -135,7 +137,6 @@ func (o *operation) setPrimaryBack() {
 		}
 	}
 	m := drawOne(o.rng, retained...)
-	m.forked = true
 	n := o.anyNode()
 	o.restoreInPlace(n, m, o.targetOf(n, m)...)
 }
@@ -147,6 +148,7 @@ func (o *operation) restoreInPlace(n *operatedNode, m *recordedMoment, target ..
 	n.Must(o.t, append([]string{"restore", dir, "--in-place"}, target...)...)
 	o.load.pause.Lock()
 	defer o.load.pause.Unlock()
+	o.forkAt(m.lsn)
 	o.replacePrimary(dir)
 	o.checkRows(o.primary.URI("postgres"), m)
 }

@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"os"
@@ -12,6 +13,7 @@ import (
 
 	"everpage/deploy/s3test"
 	"everpage/wal"
+	"everpage/wal/pg"
 )
 
 // This file has the events of TestYearOfOperation that recover from the bucket.
@@ -39,11 +41,23 @@ func (o *operation) readFromBucket() {
 
 	spare := o.addNode("--recover", "--read-only", "--store", o.bucket.URL("read-only", yearPrefix))
 	o.checkMoments(spare)
+	o.checkLatest(spare)
 	slots := o.value(fmt.Sprintf("select count(*) from pg_replication_slots where slot_name = 'everpage_main_%s'", spare.name))
 	if slots != "0" {
 		o.t.Fatal("the read-only node has a slot on the primary")
 	}
 	o.destroy(spare)
+}
+
+// checkLatest requires that the latest state includes the newest moment, and is found although the archive keeps growing.
+func (o *operation) checkLatest(n *operatedNode) {
+	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
+	defer cancel()
+	var latest struct{ LSN pg.LSN }
+	o.must(n.JSON(ctx, &latest, "lsn"))
+	if newest := o.moments[len(o.moments)-1]; latest.LSN < newest.lsn {
+		o.t.Fatalf("the latest state is %s, which precedes %s", latest.LSN, newest)
+	}
 }
 
 // recoverCluster starts the first node of a new cluster. It sometimes takes the time to watch the old one's heartbeat.
@@ -58,6 +72,30 @@ func (o *operation) loseAllNodes() {
 	o.destroy(o.nodes...)
 	o.recoverCluster()
 	o.fillCluster()
+}
+
+// loseNodesAfterForks loses the nodes before they have uploaded the last pages of a lineage that the primary has
+// abandoned. Only the archived WAL has its kept point.
+func (o *operation) loseNodesAfterForks() {
+	o.setPolicy(yearPolicyByTime)
+	early := o.work()
+	o.switchOver()
+	o.record()
+	o.insist("backup", "now")
+	o.suspendUploadsOfPages()
+	if o.rng.IntN(2) == 0 {
+		o.logf("with a lineage that has no layers")
+		o.switchOver()
+	}
+	o.keep(o.work())
+
+	n := o.anyNode()
+	o.restoreInPlace(n, early, o.targetOf(n, early)...)
+	o.work()
+	o.awaitArchive()
+	o.kill(o.nodes...)
+	o.bucket.SetQuirk(nil)
+	o.loseAllNodes()
 }
 
 // loseNodesAndPrimary follows the manual without a pause. The new primary must have every archived commit, although the
@@ -99,7 +137,6 @@ func (o *operation) loseNodesPrimaryAndSegment() {
 		faults := examined(o.t, n.Node)
 		return slices.ContainsFunc(faults, func(f fault) bool { return f.Duty == "recover" }), fmt.Sprintf("%+v", faults)
 	})
-	intact.forked = true
 	o.restoreInPlace(n, intact, o.targetOf(n, intact)...)
 	o.must(os.Remove(filepath.Join(n.Data(), "recovery-losses.json"))) // accepts the loss
 	o.fillCluster()
