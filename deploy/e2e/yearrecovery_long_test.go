@@ -10,10 +10,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"everpage/deploy/s3test"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // This file has the events of TestYearOfOperation that recover from the bucket.
@@ -31,7 +33,13 @@ func (o *operation) drill() {
 func (o *operation) readFromBucket() {
 	o.awaitArchive()
 	o.bucket.SetQuirk(func(w http.ResponseWriter, r *http.Request) bool {
-		if !strings.HasPrefix(r.URL.Path, "/read-only") || r.Method == http.MethodGet || r.Method == http.MethodHead {
+		if !strings.HasPrefix(r.URL.Path, "/read-only") {
+			return false
+		}
+		if strings.Contains(r.URL.Query().Get("prefix"), "/wal/") { // so slow that each listing shows more WAL
+			return retry.Sleep(r.Context(), 900*time.Millisecond) != nil
+		}
+		if r.Method == http.MethodGet || r.Method == http.MethodHead {
 			return false
 		}
 		o.t.Errorf("the read-only node sent %s %s", r.Method, r.URL)

@@ -142,6 +142,11 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		return // the spool could not have been opened
 	}
 	w := &lineageWAL{env: f.env, st: st, spool: spool}
+	finishAt := func(end pg.LSN) {
+		if f.opt.ReadOnly && r.Branch == s.Main {
+			r.Doubts = append(r.Doubts, f.unreachableWAL(ctx, st, end)...)
+		}
+	}
 	for began := time.Now(); time.Since(began) < fetchSlice; {
 		at := cmp.Or(spool.Written(), spool.SegmentSize().Floor(r.Replayed))
 		listing, cancel := context.WithTimeout(ctx, listTimeout)
@@ -151,10 +156,9 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 			r.Doubts = append(r.Doubts, archiveUnchecked)
 			return
 		}
-		if inv.End(st.History, at) <= at {
-			if f.opt.ReadOnly && r.Branch == s.Main {
-				r.Doubts = append(r.Doubts, f.unreachableWAL(ctx, st, at)...)
-			}
+		listed := inv.End(st.History, at)
+		if listed <= at {
+			finishAt(at)
 			return
 		}
 		end, err := w.appendArchived(ctx, inv, at)
@@ -165,6 +169,11 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		if err != nil {
 			f.log.Warn("could not fetch archived WAL", "branch", r.Branch, "from", at, "error", err)
 			break
+		}
+		// An unfinished segment was the end of the archive. Listing it again would chase a live owner for ever.
+		if f.opt.ReadOnly && end == listed && spool.SegmentSize().Offset(end) != 0 {
+			finishAt(end)
+			return
 		}
 	}
 	r.Partial = true
