@@ -53,6 +53,11 @@ func (c *collector) forgets(p *format.Prefix, needs []pg.LSN) (bool, error) {
 	if last.lsn > c.served.From || endedPin {
 		return false, nil
 	}
+	for k, have := range c.view.cover.chunks {
+		if k.RelFork == fork && !have.Complete && have.From < last.lsn { // its pages would be fetched as of before the drop
+			return false, nil
+		}
+	}
 	return c.lacksPages(fork)
 }
 

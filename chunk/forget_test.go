@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"everpage/cluster/placement"
 	"everpage/wal/pg"
 )
 
@@ -68,5 +69,61 @@ func TestLaggingStoreSendsNoDroppedPages(t *testing.T) {
 		if len(versions) != want {
 			t.Errorf("at %d: %d versions, want %d", at, len(versions), want)
 		}
+	}
+}
+
+// droppedFork returns a store whose horizon has passed the drop of a page's fork. meanwhile runs before the drop.
+func droppedFork(t *testing.T, key pg.PageKey, meanwhile func(*Store)) *Store {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	noError(t, w.Image(key, 200, Origin{}, image(200)))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 250, Resume: 250}))
+	noError(t, s.Flush())
+	meanwhile(s)
+	noError(t, w.Drop(key.RelFork, 300))
+	noError(t, w.Commit(Progress{Readable: 400, Resume: 400}))
+	noError(t, s.Flush())
+	noError(t, s.SetHorizon(testBranch, 400, nil))
+	return s
+}
+
+// collectDropped collects garbage twice, and reports whether the entry of any fork is left.
+func collectDropped(t *testing.T, s *Store) (kept bool) {
+	for range 2 {
+		_, err := s.Collect(t.Context(), testBranch, CollectOptions{Backup: func(context.Context) Served { return Served{From: 400} }})
+		noError(t, err)
+	}
+	noError(t, s.Forks(t.Context(), testBranch, 400, func(ForkState) error {
+		kept = true
+		return nil
+	}))
+	return kept
+}
+
+// An evicted chunk is fetched as of its eviction, so a peer could send the pages from before the drop.
+func TestForkEvictedBeforeItsDropIsNotForgotten(t *testing.T) {
+	key := testPage(5, 0)
+	s := droppedFork(t, key, func(s *Store) {
+		noError(t, s.Evict(t.Context(), testBranch, Eviction{Chunk: placement.ChunkOf(key, s.SegmentBlocks()), UpTo: 250}))
+	})
+	if !collectDropped(t, s) {
+		t.Error("the drop was forgotten")
+	}
+}
+
+func TestRunningImportBringsNoForgottenPages(t *testing.T) {
+	key := testPage(5, 0)
+	var old bytes.Buffer
+	s := droppedFork(t, key, func(s *Store) {
+		_, err := s.ExportLayer(t.Context(), LayerSpec{Branch: testBranch, Shard: s.Shard(key)}, &old)
+		noError(t, err)
+	})
+	im, err := s.Import(testBranch, s.Shard(key), nil)
+	noError(t, err)
+	if collectDropped(t, s) {
+		t.Fatal("the drop was not forgotten")
+	}
+	_, err = im.Add(t.Context(), &old)
+	if !errors.Is(err, ErrNotHere) {
+		t.Errorf("the import of the old page: %v", err)
 	}
 }

@@ -39,10 +39,12 @@ type Import struct {
 	b      *branchState
 	l      Layer  // the target, and the LSN range added so far
 	shrunk uint64 // branchState.shrunk of the shard at the start
-	resume pg.LSN // durable Progress.Resume at the start
-	after  pg.LSN // for an unsharded lineage: versions up to here are not imported
-	parts  int
-	last   format.Prefix // last object seen in the current layer
+
+	forgotten pg.LSN // Progress.Forgotten at the start
+	resume    pg.LSN // durable Progress.Resume at the start
+	after     pg.LSN // for an unsharded lineage: versions up to here are not imported
+	parts     int
+	last      format.Prefix // last object seen in the current layer
 
 	brings   Coverage  // the coverage once the layers reach the local versions
 	base     *Progress // metadata only: from the first layer
@@ -73,6 +75,7 @@ func (s *Store) Import(branch uint32, shard placement.Shard, chunk *placement.Ch
 	}
 	durable, _ := s.Durable(branch)
 	im.resume = durable.Resume
+	im.forgotten = durable.Forgotten
 	return im, nil
 }
 
@@ -695,6 +698,9 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 		}
 		if !im.have(old).Owned || b.shrunk[im.l.Shard] != im.shrunk || b.current() == nil {
 			return fmt.Errorf("%w: shards or chunks were dropped during the import; import it again", ErrNotHere)
+		}
+		if p := b.current(); p != nil && p.Forgotten > im.forgotten && im.l.Lo < p.Forgotten {
+			return fmt.Errorf("%w: dropped relations were collected during the import; import it again", ErrNotHere)
 		}
 		changed := map[format.CoverKey]bool{}
 		c := old.clone(s.opt.Shards)
