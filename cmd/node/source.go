@@ -26,6 +26,7 @@ import (
 	"everpage/cmd/node/internal/named"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/peer"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/cmd/node/internal/replicate"
 	"everpage/cmd/node/internal/retention"
 	"everpage/cmd/node/internal/rpc"
@@ -240,6 +241,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	objects := objectstore.New(opt)
 	s.trimmer = diskcache.NewTrimmer(diskcache.TrimOptions{
 		History: cfg.LocalHistory, Rate: cfg.CollectRate, State: s.cluster.State, Store: s.store, Registry: s.registry,
+		Fenced:   func() bool { return objects.State() == reconcile.Fenced },
 		Verifier: &backup.Verifier{Source: objects.Source, Store: objects.Restorer.Store}, Log: s.log, Duties: s.duties,
 	})
 	objects.Restorer.Start = s.trimmer.FillStart

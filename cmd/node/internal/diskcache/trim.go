@@ -54,6 +54,7 @@ type TrimOptions struct {
 	Store    *chunk.Store
 	Registry backup.Registry
 	Verifier *backup.Verifier
+	Fenced   func() bool // optional: whether the object store belongs to another cluster, which may delete any layer
 	Log      *slog.Logger
 	Duties   *duty.Board
 }
@@ -240,6 +241,9 @@ func (t *Trimmer) FillStart(branch uint32, crowded bool) pg.LSN {
 // Verify fails unless the object store answers the reads of a shard from one LSN up to another. It returns the pins that
 // the object store lacks.
 func (t *Trimmer) Verify(ctx context.Context, branch uint32, shard placement.Shard, after, to pg.LSN) ([]pg.LSN, error) {
+	if t.opt.Fenced != nil && t.opt.Fenced() {
+		return nil, backup.ErrTaken
+	}
 	s := t.opt.State()
 	p, _ := t.store.Progress(branch)
 	horizon := max(p.Consistent, p.Fork, p.Horizon, s.Horizon(branch).Applied)

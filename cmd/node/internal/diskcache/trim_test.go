@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
@@ -99,6 +100,15 @@ func TestNothingIsTrimmedWhileRollbackIsPossible(t *testing.T) {
 	must(t, b.trim(t.Context(), 0))
 	if !readsLocally(t, b, ends[0]) || b.opt.Trimmer.FillStart(1, true) != 0 {
 		t.Errorf("the shard has %+v", b.store.Coverage(1, 0))
+	}
+}
+
+func TestFencedNodeKeepsItsVersions(t *testing.T) {
+	b, ends := newHistory(t)
+	b.opt.Trimmer.opt.Fenced = func() bool { return true }
+	err := shrinkTo(t, b, 0)
+	if !errors.Is(err, backup.ErrTaken) || b.evicted() != 0 || !readsLocally(t, b, ends[0]) {
+		t.Errorf("the shard has %+v, and %d chunks are evicted: %v", b.store.Coverage(1, 0), b.evicted(), err)
 	}
 }
 
