@@ -27,7 +27,7 @@ import (
 //   - 7: compressed images
 //   - 8: reclaiming the timelines of clones, kept points, multiple sources, and branches
 //   - 9: replication slots recorded by server, following standbys, superseded lineages, and older image layers
-//   - 10: the commands and fields that are marked with OperationsFormat
+//   - 10: the stamps of roots, the membership epoch, removed nodes, and expired lineages
 const Format = OperationsFormat
 
 // OperationsFormat is the cluster format of release 0.5.
