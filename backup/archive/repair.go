@@ -116,6 +116,13 @@ func (a *Archiver) forgetClosedGaps(ctx context.Context) error {
 	return nil
 }
 
+// ForgetGapsBefore removes the gaps from the status that a recovery from an LSN does not meet.
+func (a *Archiver) ForgetGapsBefore(needed pg.LSN) {
+	from := a.opt.ID.SegmentSize.Floor(max(needed, 1) - 1)
+	covered := func(g Gap) bool { return g.End <= from }
+	a.update(func(s *Status) { s.Gaps = slices.DeleteFunc(slices.Clone(s.Gaps), covered) })
+}
+
 // putHistory uploads the timeline's history file if it is missing or unreadable.
 func (a *Archiver) putHistory(ctx context.Context) error {
 	h, s := a.opt.History, a.opt.Store

@@ -181,6 +181,9 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	if f := diagnosed(t, b.node, "archive", "WAL is missing in the object store"); !strings.Contains(f.Cure, "everpage backup now") {
 		t.Errorf("%+v", f)
 	}
+	b.node.Must(t, "backup", "now")
+	b.node.Must(t, "verify")
+	healthy(t, b.node, "after the remedy")
 }
 
 var segmentRE = regexp.MustCompile(`^[0-9A-F]{24}`)

@@ -127,6 +127,7 @@ type operation struct {
 	bucket       *s3test.Fake
 	snapshots    []s3test.Snapshot // of the bucket, before each of the last steps
 	lostSegments []wal.Segment     // of which no copy survived
+	mayHaveGap   bool              // the bucket was set back, and its expired WAL has not been collected again
 
 	policy   string
 	moments  []*recordedMoment // those that must be readable, oldest first
@@ -176,6 +177,10 @@ func (o *operation) check() {
 	eventually(o.t, "doctor finds no fault", func() (bool, string) {
 		faults := examined(o.t, n.Node)
 		if len(faults) == 1 && faults[0].Fault == "the backup was never verified" { // by the present nodes
+			n.Must(o.t, "verify")
+		}
+		if o.mayHaveGap && slices.ContainsFunc(faults, func(f fault) bool { return strings.HasPrefix(f.Fault, "WAL is missing") }) {
+			o.insist("backup", "now") // doctor's remedy; each new leader reports the gap again
 			n.Must(o.t, "verify")
 		}
 		return len(faults) == 0, fmt.Sprintf("%+v", faults)

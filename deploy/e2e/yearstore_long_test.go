@@ -32,6 +32,7 @@ func (o *operation) collect() {
 		stale := o.staleWAL(current)
 		return len(stale) == 0, fmt.Sprintf("the primary is at %s, and the bucket has %v", current.Name(yearSegment), stale)
 	})
+	o.mayHaveGap = false
 	o.anyNode().Must(o.t, "verify")
 }
 
@@ -83,6 +84,7 @@ func (o *operation) revertBucket() {
 	steps := o.rng.IntN(len(o.snapshots))
 	o.logf("setting the bucket back by %d steps", steps)
 	o.bucket.SetBack(o.snapshots[len(o.snapshots)-1-steps])
+	o.mayHaveGap = true
 }
 
 // awaitRepair reads all moments from the bucket, which must be whole once "backup now" has succeeded.

@@ -102,6 +102,16 @@ func (x *Archiver) Hurry() {
 	}
 }
 
+// ForgetCoveredGaps stops reporting the missing WAL that uploaded pages have made unnecessary for a recovery.
+func (x *Archiver) ForgetCoveredGaps() {
+	x.mu.Lock()
+	archivers := maps.Clone(x.by)
+	x.mu.Unlock()
+	for branch, a := range archivers {
+		a.ForgetGapsBefore(x.recoveryStart(branch))
+	}
+}
+
 // trimLimit returns the LSN up to which archiving permits trimming the spool. A node that is not the leader retains the
 // WAL that a recovery would need.
 func (x *Archiver) trimLimit(branch uint32) pg.LSN {
