@@ -196,7 +196,7 @@ func (u *tour) retention() {
 	lease, err := newClient(u.t, u.node).Lease(u.t.Context(), pageapi.Lease{Holder: "test", Pos: pageapi.Position{Branch: 1, LSN: parseLSN(u.t, u.vars["before"])}}, time.Hour)
 	u.check(err)
 	u.run(fmt.Sprint("retention end-lease ", lease.ID), "")
-	u.run("gc", "node1")
+	u.run("gc", "no node has history to remove") // all of it is younger than the retention period
 }
 
 func (u *tour) cluster() {
