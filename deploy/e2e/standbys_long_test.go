@@ -115,7 +115,8 @@ type excuses struct {
 
 var (
 	forkReport = regexp.MustCompile(`forked off current database system timeline|is not a child of|not in this server's history|` +
-		`does not contain minimum recovery point|has no WAL at|could not locate required checkpoint record|highest timeline \d+ of the primary is behind`)
+		`does not contain minimum recovery point|has no WAL at|could not locate required checkpoint record|highest timeline \d+ of the primary is behind|` +
+		`may contain WAL from after the fork`)
 	removalReport = regexp.MustCompile(`has (already )?been removed`)
 )
 
