@@ -30,6 +30,7 @@ func serveHours(hour string, args []string) (err error) {
 		f.StringVar(to, name, *to, "")
 	}
 	f.BoolVar(&c.Recover, "recover", false, "")
+	f.BoolVar(&c.RecoverForce, "recover-force", os.Getenv("EVERPAGE_RECOVER_FORCE") == "true", "")
 	f.Int64Var(&c.BackupRate, "backup-rate", 0, "")
 	shards := f.Uint("shards", uint(c.Shards), "")
 	f.Func("store-key-file", "", func(path string) (err error) {
