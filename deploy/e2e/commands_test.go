@@ -153,6 +153,7 @@ func (u *tour) copies() {
 	uri = u.run("branch create dev $endpoint", uriPattern)
 	want(u.t, uri, "delete from orders where id = 1 returning quantity", "1")
 	want(u.t, u.run("branch url dev $endpoint", uriPattern), totalQuantity, "4999")
+	want(u.t, u.run("branch exec dev $endpoint -- printenv DATABASE_URL", uriPattern), totalQuantity, "4999")
 	u.run("branch restore dev latest $endpoint", uriPattern)
 	want(u.t, u.run("branch reset dev $endpoint", uriPattern), totalQuantity, "5000")
 	u.run("branch list", `dev +default`)
