@@ -146,11 +146,10 @@ func TestTargetsUnderRetention_Slow(t *testing.T) {
 	s.MustSQL(t, "postgres", "create table t (i int)", "insert into t values (1)")
 	caughtUp(t, n, s)
 	n.Must(t, "retention", "set", "7d", "--yes")
-	eventually(t, "the horizon has moved", func() (bool, string) {
-		n.Must(t, "gc")
-		w := windowOf(t, n)
-		return w.Horizon != 0 && w.Oldest == w.Horizon, fmt.Sprintf("%+v", w)
-	})
+	n.Must(t, "gc")
+	if w := windowOf(t, n); w.Planned != 0 {
+		t.Errorf("the horizon has moved within the retention period: %+v", w)
+	}
 	for _, command := range [][]string{{"lsn"}, {"keep", "add", "old"}, {"branch", "create", "old"}, {"changes", "--from"}} {
 		refused(t, n, 4, []string{"before the base backup"}, append(command, "1 year ago")...)
 	}
