@@ -155,16 +155,15 @@ func (u *Uploader) export(ctx context.Context, m *Manifest, keep int, to pg.LSN,
 	switch {
 	case m.Shard == placement.Metadata:
 		l, err = u.opt.History.ExportMetadata(ctx, m.Branch, spec.From, to, w)
-	case replacesBase && !u.hasHistory(shardKey{m.Branch, m.Shard}):
+	case !replacesBase:
+		l, err = u.opt.History.ExportLayer(ctx, spec, w)
+	case !u.hasHistory(shardKey{m.Branch, m.Shard}):
 		err = errIncomplete
 	default:
-		if l, err = u.opt.History.ExportLayer(ctx, spec, w); err == nil && replacesBase {
+		l, err = u.exportRetained(ctx, m, spec, w)
+		if err == nil {
 			err = u.checkComplete(l)
 		}
-	}
-	if err == nil && replacesBase && l.Lo < m.Lo() {
-		// It would bring back pages of dropped relations that other nodes have forgotten.
-		err = fmt.Errorf("%w: its horizon has yet to reach %s", errIncomplete, m.Lo())
 	}
 	if err == nil && l.Hi != to {
 		err = fmt.Errorf("the layer of shard %d ends at %s, expected %s", m.Shard, l.Hi, to)

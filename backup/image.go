@@ -140,7 +140,7 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 	u.images[key] = 2 * most
 	p, l, err := u.stage(func(p *pack) (chunk.Layer, error) {
 		spec := chunk.LayerSpec{Branch: key.branch, Shard: key.shard, From: at, To: at}
-		l, err := u.opt.History.ExportLayer(ctx, spec, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
+		l, err := u.exportRetained(ctx, m, spec, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
 		if err == nil && (l.Lo != at || l.Hi != at) {
 			err = fmt.Errorf("it covers %s to %s, expected %s", l.Lo, l.Hi, at)
 		}

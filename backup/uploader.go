@@ -53,6 +53,9 @@ type Options struct {
 	// RetainImages reports whether shards may have several image layers. Older releases would collect all but the
 	// newest. If nil, they may not.
 	RetainImages func() bool
+	// Retained returns the reads of a lineage that the cluster retains, after a read barrier. The page store may lag
+	// behind that. If it is nil, no other node shares the backup.
+	Retained func(ctx context.Context, branch uint32) (chunk.Served, error)
 	// Archived returns, on the leader, the end of a lineage's archived WAL. Recovery replays that WAL from the end of
 	// the metadata.
 	Archived func(branch uint32) pg.LSN

@@ -13,7 +13,7 @@ import (
 // PostgreSQL reuses the file name, so it may go only when those pages cannot come back:
 //
 //   - This store has none of them, and no ancestor knows the fork.
-//   - The backup's base layers start after the drop, and serve no earlier moment at which the fork existed.
+//   - The backup's base layers start after the drop, and no layer serves an earlier moment at which the fork existed.
 //   - A peer that still has some also has the entry. It leaves them out of Versions. It leaves them out of its layers
 //     once it has our horizon and pins, and until then ImportLayer rejects those layers by Progress.Forgotten.
 //

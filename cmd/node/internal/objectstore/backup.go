@@ -107,12 +107,41 @@ func New(opt Options) *Objects {
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
-		Store: o.Backend.uploads.Limit(withSalvaged), Registry: o.Registry, History: o.store, Root: o.root, Archived: opt.Archive.End, Hurry: opt.Archive.Hurry, Owns: o.owns,
-		Stamper: o.reconciler,
-		Known:   o.Branches, Dir: opt.Pack, PackBytes: opt.PackBytes, Every: opt.Every, Bytes: opt.Bytes, Shared: opt.Shared, Log: opt.Log,
-		Report: opt.Duties.For(duty.Housekeeping), RetainImages: func() bool { return o.cluster.State().Format >= fsm.ImagesFormat },
+		Store:        o.Backend.uploads.Limit(withSalvaged),
+		Registry:     o.Registry,
+		History:      o.store,
+		Root:         o.root,
+		Retained:     o.retained,
+		Archived:     opt.Archive.End,
+		Hurry:        opt.Archive.Hurry,
+		Owns:         o.owns,
+		Stamper:      o.reconciler,
+		Known:        o.Branches,
+		Dir:          opt.Pack,
+		PackBytes:    opt.PackBytes,
+		Every:        opt.Every,
+		Bytes:        opt.Bytes,
+		Shared:       opt.Shared,
+		Log:          opt.Log,
+		Report:       opt.Duties.For(duty.Housekeeping),
+		RetainImages: func() bool { return o.cluster.State().Format >= fsm.ImagesFormat },
 	})
 	return o
+}
+
+// retained implements backup.Options.Retained.
+func (o *Objects) retained(ctx context.Context, branch uint32) (chunk.Served, error) {
+	if err := o.Registry.ReadBarrier(ctx); err != nil {
+		return chunk.Served{}, err
+	}
+	s := o.cluster.State()
+	retained := chunk.Served{From: s.Horizon(branch).Applied, Pins: s.Pins(branch)}
+	for _, b := range s.Branches {
+		if b.Parent == branch {
+			retained.Pins = append(retained.Pins, b.Fork)
+		}
+	}
+	return retained, nil
 }
 
 // Run uploads, fills and collects until ctx ends.

@@ -241,9 +241,6 @@ func (r *Retention) served(ctx context.Context, branch uint32) chunk.Served {
 	if r.opt.Objects == nil {
 		return chunk.Served{From: ^pg.LSN(0)}
 	}
-	if len(s.Nodes) > 1 { // a peer whose horizon lags could still upload a base layer with the dropped pages
-		return chunk.Served{}
-	}
 	var refs []string
 	for shard := range placement.Shard(s.Shards) {
 		m, ok := s.Manifest(branch, shard)
