@@ -34,12 +34,18 @@ func TestRecoverAtASegmentBoundary_Slow(t *testing.T) {
 		switched := parseLSN(t, s.MustSQL(t, "postgres", "select pg_switch_wal()")[0][0])
 		end = (switched + segment - 1) / segment * segment
 		waitReadable(t, b.node, end)
+		if err := s.Kill9(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 		l := backupList(t, b.node, "backup", "now")
-		return len(l.Branches) == 1 && l.Branches[0].Newest == end && l.Archive.End == end, fmt.Sprintf("%s: %+v", end, l)
+		if len(l.Branches) == 1 && l.Branches[0].Newest == end && l.Archive.End == end {
+			return true, ""
+		}
+		if err := s.StartAgain(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return false, fmt.Sprintf("%s: %+v", end, l)
 	})
-	if err := s.Kill9(t.Context()); err != nil {
-		t.Fatal(err)
-	}
 	want := recordedDigests(t, b.node, random, first, end, 4)
 	// All WAL below the backup's end goes from the store but for the segment that shows where it goes on.
 	last := wal.Segment{Timeline: 1, Number: uint64((end - 1) / segment)}.Name(wal.SegmentSize(segment))
