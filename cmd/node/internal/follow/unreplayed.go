@@ -25,6 +25,8 @@ type Replay struct {
 	Partial  bool   // the search for End has not finished, and a later one may find more
 	// Doubts say why more WAL may exist that cannot be obtained. They name no server or object, since every role sees them.
 	Doubts []string
+	// ArchiveErr says why intact WAL may remain in the archive. It is ErrArchiveUnchecked, or names WAL that is there.
+	ArchiveErr error
 }
 
 // Done reports whether all known WAL is readable.
@@ -125,9 +127,10 @@ func (f *Follower) opensSoon(branch uint32) bool {
 const (
 	listTimeout = 3 * time.Second // of one listing
 	fetchSlice  = time.Second     // after which fetchArchived begins no further segment
-
-	archiveUnchecked = "the object store could not be checked for more WAL"
 )
+
+// ErrArchiveUnchecked means that the archive could not be listed.
+var ErrArchiveUnchecked = errors.New("the object store could not be checked for more WAL")
 
 // fetchArchived extends a spool from the archive for a moment, and notes in r why it may have left some WAL there.
 func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Replay) {
@@ -144,7 +147,7 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 	w := &lineageWAL{env: f.env, st: st, spool: spool}
 	finishAt := func(end pg.LSN) {
 		if f.opt.ReadOnly && r.Branch == s.Main {
-			r.Doubts = append(r.Doubts, f.unreachableWAL(ctx, st, end)...)
+			r.ArchiveErr = f.checkArchiveEnds(ctx, st, end)
 		}
 	}
 	for began := time.Now(); time.Since(began) < fetchSlice; {
@@ -153,7 +156,7 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 		inv, err := archive.ListSegment(listing, f.opt.Objects, st.archiveID(), st.Timeline, at)
 		cancel()
 		if err != nil {
-			r.Doubts = append(r.Doubts, archiveUnchecked)
+			r.ArchiveErr = ErrArchiveUnchecked
 			return
 		}
 		listed := inv.End(st.History, at)
@@ -179,24 +182,24 @@ func (f *Follower) fetchArchived(ctx context.Context, spool *wal.Spool, r *Repla
 	r.Partial = true
 }
 
-// unreachableWAL describes the archived WAL that a read-only node cannot replay after main's end. The store's owner may
-// have followed a failover, or deleted the next WAL as garbage.
-func (f *Follower) unreachableWAL(ctx context.Context, st target, end pg.LSN) (doubts []string) {
+// checkArchiveEnds fails if the archive has WAL after main's end that a read-only node cannot replay. The store's owner
+// may have followed a failover, or deleted the next WAL as garbage.
+func (f *Follower) checkArchiveEnds(ctx context.Context, st target, end pg.LSN) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	inv, err := archive.List(ctx, f.opt.Objects, st.archiveID())
 	if err != nil {
-		return []string{archiveUnchecked}
+		return ErrArchiveUnchecked
 	}
 	s := f.cluster.State()
 	for _, tli := range slices.Backward(inv.Timelines()) {
 		known := slices.ContainsFunc(s.Branches, func(b fsm.Branch) bool { return b.Timeline == tli && s.SameHistory(b.Number, st.Branch) })
 		if tli > st.Timeline && !known && inv.Last(tli) != 0 {
-			return []string{fmt.Sprintf("the archive continues on timeline %d, which this read-only node does not follow", tli)}
+			return fmt.Errorf("the archive continues on timeline %d, which this read-only node does not follow", tli)
 		}
 	}
 	if inv.Last(st.Timeline) > end && inv.End(st.History, end) == end {
-		return []string{"the archive continues after a gap, where its owner may have deleted old WAL"}
+		return errors.New("the archive continues after a gap, where its owner may have deleted old WAL")
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/reconcile"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -83,6 +84,7 @@ func (n *Services) awaitReplay(ctx context.Context, lineage uint32, upTo pg.LSN)
 	if upTo != 0 && r.Branch == lineage && r.End >= upTo {
 		r.End = upTo
 		r.Partial = false
+		r.ArchiveErr = nil
 	}
 	if !r.Done() {
 		ctx, cancel := context.WithTimeout(ctx, replayWait)
@@ -90,12 +92,34 @@ func (n *Services) awaitReplay(ctx context.Context, lineage uint32, upTo pg.LSN)
 		_ = n.store.Wait(ctx, r.Branch, r.End) // the progress tells the outcome
 		r.Replayed = max(r.Replayed, n.pages.Readable(r.Branch))
 	}
+	if r.ArchiveErr != nil {
+		r.Doubts = append(r.Doubts, r.ArchiveErr.Error())
+	}
 	if r.Done() {
-		return r.Doubts, nil
+		return r.Doubts, n.checkArchive(r)
 	}
 	arriving := n.follow.Status().State == follow.StateStreaming || n.objects.ReadOnly() // the owner keeps archiving
 	growing := arriving && !r.Partial && r.Branch == n.cluster.State().Main
 	return r.Doubts, replayError(r, growing)
+}
+
+// checkArchive fails if the archive may have commits that a finished replay lacks, and that are not known to be lost.
+//
+// An outage of the object store is no such case once the node has reconciled: the nodes then wrote the archive's end
+// themselves. Nor is it while WAL arrives from the primary, which is ahead of any archive.
+func (n *Services) checkArchive(r follow.Replay) error {
+	if r.ArchiveErr == nil || n.objects.EndsEarly(r.Branch) {
+		return nil
+	}
+	remedy := "recover again into an empty directory"
+	if errors.Is(r.ArchiveErr, follow.ErrArchiveUnchecked) {
+		if n.objects.State() == reconcile.Reconciled || n.follow.Status().State == follow.StateStreaming {
+			return nil
+		}
+		remedy = "retry when it responds"
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "the latest state is unknown, because %w; %s, or choose LSN %s as the target",
+		r.ArchiveErr, remedy, r.Replayed)
 }
 
 // checkReplayed fails while this node has WAL on its disk that it must replay for a lineage. For a branch, that is the
