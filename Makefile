@@ -12,7 +12,7 @@ demo lint docs quick test test-slow race race-node ci-long: export GOFLAGS += $(
 # Nothing here is compressed with zstd by Pebble, so its C library for that is not compiled.
 export GOFLAGS += -tags=pebblegozstd
 LONG := long,pebblegozstd
-LONG_TEST = $(GO) test -tags $(LONG) -count=1 -v ./deploy/e2e
+LONG_TEST = $(GO) test -tags $(LONG) -count=1 -v ./deploy/test/e2e
 
 .DEFAULT_GOAL := build
 
@@ -44,7 +44,7 @@ uninstall: ## remove what make install put below PREFIX; history and settings ar
 
 .PHONY: install-test
 install-test: ## install from a fresh clone, delete the clone, and run the demo with the installed program
-	@deploy/package/install-test.sh
+	@deploy/test/package/install-test.sh
 
 .PHONY: package
 package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
@@ -53,19 +53,19 @@ package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (defaul
 
 .PHONY: arm64-test
 arm64-test: ## run an arm64 node under QEMU, and compare its pages with the primary's and a native node's; some minutes
-	@deploy/package/arm64-test.sh
+	@deploy/test/package/arm64-test.sh
 
 .PHONY: package-test
 package-test: ## install, use, upgrade, remove and purge the package on a clean Debian under its own systemd; as root, some minutes
-	@deploy/package/test.sh
+	@deploy/test/package/test.sh
 
 .PHONY: container-test
 container-test: ## build the image, run it, and run a cluster on a Kubernetes of three nodes; as root, some minutes
-	@deploy/package/container.sh
+	@deploy/test/package/container.sh
 
 .PHONY: patroni
 patroni: ## follow two servers under Patroni through a switchover and a failover; as root, some minutes
-	@deploy/package/patroni.sh
+	@deploy/test/package/patroni.sh
 
 .PHONY: demo
 demo: ## the main job in under a minute: an UPDATE without WHERE, good work after it, then changes and undo
@@ -79,8 +79,8 @@ cluster: build ## three nodes, a primary and pgbench on loopback; deploy/local-c
 .PHONY: servers
 servers: ## fetch the PostgreSQL and S3 servers and the backup tools that tests run against
 	@for release in 14 15 16 17 17.10 18 18.4 19; do deploy/postgres/fetch.sh $$release >/dev/null || exit 1; done
-	@deploy/s3test/fetch.sh "$$(deploy/postgres/fetch.sh --cache-dir)" >/dev/null
-	@deploy/e2e/backuptools.sh
+	@deploy/test/s3test/fetch.sh "$$(deploy/postgres/fetch.sh --cache-dir)" >/dev/null
+	@deploy/test/e2e/backuptools.sh
 
 # Each package's tests are a binary of their own. It is linked sooner without debug information.
 .PHONY: quick
@@ -88,8 +88,8 @@ quick: ## the tests that need neither servers, network nor root: after each chan
 	$(GO) test -short -ldflags=-s ./...
 
 # run_tests logs to out/TARGET.log, and repeats the failures at the end. Go's cache of results is off, because it does not
-# know of the binary that tests build. deploy/e2e takes longest, so it comes first.
-run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout 45m ./deploy/e2e $(1) 2>&1 | tee out/$@.log || \
+# know of the binary that tests build. deploy/test/e2e takes longest, so it comes first.
+run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout 45m ./deploy/test/e2e $(1) 2>&1 | tee out/$@.log || \
 	{ printf '\nFailed, with the whole output in out/$@.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/$@.log | cut -c1-300; exit 1; }
 
 .PHONY: test
@@ -120,15 +120,15 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "gofmt would change:"; echo "$$unformatted"; exit 1; }
 	$(GO) vet -tags $(LONG) ./...
 	$(GO) tool staticcheck -tags $(LONG) ./...
-	deploy/lint/tools.sh
+	deploy/test/lint/tools.sh
 	pageapi/pagepb/generate.sh --check
-	deploy/prometheus/check.sh
-	$(GO) test ./deploy/lint
-	$(GO) test -tags long -count=1 ./deploy/package
-	release=$$(deploy/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/compat "$$release" .
+	deploy/test/prometheus/check.sh
+	$(GO) test ./deploy/test/lint
+	$(GO) test -tags long -count=1 ./deploy/test/package
+	release=$$(deploy/test/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/test/compat "$$release" .
 
-PUBLISH_BENCH := -out deploy/bench -page docs/performance.md
-PUBLISH_CHAOS := -results deploy/chaos/results.json -page docs/internals/chaos-results.md
+PUBLISH_BENCH := -out deploy/test/bench -page docs/performance.md
+PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page docs/internals/chaos-results.md
 
 .PHONY: docs
 docs: ## regenerate docs/commands.md from the help texts
@@ -136,36 +136,36 @@ docs: ## regenerate docs/commands.md from the help texts
 
 .PHONY: bench
 bench: build servers ## measure everything into docs/performance.md, about 70 minutes; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
-	$(GO) run ./deploy/bench -against deploy/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
+	$(GO) run ./deploy/test/bench -against deploy/test/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
 bench-growth: build servers ## measure a load with ten times the history and the database into docs/performance.md; about 20 minutes and 25 GB of disk
-	$(GO) run ./deploy/bench -only growth $(PUBLISH_BENCH)
+	$(GO) run ./deploy/test/bench -only growth $(PUBLISH_BENCH)
 
 .PHONY: bench-scale
 bench-scale: build servers ## measure commands at 2 GB and at 20 GB into docs/performance.md; about 25 minutes and 40 GB of disk
-	$(GO) run ./deploy/bench -only scale $(PUBLISH_BENCH)
+	$(GO) run ./deploy/test/bench -only scale $(PUBLISH_BENCH)
 
 .PHONY: bench-files
 bench-files: build servers ## measure a node with the 135,000 files of a 2 TB database into docs/performance.md; about 5 minutes and 6 GB of disk
-	$(GO) run ./deploy/bench -only files $(PUBLISH_BENCH)
+	$(GO) run ./deploy/test/bench -only files $(PUBLISH_BENCH)
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
 bench-large: build servers ## measure clones of a 15 GB database into docs/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory
-	$(GO) run ./deploy/bench -only large -clone-scale $(SCALE) $(PUBLISH_BENCH)
+	$(GO) run ./deploy/test/bench -only large -clone-scale $(SCALE) $(PUBLISH_BENCH)
 
 .PHONY: reports
 reports: ## regenerate the performance, chaos and redo coverage pages from their stored results
-	$(GO) run ./deploy/bench -page-only $(PUBLISH_BENCH)
-	$(GO) run ./deploy/chaos -page-only $(PUBLISH_CHAOS)
-	$(GO) run ./deploy/coverage -page-only
+	$(GO) run ./deploy/test/bench -page-only $(PUBLISH_BENCH)
+	$(GO) run ./deploy/test/chaos -page-only $(PUBLISH_CHAOS)
+	$(GO) run ./deploy/test/coverage -page-only
 
 .PHONY: ci-long
 ci-long: servers ## the data of earlier releases, and the share of the long tests that the commit chooses; SHARE=N and MAJOR=N choose another
-	@deploy/chaos/tools.sh
+	@deploy/test/chaos/tools.sh
 	@$(call run_tests,-tags $(LONG) -run '^TestDataOfEarlierReleases$$')
-	@deploy/e2e/share.sh '$(SHARE)' '$(MAJOR)'
+	@deploy/test/e2e/share.sh '$(SHARE)' '$(MAJOR)'
 
 .PHONY: imports
 imports: servers ## import the backups of pgBackRest, Barman and pg_basebackup, and undo an accident from each; as root
@@ -191,7 +191,7 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 
 .PHONY: console-test
 console-test: servers ## open the console in a headless Chromium, beside a node under load; pictures of it go to out/console
-	@deploy/console/tools.sh
+	@deploy/test/console/tools.sh
 	@mkdir -p out/console
 	$(GO) test -tags $(LONG) -timeout 20m -run TestConsole ./cmd/internal/console -pictures $(abspath out/console)
 
@@ -209,18 +209,18 @@ primary: servers ## synchronous commits and slots while nodes come and go at ran
 
 .PHONY: branches
 branches: servers ## branches on all majors, and under 100 random faults; as root, about 15 minutes
-	@deploy/chaos/tools.sh
+	@deploy/test/chaos/tools.sh
 	$(LONG_TEST) -timeout 60m -run '^TestBranches'
 
 .PHONY: chaos
 chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
-	@deploy/chaos/tools.sh
+	@deploy/test/chaos/tools.sh
 	$(LONG_TEST) -timeout 30m -run 'TestSourcesUnderFaults|TestSourcesBesideAnUnknownRecord'
-	$(GO) run ./deploy/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
+	$(GO) run ./deploy/test/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
 
 .PHONY: soak
 soak: build servers ## twenty minutes of load with two minutes of history: bytes reach a plateau, reads inside are right, outside refused
-	$(GO) run ./deploy/soak -binary $(abspath $(BIN))
+	$(GO) run ./deploy/test/soak -binary $(abspath $(BIN))
 
 .PHONY: loss
 loss: servers ## delete the data of two nodes of three, of all, and of all with the primary, under load: all is back, page by page and commit by commit
@@ -251,8 +251,8 @@ longrun: servers ## random workloads, kills, restores, clones and clone faults, 
 
 .PHONY: newest
 newest: ## the newest minor release of each major that can be had today, held against redo: about three minutes each
-	$(GO) run ./deploy/coverage newest
+	$(GO) run ./deploy/test/coverage newest
 
 .PHONY: redo-coverage
 redo-coverage: servers ## compare redo with real servers, by record type: docs/internals/redo-coverage.md; resumable
-	$(GO) run ./deploy/coverage
+	$(GO) run ./deploy/test/coverage

@@ -6,7 +6,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/chunk"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

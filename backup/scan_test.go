@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // A pass that a crash interrupts after each key range still ends, and reads every version once.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

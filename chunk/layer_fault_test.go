@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // An import that is killed or that finds the disk full, at any call to the file system: what is covered afterwards is right, all else is refused, and the

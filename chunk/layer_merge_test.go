@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -13,7 +13,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // mapStep is what a client did to shard 0: it read the shard's epoch after a barrier, or changed the shard if it had an epoch.

@@ -17,7 +17,7 @@ import (
 
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/pageapi/quota"

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"everpage/deploy/pgtest"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/workload"
 	"everpage/wal/pg"
 )
 

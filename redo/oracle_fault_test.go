@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

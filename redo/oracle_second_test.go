@@ -9,7 +9,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// secondOpinion writes all relations as files and lets deploy/oracle/cmpdirs.py, which shares no code with redo and its masks, compare them with those
+// secondOpinion writes all relations as files and lets deploy/test/oracle/cmpdirs.py, which shares no code with redo and its masks, compare them with those
 // of a cleanly stopped data directory.
 func (r *replayer) secondOpinion(final string) {
 	r.t.Helper()
@@ -64,7 +64,7 @@ func (r *replayer) secondOpinion(final string) {
 			r.mismatch("%s has %d blocks at the end, the primary has no such file", f, n)
 		}
 	}
-	out, err := exec.CommandContext(r.t.Context(), "python3", "../deploy/oracle/cmpdirs.py", ours, theirs).CombinedOutput()
+	out, err := exec.CommandContext(r.t.Context(), "python3", "../deploy/test/oracle/cmpdirs.py", ours, theirs).CombinedOutput()
 	if err != nil {
 		r.t.Errorf("cmpdirs.py: %v\n%s", err, out)
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"testing"
 
-	"everpage/deploy/workload"
+	"everpage/deploy/test/workload"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

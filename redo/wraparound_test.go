@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"everpage/deploy/pgtest"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/workload"
 	"everpage/wal/pg"
 )
 

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"everpage/deploy/workload"
+	"everpage/deploy/test/workload"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/workload"
+	"everpage/deploy/test/workload"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

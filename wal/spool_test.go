@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

@@ -11,7 +11,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

@@ -14,7 +14,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

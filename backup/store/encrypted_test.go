@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // line is a line of a key file.

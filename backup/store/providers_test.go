@@ -17,7 +17,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 
 	"everpage/backup/store"
-	"everpage/deploy/s3test"
+	"everpage/deploy/test/s3test"
 )
 
 func openFake(t *testing.T, q s3test.Quirk, options string) (*s3test.Fake, store.Store) {

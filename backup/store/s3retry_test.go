@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
-	"everpage/deploy/s3test"
+	"everpage/deploy/test/s3test"
 )
 
 // TestS3Retries puts a proxy before a real server, which disturbs one request of each case.

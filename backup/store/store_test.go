@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
-	"everpage/deploy/s3test"
+	"everpage/deploy/test/s3test"
 )
 
 // s3Server starts a server with a bucket and sets its keys for this process.

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

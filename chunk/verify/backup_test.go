@@ -10,9 +10,9 @@ import (
 
 	"everpage/chunk/offline"
 	"everpage/chunk/verify"
-	"everpage/deploy/pgtest"
-	"everpage/deploy/randtest"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/workload"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

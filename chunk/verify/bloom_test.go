@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"everpage/chunk/verify"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

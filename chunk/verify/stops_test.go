@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"everpage/chunk/verify"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/workload"
 	"everpage/redo"
 	"everpage/wal"
 )

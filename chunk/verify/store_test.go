@@ -8,7 +8,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/chunk/verify"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )

@@ -3,7 +3,7 @@ package verify_test
 import (
 	"testing"
 
-	"everpage/deploy/workload"
+	"everpage/deploy/test/workload"
 )
 
 // corpus is a small one of a major, from the cache if it is there.

@@ -12,8 +12,8 @@ import (
 
 	"everpage/chunk/offline"
 	"everpage/chunk/verify"
-	"everpage/deploy/randtest"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/workload"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -16,7 +16,7 @@ import (
 	"everpage/cluster/catalog"
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 const shopID = "5a"

@@ -17,7 +17,7 @@ import (
 	"everpage/cluster/catalog"
 	"everpage/cluster/command"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal"
 )
 

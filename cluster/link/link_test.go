@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"everpage/cluster/pki"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 )
 
 // impostorEnv has this binary listen in the place of a node, until its standard input ends.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"everpage/cluster/members"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 )
 
 func start(t *testing.T, id, listen string, change func(o *members.Options)) (*members.Members, error) {

@@ -7,7 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // TestPlanProperties does at random what happens to clusters, in the midst of moves. Whatever it is: every planned move is one that the transitions accept, the

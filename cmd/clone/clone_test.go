@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )

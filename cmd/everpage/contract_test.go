@@ -13,7 +13,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/chunk/verify"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 )

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )

@@ -21,7 +21,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // encrypted puts TLS on both ends of a connection.

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 // A page is asked for once, as long as the disk has space for it.

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 func limits() Limits { return Limits{Bytes: 1 << 20, Streams: 64, Conns: 8, Unread: time.Minute} }

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )

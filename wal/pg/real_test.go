@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/stream"
 )
 

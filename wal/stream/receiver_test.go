@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"

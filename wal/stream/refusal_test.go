@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/retry"
 	"everpage/wal/stream"

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 func TestWithoutSecrets(t *testing.T) {

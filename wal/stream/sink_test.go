@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/stream"

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/deploy/pgtest"
-	"everpage/deploy/workload"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/workload"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

@@ -9,7 +9,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -26,8 +26,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/console"
-	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 )
 
 var (

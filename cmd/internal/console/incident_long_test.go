@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cmd/internal/console"
-	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 )
 
 // shows waits until an element has all the texts.

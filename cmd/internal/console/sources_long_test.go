@@ -10,8 +10,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 )
 
 // With two named sources the console begins with the list, and each view is about the source that is selected.

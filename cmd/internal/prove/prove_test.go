@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/deploy/nodetest"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

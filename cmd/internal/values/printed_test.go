@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 )
 
 var dateStyles = []string{"ISO, MDY", "SQL, MDY", "SQL, DMY", "Postgres, MDY", "Postgres, DMY", "German, DMY"}

@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/deploy/pgtest"
 	"everpage/deploy/postgres"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 )
 
 func TestRun_Slow(t *testing.T) {

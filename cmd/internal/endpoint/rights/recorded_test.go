@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/endpoint/rights"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi"
 )
 

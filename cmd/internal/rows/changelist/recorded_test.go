@@ -12,7 +12,7 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undoscope"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 )
 
 // The database past is a copy with the same OIDs and TIDs. PostgreSQL 18 has NOT NULL constraints that are not valid.

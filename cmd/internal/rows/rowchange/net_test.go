@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/rowchange"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 )

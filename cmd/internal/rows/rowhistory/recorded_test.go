@@ -7,7 +7,7 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowhistory"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/rowchange"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 )
 
 func TestEvents(t *testing.T) {

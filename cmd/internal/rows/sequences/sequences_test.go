@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/sequences"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
 

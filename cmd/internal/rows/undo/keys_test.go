@@ -11,7 +11,7 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/rows/undoscope"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )

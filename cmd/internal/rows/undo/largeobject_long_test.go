@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/undo"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 )
 
 // As vacuumlo would, a later transaction deletes the object. Then the catalogs get other files.

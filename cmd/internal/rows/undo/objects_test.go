@@ -14,8 +14,8 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/rows/undoscope"
-	"everpage/deploy/pgtest"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/undo"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 )
 
 func TestMovedDatabase_Slow(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"everpage/cmd/internal/rows/undo"
-	"everpage/deploy/recording"
+	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/fsm"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )

@@ -20,7 +20,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/peer"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )

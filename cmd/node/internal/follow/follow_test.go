@@ -20,7 +20,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/link"
 	"everpage/cmd/node/internal/peer"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"

@@ -10,7 +10,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 )
 
 const (

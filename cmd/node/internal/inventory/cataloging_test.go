@@ -15,7 +15,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
-	"everpage/deploy/randtest"
+	"everpage/deploy/test/randtest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )

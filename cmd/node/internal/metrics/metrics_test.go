@@ -26,13 +26,13 @@ func TestRulesAndDashboardKnowTheMetrics(t *testing.T) {
 	}
 }
 
-// deploy/prometheus/check.sh raises every alert.
+// deploy/test/prometheus/check.sh raises every alert.
 func TestAlertsAreTried(t *testing.T) {
 	rules, err := os.ReadFile("../../../../deploy/prometheus/alerts.yml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	tried, err := os.ReadFile("../../../../deploy/prometheus/alerts_test.yml")
+	tried, err := os.ReadFile("../../../../deploy/test/prometheus/alerts_test.yml")
 	if err != nil {
 		t.Fatal(err)
 	}

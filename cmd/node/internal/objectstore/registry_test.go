@@ -11,7 +11,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/link"
 	"everpage/cmd/node/internal/peer"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

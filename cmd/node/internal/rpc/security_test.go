@@ -14,7 +14,7 @@ import (
 	"everpage/cluster/link"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/peer"
-	"everpage/deploy/pgtest"
+	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 )
 

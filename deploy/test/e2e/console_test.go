@@ -1,0 +1,52 @@
+package e2e
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/cookiejar"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"everpage/deploy/test/nodetest"
+)
+
+// consoleViews starts a console for as long as the test runs, and returns a function that requests its views.
+func consoleViews(t *testing.T, n *nodetest.Node) func(name string) (code int, body string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), everpage, "console", "--server", n.Address(), "-o", "json")
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() }) // it was killed
+	var printed struct{ Link string }
+	if err := json.NewDecoder(out).Decode(&printed); err != nil {
+		t.Fatal(err)
+	}
+	origin, token, _ := strings.Cut(printed.Link, "/#token=")
+	jar, _ := cookiejar.New(nil)
+	client := &http.Client{Jar: jar, Timeout: patience}
+	do := func(method, path, body string) (int, string) {
+		req, _ := http.NewRequest(method, origin+path, strings.NewReader(body))
+		req.Header.Set("Origin", origin)
+		resp, err := client.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		b, err := io.ReadAll(resp.Body)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return resp.StatusCode, string(b)
+	}
+	if code, body := do(http.MethodPost, "/session", token); code != http.StatusOK {
+		t.Fatalf("session: %d, %s", code, body)
+	}
+	return func(name string) (int, string) { return do(http.MethodGet, "/view/"+name, "") }
+}

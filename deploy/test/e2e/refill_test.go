@@ -1,0 +1,172 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
+	"everpage/wal/pg"
+)
+
+const refillMessage = "discarded the outdated history"
+
+// absence is a cluster of three nodes whose third misses some WAL.
+type absence struct {
+	t       *testing.T
+	primary *pgtest.Server
+	nodes   []*nodetest.Node
+	away    *nodetest.Node
+	digests map[pg.LSN]uint64 // of all pages, taken while the third node was down
+}
+
+func newAbsence(t *testing.T, source string, args ...string) *absence {
+	t.Helper()
+	shortenTimers(t)
+	a := &absence{t: t, digests: map[pg.LSN]uint64{}}
+	a.primary = pgtest.New(t, pgtest.Config{
+		InitdbArgs: []string{"--wal-segsize=1"}, Settings: primarySettings(map[string]string{"wal_keep_size": "0", "autovacuum": "off"}),
+	})
+	fillTables(t, a.primary, 1000)
+	for _, n := range newCluster(t, 3, append([]string{"--shards", "3", "--wal-keep-size", "1MB"}, args...)...) {
+		a.nodes = append(a.nodes, n.Source(source))
+	}
+	a.away = a.nodes[2]
+	attach(t, a.nodes[0], a.primary)
+	a.awaitReplicas()
+	return a
+}
+
+func (a *absence) must(err error) {
+	a.t.Helper()
+	if err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+func (a *absence) awaitReplicas() {
+	a.t.Helper()
+	caughtUp(a.t, a.away, a.primary)
+	settled(a.t, a.away, map[string]int{"node1": 3, "node2": 3, "node3": 3})
+}
+
+// write fills some segments, and returns their end once the first two nodes have it.
+func (a *absence) write() pg.LSN {
+	a.t.Helper()
+	for i := range 4 {
+		a.primary.MustSQL(a.t, "postgres", fmt.Sprintf("update f%d set v = md5(v) where i %% 3 = 0", i), "select pg_switch_wal()")
+	}
+	at := caughtUp(a.t, a.nodes[0], a.primary)
+	waitReadable(a.t, a.nodes[1], at)
+	return at
+}
+
+func (a *absence) record(at pg.LSN) {
+	a.t.Helper()
+	digest, _, err := a.nodes[0].Digest(a.t.Context(), at)
+	a.must(err)
+	a.digests[at] = digest
+}
+
+// failOver moves the primary to the next timeline.
+func (a *absence) failOver() {
+	a.t.Helper()
+	a.must(a.primary.Stop(a.t.Context(), pgtest.Fast))
+	a.must(a.primary.MakeStandby())
+	a.must(a.primary.StartAgain(a.t.Context()))
+	a.primary.MustSQL(a.t, "postgres", "select pg_promote()")
+}
+
+// expireWAL waits until neither the primary nor the first two nodes have the WAL that the third needs next.
+func (a *absence) expireWAL() {
+	a.t.Helper()
+	a.primary.MustSQL(a.t, "postgres", "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like '%node3'")
+	a.write()
+	needed := slices.Max(a.segments(a.away))
+	for _, n := range a.nodes[:2] {
+		eventually(a.t, "segment "+needed+" is trimmed", func() (bool, string) {
+			kept := a.segments(n)
+			return !slices.Contains(kept, needed), fmt.Sprint(kept)
+		})
+	}
+	a.primary.MustSQL(a.t, "postgres", "checkpoint")
+}
+
+// segments lists the names of the WAL segments in a node's spool.
+func (a *absence) segments(n *nodetest.Node) (names []string) {
+	for _, dir := range []string{"spool", "sources/*/spool"} {
+		paths, err := filepath.Glob(filepath.Join(n.Data(), dir, strings.Repeat("[0-9A-F]", 24)))
+		a.must(err)
+		for _, path := range paths {
+			names = append(names, filepath.Base(path))
+		}
+	}
+	return names
+}
+
+// comeBack starts the third node, and waits until it is a full replica after a number of refills in all.
+func (a *absence) comeBack(refills int) {
+	a.t.Helper()
+	a.must(a.away.StartAgain(a.t.Context()))
+	a.checkDigests() // reads are right while it is behind
+	eventually(a.t, "node3 refills itself", func() (bool, string) { return strings.Count(a.away.Log(), refillMessage) >= refills, "" })
+	a.awaitReplicas()
+	if got := strings.Count(a.away.Log(), refillMessage); got != refills {
+		a.t.Errorf("node3 refilled itself %d times, want %d", got, refills)
+	}
+}
+
+func (a *absence) checkDigests() {
+	a.t.Helper()
+	for at, want := range a.digests {
+		eventually(a.t, "the pages can be read", func() (bool, string) { // the node may be restarting
+			got, _, err := a.away.Digest(a.t.Context(), at)
+			if err == nil && got != want {
+				a.t.Errorf("the pages at %s differ", at)
+			}
+			return err == nil, fmt.Sprint(err)
+		})
+	}
+}
+
+// checkAlone compares the third node's own pages with the recorded ones, and with the primary.
+func (a *absence) checkAlone() {
+	a.t.Helper()
+	a.nodes[0].Kill9()
+	a.nodes[1].Kill9()
+	a.checkDigests()
+	compareStopped(a.t, a.away, a.primary)
+}
+
+// A node whose disk is set back replays the WAL if that still exists. Otherwise it refills itself, here across two
+// failovers.
+func TestNodeIsSetBack_Slow(t *testing.T) {
+	t.Parallel()
+	a := newAbsence(t, "")
+	a.away.Kill9()
+	snapshot := t.TempDir()
+	a.must(os.CopyFS(snapshot, os.DirFS(a.away.Data())))
+	setBack := func() {
+		a.away.Kill9()
+		a.must(os.RemoveAll(a.away.Data()))
+		a.must(os.CopyFS(a.away.Data(), os.DirFS(snapshot)))
+	}
+	a.record(a.write())
+	a.must(a.away.StartAgain(t.Context()))
+	a.awaitReplicas()
+	setBack()
+	a.comeBack(0)
+
+	setBack()
+	for range 2 {
+		a.failOver()
+		a.record(a.write())
+	}
+	a.expireWAL()
+	a.comeBack(1)
+	a.checkAlone()
+}

@@ -1,0 +1,327 @@
+// Package lint holds the rules of the house that no other tool knows, as tests.
+package lint
+
+import (
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+const root = "../../.."
+
+// layers are the top-level folders, lowest first.
+var layers = []string{"wal", "redo", "cluster", "chunk", "backup", "pageapi", "cmd", "deploy"}
+
+func layerOf(pkg string) int {
+	return slices.IndexFunc(layers, func(layer string) bool { return under(pkg, layer) })
+}
+
+// No package imports from a higher layer, whatever the import table says. Tests may: nothing builds on them.
+func TestLayersAreOrdered(t *testing.T) {
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		if layerOf(pkg) < 0 {
+			t.Errorf("%s is in no layer", path)
+			return
+		}
+		for _, name := range imports {
+			dep, own := strings.CutPrefix(name, "everpage/")
+			if own && !test && layerOf(dep) > layerOf(pkg) {
+				t.Errorf("%s imports %s, which is in a higher layer: the order is %s", path, dep, strings.Join(layers, " < "))
+			}
+		}
+	})
+}
+
+// The same holds for the main parts of cmd, which the compiler would let import each other's packages.
+func TestPartsOfCmdAreOrdered(t *testing.T) {
+	parts := []string{"cmd/node", "cmd/clone", "cmd/internal/rows", "cmd/internal/target", "cmd/internal/endpoint"}
+	partOf := func(pkg string) int {
+		return slices.IndexFunc(parts, func(part string) bool { return under(pkg, part) })
+	}
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		for _, name := range imports {
+			if own := partOf(pkg); own >= 0 && !test && partOf(strings.TrimPrefix(name, "everpage/")) > own {
+				t.Errorf("%s imports %s: the order is %s", path, name, strings.Join(parts, " < "))
+			}
+		}
+	})
+}
+
+// may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
+// The longest key wins. What is not in the table is forbidden.
+var may = map[string][]string{
+	"wal/pg":                   {},
+	"wal/disk":                 {},
+	"wal/retry":                {},
+	"wal":                      {"wal/pg"},
+	"wal/heap":                 {"wal", "wal/pg"},
+	"wal/waltest":              {"wal", "wal/pg"},
+	"wal/waldump":              {"wal", "wal/pg"},
+	"wal/stream":               {"wal", "wal/pg", "wal/retry"},
+	"redo":                     {"wal", "wal/heap", "wal/pg", "redo/page"},
+	"redo/page":                {"wal/pg"},
+	"cluster":                  {"cluster/catalog", "cluster/command", "cluster/fsm", "cluster/members", "cluster/pki", "cluster/placement", "cluster/raft", "wal/disk", "wal/pg", "wal/retry"},
+	"cluster/catalog":          {"cluster/placement", "wal/pg"},
+	"cluster/command":          {"cluster/placement", "wal/pg"},
+	"cluster/fsm":              {"cluster/catalog", "cluster/command", "cluster/placement", "wal", "wal/pg"},
+	"cluster/link":             {"cluster/pki"},
+	"cluster/members":          {"cluster/ratelog"},
+	"cluster/pki":              {"wal/disk"},
+	"cluster/placement":        {"wal/pg"},
+	"cluster/raft":             {"cluster/fsm", "cluster/ratelog", "wal/disk", "wal/retry"},
+	"cluster/ratelog":          {},
+	"chunk/activity":           {"wal", "wal/pg"},
+	"chunk/format":             {"cluster/placement", "wal/pg"},
+	"chunk/memtable":           {"chunk/format", "wal/pg"},
+	"chunk/pagecache":          {"wal/pg"},
+	"chunk":                    {"chunk/activity", "chunk/format", "chunk/memtable", "chunk/pagecache", "cluster/placement", "redo", "wal", "wal/pg"},
+	"chunk/ingest":             {"chunk", "redo", "wal", "wal/pg"},
+	"chunk/importer":           {"chunk", "chunk/ingest", "redo", "wal", "wal/pg", "wal/stream"},
+	"chunk/offline":            {"chunk", "chunk/ingest", "chunk/importer", "redo", "wal", "wal/pg", "wal/stream"},
+	"chunk/verify":             {"chunk", "chunk/ingest", "chunk/importer", "chunk/offline", "redo", "wal", "wal/pg", "wal/stream"},
+	"pageapi":                  {"cluster/link", "cluster/pki", "cluster/placement", "pageapi/access", "pageapi/datadir", "pageapi/frames", "pageapi/pagepb", "pageapi/quota", "wal", "wal/pg", "wal/retry"},
+	"pageapi/access":           {"cluster/pki"},
+	"pageapi/datadir":          {"pageapi/pgcatalog", "wal", "wal/disk", "wal/heap", "wal/pg"},
+	"pageapi/mvcc":             {"wal/heap", "wal/pg"},
+	"pageapi/pgcatalog":        {"pageapi/mvcc", "wal/heap", "wal/pg"},
+	"pageapi/fusefs":           {"pageapi/datadir", "pageapi/overlay", "wal/pg"},
+	"pageapi/overlay":          {"cluster/link", "pageapi/datadir", "wal/disk", "wal/pg"},
+	"pageapi/pagepb":           {},
+	"pageapi/frames":           {},
+	"pageapi/quota":            {"cluster/ratelog"},
+	"backup/store":             {"wal/disk", "wal/retry"},
+	"backup/archive":           {"backup/store", "wal", "wal/pg", "wal/retry"},
+	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd":                      {""},
+	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/internal/rows/bisect": {"redo", "wal", "wal/pg"},
+	"cmd/internal/console":     {},
+	"cmd/internal/doctor":      {"pageapi/pagepb", "wal/pg", "wal/stream"},
+	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
+	"cmd/internal/prove":       {"wal/pg"},
+	"cmd/internal/rows/rescue": rows,
+
+	"chunk/internal/notable":             {"redo", "wal", "wal/pg"},
+	"cmd/internal/branchquorum":          {"cluster/command", "wal/pg"},
+	"cmd/internal/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/internal/rows/changelist":       rows,
+	"cmd/internal/rows/pageread":         rows,
+	"cmd/internal/rows/rowchange":        rows,
+	"cmd/internal/rows/rowtrace":         rows,
+	"cmd/internal/rows/sequences":        rows,
+	"cmd/internal/rows/stored":           rows,
+	"cmd/internal/rows/tabledef":         rows,
+	"cmd/internal/rows/objects":          rows,
+	"cmd/internal/rows/rowhistory":       rows,
+	"cmd/internal/rows/rowout":           rows,
+	"cmd/internal/rows/undoscope":        rows,
+	"cmd/internal/rows/undomark":         rows,
+	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/internal/rows/undoguard":        append([]string{"wal", "wal/retry"}, rows...),
+	"cmd/internal/rows/undo":             append([]string{"wal", "wal/retry"}, rows...),
+	"cmd/internal/hba":                   {"pageapi/datadir", "wal/disk", "wal/pg"},
+
+	"cmd/internal/endpoint/backend":  {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
+	"cmd/internal/endpoint/masking":  {"redo", "wal", "wal/pg"},
+	"cmd/internal/endpoint/rights":   {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/bench":             engine("chunk/offline", "pageapi"),
+	"cmd/internal/doctor/examine":    {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/internal/relation":          {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/restorecmd":        {"wal"},
+	"cmd/internal/replay":            {"cluster/link", "cmd/clone", "pageapi/datadir", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
+	"cmd/internal/sources":           {"cluster/fsm", "pageapi", "pageapi/pagepb"},
+	"cmd/internal/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
+	"cmd/internal/values":            {"wal/pg"},
+	"deploy":                         {""},
+
+	// The rooms of a node, from the ground up.
+	"cmd/node/internal/peer":        engine("pageapi", "pageapi/pagepb"),
+	"cmd/node/internal/duty":        {"wal/disk"},
+	"cmd/node/internal/target":      engine("pageapi"),
+	"cmd/node/internal/clocks":      engine(),
+	"cmd/node/internal/hostplan":    engine(),
+	"cmd/node/internal/hostdir":     engine(),
+	"cmd/node/internal/latest":      engine("pageapi/pagepb", "wal/heap"),
+	"cmd/node/internal/named":       engine("cmd/node/internal/peer"),
+	"cmd/node/internal/reconcile":   engine(),
+	"cmd/node/internal/syncrep":     engine(),
+	"cmd/node/internal/slotkeeper":  engine(),
+	"cmd/node/internal/keys":        engine(),
+	"cmd/node/internal/host":        engine("cmd/node/internal/peer"),
+	"cmd/node/internal/primaryconf": engine(),
+	"cmd/node/internal/follow":      engine("cmd/node/internal/peer"),
+	"cmd/node/internal/inventory":   engine(),
+	"cmd/node/internal/retention":   engine("cmd/node/internal/peer"),
+	"cmd/node/internal/replicate":   engine("cmd/node/internal/inventory", "cmd/node/internal/peer", "pageapi"),
+	"cmd/node/internal/objectstore": engine("cmd/node/internal/follow", "cmd/node/internal/peer"),
+	"cmd/node/internal/recovery":    engine("cmd/node/internal/follow", "cmd/node/internal/objectstore"),
+	"cmd/node/internal/diskcache":   engine("cmd/node/internal/objectstore"),
+	"cmd/node/internal/damage":      engine("cmd/node/internal/follow", "cmd/node/internal/peer", "pageapi", "pageapi/datadir"),
+	"cmd/node/internal/lead":        engine("cmd/node/internal/follow", "cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/retention"),
+	"cmd/node/internal/branchrpc":   engine("cmd/node/internal/named", "pageapi", "pageapi/pagepb"),
+	"cmd/node/internal/rpc": engine("cmd/node/internal/branchrpc", "cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/named", "cmd/node/internal/inventory", "cmd/node/internal/keys", "cmd/node/internal/objectstore", "cmd/node/internal/peer", "cmd/node/internal/retention",
+		"chunk/activity", "pageapi", "pageapi/access", "pageapi/datadir", "pageapi/pagepb", "pageapi/quota"),
+	"cmd/node/internal/metrics": engine("cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/rpc"),
+	"cmd/node":                  {""},
+}
+
+// rows is what the packages that read changed rows may import.
+var rows = []string{"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap", "wal/pg"}
+
+// engine is what every room of a node may build on, with the rooms below it.
+func engine(rooms ...string) []string {
+	return append(rooms, "backup", "backup/archive", "backup/store", "chunk", "chunk/importer", "chunk/ingest", "cluster", "cluster/catalog", "cluster/command", "cluster/fsm",
+		"cluster/link", "cluster/pki", "cluster/placement", "redo", "wal", "wal/disk", "wal/pg", "wal/retry", "wal/stream")
+}
+
+// outside says which foreign modules only some packages may import.
+var outside = map[string][]string{
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/internal/doctor/examine", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
+	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
+	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/everpage", "cmd/internal", "deploy"},
+	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
+	"github.com/coreos/go-systemd":        {"cmd/everpage"},
+	"github.com/hashicorp":                {"cluster"},
+	"github.com/aws":                      {"backup"},
+	"github.com/prometheus/client_golang": {"cmd/node"},
+}
+
+func under(path, prefix string) bool {
+	return prefix == "" || path == prefix || strings.HasPrefix(path, prefix+"/")
+}
+
+// internalTo reports whether dep is an internal package that the compiler lets pkg import.
+func internalTo(pkg, dep string) bool {
+	parent, _, found := strings.Cut(dep, "/internal/")
+	return found && under(pkg, parent)
+}
+
+func allowed(pkg string) ([]string, bool) {
+	best, found := "", false
+	for key := range may {
+		if under(pkg, key) && len(key) >= len(best) {
+			best, found = key, true
+		}
+	}
+	return may[best], found
+}
+
+// eachFile parses every Go file of the project that is not generated.
+func eachFile(t *testing.T, fn func(path, pkg string, imports []string, test bool)) {
+	t.Helper()
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() && strings.HasPrefix(d.Name(), ".") && d.Name() != ".." {
+			return filepath.SkipDir
+		}
+		if d.IsDir() || !strings.HasSuffix(path, ".go") {
+			return nil
+		}
+		f, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+		if err != nil {
+			return err
+		}
+		rel, err := filepath.Rel(root, filepath.Dir(path))
+		if err != nil {
+			return err
+		}
+		var imports []string
+		for _, i := range f.Imports {
+			name, err := strconv.Unquote(i.Path.Value)
+			if err != nil {
+				return err
+			}
+			imports = append(imports, name)
+		}
+		fn(path, filepath.ToSlash(rel), imports, strings.HasSuffix(path, "_test.go"))
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestImportsFollowTheTable(t *testing.T) {
+	files := 0
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		files++
+		list, known := allowed(pkg)
+		if under(pkg, "cmd/node") && may[pkg] == nil {
+			known = false // each room is named: else a new one could know all
+		}
+		if !known {
+			t.Errorf("%s: package %s is not in the import table", path, pkg)
+			return
+		}
+		for _, name := range imports {
+			for module, users := range outside {
+				if under(name, module) || strings.HasPrefix(name, module+"/") {
+					ok := test
+					for _, u := range users {
+						ok = ok || under(pkg, u)
+					}
+					if !ok {
+						t.Errorf("%s imports %s, which is for %s only", path, name, strings.Join(users, ", "))
+					}
+				}
+			}
+			own, inside := strings.CutPrefix(name, "everpage/")
+			if !inside || test && under(own, "deploy") || own == pkg {
+				continue
+			}
+			ok := internalTo(pkg, own)
+			for _, a := range list {
+				ok = ok || a == own || a == "" || a == "pageapi/pagepb" && under(own, a)
+			}
+			if !ok && !test {
+				t.Errorf("%s imports %s: the import table allows %s only %q", path, own, pkg, list)
+			}
+		}
+	})
+	if files < 50 {
+		t.Fatalf("only %d Go files were found", files)
+	}
+}
+
+// The environment, signals and the process's end belong to the commands.
+func TestAmbientStateBelongsToCommands(t *testing.T) {
+	banned := []string{"os.Getenv(", "os.LookupEnv(", "os.Exit(", "signal.Notify", "func init()"}
+	eachFile(t, func(path, pkg string, _ []string, test bool) {
+		if test || under(pkg, "cmd/everpage") || pkg == "cmd/node" || pkg == "cmd/internal/values" || under(pkg, "deploy") || strings.HasSuffix(path, ".pb.go") {
+			return
+		}
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, word := range banned {
+			if strings.Contains(string(b), word) {
+				t.Errorf("%s: %s belongs to cmd", path, strings.TrimSuffix(word, "("))
+			}
+		}
+	})
+}
+
+func TestTopLevelHoldsOnlyItsFolders(t *testing.T) {
+	want := map[string]bool{"cluster": true, "chunk": true, "wal": true, "redo": true, "pageapi": true, "backup": true, "cmd": true, "deploy": true,
+		"docs": true, "README.md": true, "ARCHITECTURE.md": true, "LICENSE": true, "Makefile": true, "go.mod": true, "go.sum": true,
+		"bin": true, "dist": true, "out": true} // made by make, ignored by git
+	entries, err := os.ReadDir(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		if !want[e.Name()] && !strings.HasPrefix(e.Name(), ".") {
+			t.Errorf("%s does not belong at the top", e.Name())
+		}
+	}
+}
