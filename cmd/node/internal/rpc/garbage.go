@@ -112,7 +112,8 @@ func (s *backupService) onLiving(ctx context.Context, id string, r *pb.CollectGa
 		}
 	}()
 	resp, err := s.on(ctx, id, r)
-	if err != nil && errors.Is(context.Cause(ctx), errAway) {
+	alive, _ := s.n.cluster.Alive(id) // a broken connection fails the call before the goroutine has run
+	if err != nil && (!alive || errors.Is(context.Cause(ctx), errAway)) {
 		err = errAway
 	}
 	cancel(nil)
