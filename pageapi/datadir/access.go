@@ -3,13 +3,14 @@ package datadir
 import (
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
 	"everpage/wal/pg"
 )
 
-// access turns lines of pg_hba.conf, pg_ident.conf or pg_hosts.conf, and of files that these include, into comments where they name a file that is not there:
-// no server starts with one. Lines of pg_hosts.conf name certificates.
+// access comments out the records of pg_hba.conf, pg_ident.conf or pg_hosts.conf, and of the files that these include,
+// that name a missing file. No server starts with such a record. Those of pg_hosts.conf also name certificates.
 func (r *confReader) access(p string, m pg.Major, certificates bool) {
 	f := r.files[p]
 	if f == nil || r.read[p] {
@@ -17,8 +18,9 @@ func (r *confReader) access(p string, m pg.Major, certificates bool) {
 	}
 	r.read[p] = true
 	var out strings.Builder
-	for _, line := range accessLines(string(f.Content)) {
-		if why := r.unreachable(p, m, certificates, accessTokens(line)); why != "" {
+	for _, record := range pg.SplitHBA(string(f.Content)) {
+		line := record.Text
+		if why := r.unreachable(p, m, certificates, record.Fields); why != "" {
 			r.notes = append(r.notes, fmt.Sprintf("%s: the line %q is commented out: %s", p, strings.TrimSpace(line), why))
 			for part := range strings.Lines(line) {
 				out.WriteString("# left out of this copy: " + part)
@@ -30,8 +32,8 @@ func (r *confReader) access(p string, m pg.Major, certificates bool) {
 	f.Content = []byte(out.String())
 }
 
-// unreachable tells what a line refers to and is not there, "" if all is. Includes that stay are followed.
-func (r *confReader) unreachable(file string, m pg.Major, certificates bool, tokens []accessToken) string {
+// unreachable returns why a record cannot stay, or "" if it can. It also processes the files that the record includes.
+func (r *confReader) unreachable(file string, m pg.Major, certificates bool, fields [][]pg.HBAToken) string {
 	at := func(name string) string {
 		if path.IsAbs(name) {
 			return name
@@ -44,10 +46,12 @@ func (r *confReader) unreachable(file string, m pg.Major, certificates bool, tok
 		}
 		return r.files[p] == nil
 	}
-	if m >= 16 && len(tokens) == 2 {
-		switch p := at(tokens[1].text); tokens[0].text {
+	if m >= 16 && len(fields) == 2 {
+		directive := fields[0][0].Text
+		p := at(fields[1][0].Text)
+		switch directive {
 		case "include", "include_if_exists":
-			if tokens[0].text == "include" && missing(p) {
+			if directive == "include" && missing(p) {
 				return "the file is not in the source's data directory"
 			}
 			r.access(p, m, certificates)
@@ -69,90 +73,26 @@ func (r *confReader) unreachable(file string, m pg.Major, certificates bool, tok
 			return ""
 		}
 	}
-	for _, t := range tokens {
-		if name, ok := strings.CutPrefix(t.text, "@"); ok && !t.quoted && name != "" && missing(at(name)) {
+	for _, t := range slices.Concat(fields...) {
+		if name, ok := strings.CutPrefix(t.Text, "@"); ok && !t.Quoted && name != "" && missing(at(name)) {
 			return "the file that it names is not in the source's data directory"
 		}
 	}
-	if certificates && !r.hasCertificates(tokens, missing) {
+	if certificates && !hasCertificates(fields, missing) {
 		return "a certificate or key that it names is not in the source's data directory"
 	}
 	return ""
 }
 
-// hasCertificates tells whether the files of a line of pg_hosts.conf are there: {host names, certificate, key, CA, …}, relative to the data directory.
-func (r *confReader) hasCertificates(tokens []accessToken, missing func(string) bool) bool {
-	field := -1
-	for _, t := range tokens {
-		if !t.listed {
-			field++
-		}
-		if field >= 1 && field <= 3 && t.text != "" && missing(path.Clean(t.text)) {
-			return false
+// hasCertificates reports whether the files of a record of pg_hosts.conf exist. Its second to fourth fields name the
+// certificate, the key and the CA, relative to the data directory.
+func hasCertificates(fields [][]pg.HBAToken, missing func(string) bool) bool {
+	for i := 1; i < min(len(fields), 4); i++ {
+		for _, t := range fields[i] {
+			if t.Text != "" && missing(path.Clean(t.Text)) {
+				return false
+			}
 		}
 	}
 	return true
-}
-
-// accessLines are the lines of such a file; one that ends with a backslash goes on in the next.
-func accessLines(text string) (lines []string) {
-	whole := ""
-	for line := range strings.Lines(text) {
-		whole += line
-		if !strings.HasSuffix(strings.TrimRight(line, "\r\n"), `\`) {
-			lines = append(lines, whole)
-			whole = ""
-		}
-	}
-	if whole != "" {
-		lines = append(lines, whole)
-	}
-	return lines
-}
-
-// accessToken is a word of a line.
-type accessToken struct {
-	text   string
-	quoted bool // it begins with a quote
-	listed bool // behind a comma: it goes on the list of the word before
-}
-
-// accessTokens are a line's words, as next_token of hba.c reads them.
-func accessTokens(line string) (tokens []accessToken) {
-	line = strings.NewReplacer("\\\r\n", "", "\\\n", "").Replace(line)
-	var t strings.Builder
-	began, quoted, inside, listed := false, false, false, false
-	end := func() {
-		if began {
-			tokens = append(tokens, accessToken{t.String(), quoted, listed})
-			listed = false
-		}
-		t.Reset()
-		began, quoted = false, false
-	}
-	for i := 0; i < len(line); i++ {
-		switch c := line[i]; {
-		case c == '"' && inside && i+1 < len(line) && line[i+1] == '"':
-			i++
-			t.WriteByte('"')
-		case c == '"':
-			quoted = quoted || !began
-			began, inside = true, !inside
-		case inside:
-			t.WriteByte(c)
-		case c == '#':
-			end()
-			return tokens
-		case c == ' ', c == '\t', c == '\r', c == '\n':
-			end()
-		case c == ',':
-			end()
-			listed = true
-		default:
-			began = true
-			t.WriteByte(c)
-		}
-	}
-	end()
-	return tokens
 }

@@ -172,11 +172,16 @@ func TestAccessTokens(t *testing.T) {
 		"\"@no\" \"a\"\"b\" c\"d e\"": `@no* a"b* cd e`, "a \\\n b \\\r\n c": "a b c", "x #\\\n@y": "x", "\"open": "open*", "\"\"": "*",
 	} {
 		var got []string
-		for _, a := range accessTokens(line) {
-			if a.quoted {
-				a.text += "*"
+		for _, record := range pg.SplitHBA(line) {
+			if record.Text != line {
+				t.Errorf("%q is split at %q", line, record.Text)
 			}
-			got = append(got, a.text)
+			for _, token := range slices.Concat(record.Fields...) {
+				if token.Quoted {
+					token.Text += "*"
+				}
+				got = append(got, token.Text)
+			}
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("%q is read as %q, want %q", line, got, want)

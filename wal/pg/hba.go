@@ -62,17 +62,10 @@ func (r *hbaReader) lines(file, text string, depth int) (lines []HBALine, err er
 	if r.opened++; depth > maxHBADepth || r.opened > maxHBAFiles {
 		return nil, fmt.Errorf("could not open file %q: maximum nesting depth exceeded", file)
 	}
-	physical := strings.Split(text, "\n")
-	for i := 0; i < len(physical); i++ {
-		line := HBALine{File: file, Number: i + 1}
-		var record strings.Builder
-		for ; i < len(physical); i++ {
-			part, continued := strings.CutSuffix(strings.TrimRight(physical[i], "\r"), `\`)
-			if record.WriteString(part); !continued {
-				break
-			}
-		}
-		if line.Fields, err = r.fields(file, record.String(), depth); err != nil {
+	for _, record := range SplitHBA(text) {
+		line := HBALine{File: file, Number: record.Number}
+		line.Fields, err = r.fields(file, record.Fields, depth)
+		if err != nil {
 			return nil, err
 		}
 		expanded, err := r.expand(line, depth)
@@ -134,16 +127,11 @@ func (r *hbaReader) expand(line HBALine, depth int) (lines []HBALine, err error)
 	return lines, nil
 }
 
-// fields splits a record. As in PostgreSQL, a field that consists of an empty @file is no field at all.
-func (r *hbaReader) fields(file, record string, depth int) (fields [][]HBAToken, err error) {
-	for record != "" {
+// fields expands the @files of a record. As in PostgreSQL, a field that consists of an empty @file is no field at all.
+func (r *hbaReader) fields(file string, record [][]HBAToken, depth int) (fields [][]HBAToken, err error) {
+	for _, tokens := range record {
 		var field []HBAToken
-		for more := true; more; {
-			var token HBAToken
-			var found bool
-			if token, record, found, more = nextHBAToken(record); !found {
-				break
-			}
+		for _, token := range tokens {
 			if token.Quoted || len(token.Text) < 2 || token.Text[0] != '@' {
 				field = append(field, token)
 				continue
@@ -171,6 +159,48 @@ func (r *hbaReader) fields(file, record string, depth int) (fields [][]HBAToken,
 		}
 	}
 	return fields, nil
+}
+
+// HBARecord is a line of pg_hba.conf, or of a file with its syntax, together with the lines that continue it.
+type HBARecord struct {
+	Number int          // of its first line
+	Text   string       // as it is in the file, with the line ends
+	Fields [][]HBAToken // none for a comment or an empty line
+}
+
+// SplitHBA splits a file into records without expanding anything. Their texts add up to the file.
+func SplitHBA(text string) (records []HBARecord) {
+	lines := slices.Collect(strings.Lines(text))
+	var joined strings.Builder
+	first := 0
+	for i, line := range lines {
+		part, continued := strings.CutSuffix(strings.TrimRight(line, "\r\n"), `\`)
+		joined.WriteString(part)
+		if continued && i+1 < len(lines) {
+			continue
+		}
+		records = append(records, HBARecord{Number: first + 1, Text: strings.Join(lines[first:i+1], ""), Fields: hbaFields(joined.String())})
+		joined.Reset()
+		first = i + 1
+	}
+	return records
+}
+
+func hbaFields(record string) (fields [][]HBAToken) {
+	inList := false
+	for {
+		token, rest, found, comma := nextHBAToken(record)
+		if !found {
+			return fields
+		}
+		if !inList {
+			fields = append(fields, nil)
+		}
+		last := len(fields) - 1
+		fields[last] = append(fields[last], token)
+		record = rest
+		inList = comma
+	}
 }
 
 // nextHBAToken reads one word. comma reports that the list goes on.
