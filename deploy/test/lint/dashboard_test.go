@@ -1,36 +1,76 @@
 package lint
 
 import (
+	"bytes"
+	"encoding/json"
+	"image"
 	"os"
+	"slices"
 	"testing"
-
-	"github.com/grafana/grafana-foundation-sdk/go/cog"
-	"github.com/grafana/grafana-foundation-sdk/go/dashboard"
-	"github.com/grafana/grafana-foundation-sdk/go/prometheus"
-	"github.com/grafana/grafana-foundation-sdk/go/stat"
-	"github.com/grafana/grafana-foundation-sdk/go/timeseries"
 )
 
-// TestDashboard reads the dashboard as Grafana's own types do: no field is unknown, missing or of another type.
-func TestDashboard(t *testing.T) {
-	known := cog.NewRuntime()
-	known.RegisterPanelcfgVariant(stat.VariantConfig())
-	known.RegisterPanelcfgVariant(timeseries.VariantConfig())
-	known.RegisterDataqueryVariant(prometheus.VariantConfig())
+// panel has the fields that the dashboard's panels use, so that a misspelled or mistyped one fails to decode.
+type panel struct {
+	ID                       int
+	Type, Title, Description string
+	Collapsed                bool
+	Panels                   []panel
+	GridPos                  struct{ X, Y, W, H int }
+	Datasource               struct{ Type, UID string }
+	Targets                  []struct{ RefID, Expr, LegendFormat string }
+	FieldConfig              struct {
+		Defaults struct {
+			Unit       string
+			Min        float64
+			Thresholds struct {
+				Mode  string
+				Steps []struct {
+					Color string
+					Value *float64
+				}
+			}
+		}
+		Overrides []json.RawMessage
+	}
+	Options json.RawMessage // appearance only
+}
 
-	b, err := os.ReadFile("../../grafana/everpage.json")
+// TestDashboard checks the structure of the dashboard. The end-to-end tests run its queries in Prometheus.
+func TestDashboard(t *testing.T) {
+	text, err := os.ReadFile("../../grafana/everpage.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	//lint:ignore SA1019 the newer format is read by Grafana 12 and later only, this one by all
-	var board dashboard.Dashboard
-	if err := board.UnmarshalJSONStrict(b); err != nil && err.Error() != "" { // it returns an empty list of errors for none
+	var board struct{ Panels json.RawMessage }
+	if err := json.Unmarshal(text, &board); err != nil {
 		t.Fatal(err)
 	}
-	if err := board.Validate(); err != nil {
-		t.Fatal(err)
+	decoder := json.NewDecoder(bytes.NewReader(board.Panels))
+	decoder.DisallowUnknownFields()
+	var panels []panel
+	if err := decoder.Decode(&panels); err != nil || len(panels) == 0 {
+		t.Fatalf("the dashboard has %d panels: %v", len(panels), err)
 	}
-	if len(board.Panels) == 0 {
-		t.Fatal("the dashboard has no panels")
+	const gridWidth = 24
+	for i, p := range panels {
+		if p.area().Empty() || p.area().Max.X > gridWidth {
+			t.Errorf("%q does not fit into the grid", p.Title)
+		}
+		for _, other := range panels[:i] {
+			if p.ID == other.ID || p.area().Overlaps(other.area()) {
+				t.Errorf("%q has the ID or the place of %q", p.Title, other.Title)
+			}
+		}
+		if !slices.Contains([]string{"row", "stat", "timeseries"}, p.Type) {
+			t.Errorf("%q has the unknown type %q", p.Title, p.Type)
+		}
+		if p.Type != "row" && (len(p.Targets) == 0 || p.Datasource.UID != "${datasource}") {
+			t.Errorf("%q does not query the chosen data source", p.Title)
+		}
 	}
+}
+
+func (p panel) area() image.Rectangle {
+	at := p.GridPos
+	return image.Rect(at.X, at.Y, at.X+at.W, at.Y+at.H)
 }
