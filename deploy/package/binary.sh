@@ -2,6 +2,7 @@
 # binary.sh FILE [RELEASE]   build everpage as it is published, for GOOS and GOARCH. CC names the C compiler for Linux.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+unset GOFLAGS # those of the Makefile turn optimizations off
 link="-s -w ${2:+-X everpage/cmd/node.release=$2}"
 if [ "$(go env GOOS)" = linux ]; then
 	# Without cgo Pebble's cache would be in Go's heap, and count against a node's memory limit. The binary is static, so

@@ -90,7 +90,8 @@ func TestMakeTargetsExist(t *testing.T) {
 	for _, p := range allPages(t) {
 		for _, code := range p.code() {
 			if m := invocation.FindStringSubmatch(code); m != nil {
-				if found++; !strings.Contains(makefile, "\n"+m[1]+":") {
+				found++
+				if !regexp.MustCompile(`\n([a-z0-9-]+ )*` + m[1] + `[ :]`).MatchString(makefile) {
 					t.Errorf("%s: the Makefile has no target %s", p.path, m[1])
 				}
 			}

@@ -3,12 +3,17 @@
 #
 #   before.sh VERSION             print the path of its everpage binary, building it when absent
 #   before.sh --source VERSION    print the path of its source tree
+#   before.sh --commit VERSION    print its commit
 #
 # VERSION is a release in the table of docs/upgrading.md, or any commit.
 set -euo pipefail
 want=binary
-if [ "${1:-}" = --source ]; then want=source; shift; fi
-release=${1:?usage: before.sh [--source] VERSION}
+case ${1:-} in --source | --commit)
+	want=${1#--}
+	shift
+	;;
+esac
+release=${1:?usage: before.sh [--source | --commit] VERSION}
 cd "$(dirname "$0")/../../.."
 commit=$(awk -v release="$release" '$1 == "|" && $2 "" == release && $4 ~ /^[0-9a-f]+$/ && length($4) >= 7 { print $4 }' docs/upgrading.md)
 commit=${commit:-$release}

@@ -1,0 +1,123 @@
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	"everpage/deploy/postgres"
+)
+
+// command is a program and its arguments.
+type command []string
+
+// newestWithDump is the newest major whose test build has pg_dump.
+const newestWithDump = 18
+
+// sliceCommands returns what CI runs of a share.
+func (s share) sliceCommands(major int, extra []string) []command {
+	flags := slices.Concat([]string{"-timeout=30m"}, s.slice, extra)
+	return s.withSetup(s.test(s.tests, flags, major))
+}
+
+// fullCommands returns what make long runs of a share.
+func (s share) fullCommands(extra []string) []command {
+	var tests []string
+	for _, test := range s.tests {
+		name, _, _ := strings.Cut(test, "/")
+		tests = append(tests, name)
+	}
+	flags := slices.Concat([]string{"-timeout=4h", "-v"}, s.full, extra)
+	var commands []command
+	for major := postgres.Oldest; major <= postgres.Newest; major++ {
+		commands = append(commands, s.test(tests, flags, major))
+	}
+	return s.withSetup(slices.CompactFunc(commands, slices.Equal)...) // they are equal unless a flag names the major
+}
+
+func (s share) withSetup(commands ...command) []command {
+	if s.setup == "" {
+		return commands
+	}
+	return append([]command{{s.setup}}, commands...)
+}
+
+func (s share) directories() []string {
+	if len(s.packages) == 0 {
+		return []string{e2e}
+	}
+	return s.packages
+}
+
+func (s share) test(tests, flags []string, major int) command {
+	if s.script != "" {
+		return command{s.script}
+	}
+	c := command{"go", "test", "-vet=off", "-ldflags=-s", "-count=1"}
+	if len(tests) == 0 {
+		c = append(c, "-race")
+	} else {
+		c = append(c, "-tags=long,pebblegozstd", "-run="+pattern(tests))
+	}
+	for _, dir := range s.directories() {
+		c = append(c, "./"+dir)
+	}
+	c = append(c, flags...)
+	majors := strings.NewReplacer("$major", strconv.Itoa(major), "$dumpMajor", strconv.Itoa(min(major, newestWithDump)))
+	for i := range c {
+		c[i] = majors.Replace(c[i])
+	}
+	return c
+}
+
+// pattern returns a value of go test's -run that matches whole names only.
+func pattern(tests []string) string {
+	var alternatives []string
+	for _, test := range tests {
+		alternatives = append(alternatives, "^"+strings.ReplaceAll(test, "/", "$/^")+"$")
+	}
+	return strings.Join(alternatives, "|")
+}
+
+// find returns the shares of a suite, or else the share with a name or a position in the table.
+func find(name string) ([]share, error) {
+	suite := slices.DeleteFunc(slices.Clone(shares), func(s share) bool { return s.suite != name })
+	if len(suite) > 0 {
+		return suite, nil
+	}
+	for i, s := range shares {
+		if name == s.name || name == strconv.Itoa(i+1) {
+			return []share{s}, nil
+		}
+	}
+	return nil, fmt.Errorf(`no suite or share is named %q; "make long" lists them`, name)
+}
+
+// choose returns the shares of a CI run. The required ones run in any case: those of every run, and one of the rotation.
+// The optional ones cover a changed file. Their order is random, so that all get their turn when time is short.
+func choose(random *rand.Rand, changed []string) (required, optional []share) {
+	var rotation []share
+	for _, s := range shares {
+		switch s.when {
+		case always:
+			required = append(required, s)
+		case inRotation:
+			rotation = append(rotation, s)
+		}
+	}
+	for i, index := range random.Perm(len(rotation)) {
+		s := rotation[index]
+		if i == 0 {
+			required = append(required, s)
+		} else if slices.ContainsFunc(changed, s.coversFile) {
+			optional = append(optional, s)
+		}
+	}
+	return required, optional
+}
+
+func (s share) coversFile(file string) bool {
+	return slices.ContainsFunc(s.covers, func(dir string) bool { return strings.HasPrefix(file, dir+"/") })
+}

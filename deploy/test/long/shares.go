@@ -1,0 +1,288 @@
+package main
+
+import "slices"
+
+// share is a row of the table of long tests. A suite consists of all shares that name it.
+//
+// In tests and flags, $major stands for a major version of PostgreSQL, and $dumpMajor for the nearest one whose test build
+// has pg_dump. CI chooses one major. A full run takes all subtests, and repeats a share whose flags name a major.
+type share struct {
+	name    string
+	suite   string
+	minutes int      // that CI's slice takes on 2 cores, with what it has to compile
+	covers  []string // directories whose changes make CI prefer the share
+	when    schedule
+
+	setup    string   // script that installs what the share needs
+	script   string   // runs instead of go test
+	packages []string // default: the end-to-end tests
+	tests    []string // none: the ordinary tests of the packages, under the race detector
+	full     []string // flags of the test binary in make long
+	slice    []string // likewise in CI
+}
+
+// schedule says when CI runs a share.
+type schedule int
+
+const (
+	inRotation schedule = iota
+	always
+	onRequest // only make long runs it
+)
+
+const e2e = "deploy/test/e2e"
+
+// The directories of each subject.
+var (
+	pageCode   = []string{"wal", "redo", "chunk"}
+	nodeCode   = []string{"cluster", "cmd/node"}
+	followCode = []string{"wal/stream", "cmd/node"}
+	storeCode  = []string{"backup", "chunk", "cmd/node"}
+	copyCode   = []string{"pageapi", "cmd/clone"}
+	rowCode    = []string{"cmd/internal/rows", "pageapi/mvcc", "pageapi/pgcatalog", "wal/heap"}
+	branchCode = []string{"cmd/internal/endpoint", "cmd/internal/branchquorum", "cmd/node/internal/named", "cmd/node/internal/branchrpc"}
+	importCode = []string{"cmd/internal/replay", "cmd/internal/restorecmd", "cmd/everpage/internal/backupimport", "cmd/everpage/internal/pgbackrest"}
+)
+
+const networkTools = "deploy/test/chaos/tools.sh"
+
+var shares = []share{
+	{
+		name: "branch-faults", suite: "branches", minutes: 6, covers: branchCode,
+		setup: networkTools,
+		tests: []string{
+			"TestBranchesUnderFaults",
+			"TestBranchesFollowTheirSource",
+			"TestBranchesWithCorruptCopies",
+			"TestBranchesEraseMaskedValues/$major",
+			"TestBranchesAreResetAndRestored",
+		},
+		slice: []string{"-branch-faults=25"},
+	},
+	{
+		name: "branch-servers", suite: "branches", minutes: 6, covers: branchCode,
+		setup: networkTools,
+		tests: []string{
+			"TestBranchesOfAllMajors/$major",
+			"TestBranchesLeaveDiskToTheirSource",
+			"TestBranchesBehindAFullEndpoint",
+			"TestBranchesOutliveTheirAcceptors",
+			"TestBranchesKeepCommitsThroughGrowthAndDamage",
+			"TestBranchesSurviveACorruptMark",
+			"TestBranchesSpareASmallNode",
+			"TestBranchesThatCannotStartAreReported",
+			"TestBranchesAreRecoveredOrReported",
+		},
+	},
+	{
+		name: "branch-clients", suite: "branches", minutes: 4, covers: branchCode,
+		tests: []string{"TestBranchesUnderRealClients"},
+	},
+	{
+		name: "source-faults", suite: "sources", minutes: 6, covers: nodeCode,
+		tests: []string{"TestSourcesUnderFaults", "TestSourcesBesideAnUnknownRecord"},
+		slice: []string{"-sources-majors=15,17"},
+	},
+	{
+		name: "source-placement", suite: "sources", minutes: 6, covers: nodeCode,
+		tests: []string{
+			"TestSourcesMoveBetweenNodes",
+			"TestSourcesInTheObjectStore",
+			"TestSourcesShareTheDiskBudget",
+			"TestSourcesCatchUpOnEveryNode",
+			"TestSourcesAreFollowedToOtherNodes",
+			"TestSourcesAreForwardedWithoutCertificates",
+			"TestSourcesWithALimitedCertificate",
+			"TestSourcesListedByOtherNodes",
+			"TestSourcesOfCopies",
+			"TestSourcesImpliedLater",
+		},
+	},
+	{
+		name: "row-oracles", suite: "rows", minutes: 6, covers: rowCode,
+		tests: []string{
+			"TestRowsOnEachMajor/$major-.*",
+			"TestRowsOnThreeNodes",
+			"TestRowsAfterCollection",
+			"TestRowsFromTheStoreAlone",
+			"TestRowsBeyondLocalHistory",
+			"TestRowsAcrossFailover",
+		},
+		slice: []string{"-rows-sample=6"},
+	},
+	{
+		name: "row-situations", suite: "rows", minutes: 6, covers: rowCode,
+		tests: []string{
+			"TestRowHistoryInEachSituation",
+			"TestRescueInEachSituation",
+			"TestUndoServersInEachSituation/$major",
+			"TestWritesInEachSituation",
+			"TestRefillInEachSituation",
+			"TestUndoManyTables",
+		},
+		slice: []string{"-rows-sample=6"},
+	},
+	{
+		name: "accidents", suite: "rows", minutes: 6, covers: rowCode,
+		tests: []string{"TestAccidentsOnEachMajor/$major", "TestAccidentsInEachSituation", "TestAccidentsOfRealTools"},
+	},
+	{
+		name: "undo-ddl", suite: "rows", minutes: 3, covers: rowCode,
+		packages: []string{"cmd/internal/rows/undo"},
+		tests:    []string{"TestUndoEachKindOfDDL", "TestUndoDDLOfConfiguredExtension", "TestLargeObjectAfterLaterDDL"},
+		slice:    []string{"-ddl-major=$dumpMajor"},
+	},
+	{
+		name: "row-trace", suite: "rows", minutes: 1, covers: rowCode,
+		packages: []string{"cmd/internal/rows/rowtrace"},
+		tests:    []string{"TestTraceOfCounter"},
+	},
+	{
+		name: "majors", suite: "majors", minutes: 4, covers: slices.Concat(copyCode, rowCode),
+		tests: []string{
+			"TestCopiesOfEachMajor/$major",
+			"TestRightsOfTodayOnOtherMajors/$major",
+			"TestRescueDefinitionsOnOtherMajors/$major",
+			"TestRescueWithoutPgDump",
+			"TestRowHistoryOnEachMajor/$major",
+		},
+		slice: []string{"-rows-sample=6"},
+	},
+	{
+		name: "released-data", suite: "rolling", minutes: 8, when: always,
+		tests: []string{"TestDataOfEarlierReleases"},
+	},
+	{
+		name: "upgrades", suite: "rolling", minutes: 8, covers: nodeCode,
+		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
+	},
+	{
+		name: "store-faults", suite: "storefaults", minutes: 8, covers: storeCode,
+		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestTakeover", "TestRecoveredWithoutPassword", "TestDiskBudget"},
+	},
+	{
+		name: "local-history", suite: "storefaults", minutes: 4, covers: storeCode,
+		tests: []string{
+			"TestLocalHistoryRestoredInPlace",
+			"TestLocalHistoryOnThreeNodes",
+			"TestLocalHistoryAndLosses",
+			"TestLocalHistoryWithOlderImages",
+		},
+	},
+	{
+		name: "kept-points", suite: "kept-points", minutes: 2, covers: storeCode,
+		tests: []string{"TestKeptPointsOnThreeNodes"},
+	},
+	{
+		name: "expiry", suite: "expiry", minutes: 5, covers: storeCode,
+		tests: []string{"TestRetentionAfterTwentyFailovers", "TestRetentionAfterRestoresInPlace"},
+	},
+	{
+		name: "stock-standbys", suite: "standbys", minutes: 4, covers: followCode,
+		tests: []string{"TestStandbysAtRandom", "TestTenRestoresInPlace"},
+		slice: []string{"-standby-steps=44"},
+	},
+	{
+		name: "from-standby", suite: "standbys", minutes: 4, covers: followCode,
+		tests: []string{"TestFromStandbyOnThreeNodes/$major", "TestFromStandbyOfAnArchive"},
+	},
+	{
+		name: "primary", suite: "primary", minutes: 5, covers: followCode,
+		tests: []string{
+			"TestPrimaryCommitsAtRandom",
+			"TestPrimaryFaultsAreDiagnosed",
+			"TestPrimaryFaultsBehindProxy",
+			"TestDutiesFailInTurn",
+		},
+		slice: []string{"-primary-steps=25"},
+	},
+	{
+		name: "import-faults", suite: "imports", minutes: 3, covers: importCode,
+		tests: []string{"TestImportIsDurable", "TestImportChoosesAndConfinesPgBackRest"},
+	},
+	{
+		name: "backup-tools", suite: "imports", minutes: 5, covers: importCode,
+		tests: []string{"TestBackupToolsAreImported", "TestBackupsOfEachMajor/$major"},
+	},
+	{
+		name: "pages", suite: "longrun", minutes: 3, covers: pageCode,
+		tests: []string{"TestLongRunPages"},
+		full:  []string{"-longrun-rounds=14"},
+		slice: []string{"-longrun-major=$major"},
+	},
+	{
+		name: "kills", suite: "longrun", minutes: 3, covers: pageCode,
+		tests: []string{"TestLongRunKills"},
+		full:  []string{"-longrun-rounds=5"},
+		slice: []string{"-longrun-major=$major"},
+	},
+	{
+		name: "restores", suite: "longrun", minutes: 3, covers: copyCode,
+		tests: []string{"TestLongRunRestores"},
+		full:  []string{"-longrun-rounds=2", "-longrun-copies=20"},
+		slice: []string{"-longrun-major=$major", "-longrun-copies=2"},
+	},
+	{
+		name: "clones", suite: "longrun", minutes: 3, covers: copyCode,
+		tests: []string{"TestLongRunClones"},
+		full:  []string{"-longrun-major=$major", "-longrun-rounds=2", "-longrun-copies=15"},
+		slice: []string{"-longrun-major=$major", "-longrun-copies=2"},
+	},
+	{
+		name: "clone-faults", suite: "longrun", minutes: 3, covers: copyCode,
+		tests: []string{"TestLongRunCloneFaults"},
+		full:  []string{"-longrun-rounds=4"},
+		slice: []string{"-longrun-major=$major"},
+	},
+	{
+		name: "limits", suite: "longrun", minutes: 3, covers: copyCode,
+		tests: []string{"TestRelFindAmongManyRelations", "TestThousandClients"},
+	},
+	{
+		name: "loss", suite: "loss", minutes: 4, covers: storeCode,
+		tests: []string{"TestLongRunLoss"},
+		full:  []string{"-loss-lsns=50"},
+	},
+	{
+		name: "year", suite: "year", minutes: 8, covers: slices.Concat(storeCode, nodeCode),
+		tests: []string{"TestYearOfOperation"},
+		full:  []string{"-year-steps=40"},
+		slice: []string{"-year-steps=10"},
+	},
+	{
+		name: "console", suite: "console", minutes: 5, covers: []string{"cmd/internal/console", "cmd/everpage"},
+		setup:    "deploy/test/console/tools.sh",
+		packages: []string{"cmd/internal/console"},
+		tests: []string{
+			"TestConsole",
+			"TestConsoleAfterFailover",
+			"TestConsoleBeforeAnAccident",
+			"TestConsoleWithOtherRoles",
+			"TestConsoleInAnIncident",
+			"TestConsoleListsIncidents",
+			"TestConsoleWithSources",
+			"TestConsoleListsBranches",
+		},
+	},
+	{
+		name: "race-storage", suite: "race", minutes: 15, covers: []string{"backup", "chunk", "wal"},
+		packages: []string{"backup/...", "chunk/...", "wal/..."},
+	},
+	{
+		name: "race-cluster", suite: "race", minutes: 15, covers: []string{"cluster", "pageapi"},
+		packages: []string{"cluster/...", "pageapi/..."},
+	},
+	{
+		name: "race-commands", suite: "race", minutes: 15, covers: []string{"cmd"},
+		packages: []string{"cmd/..."},
+	},
+	{
+		name: "debian", suite: "package", minutes: 12, covers: []string{"deploy/package", "deploy/systemd"},
+		script: "deploy/test/package/test.sh",
+	},
+	{
+		name: "arm64", suite: "arm64", minutes: 10, when: onRequest,
+		script: "deploy/test/package/arm64-test.sh",
+		tests:  []string{"TestEmulatedNode"},
+	},
+}
