@@ -199,6 +199,7 @@ func (x *expiring) awaitOneTimeline() {
 // the kept points are removed: versions of a page are compressed together only within one lineage.
 func TestRetentionAfterTwentyFailovers(t *testing.T) {
 	sizes := map[bool]int64{}
+	withPoints := map[bool]int64{}
 	needed := map[bool]int64{}
 	for _, promote := range []bool{true, false} {
 		t.Run(fmt.Sprint("promote=", promote), func(t *testing.T) {
@@ -213,7 +214,7 @@ func TestRetentionAfterTwentyFailovers(t *testing.T) {
 				x.restart(promote)
 			}
 			x.settle()
-			x.storeBytes()
+			withPoints[promote] = x.storeBytes()
 			if promote {
 				x.awaitOneTimeline()
 				x.compare(x.node)
@@ -228,6 +229,7 @@ func TestRetentionAfterTwentyFailovers(t *testing.T) {
 			needed[promote] = x.neededBytes()
 		})
 	}
+	t.Logf("with failovers and two kept points, all objects take %.2f times as much", float64(withPoints[true])/float64(withPoints[false]))
 	// The second measure leaves out dead layers in shared objects, which could favour either side.
 	for what, bytes := range map[string]map[bool]int64{"all objects": sizes, "the current layers and WAL": needed} {
 		ratio := float64(bytes[true]) / float64(bytes[false])
