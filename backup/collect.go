@@ -237,8 +237,8 @@ func (c *Collector) Collect(ctx context.Context, dryRun bool) (removed []store.I
 			return nil, err
 		}
 	}
-	// What is older than this and not needed now never is again: manifests of uploads that are under way are refused if they need it, and so uploaded anew, and the
-	// roots that follow go by current manifests.
+	// An older object that is not needed now is never needed again: an upload in progress is refused and repeated if its
+	// manifest names one, and later roots name only current manifests.
 	now := time.Now() // may be hours off, which does not matter to a list
 	if !dryRun {
 		if now, err = Probe(ctx, c.Store, "collect"); err != nil {

@@ -122,7 +122,7 @@ func TestUploadLongerThanGrace(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if err := u.upload(t.Context()); errors.Is(err, ErrConflict) != (knows == "nothing") || err != nil && knows != "nothing" {
+		if err := u.upload(t.Context()); errors.Is(err, ErrConflict) != (knows == "nothing") || (err != nil && knows != "nothing") {
 			t.Errorf("the collector knows %s: %v", knows, err)
 		}
 	}

@@ -124,7 +124,7 @@ func (p policy) imageBudget(m *Manifest, at pg.LSN, size int64) int64 {
 // by a quarter. After that, or after a failure, the budget must more than double until the next attempt.
 func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) error {
 	old, m := u.opt.Registry.Current(key.branch, key.shard), u.known[key]
-	if key.shard == placement.Metadata || m == nil || u.refs[key] != old.Ref || at < m.Layers[0].Hi || at > m.Hi || m.Image != nil && at <= m.Image.Hi {
+	if key.shard == placement.Metadata || m == nil || u.refs[key] != old.Ref || at < m.Layers[0].Hi || at > m.Hi || (m.Image != nil && at <= m.Image.Hi) {
 		return nil
 	}
 	size := m.Layers[0].Length - m.Base.History

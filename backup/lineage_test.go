@@ -51,7 +51,14 @@ func TestWALOfABranchThatIsNotWholeStays(t *testing.T) {
 	u, r := w.uploader(objects, dir)
 	fork := w.lsn - 100
 	u.opt.Root = func() (Root, bool) {
-		return Root{Cluster: "test", SystemID: 7, Major: 15, WALSegmentSize: wal.MinSegmentSize, Main: 2, Lines: []BranchRecord{{Branch: testBranch, Timeline: 1}, {Branch: 2, Parent: testBranch, Fork: fork, Timeline: 2}}}, true
+		return Root{
+			Cluster:        "test",
+			SystemID:       7,
+			Major:          15,
+			WALSegmentSize: wal.MinSegmentSize,
+			Main:           2,
+			Lines:          []BranchRecord{{Branch: testBranch, Timeline: 1}, {Branch: 2, Parent: testBranch, Fork: fork, Timeline: 2}},
+		}, true
 	}
 	if err := u.upload(t.Context()); err != nil {
 		t.Fatal(err)

@@ -67,7 +67,7 @@ func (u *Uploader) Run(ctx context.Context) error {
 		case <-tick.C:
 			u.schedule.look()
 			// After a failure the root may be missing although all layers are there.
-			if due := u.schedule.roundDue(); time.Now().Before(notBefore) || failures == 0 && !due {
+			if due := u.schedule.roundDue(); time.Now().Before(notBefore) || (failures == 0 && !due) {
 				continue
 			}
 			err = u.dueRound(ctx)
@@ -134,7 +134,7 @@ func (u *Uploader) round(ctx context.Context, awaited bool) error {
 	if s := &u.schedule; awaited || s.mergeDue() {
 		s.mergedFor, s.mergePending = s.retention(), false
 		err := u.merges.run(ctx, func() bool {
-			s.mergePending = s.mergePending || !awaited && time.Since(began) >= roundEvery && s.behind()
+			s.mergePending = s.mergePending || (!awaited && time.Since(began) >= roundEvery && s.behind())
 			return s.mergePending
 		})
 		s.mergedAt, s.mergeFailed = time.Now(), err != nil

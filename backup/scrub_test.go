@@ -76,7 +76,12 @@ func TestScrubAfterFailover(t *testing.T) {
 			cancel()
 			<-done
 		}
-		root := &Root{SystemID: id.SystemID, History: history, Main: 2, Lines: []BranchRecord{{Branch: 1, Timeline: 1}, {Branch: 2, Parent: 1, Fork: at, Timeline: 2, History: history.Format()}}}
+		root := &Root{
+			SystemID: id.SystemID,
+			History:  history,
+			Main:     2,
+			Lines:    []BranchRecord{{Branch: 1, Timeline: 1}, {Branch: 2, Parent: 1, Fork: at, Timeline: 2, History: history.Format()}},
+		}
 		resume := map[uint32]pg.LSN{1: older.End(), 2: newer.End()}
 		check := func(want ...string) {
 			t.Helper()

@@ -217,7 +217,7 @@ func (s *Store) commit(b *branchState, p Progress, counted *counters) error {
 	if s.opt.DiskBytes != 0 {
 		size = s.active.Size + s.active.saved
 	}
-	if size >= s.opt.MemtableBytes>>s.early || !s.active.Empty() && s.share.Due(size) {
+	if size >= s.opt.MemtableBytes>>s.early || (!s.active.Empty() && s.share.Due(size)) {
 		return s.freeze()
 	}
 	return nil

@@ -210,7 +210,7 @@ func (s *Store) ExportMetadata(ctx context.Context, branch uint32, from, to pg.L
 	if l.Lo > l.Hi {
 		return l, fmt.Errorf("export of %s: invalid LSN range %s to %s", l.what(), l.Lo, l.Hi)
 	}
-	if now := s.branch(branch).current(); now == nil || l.Delta && from < now.Horizon || l.Hi < now.Horizon {
+	if now := s.branch(branch).current(); now == nil || (l.Delta && from < now.Horizon) || l.Hi < now.Horizon {
 		return l, fmt.Errorf("export of %s: %w", l.what(), ErrBelowHorizon)
 	} else {
 		p.Horizon, p.Pins = now.Horizon, now.Pins
@@ -328,7 +328,7 @@ func (x *exporter) object(p *format.Prefix) {
 			x.err = err
 			return
 		}
-		if !ok || x.l.Delta && v.lsn <= x.l.Lo || v.lsn <= x.progress.Fork {
+		if !ok || (x.l.Delta && v.lsn <= x.l.Lo) || v.lsn <= x.progress.Fork {
 			return
 		}
 		v = x.filter.prune(p, v)

@@ -501,7 +501,8 @@ func (im *Import) commit(path string, versions uint64, change func(n *cover, cha
 		}
 		changed := map[format.CoverKey]bool{}
 		c := old.clone(s.opt.Shards)
-		if change(c, changed); len(changed) > 0 {
+		change(c, changed)
+		if len(changed) > 0 {
 			n = c
 			cover := s.fs.PathJoin(s.opt.Dir, ingestDir, "cover.sst")
 			if err := s.writePairs(cover, c.sortedPairs(im.l.Branch, changed)); err != nil {

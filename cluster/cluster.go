@@ -191,8 +191,16 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, fmt.Errorf("raft service: %w; use --raft to choose another address", err)
 	}
 	c.raft, err = raft.Start(raft.Options{
-		ID: c.id.ID, Dir: filepath.Join(cfg.Dir, "raft"), Listen: listener, Advertise: cfg.Advertise, Bootstrap: len(cfg.Join) == 0 && c.id.ClusterID == "", AddressOf: c.raftAddress,
-		Timeout: cfg.RaftTimeout, Logger: cfg.Logger, Cluster: func() string { return c.machine.State().ID }, Security: cfg.Security,
+		ID:        c.id.ID,
+		Dir:       filepath.Join(cfg.Dir, "raft"),
+		Listen:    listener,
+		Advertise: cfg.Advertise,
+		Bootstrap: len(cfg.Join) == 0 && c.id.ClusterID == "",
+		AddressOf: c.raftAddress,
+		Timeout:   cfg.RaftTimeout,
+		Logger:    cfg.Logger,
+		Cluster:   func() string { return c.machine.State().ID },
+		Security:  cfg.Security,
 	}, c.machine)
 	if err != nil {
 		return nil, errors.Join(err, listener.Close())

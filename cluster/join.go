@@ -89,7 +89,7 @@ func (c *Cluster) HandleJoin(ctx context.Context, r JoinRequest) (JoinAnswer, er
 	if other := c.State().NodeNamed(r.Name); other != nil && other.ID != r.ID {
 		// Two processes can't be at one address, and a dead node that lost its directory comes back under a new id.
 		alive, since := c.Alive(other.ID)
-		put.ReplacesDeadNodeOfSameName = other.PageAddress == r.Page || !alive && !since.IsZero()
+		put.ReplacesDeadNodeOfSameName = other.PageAddress == r.Page || (!alive && !since.IsZero())
 	}
 	if !c.recorded(r) {
 		o, err := c.applyHere(ctx, put)

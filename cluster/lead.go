@@ -150,7 +150,7 @@ func (c *Cluster) vote(ctx context.Context) error {
 	gone := func(id string) bool {
 		n := s.Node(id)
 		alive, since := c.Alive(id)
-		return n == nil || n.State == command.Draining || !alive && !since.IsZero() && time.Since(since) > voterGone
+		return n == nil || n.State == command.Draining || (!alive && !since.IsZero() && time.Since(since) > voterGone)
 	}
 	var voters, spare []raft.Server
 	for _, x := range servers {

@@ -181,7 +181,8 @@ func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution,
 		return nil, err
 	}
 	r := &Resolution{LSN: pg.LSN(resp.Lsn), Note: resp.Note, Branch: resp.Branch, Major: pg.Major(resp.Major)}
-	if r.Stale = resp.GetStale(); t.CatchUp > 0 && resp.Stale == nil {
+	r.Stale = resp.GetStale()
+	if t.CatchUp > 0 && resp.Stale == nil {
 		r.Stale = "the node runs an older release, which does not wait for the primary"
 	}
 	for _, e := range resp.Around {

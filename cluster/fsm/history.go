@@ -178,8 +178,8 @@ func checkNewBranch(s *State, c *command.SetBranch, number uint32) error {
 	return nil
 }
 
-// forkBranch answers the number of the branch that goes on where the parent's timeline was left. One of the same timeline takes its parent's place: its WAL is read
-// again from the fork on, by a release that can redo what the one before could not.
+// forkBranch returns the number of the lineage that continues where the parent's timeline was left. A lineage on the same
+// timeline replaces its parent: a release with better redo replays the WAL again from the fork.
 func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	parent := s.Branch(c.Parent)
 	if c.Parent == 0 || parent == nil {
@@ -198,7 +198,7 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 		return nil, refuse("the server was restored with relations left out, so it requires a new base backup")
 	case !parent.Imported:
 		return nil, refuse("the base backup of lineage %d is not complete", c.Parent)
-	case c.Timeline < parent.Timeline || c.Timeline == parent.Timeline && !slices.Equal(c.History, parent.History):
+	case c.Timeline < parent.Timeline || (c.Timeline == parent.Timeline && !slices.Equal(c.History, parent.History)):
 		return nil, refuse("timeline %d does not follow timeline %d of lineage %d", c.Timeline, parent.Timeline, c.Parent)
 	case c.Fork < parent.Start || c.Fork < parent.Fork:
 		return nil, refuse("timeline %d ended at %s, before lineage %d starts at %s", parent.Timeline, c.Fork, c.Parent, max(parent.Start, parent.Fork))
@@ -214,7 +214,16 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	if err := parses(c.Timeline, c.History); err != nil {
 		return nil, err
 	}
-	b := Branch{Number: s.NextBranch, Parent: c.Parent, Fork: c.Fork, Timeline: c.Timeline, History: c.History, Start: parent.Start, Imported: true, Importer: parent.Importer}
+	b := Branch{
+		Number:   s.NextBranch,
+		Parent:   c.Parent,
+		Fork:     c.Fork,
+		Timeline: c.Timeline,
+		History:  c.History,
+		Start:    parent.Start,
+		Imported: true,
+		Importer: parent.Importer,
+	}
 	if isCopy {
 		b.Begin = restored.Begin
 		s.followed(restored)

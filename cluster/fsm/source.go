@@ -210,7 +210,8 @@ func (src *Source) view(whole *State) *State {
 	for _, n := range whole.Nodes {
 		if h := src.Host(n.ID); h != nil {
 			// A node that is being drained keeps its replicas until the source has another host for them.
-			if n.State = command.Active; h.Leaving {
+			n.State = command.Active
+			if h.Leaving {
 				n.State = command.Draining
 			}
 			v.Nodes = append(v.Nodes, n)

@@ -264,8 +264,8 @@ func (k *keeper) exited(e exit) error {
 // unused reports whether a temporary clone has expired. One that is not running cannot be asked whether it was written
 // to, so it is treated as if it was.
 func (k *keeper) unused(ctx context.Context) bool {
-	if now := time.Now(); k.used.IsZero() || k.Server.alive() && connections(k.Server) > 0 {
-		k.used = now
+	if k.used.IsZero() || (k.Server.alive() && connections(k.Server) > 0) {
+		k.used = time.Now()
 	}
 	idle := time.Since(k.used)
 	if idle < unusedFor || k.home.checkNotFollowed(k.name) != nil {

@@ -194,7 +194,7 @@ func (p *Pool) evict(ctx context.Context, c *Clone) (ended bool) {
 	}
 	sessions, written, err := probe(ctx, p.Home, c)
 	switch {
-	case sessions || err != nil && time.Since(c.Created) < startWait: // those of another process
+	case sessions || (err != nil && time.Since(c.Created) < startWait): // those of another process
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.retired[c.Name] = retired

@@ -59,9 +59,18 @@ func historyViews(list []*pb.BranchInfo) []historyView {
 	for _, b := range list {
 		v := branchJSON(b)
 		out = append(out, historyView{
-			Branch: b.Number, Parent: b.Parent, Main: b.Alias != "", Server: fmt.Sprintf("PostgreSQL %d, system %d, timeline %d", b.Major, b.SystemIdentifier, b.Timeline),
-			Oldest: v.Oldest, Newest: v.Newest, OldestTime: v.OldestTime, NewestTime: v.NewestTime, LocalBytes: b.LocalBytes, StoreBytes: b.StoreBytes, DeletedHours: b.DroppedHours,
-			Expired: b.Expired,
+			Branch:       b.Number,
+			Parent:       b.Parent,
+			Main:         b.Alias != "",
+			Server:       fmt.Sprintf("PostgreSQL %d, system %d, timeline %d", b.Major, b.SystemIdentifier, b.Timeline),
+			Oldest:       v.Oldest,
+			Newest:       v.Newest,
+			OldestTime:   v.OldestTime,
+			NewestTime:   v.NewestTime,
+			LocalBytes:   b.LocalBytes,
+			StoreBytes:   b.StoreBytes,
+			DeletedHours: b.DroppedHours,
+			Expired:      b.Expired,
 		})
 	}
 	return out

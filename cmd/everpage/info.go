@@ -125,8 +125,18 @@ func behindText(bytes uint64, seconds float64) string {
 
 func branchJSON(b *pb.BranchInfo) branchView {
 	v := branchView{
-		Number: b.Number, Alias: b.Alias, Major: b.Major, SystemIdentifier: strconv.FormatUint(b.SystemIdentifier, 10), Timeline: b.Timeline,
-		Oldest: pg.LSN(b.OldestLsn), Newest: pg.LSN(b.NewestLsn), Planned: pg.LSN(b.PlannedLsn), Horizon: pg.LSN(b.HorizonLsn), Holes: append([]string{}, b.Holes...), Damaged: damagedRelations(b.Damaged), Unproven: append([]string{}, b.Unproven...),
+		Number:           b.Number,
+		Alias:            b.Alias,
+		Major:            b.Major,
+		SystemIdentifier: strconv.FormatUint(b.SystemIdentifier, 10),
+		Timeline:         b.Timeline,
+		Oldest:           pg.LSN(b.OldestLsn),
+		Newest:           pg.LSN(b.NewestLsn),
+		Planned:          pg.LSN(b.PlannedLsn),
+		Horizon:          pg.LSN(b.HorizonLsn),
+		Holes:            append([]string{}, b.Holes...),
+		Damaged:          damagedRelations(b.Damaged),
+		Unproven:         append([]string{}, b.Unproven...),
 	}
 	v.RestorePoints = []pointView{}
 	for _, p := range b.RestorePoints {
@@ -142,7 +152,15 @@ func branchJSON(b *pb.BranchInfo) branchView {
 	v.LocalBytes, v.DeletedHours = b.LocalBytes, b.DroppedHours
 	v.Expired = b.Expired
 	if b.BackedUp {
-		v.Backup = &lagView{pg.LSN(b.StoreOldestLsn), pg.LSN(b.StoreNewestLsn), b.BackupLagBytes, b.BackupLagSeconds, b.ArchiveLagBytes, b.ArchiveLagSeconds, b.StoreBytes}
+		v.Backup = &lagView{
+			pg.LSN(b.StoreOldestLsn),
+			pg.LSN(b.StoreNewestLsn),
+			b.BackupLagBytes,
+			b.BackupLagSeconds,
+			b.ArchiveLagBytes,
+			b.ArchiveLagSeconds,
+			b.StoreBytes,
+		}
 	}
 	if b.OldestTimeUs != nil {
 		v.OldestTime = values.Time(pg.Timestamp(*b.OldestTimeUs))

@@ -172,8 +172,16 @@ func statusJSON(st *pb.StatusResponse) statusView {
 func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	rows := [][]string{{"NODE", "ADDRESS", "VERSION", "UPTIME", "PAGE STORE", "WAL", "DISK FREE", "MEMORY"}}
 	for _, n := range st.Nodes {
-		rows = append(rows, []string{n.Name, n.Address, n.Version, (time.Duration(n.UptimeSeconds) * time.Second).String(), values.Size(n.StoreBytes), values.Size(n.SpoolBytes),
-			values.Size(n.DiskFreeBytes), values.Size(n.RssBytes)})
+		rows = append(rows, []string{
+			n.Name,
+			n.Address,
+			n.Version,
+			(time.Duration(n.UptimeSeconds) * time.Second).String(),
+			values.Size(n.StoreBytes),
+			values.Size(n.SpoolBytes),
+			values.Size(n.DiskFreeBytes),
+			values.Size(n.RssBytes),
+		})
 	}
 	if err := columns(w, rows...); err != nil {
 		return err

@@ -149,18 +149,58 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	replicas := replicate.New(keeping)
 	s.store.SetSource(replicas)
 	inspector := damage.New(damage.Options{
-		Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Address: cfg.Listen, Dialer: &link.Dialer{Own: n.keys.Own, Plain: n.plainAt}, Log: s.log, Duties: s.duties,
+		Cluster:  s.cluster,
+		Store:    s.store,
+		Peers:    s.peers,
+		Follower: s.follower,
+		Address:  cfg.Listen,
+		Dialer:   &link.Dialer{Own: n.keys.Own, Plain: n.plainAt},
+		Log:      s.log,
+		Duties:   s.duties,
 	})
 	waiter := latest.New(s.store, s.cluster.State, s.follower.RecordEnd, s.log)
 	s.services = rpc.New(rpc.Options{
-		Node: cfg.Node, ClusterName: cfg.Cluster, Version: Version(), Started: started, Data: s.dir, Spool: s.path(spoolDir), Grace: cfg.GCGrace, StoreKeys: cfg.StoreKeys.Fingerprint(),
-		Server: n.server, Cluster: s.cluster, Store: s.store, Peers: s.peers, Follower: s.follower, Named: s.named, Retention: horizons, Usage: usage, Damage: inspector, Objects: objects, Cache: s.cache,
-		Latest: waiter, Journal: s.journal, Trimmer: s.trimmer, Keys: n.keys, Log: s.log, Duties: s.duties,
+		Node:        cfg.Node,
+		ClusterName: cfg.Cluster,
+		Version:     Version(),
+		Started:     started,
+		Data:        s.dir,
+		Spool:       s.path(spoolDir),
+		Grace:       cfg.GCGrace,
+		StoreKeys:   cfg.StoreKeys.Fingerprint(),
+		Server:      n.server,
+		Cluster:     s.cluster,
+		Store:       s.store,
+		Peers:       s.peers,
+		Follower:    s.follower,
+		Named:       s.named,
+		Retention:   horizons,
+		Usage:       usage,
+		Damage:      inspector,
+		Objects:     objects,
+		Cache:       s.cache,
+		Latest:      waiter,
+		Journal:     s.journal,
+		Trimmer:     s.trimmer,
+		Keys:        n.keys,
+		Log:         s.log,
+		Duties:      s.duties,
 	})
 	leading := lead.Options{
-		SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Cluster: s.cluster, Peers: s.peers, Follower: s.follower, Retention: horizons, Usage: usage, Log: s.log, Duties: s.duties,
-		DeadAfter: cfg.DeadAfter, SlotGrace: cfg.SlotGrace, HorizonGrace: cfg.HorizonGrace, TakeoverAfter: cfg.TakeoverAfter, DroppedHour: cfg.DroppedHour,
-		Recovered: cfg.Recover,
+		SlotOwner:     fsm.SlotOwner(cfg.Cluster, s.name),
+		Cluster:       s.cluster,
+		Peers:         s.peers,
+		Follower:      s.follower,
+		Retention:     horizons,
+		Usage:         usage,
+		Log:           s.log,
+		Duties:        s.duties,
+		DeadAfter:     cfg.DeadAfter,
+		SlotGrace:     cfg.SlotGrace,
+		HorizonGrace:  cfg.HorizonGrace,
+		TakeoverAfter: cfg.TakeoverAfter,
+		DroppedHour:   cfg.DroppedHour,
+		Recovered:     cfg.Recover,
 	}
 	s.parts = append(s.parts, inspector.Run, replicas.Run, s.follower.WatchStranded, s.services.Run, s.watch,
 		func(ctx context.Context) error { return s.reportBacklog(ctx, objects) },
@@ -203,10 +243,25 @@ func (s *source) watch(ctx context.Context) error {
 func (s *source) newFollower() (*follow.Follower, error) {
 	cfg := &s.node.cfg
 	opt := follow.Options{
-		Node: cfg.Node, SlotOwner: fsm.SlotOwner(cfg.Cluster, s.name), Data: s.dir, Spool: s.path(spoolDir), SpoolKeep: cfg.SpoolKeep, SpoolReserve: cfg.spoolReserve(), Direct: cfg.Direct,
-		SlotGrace: cfg.SlotGrace, Recovered: cfg.Recover, Cluster: s.cluster, Store: s.store, Peers: s.peers, ArchiveEvery: cfg.ArchiveEvery,
-		Pack: s.path(packDir), RestoreCommand: cfg.restoreCommand(s.name), Sources: s.node.attachedSources, Log: s.log, Duties: s.duties,
-		MayLeave: func(ctx context.Context) error { return s.named.CheckRedundant(ctx, s.cluster.ID()) },
+		Node:           cfg.Node,
+		SlotOwner:      fsm.SlotOwner(cfg.Cluster, s.name),
+		Data:           s.dir,
+		Spool:          s.path(spoolDir),
+		SpoolKeep:      cfg.SpoolKeep,
+		SpoolReserve:   cfg.spoolReserve(),
+		Direct:         cfg.Direct,
+		SlotGrace:      cfg.SlotGrace,
+		Recovered:      cfg.Recover,
+		Cluster:        s.cluster,
+		Store:          s.store,
+		Peers:          s.peers,
+		ArchiveEvery:   cfg.ArchiveEvery,
+		Pack:           s.path(packDir),
+		RestoreCommand: cfg.restoreCommand(s.name),
+		Sources:        s.node.attachedSources,
+		Log:            s.log,
+		Duties:         s.duties,
+		MayLeave:       func(ctx context.Context) error { return s.named.CheckRedundant(ctx, s.cluster.ID()) },
 	}
 	if s.dir != cfg.Data { // there may be many, most of them idle
 		opt.SpoolReserve = spoolPiece
@@ -247,7 +302,17 @@ func (s *source) objectStore() *objectstore.Objects {
 	objects.Restorer.Start = s.trimmer.FillStart
 	if cfg.DiskBudget > 0 {
 		s.cache = diskcache.New(diskcache.Options{
-			Data: s.dir, Others: s.othersDir(), Shares: &s.node.shared.disk, Spool: s.path(spoolDir), Bytes: cfg.DiskBudget, Run: uint64(cfg.RunBytes), Store: s.store, Objects: objects, Trimmer: s.trimmer, Log: s.log, Duties: s.duties,
+			Data:    s.dir,
+			Others:  s.othersDir(),
+			Shares:  &s.node.shared.disk,
+			Spool:   s.path(spoolDir),
+			Bytes:   cfg.DiskBudget,
+			Run:     uint64(cfg.RunBytes),
+			Store:   s.store,
+			Objects: objects,
+			Trimmer: s.trimmer,
+			Log:     s.log,
+			Duties:  s.duties,
 		})
 	}
 	return objects

@@ -113,7 +113,13 @@ func NewReceiver(o ReceiverOptions, sink Sink) (*Receiver, error) {
 	if o.Name == "" || o.SystemID == 0 || o.Major < pg.MajorFirst || o.Major > pg.MajorLast || !o.SegmentSize.Valid() {
 		return nil, fmt.Errorf("receiver: name %q, system identifier %d, major %d and segment size %d: all are required", o.Name, o.SystemID, o.Major, o.SegmentSize)
 	}
-	return &Receiver{o: o, expect: expect{o.SystemID, o.Major, o.SegmentSize, o.Kind}, sink: sink, kick: make(chan struct{}, 1), status: Status{State: Stopped}}, nil
+	return &Receiver{
+		o:      o,
+		expect: expect{o.SystemID, o.Major, o.SegmentSize, o.Kind},
+		sink:   sink,
+		kick:   make(chan struct{}, 1),
+		status: Status{State: Stopped},
+	}, nil
 }
 
 // Run streams until ctx is done, the timeline ends (*EndOfTimeline), or an error occurs for which Refused is true. It

@@ -114,7 +114,8 @@ func (s *accidentScene) generate(t *testing.T, kind string, seed uint64) *accide
 	accidentKinds[kind](r)
 	r.work(12)
 	r.maintain()
-	if end := r.position(); r.to == 0 {
+	end := r.position()
+	if r.to == 0 {
 		r.to = end
 	}
 	return r

@@ -156,7 +156,8 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 			}
 			return true
 		})
-		if slices.Sort(allowed); !slices.Equal(allowed, []string{"CreateBranch", "GetShardMap", "ListBranches", "ResolveTarget"}) {
+		slices.Sort(allowed)
+		if !slices.Equal(allowed, []string{"CreateBranch", "GetShardMap", "ListBranches", "ResolveTarget"}) {
 			t.Errorf("a developer may call %v", allowed)
 		}
 	})

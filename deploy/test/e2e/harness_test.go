@@ -44,7 +44,8 @@ func run(m *testing.M) int {
 		}
 		return 0
 	}
-	if flag.Parse(); testing.Short() {
+	flag.Parse()
+	if testing.Short() {
 		fmt.Println("all tests here need servers, which -short leaves out")
 		return 0
 	}

@@ -73,7 +73,8 @@ func TestPageAPIClients_Slow(t *testing.T) {
 	eventually(t, "the shards are spread over all nodes", func() (bool, string) {
 		list, full := nodeList(t, n), 0
 		for _, m := range list {
-			if full += m.Full; m.Full < 2 || m.Joining > 0 {
+			full += m.Full
+			if m.Full < 2 || m.Joining > 0 {
 				return false, m.Name
 			}
 		}

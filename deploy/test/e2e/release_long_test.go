@@ -21,9 +21,9 @@ import (
 // longestWait bounds what users notice of an upgrade: how long one commit that a node must confirm, or one page read, may take while a node restarts.
 const longestWait = 30 * time.Second
 
-// TestRollingUpgrade: three nodes of an earlier release are replaced one after the other, under load. Commits that wait for a node go on, reads of all nodes go on,
-// and pages stay what they were. Then one node goes back to the old release: that works, or is refused by a message that says why.
-// The cluster of 0.2 also gets a second source.
+// TestRollingUpgrade replaces three nodes of an earlier release in turn, under load. Synchronous commits and reads
+// continue, and pages do not change. A downgrade of one node then works, or is refused with a reason. The cluster of 0.2
+// also gets a second source.
 func TestRollingUpgrade(t *testing.T) {
 	t.Run("before 0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, betweenReleases), mayRefuseDowngrade) })
 	t.Run("0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.2"), addsSource) })

@@ -137,13 +137,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 			continue
 		}
 		// A named source alone protects the store.
-		stranger := newNode(t, s.args()...)
-		refused(t, stranger, 1, []string{"belongs to another cluster"}, "backup", "now")
-		stranger.Kill9()
-		stranger.SetArgs("--store", "file://"+s.dir)
-		if err := stranger.StartAgain(ctx); err == nil || !strings.Contains(err.Error(), "--store-key-file") {
-			t.Errorf("a node without the key: %v", err)
-		}
+		s.refusesStrangers()
 	}
 
 	// The branches of billing are 1 and 4, around those of the others.
@@ -297,5 +291,18 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	last.Source("default").Must(t, "gc")
 	if left := s.glob("sources/billing.*/layers/*/*"); len(skipped) == 0 || !slices.Equal(left, skipped) {
 		t.Errorf("of the layers %q, %q are left", skipped, left)
+	}
+}
+
+// refusesStrangers checks that a node of another cluster cannot use the store, with or without the key.
+func (s *sharedStore) refusesStrangers() {
+	t := s.t
+	ctx := t.Context()
+	stranger := newNode(t, s.args()...)
+	refused(t, stranger, 1, []string{"belongs to another cluster"}, "backup", "now")
+	stranger.Kill9()
+	stranger.SetArgs("--store", "file://"+s.dir)
+	if err := stranger.StartAgain(ctx); err == nil || !strings.Contains(err.Error(), "--store-key-file") {
+		t.Errorf("a node without the key: %v", err)
 	}
 }

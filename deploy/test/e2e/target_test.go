@@ -175,7 +175,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 			got := lsn(t, n, args...)
 			want := pg.LSN(0)
 			for _, x := range ours {
-				if x.at.After(at) || before && x.at.Equal(at) {
+				if x.at.After(at) || (before && x.at.Equal(at)) {
 					want = x.start
 					break
 				}
@@ -214,6 +214,11 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		}
 		t.Logf("step %d, inclusive %s: %q", c.step, c.inclusive, mine)
 	}
+	checkTransactionTargets(t, n, ours)
+}
+
+// checkTransactionTargets checks that --xid resolves to the end of each record, and with --before to its start.
+func checkTransactionTargets(t *testing.T, n *nodetest.Node, ours []xactEnd) {
 	for _, x := range ours {
 		xid := strconv.FormatUint(uint64(x.xid), 10)
 		if got := lsn(t, n, "--xid", xid); got.LSN != x.end || x.commit == strings.Contains(got.Note, "rolled back") {

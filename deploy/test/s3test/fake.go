@@ -88,7 +88,7 @@ func (f *Fake) serve(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	quirk := f.quirk
 	f.mu.Unlock()
-	if err != nil || quirk != nil && quirk(w, r) {
+	if err != nil || (quirk != nil && quirk(w, r)) {
 		return
 	}
 	f.mu.Lock()

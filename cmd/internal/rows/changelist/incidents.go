@@ -212,7 +212,8 @@ func (l *List) split(series []*Transaction, created map[relationID]pg.LSN) (foun
 			b = &burst{}
 			open[s == scratch], bursts = b, append(bursts, b)
 		}
-		if b.members = append(b.members, t); s > b.suspicion {
+		b.members = append(b.members, t)
+		if s > b.suspicion {
 			b.kind, b.suspicion = kind, s
 		}
 	}
@@ -300,7 +301,8 @@ func (a *Advisor) addMigrationRecords(ctx context.Context, i *Incident, l *List)
 		return err
 	})
 	slices.SortFunc(i.members, compareCommits)
-	if i.Count, i.Selection.XIDs = int64(len(i.members)), i.XIDs(); len(i.members) > len(i.listed) {
+	i.Count, i.Selection.XIDs = int64(len(i.members)), i.XIDs()
+	if len(i.members) > len(i.listed) {
 		i.addNotes("this includes the transactions that deleted records of migrations")
 	}
 	return err

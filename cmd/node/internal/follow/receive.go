@@ -208,7 +208,7 @@ func (f *feed) receive(ctx context.Context) error {
 		var sink *stream.SinkError
 		ended := errors.As(err, &end)
 		var elsewhere *stream.ElsewhereError
-		if ctx.Err() != nil || errors.As(err, &sink) || !ended && !stream.Refused(err) {
+		if ctx.Err() != nil || errors.As(err, &sink) || (!ended && !stream.Refused(err)) {
 			return err
 		}
 		wait := f.opt.Duties.Scale(refusedWait)

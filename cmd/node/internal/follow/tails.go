@@ -45,7 +45,7 @@ type tail struct {
 func tails(s *cluster.State, followed uint32) (list []tail, err error) {
 	seen := map[uint32]bool{followed: true}
 	for _, tip := range s.Branches {
-		if tip.Number != followed && tip.Number != s.Main && tip.Hole == "" || !tip.Imported {
+		if (tip.Number != followed && tip.Number != s.Main && tip.Hole == "") || !tip.Imported {
 			continue
 		}
 		line := s.Line(tip.Number)

@@ -269,8 +269,17 @@ func (o *Objects) root() (backup.Root, bool) {
 		if !b.Imported {
 			continue
 		}
-		l := backup.BranchRecord{Branch: b.Number, Parent: b.Parent, Fork: b.Fork, Timeline: b.Timeline, History: b.History, Start: b.Start, Begin: b.Begin, Deleted: b.Dropped > 0}
-		if b.System != nil || b.Parent == 0 && s.Follow.Conninfo == "" { // nothing is attached then that would tell
+		l := backup.BranchRecord{
+			Branch:   b.Number,
+			Parent:   b.Parent,
+			Fork:     b.Fork,
+			Timeline: b.Timeline,
+			History:  b.History,
+			Start:    b.Start,
+			Begin:    b.Begin,
+			Deleted:  b.Dropped > 0,
+		}
+		if b.System != nil || (b.Parent == 0 && s.Follow.Conninfo == "") { // nothing is attached then that would tell
 			of := systemOf(s, b.Number)
 			l.System = &of
 		}
@@ -281,7 +290,15 @@ func (o *Objects) root() (backup.Root, bool) {
 		r.Horizons[h.Branch] = h.Applied
 	}
 	for _, l := range s.Leases {
-		r.Leases = append(r.Leases, backup.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment})
+		r.Leases = append(r.Leases, backup.Lease{
+			Number:  l.Number,
+			Branch:  l.Branch,
+			LSN:     l.LSN,
+			Seconds: l.Seconds,
+			Holder:  l.Holder,
+			Owner:   l.Owner,
+			History: !l.Moment,
+		})
 	}
 	for _, p := range s.Points {
 		r.Points = append(r.Points, backup.Point(p))

@@ -21,8 +21,18 @@ func (o *Objects) Collector() *backup.Collector {
 	}
 	sweeper := store.SweeperBelow(o.Backend.guard.Store, o.Backend.dir)
 	return &backup.Collector{
-		Store: o.Store, Registry: o.Registry, Branches: o.Branches, Shards: o.store.Shards(), WAL: o.retainedWAL, Several: o.cluster.State().Follow.Several, Grace: o.opt.Grace, Owns: o.owns,
-		HoldRoots: o.beginCollection, Uploading: o.Uploader.Uploading, Sweeper: sweeper, Abandoned: abandoned,
+		Store:     o.Store,
+		Registry:  o.Registry,
+		Branches:  o.Branches,
+		Shards:    o.store.Shards(),
+		WAL:       o.retainedWAL,
+		Several:   o.cluster.State().Follow.Several,
+		Grace:     o.opt.Grace,
+		Owns:      o.owns,
+		HoldRoots: o.beginCollection,
+		Uploading: o.Uploader.Uploading,
+		Sweeper:   sweeper,
+		Abandoned: abandoned,
 	}
 }
 

@@ -162,7 +162,8 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 			return
 		}
 		reported[b.Subject()] = true
-		if o.opt.Duties.Report(duty.UploadBranch, b.Subject(), err); err != nil {
+		o.opt.Duties.Report(duty.UploadBranch, b.Subject(), err)
+		if err != nil {
 			errs = append(errs, fmt.Errorf("branch %q: %w", b.Subject(), err))
 		}
 	}
@@ -196,14 +197,15 @@ func (o *Objects) uploadNamed(ctx context.Context, all bool) error {
 			}
 			continue
 		}
-		due := b.Open() == nil && p.Readable >= b.End || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) ||
+		due := (b.Open() == nil && p.Readable >= b.End) || time.Since(behind[b.Number]) >= min(o.opt.Every, time.Minute) ||
 			slices.ContainsFunc(s.Named, func(c *command.NamedBranch) bool { return c.Parent == b.Number && c.Fork > b.BackedUp() })
 		if failed[b.Number] = u.failed[b.Number]; !all && (!due || time.Since(failed[b.Number]) < namedRetry) {
 			reported[b.Subject()] = succeeded[b.Subject()] || !failed[b.Number].IsZero()
 			continue
 		}
 		err := o.extendNamed(ctx, b, unmerged(b.Backup))
-		if report(b, err); err == nil || o.cluster.State().Named.Number(b.Number) == nil {
+		report(b, err)
+		if err == nil || o.cluster.State().Named.Number(b.Number) == nil {
 			delete(behind, b.Number)
 			delete(failed, b.Number)
 		} else {

@@ -109,7 +109,8 @@ func (r *Recovery) Run(ctx context.Context, plan *Plan, c *cluster.Cluster, with
 	}
 	for _, s := range plan.sources {
 		if s.ID != "" {
-			if _, err := c.Propose(ctx, &command.AddSource{Name: s.Name, ID: s.ID, Hosts: []string{c.ID()}, Purging: s.Purging, NextBranch: plan.nextBranch}); err != nil {
+			add := &command.AddSource{Name: s.Name, ID: s.ID, Hosts: []string{c.ID()}, Purging: s.Purging, NextBranch: plan.nextBranch}
+			if _, err := c.Propose(ctx, add); err != nil {
 				return skippable(s.SourceRecord, err)
 			}
 		}

@@ -188,8 +188,16 @@ func systemOf(l backup.BranchRecord) *command.System {
 // recoverHorizon has the new cluster agree on where history begins, on how long it is kept, on the leases of clones and on the kept points.
 func (n *source) recoverHorizon(ctx context.Context, root *backup.Root, main uint32) error {
 	for _, l := range root.Leases { // first, since they may lie below the horizon
-		_, err := n.Cluster.Propose(ctx, &command.Lease{Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
-			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro()})
+		_, err := n.Cluster.Propose(ctx, &command.Lease{
+			Number:    l.Number,
+			Branch:    l.Branch,
+			LSN:       l.LSN,
+			Seconds:   l.Seconds,
+			Holder:    l.Holder,
+			Owner:     l.Owner,
+			Moment:    !l.History,
+			ExpiresUS: time.Now().Add(time.Duration(l.Seconds) * time.Second).UnixMicro(),
+		})
 		if _, refused := errors.AsType[*cluster.RejectedError](err); refused {
 			n.Log.Warn("could not recover a lease", "holder", l.Holder, "lsn", l.LSN, "reason", err)
 		} else if err != nil {

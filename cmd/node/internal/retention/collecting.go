@@ -158,7 +158,7 @@ func (r *Retention) take(s *cluster.State, branch uint32) error {
 		to = p.Horizon
 	}
 	pins := slices.DeleteFunc(s.Pins(branch), func(at pg.LSN) bool { return at >= to || !p.Retains(at) })
-	if to > d.Resume || to == p.Horizon && slices.Equal(pins, p.Pins) {
+	if to > d.Resume || (to == p.Horizon && slices.Equal(pins, p.Pins)) {
 		return nil
 	}
 	return r.store.SetHorizon(branch, to, pins)

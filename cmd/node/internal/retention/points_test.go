@@ -50,7 +50,8 @@ func TestDuePoints(t *testing.T) {
 	r, kept := New(Options{Store: store}), command.Point{Name: "daily-2026-02-01", Branch: 1, LSN: 6040}
 	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: command.Keep{Daily: 9}, Points: fsm.Points{kept}}
 	for planned, want := range map[pg.LSN]bool{7000: true, 7040: false} {
-		if s.Horizons = []fsm.Horizon{{Branch: 1, Planned: planned}}; r.WouldAddAgain(s, kept) != want {
+		s.Horizons = []fsm.Horizon{{Branch: 1, Planned: planned}}
+		if r.WouldAddAgain(s, kept) != want {
 			t.Errorf("with the horizon at %d, the point would be added again: %t", planned, !want)
 		}
 	}

@@ -45,7 +45,7 @@ func (t *Target) lower(to pg.LSN, kind holdKind, why string) {
 
 // Targets finds out where the branches' history could begin: what retention says, unless something needs older versions. 0 where that isn't known.
 func (r *Retention) Targets(ctx context.Context, s *cluster.State, gone func(id string) time.Duration) (out []Target) {
-	if s.Main == 0 || s.Retention == 0 && s.RetentionBytes == 0 {
+	if s.Main == 0 || (s.Retention == 0 && s.RetentionBytes == 0) {
 		return nil
 	}
 	stored := r.opt.Peers.Stored(ctx, r.opt.Cluster)
@@ -125,7 +125,7 @@ func (r *Retention) newestCommit(s *cluster.State) time.Time {
 // retained is where the history of a branch begins by what retention alone says; 0: where it does already.
 func (r *Retention) retained(s *cluster.State, branch uint32, newest time.Time) (pg.LSN, error) {
 	p, ok := r.store.Progress(branch)
-	if !ok || p.Consistent == 0 || newest.IsZero() && s.Retention != 0 {
+	if !ok || p.Consistent == 0 || (newest.IsZero() && s.Retention != 0) {
 		return 0, nil
 	}
 	if s.Retention == 0 {

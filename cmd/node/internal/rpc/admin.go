@@ -145,7 +145,8 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		info.Alias = "main"
 	}
 	info.Parent, info.ForkLsn = p.Parent, uint64(p.Fork)
-	if at, left := n.cluster.State().MainLeft(b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) { // they have gone with the history that is no longer kept
+	if at, left := n.cluster.State().MainLeft(b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) {
+		// The abandoned commits have expired, so they cannot be listed.
 		info.LeftLsn = uint64(at)
 	} else if left {
 		list, count, err := lost(ctx, n.store, b, at)

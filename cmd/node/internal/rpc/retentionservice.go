@@ -84,7 +84,13 @@ func keepToWire(s *fsm.State) *pb.KeepPolicy {
 // Retention tells how long history is kept, and where it begins.
 func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (*pb.RetentionResponse, error) {
 	st := s.n.cluster.State()
-	resp := &pb.RetentionResponse{Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st), Points: s.points(st), Warning: s.n.retention.PointsWarning(st)}
+	resp := &pb.RetentionResponse{
+		Seconds:  uint64(st.Retention / time.Second),
+		WalBytes: st.RetentionBytes,
+		Keep:     keepToWire(st),
+		Points:   s.points(st),
+		Warning:  s.n.retention.PointsWarning(st),
+	}
 	targets := map[uint32]retention.Target{}
 	for _, t := range s.n.retention.Targets(ctx, s.n.home().cluster.State(), s.n.retention.Silence) {
 		targets[t.Branch] = t
@@ -97,7 +103,12 @@ func (s *backupService) Retention(ctx context.Context, r *pb.RetentionRequest) (
 		h, t := st.Horizon(b.Number), targets[b.Number]
 		oldest := s.n.store.Oldest(b.Number)
 		bh := &pb.BranchHorizon{
-			Branch: b.Number, OldestLsn: uint64(oldest), PlannedLsn: uint64(h.Planned), AppliedLsn: uint64(h.Applied), TargetLsn: uint64(max(t.LSN, oldest)), HeldBy: t.HeldBy,
+			Branch:         b.Number,
+			OldestLsn:      uint64(oldest),
+			PlannedLsn:     uint64(h.Planned),
+			AppliedLsn:     uint64(h.Applied),
+			TargetLsn:      uint64(max(t.LSN, oldest)),
+			HeldBy:         t.HeldBy,
 			OldestLeaseLsn: uint64(st.OldestLease(b.Number)),
 		}
 		if h.Expired {

@@ -88,8 +88,21 @@ func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
 		source: opt.Cluster.State().Source, began: time.Now()}
 	b := branches{n.cluster}
-	n.pages = &pages{store: n.store, name: opt.Damage.Name, behind: n.behind, awaitLatest: n.awaitLatest, history: b.history, main: b.main, parent: b.parent, isMain: b.isMain, state: n.cluster.State,
-		files: n.follow.Config.At, askForFiles: n.follow.Config.Refresh, catchUp: n.catchUp, checkReplayed: n.checkReplayed}
+	n.pages = &pages{
+		store:         n.store,
+		name:          opt.Damage.Name,
+		behind:        n.behind,
+		awaitLatest:   n.awaitLatest,
+		history:       b.history,
+		main:          b.main,
+		parent:        b.parent,
+		isMain:        b.isMain,
+		state:         n.cluster.State,
+		files:         n.follow.Config.At,
+		askForFiles:   n.follow.Config.Refresh,
+		catchUp:       n.catchUp,
+		checkReplayed: n.checkReplayed,
+	}
 	if opt.Objects != nil {
 		n.pages.backup = opt.Objects.Source
 	}

@@ -119,8 +119,9 @@ func (a *admin) MakeToken(ctx context.Context, r *pb.MakeTokenRequest) (*pb.Make
 	return &pb.MakeTokenResponse{Token: token.String()}, nil
 }
 
-// IssueCertificate implements pb.AdminServiceServer. Whoever has a role gets a short certificate for it, so that a command on a node's machine reaches the other nodes.
-// That one has the caller's limit, and ends with the caller's certificate.
+// IssueCertificate implements pb.AdminServiceServer. Every caller can get a short-lived certificate for its own role, with
+// which a command on a node's machine reaches the other nodes. It has the caller's limit, and expires with the caller's
+// certificate.
 func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
 	secrets, err := a.n.secrets()
 	if err != nil {
@@ -167,7 +168,14 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 		return nil, err
 	}
 	if !lent {
-		listed := command.Certificate{Serial: pki.Serial(c), Name: r.Name, Role: string(role), Expires: c.NotAfter.Unix(), Sources: strings.Join(sources, " "), Quota: int(r.Quota)}
+		listed := command.Certificate{
+			Serial:  pki.Serial(c),
+			Name:    r.Name,
+			Role:    string(role),
+			Expires: c.NotAfter.Unix(),
+			Sources: strings.Join(sources, " "),
+			Quota:   int(r.Quota),
+		}
 		if err := a.n.recordCertificate(ctx, listed); err != nil {
 			return nil, adminError(err)
 		}

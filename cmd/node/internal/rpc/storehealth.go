@@ -21,7 +21,11 @@ func (n *Services) StoreHealth() *pb.StoreHealth {
 		return nil
 	}
 	archiveEvery, backupEvery := n.objects.Intervals()
-	h := &pb.StoreHealth{Problems: problemsToWire(n.objects.Backend.Problems()), ArchiveEverySeconds: archiveEvery.Seconds(), BackupEverySeconds: backupEvery.Seconds()}
+	h := &pb.StoreHealth{
+		Problems:            problemsToWire(n.objects.Backend.Problems()),
+		ArchiveEverySeconds: archiveEvery.Seconds(),
+		BackupEverySeconds:  backupEvery.Seconds(),
+	}
 	h.State = string(n.objects.State())
 	h.BackupSeen = n.objects.Backend.Seen()
 	for _, d := range n.opt.Duties.List() {

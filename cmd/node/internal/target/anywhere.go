@@ -22,17 +22,17 @@ func (rs *Resolver) resolveAnywhere(ctx context.Context, t pageapi.Target) (*pag
 		return rs.resolveRestored(ctx, s, s.Named.Number(s.Main), t)
 	}
 	r, err := rs.Resolve(ctx, t)
-	if err != nil && pageapi.CodeOf(err) != pageapi.NotFound && pageapi.CodeOf(err) != pageapi.OutOfWindow || ctx.Err() != nil {
+	if (err != nil && pageapi.CodeOf(err) != pageapi.NotFound && pageapi.CodeOf(err) != pageapi.OutOfWindow) || ctx.Err() != nil {
 		return r, err
 	}
 	s := rs.State()
-	if s.Named.Number(s.Main) != nil || err == nil && rs.onMain(s.Branch(0), t, r.LSN) {
+	if s.Named.Number(s.Main) != nil || (err == nil && rs.onMain(s.Branch(0), t, r.LSN)) {
 		return r, err
 	}
 	var found []*pageapi.Resolution
 	for i := range s.Branches {
 		b := &s.Branches[i]
-		if b.Number == s.MainBranch() || b.Dropped != 0 || t.Time != nil && !rs.livedAt(s, b, *t.Time) {
+		if b.Number == s.MainBranch() || b.Dropped != 0 || (t.Time != nil && !rs.livedAt(s, b, *t.Time)) {
 			continue
 		}
 		other := t
