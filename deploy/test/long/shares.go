@@ -138,6 +138,20 @@ var shares = []share{
 		tests:    []string{"TestTraceOfCounter"},
 	},
 	{
+		name: "model-control", suite: "undo-model", minutes: 1,
+		covers:   []string{"deploy/test/undomodel"},
+		packages: []string{"deploy/test/undomodel"},
+		tests:    []string{"TestFaultsOfAReleaseAreFound"},
+	},
+	{
+		// This share fails: it finds the wrong results that docs/limits.md lists.
+		name: "model-histories", suite: "undo-model", minutes: 3, covers: rowCode, when: onRequest,
+		packages: []string{"deploy/test/undomodel"},
+		tests:    []string{"TestRandomHistories"},
+		full:     []string{"-model-major=$major"},
+		slice:    []string{"-model-major=$major", "-model-histories=150"},
+	},
+	{
 		name: "majors", suite: "majors", minutes: 4, covers: slices.Concat(copyCode, rowCode),
 		tests: []string{
 			"TestCopiesOfEachMajor/$major",
