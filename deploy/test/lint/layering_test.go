@@ -53,6 +53,38 @@ func TestPartsOfCmdAreOrdered(t *testing.T) {
 	})
 }
 
+// rowLayers are the packages of cmd/internal/rows, lowest first. Each may import only those of earlier layers.
+var rowLayers = [][]string{
+	{"bisect", "pageread", "spoolfile", "sqlscript", "tabledef", "undomark"},
+	{"sequences", "stored"},
+	{"rowchange"},
+	{"objects", "rowout", "rowtrace", "undoguard"},
+	{"rescue", "rowhistory", "undoscope"},
+	{"undo"},
+	{"changelist"},
+}
+
+func TestRowPackagesAreOrdered(t *testing.T) {
+	const prefix = "cmd/internal/rows/"
+	layer := func(name string) int {
+		return slices.IndexFunc(rowLayers, func(names []string) bool { return slices.Contains(names, name) })
+	}
+	eachFile(t, func(path, pkg string, imports []string, test bool) {
+		own, inside := strings.CutPrefix(pkg, prefix)
+		if !inside || test {
+			return
+		}
+		if layer(own) < 0 {
+			t.Errorf("%s: package %s is not in rowLayers", path, own)
+		}
+		for _, name := range imports {
+			if dep, ok := strings.CutPrefix(name, "everpage/"+prefix); ok && layer(dep) >= layer(own) {
+				t.Errorf("%s imports %s, which is not in an earlier layer of rowLayers", path, dep)
+			}
+		}
+	})
+}
+
 // may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
 // The longest key wins. What is not in the table is forbidden.
 var may = map[string][]string{
