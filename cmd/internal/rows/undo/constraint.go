@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"everpage/cmd/internal/session"
 )
 
 // Constraints are checked twice. Before anything is written, the tables as the plans would leave them are searched for
@@ -131,12 +129,12 @@ func (all steps) unplanned(d side) string {
 }
 
 // reject makes conflicts of the planned rows whose numbers a query returns, each with the transaction to blame.
-func (s *step) reject(reason, query string) string {
+func (s *step) reject(why reason, query string) string {
 	return fmt.Sprintf(`WITH violation (n, writer) AS (%s),
     removed AS (DELETE FROM %s p USING violation v WHERE p.n = v.n RETURNING p.n, p.selected, v.writer),
     listed AS (INSERT INTO %s SELECT %d, n, false, %s, writer FROM removed WHERE selected)
 SELECT pg_catalog.count(*) > 0 OR everpage_again INTO everpage_again FROM removed;
-`, query, s.plan, conflictsTable, s.id, session.Literal(reason))
+`, query, s.plan, conflictsTable, s.id, why.sql())
 }
 
 const selectUnblamed = "SELECT c.n, NULL::pg_catalog.xid FROM "
@@ -146,7 +144,7 @@ func (s *step) rejectMisfits() (sql string) {
 	var nulls []string
 	for _, c := range s.columns(func(c column) bool { return c.notNull && !c.generated && (c.touched || s.has(insertRow)) }) {
 		nulls = append(nulls, fmt.Sprintf("WHEN after%s IS NULL AND (action = 'u' OR action = 'i' AND %t) THEN %s",
-			c.slot, c.inserted() || !c.defaulted, session.Literal(reasonMisfit+"column "+c.quoted()+" is NOT NULL now")))
+			c.slot, c.inserted() || !c.defaulted, misfitReason("column "+c.quoted()+" is NOT NULL now").sql()))
 	}
 	if len(nulls) > 0 {
 		sql = fmt.Sprintf("WITH removed AS (DELETE FROM %s WHERE %s IS NOT NULL RETURNING n, %[2]s AS reason)\nINSERT INTO %s SELECT %d, n, false, reason FROM removed;\n",
@@ -155,7 +153,7 @@ func (s *step) rejectMisfits() (sql string) {
 	for _, k := range s.now.checks { // PostgreSQL checks those whose values are not planned
 		planned := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.has(insertRow)) })
 		if s.addsKeys(k.child) && len(planned) == len(k.child.columns) {
-			sql += s.reject(reasonMisfit+k.name, selectUnblamed+s.after(k.child)+" c")
+			sql += s.reject(misfitReason(k.name), selectUnblamed+s.after(k.child)+" c")
 		}
 	}
 	for _, k := range s.now.constraints {
@@ -166,7 +164,7 @@ func (s *step) rejectMisfits() (sql string) {
 			for i, collation := range k.collations {
 				keys = append(keys, fmt.Sprintf("k%d%s", i, collation))
 			}
-			sql += s.reject("another row of the undo has the same key in index "+k.name, fmt.Sprintf(
+			sql += s.reject(reason{codeDuplicate, "another row of the undo has the same key in index " + k.name}, fmt.Sprintf(
 				"%s(SELECT n, pg_catalog.count(*) OVER (PARTITION BY %s) AS claims FROM %s a WHERE %t OR pg_catalog.num_nulls(%s) = 0) c WHERE claims > 1",
 				selectUnblamed, commas(keys...), s.after(k.child), k.nullsCompare, k.child.keyNames("a")))
 		}
@@ -185,11 +183,11 @@ func (l link) rejectAdopted() string {
 		return fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, l.from.repointed(l.child), l.to.stagedKeys(l.parent, oldVersion, parents), l.compare("p", "c", l.operators))
 	}
 	if !l.former {
-		return l.from.reject(reasonAdopted+l.name, children(missing))
+		return l.from.reject(adoptedReason(l.name), children(missing))
 	}
 	// Without the constraint, a row may return without a parent that the user has left out.
-	return l.from.reject(reasonAdopted+l.name, children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
-		l.from.reject("the row that it referred to by foreign key "+l.name+" is in conflict", children(allOf(missing, "selected")))
+	return l.from.reject(adoptedReason(l.name), children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
+		l.from.reject(reason{codeMissingParent, "the row that it referred to by foreign key " + l.name + " is in conflict"}, children(allOf(missing, "selected")))
 }
 
 // forfeitsKey tests whether staged row s has lost its key, and does not get it back.
@@ -223,16 +221,14 @@ func (all steps) rejectAdopting(s *step) (sql string) {
 		}
 		children := fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), returning)
 		if len(s.replaced) > 0 {
-			sql += s.reject("a later transaction updated the row that took its key", "SELECT n, writer FROM "+s.plan+" WHERE NOT untouched AND "+s.replaced.Has("n"))
+			sql += s.reject(reason{codeReusedKey, "a later transaction updated the row that took its key"}, "SELECT n, writer FROM "+s.plan+" WHERE NOT untouched AND "+s.replaced.Has("n"))
 		}
 		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), anyOf("a.n <> b.n", s.replaced.Has("b.n"))))
-		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" + s.reject("a newer row refers to its reused key by foreign key "+k.name,
+		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" + s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name},
 			fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, children, k.compare("b", "c", k.operators))) + "END IF;\n"
 	}
 	return withoutNestedLoops(sql)
 }
-
-const reasonAdopted = "another row has taken the key of the row that it referred to by foreign key "
 
 // repointed is a subquery for the keys of the planned rows that get their old references back.
 func (s *step) repointed(d side) string {
@@ -249,11 +245,11 @@ func (all steps) resolve() string {
 			continue
 		}
 		sql.WriteString(all.rejectAdopting(s))
-		reject := func(reason, query string) { sql.WriteString(s.reject(reason, query)) }
+		reject := func(why reason, query string) { sql.WriteString(s.reject(why, query)) }
 		for _, k := range s.now.constraints {
 			if !k.foreign {
 				if s.addsKeys(k.child) {
-					reject("another row is in the way in index "+k.name, fmt.Sprintf("SELECT a.n, t.writer FROM %s a JOIN %s t ON %s",
+					reject(reason{codeDuplicate, "another row is in the way in index " + k.name}, fmt.Sprintf("SELECT a.n, t.writer FROM %s a JOIN %s t ON %s",
 						s.after(k.child), all.unplanned(k.child), k.compare("t", "a", k.operators)))
 				}
 				continue
@@ -263,11 +259,11 @@ func (all steps) resolve() string {
 				if parent := all.affecting(k.parent); parent != nil {
 					orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
 				}
-				reject("the row that it refers to by foreign key "+k.name+" does not exist",
+				reject(reason{codeMissingParent, "the row that it refers to by foreign key " + k.name + " does not exist"},
 					fmt.Sprintf("SELECT c.n, NULL::pg_catalog.xid FROM %s c WHERE %s", s.after(k.child), allOf(orphan...)))
 			}
 			if s.removesKeys(k.parent) {
-				reject("a row refers to it by foreign key "+k.name, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
+				reject(reason{codeReferenced, "a row refers to it by foreign key " + k.name}, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
 					s.before(k.parent), all.unplanned(k.child), k.compare("b", "c", k.operators),
 					notExists(s.after(k.parent)+" p", k.compare("p", "b", k.parentEquals))))
 			}

@@ -18,6 +18,7 @@ type conflict struct {
 	Table  string           `json:"table"`
 	Key    rowout.Object    `json:"key"` // the whole row, if the table has no key
 	Reason string           `json:"reason"`
+	Code   reasonCode       `json:"code"`
 	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
 }
 
@@ -42,7 +43,7 @@ func (l *list) add(c conflict) (err error) {
 	if c.XID != 0 && len(l.xids) < maxSearches && !slices.Contains(l.xids, c.XID) {
 		l.xids = append(l.xids, c.XID)
 	}
-	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10)}
+	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10), []byte(c.Code)}
 	for i, name := range c.Key.Names {
 		fields = append(fields, []byte(name), c.Key.Values[i])
 	}
@@ -66,8 +67,8 @@ func (l *list) each(fn func(conflict) error) error {
 		if err != nil {
 			return err
 		}
-		c := conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2]))}
-		for pair := range slices.Chunk(fields[3:], 2) {
+		c := conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2])), Code: reasonCode(fields[3])}
+		for pair := range slices.Chunk(fields[4:], 2) {
 			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
 		}
 		if xid, ok := l.parents[c.XID]; ok {

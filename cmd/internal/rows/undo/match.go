@@ -8,16 +8,6 @@ import (
 	"everpage/cmd/internal/session"
 )
 
-// reasonMisfit begins the reasons for conflicts with a table's definition.
-const reasonMisfit = "the old row does not fit: "
-
-func (s *step) goneReason() string {
-	if s.key == nil {
-		return "a later transaction deleted or updated the row"
-	}
-	return "a later transaction deleted the row or changed its key"
-}
-
 // sameKey tests whether row t has the key of the given values.
 func (s *step) sameKey(value func(column) string) string {
 	var equal []string
@@ -122,7 +112,7 @@ IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.
     INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
     WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;
-`, s.plan, s.staged, conflictsTable, s.id, session.Literal(s.goneReason())) + s.markReturned() + s.rejectUpdated(merge) + s.rejectUnseen()
+`, s.plan, s.staged, conflictsTable, s.id, s.goneReason().sql()) + s.markReturned() + s.rejectUpdated(merge) + s.rejectUnseen()
 }
 
 // markReturned finds the deleted rows that the table has again, with the same values. In the table that lost it, an equal
@@ -172,14 +162,14 @@ func (s *step) rejectUpdated(merge bool) string {
 		added := slices.ContainsFunc(s.now.columns, func(c column) bool { return c.new < 0 && !c.generated && !c.restored })
 		merged = fmt.Sprintf("CASE action WHEN 'i' THEN true WHEN 'd' THEN same AND stuck IS NULL AND %t ELSE %s END", !added, revertsAny(reverted))
 	}
+	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
+		"'a later transaction updated the row')"
 	sql := fmt.Sprintf(`WITH later AS (
-    INSERT INTO %[1]s SELECT %[2]d, n, %[3]s,
-        coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), 'a later transaction updated the row'),
-        writer, unreverted
+    INSERT INTO %[1]s SELECT %[2]d, n, %[3]s, %[8]s, writer, unreverted
     FROM (SELECT *, pg_catalog.array_remove(%[4]s, NULL) AS unreverted FROM %[6]s s WHERE action <> 'k' AND NOT %[5]s) s RETURNING n, merged)
 DELETE FROM %[6]s p USING later WHERE p.n = later.n AND NOT merged AND NOT (action = 'u' AND %[7]s);
 IF FOUND THEN ANALYZE %[6]s (n, action, rel, tid); END IF;
-`, conflictsTable, s.id, merged, names, intact, s.plan, revertsAny(filled))
+`, conflictsTable, s.id, merged, names, intact, s.plan, revertsAny(filled), codeUpdated.with(message))
 	if len(filled) > 0 && len(updated) > 0 {
 		keep := each(updated, func(c column) string { return fmt.Sprintf("revert%s = false, after%[1]s = %s", c.slot, printed(c)) })
 		sql += fmt.Sprintf("UPDATE %s p SET %s FROM %s t WHERE t.tableoid = p.rel AND t.ctid = p.tid\n    AND p.n IN (SELECT c.n FROM %s c WHERE c.step = %d AND NOT c.merged);\n",

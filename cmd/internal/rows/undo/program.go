@@ -247,7 +247,7 @@ func stillHolds(check, object string) string {
 // load starts the transaction with the statements of begin, and stages the rows.
 func (p *Program) load(to sink, begin string) error {
 	sql := begin + ";\n" +
-		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text, xid xid, unreverted text[]) ON COMMIT DROP;\n" +
+		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text[], xid xid, unreverted text[]) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + filesTable + " (rel oid, filenode oid, newer boolean) ON COMMIT DROP;\n" +
 		"CREATE INDEX ON " + conflictsTable + " (step);\n" +
 		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP"
@@ -366,7 +366,7 @@ func (p *Program) announce(level string, merged bool, message, hint string) stri
 	for _, s := range p.steps {
 		columns, values := s.identity()
 		prefix := fmt.Sprintf("%s (%s) = ", s.now.name, commas(each(columns, column.quoted)...))
-		lines = append(lines, fmt.Sprintf(`(SELECT pg_catalog.concat(%s, pg_catalog.to_json(%s), ': ', c.reason, ' (transaction '::pg_catalog.text || c.xid::pg_catalog.text || ')')
+		lines = append(lines, fmt.Sprintf(`(SELECT pg_catalog.concat(%s, pg_catalog.to_json(%s), ': ', c.`+reasonMessageColumn+`, ' (transaction '::pg_catalog.text || c.xid::pg_catalog.text || ')')
         FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n LIMIT %d)`,
 			session.Literal(prefix), textArray(values), conflictsTable, s.staged, s.id, merged, scriptExamples))
 	}

@@ -31,7 +31,8 @@ func applyUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.
 func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.TransactionID) (*undo.Report, string) {
 	t.Helper()
 	check := func(err error) {
-		if t.Helper(); err != nil {
+		t.Helper()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -54,7 +55,7 @@ func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.Tr
 	}
 	report, err := program.Apply(ctx, conn)
 	check(err)
-	defer report.Close()
+	t.Cleanup(report.Close)
 	var text strings.Builder
 	report.PrintWarning(&text)
 	check(report.Print(&text))

@@ -395,9 +395,9 @@ func (k *constraint) isDisplaced() string {
 func (s *step) rejectDisplaced() (sql string) {
 	for _, k := range s.foreignKeys {
 		if len(k.displaced) > 0 && s.addsKeys(k.child) {
-			sql += s.reject(reasonAdopted+k.name, selectUnblamed+s.repointed(k.child)+" c WHERE "+k.isDisplaced())
+			sql += s.reject(adoptedReason(k.name), selectUnblamed+s.repointed(k.child)+" c WHERE "+k.isDisplaced())
 		} else if k.retargeted && s.addsKeys(k.child) {
-			sql += s.reject("foreign key "+k.name+" refers to another table now; if its keys stand for the same rows, add --trust-keys",
+			sql += s.reject(reason{codeReusedKey, "foreign key " + k.name + " refers to another table now; if its keys stand for the same rows, add --trust-keys"},
 				selectUnblamed+s.repointed(k.child)+" c WHERE "+k.refers())
 		}
 	}

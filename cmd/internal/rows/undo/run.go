@@ -303,7 +303,7 @@ func (d database) count(table string, conditions ...string) ([]int64, error) {
 }
 
 func (p *Program) countConflicts(db database) (*Forecast, error) {
-	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, "reason = "+session.Literal(reasonUnseen))
+	counts, err := db.count(conflictsTable, "merged", "NOT merged", partlyMerged, codeUnseen.listed())
 	if err != nil {
 		return nil, err
 	}
@@ -332,7 +332,8 @@ func (d database) addTotal(r *Report, s *step) error {
 		return nil
 	}
 	counts, err := d.count(s.plan, "action = 'i'", "action = 'u'", "action = 'd'", "action = 'k' AND selected")
-	if r.AlreadyUndone += counts[3]; slices.Max(counts[:3]) > 0 {
+	r.AlreadyUndone += counts[3]
+	if slices.Max(counts[:3]) > 0 {
 		r.Tables = append(r.Tables, rowout.Total{Database: r.Database, Table: s.tableName(), Inserted: counts[0], Updated: counts[1], Deleted: counts[2]})
 	}
 	if err == nil && s.owner.selected != nil {
@@ -341,7 +342,7 @@ func (d database) addTotal(r *Report, s *step) error {
 		}
 	}
 	if err == nil && r.ConflictCount > 0 {
-		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), "pg_catalog.starts_with(reason, "+session.Literal(reasonMisfit)+")")
+		counts, err = d.count(fmt.Sprint(conflictsTable, " WHERE step = ", s.id), codeMisfit.listed())
 		if counts[0] > 0 {
 			r.Rescue = append(r.Rescue, s.rescueCommand())
 		}
@@ -373,7 +374,7 @@ func (p *Program) listRows(db database, r *Report) (err error) {
 func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, merged bool) (err error) {
 	columns, values := s.identity()
 	sql := fmt.Sprintf("SELECT %s FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n",
-		commas(append([]string{"c.reason", "coalesce(c.xid, '0')"}, values...)...), conflictsTable, s.staged, s.id, merged)
+		commas(append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn}, values...)...), conflictsTable, s.staged, s.id, merged)
 	if p.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.Limit-l.length)
 	}
@@ -394,8 +395,8 @@ func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, m
 			return err
 		}
 		c := conflict{
-			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[2:]},
-			Reason: string(v[0]), XID: pg.TransactionID(integer(v[1])),
+			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[3:]},
+			Reason: string(v[0]), Code: reasonCode(v[2]), XID: pg.TransactionID(integer(v[1])),
 		}
 		if p.Set.Contains(c.XID) {
 			c.XID = 0

@@ -186,8 +186,8 @@ func (s *step) stagedKeys(d side, v version, condition string) string {
 	return fmt.Sprintf("(SELECT %s AS n, %s FROM (%s) x WHERE %s)", rowNumber, d.keyList(), s.stagedAs(v, condition), allOf(d.bound))
 }
 
-// undecided is the refusal, as a literal, of a row for which the condition cannot be evaluated.
-const undecided = "'" + reasonMisfit + "--where reads a value that the current type cannot hold'"
+// undecided is the refusal, as an expression, of a row for which the condition cannot be evaluated.
+var undecided = misfitReason("--where reads a value that the current type cannot hold").sql()
 
 // filter deselects the rows for which a condition held neither before nor after the transactions. A row is a conflict
 // if the condition reads a column whose value did not fit.
@@ -215,7 +215,7 @@ UPDATE %s s SET selected = false WHERE NOT EXISTS (SELECT FROM matching WHERE n 
 
 // selectRelated selects the rows that depend on the selected ones, and then the parents that all of them need.
 func (all steps) selectRelated() string {
-	const selected = "selected AND refusal IS DISTINCT FROM " + undecided
+	selected := "selected AND refusal IS DISTINCT FROM " + undecided
 	var down, up string
 	for _, l := range all.links() {
 		add := func(s *step, alias, parents, children string) string {

@@ -59,7 +59,7 @@ func (t *table) pack(prefix string, wanted func(column) bool, value func(column)
 }
 
 func (s *step) stagingColumns() string {
-	list := []string{`n bigint, action "char", selected boolean, untouched xid, writer xid`, "refusal text, changed varbit, written varbit, stuck varbit"}
+	list := []string{`n bigint, action "char", selected boolean, untouched xid, writer xid`, "refusal text[], changed varbit, written varbit, stuck varbit"}
 	typ := " text"
 	if s.now.packed() {
 		typ += "[]"
@@ -163,18 +163,19 @@ func (p *projection) appendLine(line []byte) []byte {
 	line = append(append(strconv.AppendInt(line, p.n, 10), '\t', flags[0], '\t', '0'+flags[2]), p.fields[writersField]...)
 	var refusal []byte
 	if state := rowState(flags[1]); state == rowRenumbered {
-		refusal = []byte(reasonMisfit + "a later rewrite has changed the keys of the table")
+		refusal = misfitReason("a later rewrite has changed the keys of the table").text()
 	} else if state != rowPending {
-		refusal = []byte(p.goneReason())
+		refusal = p.goneReason().text()
 	}
 	for leaf := range slices.Chunk(leaves, 4) {
 		if oid := pg.Oid(binary.LittleEndian.Uint32(leaf)); p.now.expired[oid] {
-			refusal = fmt.Appendf(nil, "%spartition %s has been dropped or detached since", reasonMisfit, p.leaves[oid])
+			refusal = misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.leaves[oid])).text()
 		}
 	}
 	line = appendField(line, refusal)
 	for _, bit := range [...]byte{markDiffers, markWritten, markStuck} {
-		if line = append(line, '\t'); bit != markDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {
+		line = append(line, '\t')
+		if bit != markDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {
 			line = append(line, `\N`...)
 			continue
 		}

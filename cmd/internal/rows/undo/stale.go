@@ -20,18 +20,16 @@ func (p *Plan) notReceived() string {
 	return fmt.Sprintf("this server's commits did not reach the history in time, so it may lack those after LSN %s", p.Now.LSN)
 }
 
-const reasonUnseen = "the row was written after the history's end, and may be another row with the same key"
-
 // rejectUnseen makes conflicts of the rows that would be merged or filled, but were written after the history's end.
 func (s *step) rejectUnseen() string {
-	if s.owner.Stale == "" || s.owner.TrustKeys && s.key != nil {
+	if s.owner.Stale == "" || (s.owner.TrustKeys && s.key != nil) {
 		return ""
 	}
-	reason := reasonUnseen
+	why := reason{codeUnseen, "the row was written after the history's end, and may be another row with the same key"}
 	if s.key == nil {
-		reason = s.goneReason()
+		why = s.goneReason()
 	}
-	return s.reject(reason, "SELECT n, writer FROM "+s.plan+" WHERE unseen")
+	return s.reject(why, "SELECT n, writer FROM "+s.plan+" WHERE unseen")
 }
 
 // keepUntouched returns statements to run before and after the table gets its dropped columns back. Adding a column of a

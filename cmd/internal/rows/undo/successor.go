@@ -118,16 +118,17 @@ func (s *step) convert() (sql string) {
 	for _, c := range s.columns(s.sent) {
 		before, after := element(s.table.Columns, c.old), element(s.table.Columns, c.new)
 		for _, v := range []struct{ prefix, typ string }{{"old", cmp.Or(before.OldType, before.Type)}, {"new", after.Type}} {
-			if v.typ == "" || v.typ == c.typ && !c.retyped {
+			if v.typ == "" || (v.typ == c.typ && !c.retyped) {
 				continue
 			}
 			function, value := fmt.Sprintf("pg_temp.everpage_%s_%d", v.prefix, c.number), field(v.prefix)(c)
 			sql += sqlscript.Converter(function, v.typ, c.typ)
 			unfit := fmt.Sprintf("CASE WHEN %s IS NOT NULL AND %s(%[1]s) IS NULL THEN", value, function)
 			s.now.columns[c.index].converted, nulled = true, append(nulled, fmt.Sprintf("%s %d END", unfit, c.index))
-			if set = append(set, fmt.Sprintf("%s = %s(%[1]s)", value, function)); v.prefix == "old" {
+			set = append(set, fmt.Sprintf("%s = %s(%[1]s)", value, function))
+			if v.prefix == "old" {
 				misfits = append(misfits, fmt.Sprintf("%s %s END", unfit,
-					session.Literal(fmt.Sprintf("%scolumn %s is of type %s now", reasonMisfit, c.quoted(), c.typ))))
+					misfitReason(fmt.Sprintf("column %s is of type %s now", c.quoted(), c.typ)).sql()))
 				equal = append(equal, fmt.Sprintf("UPDATE %s SET changed = set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n", s.staged, c.index, c.slot))
 			}
 		}
