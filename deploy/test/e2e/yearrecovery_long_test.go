@@ -147,6 +147,10 @@ func (o *operation) loseNodesPrimaryAndSegment() {
 	})
 	o.restoreInPlace(n, intact, o.targetOf(n, intact)...)
 	o.must(os.Remove(filepath.Join(n.Data(), "recovery-losses.json"))) // accepts the loss
+	eventually(o.t, "the node deletes the damaged segment by itself", func() (bool, string) {
+		left := slices.DeleteFunc(o.objects("wal"), func(key string) bool { return !strings.Contains(key, segment) })
+		return len(left) == 0, fmt.Sprint(left)
+	})
 	o.fillCluster()
 }
 

@@ -37,8 +37,9 @@ var repairBackoff = retry.Backoff{Min: 5 * time.Second, Max: time.Hour}
 
 // repairs is the state of a source's repairs on this node.
 type repairs struct {
-	running   sync.Mutex // held by Repair, and guards suspectsFile. RepairHere must not take it: nodes call each other
-	requested atomic.Bool
+	running    sync.Mutex // held by Repair, and guards suspectsFile. RepairHere must not take it: nodes call each other
+	discarding sync.Mutex // guards strandedFile
+	requested  atomic.Bool
 }
 
 // SaveSuspects records in a source's directory the objects that the next repair must read.
@@ -80,6 +81,9 @@ func (o *Objects) runRepairs(ctx context.Context) error {
 		}
 		if !o.repairs.requested.Load() {
 			failures = 0
+			if o.DiscardStranded(ctx) != nil { // the operator accepts a loss without telling the node
+				o.RequestRepair() // which tries again, with a backoff
+			}
 			continue
 		}
 		if failures > 0 && time.Since(last) < repairBackoff.After(failures) {
@@ -114,7 +118,7 @@ func (o *Objects) Repair(ctx context.Context, suspects []string) (done []string,
 	if err := SaveSuspects(o.opt.Data, suspects); err != nil {
 		return nil, err
 	}
-	if err := o.discardStranded(ctx); err != nil {
+	if err := o.DiscardStranded(ctx); err != nil {
 		return nil, err
 	}
 	r, err := o.RepairHere(ctx, suspects)

@@ -27,11 +27,13 @@ func SaveStranded(dir string, list []StrandedWAL) error {
 	return saveList(filepath.Join(dir, strandedFile), list)
 }
 
-// discardStranded deletes stranded WAL once the operator has accepted its loss, and main has left its lineage. Otherwise
-// verify and every later recovery would report the gap again. The caller holds repairs.running.
-func (o *Objects) discardStranded(ctx context.Context) error {
+// DiscardStranded deletes stranded WAL once the operator has accepted its loss, and main has left its lineage. Otherwise
+// verify and every later recovery would report the gap again. It makes no request until then.
+func (o *Objects) DiscardStranded(ctx context.Context) error {
+	o.repairs.discarding.Lock()
+	defer o.repairs.discarding.Unlock()
 	text, err := os.ReadFile(filepath.Join(o.opt.Data, strandedFile))
-	if errors.Is(err, fs.ErrNotExist) || len(o.readLosses()) > 0 {
+	if errors.Is(err, fs.ErrNotExist) || o.ReadOnly() || len(o.readLosses()) > 0 {
 		return nil
 	}
 	if err != nil {
@@ -39,9 +41,6 @@ func (o *Objects) discardStranded(ctx context.Context) error {
 	}
 	var list, left []StrandedWAL
 	if err := json.Unmarshal(text, &list); err != nil {
-		return err
-	}
-	if err := o.owns(ctx); err != nil {
 		return err
 	}
 	s := o.cluster.State()
@@ -55,10 +54,16 @@ func (o *Objects) discardStranded(ctx context.Context) error {
 			left = append(left, w)
 			continue
 		}
+		if err := o.owns(ctx); err != nil {
+			return err
+		}
 		o.opt.Log.Warn("deleting the archived WAL beyond a gap, whose loss was accepted", "timeline", b.Timeline, "from", w.Gap)
 		if err := archive.DeleteFrom(ctx, o.Store, systemOf(s, b.Number).ID, b.Timeline, w.Gap); err != nil {
 			return err
 		}
+	}
+	if len(left) == len(list) {
+		return nil
 	}
 	return SaveStranded(o.opt.Data, left)
 }

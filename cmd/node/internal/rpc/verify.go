@@ -84,6 +84,9 @@ func (v *verification) send(text string, m *pb.VerifyBackupResponse) {
 const repairRounds = 2
 
 func (v *verification) checkAndRepairStore(ctx context.Context) error {
+	if err := v.n.objects.DiscardStranded(ctx); err != nil { // the loss may just have been accepted
+		v.note("could not delete the WAL whose loss was accepted: " + err.Error())
+	}
 	if err := v.checkStore(ctx); err != nil {
 		return err
 	}
