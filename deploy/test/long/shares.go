@@ -281,14 +281,17 @@ var shares = []share{
 	{
 		name: "race-storage", suite: "race", minutes: 15, covers: []string{"backup", "chunk", "wal"},
 		packages: []string{"backup/...", "chunk/...", "wal/..."},
+		slice:    []string{"-skip=_Slow$"},
 	},
 	{
 		name: "race-cluster", suite: "race", minutes: 15, covers: []string{"cluster", "pageapi"},
 		packages: []string{"cluster/...", "pageapi/..."},
+		slice:    []string{"-skip=_Slow$"},
 	},
 	{
 		name: "race-commands", suite: "race", minutes: 15, covers: []string{"cmd"},
 		packages: []string{"cmd/..."},
+		slice:    []string{"-skip=_Slow$"},
 	},
 	{
 		name: "debian", suite: "package", minutes: 12, covers: []string{"deploy/package", "deploy/systemd"},
