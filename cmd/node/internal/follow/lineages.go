@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/wal"
@@ -43,14 +44,8 @@ func (f *Follower) ensureLineage(ctx context.Context, st target) error {
 	if err != nil {
 		return err
 	}
-	at := len(line) - 1
-	for ; at >= 0; at-- {
-		// A replay may fork before the consistency point.
-		if p, here := f.store.Progress(line[at].Branch); here && (p.Consistent != 0 || p.Fork != 0) {
-			break
-		}
-	}
-	if at < 0 {
+	at, ok := localOrigin(f.store, line)
+	if !ok {
 		return f.imports.copyMetadata(ctx, line)
 	}
 	for ; at < len(line)-1; at++ {
@@ -59,6 +54,18 @@ func (f *Follower) ensureLineage(ctx context.Context, st target) error {
 		}
 	}
 	return nil
+}
+
+// localOrigin returns the index of the newest lineage of an ancestry that the page store has. ok is false if there is
+// none, or if its history starts after the next fork, as when the copying of the ancestry was interrupted.
+func localOrigin(store *chunk.Store, line []target) (index int, ok bool) {
+	for i, st := range slices.Backward(line) {
+		// A replay may fork before the consistency point.
+		if p, here := store.Progress(st.Branch); here && (p.Consistent != 0 || p.Fork != 0) {
+			return i, i == len(line)-1 || p.Horizon <= line[i+1].Fork
+		}
+	}
+	return 0, false
 }
 
 // errSwitchPoint ends followLineage once target.Until is readable.

@@ -4,8 +4,12 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -63,5 +67,37 @@ func TestHistoryFilesLeadToMain(t *testing.T) {
 	}
 	if _, err := files.History(branch+1, higher); err != nil {
 		t.Errorf("the abandoned timeline, by its branch: %v", err)
+	}
+}
+
+// A node whose copying was interrupted has only the oldest lineages, perhaps without the history at the next fork.
+func TestExpiredAncestorIsNotForked(t *testing.T) {
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1, Shards: 4})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	writer, err := store.Writer(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer writer.Close()
+	if err := writer.Commit(chunk.Progress{Start: 100, Consistent: 100, Readable: 900, Resume: 900}); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.Flush(); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.SetHorizon(1, 500, nil); err != nil {
+		t.Fatal(err)
+	}
+	for fork, want := range map[pg.LSN]bool{500: true, 499: false} {
+		line := make([]target, 2)
+		line[0].Branch = 1
+		line[1].Branch = 2
+		line[1].Fork = fork
+		if _, ok := localOrigin(store, line); ok != want {
+			t.Errorf("a fork at %d is made locally: %t", fork, ok)
+		}
 	}
 }
