@@ -260,3 +260,25 @@ func TestJournalStaysSmallAndPrecise(t *testing.T) {
 		}
 	}
 }
+
+func TestCommitAge(t *testing.T) {
+	for name, c := range map[string]struct{ dated, want time.Duration }{
+		"on time":          {0, time.Hour},
+		"received late":    {-2 * time.Hour, 3 * time.Hour},
+		"a clock behind":   {-year, time.Hour},
+		"a clock is ahead": {year, time.Hour},
+	} {
+		p := newPrimary(t)
+		m := newMachine(t)
+		p.commit(m.now.Add(-5 * time.Hour))
+		p.commit(m.now.Add(c.dated))
+		w := &Watcher{Journal: m.Journal, Store: p.store}
+		w.observe(&fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1, Imported: true}}})
+		m.pass(time.Hour)
+		commit, _, err := p.store.CommitOfXID(1, 2)
+		must(t, err)
+		if got := m.CommitAge(p.store, 1, commit, m.now).Round(time.Hour); got != c.want {
+			t.Errorf("%s: the age is %s, want %s", name, got, c.want)
+		}
+	}
+}

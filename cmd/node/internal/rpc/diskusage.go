@@ -106,7 +106,7 @@ func (n *Services) lagSeconds(branch uint32, at pg.LSN) float64 {
 	if err != nil || next == nil {
 		return 0
 	}
-	return max(0, time.Since(next.Time.Time()).Seconds())
+	return n.opt.Journal.CommitAge(n.store, branch, *next, time.Now()).Seconds()
 }
 
 // backupInfo adds how far the store is behind, and what is taken here and there.
