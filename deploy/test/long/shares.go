@@ -281,7 +281,7 @@ var shares = []share{
 	{
 		name: "race-storage", suite: "race", minutes: 15, covers: []string{"backup", "chunk", "wal"},
 		packages: []string{"backup/...", "chunk/...", "wal/..."},
-		slice:    []string{"-skip=_Slow$"},
+		slice:    []string{"-skip=_Slow$", "-short"}, // the detector makes their loops over bytes very slow
 	},
 	{
 		name: "race-cluster", suite: "race", minutes: 15, covers: []string{"cluster", "pageapi"},
