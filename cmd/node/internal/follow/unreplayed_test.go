@@ -20,7 +20,7 @@ func TestReadOnlyNodeNamesWALThatItCannotReach(t *testing.T) {
 		archived wal.Segment
 		want     string
 	}{
-		{wal.Segment{Timeline: 1, Number: current - 1}, ""},
+		{wal.Segment{Timeline: 1, Number: current - 1}, "<nil>"},
 		{wal.Segment{Timeline: 1, Number: current + 2}, "after a gap"},
 		{wal.Segment{Timeline: 2, Number: current}, "timeline 2"},
 	} {
@@ -31,9 +31,9 @@ func TestReadOnlyNodeNamesWALThatItCannotReach(t *testing.T) {
 		}
 		drill := &Follower{env: w.f.env, spools: w.f.spools, Archiver: w.f.Archiver}
 		drill.opt = &Options{Objects: objects, ReadOnly: true}
-		got := strings.Join(drill.ClusterReplay(t.Context(), branch).Doubts, "; ")
-		if !strings.Contains(got, c.want) || (c.want == "" && got != "") {
-			t.Errorf("with %s: the doubts are %q, want %q", name, got, c.want)
+		got := fmt.Sprint(drill.ClusterReplay(t.Context(), branch).ArchiveErr)
+		if !strings.Contains(got, c.want) {
+			t.Errorf("with %s: the error is %q, want %q", name, got, c.want)
 		}
 	}
 }
