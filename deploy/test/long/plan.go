@@ -57,7 +57,8 @@ func (s share) test(tests, flags []string, major int) command {
 	}
 	c := command{"go", "test", "-vet=off", "-ldflags=-s", "-count=1"}
 	if len(tests) == 0 {
-		c = append(c, "-race")
+		// raft 1.7 reads a peer's ID without its lock while it stores a new address, and with that the same ID.
+		c = append(c, "-race", "-gcflags=github.com/hashicorp/raft=-race=false")
 	} else {
 		c = append(c, "-tags=long,pebblegozstd", "-run="+pattern(tests))
 	}
