@@ -57,6 +57,11 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 		if !slices.Contains(w.Branches, l.Branch) {
 			continue
 		}
+		for _, tli := range l.ExpiredTimelines {
+			if tli < root.record(root.Main).Timeline { // a failover that the root lacks may have reused a higher one
+				need(tli, ^pg.LSN(0))
+			}
+		}
 		from := inv.WALFrom[l.Branch]
 		whole := slices.ContainsFunc(root.Branches, func(b BranchRoot) bool { return b.Branch == l.Branch && b.whole(root.Shards) })
 		hasFork := l.Parent == 0 || (inLayers[l.Parent] && inv.WALFrom[l.Parent] >= l.Fork)

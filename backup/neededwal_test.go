@@ -37,6 +37,13 @@ func TestWALIsNeededByTimeline(t *testing.T) {
 			change: func(r *Root) { r.Lines[0].Expired = true },
 		},
 		{
+			name: "a removed lineage", layers: [3]pg.LSN{10, 20, 30}, mainFrom: 30, want: [4]pg.LSN{10, 20, ^pg.LSN(0) / segment, 30},
+			change: func(r *Root) {
+				r.Lines[1].ExpiredTimelines = []pg.TimelineID{3}
+				r.Lines[2].Timeline = 4
+			},
+		},
+		{
 			name: "an older history", layers: [3]pg.LSN{10, 20, 30}, mainFrom: 10, want: [4]pg.LSN{10, 10, 10, 10},
 			change: func(r *Root) { r.Main = 9 },
 		},

@@ -126,6 +126,8 @@ type BranchRecord struct {
 	System  *System `json:",omitempty"`
 	Deleted bool    `json:",omitempty"` // marked as deleted
 	Expired bool    `json:",omitempty"` // only its pins are retained, and none of its WAL
+	// ExpiredTimelines are those of its descendants that have expired and were removed.
+	ExpiredTimelines []pg.TimelineID `json:",omitempty"`
 }
 
 // System identifies the PostgreSQL system of a history and the location of its WAL.

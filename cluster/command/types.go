@@ -331,6 +331,8 @@ type SetBranch struct {
 	// NextBranch is, during recovery, a lower bound for the next lineage number to allocate. The numbers of different
 	// sources interleave, so Number may then be any lower one that no source uses.
 	NextBranch uint32 `json:",omitempty"`
+	// ExpiredTimelines restores, during recovery, that field of a new lineage. It requires fsm.OperationsFormat.
+	ExpiredTimelines []pg.TimelineID `json:",omitempty"`
 	// Kind is, during recovery, the kind of the server that was followed last.
 	Kind pg.ServerKind `json:",omitempty"`
 }

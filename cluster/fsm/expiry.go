@@ -55,6 +55,12 @@ func forgetLineage(s *State, c *command.ForgetLineage) error {
 	if !Forgettable(s, c.Branch) {
 		return refuse("lineage %d is still needed, or does not exist", c.Branch)
 	}
-	forgetLineages(s, []uint32{c.Branch})
+	gone := *s.Branch(c.Branch)
+	forgetLineages(s, []uint32{c.Branch}) // copies s.Branches
+	for i := range s.Branches {
+		if parent := &s.Branches[i]; parent.Number == gone.Parent {
+			parent.ExpiredTimelines = slices.Concat(parent.ExpiredTimelines, gone.ExpiredTimelines, []pg.TimelineID{gone.Timeline})
+		}
+	}
 	return nil
 }

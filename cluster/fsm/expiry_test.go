@@ -37,7 +37,11 @@ func TestExpiredLineageKeepsOnlyItsPins(t *testing.T) {
 
 	l.refused(&command.ForgetLineage{Branch: 2}, "still needed")
 	l.must(&command.RemovePoint{Name: "kept", LSN: 400})
+	timeline := l.s.Branch(2).Timeline
 	l.must(&command.ForgetLineage{Branch: 2})
+	if got := l.s.Branch(1).ExpiredTimelines; len(got) != 1 || got[0] != timeline {
+		t.Errorf("the parent remembers the timelines %d, want %d", got, timeline)
+	}
 	l.refused(&command.ForgetLineage{Branch: 1}, "still needed")
 	if l.s.Branch(2) != nil || len(l.s.Horizons) != 2 {
 		t.Errorf("lineages %+v and horizons %+v are left", l.s.Branches, l.s.Horizons)

@@ -126,7 +126,8 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 		if err := s.forkable(c.Parent, c.Fork); err != nil {
 			return nil, err
 		}
-		s.Branches = append(slices.DeleteFunc(s.Branches, func(b Branch) bool { return b.Parent == 0 && !b.Imported }), Branch{Number: number, Parent: c.Parent, Fork: c.Fork, System: s.newSystem(c, number)})
+		kept := slices.DeleteFunc(s.Branches, func(b Branch) bool { return b.Parent == 0 && !b.Imported })
+		s.Branches = append(kept, Branch{Number: number, Parent: c.Parent, Fork: c.Fork, System: s.newSystem(c, number), ExpiredTimelines: c.ExpiredTimelines})
 		s.NextBranch = max(s.NextBranch, number+1, c.NextBranch)
 		i = len(s.Branches) - 1
 	} else if s.Branches[i].Parent != c.Parent || s.Branches[i].Fork != c.Fork {

@@ -175,6 +175,9 @@ type Branch struct {
 	System *System `json:",omitempty"`
 	// Dropped is 0 for a live lineage, and otherwise 1 plus the hours of leader uptime since its deletion.
 	Dropped int `json:",omitempty"`
+	// ExpiredTimelines are those of its descendants that have expired and were removed. Their archived WAL returns if the
+	// object store is set back.
+	ExpiredTimelines []pg.TimelineID `json:",omitempty"`
 }
 
 // Restored records a data directory restored from a lineage. If its server replaces the primary, it continues on this

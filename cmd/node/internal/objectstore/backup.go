@@ -284,6 +284,7 @@ func (o *Objects) root() (backup.Root, bool) {
 			l.System = &of
 		}
 		l.Expired = s.Horizon(b.Number).Expired
+		l.ExpiredTimelines = b.ExpiredTimelines
 		r.Lines = append(r.Lines, l)
 	}
 	for _, h := range s.Horizons {

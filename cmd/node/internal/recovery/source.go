@@ -124,8 +124,20 @@ func recoverLines(root *backup.Root, resume map[uint32]chunk.Progress) (lines []
 func (n *source) recoverState(ctx context.Context, root *backup.Root, lines []backup.BranchRecord, main uint32, ends map[uint32]pg.LSN) error {
 	for _, l := range lines {
 		if _, err := n.Cluster.Propose(ctx, &command.SetBranch{
-			Number: l.Branch, Parent: l.Parent, Fork: l.Fork, Timeline: l.Timeline, History: l.History, Start: l.Start, Begin: l.Begin, Imported: true, Main: l.Branch == main,
-			NextTimeline: root.NextTimeline, NextBranch: max(n.nextBranch, l.Branch+1), System: systemOf(l), Kind: root.Kind,
+			Number:           l.Branch,
+			Parent:           l.Parent,
+			Fork:             l.Fork,
+			Timeline:         l.Timeline,
+			History:          l.History,
+			Start:            l.Start,
+			Begin:            l.Begin,
+			Imported:         true,
+			Main:             l.Branch == main,
+			NextTimeline:     root.NextTimeline,
+			NextBranch:       max(n.nextBranch, l.Branch+1),
+			System:           systemOf(l),
+			Kind:             root.Kind,
+			ExpiredTimelines: l.ExpiredTimelines,
 		}); err != nil {
 			return err
 		}
