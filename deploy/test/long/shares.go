@@ -9,7 +9,7 @@ import "slices"
 type share struct {
 	name    string
 	suite   string
-	minutes int      // that CI's slice takes on 2 cores, with what it has to compile
+	minutes int      // that CI's slice is expected to take on 2 cores, with what it has to compile
 	covers  []string // directories whose changes make CI prefer the share
 	when    schedule
 
@@ -60,7 +60,7 @@ var shares = []share{
 		slice: []string{"-branch-faults=25"},
 	},
 	{
-		name: "branch-servers", suite: "branches", minutes: 6, covers: branchCode,
+		name: "branch-servers", suite: "branches", minutes: 5, covers: branchCode,
 		setup: networkTools,
 		tests: []string{
 			"TestBranchesOfAllMajors/$major",
@@ -75,7 +75,7 @@ var shares = []share{
 		},
 	},
 	{
-		name: "branch-clients", suite: "branches", minutes: 4, covers: branchCode,
+		name: "branch-clients", suite: "branches", minutes: 3, covers: branchCode,
 		tests: []string{"TestBranchesUnderRealClients"},
 	},
 	{
@@ -84,7 +84,7 @@ var shares = []share{
 		slice: []string{"-sources-majors=15,17"},
 	},
 	{
-		name: "source-placement", suite: "sources", minutes: 6, covers: nodeCode,
+		name: "source-placement", suite: "sources", minutes: 4, covers: nodeCode,
 		tests: []string{
 			"TestSourcesMoveBetweenNodes",
 			"TestSourcesInTheObjectStore",
@@ -111,7 +111,7 @@ var shares = []share{
 		slice: []string{"-rows-sample=6"},
 	},
 	{
-		name: "row-situations", suite: "rows", minutes: 6, covers: rowCode,
+		name: "row-situations", suite: "rows", minutes: 8, covers: rowCode,
 		tests: []string{
 			"TestRowHistoryInEachSituation",
 			"TestRescueInEachSituation",
@@ -123,11 +123,11 @@ var shares = []share{
 		slice: []string{"-rows-sample=6"},
 	},
 	{
-		name: "accidents", suite: "rows", minutes: 6, covers: rowCode,
+		name: "accidents", suite: "rows", minutes: 8, covers: rowCode,
 		tests: []string{"TestAccidentsOnEachMajor/$major", "TestAccidentsInEachSituation", "TestAccidentsOfRealTools"},
 	},
 	{
-		name: "undo-ddl", suite: "rows", minutes: 3, covers: rowCode,
+		name: "undo-ddl", suite: "rows", minutes: 2, covers: rowCode,
 		packages: []string{"cmd/internal/rows/undo"},
 		tests:    []string{"TestUndoEachKindOfDDL", "TestUndoDDLOfConfiguredExtension", "TestLargeObjectAfterLaterDDL"},
 		slice:    []string{"-ddl-major=$dumpMajor"},
@@ -152,7 +152,7 @@ var shares = []share{
 		slice:    []string{"-model-major=$major", "-model-histories=150"},
 	},
 	{
-		name: "majors", suite: "majors", minutes: 4, covers: slices.Concat(copyCode, rowCode),
+		name: "majors", suite: "majors", minutes: 3, covers: slices.Concat(copyCode, rowCode),
 		tests: []string{
 			"TestCopiesOfEachMajor/$major",
 			"TestRightsOfTodayOnOtherMajors/$major",
@@ -167,11 +167,11 @@ var shares = []share{
 		tests: []string{"TestDataOfEarlierReleases"},
 	},
 	{
-		name: "upgrades", suite: "rolling", minutes: 8, covers: nodeCode,
+		name: "upgrades", suite: "rolling", minutes: 6, covers: nodeCode,
 		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
 	},
 	{
-		name: "store-faults", suite: "storefaults", minutes: 8, covers: storeCode,
+		name: "store-faults", suite: "storefaults", minutes: 6, covers: storeCode,
 		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestTakeover", "TestRecoveredWithoutPassword", "TestDiskBudget"},
 	},
 	{
@@ -197,7 +197,7 @@ var shares = []share{
 		slice: []string{"-standby-steps=44"},
 	},
 	{
-		name: "from-standby", suite: "standbys", minutes: 4, covers: followCode,
+		name: "from-standby", suite: "standbys", minutes: 2, covers: followCode,
 		tests: []string{"TestFromStandbyOnThreeNodes/$major", "TestFromStandbyOfAnArchive"},
 	},
 	{
@@ -211,7 +211,7 @@ var shares = []share{
 		slice: []string{"-primary-steps=25"},
 	},
 	{
-		name: "import-faults", suite: "imports", minutes: 3, covers: importCode,
+		name: "import-faults", suite: "imports", minutes: 2, covers: importCode,
 		tests: []string{"TestImportIsDurable", "TestImportChoosesAndConfinesPgBackRest"},
 	},
 	{
@@ -231,13 +231,13 @@ var shares = []share{
 		slice: []string{"-longrun-major=$major"},
 	},
 	{
-		name: "restores", suite: "longrun", minutes: 3, covers: copyCode,
+		name: "restores", suite: "longrun", minutes: 2, covers: copyCode,
 		tests: []string{"TestLongRunRestores"},
 		full:  []string{"-longrun-rounds=2", "-longrun-copies=20"},
 		slice: []string{"-longrun-major=$major", "-longrun-copies=2"},
 	},
 	{
-		name: "clones", suite: "longrun", minutes: 3, covers: copyCode,
+		name: "clones", suite: "longrun", minutes: 2, covers: copyCode,
 		tests: []string{"TestLongRunClones"},
 		full:  []string{"-longrun-major=$major", "-longrun-rounds=2", "-longrun-copies=15"},
 		slice: []string{"-longrun-major=$major", "-longrun-copies=2"},
@@ -253,7 +253,7 @@ var shares = []share{
 		tests: []string{"TestRelFindAmongManyRelations", "TestThousandClients"},
 	},
 	{
-		name: "loss", suite: "loss", minutes: 4, covers: storeCode,
+		name: "loss", suite: "loss", minutes: 6, covers: storeCode,
 		tests: []string{"TestLongRunLoss"},
 		full:  []string{"-loss-lsns=50"},
 	},
@@ -279,22 +279,22 @@ var shares = []share{
 		},
 	},
 	{
-		name: "race-storage", suite: "race", minutes: 15, covers: []string{"backup", "chunk", "wal"},
+		name: "race-storage", suite: "race", minutes: 18, covers: []string{"backup", "chunk", "wal"},
 		packages: []string{"backup/...", "chunk/...", "wal/..."},
 		slice:    []string{"-skip=_Slow$", "-short"}, // the detector makes their loops over bytes very slow
 	},
 	{
-		name: "race-cluster", suite: "race", minutes: 15, covers: []string{"cluster", "pageapi"},
+		name: "race-cluster", suite: "race", minutes: 4, covers: []string{"cluster", "pageapi"},
 		packages: []string{"cluster/...", "pageapi/..."},
 		slice:    []string{"-skip=_Slow$"},
 	},
 	{
-		name: "race-commands", suite: "race", minutes: 15, covers: []string{"cmd"},
+		name: "race-commands", suite: "race", minutes: 9, covers: []string{"cmd"},
 		packages: []string{"cmd/..."},
 		slice:    []string{"-skip=_Slow$"},
 	},
 	{
-		name: "debian", suite: "package", minutes: 12, covers: []string{"deploy/package", "deploy/systemd"},
+		name: "debian", suite: "package", minutes: 10, covers: []string{"deploy/package", "deploy/systemd"},
 		script: "deploy/test/package/test.sh",
 	},
 	{
