@@ -279,9 +279,14 @@ var shares = []share{
 		},
 	},
 	{
-		name: "race-storage", suite: "race", minutes: 18, covers: []string{"backup", "chunk", "wal"},
-		packages: []string{"backup/...", "chunk/...", "wal/..."},
-		slice:    []string{"-skip=_Slow$", "-short"}, // the detector makes their loops over bytes very slow
+		name: "race-backup", suite: "race", minutes: 8, covers: []string{"backup", "wal"},
+		packages: []string{"backup/...", "wal/..."},
+		slice:    []string{"-skip=_Slow$", "-short"}, // Pebble is very slow under the detector
+	},
+	{
+		name: "race-chunk", suite: "race", minutes: 14, covers: []string{"chunk"},
+		packages: []string{"chunk/..."},
+		slice:    []string{"-skip=_Slow$", "-short"},
 	},
 	{
 		name: "race-cluster", suite: "race", minutes: 4, covers: []string{"cluster", "pageapi"},
