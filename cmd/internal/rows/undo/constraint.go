@@ -22,9 +22,6 @@ func (s *step) updates(d side) bool {
 	return d.root == s.now.oid && (d.bound != "" && s.has(updateRow) || slices.ContainsFunc(s.now.columns, func(c column) bool { return c.touched && d.covers(c) }))
 }
 
-// replaces reports whether the step's updates put other rows at one end of a foreign key.
-func (s *step) replaces(d side) bool { return d.foreign && len(s.replaced) > 0 }
-
 func (s *step) addsKeys(d side) bool {
 	return d.root == s.now.oid && (s.has(insertRow) || s.replaces(d)) || s.updates(d)
 }
@@ -170,70 +167,6 @@ func (s *step) rejectMisfits() (sql string) {
 		}
 	}
 	return sql
-}
-
-// rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
-// the key now is another one. That also disqualifies a row that seemed to have returned.
-func (l link) rejectAdopted() string {
-	if !l.restoresParents() {
-		return ""
-	}
-	missing := l.to.forfeitsKey(l.parent)
-	children := func(parents string) string {
-		return fmt.Sprintf("%s%s c JOIN %s p ON %s", selectUnblamed, l.from.repointed(l.child), l.to.stagedKeys(l.parent, oldVersion, parents), l.compare("p", "c", l.operators))
-	}
-	if !l.former {
-		return l.from.reject(adoptedReason(l.name), children(missing))
-	}
-	// Without the constraint, a row may return without a parent that the user has left out.
-	return l.from.reject(adoptedReason(l.name), children(missing)+" JOIN "+l.parent.current()+" t ON "+l.compare("t", "c", l.operators)) +
-		l.from.reject(reason{codeMissingParent, "the row that it referred to by foreign key " + l.name + " is in conflict"}, children(allOf(missing, "selected")))
-}
-
-// forfeitsKey tests whether staged row s has lost its key, and does not get it back.
-func (s *step) forfeitsKey(d side) string {
-	regained := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), func(c column) string {
-		return anyOf("p.revert"+c.slot, "NOT "+changed(c), fmt.Sprintf("pg_catalog.get_bit(p.changed, %d) = 0", c.index))
-	})
-	return allOf(s.lostKey(d), notExists(s.plan+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...))))
-}
-
-// rejectAdopting makes conflicts of the parents that would hand their keys back, and newer rows or values with them.
-func (all steps) rejectAdopting(s *step) (sql string) {
-	for _, k := range s.foreignKeys {
-		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
-			continue
-		}
-		newer, stays, returning := anyOf(s.owner.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")"), "", ""
-		child := element(all, slices.IndexFunc(all, func(o *step) bool { return o.now.oid == k.child.root }))
-		if child != nil && child.affects(k.child) {
-			stays = notExists(fmt.Sprintf("(SELECT rel, tid FROM %s r UNION ALL SELECT rel, tid FROM %s WHERE action = 'd') r", child.repointed(k.child), child.plan),
-				"r.rel = c.rel AND r.tid = c.tid")
-			returning = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c WHERE %s", k.child.keyNames("c"), child.after(k.child), child.recent.Has("n"))
-		} else if child != nil {
-			newer = anyOf(newer, "(c.rel, c.tid) IN (SELECT rel, tid FROM "+child.plan+" WHERE "+child.recent.Has("n")+")")
-		}
-		if k.abandoned {
-			newer = anyOf(newer, "c.writer IN "+s.owner.members())
-		} else if child != nil && child.removesKeys(k.child) {
-			left := allOf("NOT selected", "refusal IS NULL", anyOf("action = 'd'", child.lostKey(k.child)))
-			returning += fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), child.stagedKeys(k.child, newVersion, left))
-		}
-		children := fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), returning)
-		if len(s.replaced) > 0 {
-			sql += s.reject(reason{codeReusedKey, "a later transaction updated the row that took its key"}, "SELECT n, writer FROM "+s.plan+" WHERE NOT untouched AND "+s.replaced.Has("n"))
-		}
-		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), anyOf("a.n <> b.n", s.replaced.Has("b.n"))))
-		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" + s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name},
-			fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, children, k.compare("b", "c", k.operators))) + "END IF;\n"
-	}
-	return withoutNestedLoops(sql)
-}
-
-// repointed is a subquery for the keys of the planned rows that get their old references back.
-func (s *step) repointed(d side) string {
-	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
-	return s.planned(d, s.carried(), "after", anyOf(append(reverts, "action IN ('i', 'k')", s.replaced.Has("n"))...))
 }
 
 // resolve takes the rows that would violate a constraint out of the plans. Leaving one row alone can put another in
