@@ -4,9 +4,6 @@ package sqlscript
 import (
 	"context"
 	"errors"
-	"fmt"
-	"maps"
-	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -34,14 +31,8 @@ func DollarQuoted(body string) string {
 // Begin starts the destination's transaction, with settings that read the source's values back exactly. The role stays the one
 // that the user's connection has.
 func Begin(encoding string) string {
-	settings := session.Formats()
-	maps.Copy(settings, map[string]string{
-		"client_encoding": encoding, "search_path": "pg_catalog", "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0",
-	})
-	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n"
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		sql += fmt.Sprintf("SET LOCAL %s = %s;\n", name, session.Literal(settings[name]))
-	}
+	settings := map[string]string{"client_encoding": encoding, "row_security": "off", "statement_timeout": "0", "idle_in_transaction_session_timeout": "0"}
+	sql := "BEGIN ISOLATION LEVEL READ COMMITTED;\n" + setLocal(settings) + saveDatabaseSettings() + UseFixedSettings
 	return sql + Do(`BEGIN
     PERFORM set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout';
     PERFORM set_config(name, '10s', true) FROM pg_settings WHERE name = 'lock_timeout' AND setting = '0';
