@@ -49,6 +49,7 @@ type Schedule struct {
 	// Before and After are PL/pgSQL statements that enclose the writing of rows. One that fails adds a row to Failures.
 	// The caller drops the temporary routines that they create.
 	Before, After string
+	Statements    []string // the SQL of the pieces in both
 
 	Restored      []string
 	Seeded        []string          // restored extensions whose tables may keep their initial rows
@@ -94,7 +95,8 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 		case fate == fateCreated && p.irrecoverable != "":
 			result.Irrecoverable[p.label] = p.irrecoverable
 		case fate == fateCreated:
-			if s.place(p); listed {
+			s.place(p)
+			if listed {
 				result.Restored = append(result.Restored, p.label)
 			}
 			if p.seeded {
@@ -110,6 +112,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 		}
 	}
 	if len(result.Restored) > 0 {
+		result.Statements = s.raw
 		result.Before = "EXECUTE " + session.Literal(setUpStatements+existsFunction+"CREATE TEMPORARY TABLE "+Failures+" (object text, reason text) ON COMMIT DROP") +
 			";\n" + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
 		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String()
@@ -122,6 +125,7 @@ type scheduler struct {
 	fates      map[*piece]fate
 	phases     map[*piece]phase
 	statements [phases][]string
+	raw        []string
 }
 
 func (s *scheduler) created(p *piece) bool { return s.fate(p) == fateCreated }
@@ -182,6 +186,7 @@ func (s *scheduler) place(p *piece) {
 
 func (s *scheduler) add(in phase, label, sql string) {
 	if sql != "" {
+		s.raw = append(s.raw, sql)
 		s.statements[in] = append(s.statements[in], fmt.Sprintf(attempt, session.Literal(sql), session.Literal(label)))
 	}
 }
