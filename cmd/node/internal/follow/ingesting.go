@@ -140,15 +140,20 @@ func (w *lineageWAL) ingestTail(ctx context.Context) error {
 	return p.Drain(ctx, r)
 }
 
-// flushEvery is the interval of flushAndTrim.
-const flushEvery = 10 * time.Second
+const (
+	// flushEvery is the interval of flushAndTrim.
+	flushEvery = 10 * time.Second
+	// maxUnflushed is how long ingest may go on without a flush.
+	maxUnflushed = time.Minute
+)
 
-// flushAndTrim flushes the page store when ingest is idle, because a memtable is otherwise flushed only when it is
-// full. It also trims the spool, retaining this source's share of Options.SpoolKeep.
+// flushAndTrim flushes the page store when ingest is idle or slow. A memtable is otherwise flushed only when it is full,
+// and the horizon cannot pass it. It also trims the spool, retaining this source's share of Options.SpoolKeep.
 func (w *lineageWAL) flushAndTrim(ctx context.Context, limit func(branch uint32) pg.LSN) error {
 	tick := time.NewTicker(w.opt.Duties.Scale(flushEvery))
 	defer tick.Stop()
-	var seen pg.LSN
+	var seen, flushed pg.LSN
+	flushedAt := time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -160,7 +165,13 @@ func (w *lineageWAL) flushAndTrim(ctx context.Context, limit func(branch uint32)
 			continue
 		}
 		durable, _ := w.store.Durable(w.st.Branch)
-		if progress.Resume == seen && durable.Resume < seen {
+		if durable.Resume != flushed || durable.Resume == progress.Resume {
+			flushed = durable.Resume
+			flushedAt = time.Now()
+		}
+		idle := progress.Resume == seen
+		overdue := time.Since(flushedAt) >= w.opt.Duties.Scale(maxUnflushed)
+		if durable.Resume < progress.Resume && (idle || overdue) {
 			if err := w.store.Flush(); err != nil {
 				w.log.Error("could not write to the page store", "error", err) // Status reports it too
 				continue
