@@ -101,6 +101,24 @@ func (x *run) evened(ctx context.Context) (pg.LSN, error) {
 	}
 }
 
+// settledLag returns the end of the nodes' WAL, and what backup list and info show at that same end. The last records of a
+// killed primary may reach the nodes' disks while they are asked.
+func (x *run) settledLag(ctx context.Context) (durable pg.LSN, list nodetest.Backups, infoLag uint64, err error) {
+	for {
+		previous := durable
+		durable, err = x.evened(ctx)
+		if err != nil || durable == previous {
+			return durable, list, infoLag, err
+		}
+		if list, err = x.leader(ctx); err != nil {
+			return 0, list, 0, err
+		}
+		if infoLag, err = x.infoLag(ctx); err != nil {
+			return 0, list, 0, err
+		}
+	}
+}
+
 // cutOff ends the store under load, and lets the load go on for a while.
 func (x *run) cutOff(ctx context.Context) error {
 	const tries = 20

@@ -408,19 +408,16 @@ func (x *run) loseEverything(ctx context.Context) error {
 	if err := x.primary.Kill9(ctx); err != nil {
 		return err
 	}
-	durable, err := x.evened(ctx)
+	durable, before, shown, err := x.settledLag(ctx)
 	if err != nil {
 		return err
 	}
-	before, err := x.leader(ctx)
-	if err != nil {
-		return err
-	}
-	if x.r.Lag = before.Archive.Lag; x.r.Lag == 0 {
+	x.r.Lag = before.Archive.Lag
+	if x.r.Lag == 0 {
 		return fmt.Errorf("there is no archive lag: %+v", before)
 	}
-	if shown, err := x.infoLag(ctx); err != nil || shown != x.r.Lag {
-		return fmt.Errorf("info shows an archive lag of %d bytes, backup list of %d: %w", shown, x.r.Lag, err)
+	if shown != x.r.Lag {
+		return fmt.Errorf("info shows an archive lag of %d bytes, backup list of %d", shown, x.r.Lag)
 	}
 	if end := before.Archive.End + pg.LSN(before.Archive.Lag); end != durable {
 		return fmt.Errorf("the nodes have WAL up to %s, by the archive's end and lag it is %s", durable, end)
