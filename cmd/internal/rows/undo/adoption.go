@@ -75,7 +75,7 @@ func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all st
 			continue
 		}
 		s, to = orEmpty(s, r.child), orEmpty(to, r.parent)
-		key, equals := to.keyColumns(r.parent), slices.Repeat([]string{"="}, len(r.child.Key))
+		key, equals := to.keyColumns(r.parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.child.Key))
 		k := &constraint{name: r.name + " of table " + s.now.name, foreign: true, former: true, child: s.formerSide(r.child, key),
 			parent: to.formerSide(r.parent, key), operators: equals, parentEquals: equals, collations: make([]string, len(equals))}
 		if k.child.root == "" || err != nil {

@@ -161,6 +161,7 @@ func (l *laterWrites) standing() (standing []write) {
 // apply enters the trace in its row.
 func (l *laterWrites) apply(r *row) {
 	keyless := len(r.Table.Key) == 0
+	r.place = l.TID
 	for _, u := range l.history.priors {
 		if keyless && slices.ContainsFunc(l.writes, func(w write) bool { return w.mark == u.Mark }) {
 			return // it took this tuple in place of an equal one

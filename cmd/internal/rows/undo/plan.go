@@ -120,7 +120,7 @@ func (p *Plan) read(ctx context.Context) error {
 	}
 	for _, b := range p.batches {
 		if r := former[b.table.OID]; r != nil {
-			b.since, b.formerName = p.Set.First().XID, nameOf(r)
+			b.rescueXID, b.formerName = p.Set.First().XID, nameOf(r)
 		}
 	}
 	if p.references, err = p.readReferences(ctx, p.Now, p.Undos); err != nil {
@@ -253,5 +253,5 @@ func (b *batch) refuse(format string, args ...any) error {
 // rescueCommand recovers the table as it was before the transactions.
 func (b *batch) rescueCommand() string {
 	name := pgcatalog.RelName{Database: b.table.Database}.String() + "." + b.formerName
-	return fmt.Sprintf("everpage rescue --table %s --xid %d --before --file rescued.sql", hint.QuoteName(name), b.since)
+	return fmt.Sprintf("everpage rescue --table %s --xid %d --before --file rescued.sql", hint.QuoteName(name), b.rescueXID)
 }

@@ -32,6 +32,7 @@ type reference struct {
 	child, parent *rowchange.Table // their Key is its columns
 	batch         *batch           // of the child or its partition tree; may be nil
 	dropped       string           // its label, if the transactions dropped it and not its table
+	notValid      bool             // it was NOT VALID, so some children may never have had a parent
 	displaced     [][]string       // the keys of the parents that other transactions have replaced, as literals
 }
 
@@ -64,6 +65,7 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 	var name string
 	var oid, child, parent, inherited pg.Oid
 	var columns, key []int16
+	var valid bool
 	table := func(oid pg.Oid, numbers []int16) *rowchange.Table {
 		found, failure := p.formerTable(ctx, t, relations[oid])
 		err = cmp.Or(err, failure)
@@ -80,11 +82,12 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 	catalogs.Each(ctx, pgConstraint, tabledef.Fields{
 		"oid": tabledef.Int(&oid), "conname": tabledef.Name(&name), "conrelid": tabledef.Int(&child), "confrelid": tabledef.Int(&parent),
 		"conparentid": tabledef.Int(&inherited), "conkey": tabledef.Numbers(&columns), "confkey": tabledef.Numbers(&key),
+		"convalidated": tabledef.Bool(&valid),
 	}, func() {
 		if relations[parent] == nil || relations[child] == nil || inherited != 0 {
 			return
 		}
-		r := &reference{name: name, batch: element(p.batches, slices.IndexFunc(p.batches, func(b *batch) bool { return within(relations, child, b.table.OID) }))}
+		r := &reference{name: name, notValid: !valid, batch: element(p.batches, slices.IndexFunc(p.batches, func(b *batch) bool { return within(relations, child, b.table.OID) }))}
 		if destroyed[objects.ID{Class: objects.Relations, OID: child}] == "" {
 			r.dropped = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
 		}

@@ -12,6 +12,7 @@ import (
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/spoolfile"
 	"everpage/cmd/internal/rows/sqlscript"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -38,6 +39,7 @@ const (
 type row struct {
 	rowchange.Change
 	state     rowState
+	place     heap.TID         // of the row at Plan.Now, if it exists
 	untouched pg.TransactionID // the xmin of the row if nobody has written it since
 	writer    pg.TransactionID // another transaction that wrote it in between or since; 0 if none is known
 	written   []bool           // by column, or nil: another transaction wrote it, so it is not reverted
@@ -54,7 +56,7 @@ type batch struct {
 	replaced sqlscript.Ranges // the numbers of the updates that pair two different rows with the same key
 	recent   sqlscript.Ranges // those of the rows whose old versions are newer than the first transaction
 
-	since      pg.TransactionID // before which rescue finds the table intact
+	rescueXID  pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
 
 	actions        map[byte]int64
@@ -68,6 +70,7 @@ const (
 	flagsField   = iota // its action, its rowState, and 1 if --table selects it
 	leavesField         // the OIDs of the tables that had the new and the old version
 	writersField        // untouched and writer, as COPY text
+	placeField          // the block, item and xmin of the row at Plan.Now
 	marksField          // a byte for each column
 	valuesField
 )
@@ -128,7 +131,7 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 			}
 		}
 		s.current = &batch{
-			owner: s.Plan, table: top, since: c.XID, formerName: top.String(), start: s.size, updated: make([]bool, len(top.Columns)),
+			owner: s.Plan, table: top, rescueXID: c.XID, formerName: top.String(), start: s.size, updated: make([]bool, len(top.Columns)),
 			leaves: map[pg.Oid]*rowchange.Table{}, alone: map[pg.Oid]*rowchange.Table{}, actions: map[byte]int64{},
 		}
 		s.batches, s.wrote = append(s.batches, s.current), append(s.wrote, rowout.Total{Database: top.Database, Table: top.String()})
@@ -234,6 +237,7 @@ func (s *spooler) write(r *row) error {
 	for _, n := range [...]uint64{uint64(r.untouched), uint64(r.writer)} {
 		f[writersField] = strconv.AppendUint(append(f[writersField], '\t'), n, 10)
 	}
+	f[placeField] = appendPlace(f[placeField][:0], r.place, r.untouched)
 	n, err := s.w.Write(spoolfile.AppendRecord(s.w.AvailableBuffer(), f))
 	s.size += int64(n)
 	b.end = s.size

@@ -142,8 +142,11 @@ func (p *projection) project() (needed bool) {
 			if c.new < 0 {
 				after = c.missing
 			}
-			// A lost NULL replaces only the successor's initial value.
-			if mark |= element(marks, c.new) & markWritten; gone || rowout.Equal(before, after) || before == nil && !rowout.Equal(after, c.missing) {
+			// A lost NULL replaces only the successor's initial value. That is unknown if a rewrite stored it.
+			mark |= element(marks, c.new) & markWritten
+			unknownInitial := c.defaulted && c.missing == nil && after == nil && mark&markWritten == 0
+			nothingLost := rowout.Equal(before, after) || (before == nil && !rowout.Equal(after, c.missing))
+			if gone || (nothingLost && !unknownInitial) {
 				before, mark = nil, 0
 			}
 		}
