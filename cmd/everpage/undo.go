@@ -313,6 +313,9 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	if err := v.Print(w); err != nil {
 		return err
 	}
+	if v.Mode != undoApplied && v.Writes() {
+		v.PrintLocks(w)
+	}
 	for _, s := range steps {
 		fmt.Fprintf(w, "\n%s\n", s.text)
 		for _, command := range s.commands {
@@ -400,7 +403,7 @@ func (u *undoFlags) repeat(cmd *cobra.Command) string {
 			line += strings.TrimSuffix(" --"+f.Name+"="+values[0], "=true")
 		default:
 			for _, value := range values {
-				line += " --" + f.Name + " " + hint.Quote(value)
+				line += " --" + f.Name + " " + hint.QuoteName(value)
 			}
 		}
 	})

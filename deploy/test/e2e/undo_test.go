@@ -393,7 +393,7 @@ func (s undoScene) testConcurrent() {
 	}
 	s.wantContent(before)
 
-	// A session that is adding a child stops the undo after it has written to table a.
+	// A session that is adding a child stops the undo before it writes anything.
 	conn, err := s.primary.Conn(s.Context(), s.database)
 	if err != nil {
 		s.Fatal(err)
@@ -428,7 +428,7 @@ func (s undoScene) testConcurrent() {
 		var running sync.WaitGroup
 		running.Go(func() { run(ctx) })
 		waiting(true)
-		s.want("select pg_relation_size('a')", "8192") // it has written the row
+		s.want("select pg_relation_size('a')", "0")
 		kill()
 		running.Wait()
 		waiting(false)
@@ -438,7 +438,7 @@ func (s undoScene) testConcurrent() {
 	go func() { done <- s.node.Run(s.Context(), args...) }()
 	waiting(true)
 	exec("commit")
-	if r := <-done; r.Code != 1 || !strings.Contains(r.Stderr, "would violate constraint child_id_fkey") {
+	if r := <-done; r.Code != 7 || !strings.Contains(r.Stdout, "refers to it by foreign key child_id_fkey") {
 		s.Errorf("exit code %d: %s", r.Code, r.Stderr)
 	}
 	s.wantRows("a", "")

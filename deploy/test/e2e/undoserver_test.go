@@ -75,8 +75,11 @@ func (s ancestryScene) script(what string, d deletion, uri string, allowed bool)
 		before := mustQuery(s.T, uri, "select count(*) from log")
 		_, err := s.primary.Client(s.Context(), "psql", "-X", "-c", "set role "+role, "-f", d.script, uri)
 		written := mustQuery(s.T, uri, "select count(*) from log") != before
-		if written != allowed || (err == nil) != allowed || !allowed && !strings.Contains(err.Error(), " on this server") {
+		if written != allowed || (err == nil) != allowed || (!allowed && !strings.Contains(err.Error(), " on this server")) {
 			s.Errorf("%s, as role %s: written is %t, want %t: %v", what, role, written, allowed, err)
+		}
+		if written { // or else the next run would refuse to insert it again
+			mustQuery(s.T, uri, "delete from log where ctid = (select ctid from log order by age(xmin) limit 1)")
 		}
 	}
 }

@@ -1,7 +1,7 @@
     caller_path pg_catalog.text := pg_catalog.current_setting('search_path');
     notes pg_catalog.jsonb := '{}';
-    f record;
-    live record;
+    f pg_catalog.record;
+    live pg_catalog.record;
     probe pg_catalog.text;
     set_back boolean;
     target numeric;
@@ -55,12 +55,12 @@ BEGIN
             set_back := (f.logged - live.next) * f.direction >= 0
                 AND (f.replaced OR (f.logged - live.log_cnt::numeric * f.seqincrement - live.last_value) * f.direction > 0 OR NOT live.is_called);
             -- probe takes an expression, its rows, and the furthest value that counts.
-            probe := format('SELECT pg_catalog.%s(%%1$s)::numeric FROM %%2$s WHERE %%1$s %s %s AND %%1$s %s %%3$s', VARIADIC
+            probe := format('SELECT pg_catalog.%s(%%1$s)::numeric FROM %%2$s WHERE %%1$s OPERATOR(pg_catalog.%s) %s AND %%1$s OPERATOR(pg_catalog.%s) %%3$s', VARIADIC
                 CASE f.direction WHEN 1 THEN ARRAY['max', '>=', live.next::text, '<='] ELSE ARRAY['min', '<=', live.next::text, '>='] END);
             probe := format('SELECT %s(NULL::numeric, (%s), (%s))', CASE f.direction WHEN 1 THEN 'greatest' ELSE 'least' END,
                 CASE WHEN f.number IS NOT NULL THEN format(probe, f.number, f.source || ' r',
                         coalesce(CASE WHEN f.seqcycle THEN f.logged END, CASE f.direction WHEN 1 THEN f.seqmax - 1 ELSE f.seqmin + 1 END))
-                    WHEN (f.logged - live.next) * f.direction >= 0 THEN format(probe, f.direction || ' * everpage_digits[1]::numeric',
+                    WHEN (f.logged - live.next) * f.direction >= 0 THEN format(probe, format('(%s OPERATOR(pg_catalog.*) everpage_digits[1]::numeric)', f.direction),
                         format('%s r, pg_catalog.regexp_matches(ROW(r.%s)::pg_catalog.text COLLATE "C", ''[0-9]{1,19}'', ''g'') everpage_digits',
                             f.source, coalesce(quote_ident(f.attname), '*')), f.logged)
                     ELSE 'NULL' END,
@@ -82,6 +82,8 @@ BEGIN
             EXECUTE format('ALTER SEQUENCE %s INCREMENT BY %s', f.name, f.seqincrement);
         EXCEPTION WHEN insufficient_privilege THEN
             RAISE 'sequence % is behind the restored values, and this role cannot advance it: connect as its owner or a superuser', f.name;
+        WHEN lock_not_available THEN -- an undo reads the detail
+            RAISE lock_not_available USING MESSAGE = format('could not lock sequence %s', f.name), DETAIL = format('Relation %s is busy.', f.seqrelid);
         END;
         EXECUTE format('SELECT setval($1, $2::bigint) FROM %s WHERE ($2 - last_value) * $3 >= 0', f.name) USING f.seqrelid, target, f.direction;
         notes := notes || jsonb_build_object(f.name, format('sequence %s is advanced to %s', f.name, target));

@@ -40,11 +40,12 @@ func (r Ranges) Has(n string) string {
 // Converter creates a function that returns the text of a value in another type, or null if that would change the value.
 // A type that is not built in may be gone, so the texts of its values have to stay the same.
 func Converter(name, from, to string) string {
-	value, same := "v::"+to, "concat(v::"+to+") = v"
+	value, same := "v::"+to, "pg_catalog.concat(v::"+to+") = v"
 	if !strings.Contains(from, ".") {
 		value = "v::" + from + "::" + to
-		if same = fmt.Sprintf("concat(%s::%s) = v", value, from); strings.HasPrefix(from, "numeric") {
-			same = fmt.Sprintf("%s::%s = v::%[2]s", value, from)
+		same = fmt.Sprintf("pg_catalog.concat(%s::%s) = v", value, from)
+		if strings.HasPrefix(from, "numeric") {
+			same = fmt.Sprintf("%s::%s OPERATOR(pg_catalog.=) v::%[2]s", value, from)
 		}
 	}
 	temporal := func(typ string) bool { return strings.HasPrefix(typ, "time") || strings.HasPrefix(typ, "date") }
@@ -52,7 +53,7 @@ func Converter(name, from, to string) string {
 		same = "false" // the time zone of the conversion is not known
 	}
 	return fmt.Sprintf("CREATE OR REPLACE FUNCTION %s(v text) RETURNS text LANGUAGE plpgsql STRICT AS %s;\n", name, session.Literal(fmt.Sprintf(
-		"BEGIN RETURN CASE WHEN %s THEN concat(%s) END; "+
+		"BEGIN RETURN CASE WHEN %s THEN pg_catalog.concat(%s) END; "+
 			"EXCEPTION WHEN data_exception OR integrity_constraint_violation OR cannot_coerce THEN RETURN NULL; END", same, value)))
 }
 

@@ -177,7 +177,6 @@ func (all steps) resolve() string {
 		if s.role != roleTarget {
 			continue
 		}
-		sql.WriteString(all.rejectAdopting(s))
 		reject := func(why reason, query string) { sql.WriteString(s.reject(why, query)) }
 		for _, k := range s.now.constraints {
 			if !k.foreign {
@@ -207,8 +206,14 @@ func (all steps) resolve() string {
 		adopted += l.rejectAdopted()
 	}
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
-	return all.join(roleTarget, (*step).rejectMisfits) + untilStable(untilStable(sql.String())+withoutNestedLoops(adopted))
+	round := countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(sql.String())
+	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + untilStable(untilStable(round)+withoutNestedLoops(adopted))
 }
+
+// countRound ends an attempt whose search does not settle. Other sessions may keep taking the keys of planned rows.
+const countRound = `everpage_count := everpage_count + 1;
+IF everpage_count > 20 AND NOT ` + writersExcluded + ` THEN RAISE lock_not_available; END IF;
+`
 
 func notExists(from, condition string) string {
 	return "NOT EXISTS (SELECT FROM " + from + " WHERE " + condition + ")"
@@ -231,24 +236,10 @@ func (s *step) verify() string {
 			violated(fmt.Sprintf("SELECT FROM (SELECT DISTINCT %s FROM %s WHERE %s) c WHERE %s", k.child.keyNames("c"), written, k.refers(),
 				notExists(k.parent.current()+" p", k.compare("p", "c", k.operators)+" FOR KEY SHARE")))
 		}
-		if k.foreign && s.removesKeys(k.parent) { // the writes have waited for the sessions that were adding children
+		if k.foreign && s.removesKeys(k.parent) { // the parents' locks keep new children out
 			violated(fmt.Sprintf("SELECT FROM %s b JOIN %s c ON %s WHERE %s OFFSET 0", s.before(k.parent), k.child.current(),
 				k.compare("b", "c", k.operators), notExists(k.parent.current()+" p", k.compare("p", "b", k.parentEquals))))
 		}
 	}
 	return sql.String()
-}
-
-// lockMode keeps the table's definition as it is. Where row locks cannot protect the checks, it keeps writers out.
-func (s *step) lockMode() string {
-	if s.role == roleParent {
-		return "ACCESS SHARE"
-	}
-	if s.markReplaced() != "" { // a session that waited for a replaced row would take it for deleted
-		return "EXCLUSIVE"
-	}
-	if s.key == nil || slices.ContainsFunc(s.now.constraints, func(k *constraint) bool { return k.deferrable && s.addsKeys(k.child) }) {
-		return "SHARE ROW EXCLUSIVE"
-	}
-	return "ROW EXCLUSIVE"
 }

@@ -287,10 +287,3 @@ var (
 	triggersQuery = `SELECT 'trigger ' || quote_ident(tgname) FROM pg_trigger WHERE tgrelid IN ` + family + ` AND tgenabled IN ('A', 'R')
 		UNION SELECT 'rule ' || quote_ident(rulename) FROM pg_rewrite WHERE ev_class = $1 AND ev_enabled IN ('A', 'R') ORDER BY 1`
 )
-
-// userCodeQuery tells whether writing rows can run functions that depend on the database's search path.
-const userCodeQuery = `SELECT EXISTS (SELECT FROM pg_depend JOIN pg_proc p ON refclassid = 'pg_proc'::regclass AND p.oid = refobjid
-	JOIN pg_language l ON l.oid = prolang
-	WHERE lanname NOT IN ('internal', 'c') AND pronamespace NOT IN ('pg_catalog'::regnamespace, 'information_schema'::regnamespace)
-		AND (classid IN ('pg_class'::regclass, 'pg_constraint'::regclass, 'pg_attrdef'::regclass)
-			OR classid = 'pg_trigger'::regclass AND objid IN (SELECT oid FROM pg_trigger WHERE tgenabled IN ('A', 'R'))))`

@@ -144,11 +144,11 @@ func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 	for _, c := range []struct{ before, accident, after, later, script, apply string }{
 		{"", "", "", "update t set v = 0 where id = 2", "", ""},
 		{"", "", "", "update t set v = 0", "may be another row", ""},
-		{"", "update t set v = 99", "", replace, "may be another row", "in the meantime"},
-		{"alter table t add g int generated always as (id) stored", "alter table t drop g", "", replace, "may be another row", "in the meantime"},
-		{"create domain d int check (value > 0); alter table t add x d", "alter table t drop x", "", replace, "may be another row", "in the meantime"},
-		{manyXIDs, "", "", replace, "may be another row", "in the meantime"},
-		{"", "", "alter table c drop constraint c_up_fkey", replace, "may be another row", "in the meantime"},
+		{"", "update t set v = 99", "", replace, "may be another row", adopted},
+		{"alter table t add g int generated always as (id) stored", "alter table t drop g", "", replace, "may be another row", adopted},
+		{"create domain d int check (value > 0); alter table t add x d", "alter table t drop x", "", replace, "may be another row", adopted},
+		{manyXIDs, "", "", replace, "may be another row", adopted},
+		{"", "", "alter table c drop constraint c_up_fkey", replace, "may be another row", adopted},
 	} {
 		expect(writer.Exec(t.Context(), "begin; select txid_current()").Close(), "")
 		r.Commit("delete from c; insert into c values (1, 1);" + c.before)
@@ -158,7 +158,7 @@ func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 		expect(err, "")
 		outline, err := undoscope.NewOutline(ctx, source, accident.Position, set)
 		expect(err, "")
-		plan, err := undo.Read(ctx, outline, undo.Options{Wait: time.Minute, Merge: true})
+		plan, err := undo.Read(ctx, outline, undo.Options{Wait: time.Minute, Merge: true, Limit: -1})
 		expect(err, "")
 		defer plan.Close()
 		conn, err := pgconn.Connect(ctx, r.Primary.URI(recording.Database))
@@ -171,8 +171,13 @@ func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 		expect(writer.Exec(ctx, c.later+"; commit").Close(), "")
 		_, err = r.Primary.Psql(ctx, recording.Database, script.String(), nil)
 		expect(err, c.script)
-		_, err = program.Apply(ctx, conn)
-		expect(err, c.apply)
-		conn.Close(ctx) // an error leaves its transaction open
+		report, err := program.Apply(ctx, conn)
+		expect(err, "")
+		defer report.Close()
+		var text strings.Builder
+		expect(report.Print(&text), "")
+		if report.Blocked() != (c.apply != "") || !strings.Contains(text.String(), c.apply) {
+			t.Errorf("%+v: got\n%s", c, &text)
+		}
 	}
 }

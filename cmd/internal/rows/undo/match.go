@@ -35,17 +35,20 @@ func (s *step) untouched() string {
 	return "t.xmin = s.untouched"
 }
 
+// matchable tests whether the table should have a row for staged row s.
+const matchable = "s.action <> 'i' AND s.selected AND s.refusal IS NULL"
+
 // matches is the FROM clause that pairs each staged row s with the table's row t. The pairs are in the table's order, so
 // that locking and writing each pass over its pages once.
 func (s *step) matches() string {
-	const wanted, order = "s.action <> 'i' AND s.selected AND s.refusal IS NULL", " ORDER BY t.tableoid, t.ctid"
+	const order = " ORDER BY t.tableoid, t.ctid"
 	switch {
 	case s.role == roleParent:
 		return s.staged + " s JOIN " + s.now.from + " t ON false"
 	case s.key == nil: // the table is locked
-		return s.pairEqual(wanted, func(c column) bool { return c.new >= 0 && !c.filled && !c.generated }, field("s.new")) + order
+		return s.pairEqual(matchable, func(c column) bool { return c.new >= 0 && !c.filled && !c.generated }, field("s.new")) + order
 	}
-	return fmt.Sprintf("%s s JOIN %s t ON %s WHERE %s%s FOR NO KEY UPDATE OF t", s.staged, s.now.from, s.sameKey(field("s.new")), wanted, order)
+	return fmt.Sprintf("%s s JOIN %s t ON %s WHERE %s%s", s.staged, s.now.from, s.sameKey(field("s.new")), matchable, order)
 }
 
 // lost tests whether a column of row t has yet to get its old value back.
@@ -73,8 +76,8 @@ func reversal(c column) (condition, after string) {
 	return condition, after + " ELSE " + printed(c) + " END"
 }
 
-// match locks the rows and fills the plan. The selected rows that it leaves out are conflicts.
-func (s *step) match(merge bool) string {
+// match locks the rows and fills the plan. A row is unseen if it has a version that the history has not shown.
+func (s *step) match() string {
 	same := "true" // only a row that is to be deleted is compared as a whole
 	if s.has(deleteRow) {
 		same = anyOf("s.action <> 'd'", allOf(each(s.columns(func(c column) bool { return c.new >= 0 && !c.generated }), unchanged)...))
@@ -96,7 +99,9 @@ func (s *step) match(merge bool) string {
 	add(s.now.pack("revert", func(c column) bool { return c.touched }, func(c column) string { condition, _ := reversal(c); return condition }))
 	add(s.now.pack("after", s.carried(), func(c column) string { _, after := reversal(c); return after }))
 	add(s.now.pack("before", s.referenced, printed))
-	sql := fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s;\n", s.plan, strings.Join(list, ",\n    "), s.matches())
+	sql := s.lockRows(fmt.Sprintf("CREATE TEMPORARY TABLE %s ON COMMIT DROP AS SELECT %s\n    FROM %s", s.plan, strings.Join(list, ",\n    "), s.matches()))
+	sql += fmt.Sprintf("UPDATE %s SET unseen = false WHERE unseen AND %s IS NOT TRUE AND rel NOT IN (%s AND newer);\n",
+		s.plan, s.owner.atNow.precedes("version"), rewrittenTables)
 
 	if s.has(insertRow) {
 		names, values := s.now.pack("after", s.carried(), field("old"))
@@ -104,8 +109,12 @@ func (s *step) match(merge bool) string {
 			commas(append(names, "n, action, selected, stuck, same, untouched, writer")...),
 			commas(append(values, "n, action, selected, stuck, true, writer = '0', nullif(writer, '0')")...), s.staged)
 	}
-	return sql + fmt.Sprintf(`ANALYZE %[1]s (n, action, rel, tid);
-IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE selected) THEN
+	return sql + "ANALYZE " + s.plan + " (n, action, selected, rel, tid);\n"
+}
+
+// judge makes conflicts of the selected rows that match has not found, or that other transactions wrote.
+func (s *step) judge(merge bool) string {
+	return fmt.Sprintf(`IF (SELECT pg_catalog.count(*) FROM %[1]s WHERE selected) <> (SELECT pg_catalog.count(*) FROM %[2]s WHERE selected) THEN
     INSERT INTO %[3]s SELECT %[4]d, n, false, coalesce(refusal, %[5]s), nullif(writer, '0') FROM %[2]s s
     WHERE selected AND NOT EXISTS (SELECT FROM %[1]s p WHERE p.n = s.n);
 END IF;

@@ -79,6 +79,24 @@ func (r *Report) Print(w io.Writer) error {
 	return b.Flush()
 }
 
+// PrintLocks says whom the undo makes wait.
+func (r *Report) PrintLocks(w io.Writer) {
+	tables := map[Blocking][]string{}
+	for _, l := range r.Locks {
+		tables[l.Blocks] = append(tables[l.Blocks], l.Table)
+	}
+	var items []string
+	add := func(blocks Blocking, format string) {
+		if len(tables[blocks]) > 0 {
+			items = append(items, fmt.Sprintf(format, abridge(tables[blocks])))
+		}
+	}
+	add(BlocksReads, "readers and writers of %s")
+	add(BlocksWrites, "writers of %s")
+	add(BlocksRows, "writers of the affected rows of %s, or all writers if those rows are busy")
+	printItems(w, "These will wait for the undo's locks", items)
+}
+
 func printItems(w io.Writer, title string, items []string) {
 	const listed = 50
 	if len(items) > 0 {

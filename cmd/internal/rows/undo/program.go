@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"fmt"
@@ -22,11 +21,9 @@ import (
 const (
 	conflictsTable = "pg_temp.everpage_conflicts"
 	filesTable     = "pg_temp.everpage_files"
+	parentsTable   = "pg_temp.everpage_parents" // the keys of those that are locked
 	namesTable     = "pg_temp.everpage_names"
 )
-
-// printFunction prints a value under the search path pg_catalog.
-const printFunction = "pg_temp.everpage_print"
 
 // Program is the SQL that carries out a Plan. Its texts are in the database's encoding.
 type Program struct {
@@ -40,7 +37,8 @@ type Program struct {
 	revived       map[string][]link // restored foreign keys of tables that were not dropped, by label
 	omitted       []LeftOut         // tables that are not written
 	warnings      []string          // of the last run, about what it left out
-	userPath      bool              // constraints, indexes or triggers may need the database's search path
+	allSteps      steps             // including those without a role
+	refreshLocks  tableLocks        // of the materialized views to refresh
 
 	// Statements that fail unless the definitions are those that the program was made for.
 	tableChecks string // before it restores objects
@@ -54,7 +52,7 @@ func (p *Program) idle() bool { return len(p.steps) == 0 && p.before+p.after == 
 // caller must close conn.
 func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program, err error) {
 	p = &Program{Plan: plan, encoding: conn.ParameterStatus("server_encoding")}
-	defer func() { err = explain(ctx, conn, err) }()
+	defer func() { err = plan.explain(ctx, conn, err) }()
 	if err := session.Exec(ctx, conn, "SET client_encoding = "+session.Literal(p.encoding)); err != nil {
 		return nil, err
 	}
@@ -72,56 +70,94 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 	if p.where, err = session.Encode(ctx, conn, p.Where); err != nil {
 		return nil, err
 	}
-	// One snapshot serves each definition and its digest.
-	if err := session.Exec(ctx, conn, strings.Replace(p.begin(), "READ COMMITTED", "REPEATABLE READ", 1)); err != nil {
+	// One snapshot serves each definition and its digest. The savepoint releases the locks of each stage.
+	db := database{ctx, conn}
+	if err := db.exec(strings.Replace(p.begin(), "READ COMMITTED", "REPEATABLE READ", 1) + ";\nSAVEPOINT everpage_found"); err != nil {
 		return nil, err
 	}
-	if p.before, p.after, err = p.objects.prepare(ctx, conn); err != nil {
+	found, err := p.inspect(db)
+	if err != nil {
 		return nil, err
 	}
-	if err := p.makeSteps(ctx, conn); err != nil {
+	if err := db.exec("ROLLBACK TO everpage_found"); err != nil {
 		return nil, err
+	}
+	if p.before != "" {
+		if err := db.attempt(p.objectLocks(), func() error { return db.exec(block(p.before + sqlscript.UseFixedSettings)) }); err != nil {
+			return nil, err
+		}
+	}
+	if err := p.makeSteps(ctx, conn, found); err != nil {
+		return nil, err
+	}
+	if err := db.exec("ROLLBACK TO everpage_found"); err != nil {
+		return nil, err
+	}
+	if err := p.digestTables(db); err != nil {
+		return nil, err
+	}
+	if err := db.exec("ROLLBACK"); err != nil {
+		return nil, err
+	}
+	for _, s := range p.steps {
+		if err := s.compareTypes(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if err := p.resolveAddBack(); err != nil {
 		return nil, err
 	}
-	if err := p.checkMark(ctx, conn); err != nil {
+	return p, p.readSnapshots(ctx)
+}
+
+// inspect finds out which objects the destination lacks, and describes the table of each batch as it is.
+func (p *Program) inspect(db database) (found []*table, err error) {
+	if p.before, p.after, err = p.objects.prepare(db.ctx, db.conn); err != nil {
 		return nil, err
 	}
-	about, err := session.Query(ctx, conn, userCodeQuery+", current_database()")
+	for _, b := range p.batches {
+		t, err := describe(db.ctx, db.conn, b)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, t)
+	}
+	for _, b := range p.refreshed {
+		names, err := session.Query(db.ctx, db.conn, "SELECT oid::regclass FROM pg_class WHERE oid = $1::oid", formatOID(b.table.OID))
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			p.refreshLocks = append(p.refreshLocks, tableLock{name[0], accessExclusive})
+		}
+	}
+	name, err := session.Query(db.ctx, db.conn, "SELECT current_database()")
 	if err != nil {
 		return nil, err
 	}
-	p.userPath, p.destination = about[0][0] == "t", about[0][1]
-	if err := session.Exec(ctx, conn, "ROLLBACK TO everpage_found"); err != nil {
-		return nil, err
-	}
+	p.destination = name[0][0]
+	return found, p.checkMark(db.ctx, db.conn)
+}
+
+// digestTables sets tableChecks.
+func (p *Program) digestTables(db database) error {
 	for _, s := range p.steps {
 		var conditions []string
 		for _, query := range s.found.queries {
-			condition, err := sqlscript.SameResult(ctx, conn, query)
+			condition, err := sqlscript.SameResult(db.ctx, db.conn, query)
 			if err != nil {
-				return nil, err
+				return err
 			}
 			conditions = append(conditions, condition)
 		}
 		p.tableChecks += stillHolds(allOf(conditions...), "table")
 	}
-	return p, session.Exec(ctx, conn, "ROLLBACK")
+	return nil
 }
 
-// makeSteps describes the tables as they are, and as they are with the restored objects. It creates those after the
-// savepoint everpage_found.
-func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn) (err error) {
-	found := make([]*table, len(p.batches))
-	for i, b := range p.batches {
-		if found[i], err = describe(ctx, conn, b); err != nil {
-			return err
-		}
-	}
-	if err := session.Exec(ctx, conn, "SAVEPOINT everpage_found;\n"+block(p.before+useCatalogPath)); err != nil {
-		return err
-	}
+// makeSteps describes the tables as they are with the restored objects. It holds the locks for those, and therefore does
+// not read the history.
+func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn, found []*table) (err error) {
 	var all steps
 	for i, b := range p.batches {
 		now := found[i]
@@ -151,8 +187,6 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn) (err error
 		all.findAbandoned(s)
 		if err := s.noteNamesake(ctx, conn); err != nil {
 			return err
-		} else if err := s.compareTypes(ctx); err != nil {
-			return err
 		}
 		if slices.ContainsFunc(s.now.columns, func(c column) bool { return len(c.parts) > 0 }) {
 			condition, err := sqlscript.SameResult(ctx, conn, s.now.typesQuery())
@@ -163,7 +197,8 @@ func (p *Program) makeSteps(ctx context.Context, conn *pgconn.PgConn) (err error
 		}
 		p.steps = append(p.steps, s)
 	}
-	return p.readSnapshots(ctx)
+	p.allSteps = all
+	return nil
 }
 
 // check fails if a table cannot be written exactly, and notes what the user should know about it.
@@ -182,7 +217,7 @@ func (s *step) check() error {
 		}
 	}
 	if s.key == nil && s.has(insertRow) && !s.succeeds() {
-		s.owner.note("table %s has no key, so a script that runs twice inserts its rows twice", s.now.name)
+		s.owner.note("table %s has no key, so a script refuses to insert its rows once it has newer ones", s.now.name)
 	}
 	if s.owner.Stale != "" && s.has(insertRow) {
 		s.owner.note("not checked: if an undo restored these rows after the history's end and all were deleted again, they return once more")
@@ -217,10 +252,9 @@ EXCEPTION WHEN insufficient_privilege THEN
 END;
 `
 	return sqlscript.Begin(p.encoding) + `;
-SET LOCAL timezone = 'UTC';
 SET LOCAL jit = off;
+SET LOCAL cursor_tuple_fraction = 1;
 SET LOCAL work_mem = '64MB';
-SET LOCAL transform_null_equals = off;
 SET CONSTRAINTS ALL IMMEDIATE;
 ` + block(checks)
 }
@@ -230,14 +264,6 @@ type sink interface {
 	exec(sql string) error
 	copy(sql string, data io.Reader) error
 }
-
-// useDatabasePath sets the search path to pg_catalog, followed by the database's.
-const useDatabasePath = `SET LOCAL search_path TO DEFAULT;
-PERFORM pg_catalog.set_config('search_path',
-    pg_catalog.concat_ws(', ', 'pg_catalog', nullif(pg_catalog.btrim(pg_catalog.current_setting('search_path')), '')), true);
-`
-
-const useCatalogPath = "SET LOCAL search_path = pg_catalog;\n"
 
 func stillHolds(check, object string) string {
 	return "IF NOT " + check + " THEN\n    " +
@@ -250,11 +276,8 @@ func (p *Program) load(to sink, begin string) error {
 		"CREATE TEMPORARY TABLE " + conflictsTable + " (step int, n bigint, merged boolean, reason text[], xid xid, unreverted text[]) ON COMMIT DROP;\n" +
 		"CREATE TEMPORARY TABLE " + filesTable + " (rel oid, filenode oid, newer boolean) ON COMMIT DROP;\n" +
 		"CREATE INDEX ON " + conflictsTable + " (step);\n" +
-		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP"
-	if slices.ContainsFunc(p.steps, func(s *step) bool { return len(s.columns(column.qualified)) > 0 }) {
-		sql += ";\nCREATE OR REPLACE FUNCTION " + printFunction +
-			"(anyelement) RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog AS 'SELECT concat($1)'"
-	}
+		"CREATE TEMPORARY TABLE " + namesTable + " (step int, catalog oid, oid oid, parent oid, name name) ON COMMIT DROP;\n" + createPrinters() +
+		"CREATE TEMPORARY TABLE " + parentsTable + ` (key text COLLATE "C") ON COMMIT DROP`
 	if err := to.exec(sql); err != nil {
 		return err
 	} else if err := p.objects.large.stage(to); err != nil {
@@ -276,62 +299,48 @@ func (p *Program) load(to sink, begin string) error {
 	return nil
 }
 
-// setUp locks the tables, restores the objects that the rows need, and converts and selects the staged rows. No lock
-// keeps a staged text from changing its meaning, so types are checked both here and after the last write.
-func (p *Program) setUp() string {
-	var locks []string
-	for _, s := range p.steps {
-		if s.found.oid != "" {
-			locks = append(locks, "LOCK TABLE "+s.found.from+" IN "+s.lockMode()+" MODE;\n")
-		}
-	}
-	slices.Sort(locks)
-	lock := strings.Join(locks, "") + p.tableChecks + p.saveFiles()
-
-	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, func(s *step) string {
-		sql := s.adoptRewrite() + s.relabel() + s.convert()
+// setUp restores the objects that the rows need, converts and selects the staged rows, and locks and matches them. It
+// returns the statements that precede the attempts, and those that begin one. No lock keeps a staged text from changing
+// its meaning, so types are checked both here and after the last write.
+func (p *Program) setUp() (unlocked, locked string) {
+	rows := "ANALYZE " + namesTable + ";\n" + p.typeChecks + p.steps.join(roleParent, (*step).relabel) + sqlscript.UseDatabasePath
+	rows += p.steps.join(roleParent, func(s *step) string {
+		sql := s.adoptRewrite() + s.convert()
 		if p.where != "" && s.selected > 0 {
-			sql += useDatabasePath + s.filter(p.where) + useCatalogPath
+			sql += s.filter(p.where)
 		}
 		return sql + "ANALYZE " + s.staged + " (n, action, selected, refusal, untouched);\n"
 	})
 	if p.Related {
 		rows += p.steps.selectRelated()
 	}
-	if p.before == "" { // the locks can wait
-		return rows + lock + p.usePath()
+	lockParents, _ := p.steps.lockParents()
+	match := p.steps.join(roleParent, (*step).match) + lockParents
+	if p.before == "" {
+		return rows + sqlscript.UseFixedSettings, p.tableChecks + p.steps.cacheIndexes() + match
 	}
-	sql := p.before + useCatalogPath + rows + p.usePath()
+	var save, restore string
 	for _, s := range p.steps {
 		before, after := s.keepUntouched()
-		sql = before + sql + after
+		save += before
+		restore += after
 	}
-	return lock + sql
+	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
+	return "", p.tableChecks + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
 }
 
-// usePath sets the search path under which rows are read and written.
-func (p *Program) usePath() string {
-	if p.userPath {
-		return useDatabasePath
-	}
-	return useCatalogPath
-}
-
-// findConflicts fills the plans, and leaves one entry in conflictsTable for each row that is merged or in conflict.
+// findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.
 func (p *Program) findConflicts(merge bool) string {
-	return p.steps.join(roleParent, func(s *step) string { return s.match(merge) }) + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
+	return p.steps.join(roleParent, func(s *step) string { return s.judge(merge) }) + p.steps.resolve() + fmt.Sprintf(`ANALYZE %[1]s;
 DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND c.n = m.n AND NOT c.merged AND (m.merged OR c.ctid > m.ctid));
 `, conflictsTable) + p.objects.large.narrow(p.steps)
 }
 
 // write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
 func (p *Program) write() string {
-	sql := p.steps.join(roleTarget, (*step).checkMoves) + p.steps.join(roleTarget, (*step).write) + p.steps.join(roleTarget, (*step).verify) +
-		useCatalogPath + p.typeChecks + p.after + p.withdrawForeignKeys() + useDatabasePath
-	for _, b := range p.refreshed {
-		sql += fmt.Sprintf("FOR everpage_name IN SELECT oid::regclass FROM pg_catalog.pg_class WHERE oid = '%d' LOOP\n"+
-			"    EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);\nEND LOOP;\n", b.table.OID)
-	}
+	_, checkParents := p.steps.lockParents()
+	sql := checkParents + p.steps.writeRows() + sqlscript.UseFixedSettings + p.typeChecks + p.after +
+		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews())
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.objects.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}
 	for _, s := range p.steps {
@@ -342,7 +351,20 @@ func (p *Program) write() string {
 			whole = append(whole, notExists(s.staged, "NOT selected"))
 		}
 	}
-	return sql + p.usePath() + sequences.Advance(tables, p.sequences) + ";\n" + useCatalogPath + dropFunctions + p.mark(allOf(whole...))
+	return sql + sequences.Advance(tables, p.sequences) + ";\n" + sqlscript.UseFixedSettings + dropFunctions + p.mark(allOf(whole...))
+}
+
+// refreshViews refreshes the materialized views that the transactions refreshed. Policies may apply to their owners.
+func (p *Program) refreshViews() (sql string) {
+	for _, b := range p.refreshed {
+		sql += fmt.Sprintf(`FOR everpage_name IN SELECT oid::pg_catalog.regclass FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) '%d' LOOP
+    SET LOCAL row_security = on;
+    EXECUTE pg_catalog.concat('REFRESH MATERIALIZED VIEW ', everpage_name);
+    SET LOCAL row_security = off;
+END LOOP;
+`, b.table.OID)
+	}
+	return sql
 }
 
 // dropFunctions drops the temporary functions. The end of the session would do so in another transaction with DDL.
@@ -353,83 +375,3 @@ END LOOP;
 
 // partlyMerged tests an entry of conflictsTable.
 const partlyMerged = "merged AND pg_catalog.cardinality(unreverted) > 0"
-
-// scriptExamples is how many rows of each table a script's messages show.
-const scriptExamples = 20
-
-// announce raises a message that lists the merged rows, or those in conflict, if there are any.
-func (p *Program) announce(level string, merged bool, message, hint string) string {
-	if len(p.steps) == 0 {
-		return ""
-	}
-	var lines []string
-	for _, s := range p.steps {
-		columns, values := s.identity()
-		prefix := fmt.Sprintf("%s (%s) = ", s.now.name, commas(each(columns, column.quoted)...))
-		lines = append(lines, fmt.Sprintf(`(SELECT pg_catalog.concat(%s, pg_catalog.to_json(%s), ': ', c.`+reasonMessageColumn+`, ' (transaction '::pg_catalog.text || c.xid::pg_catalog.text || ')')
-        FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n LIMIT %d)`,
-			session.Literal(prefix), textArray(values), conflictsTable, s.staged, s.id, merged, scriptExamples))
-	}
-	return fmt.Sprintf(`everpage_count := (SELECT pg_catalog.count(*) FROM %s WHERE merged = %t);
-IF everpage_count > 0 THEN
-    RAISE %s USING MESSAGE = pg_catalog.concat(%s, everpage_count), HINT = %s,
-        DETAIL = pg_catalog.array_to_string(ARRAY(%s), E'\n');
-END IF;
-`, conflictsTable, merged, level, session.Literal(message+": "), session.Literal(hint), strings.Join(lines, " UNION ALL "))
-}
-
-// WriteScript writes the program as a script for psql. All writes are in one statement, so that no truncated script can
-// commit some of them.
-func (p *Program) WriteScript(w io.Writer) error {
-	s := script{bufio.NewWriterSize(w, 1<<16)}
-	what := p.subject()
-	fmt.Fprintf(s.w, "-- Written by everpage undo, for %s. Run it with: psql -X -f FILE DATABASE\n\\set ON_ERROR_STOP on\n\\set QUIET on\n", what)
-	if p.idle() {
-		return s.w.Flush()
-	}
-	if err := p.load(s, p.begin()+";\n"+block(p.guard.RequireEvidence()+p.requireLaterHistory())); err != nil {
-		return err
-	}
-	const details = `Run "everpage undo" again for all details.`
-	check, write := p.setUp()+p.findConflicts(p.Merge), p.pinCounters()+p.write()+p.pinParents()
-	if p.SkipConflicts {
-		check += p.announce("NOTICE", false, "rows in conflict that are left alone", details)
-	} else {
-		check += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes", details)
-	}
-	if p.Merge {
-		check += p.announce("NOTICE", true, "rows that are merged with later changes", details)
-	}
-	for _, note := range p.newReport().Notes {
-		write += "RAISE NOTICE USING MESSAGE = " + session.Literal(note) + ";\n"
-	}
-	write += "FOR everpage_name IN " + sequences.Notes + " LOOP\n    RAISE NOTICE USING MESSAGE = everpage_name;\nEND LOOP;\n"
-	for _, warning := range p.warnings {
-		write += "RAISE WARNING USING MESSAGE = " + session.Literal(warning) + ";\n"
-	}
-	if len(p.unreadable) > 0 {
-		write += "RAISE WARNING USING MESSAGE = " + session.Literal(incomplete(p.unreadable)) + ", HINT = " + session.Literal(incompleteHint) + ";\n"
-	}
-	if err := s.exec(block(check+write) + ";\nCOMMIT"); err != nil {
-		return err
-	}
-	fmt.Fprintf(s.w, "\\echo Undid %s.\n", what)
-	return s.w.Flush()
-}
-
-// script is a sink that writes a file. Its writer keeps the first error.
-type script struct{ w *bufio.Writer }
-
-func (s script) exec(sql string) error {
-	_, err := s.w.WriteString(sql + ";\n")
-	return err
-}
-
-func (s script) copy(sql string, data io.Reader) error {
-	fmt.Fprintln(s.w, sql+";")
-	if _, err := io.Copy(s.w, data); err != nil {
-		return err
-	}
-	_, err := s.w.WriteString("\\.\n")
-	return err
-}

@@ -18,6 +18,7 @@ import (
 // misses a loss, the rows that do not fit are conflicts.
 type retyping struct {
 	id     objects.ID
+	table  string // its name, once the change is to be reverted
 	column rowchange.Column
 	values []string // as literals
 	bytes  int
@@ -54,33 +55,41 @@ func (o *restoration) restoreTypes(ctx context.Context, conn *pgconn.PgConn) (sq
 		for _, name := range slices.Sorted(maps.Keys(retypings)) {
 			t := retypings[name]
 			c := element(now.filter(func(c column) bool { return c.number == int(t.id.Column) }), 0)
-			if o.now[t.id] == nil || c.typ != t.column.Type || c.generated || !slices.ContainsFunc(o.plan.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.id }) {
+			altered := slices.ContainsFunc(o.plan.Objects.Altered, func(a *objects.Object) bool { return a.ID == t.id })
+			if o.now[t.id] == nil || c.typ != t.column.Type || c.generated || !altered {
 				continue
 			}
-			results, err := conn.Exec(ctx, sqlscript.Converter("pg_temp.everpage_fit", t.column.OldType, c.typ)+fmt.Sprintf(
-				"SELECT attcollation <> 0 AND typcollation <> 0 FROM pg_type y, pg_attribute WHERE y.oid = to_regtype(%s) AND (attrelid, attnum, attinhcount) = ('%d', %d, 0) "+
-					"AND %s AND EXISTS (SELECT FROM unnest(ARRAY[%s]) v WHERE pg_temp.everpage_fit(v) IS NULL)",
+			results, err := conn.Exec(ctx, sqlscript.Converter("pg_temp.everpage_fit", t.column.OldType, c.typ)+sqlscript.UseDatabasePath+fmt.Sprintf(
+				"SELECT attcollation <> '0' AND typcollation <> '0' FROM pg_type y, pg_attribute WHERE y.oid = pg_catalog.to_regtype(%s)::oid AND (attrelid, attnum, attinhcount) = ('%d', %d, 0) "+
+					"AND %s AND EXISTS (SELECT FROM pg_catalog.unnest(ARRAY[%s]) v WHERE pg_temp.everpage_fit(v) IS NULL)",
 				session.Literal(t.column.OldType), b.table.OID, c.number, unwritten, commas(t.values...))).ReadAll()
 			if err != nil {
+				return "", err
+			}
+			if err := session.Exec(ctx, conn, sqlscript.UseFixedSettings); err != nil {
 				return "", err
 			}
 			for _, row := range results[len(results)-1].Rows {
 				if string(row[0]) != "t" {
 					c.collate = ""
 				}
+				t.table = now.name
 				o.retyped = append(o.retyped, t)
-				clauses = append(clauses, fmt.Sprintf("ALTER %[1]s TYPE %[2]s%[3]s USING (CASE num_nulls(%[1]s) WHEN 0 THEN concat(%[1]s) END)::%[2]s",
-					c.quoted(), t.column.OldType, c.collate))
+				clauses = append(clauses, fmt.Sprintf("ALTER %[1]s TYPE %[2]s%[3]s USING (CASE pg_catalog.num_nulls(%[1]s) WHEN 0 THEN %[4]s(%[1]s) END)::%[2]s",
+					c.quoted(), t.column.OldType, c.collate, printFunction))
 			}
 		}
 		if len(clauses) > 0 {
-			sql += fmt.Sprintf("LOCK TABLE %[1]s;\n%[2]sBEGIN\n    ALTER TABLE %[1]s %[3]s;\nEXCEPTION WHEN OTHERS THEN\n"+
+			sql += fmt.Sprintf("%[2]sBEGIN\n    ALTER TABLE %[1]s %[3]s;\nEXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN\n"+
 				"    RAISE 'could not restore the column types of %%: %%', %[4]s, SQLERRM USING HINT = %[5]s;\nEND;\n",
 				now.name, stillHolds(unwritten, "table or a row"), commas(clauses...), session.Literal(now.name),
 				session.Literal("This recovers the table as it was: "+b.rescueCommand()))
 		}
 	}
-	return sql, nil
+	if sql == "" {
+		return "", nil
+	}
+	return createPrinters() + evaluating(sql) + sqlscript.UseFixedSettings, nil
 }
 
 // adoptRewrite marks the columns whose types are restored, and returns the statement after which the rewritten rows

@@ -40,9 +40,10 @@ type Report struct {
 	Restored   []string            `json:"restored"` // objects
 	Kept       []string            `json:"kept"`     // what the transactions created or altered
 	LeftOut    []LeftOut           `json:"left_out"`
-	Rescue     []string            `json:"-"`    // commands that recover the tables whose old rows no longer fit
-	Unseen     int64               `json:"-"`    // the conflicts that Merge with TrustKeys resolves
-	Next       []string            `json:"next"` // commands; the caller sets them
+	Locks      []Lock              `json:"locks"` // empty if conflicts stopped the undo
+	Rescue     []string            `json:"-"`     // commands that recover the tables whose old rows no longer fit
+	Unseen     int64               `json:"-"`     // the conflicts that Merge with TrustKeys resolves
+	Next       []string            `json:"next"`  // commands; the caller sets them
 
 	advanced          bool // a sequence
 	conflicts, merged list
@@ -109,7 +110,7 @@ func (p *Program) newReport() *Report {
 		Database: cmp.Or(p.destination, p.database), TransactionCount: len(p.Set.Transactions), AlreadyUndone: p.alreadyUndone,
 		SelectedTables: append([]rowout.Total{}, p.wrote...), Tables: []rowout.Total{}, Notes: append([]string{}, p.notes...),
 		Unreadable: append([]rowout.Unreadable{}, p.unreadable...), LeftOut: append(append([]LeftOut{}, p.leftOut...), p.omitted...),
-		Restored: []string{}, Kept: []string{}, Next: []string{},
+		Restored: []string{}, Kept: []string{}, Next: []string{}, Locks: []Lock{},
 	}
 	if p.Stale != "" {
 		r.Notes = append(r.Notes, p.Stale)
@@ -130,9 +131,9 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 	if !p.idle() {
 		db := database{ctx, conn}
 		if err := p.execute(db, r, commit); err != nil {
-			return nil, fmt.Errorf("nothing was written: %w", explain(ctx, conn, err))
+			return nil, fmt.Errorf("nothing was written: %w", p.explain(ctx, conn, err))
 		}
-		if !commit || r.Blocked() || !r.Writes() && !r.advanced {
+		if !commit || r.Blocked() || (!r.Writes() && !r.advanced) {
 			if err := db.exec("ROLLBACK"); err != nil {
 				return nil, err
 			}
@@ -155,19 +156,49 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 }
 
 // execute runs the program up to its end, or up to the conflicts that stop it.
-func (p *Program) execute(db database, r *Report, commit bool) (err error) {
+func (p *Program) execute(db database, r *Report, commit bool) error {
 	if err := p.load(db, p.begin()); err != nil {
 		return err
 	}
-	var pins string
-	if commit {
-		if pins, err = p.refuseRepeat(db); err != nil {
-			return err
-		}
-	}
-	if err := db.exec(block(p.setUp()) + ";\nSAVEPOINT everpage_loaded;\n" + block(p.findConflicts(p.Merge))); err != nil {
+	unlocked, _ := p.setUp()
+	if err := db.exec(block(unlocked)); err != nil {
 		return err
 	}
+	return db.attempt(p.tableLocks(), func() error {
+		_, locked := p.setUp()
+		if err := db.exec(block(locked)); err != nil {
+			return err
+		}
+		var doubts string
+		if commit { // nothing is written on the clone of a rehearsal
+			accounted, err := p.account(db)
+			if err != nil {
+				return err
+			}
+			if !accounted {
+				doubts = p.refuseDoubts()
+			}
+		}
+		r.Close()
+		*r = *p.newReport()
+		if err := db.exec("SAVEPOINT everpage_matched;\n" + block(p.findConflicts(p.Merge))); err != nil {
+			return err
+		}
+		if err := p.reportPlans(db, r); err != nil {
+			return err
+		}
+		if r.Blocked() {
+			return p.forecastMerge(db, r)
+		}
+		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
+			return err
+		}
+		return p.reportWrites(db, r)
+	})
+}
+
+// reportPlans follows findConflicts.
+func (p *Program) reportPlans(db database, r *Report) error {
 	counts, err := p.countConflicts(db)
 	if err != nil {
 		return err
@@ -186,30 +217,31 @@ func (p *Program) execute(db database, r *Report, commit bool) (err error) {
 	}
 	if err := p.listRows(db, r); err != nil {
 		return err
-	} else if err := p.objects.large.report(db, r); err != nil {
+	}
+	return p.objects.large.report(db, r)
+}
+
+// reportWrites follows the last statement of the program.
+func (p *Program) reportWrites(db database, r *Report) error {
+	if err := p.objects.reportFailures(db, r); err != nil {
 		return err
 	}
-	switch {
-	case !r.Blocked():
-		if returned, err := p.pinReturned(db); err != nil {
-			return err
-		} else if err := db.exec(block(pins + returned + p.write())); err != nil {
-			return err
-		} else if err := p.objects.reportFailures(db, r); err != nil {
-			return err
-		}
-		if commit {
-			if err := p.confirmParents(db); err != nil {
-				return err
-			}
-		}
-		notes, err := session.Query(db.ctx, db.conn, sequences.Notes)
-		r.Notes, r.advanced = append(r.Notes, slices.Concat(notes...)...), len(notes) > 0
+	notes, err := session.Query(db.ctx, db.conn, sequences.Notes)
+	if err != nil {
 		return err
-	case p.Merge:
+	}
+	r.Notes = append(r.Notes, slices.Concat(notes...)...)
+	r.advanced = len(notes) > 0
+	r.Locks, err = db.heldLocks()
+	return err
+}
+
+// forecastMerge judges the rows again, as Merge would.
+func (p *Program) forecastMerge(db database, r *Report) (err error) {
+	if p.Merge {
 		return nil
 	}
-	if err := db.exec("ROLLBACK TO everpage_loaded;\n" + block(p.findConflicts(true))); err != nil {
+	if err := db.exec("ROLLBACK TO everpage_matched;\n" + block(p.findConflicts(true))); err != nil {
 		return err
 	}
 	if r.WithMerge, err = p.countConflicts(db); err == nil {
@@ -239,6 +271,9 @@ func (r *Report) convert(display func(string) string) {
 	for i := range r.Unreadable {
 		texts = append(texts, &r.Unreadable[i].Database, &r.Unreadable[i].Table)
 	}
+	for i := range r.Locks {
+		texts = append(texts, &r.Locks[i].Table)
+	}
 	for i := range r.LeftOut {
 		texts = append(texts, &r.LeftOut[i].Table, &r.LeftOut[i].Object, &r.LeftOut[i].Reason)
 	}
@@ -247,13 +282,21 @@ func (r *Report) convert(display func(string) string) {
 	}
 }
 
+// explain is the function of that name, with advice that depends on the plan.
+func (p *Plan) explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "53200" && strings.Contains(e.Hint, "max_locks_per_transaction") {
+		e.Hint = p.objects.lockAdvice()
+	}
+	return explain(ctx, conn, err)
+}
+
 // explain converts an error to UTF-8, and says what to do about it.
 func explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		hint := e.Hint
 		switch e.Code {
 		case "55P03", "40P01": // lock_not_available, deadlock_detected
-			hint = "Another transaction holds a lock. Look for it in pg_stat_activity and pg_prepared_xacts, and try again."
+			hint = lockHint
 		case "23502", "23505", "23514", "23P01": // violations of NOT NULL, UNIQUE, CHECK and EXCLUDE
 			hint = `Leave the rows out with --table and --where, or recover them into a new table with "everpage rescue".`
 		}
@@ -275,6 +318,31 @@ func (d database) exec(sql string) error { return session.Exec(d.ctx, d.conn, sq
 func (d database) copy(sql string, data io.Reader) error {
 	_, err := d.conn.CopyFrom(d.ctx, data, sql)
 	return err
+}
+
+// holds evaluates a condition.
+func (d database) holds(condition string) (bool, error) {
+	rows, err := session.Query(d.ctx, d.conn, "SELECT "+condition)
+	return err == nil && rows[0][0] == "t", err
+}
+
+// fetch reads the rows of a query in portions. No timeout ends a session that is sending rows to a stalled client.
+func (d database) fetch(query string, fn func(rows [][][]byte) error) error {
+	if err := d.exec("DECLARE everpage_rows NO SCROLL CURSOR FOR " + query); err != nil {
+		return err
+	}
+	for {
+		results, err := d.conn.Exec(d.ctx, "FETCH 500 FROM everpage_rows").ReadAll()
+		if err != nil {
+			return err
+		}
+		if len(results[0].Rows) == 0 {
+			return d.exec("CLOSE everpage_rows")
+		}
+		if err := fn(results[0].Rows); err != nil {
+			return err
+		}
+	}
 }
 
 // commit ends the transaction, and returns its ID.
@@ -378,20 +446,22 @@ func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, m
 	if p.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.Limit-l.length)
 	}
+	return db.fetch(sql, func(rows [][][]byte) error {
+		// The decoder may start a clone.
+		return db.whileLocked(p.readingDeadline(), func(context.Context) error { return p.addToList(decoder, l, s, columns, rows) })
+	})
+}
+
+func (p *Program) addToList(decoder *rowout.Decoder, l *list, s *step, columns []column, rows [][][]byte) (err error) {
 	names := append(each(columns, func(c column) string { return c.name }), s.tableName())
-	var v [][]byte
-	rows := db.conn.ExecParams(db.ctx, sql, nil, nil, nil, nil)
-	defer func() {
-		_, failure := rows.Close()
-		err = errors.Join(err, failure)
-	}()
-	for first := true; rows.NextRow(); first = false {
-		for i := 0; first && i < len(names); i++ {
-			if names[i], err = decoder.Text(p.encoding, names[i]); err != nil {
-				return err
-			}
+	for i := range names {
+		if names[i], err = decoder.Text(p.encoding, names[i]); err != nil {
+			return err
 		}
-		if v, err = decoder.Values(v[:0], p.encoding, rows.Values()); err != nil {
+	}
+	var v [][]byte
+	for _, row := range rows {
+		if v, err = decoder.Values(v[:0], p.encoding, row); err != nil {
 			return err
 		}
 		c := conflict{

@@ -194,7 +194,8 @@ var undecided = misfitReason("--where reads a value that the current type cannot
 func (s *step) filter(condition string) string {
 	list := slices.Concat(each(s.columns(column.known), column.quoted), s.now.virtual, []string{rowNumber})
 	matching := func(rows string) string {
-		return fmt.Sprintf("SELECT %s AS n FROM (SELECT %s FROM (%s) x) %s WHERE (%s\n)", rowNumber, commas(list...), rows, pgx.Identifier{s.now.relation}.Sanitize(), condition)
+		return fmt.Sprintf("SELECT %s AS n FROM (SELECT %s FROM (%s) x) %s WHERE (%s\n)",
+			rowNumber, commas(list...), rows, pgx.Identifier{s.now.relation}.Sanitize(), condition)
 	}
 	var sql string
 	for _, c := range s.columns(func(c column) bool { return c.converted }) {
@@ -209,13 +210,13 @@ func (s *step) filter(condition string) string {
 			session.Literal("EXPLAIN "+matching(s.stagedAs(probe, ""))), s.staged, undecided, c.index)
 	}
 	return sql + "EXECUTE " + session.Literal(fmt.Sprintf(`WITH matching AS MATERIALIZED (%s)
-UPDATE %s s SET selected = false WHERE NOT EXISTS (SELECT FROM matching WHERE n = s.n) AND refusal IS DISTINCT FROM %s`,
+UPDATE %s s SET selected = false WHERE NOT EXISTS (SELECT FROM matching WHERE n = s.n) AND refusal::pg_catalog.text IS DISTINCT FROM %s::pg_catalog.text`,
 		matching(s.stagedAs(oldVersion, "")+" UNION ALL "+s.stagedAs(newVersion, "")), s.staged, undecided)) + ";\n"
 }
 
 // selectRelated selects the rows that depend on the selected ones, and then the parents that all of them need.
 func (all steps) selectRelated() string {
-	selected := "selected AND refusal IS DISTINCT FROM " + undecided
+	selected := "selected AND refusal::pg_catalog.text IS DISTINCT FROM " + undecided + "::pg_catalog.text"
 	var down, up string
 	for _, l := range all.links() {
 		add := func(s *step, alias, parents, children string) string {

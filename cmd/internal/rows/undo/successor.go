@@ -123,13 +123,16 @@ func (s *step) convert() (sql string) {
 			}
 			function, value := fmt.Sprintf("pg_temp.everpage_%s_%d", v.prefix, c.number), field(v.prefix)(c)
 			sql += sqlscript.Converter(function, v.typ, c.typ)
+			if c.qualified() || strings.HasPrefix(v.typ, "reg") {
+				sql += "ALTER FUNCTION " + function + sqlscript.FixedClauses("search_path") + ";\n"
+			}
 			unfit := fmt.Sprintf("CASE WHEN %s IS NOT NULL AND %s(%[1]s) IS NULL THEN", value, function)
 			s.now.columns[c.index].converted, nulled = true, append(nulled, fmt.Sprintf("%s %d END", unfit, c.index))
 			set = append(set, fmt.Sprintf("%s = %s(%[1]s)", value, function))
 			if v.prefix == "old" {
 				misfits = append(misfits, fmt.Sprintf("%s %s END", unfit,
 					misfitReason(fmt.Sprintf("column %s is of type %s now", c.quoted(), c.typ)).sql()))
-				equal = append(equal, fmt.Sprintf("UPDATE %s SET changed = set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n", s.staged, c.index, c.slot))
+				equal = append(equal, fmt.Sprintf("UPDATE %s SET changed = pg_catalog.set_bit(changed, %d, 0) WHERE action = 'u' AND old%s = new%[3]s;\n", s.staged, c.index, c.slot))
 			}
 		}
 	}
@@ -138,6 +141,6 @@ func (s *step) convert() (sql string) {
 	} else if s.owner.Where != "" { // for filter
 		sql, set = sql+"ALTER TABLE "+s.staged+" ADD misfits int[];\n", append(set, "misfits = ARRAY["+commas(nulled...)+"]")
 	}
-	return sql + fmt.Sprintf("UPDATE %[1]s SET %[2]s, refusal = coalesce(%[3]s);\n%[4]sDELETE FROM %[1]s WHERE action = 'u' AND bit_count(changed) = 0 AND stuck IS NULL;\n",
+	return sql + fmt.Sprintf("UPDATE %[1]s SET %[2]s, refusal = coalesce(%[3]s);\n%[4]sDELETE FROM %[1]s WHERE action = 'u' AND pg_catalog.bit_count(changed) = 0 AND stuck IS NULL;\n",
 		s.staged, commas(set...), commas(append([]string{"refusal"}, misfits...)...), strings.Join(equal, ""))
 }

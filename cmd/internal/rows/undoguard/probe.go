@@ -18,6 +18,7 @@ import (
 type Probe struct {
 	evidence      evidence
 	Slotless      bool // no node streams from the server, and it is not a copy that Everpage made
+	Streamed      bool // a node streams from the server
 	xid           pg.TransactionID
 	after, before pg.Timestamp // the commit's time lies between these, by the server's clock
 	end           pg.LSN       // at or after the end of the commit record
@@ -25,16 +26,17 @@ type Probe struct {
 
 // SendProbe fails on a server that evidently lacks the transactions. begin must start a transaction and run SQL.
 func (g *Guard) SendProbe(ctx context.Context, conn *pgconn.PgConn, begin string) (p Probe, _ error) {
-	const clock = "(extract(epoch FROM pg_catalog.clock_timestamp() - '2000-01-01 00:00+00') * 1000000)::bigint"
+	const clock = "(extract(epoch FROM pg_catalog.clock_timestamp() OPERATOR(pg_catalog.-) '2000-01-01 00:00+00') OPERATOR(pg_catalog.*) 1000000)::bigint"
 	slotless := fmt.Sprintf("NOT %s AND (current_setting('%s') <> '%s' OR pg_walfile_name(pg_current_wal_insert_lsn()) LIKE '%08X%%')",
 		nodeStreams, evidenceSetting, descendant, g.followed)
 	results, err := conn.Exec(ctx, begin+";\nSELECT "+clock+", pg_current_xact_id()::xid, current_setting("+
-		session.Literal(evidenceSetting)+"), "+slotless+";\nCOMMIT;\nSELECT "+clock+", pg_catalog.pg_current_wal_insert_lsn()").ReadAll()
+		session.Literal(evidenceSetting)+"), "+slotless+", "+nodeStreams+";\nCOMMIT;\nSELECT "+clock+", pg_catalog.pg_current_wal_insert_lsn()").ReadAll()
 	if err != nil {
 		return Probe{}, err
 	}
 	inside, outside := results[len(results)-3].Rows[0], results[len(results)-1].Rows[0]
 	p.evidence, p.Slotless = evidence(inside[2]), string(inside[3]) == "t" && g.followed != 0
+	p.Streamed = string(inside[4]) == "t"
 	if p.end, err = pg.ParseLSN(string(outside[1])); err == nil {
 		_, err = fmt.Sscan(fmt.Sprintf("%s %s %s", inside[0], inside[1], outside[0]), &p.after, &p.xid, &p.before)
 	}
