@@ -345,6 +345,7 @@ create function stamp() returns trigger language plpgsql as 'begin new.v = 99; r
 	if _, err := s.primary.Client(s.Context(), "psql", "-X", "-f", script); err == nil || !strings.Contains(err.Error(), "did not run in this database") {
 		s.Errorf("in another database: %v", err)
 	}
+	s.commit("create trigger ordinary before update on t for each row execute function stamp()")
 	if err := s.psql(script, "-U", "clerk"); err == nil || !strings.Contains(err.Error(), "cannot turn triggers off") {
 		s.Errorf("without the privilege: %v", err)
 	}

@@ -83,7 +83,7 @@ BEGIN
         EXCEPTION WHEN insufficient_privilege THEN
             RAISE 'sequence % is behind the restored values, and this role cannot advance it: connect as its owner or a superuser', f.name;
         WHEN lock_not_available THEN -- an undo reads the detail
-            RAISE lock_not_available USING MESSAGE = format('could not lock sequence %s', f.name), DETAIL = format('Relation %s is busy.', f.seqrelid);
+            RAISE lock_not_available USING MESSAGE = format('could not lock sequence %s', f.name), DETAIL = format('Object %s is busy.', f.seqrelid);
         END;
         EXECUTE format('SELECT setval($1, $2::bigint) FROM %s WHERE ($2 - last_value) * $3 >= 0', f.name) USING f.seqrelid, target, f.direction;
         notes := notes || jsonb_build_object(f.name, format('sequence %s is advanced to %s', f.name, target));

@@ -47,7 +47,7 @@ func backOff(message, detail string) string {
 
 // failIfBusy ends the attempt if a query returns the rel and tid of a row, which could not be locked in a mode.
 func failIfBusy(query, mode string) string {
-	return fmt.Sprintf(`FOR everpage_name IN SELECT pg_catalog.format('Relation %%s is busy at %%s %s', rel, tid) FROM (%s) busy LOOP
+	return fmt.Sprintf(`FOR everpage_name IN SELECT pg_catalog.format('Object %%s is busy at %%s %s', rel, tid) FROM (%s) busy LOOP
     RAISE lock_not_available USING MESSAGE = 'a row is locked', DETAIL = everpage_name;
 END LOOP;
 `, mode, query)

@@ -1,8 +1,8 @@
 -- Follows an attempt that failed with the error of the variables message and detail, and was rolled back; see
--- attempt.go. It records which relation was busy, or 0 if that is not known, and waits for the row that was locked.
+-- attempt.go. It records which object was busy, or 0 if that is not known, and waits for the row that was locked.
     failures oid[] := current_setting('everpage.failures');
     deadline timestamptz := clock_timestamp() + current_setting('lock_timeout')::interval;
-    rel oid := coalesce(substring(detail, '^Relation ([0-9]+) is busy'), '0');
+    rel oid := coalesce(substring(detail, '^Object ([0-9]+) is busy'), '0');
     root regclass := coalesce(pg_partition_root(rel), rel::regclass);
     busy_row text[] := regexp_match(detail, 'at ([(][0-9,]+[)]) (FOR (?:UPDATE|NO KEY UPDATE|SHARE|KEY SHARE))$');
     -- The row's holder may ask for a lock on the whole table. It must get that before it checks for a deadlock.

@@ -149,7 +149,7 @@ func (s *step) rejectMisfits() (sql string) {
 	}
 	for _, k := range s.now.checks { // PostgreSQL checks those whose values are not planned
 		planned := s.columns(func(c column) bool { return k.child.covers(c) && !c.generated && (c.inserted() || !s.has(insertRow)) })
-		if s.addsKeys(k.child) && len(planned) == len(k.child.columns) {
+		if s.addsKeys(k.child) && !k.tolerant && len(planned) == len(k.child.columns) {
 			sql += s.reject(misfitReason(k.name), selectUnblamed+s.after(k.child)+" c")
 		}
 	}
@@ -186,13 +186,9 @@ func (all steps) resolve() string {
 				}
 				continue
 			}
-			if s.addsKeys(k.child) {
-				orphan := []string{k.refers(), notExists(all.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
-				if parent := all.affecting(k.parent); parent != nil {
-					orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
-				}
+			if s.addsKeys(k.child) && !k.tolerant {
 				reject(reason{codeMissingParent, "the row that it refers to by foreign key " + k.name + " does not exist"},
-					fmt.Sprintf("SELECT c.n, NULL::pg_catalog.xid FROM %s c WHERE %s", s.after(k.child), allOf(orphan...)))
+					selectUnblamed+all.orphans(s, k))
 			}
 			if s.removesKeys(k.parent) {
 				reject(reason{codeReferenced, "a row refers to it by foreign key " + k.name}, fmt.Sprintf("SELECT b.n, c.writer FROM %s b JOIN %s c ON %s WHERE %s",
@@ -208,6 +204,15 @@ func (all steps) resolve() string {
 	// The inner loop finds all orphans first, so that they are not reported as having another parent.
 	round := countRound + all.join(roleTarget, all.rejectAdopting) + evaluating(sql.String())
 	return evaluating(all.join(roleTarget, (*step).rejectMisfits)) + "everpage_count := 0;\n" + untilStable(untilStable(round)+withoutNestedLoops(adopted))
+}
+
+// orphans is a FROM clause for the planned rows c that would lack their parents.
+func (all steps) orphans(s *step, k *constraint) string {
+	orphan := []string{k.refers(), notExists(all.unplanned(k.parent)+" p", k.compare("p", "c", k.operators))}
+	if parent := all.affecting(k.parent); parent != nil {
+		orphan = append(orphan, notExists(parent.after(k.parent)+" p", k.compare("p", "c", k.operators)))
+	}
+	return s.after(k.child) + " c WHERE " + allOf(orphan...)
 }
 
 // countRound ends an attempt whose search does not settle. Other sessions may keep taking the keys of planned rows.
@@ -232,7 +237,7 @@ func (s *step) verify() string {
 			violated(fmt.Sprintf("SELECT FROM %s JOIN %s t ON %s AND NOT (t.rel = c.rel AND t.tid = c.tid) OFFSET 0",
 				written, k.child.current(), k.compare("t", "c", k.operators)))
 		}
-		if k.foreign && s.addsKeys(k.child) {
+		if k.foreign && !k.tolerant && s.addsKeys(k.child) {
 			violated(fmt.Sprintf("SELECT FROM (SELECT DISTINCT %s FROM %s WHERE %s) c WHERE %s", k.child.keyNames("c"), written, k.refers(),
 				notExists(k.parent.current()+" p", k.compare("p", "c", k.operators)+" FOR KEY SHARE")))
 		}

@@ -77,7 +77,9 @@ type constraint struct {
 	operators     []string // parent's key to child's
 	parentEquals  []string // parent's key to parent's
 	collations    []string
-	nullsCompare  bool // MATCH FULL or NULLS NOT DISTINCT
+	nullsCompare  bool   // MATCH FULL or NULLS NOT DISTINCT
+	notValid      string // its name, not quoted, if it is not validated
+	tolerant      bool   // the old rows may violate it
 	deferrable    bool
 	temporal      bool // a foreign key with PERIOD
 	sortable      bool // it is unique by the default equality of its keys
@@ -165,7 +167,8 @@ func (t *table) addColumn(r []string) {
 
 // addCheck adds a row of checksQuery or routingQuery.
 func (t *table) addCheck(r []string) {
-	t.checks = append(t.checks, &constraint{name: r[0], child: side{root: t.oid, keys: []string{"true"}, predicate: r[1], columns: numbers(r[2])}})
+	violating := side{root: t.oid, keys: []string{"true"}, predicate: r[1], columns: numbers(r[2])}
+	t.checks = append(t.checks, &constraint{name: r[0], child: violating, notValid: element(r, 3)})
 }
 
 // addIndexKey adds a row of indexesQuery.
@@ -186,7 +189,7 @@ func (t *table) addIndexKey(r []string) {
 func (t *table) addForeignKey(r []string) {
 	if r[0] == "1" {
 		t.constraints = append(t.constraints, &constraint{
-			name: r[1], foreign: true, nullsCompare: r[2] == "t", temporal: r[3] == "t",
+			name: r[1], foreign: true, nullsCompare: r[2] == "t", temporal: r[3] == "t", notValid: r[17],
 			child: side{root: r[4], from: r[5], bound: r[6], foreign: true}, parent: side{root: r[9], from: r[10], bound: r[11], foreign: true},
 		})
 	}
@@ -238,7 +241,8 @@ var (
 	leavesQuery = `SELECT id, coalesce(pg_partition_root(to_regclass(name)) = '%[1]s'::oid, false) FROM (VALUES %[2]s) l (id, name)
 		WHERE pg_partition_root(id) IS DISTINCT FROM '%[1]s'::oid::regclass`
 
-	checksQuery = `SELECT 'it violates check constraint ' || quote_ident(conname), 'NOT (' || pg_get_expr(conbin, conrelid) || ')', array_to_string(conkey, ' ')
+	checksQuery = `SELECT 'it violates check constraint ' || quote_ident(conname), 'NOT (' || pg_get_expr(conbin, conrelid) || ')', array_to_string(conkey, ' '),
+			(SELECT conname FROM pg_class WHERE oid = conrelid AND NOT convalidated AND coninhcount = 0 AND NOT relhassubclass)
 		FROM pg_constraint c WHERE conrelid = $1 AND contype = 'c' AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false' ORDER BY conname`
 
 	routingQuery = `SELECT 'no partition accepts it', '(' || coalesce(string_agg(coalesce(` + partitionBound("relid") + `, 'true'), ' OR ' ORDER BY relid), 'false') || ') IS FALSE', ''
@@ -277,7 +281,8 @@ var (
 	// foreignKeysQuery has a row for each column of the foreign keys from and to the table.
 	foreignKeysQuery = `SELECT k, format('%I of table %s', conname, conrelid::regclass), confmatchtype = 'f', to_jsonb(c) ->> 'conperiod' = 'true',
 			` + foreignKeySide("conrelid", "f") + `, ` + foreignKeySide("confrelid", "p") + `,
-			` + operatorName("conpfeqop[k]") + `, ` + operatorName("conppeqop[k]") + `, ` + collateClause("p.attcollation") + `
+			` + operatorName("conpfeqop[k]") + `, ` + operatorName("conppeqop[k]") + `, ` + collateClause("p.attcollation") + `,
+			CASE WHEN NOT convalidated THEN conname END
 		FROM pg_constraint c CROSS JOIN generate_subscripts(conkey, 1) k
 			JOIN pg_attribute f ON f.attrelid = conrelid AND f.attnum = conkey[k] JOIN pg_attribute p ON p.attrelid = confrelid AND p.attnum = confkey[k]
 		WHERE contype = 'f' AND conparentid = 0 AND (conrelid IN ` + family + ` OR confrelid IN ` + family + `)

@@ -79,8 +79,9 @@ func (p *Program) refuseReturned() string {
 }
 
 // newerParents tests whether a planned reference, or a restored foreign key, leads to a row that is newer than the plan.
+// An orphan may have lost its parent since then.
 func (p *Program) newerParents() string {
-	var tests []string
+	tests := []string{fmt.Sprint(p.steps.countOrphans(), " > ", p.knownOrphans)}
 	add := func(k *constraint, children string, parent side) {
 		tests = append(tests, hidesNewer(parent), fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s c JOIN %s p ON %s)",
 			p.atNow.precedes("p.writer"), children, parent.current(), k.compare("p", "c", k.operators)))

@@ -130,7 +130,8 @@ func TestUnselectedChildren_Slow(t *testing.T) {
 func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 	r := recording.New(t, threeRows+children)
 	expect := func(err error, text string) {
-		if t.Helper(); (err == nil) != (text == "") || !strings.Contains(fmt.Sprint(err), text) {
+		t.Helper()
+		if (err == nil) != (text == "") || !strings.Contains(fmt.Sprint(err), text) {
 			t.Fatalf("got the error %v, want %q", err, text)
 		}
 	}

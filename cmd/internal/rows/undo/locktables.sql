@@ -16,7 +16,9 @@ BEGIN
                     -- Row locks have not succeeded.
                     UNION ALL SELECT id, recurses, 6 FROM listed WHERE (level = 3 AND 0::oid = ANY (failures)) OR (level IN (2, 3) AND (
                         cardinality(failures) >= 6 OR cardinality(array_positions(failures, coalesce(pg_partition_root(id)::oid, id))) >= 3))
+                    -- A sequence or constraint could not be altered.
                     UNION ALL SELECT seqrelid, false, 7 FROM pg_sequence WHERE seqrelid = ANY (failures)
+                    UNION ALL SELECT conrelid, true, 7 FROM pg_constraint WHERE oid = ANY (failures)
                     -- A partition is attached.
                     UNION ALL SELECT partdefid, true, 7 FROM listed JOIN pg_partitioned_table ON partrelid = id WHERE level = 4)
                 SELECT id, id::regclass AS name, relkind IN ('r', 'p') AS lockable, relowner::regrole AS owner, max(level) AS level,

@@ -37,6 +37,7 @@ type Program struct {
 	revived       map[string][]link // restored foreign keys of tables that were not dropped, by label
 	omitted       []LeftOut         // tables that are not written
 	warnings      []string          // of the last run, about what it left out
+	knownOrphans  int64             // countOrphans in the rehearsal
 	allSteps      steps             // including those without a role
 	refreshLocks  tableLocks        // of the materialized views to refresh
 
@@ -83,7 +84,8 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 		return nil, err
 	}
 	if p.before != "" {
-		if err := db.attempt(p.objectLocks(), func() error { return db.exec(block(p.before + sqlscript.UseFixedSettings)) }); err != nil {
+		restore := block(p.refuseObjectTriggers() + p.before + sqlscript.UseFixedSettings)
+		if err := db.attempt(p.objectLocks(), func() error { return db.exec(restore) }); err != nil {
 			return nil, err
 		}
 	}
@@ -100,6 +102,9 @@ func (plan *Plan) Prepare(ctx context.Context, conn *pgconn.PgConn) (p *Program,
 		return nil, err
 	}
 	for _, s := range p.steps {
+		if err := s.findTolerant(ctx); err != nil {
+			return nil, err
+		}
 		if err := s.compareTypes(ctx); err != nil {
 			return nil, err
 		}
@@ -245,12 +250,7 @@ func (p *Program) begin() string {
     SET LOCAL client_connection_check_interval = '1s';
 EXCEPTION WHEN invalid_parameter_value THEN NULL;
 END;
-BEGIN
-    SET LOCAL session_replication_role = replica;
-EXCEPTION WHEN insufficient_privilege THEN
-    ` + raise("this role cannot turn triggers off", "Connect as a superuser, or as a role that was granted SET ON PARAMETER session_replication_role.") + `
-END;
-`
+` + turnTriggersOff
 	return sqlscript.Begin(p.encoding) + `;
 SET LOCAL jit = off;
 SET LOCAL cursor_tuple_fraction = 1;
@@ -326,7 +326,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 		restore += after
 	}
 	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
-	return "", p.tableChecks + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
+	return "", p.tableChecks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
 }
 
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.
@@ -339,7 +339,7 @@ DELETE FROM %[1]s m WHERE EXISTS (SELECT FROM %[1]s c WHERE c.step = m.step AND 
 // write carries out the plans, restores the remaining objects, and marks the transaction as an undo.
 func (p *Program) write() string {
 	_, checkParents := p.steps.lockParents()
-	sql := checkParents + p.steps.writeRows() + sqlscript.UseFixedSettings + p.typeChecks + p.after +
+	sql := checkParents + p.suspending(p.steps.writeRows()) + sqlscript.UseFixedSettings + p.typeChecks + p.after +
 		sqlscript.UseDatabasePath + p.withdrawForeignKeys() + asApplication(p.refreshViews())
 	var tables []sequences.Table
 	whole := []string{strconv.FormatBool(len(p.newReport().LeftOut) == 0), p.objects.restoredAll(), notExists(conflictsTable, "NOT merged OR "+partlyMerged)}

@@ -190,6 +190,13 @@ func (p *Program) execute(db database, r *Report, commit bool) error {
 		if r.Blocked() {
 			return p.forecastMerge(db, r)
 		}
+		if !commit {
+			orphans, err := session.Query(db.ctx, db.conn, "SELECT "+p.steps.countOrphans())
+			if err != nil {
+				return err
+			}
+			p.knownOrphans = int64(integer([]byte(orphans[0][0])))
+		}
 		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
 			return err
 		}
@@ -297,6 +304,12 @@ func explain(ctx context.Context, conn *pgconn.PgConn, err error) error {
 		switch e.Code {
 		case "55P03", "40P01": // lock_not_available, deadlock_detected
 			hint = lockHint
+		case "23503": // foreign_key_violation
+			hint = "Foreign keys are checked after each table, unless triggers are off. " + triggersHint
+		case "55000": // object_not_in_prerequisite_state
+			if e.Routine == "CheckCmdReplicaIdentity" {
+				hint = "Subscribers could not find the rows. Run ALTER TABLE ... REPLICA IDENTITY FULL for this table, and try again; or leave it out with --table."
+			}
 		case "23502", "23505", "23514", "23P01": // violations of NOT NULL, UNIQUE, CHECK and EXCLUDE
 			hint = `Leave the rows out with --table and --where, or recover them into a new table with "everpage rescue".`
 		}

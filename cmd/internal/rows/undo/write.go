@@ -3,6 +3,8 @@ package undo
 import (
 	"fmt"
 	"slices"
+
+	"everpage/cmd/internal/rows/sqlscript"
 )
 
 // This file generates the statements that carry out the plans.
@@ -11,7 +13,8 @@ import (
 func (all steps) writeRows() string {
 	return all.join(roleTarget, (*step).checkMoves) + all.createReaders() +
 		evaluating(all.join(roleTarget, (*step).markReplaced)) +
-		asApplication(all.join(roleTarget, func(s *step) string { return s.owner.objects.unpublished(s, s.write()) })) +
+		sqlscript.UseFixedSettings + all.refuseRowTriggers() + sqlscript.UseDatabasePath +
+		asApplication(all.inKeyOrder().join(roleTarget, func(s *step) string { return s.owner.objects.unpublished(s, s.write()) })) +
 		all.join(roleTarget, (*step).verifyValues) +
 		evaluating(all.join(roleTarget, (*step).verify))
 }
@@ -25,6 +28,10 @@ func (s *step) rewrittenColumns() []column {
 func (s *step) write() string {
 	const planned = "t.tableoid" + equalsOperator + "p.rel AND t.ctid" + equalsOperator + "p.tid"
 	action := func(list string) string { return "p.action" + equalsOperator + "ANY ('{" + list + "}')" }
+	// Even without rows, a statement fires triggers and needs a replica identity.
+	ifAny := func(list, statements string) string {
+		return fmt.Sprintf("IF EXISTS (SELECT FROM %s p WHERE %s) THEN\n%sEND IF;\n", s.plan, action(list), statements)
+	}
 	value := func(c column) string { return c.typedAnywhere(field("p.after")(c)) }
 	record := func(statement string, columns []column) string {
 		return fmt.Sprintf("WITH w AS (%s\n    RETURNING t.tableoid, t.ctid, %s)\nINSERT INTO %s SELECT * FROM w;\n",
@@ -35,24 +42,24 @@ func (s *step) write() string {
 		if len(columns) > 0 {
 			names = "(" + commas(each(columns, column.quoted)...) + ") "
 		}
-		return record(fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE %s",
-			s.now.name, names, commas(each(columns, value)...), s.plan, action(kind)), columns)
+		return ifAny(kind, record(fmt.Sprintf("INSERT INTO %s AS t %sOVERRIDING SYSTEM VALUE SELECT %s FROM %s p WHERE %s",
+			s.now.name, names, commas(each(columns, value)...), s.plan, action(kind)), columns))
 	}
 
 	replaces := s.markReplaced() != ""
 	sql := "CREATE TEMPORARY TABLE " + s.written + " (rel pg_catalog.oid, tid pg_catalog.tid, digest bigint) ON COMMIT DROP;\n"
 	if s.has(deleteRow) || replaces {
-		sql += s.now.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
+		sql += ifAny("d,r", s.now.byTID(fmt.Sprintf(`DELETE FROM %[1]s t USING %[2]s p WHERE %[3]s AND %[4]s;
 GET DIAGNOSTICS everpage_count = ROW_COUNT;
 IF everpage_count OPERATOR(pg_catalog.<>) (SELECT pg_catalog.count(*) FROM %[2]s p WHERE %[3]s) THEN %[5]s END IF;
-`, s.now.from, s.plan, action("d,r"), planned, s.raiseInexact()))
+`, s.now.from, s.plan, action("d,r"), planned, s.raiseInexact())))
 	}
 	set := each(s.columns(func(c column) bool { return c.reverted() && !c.always }), func(c column) string {
 		return fmt.Sprintf("%s = CASE WHEN p.revert%s THEN %s ELSE t.%[1]s END", c.quoted(), c.slot, value(c))
 	})
 	if len(set) > 0 {
 		update := fmt.Sprintf("UPDATE %s t SET %s FROM %s p WHERE %s AND %s", s.now.from, commas(set...), s.plan, action("u"), planned)
-		sql += s.allowExtension(s.now.byTID(record(update, s.rewrittenColumns())))
+		sql += ifAny("u", s.allowExtension(s.now.byTID(record(update, s.rewrittenColumns()))))
 	}
 	if replaces {
 		sql += insert("r", s.rewrittenColumns())
