@@ -271,12 +271,17 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 	if _, err := r.caughtUp(ctx); err != nil {
 		return err
 	}
-	began := time.Now()
-	xid, err := r.primary.Value(ctx, "postgres", "update orders set total = -1 where "+hit+";"+selectXID)
+	var xid string
+	var accident measured
+	accidentWait, err := r.writerWait(ctx, hit, func() (err error) {
+		began := time.Now()
+		xid, err = r.primary.Value(ctx, "postgres", "set synchronize_seqscans = off; update orders set total = -1 where "+hit+";"+selectXID)
+		accident = of("the accident", "s", time.Since(began).Seconds())
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	accident := of("the accident", "s", time.Since(began).Seconds())
 	if _, err := r.primary.SQL(ctx, "postgres", fmt.Sprintf(
 		"do $$ begin for i in 1..%d loop update orders set total = total + 1 where id = key(i) and not %s; commit; end loop; end $$",
 		count/100, hit)); err != nil {
@@ -288,8 +293,12 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 	if _, err := r.caughtUp(ctx); err != nil {
 		return err
 	}
-	seconds, peak, err := r.ask(ctx, question{[]string{"undo", "--xid", xid, "--into", r.primary.URI("postgres"), "--apply"},
-		func(result rowsResult) bool { return len(result.Tables) == 1 && result.Tables[0].Updated == count }})
+	var seconds, peak float64
+	undoWait, err := r.writerWait(ctx, hit, func() (err error) {
+		seconds, peak, err = r.ask(ctx, question{[]string{"undo", "--xid", xid, "--into", r.primary.URI("postgres"), "--apply"},
+			func(result rowsResult) bool { return len(result.Tables) == 1 && result.Tables[0].Updated == count }})
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -303,9 +312,13 @@ func (r *rowsRun) undo(ctx context.Context, count int) error {
 		r.report.add(what, "", true, seconds/accident.Median, "", undo, accident)
 		return nil
 	}
-	r.report.add(what, "≤ 6×", seconds <= 6*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
+	r.report.add(what, "≤ 3×", seconds <= 3*accident.Median, seconds/accident.Median, "one run of `undo --apply` for an UPDATE of one column in rows "+
 		"all over the table, after later work on other rows. Both follow a checkpoint, and caches are left as they are. Checksums of all rows "+
 		"show that the accident is gone and the later work is kept", undo, accident)
 	r.report.add("peak memory of that undo", "≤ 512 MiB", peak <= 512, 0, "the command's largest resident set, without the clones and servers", of("peak", "MiB", peak))
+	if accidentWait > 0 { // a small accident may end before the writer's first try
+		r.report.add("a writer's wait for that undo", "≤ 1.5×", undoWait <= 1.5*accidentWait, undoWait/accidentWait,
+			"the longest wait of a session that locks the first affected row ten times a second", of("undo", "s", undoWait), of("for the accident", "s", accidentWait))
+	}
 	return nil
 }

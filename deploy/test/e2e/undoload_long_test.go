@@ -48,12 +48,14 @@ type bankBook struct {
 	sync.Mutex
 	balances, orders      map[int64]int64
 	updates, transactions int
+	longest               time.Duration
 }
 
 // transact runs a random transaction. It locks accounts in order, so the application cannot deadlock by itself.
 func (l *bankBook) transact(ctx context.Context, conn *pgx.Conn, random *rand.Rand) error {
 	balances := map[int64]int64{}
 	orders := map[int64]int64{}
+	began := time.Now()
 	err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		record := func(in map[int64]int64, amount int64, sql string, args ...any) error {
 			rows, _ := tx.Query(ctx, sql, args...) // ForEachRow returns the error
@@ -94,6 +96,7 @@ func (l *bankBook) transact(ctx context.Context, conn *pgx.Conn, random *rand.Ra
 	}
 	l.updates += len(balances)
 	l.transactions++
+	l.longest = max(l.longest, time.Since(began))
 	return nil
 }
 
@@ -180,7 +183,7 @@ func TestUndoUnderLoad(t *testing.T) {
 		s.undoInBank(bankAccidents[round%len(bankAccidents)])
 	}
 	stop()
-	t.Logf("the application has committed %d transactions", l.transactions)
+	t.Logf("the application has committed %d transactions, of which the longest took %s", l.transactions, l.longest)
 
 	for _, row := range s.primary.MustSQL(t, s.database, "select person, balance, (select count(*) from orders where account = a.id) from accounts a") {
 		person, err := strconv.ParseInt(row[0], 10, 64)
