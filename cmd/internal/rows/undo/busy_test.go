@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -178,6 +179,37 @@ func TestWrittenSincePlan_Slow(t *testing.T) {
 	script = s.script(s.plan(undo.Options{}, s.Commit("delete from log")))
 	s.must(script())
 	s.wantError(script(), "may have run already")
+
+	plan = s.plan(undo.Options{}, s.Commit("delete from t where id = 1"))
+	s.Commit("alter table t alter id type int using id + 10")
+	s.wantError(s.apply(plan, s.connect("")), "has been altered")
+}
+
+// Two tables and a sequence are never free, and the application takes them in both orders.
+func TestUndoOfTablesInConstantUse_Slow(t *testing.T) {
+	s := stage{t, recording.New(t, "create table a (n serial); create table b (n int); insert into a values (1000000); insert into b values (0)")}
+	plan := s.plan(undo.Options{}, s.Commit("delete from a; delete from b"))
+	running, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	const pause = "; select pg_sleep(0.02);"
+	for _, sql := range []string{
+		"insert into a default values" + pause, "insert into b values (1)" + pause, "insert into b values (1)" + pause,
+		"select nextval('a_n_seq')" + pause + "insert into a values (lastval())",
+	} {
+		conn := s.connect("")
+		clients.Go(func() {
+			for running.Err() == nil {
+				if err := conn.Exec(t.Context(), sql).Close(); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	s.must(s.apply(plan, s.connect("")))
+	s.wantRows("a, b where a.n = 1000000 and b.n = 0 and nextval('a_n_seq') > 1000000", "(1000000,0)")
 }
 
 // stallingConn stops before it sends COMMIT.

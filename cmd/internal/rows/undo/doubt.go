@@ -38,6 +38,18 @@ func (p *Program) refuseDoubts() string {
 		undoguard.ExtendHistory+" If keys are never reused, add --trust-keys instead.")
 }
 
+// refuseRetypedKey fails if rows are to return to a table whose keys a rewrite may have reassigned since the plan was
+// made. ALTER TYPE writes the catalog rows of both a column and its indexes. It needs the fixed settings.
+func (s *step) refuseRetypedKey() string {
+	if s.key == nil || s.succeeds() || !s.has(insertRow) || s.owner.TrustKeys {
+		return ""
+	}
+	retyped := fmt.Sprintf("EXISTS (SELECT FROM pg_index i JOIN pg_attribute a ON attrelid = indrelid AND a.xmin = i.xmin WHERE indrelid = '%s' AND attnum IN (%s) AND %s)",
+		s.now.oid, commas(each(s.columns(s.key.child.covers), func(c column) string { return fmt.Sprint(c.number) })...), s.owner.atNow.precedes("a.xmin"))
+	return failIf(retyped, "the key of table "+s.now.name+" has been altered since the end of the history that the undo has read",
+		undoguard.ExtendHistory+" If the rows have kept their keys, add --trust-keys instead.")
+}
+
 // refuseWrittenCounters fails for a write of a counter's row, which cannot be told from an earlier run of the program.
 func (s *step) refuseWrittenCounters() string {
 	counters := s.columns(func(c column) bool { return c.addBack && c.touched })
@@ -69,7 +81,7 @@ func (p *Program) refuseReturned() string {
 		returned = append(returned, fmt.Sprintf("(SELECT pg_catalog.bool_or%s FROM %s s JOIN %s t ON %s WHERE s.action = 'i' AND s.selected)",
 			newer, s.staged, s.now.from, same))
 		if s.key == nil && !p.TrustKeys {
-			keyless += failIf(fmt.Sprintf("%s AND EXISTS (SELECT FROM %s t WHERE %s)", inserts, s.now.from, newer),
+			keyless += failIf(fmt.Sprintf("%s AND (EXISTS (SELECT FROM %s t WHERE %s) OR %s)", inserts, s.now.from, newer, hidesNewer(side{root: s.now.oid})),
 				"table "+s.now.name+" has no key and was written after the history's end, so the undo may have run already",
 				undoguard.ExtendHistory+" If it has not run, add --trust-keys instead.")
 		}

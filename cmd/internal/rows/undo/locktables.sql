@@ -34,6 +34,7 @@ BEGIN
                     SET LOCAL lock_timeout = 1;
                 END IF;
                 IF NOT l.lockable THEN -- LOCK TABLE rejects it, or would lock the tables of a view
+                    PERFORM set_config('lock_timeout', {harmless wait}, true) WHERE cardinality(busy) > 20 AND l.id <> busy[1];
                     EXECUTE format('ALTER TABLE %s OWNER TO %s', l.name, l.owner);
                     CONTINUE;
                 END IF;

@@ -316,8 +316,9 @@ func (p *Program) setUp() (unlocked, locked string) {
 	}
 	lockParents, _ := p.steps.lockParents()
 	match := p.steps.join(roleParent, (*step).match) + lockParents
+	checks := p.tableChecks + p.steps.join(roleTarget, (*step).refuseRetypedKey)
 	if p.before == "" {
-		return rows + sqlscript.UseFixedSettings, p.tableChecks + p.steps.cacheIndexes() + match
+		return rows + sqlscript.UseFixedSettings, checks + p.steps.cacheIndexes() + match
 	}
 	var save, restore string
 	for _, s := range p.steps {
@@ -326,7 +327,7 @@ func (p *Program) setUp() (unlocked, locked string) {
 		restore += after
 	}
 	objects := sqlscript.UseFixedSettings + p.before + p.steps.cacheIndexes() + sqlscript.UseFixedSettings
-	return "", p.tableChecks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
+	return "", checks + p.refuseObjectTriggers() + sqlscript.UseDatabasePath + p.saveFiles() + save + objects + rows + restore + match
 }
 
 // findConflicts leaves one entry in conflictsTable for each row that is merged or in conflict.

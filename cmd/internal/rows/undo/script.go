@@ -55,7 +55,8 @@ func (p *Program) WriteScript(w io.Writer) error {
 	}
 	locked += p.findConflicts(p.Merge)
 	if !p.SkipConflicts {
-		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes", details)
+		locked += p.announce("EXCEPTION", false, "nothing was written; rows in conflict with later changes",
+			details+" Only --apply can merge or fill the rows that are newer than a script.")
 	}
 	write := unlocked + attempts(p.tableLocks(), locked+p.refuseDoubts()+p.write())
 	if p.SkipConflicts {
