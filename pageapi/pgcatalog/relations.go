@@ -66,6 +66,19 @@ func (n *Names) Relations(ctx context.Context, db pg.Oid) (map[pg.Oid]*Relation,
 	})
 }
 
+// FileVersions calls fn for each row version in a database's pg_class, visible or not, with the transaction that wrote it.
+// Just before a commit, those include all files that the transaction gave to a relation, even if it then dropped that.
+func (n *Names) FileVersions(ctx context.Context, db pg.Oid, fn func(relation pg.Oid, file pg.RelFileLocator, xmin pg.TransactionID)) error {
+	d, err := n.database(ctx, db)
+	if err != nil {
+		return err
+	}
+	return d.scan(ctx, d.mapped(oidPgClass), d.classSize(), func(t heapTuple) {
+		r := d.classOf(t)
+		fn(r.oid, r.file(db), t.Xmin())
+	})
+}
+
 // serverEncodings are the names of the values of pg_database.encoding (pg_enc).
 var serverEncodings = strings.Fields(`SQL_ASCII EUC_JP EUC_CN EUC_KR EUC_TW EUC_JIS_2004 UTF8 MULE_INTERNAL
 	LATIN1 LATIN2 LATIN3 LATIN4 LATIN5 LATIN6 LATIN7 LATIN8 LATIN9 LATIN10 WIN1256 WIN1258 WIN866 WIN874 KOI8R WIN1251 WIN1252

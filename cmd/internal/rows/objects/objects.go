@@ -32,6 +32,9 @@ type Difference struct {
 	Revoked   []*Object // they remain, and lost their Grants
 	Created   []*Object
 	Altered   []*Object // including indexes, constraints and the like that were created again under their names
+
+	// Opened has the tables that gained readers, or whose owner, row security or policies changed.
+	Opened map[pg.Oid]bool
 }
 
 // Restores reports whether the transactions destroyed an object or revoked a privilege.
@@ -58,6 +61,7 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 		src:       tabledef.Cached(datadir.CatalogSource(source.Pages.Past(set.Branch)), cachedPages),
 		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{},
 	}
+	c.Opened = map[pg.Oid]bool{}
 	databases, err := c.findDDL(ctx, source.Pages, set)
 	if err != nil {
 		return nil, err
@@ -204,15 +208,38 @@ func (c *comparison) compare(ctx context.Context, db pg.Oid, run []*rowchange.Tr
 			c.DatabaseOID, c.local = db, !o.Catalog.Shared
 		}
 		if old := before[id]; old != nil {
-			if old.Kind == "attribute" && after[old.Whole] != nil {
-				old.Irrecoverable = "its values are part of other values"
-			} else if c.interfered[id] != nil && !old.Internal {
-				old.Irrecoverable = fmt.Sprintf("another transaction created or altered it in between, so undo those from %d on first", first.XID)
-			}
+			c.markLosses(old, before, after, first.XID)
 		}
+		c.recordOpening(before[id], after[id])
 		c.record(id, before[id], after[id])
 	}
 	return nil
+}
+
+// markLosses records what an undo cannot restore of an object that the run from a transaction on has changed.
+func (c *comparison) markLosses(old *Object, before, after Snapshot, first pg.TransactionID) {
+	if old.Kind == "attribute" && after[old.Whole] != nil {
+		old.Irrecoverable = partOfValues
+	} else if c.interfered[old.ID] != nil && !old.Internal {
+		old.Irrecoverable = fmt.Sprintf("another transaction created or altered it in between, so undo those from %d on first", first)
+	}
+	if old.Kind == "column" && after[old.ID] == nil && after[old.Whole] != nil {
+		old.Gaps = before.fieldGaps(old, after)
+	}
+}
+
+// recordOpening adds to c.Opened. One of the object's versions may be nil.
+func (c *comparison) recordOpening(before, after *Object) {
+	if o := cmp.Or(after, before); o.Class == policies {
+		c.Opened[o.Whole.OID] = true
+	}
+	if before == nil || after == nil || after.Class != Relations {
+		return
+	}
+	gained := slices.ContainsFunc(after.Grants, func(g Grant) bool { return g.Privilege == "SELECT" && !slices.Contains(before.Grants, g) })
+	if gained || before.Owner != after.Owner || before.rowSecurity != after.rowSecurity {
+		c.Opened[after.OID] = true
+	}
 }
 
 // record adds the change of an object. One of its versions may be nil.
@@ -228,15 +255,19 @@ func (c *comparison) record(id ID, before, after *Object) {
 		c.created[id] = after
 	default:
 		if before.definition != after.definition || slices.ContainsFunc(after.Grants, func(g Grant) bool {
-			return g.Grantee != after.Owner && !slices.Contains(before.Grants, g)
+			return (g.Grantee == 0 || g.Grantee != after.Owner) && !slices.Contains(before.Grants, g)
 		}) {
 			c.altered[id] = after
 		}
+		if after.Class == policies && c.altered[id] != nil {
+			return // its roles were replaced, not merely removed
+		}
 		lost := cmp.Or(c.revoked[id], before)
 		lost.Grants = slices.DeleteFunc(slices.Concat(lost.Grants, before.Grants), func(g Grant) bool {
-			return slices.Contains(after.Grants, g) || g.Grantee == before.Owner && before.Owner != after.Owner
+			return slices.Contains(after.Grants, g) || (g.Grantee == before.Owner && before.Owner != after.Owner)
 		})
-		if c.revoked[id] = lost; len(lost.Grants) == 0 {
+		c.revoked[id] = lost
+		if len(lost.Grants) == 0 {
 			delete(c.revoked, id)
 		}
 	}

@@ -32,14 +32,20 @@ type Object struct {
 	Grants       []Grant
 
 	Irrecoverable string // why an undo cannot restore it or its data, if so
+	Gaps          []Gap
 
-	definition uint64 // a digest
+	definition  uint64  // a digest
+	rowSecurity [2]bool // enabled, forced
+	containers  []ID    // the types and columns whose values can contain its own
 }
+
+// FamilyMember is the kind of an operator's or function's place in an operator family.
+const FamilyMember = "member of an operator family"
 
 // Unlogged is a value of Object.Irrecoverable.
 const Unlogged = "it is unlogged, so its contents are not in the WAL"
 
-// Grant is a privilege of a role, or of PUBLIC if Grantee is 0.
+// Grant is a privilege of a role, or of PUBLIC if Grantee is 0. Memberships and the roles of a policy count as grants.
 type Grant struct {
 	Grantee   pg.Oid
 	Privilege string
@@ -64,50 +70,53 @@ type Catalog struct {
 const (
 	Relations pg.Oid = 1259
 
-	attributes, types, functions, schemas, labels    pg.Oid = 1249, 1247, 1255, 2615, 3501
-	roles, databases, publications, publishedSchemas pg.Oid = 1260, 1262, 6104, 6237
+	attributes, types, functions, schemas, labels            pg.Oid = 1249, 1247, 1255, 2615, 3501
+	roles, databases, publications, publishedSchemas         pg.Oid = 1260, 1262, 6104, 6237
+	subscriptions, searchConfigurations, policies, languages pg.Oid = 6100, 3602, 3256, 2612
 )
 
 // catalogs has schemas, relations and types before what they contain.
 var catalogs = []*Catalog{
 	{schemas, "schema", "nspname", "", "", "nspowner", "nspacl", "", false},
 	{Relations, "table", "relname", "relnamespace", "", "relowner", "relacl",
-		"relkind relpersistence relrowsecurity relforcerowsecurity relreplident relispartition reltablespace reloptions", false},
+		"relkind relpersistence relrowsecurity relforcerowsecurity relreplident relispartition reltablespace reloptions reloftype relam", false},
 	{types, "type", "typname", "typnamespace", "", "typowner", "typacl", "typnotnull typdefault", false},
 	{attributes, "column", "attname", "", "attrelid", "", "attacl",
-		"attnum attisdropped atttypid atttypmod attnotnull attidentity attgenerated attcollation attstorage attstattarget", false},
-	{functions, "function", "proname", "pronamespace", "", "proowner", "proacl", "prosrc prosqlbody provolatile prosecdef proconfig", false},
+		"attnum attisdropped atttypid atttypmod attnotnull attidentity attgenerated attcollation attstorage attstattarget attcompression attoptions attfdwoptions", false},
+	{functions, "function", "proname", "pronamespace", "", "proowner", "proacl", "prosrc prosqlbody provolatile prosecdef proconfig proisstrict proleakproof proparallel procost prorows", false},
 	{2604, "default", "", "", "adrelid", "", "", "adnum", false},
 	{2606, "constraint", "conname", "", "conrelid", "", "", "contypid contype convalidated condeferrable condeferred", false},
 	{2620, "trigger", "tgname", "", "tgrelid", "", "", "tgenabled tgfoid tgtype", false},
 	{2618, "rule", "rulename", "", "ev_class", "", "", "ev_enabled ev_action", false},
-	{3256, "policy", "polname", "", "polrelid", "", "", "polroles polqual polwithcheck", false},
+	{policies, "policy", "polname", "", "polrelid", "", "polroles", "polqual polwithcheck", false},
 	{labels, "label", "enumlabel", "", "enumtypid", "", "", "", false},
-	{publications, "publication", "pubname", "", "", "pubowner", "", "pubinsert pubupdate pubdelete pubtruncate", false},
+	{publications, "publication", "pubname", "", "", "pubowner", "", "pubinsert pubupdate pubdelete pubtruncate pubviaroot", false},
 	{6106, "publication", "", "", "prrelid", "", "", "prpubid", false},
 	{publishedSchemas, "publication of schema", "", "pnnspid", "", "", "", "", false},
 	{3079, "extension", "extname", "", "", "", "", "extversion", false},
-	{3381, "statistics object", "stxname", "stxnamespace", "", "stxowner", "", "", false},
+	{3381, "statistics object", "stxname", "stxnamespace", "", "stxowner", "", "stxstattarget", false},
 	{3456, "collation", "collname", "collnamespace", "", "collowner", "", "", false},
 	{2607, "conversion", "conname", "connamespace", "", "conowner", "", "", false},
 	{2617, "operator", "oprname", "oprnamespace", "", "oprowner", "", "", false},
 	{2616, "operator class", "opcname", "opcnamespace", "", "opcowner", "", "", false},
 	{2753, "operator family", "opfname", "opfnamespace", "", "opfowner", "", "", false},
-	{3602, "text search configuration", "cfgname", "cfgnamespace", "", "cfgowner", "", "", false},
-	{3600, "text search dictionary", "dictname", "dictnamespace", "", "dictowner", "", "", false},
+	{searchConfigurations, "text search configuration", "cfgname", "cfgnamespace", "", "cfgowner", "", "", false},
+	{3600, "text search dictionary", "dictname", "dictnamespace", "", "dictowner", "", "dictinitoption", false},
 	{3601, "text search parser", "prsname", "prsnamespace", "", "", "", "", false},
 	{3764, "text search template", "tmplname", "tmplnamespace", "", "", "", "", false},
 	{2328, "foreign-data wrapper", "fdwname", "", "", "fdwowner", "fdwacl", "fdwoptions", false},
 	{1417, "server", "srvname", "", "", "srvowner", "srvacl", "srvoptions", false},
 	{3466, "event trigger", "evtname", "", "", "evtowner", "", "evtenabled", false},
-	{OID: 2612, kind: "language", Name: "lanname"}, {OID: 2601, kind: "access method", Name: "amname"},
+	{languages, "language", "lanname", "", "", "lanowner", "lanacl", "", false},
+	{OID: 2601, kind: "access method", Name: "amname"},
 	{OID: 2605, kind: "cast"}, {OID: 3576, kind: "transform"}, {OID: 1418, kind: "user mapping", compare: "umoptions"},
+	{OID: 2602, kind: FamilyMember}, {OID: 2603, kind: FamilyMember},
 	{OID: 826, kind: "default privileges", compare: "defaclacl"},
-	{roles, "role", "rolname", "", "", "", "", "rolsuper rolcanlogin rolpassword", true},
+	{roles, "role", "rolname", "", "", "", "", "rolsuper rolcanlogin rolpassword rolinherit rolcreaterole rolcreatedb rolreplication rolbypassrls rolconnlimit rolvaliduntil", true},
 	{1261, "membership", "", "", "", "", "", "roleid member", true},
-	{databases, "database", "datname", "", "", "datdba", "datacl", "", true},
+	{databases, "database", "datname", "", "", "datdba", "datacl", "datallowconn datconnlimit datistemplate", true},
 	{1213, "tablespace", "spcname", "", "", "spcowner", "spcacl", "", true},
-	{6100, "subscription", "subname", "", "", "subowner", "", "subenabled", true},
+	{subscriptions, "subscription", "subname", "", "", "subowner", "", "subenabled subconninfo subpublications", true},
 }
 
 var relationKinds = map[byte]string{
@@ -159,7 +168,8 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		return nil, err
 	}
 	scan := func(catalog pg.Oid, list string, fn func(row)) {
-		if columns := strings.Fields(list); err == nil && (catalog != publishedSchemas || reader.Major() >= 15) {
+		columns := strings.Fields(list)
+		if err == nil && (catalog != publishedSchemas || reader.Major() >= 15) {
 			err = reader.Scan(ctx, catalog, columns, func(values [][]byte) error { fn(row{columns, values}); return nil })
 		}
 	}
@@ -169,21 +179,19 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		if c.OID != attributes && c.kind != "membership" {
 			columns = "oid " + columns
 		}
-		scan(c.OID, columns, func(r row) { s.add(c, r, reader.Major()) })
-	}
-	const pgDepend, pgDescription, pgIndex, pgSequence = 2608, 2609, 2610, 2224
-	scan(pgDepend, "classid objid objsubid refclassid refobjid deptype", func(r row) {
-		o, on := s[ID{r.number("classid"), r.number("objid"), 0}], ID{r.number("refclassid"), r.number("refobjid"), 0}
-		if kind := rune(r.number("deptype")); o != nil && r.number("objsubid") == 0 {
-			o.Internal = o.Internal || kind == 'e' || kind == 'P' || kind == 'i' && o.Kind != "sequence"
-			if on.Class == Relations && (kind == 'a' || kind == 'i') && (o.Kind == "index" || o.Kind == "sequence" || o.Kind == "statistics object") {
-				o.Whole = on
+		scan(c.OID, columns, func(r row) {
+			s.add(c, r, reader.Major())
+			if o := s[ID{c.OID, r.number("oid"), 0}]; o != nil {
+				o.rowSecurity = [2]bool{r.number("relrowsecurity") != 0, r.number("relforcerowsecurity") != 0}
 			}
-		}
-	})
-	scan(pgDescription, "classoid objoid objsubid description", func(r row) {
-		r.digest(s[ID{r.number("classoid"), r.number("objoid"), int16(r.number("objsubid"))}], "")
-	})
+		})
+	}
+	const pgDepend, pgIndex, pgSubscriptionRel = 2608, 2610, 6102
+	scan(pgDepend, "classid objid objsubid refclassid refobjid deptype", s.addDependency)
+	scan(pgSubscriptionRel, "srsubid srrelid", s.addSubscription)
+	for _, p := range properties {
+		scan(p.catalog, p.columns, func(r row) { r.digest(s[p.object(r)], "") })
+	}
 	scan(pgIndex, "indexrelid indrelid indisvalid indisreplident indisclustered", func(r row) {
 		if o := s[ID{Relations, r.number("indexrelid"), 0}]; o != nil && r.number("indisvalid") == 0 {
 			o.Internal = true // pg_dump omits it
@@ -191,13 +199,33 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 			r.digest(s[ID{Relations, r.number("indrelid"), 0}], "")
 		}
 	})
-	scan(pgSequence, "seqrelid seqincrement seqmin seqmax seqcycle", func(r row) { r.digest(s[ID{Relations, r.number("seqrelid"), 0}], "") })
 	for _, o := range s { // the parts of an extension's tables
 		if whole := s[o.Whole]; whole != nil && whole.Internal && o.Kind != "attribute" {
 			o.Internal = true
 		}
 	}
 	return s, err
+}
+
+// addDependency takes a row of pg_depend.
+func (s Snapshot) addDependency(r row) {
+	id := ID{r.number("classid"), r.number("objid"), int16(r.number("objsubid"))}
+	on := ID{r.number("refclassid"), r.number("refobjid"), 0}
+	s.addContainer(id, on)
+	o := s[id]
+	if o == nil || id.Column != 0 {
+		return
+	}
+	kind := rune(r.number("deptype"))
+	if kind == 'e' || kind == 'P' || (kind == 'i' && o.Kind != "sequence") {
+		o.Internal = true
+	}
+	if on.Class == Relations && (kind == 'a' || kind == 'i') && (o.Kind == "index" || o.Kind == "sequence" || o.Kind == "statistics object") {
+		o.Whole = on
+	}
+	if whole := s[on]; whole != nil && o.Kind == FamilyMember && (whole.Kind == "operator family" || whole.Kind == "operator class") {
+		o.Whole = on
+	}
 }
 
 func (s Snapshot) add(c *Catalog, r row, major pg.Major) {
@@ -255,6 +283,7 @@ var privileges = strings.Split("INSERT,SELECT,UPDATE,DELETE,TRUNCATE,REFERENCES,
 // defaultGrants are those of PUBLIC on an object without an ACL.
 var defaultGrants = map[pg.Oid][]Grant{
 	functions: {{Privilege: "EXECUTE"}}, types: {{Privilege: "USAGE"}}, databases: {{Privilege: "TEMPORARY"}, {Privilege: "CONNECT"}},
+	languages: {{Privilege: "USAGE"}},
 }
 
 // ownerPrivileges are those of the owner of an object without an ACL, by its kind.
@@ -274,6 +303,12 @@ func grants(o *Object, acl []byte, major pg.Major) (list []Grant) {
 			if name == "TRIGGER" && major >= 17 {
 				list = append(list, Grant{Grantee: o.Owner, Privilege: "MAINTAIN"})
 			}
+		}
+		return list
+	}
+	if o.Class == policies { // an oid[]
+		for role := range slices.Chunk(acl[min(arrayHeader, len(acl)):], 4) {
+			list = append(list, Grant{Grantee: binary.LittleEndian.Uint32(role), Privilege: "POLICY"})
 		}
 		return list
 	}

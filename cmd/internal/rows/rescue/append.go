@@ -29,6 +29,9 @@ type appender struct {
 	columns    []column // the target's definitions of the source's columns, in the source's order
 	children   []string // of the target, by inheritance
 	mayCompare bool     // the role may read the target and create temporary tables
+	muted      []string // see formerPublications
+	total      int64    // the number of rows that were staged
+	waiting    string   // if set, run inserts nothing, and leaves the missing rows in a temporary table of this name
 }
 
 // staged holds the source's rows while they are compared with the target's.
@@ -47,15 +50,11 @@ func (a *appender) run(ctx context.Context) error {
 		return err
 	}
 	sameTypes := slices.EqualFunc(a.columns, a.table.columns, func(x, y column) bool { return x.typ == y.typ })
-	direct := func() error {
-		return a.disabling(ctx, triggersQuery, func() (err error) {
-			if a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored()); err != nil {
-				return err
-			}
-			return a.advanceSequences(ctx, "")
-		})
+	if a.muted, err = a.formerPublications(ctx); err != nil {
+		return err
 	}
-	if !a.mayCompare && sameTypes && len(a.children) == 0 && slices.Contains(keys, "true") { // the key refuses a row that is there
+	direct := func() error { return a.muting(ctx, func() error { return a.copyDirectly(ctx) }) }
+	if !a.mayCompare && a.waiting == "" && sameTypes && len(a.children) == 0 && slices.Contains(keys, "true") { // the key refuses a row that is there
 		if err := direct(); sqlscript.State(err) != uniqueViolation {
 			return err
 		}
@@ -69,26 +68,41 @@ func (a *appender) run(ctx context.Context) error {
 		return fmt.Errorf("table %s has rows and no unique key among the rescued columns, so rows that it still has would be duplicated: %s", a.target(), duplicatesAdvice)
 	}
 	merge, family := hasRows && len(keys) > 0, len(a.children) > 0 && !a.AllowDuplicates
-	if !merge && !family && sameTypes && len(parents) == 0 {
+	if !merge && !family && sameTypes && len(parents) == 0 && a.waiting == "" {
 		return direct()
 	}
-	total, err := a.stage(ctx)
-	if err == nil && merge {
-		err = a.removePresent(ctx, keys)
-	}
-	if err == nil && family {
-		err = a.checkChildren(ctx)
-	}
-	if err == nil {
-		err = a.removeDependents(ctx, parents)
-	}
-	if err != nil {
+	if a.total, err = a.stage(ctx); err != nil {
 		return err
 	}
-	if err := a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx, total-a.result.Present) }); err != nil {
+	if merge {
+		if err := a.removePresent(ctx, keys); err != nil {
+			return err
+		}
+	}
+	if family {
+		if err := a.checkChildren(ctx); err != nil {
+			return err
+		}
+	}
+	if err := a.removeDependents(ctx, parents); err != nil {
 		return err
 	}
-	return session.Exec(ctx, a.conn, "DROP TABLE "+staged)
+	if a.waiting != "" {
+		return session.Exec(ctx, a.conn, "ALTER TABLE "+staged+" RENAME TO "+a.waiting)
+	}
+	return a.muting(ctx, func() error {
+		return a.disabling(ctx, triggersQuery+" UNION ALL "+rulesQuery, func() error { return a.insert(ctx) })
+	})
+}
+
+// copyDirectly copies all rows into the target, without staging them.
+func (a *appender) copyDirectly(ctx context.Context) error {
+	return a.disabling(ctx, triggersQuery, func() (err error) {
+		if a.result.Rows, err = a.copyRows(ctx, a.target(), a.stored()); err != nil {
+			return err
+		}
+		return a.advanceSequences(ctx, "")
+	})
 }
 
 // checkChildren fails if the staged rows may live on in tables that inherit from the target. No key covers those.
@@ -232,8 +246,8 @@ func (a *appender) convert(ctx context.Context, old, today column) error {
 // keys come from keysQuery.
 func (a *appender) removePresent(ctx context.Context, keys []string) (err error) {
 	a.result.Present, err = a.count(ctx, fmt.Sprintf(`DELETE FROM %[1]s WHERE ctid IN (
-		SELECT id FROM (SELECT id, digest, row_number() OVER (PARTITION BY digest) FROM (SELECT ctid, %[3]s FROM %[1]s) s (id, digest)) s (id, digest, nth)
-		JOIN (SELECT %[3]s, count(*) FROM %[2]s GROUP BY 1) t (digest, copies) USING (digest) WHERE nth <= copies)`, staged, a.rows, a.digest()))
+		SELECT id FROM (SELECT id, digest, pg_catalog.row_number() OVER (PARTITION BY digest) FROM (SELECT ctid, %[3]s FROM %[1]s) s (id, digest)) s (id, digest, nth)
+		JOIN (SELECT %[3]s, pg_catalog.count(*) FROM %[2]s GROUP BY 1) t (digest, copies) USING (digest) WHERE nth <= copies)`, staged, a.rows, a.digest()))
 	if err != nil || a.AllowDuplicates {
 		return err
 	}
@@ -244,28 +258,53 @@ func (a *appender) removePresent(ctx context.Context, keys []string) (err error)
 	return err
 }
 
-// insert moves the staged rows, of which there are missing, into the target.
-func (a *appender) insert(ctx context.Context, missing int64) error {
+// insertFrom returns the statement that inserts the rows of a temporary table into the target.
+func (a *appender) insertFrom(table string) string {
 	columns := names(a.stored())
-	sql := fmt.Sprintf("INSERT INTO %s OVERRIDING SYSTEM VALUE SELECT %s FROM %s", withColumns(a.target(), columns), strings.Join(columns, ", "), staged)
+	sql := fmt.Sprintf("INSERT INTO %s OVERRIDING SYSTEM VALUE SELECT %s FROM %s", withColumns(a.target(), columns), strings.Join(columns, ", "), table)
 	if a.SkipConflicts {
 		sql += " ON CONFLICT DO NOTHING"
 	}
-	var err error
-	a.result.Rows, err = a.count(ctx, sql)
-	if state := sqlscript.State(err); a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
-		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge manually: %w", a.target(), err)
+	return sql
+}
+
+// insert moves the staged rows into the target.
+func (a *appender) insert(ctx context.Context) error {
+	err := under(ctx, a.sink, sqlscript.UseDatabaseSettings, func() error {
+		tag, err := a.conn.ExecParams(ctx, a.insertFrom(staged), nil, nil, nil, nil).Close()
+		a.result.Rows = tag.RowsAffected()
+		return err
+	})
+	if err != nil {
+		return a.explain(err, a.target())
 	}
-	if state := sqlscript.State(err); state == uniqueViolation || state == exclusionViolation {
+	return a.finish(ctx, staged)
+}
+
+// explain adds advice to the error of an INSERT.
+func (a *appender) explain(err error, target string) error {
+	state := sqlscript.State(err)
+	if a.SkipConflicts && (state == notInPrerequisiteState || state == featureNotSupported) {
+		return fmt.Errorf("--skip-conflicts cannot be used with %s: rescue into a new table and merge manually: %w", target, err)
+	}
+	if state == uniqueViolation || state == exclusionViolation {
 		return fmt.Errorf("a rescued row conflicts with a different row of %s, so nothing was written: "+
-			"--skip-conflicts keeps such rows as they are now and adds the others; without --append and --as all rows go into a new table: %w", a.target(), err)
+			"--skip-conflicts keeps such rows as they are now and adds the others; without --append and --as all rows go into a new table: %w", target, err)
 	}
-	if a.result.Skipped = missing - a.result.Rows; err == nil && a.result.Skipped != 0 && !a.SkipConflicts {
+	return err
+}
+
+// finish follows the INSERT from a temporary table, and drops that.
+func (a *appender) finish(ctx context.Context, table string) error {
+	missing := a.total - a.result.Present
+	a.result.Skipped = missing - a.result.Rows
+	if a.result.Skipped != 0 && !a.SkipConflicts {
 		return fmt.Errorf("the destination stored only %d of %d rows", a.result.Rows, missing)
-	} else if err != nil {
+	}
+	if err := a.advanceSequences(ctx, "TABLE "+table); err != nil {
 		return err
 	}
-	return a.advanceSequences(ctx, "TABLE "+staged)
+	return session.Exec(ctx, a.conn, "DROP TABLE "+table)
 }
 
 // disabling runs fn while the triggers or rules that a query lists are disabled. No other transaction sees them disabled:

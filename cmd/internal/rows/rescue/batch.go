@@ -84,8 +84,9 @@ func (b *Batch) run(ctx context.Context, conn *pgconn.PgConn, encoding string, t
 // copier copies the rows of tables, without their definitions.
 type copier struct {
 	*Batch
-	sink sink
-	jobs []*job
+	sink   sink
+	jobs   []*job
+	groups [][]*job // see groupByForeignKeys
 }
 
 func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error) {
@@ -103,44 +104,35 @@ func (c *copier) prepare(ctx context.Context, from *source, _ string) (err error
 		j.defaultName = r.As == ""
 		c.jobs = append(c.jobs, j)
 	}
-	return c.sortByForeignKeys(ctx, from)
+	c.groups, err = groupByForeignKeys(ctx, from, c.jobs)
+	c.jobs = slices.Concat(c.groups...)
+	return err
 }
 
-// sortByForeignKeys moves referenced tables before those that refer to them, as far as cycles permit.
-func (c *copier) sortByForeignKeys(ctx context.Context, from *source) error {
-	var sorted []*job
-	seen := map[*job]bool{}
-	var visit func(*job) error
-	visit = func(j *job) error {
-		if seen[j] {
-			return nil
-		}
-		seen[j] = true
-		referenced, err := firsts(session.Query(ctx, from.conn, "SELECT confrelid FROM pg_constraint WHERE conrelid = $1::oid", j.table.oid))
-		for _, other := range c.jobs {
-			if err == nil && slices.Contains(referenced, other.table.oid) {
-				err = visit(other)
-			}
-		}
-		sorted = append(sorted, j)
-		return err
+func (c *copier) loadGroup(ctx context.Context, group []*job) error {
+	creates := slices.ContainsFunc(group, func(j *job) bool { return !j.Append })
+	if to, connected := c.sink.(*database); connected && len(group) > 1 && !creates {
+		return to.appendTogether(ctx, group)
 	}
-	for _, j := range c.jobs {
-		if err := visit(j); err != nil {
+	for _, j := range group {
+		if err := j.load(ctx, func() error { return c.sink.fill(ctx, j) }); err != nil {
 			return err
 		}
 	}
-	c.jobs = sorted
 	return nil
 }
 
 func (c *copier) load(ctx context.Context) (*Result, error) {
-	var all Result
 	for _, j := range c.jobs {
 		j.batch = c.jobs
-		if err := j.load(ctx, func() error { return c.sink.fill(ctx, j) }); err != nil {
+	}
+	for _, group := range c.groups {
+		if err := c.loadGroup(ctx, group); err != nil {
 			return nil, err
 		}
+	}
+	var all Result
+	for _, j := range c.jobs {
 		all.add(j.report())
 	}
 	if len(all.Tables) == 1 {

@@ -114,6 +114,30 @@ func (s *source) omissions(ctx context.Context, e *entry) (list []string, err er
 	return list, nil
 }
 
+// identifyUserMappings gives the entries of user mappings their objects and dependencies. pg_dump records neither, but
+// writes them after their server.
+func (s *source) identifyUserMappings(ctx context.Context, entries []*entry) error {
+	var server *entry
+	for _, e := range entries {
+		if e.kind == "SERVER" {
+			server = e
+		}
+		if e.kind != "USER MAPPING" || server == nil {
+			continue
+		}
+		rows, err := session.Query(ctx, s.conn, `SELECT 'pg_user_mapping'::regclass::oid, umid FROM pg_user_mappings
+			WHERE srvid = $1::oid AND format('USER MAPPING %s SERVER %s', usename, srvname) = $2`, server.object.oid, e.tag)
+		if err != nil {
+			return err
+		}
+		if len(rows) == 1 {
+			e.object = objectID{rows[0][0], rows[0][1], "0"}
+			e.dependencies = append(e.dependencies, server.id)
+		}
+	}
+	return nil
+}
+
 // publicSchema returns an entry that creates the schema public with its privileges and comment, or nil if the source has
 // none. pg_dump expects that schema to exist, and writes only how it differs from the one of a new database.
 func (s *source) publicSchema(ctx context.Context) (*entry, error) {

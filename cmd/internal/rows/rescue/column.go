@@ -24,6 +24,7 @@ type columnRestorer struct {
 	*job
 	typed        []string // the columns, as the user named them
 	key, dropped []column
+	equals       []string // the operator that compares each column of the key
 	others       []column
 	unverified   bool // without the history, any row may have given up its key
 }
@@ -49,16 +50,18 @@ func (c *columnRestorer) prepare(ctx context.Context, from *source, _ string) (e
 		}
 	}
 	dropped := rawNames(c.dropped)
-	key, err := firsts(session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, literals(dropped)), t.oid))
+	found, err := session.Query(ctx, from.conn, fmt.Sprintf(keyQuery, literals(dropped)), t.oid)
 	if err != nil {
 		return err
 	}
-	if len(key) == 0 {
+	if len(found) == 0 {
 		return fmt.Errorf("table %s.%s had no primary key, and no unique key of NOT NULL columns, apart from the rescued columns: rescue it into a new table and merge manually", t.schema, t.name)
 	}
-	for _, name := range key {
-		c.key = append(c.key, t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == name })])
+	for _, row := range found {
+		c.equals = append(c.equals, row[1])
+		c.key = append(c.key, t.columns[slices.IndexFunc(t.columns, func(k column) bool { return k.name == row[0] })])
 	}
+	key := rawNames(c.key)
 	c.others = slices.DeleteFunc(t.columns, func(k column) bool { return slices.Contains(key, k.name) || slices.Contains(dropped, k.name) })
 	t.columns = c.dropped // only their large objects are copied
 	return nil
@@ -135,12 +138,13 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 		add, set = append(add, "ADD COLUMN IF NOT EXISTS "+d.quoted()+" "+d.typ), append(set, d.quoted()+" = s."+d.quoted())
 		dropped, keep = append(dropped, d.name), append(keep, d.quoted()+" = t."+d.quoted())
 	}
-	for _, k := range c.key {
-		same, key = append(same, "t."+k.quoted()+" = s."+k.quoted()), append(key, k.name)
+	for i, k := range c.key {
+		same, key = append(same, "t."+k.quoted()+" "+c.equals[i]+" s."+k.quoted()), append(key, k.name)
 	}
 	match, keyColumns := strings.Join(same, " AND "), strings.Join(names(c.key), ", ")
 	// The table is locked from here on.
-	err = c.sink.exec(ctx, fmt.Sprintf("ANALYZE %s;\nALTER TABLE %s %s;\nSET CONSTRAINTS ALL IMMEDIATE", staged, c.target(), strings.Join(add, ", ")))
+	err = c.sink.exec(ctx, fmt.Sprintf(lockTarget, c.target(), session.Literal(c.target()))+
+		sqlscript.UseDatabaseOutput+"ALTER TABLE "+c.target()+" "+strings.Join(add, ", ")+";\n"+sqlscript.UseFixedSettings+"SET CONSTRAINTS ALL IMMEDIATE")
 	if err != nil {
 		return err
 	}
@@ -156,7 +160,7 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 			fmt.Sprintf("SELECT ROW(%[1]s)::pg_catalog.text FROM %[2]s t WHERE EXISTS (SELECT FROM %[3]s s WHERE %[4]s) GROUP BY %[1]s HAVING pg_catalog.count(*) > 1 LIMIT 1",
 				keyColumns, c.target(), staged, match),
 			fmt.Sprintf("SELECT FROM %s t JOIN %s s ON %s GROUP BY t.tableoid, t.ctid HAVING pg_catalog.count(*) > 1 LIMIT 1", c.target(), staged, match),
-			fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match),
+			underDatabaseSettings(fmt.Sprintf("UPDATE %s t SET %s FROM %s s WHERE %s", c.target(), strings.Join(set, ", "), staged, match)) + useComparisonSettings,
 			match, strings.Join(keep, ", "),
 		}), literals(dropped), literals(rawNames(c.others)), c.SkipConflicts, c.unverified)))
 		if err != nil {
@@ -188,13 +192,21 @@ func (c *columnRestorer) update(ctx context.Context) (err error) {
 }
 
 const (
-	// keyQuery returns the columns of the primary key, or else of another key that identifies every row. It takes the
-	// names of the columns that the key must not have.
-	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns FROM pg_index
+	// lockTarget takes a table's name, plain and as a literal. It records which columns the table has already.
+	lockTarget = `ANALYZE ` + staged + `;
+LOCK TABLE %s;
+CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass;
+`
+
+	// keyQuery returns the columns and operators of the primary key, or else of another key that identifies every row.
+	// It takes the names of the columns that the key must not have.
+	keyQuery = `WITH keys AS (SELECT indexrelid, indisprimary, (indkey::int2[])[0:indnkeyatts - 1] AS columns, indclass FROM pg_index
 			WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL)
-		SELECT attname FROM unnest((SELECT columns FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
+		SELECT attname, min('OPERATOR(' || oprnamespace::regnamespace || '.' || oprname || ')') FROM (SELECT * FROM keys WHERE NOT EXISTS (SELECT FROM pg_attribute
 				WHERE attrelid = $1::oid AND attnum = ANY (columns) AND (NOT ` + notNull + ` OR attname = ANY (ARRAY[%s]::name[])))
-			ORDER BY indisprimary DESC, indexrelid LIMIT 1)) WITH ORDINALITY k (attnum, n)
+			ORDER BY indisprimary DESC, indexrelid LIMIT 1) chosen CROSS JOIN unnest(columns, indclass::oid[]) WITH ORDINALITY k (attnum, class, n)
+		JOIN pg_opclass c ON c.oid = class JOIN pg_amop ON (amopfamily, amoplefttype, amoprighttype, amopstrategy) = (opcfamily, opcintype, opcintype, 3)
+		JOIN pg_operator o ON o.oid = amopopr
 		JOIN pg_attribute USING (attnum) WHERE attrelid = $1::oid GROUP BY attname ORDER BY min(n)`
 
 	columnLacksQuery = `SELECT CASE classid
@@ -229,7 +241,7 @@ const (
     o record;
     enable text := '';
 BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhparent = target AND NOT relispartition) THEN
+    IF EXISTS (SELECT FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_class c ON c.oid = inhrelid WHERE inhparent = target::oid AND NOT relispartition) THEN
         RAISE 'other tables inherit from %% now, so no key identifies its rows: rescue into a new table and merge manually', target;
     END IF;
     EXECUTE given[2] INTO duplicate;
@@ -242,11 +254,12 @@ BEGIN
         RAISE 'several rescued rows match one row of %%: rescue into a new table and merge manually', target;
     END IF;
     FOR o IN SELECT attname, pg_catalog.format_type(t.atttypid, t.atttypmod) AS type, (t.atttypid, t.atttypmod) <> (s.atttypid, s.atttypmod) AS retyped,
-            CASE t.atttypid WHEN 'numeric'::regtype THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
+            CASE t.atttypid WHEN 'numeric'::regtype::oid THEN 'numeric' ELSE 'text COLLATE "C"' END AS compared,
             ARRAY(SELECT (attmissingval::text::text[])[1] FROM pg_catalog.pg_attribute WHERE attname = t.attname AND atthasmissing
-                AND attrelid IN (SELECT target UNION SELECT relid FROM pg_catalog.pg_partition_tree(target))) AS initial
+                AND attrelid IN (SELECT target::oid UNION SELECT relid::oid FROM pg_catalog.pg_partition_tree(target))) AS initial
         FROM pg_catalog.pg_attribute t JOIN pg_catalog.pg_attribute s USING (attname)
-        WHERE t.attrelid = target AND s.attrelid = '` + staged + `'::regclass AND attname = ANY (columns)
+        WHERE t.attrelid = target::oid AND s.attrelid = '` + staged + `'::regclass::oid AND attname = ANY (columns)
+            AND attname IN (TABLE pg_temp.everpage_existing)
     LOOP
         IF o.retyped THEN
             EXECUTE pg_catalog.format('SELECT pg_catalog.count(*) FROM ` + staged + ` WHERE %%1$I::text::%%3$s <> %%1$I::text::%%2$s::%%3$s', o.attname, o.type, o.compared) INTO conflicts;
@@ -268,7 +281,7 @@ BEGIN
             AND t.xmin::text IS DISTINCT FROM s.everpage_vacated[pg_catalog.cardinality(s.everpage_vacated)]',
         given[6], target, given[5], (SELECT coalesce(pg_catalog.string_agg(pg_catalog.format(
                 't.%%I::text COLLATE "C" IS DISTINCT FROM s.everpage_vacated[%%s]::%%s::text', attname, n, pg_catalog.format_type(atttypid, atttypmod)), ' OR '), 'true')
-            FROM pg_catalog.unnest(others) WITH ORDINALITY u (attname, n) JOIN pg_catalog.pg_attribute USING (attname) WHERE attrelid = target));
+            FROM pg_catalog.unnest(others) WITH ORDINALITY u (attname, n) JOIN pg_catalog.pg_attribute USING (attname) WHERE attrelid = target::oid));
     GET DIAGNOSTICS conflicts = ROW_COUNT;
     IF conflicts > 0 AND NOT skip_conflicts THEN
         RAISE '%% rows of %% %%, so nothing was written: --skip-conflicts leaves them alone and fills the other rows', conflicts, target, taken;
@@ -276,9 +289,9 @@ BEGIN
         RAISE WARNING '%% rows %%, and get no value', conflicts, taken;
     END IF;
     FOR o IN SELECT tgrelid::regclass AS relation, 'TRIGGER' AS kind, tgname AS name, tgenabled AS mode FROM pg_catalog.pg_trigger
-            WHERE (tgrelid = target OR tgrelid IN (SELECT relid FROM pg_catalog.pg_partition_tree(target))) AND tgtype & 16 <> 0 AND tgenabled IN ` + firing + `
-                AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> 0)
-        UNION ALL SELECT ev_class::regclass, 'RULE', rulename, ev_enabled FROM pg_catalog.pg_rewrite WHERE ev_class = target AND ev_type = '2' AND ev_enabled IN ` + firing + `
+            WHERE (tgrelid = target::oid OR tgrelid IN (SELECT relid::oid FROM pg_catalog.pg_partition_tree(target))) AND tgtype::int & 16 <> 0 AND tgenabled IN ` + firing + `
+                AND NOT EXISTS (SELECT FROM pg_catalog.pg_constraint WHERE oid = tgconstraint AND contype <> 't') AND (NOT tgisinternal OR tgparentid <> '0')
+        UNION ALL SELECT ev_class::regclass, 'RULE', rulename, ev_enabled FROM pg_catalog.pg_rewrite WHERE ev_class = target::oid AND ev_type = '2' AND ev_enabled IN ` + firing + `
     LOOP
         EXECUTE pg_catalog.concat('ALTER TABLE ONLY ', o.relation, ' DISABLE ', o.kind, ' ', pg_catalog.quote_ident(o.name::text));
         enable := pg_catalog.concat(enable, 'ALTER TABLE ONLY ', o.relation, ' ENABLE ', CASE o.mode WHEN 'A' THEN 'ALWAYS ' WHEN 'R' THEN 'REPLICA ' END,

@@ -24,6 +24,7 @@ type restorer struct {
 	result  Result
 
 	preData, postData []step
+	omitSubscriptions string // statements that complete the units' omissions, each after a semicolon
 }
 
 // step is a statement on the destination, and what it creates.
@@ -63,6 +64,9 @@ func (r *restorer) prepare(ctx context.Context, from *source, encoding string) (
 		}
 	}
 	if err := r.plan(ctx); err != nil {
+		return err
+	}
+	if err := r.planReplication(ctx); err != nil {
 		return err
 	}
 	return r.describeTables(ctx)
@@ -128,8 +132,8 @@ func (r *restorer) plan(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		if name := r.namings[e.object].identity; len(populated) > 0 {
-			refresh = append(refresh, r.step(e, fmt.Sprintf(refreshView, name)))
+		if len(populated) > 0 {
+			refresh = append(refresh, r.step(e, refreshView(r.namings[e.object].identity)))
 		}
 	}
 	if len(refresh) > 0 {
@@ -146,7 +150,7 @@ func (r *restorer) step(e *entry, sql string) step {
 	if !ok {
 		name = r.namings[u.object]
 	}
-	return step{name.label, fmt.Sprintf("CALL pg_temp.everpage_create(%d, %s)", u.id, sqlscript.DollarQuoted(sql))}
+	return step{name.label, fmt.Sprintf("CALL pg_temp.everpage_create(%d, %s)", u.id, sqlscript.DollarQuoted(evaluated(e.kind, sql)))}
 }
 
 // ownedKinds has the kinds of entry whose objects have an owner, and for those with privileges, their kind in GRANT.
@@ -193,6 +197,11 @@ func (r *restorer) statements(ctx context.Context, e *entry) (string, error) {
 			list = append(list, fmt.Sprintf("CALL pg_temp.everpage_reset_privileges(%s);", literals([]string{granted, identity})))
 		}
 	}
+	closing, err := r.source.closeRoutines(ctx, e)
+	if err != nil {
+		return "", err
+	}
+	list = append(list, closing...)
 	return strings.TrimSpace(strings.Join(append(list, e.privileges), "\n")), nil
 }
 
@@ -230,7 +239,7 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 		list := map[string]*[]string{"created": &r.result.Created, "left alone": &r.result.Existing, "not created": &r.result.Lacks}[o[0]]
 		*list = append(*list, o[1])
 	}
-	return &r.result, r.sink.exec(ctx, "DROP PROCEDURE pg_temp.everpage_create, pg_temp.everpage_reset_privileges")
+	return &r.result, r.sink.exec(ctx, "DROP PROCEDURE pg_temp.everpage_create, pg_temp.everpage_evaluate, pg_temp.everpage_reset_privileges")
 }
 
 // decide has the destination find out which units it creates.
@@ -246,7 +255,7 @@ func (r *restorer) decide(ctx context.Context) error {
 		rows = append(rows, fmt.Sprintf("\n    (%d, '%s', '{%s}', ARRAY[%s]::text[], %s, %s)",
 			u.id, u.role, strings.Join(needs, ","), literals(u.omits), session.Literal(name.label), name.address))
 	}
-	if err := r.sink.exec(ctx, setUp+"INSERT INTO pg_temp.everpage_units VALUES"+strings.Join(rows, ",")+";\n"+sqlscript.Do(decideUnits)); err != nil {
+	if err := r.sink.exec(ctx, setUp+"INSERT INTO pg_temp.everpage_units VALUES"+strings.Join(rows, ",")+r.omitSubscriptions+";\n"+sqlscript.Do(decideUnits)); err != nil {
 		return err
 	}
 	return r.checkComplete(ctx)
@@ -281,16 +290,13 @@ func (r *restorer) fill(ctx context.Context, m *member) error {
 	}
 	j := &job{Request: Request{As: m.name, SkipConflicts: r.SkipConflicts}, source: r.source, table: m.table, sink: r.sink}
 	m.userPath = session.Exec(ctx, r.source.conn, "EXPLAIN "+m.query(m.columns)) != nil
-	err := j.load(ctx, func() (err error) {
-		j.result.Rows, err = j.copyRows(ctx, into.quoted(), m.columns)
-		return err
-	})
+	err := j.load(ctx, func() error { return j.copyUnpublished(ctx, into.quoted()) })
 	r.result.add(j.report())
 	return err
 }
 
 // setUp creates the temporary objects of a rescue.
-const setUp = setUpStatements + `CREATE TEMPORARY TABLE everpage_units (
+var setUp = setUpStatements + `CREATE TEMPORARY TABLE everpage_units (
     id int PRIMARY KEY, role text, needs int[], omits text[], label text, type text, names text[], arguments text[],
     state text, missing text) ON COMMIT DROP;
 CREATE PROCEDURE pg_temp.everpage_create(unit int, statements text) LANGUAGE plpgsql AS $$
@@ -303,21 +309,25 @@ END $$;
 
 // setUpStatements precedes the results of restorer.statements. pg_dump's grants start from the built-in default
 // privileges, so everpage_reset_privileges takes back what ALTER DEFAULT PRIVILEGES has done to a new object.
-const setUpStatements = `SET LOCAL check_function_bodies = off;
+var setUpStatements = evaluateProcedure + `SET LOCAL check_function_bodies = off;
 SET LOCAL default_tablespace = '';
 SET LOCAL default_table_access_method = heap;
-CREATE OR REPLACE PROCEDURE pg_temp.everpage_reset_privileges(kind text, object text) LANGUAGE plpgsql AS $$
+CREATE OR REPLACE PROCEDURE pg_temp.everpage_reset_privileges(kind text, object text) LANGUAGE plpgsql SET search_path = pg_catalog AS $$
 DECLARE
     acl aclitem[];
     owner regrole;
     who text;
 BEGIN
-    CASE kind
-        WHEN 'ROUTINE' THEN SELECT proacl, proowner INTO acl, owner FROM pg_proc WHERE oid = object::regprocedure;
-        WHEN 'TYPE' THEN SELECT typacl, typowner INTO acl, owner FROM pg_type WHERE oid = object::regtype;
-        WHEN 'SCHEMA' THEN SELECT nspacl, nspowner INTO acl, owner FROM pg_namespace WHERE oid = object::regnamespace;
-        ELSE SELECT relacl, relowner INTO acl, owner FROM pg_class WHERE oid = object::regclass;
-    END CASE;
+    BEGIN
+        CASE kind
+            WHEN 'ROUTINE' THEN SELECT proacl, proowner INTO acl, owner FROM pg_proc WHERE oid = object::regprocedure;
+            WHEN 'TYPE' THEN SELECT typacl, typowner INTO acl, owner FROM pg_type WHERE oid = object::regtype;
+            WHEN 'SCHEMA' THEN SELECT nspacl, nspowner INTO acl, owner FROM pg_namespace WHERE oid = object::regnamespace;
+            ELSE SELECT relacl, relowner INTO acl, owner FROM pg_class WHERE oid = object::regclass;
+        END CASE;
+    EXCEPTION WHEN undefined_object THEN -- a shell type, which has no privileges, or a function that takes one
+        SELECT proacl, proowner INTO acl, owner FROM pg_proc WHERE oid >= 16384 AND (pg_identify_object(tableoid, oid, 0)).identity = object;
+    END;
     IF acl IS NOT NULL THEN
         FOR who IN SELECT DISTINCT ` + granteeName + ` FROM aclexplode(acl) LOOP
             EXECUTE format('REVOKE ALL ON %s %s FROM %s', kind, object, who);
@@ -384,13 +394,6 @@ BEGIN
             USING DETAIL = E'These cannot be restored:\n' || omitted;
     END IF;
 END`
-
-// refreshView takes the name of a materialized view. Its query runs as its owner, who may be subject to policies.
-const refreshView = `SET LOCAL search_path TO DEFAULT;
-SET LOCAL row_security = on;
-REFRESH MATERIALIZED VIEW %s;
-SET LOCAL row_security = off;
-SET LOCAL search_path = pg_catalog;`
 
 // addForeignKey takes the statement that adds a foreign key, and the key's label.
 const addForeignKey = `DECLARE

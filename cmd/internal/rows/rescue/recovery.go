@@ -30,6 +30,9 @@ type Loss struct {
 // Recovery has the definitions of lost objects. Its texts are in the database's encoding.
 type Recovery struct {
 	Loss
+	Publications map[pg.Oid][]string // those that published each destroyed table, if the server could have subscribers
+
+	guarded []guarded
 	dump    restorer
 	pieces  []*piece // in an order in which they can be created
 	ofID    map[objectID]*piece
@@ -48,10 +51,16 @@ type piece struct {
 	parent           *piece // of an index of a partition, or of an attachment
 	partitioned      bool   // it is an index or a constraint of a partitioned table, or refers to one
 	validate         string // the statement that validates a foreign key, if it can be added as NOT VALID
+	bounds           string // of a partition: the arguments of attachWithRows
+	completion       string // of a column: the statement that gives it its type once it has values
 	needs            []*piece
+	survives         bool // the relation or type that it was a part of still exists
 	selected         bool
 	seeded           bool // it is an extension whose tables may keep their initial rows
 }
+
+// kindDetail is the kind of a piece that is no object, and whose statements choose their own settings.
+const kindDetail = "DETAIL"
 
 func idOf(id objects.ID) objectID {
 	return objectID{fmt.Sprint(id.Class), fmt.Sprint(id.OID), fmt.Sprint(id.Column)}
@@ -85,12 +94,24 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss
 	if r.dump.namings, err = from.namings(ctx, named); err != nil {
 		return nil, err
 	}
-	for _, stage := range []func(context.Context) error{r.addObjects, r.addEntries, r.addDetails, r.addGrants, r.narrow} {
+	stages := []func(context.Context) error{
+		r.addObjects, r.addEntries, r.addDetails, r.addGrants, r.narrow, r.findPublications, r.describeAccess,
+	}
+	for _, stage := range stages {
 		if err := stage(ctx); err != nil {
 			return nil, err
 		}
 	}
 	return r, nil
+}
+
+// RecoverAccess is Recover for a loss of rows alone. Its schedule only checks who can read them. user is that of conn.
+func RecoverAccess(ctx context.Context, conn *pgconn.PgConn, user string, loss Loss) (*Recovery, error) {
+	r := &Recovery{Loss: loss, dump: restorer{selection: &selection{source: &source{conn}}}}
+	if err := session.Exec(ctx, conn, r.catchUp(user)); err != nil {
+		return nil, err
+	}
+	return r, r.describeAccess(ctx)
 }
 
 // catchUp gives the source's sequences their last values, and the surviving objects their present names, so that
@@ -152,11 +173,21 @@ func (r *Recovery) addObjects(context.Context) error {
 		case o.Irrecoverable != "":
 			r.add(&piece{label: "the last state of " + o.Label, present: "false", irrecoverable: o.Irrecoverable, whole: p})
 		}
+		if known && o.Label == o.Kind {
+			p.label = name.label
+		}
+		for _, gap := range o.Gaps {
+			missing := r.add(&piece{label: gap.Label, present: "false", irrecoverable: gap.Reason, whole: p})
+			if gap.Subscription != "" {
+				missing.present = "NOT " + unsubscribed(gap.Subscription, name.identity)
+			}
+		}
 		r.ofID[id] = p
 	}
 	for _, o := range r.Destroyed {
 		if p := r.ofID[idOf(o.ID)]; p != nil {
 			p.whole = r.ofID[idOf(o.Whole)]
+			p.survives = r.Now[o.Whole] != nil
 		}
 	}
 	return nil
@@ -170,7 +201,6 @@ func (r *Recovery) addEntries(ctx context.Context) (err error) {
 			p.kind, columns[idOf(o.Whole)] = "COLUMN", append(columns[idOf(o.Whole)], p)
 		}
 	}
-	var server *piece // pg_dump records no dependency of a user mapping on it
 	for _, e := range r.dump.entries {
 		p := r.ofID[e.object]
 		var needs []*piece
@@ -179,15 +209,13 @@ func (r *Recovery) addEntries(ctx context.Context) (err error) {
 				needs = append(needs, d)
 			}
 		}
-		switch label := strings.ToLower(e.kind) + " " + e.tag; {
+		label := strings.ToLower(e.kind) + " " + e.tag
+		switch {
 		case e.kind == "INDEX ATTACH": // the order of its dependencies varies
 			p = &piece{label: label}
-		case e.kind == "SERVER":
-			server = p
-		case e.kind == "USER MAPPING" && server != nil:
-			p = &piece{label: label, whole: server}
 		case e.object.class == noClass && len(e.dependencies) > 0 && r.ofEntry[e.dependencies[0]] != nil:
-			if p = (&piece{label: label, whole: r.ofEntry[e.dependencies[0]]}); len(e.dependencies) > 1 {
+			p = &piece{label: label, whole: r.ofEntry[e.dependencies[0]]}
+			if len(e.dependencies) > 1 {
 				p.parent = r.ofEntry[e.dependencies[1]]
 			}
 		}
@@ -232,28 +260,42 @@ END`, literals(tables), session.Literal(sql))), seeded
 
 // addDetails adds what only the catalogs tell; see detailsQuery.
 func (r *Recovery) addDetails(ctx context.Context) error {
+	if err := session.Exec(ctx, r.dump.source.conn, nullableFunction); err != nil {
+		return err
+	}
 	return r.dump.source.queryObjects(ctx, detailsQuery, slices.Collect(maps.Keys(r.ofID)), func(o objectID, row []string) {
 		p, sql, condition := r.ofID[o], row[1], row[2]
 		follow := func(what string, in phase) *piece {
-			return r.add(&piece{label: what + " of " + p.label, sql: sql, present: condition, phase: in, whole: p})
+			return r.add(&piece{kind: kindDetail, label: what + " of " + p.label, sql: sql, present: condition, phase: in, whole: p})
 		}
 		switch row[0] {
 		case "column":
 			p.sql, p.phase = sql, phaseDefine
+		case "completion":
+			p.completion = sql
+		case "suspension":
+			follow("the unchecked rows", phaseDefine).sql = sqlscript.Do(sql)
+		case "bounds":
+			p.bounds = sql
+		case "member":
+			p.sql = sql
+			p.kind = kindDetail
 		case "generated":
 			p.sql, p.phase = sql, phaseDefaults
 		case "properties":
 			follow("the properties", phaseColumns)
 		case "fill":
 			if !r.SomeRows {
-				follow("the default values", phaseColumns)
+				follow("the default values", phaseColumns).sql = underDatabaseSettings(sqlscript.Do(sql))
 			}
 		case "not null":
 			follow("NOT NULL", phaseColumns)
 		case "refresh":
-			follow("the rows", phaseRefresh).sql = fmt.Sprintf(refreshView, sql)
+			follow("the rows", phaseRefresh).sql = refreshView(sql)
 		case "row security", "the value":
 			follow(row[0], phaseRest).inline = true
+		case "the replica identity":
+			follow(row[0], phaseKeys).inline = true
 		case "identity":
 			p.kind, p.present = "IDENTITY", condition
 		case "equivalent":
@@ -285,46 +327,70 @@ var grantKinds = map[string]string{
 // are the members of a restored extension.
 func (r *Recovery) addGrants(ctx context.Context) error {
 	rows, err := session.Query(ctx, r.dump.source.conn, `SELECT oid, quote_ident(rolname) FROM pg_roles UNION ALL SELECT 0, 'PUBLIC'`)
+	if err != nil {
+		return err
+	}
 	roles := map[string]string{}
 	for _, row := range rows {
 		roles[row[0]] = row[1]
 	}
-	for i, o := range slices.Concat(r.Destroyed, r.Revoked) {
-		id, destroyed := idOf(o.ID), i < len(r.Destroyed)
-		name, whole, column := r.dump.namings[id], r.ofID[id], ""
-		if !destroyed && o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
-			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
-		}
-		if r.Then[o.ID] == nil || destroyed && (whole == nil && !o.Internal || o.Catalog.Shared) || !destroyed && r.Now[o.ID] == nil {
+	for _, o := range r.Destroyed {
+		if r.Then[o.ID] == nil || o.Catalog.Shared || o.Kind == "policy" || (r.ofID[idOf(o.ID)] == nil && !o.Internal) {
 			continue
 		}
-		if o.Column != 0 {
-			table := cmp.Or(r.Now[o.Whole], r.Then[o.Whole])
-			column, name.identity = " ("+pgx.Identifier{cmp.Or(r.Now[o.ID], r.Then[o.ID]).Name}.Sanitize()+")", pgx.Identifier{table.Schema, table.Name}.Sanitize()
-			whole = r.ofID[idOf(o.Whole)]
+		r.addGrantsOf(o, roles, func(g objects.Grant) bool { // other than those of a new object
+			if g.Grantee == 0 {
+				return o.Kind != "function" && o.Kind != "type" && o.Kind != "language"
+			}
+			return g.Grantee != o.Owner
+		})
+	}
+	for _, o := range r.Revoked {
+		if o.Irrecoverable != "" && o.Irrecoverable != objects.Unlogged && !o.Catalog.Shared {
+			r.add(&piece{label: "the grants on " + o.Label, present: "false", irrecoverable: o.Irrecoverable, selected: slices.Contains(r.Tables, o.OID)})
 		}
-		for _, g := range r.Then[o.ID].Grants {
-			implicit := g.Grantee != 0 && g.Grantee == o.Owner || g.Grantee == 0 && (o.Kind == "function" || o.Kind == "type")
-			if destroyed && implicit || !destroyed && !slices.Contains(o.Grants, g) {
-				continue
-			}
-			role := roles[fmt.Sprint(g.Grantee)]
-			to := role
-			if g.Option {
-				to += " WITH GRANT OPTION"
-			}
-			p := r.add(&piece{
-				label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges, whole: whole, inline: true,
-				sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
-				present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
-				selected: o.Class == objects.Relations && slices.Contains(r.Tables, o.OID),
-			})
-			if o.Kind == "role" {
-				p.irrecoverable, p.present = o.Irrecoverable, fmt.Sprintf("pg_has_role(to_regrole(%s), '%d'::oid, 'MEMBER')", session.Literal(role), o.OID)
-			}
+		switch {
+		case r.Then[o.ID] == nil, r.Now[o.ID] == nil:
+		case o.Kind == "policy":
+			r.addPolicyRoles(o, roles)
+		default:
+			r.addGrantsOf(o, roles, func(g objects.Grant) bool { return slices.Contains(o.Grants, g) })
 		}
 	}
-	return err
+	return nil
+}
+
+// addGrantsOf adds those of an object's original grants that are lost. roles has the names by OID.
+func (r *Recovery) addGrantsOf(o *objects.Object, roles map[string]string, lost func(objects.Grant) bool) {
+	name := r.dump.namings[idOf(o.ID)]
+	whole := r.ofID[idOf(o.ID)]
+	column := ""
+	if o.Column != 0 {
+		table := cmp.Or(r.Now[o.Whole], r.Then[o.Whole])
+		column = " (" + pgx.Identifier{cmp.Or(r.Now[o.ID], r.Then[o.ID]).Name}.Sanitize() + ")"
+		name.identity = pgx.Identifier{table.Schema, table.Name}.Sanitize()
+		whole = r.ofID[idOf(o.Whole)]
+	}
+	for _, g := range r.Then[o.ID].Grants {
+		if !lost(g) {
+			continue
+		}
+		role := roles[fmt.Sprint(g.Grantee)]
+		to := role
+		if g.Option {
+			to += " WITH GRANT OPTION"
+		}
+		p := r.add(&piece{
+			kind: kindDetail, label: fmt.Sprintf("grant of %s on %s to %s", g.Privilege, o.Label, to), phase: phasePrivileges, whole: whole, inline: true,
+			sql:      fmt.Sprintf("GRANT %s%s ON %s %s TO %s", g.Privilege, column, cmp.Or(grantKinds[o.Kind], o.Kind), name.identity, to),
+			present:  fmt.Sprintf("pg_temp.everpage_exists(%s, %s)", name.address, literals([]string{o.Catalog.ACL, role, g.Privilege, fmt.Sprint(g.Option)})),
+			selected: o.Class == objects.Relations && slices.Contains(r.Tables, o.OID),
+		})
+		if o.Kind == "role" {
+			p.irrecoverable = o.Irrecoverable
+			p.present = fmt.Sprintf("pg_has_role(to_regrole(%s), '%d'::oid, 'MEMBER')", session.Literal(role), o.OID)
+		}
+	}
 }
 
 // narrow selects what went with the selected tables, and what that needs, other than tables and their columns.
@@ -363,17 +429,33 @@ const relatedQuery = `WITH RECURSIVE down (id) AS (SELECT objid FROM ` + objects
 		up AS (TABLE down UNION SELECT confrelid FROM up JOIN pg_constraint ON conrelid = id AND contype = 'f')
 	SELECT 'pg_class'::regclass::oid, id, 0 FROM up`
 
+// nullableFunction returns a type, or if it is a domain that rejects NULL, its nearest base type that does not. A
+// restored column has that type until it has its values.
+const nullableFunction = `CREATE FUNCTION pg_temp.everpage_nullable(type oid, modifier int) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    EXECUTE 'SELECT NULL::' || format_type(type, modifier);
+    RETURN format_type(type, modifier);
+EXCEPTION WHEN not_null_violation OR check_violation THEN
+    RETURN (SELECT pg_temp.everpage_nullable(typbasetype, typtypmod) FROM pg_type WHERE oid = type);
+WHEN OTHERS THEN
+    RETURN format_type(type, modifier);
+END $$`
+
 // detailsQuery returns facts about objects: the name of each, and usually a statement and a condition for the
 // destination. An index or constraint is equivalent to a newer one that differs only in its name.
 const detailsQuery = `SELECT o.*, what, a, b FROM ` + objectsItem + `, LATERAL (
 	SELECT v.* FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum),
-		format('ALTER TABLE %s ALTER %I SET ', attrelid::regclass, attname) alter_column, LATERAL (VALUES
+		format('ALTER TABLE %s ALTER %I SET ', attrelid::regclass, attname) alter_column, format_type(atttypid, atttypmod) final,
+		coalesce(CASE WHEN typtype = 'd' AND typdefaultbin IS NULL AND attgenerated = '' THEN pg_temp.everpage_nullable(atttypid, atttypmod) END, final) interim, LATERAL (VALUES
 		(CASE attgenerated WHEN '' THEN 'column' ELSE 'generated' END, true, CASE attinhcount WHEN 0 THEN concat(
-			format('ALTER TABLE %s ADD %I %s', attrelid::regclass, attname, format_type(atttypid, atttypmod)),
+			format('ALTER TABLE %s ADD %I %s', attrelid::regclass, attname, interim),
 			' COLLATE ' || nullif(attcollation, typcollation)::regcollation,
 			' GENERATED ALWAYS AS (' || pg_get_expr(adbin, adrelid) || CASE attgenerated WHEN 's' THEN ') STORED' WHEN 'v' THEN ')' END) END, ''),
-		('fill', attnotnull AND atthasdef AND attgenerated = '',
-			format('UPDATE %s SET %2$I = DEFAULT WHERE num_nulls(%2$I) = 1', attrelid::regclass, attname), ''),
+		('completion', interim <> final AND attinhcount = 0, format('ALTER TABLE %s ALTER %I TYPE %s%s USING coalesce(%2$I, %5$s)', attrelid::regclass, attname, final,
+			' COLLATE ' || nullif(attcollation, 0)::regcollation, coalesce(pg_get_expr(adbin, adrelid), 'NULL')), ''),
+		('fill', ` + notNull + ` AND atthasdef AND attgenerated = '',
+			format('BEGIN IF EXISTS (SELECT FROM %1$s t WHERE t.%2$I IS NOT DISTINCT FROM NULL) THEN
+				UPDATE %1$s t SET %2$I = DEFAULT WHERE t.%2$I IS NOT DISTINCT FROM NULL; END IF; END', attrelid::regclass, attname), ''),
 		('not null', attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, contype, conkey[1], convalidated) = (attrelid, 'n', attnum, false)),
 			(SELECT coalesce(min(format('ALTER TABLE %s ADD CONSTRAINT %I %s', attrelid::regclass, conname, pg_get_constraintdef(oid))), alter_column || 'NOT NULL')
 				FROM pg_constraint WHERE (conrelid, contype, conkey[1], coninhcount) = (attrelid, 'n', attnum, 0)), ''),
@@ -389,8 +471,10 @@ const detailsQuery = `SELECT o.*, what, a, b FROM ` + objectsItem + `, LATERAL (
 		LATERAL (SELECT pg_sequence_last_value(seqrelid)::numeric + seqincrement) s (following), LATERAL (VALUES
 		('refresh', relkind = 'm' AND relispopulated, name, ''), ('partitioned', relkind = 'I', '', ''),
 		('partition', relispartition AND relkind IN ('r', 'p'), format('%L, %L', name, inhparent::regclass), inhparent::text),
+		('bounds', relispartition AND relkind IN ('r', 'p'),
+			format('%L, %L, %L', name, inhparent::regclass, CASE WHEN relkind IN ('r', 'p') THEN pg_get_partition_constraintdef(c.oid) END), ''),
 		('row security', relrowsecurity, concat('ALTER TABLE ', name, ' ENABLE ROW LEVEL SECURITY', CASE WHEN relforcerowsecurity THEN ', FORCE ROW LEVEL SECURITY' END),
-			format('(SELECT relrowsecurity FROM pg_class WHERE oid = to_regclass(%L))', name)),
+			format('(SELECT relrowsecurity AND relforcerowsecurity >= %L FROM pg_class WHERE oid = to_regclass(%L))', relforcerowsecurity, name)),
 		('the value', NOT seqcycle AND following BETWEEN seqmin AND seqmax,
 			format('ALTER SEQUENCE %1$s NO CYCLE; SELECT setval(%1$L, %2$s) FROM %1$s WHERE (%2$s - last_value::numeric) * %3$s >= 0', name, following - seqincrement, seqincrement),
 			format('NOT EXISTS (SELECT FROM pg_sequence WHERE seqrelid = to_regclass(%L) AND NOT seqcycle AND seqincrement = %s AND %3$s BETWEEN seqmin AND seqmax
@@ -414,25 +498,11 @@ const detailsQuery = `SELECT o.*, what, a, b FROM ` + objectsItem + `, LATERAL (
 		WHERE (d.classid, d.objid, d.objsubid, 0) = (o.classid, o.objid, 0, o.objsubid)
 	UNION ALL SELECT 'user', true, CASE WHEN ev_class IS NULL THEN d.classid ELSE refclassid END::text, coalesce(ev_class, d.objid)::text
 		FROM pg_depend d LEFT JOIN pg_rewrite w ON (w.tableoid, w.oid, rulename) = (d.classid, d.objid, '_RETURN')
-		WHERE (refclassid, refobjid, refobjsubid) = (o.classid, o.objid, o.objsubid) AND refobjsubid > 0
+		WHERE (refclassid, refobjid, refobjsubid) = (o.classid, o.objid, o.objsubid) AND refobjsubid > 0` + replicaIdentityDetails + suspensionDetails + `
+	UNION ALL SELECT 'member', true, format('ALTER OPERATOR FAMILY %s ADD OPERATOR %s %s%s', (pg_identify_object('pg_opfamily'::regclass, amopfamily, 0)).identity,
+			amopstrategy, amopopr::regoperator, (SELECT format(' FOR ORDER BY %s.%I', opfnamespace::regnamespace, opfname) FROM pg_opfamily WHERE oid = amopsortfamily)), ''
+		FROM pg_amop WHERE (tableoid, oid) = (classid, objid)
+	UNION ALL SELECT 'member', true, format('ALTER OPERATOR FAMILY %s ADD FUNCTION %s (%s, %s) %s', (pg_identify_object('pg_opfamily'::regclass, amprocfamily, 0)).identity,
+			amprocnum, amproclefttype::regtype, amprocrighttype::regtype, amproc::regprocedure), ''
+		FROM pg_amproc WHERE (tableoid, oid) = (classid, objid)
 	) f (what, holds, a, b) WHERE holds ORDER BY what, 1, 2, 3`
-
-// alignPartition takes a new partition and its table, and adds the columns and check constraints that the table has
-// gained since.
-const alignPartition = `DECLARE
-    pair regclass[] := ARRAY[%s];
-    addition text;
-BEGIN
-    FOR addition IN SELECT concat(quote_ident(attname), ' ', format_type(atttypid, atttypmod), ' COLLATE ' || nullif(attcollation, 0)::regcollation,
-                CASE attgenerated WHEN '' THEN ' DEFAULT (' ELSE ' GENERATED ALWAYS AS (' END || pg_get_expr(adbin, adrelid) || ')',
-                CASE attgenerated WHEN 's' THEN ' STORED' END,
-                (SELECT ' CONSTRAINT ' || quote_ident(conname) FROM pg_constraint WHERE (conrelid, contype, conkey[1]) = (attrelid, 'n', attnum)),
-                CASE WHEN attnotnull THEN ' NOT NULL' END), attnum
-            FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
-            WHERE attrelid = pair[2] AND NOT attisdropped AND attname NOT IN (SELECT attname FROM pg_attribute WHERE attrelid = pair[1])
-        UNION ALL SELECT concat('CONSTRAINT ', quote_ident(conname), ' ', pg_get_constraintdef(oid)), NULL FROM pg_constraint
-            WHERE conrelid = pair[2] AND contype = 'c' AND conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = pair[1]) ORDER BY 2
-    LOOP
-        EXECUTE concat('ALTER TABLE ', pair[1], ' ADD ', addition);
-    END LOOP;
-END`

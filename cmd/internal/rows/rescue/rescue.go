@@ -139,8 +139,8 @@ func (j *job) advanceSequences(ctx context.Context, rows string) error {
 }
 
 func (r *Result) advanceSequences(ctx context.Context, to sink, earlier []sequences.State, tables ...sequences.Table) error {
-	exec := func(sql string) error { return to.exec(ctx, sql) }
-	if err := withUserPath(exec, func() error { return exec(sequences.Advance(tables, earlier)) }); err != nil {
+	advance := func() error { return to.exec(ctx, sequences.Advance(tables, earlier)) }
+	if err := under(ctx, to, useComparisonSettings, advance); err != nil {
 		return err
 	}
 	notes, err := firsts(to.query(ctx, sequences.Notes))
@@ -159,9 +159,10 @@ func withUserPath(exec func(sql string) error, fn func() error) error {
 	return exec("SET LOCAL search_path = pg_catalog")
 }
 
-// onRows runs fn, whose statements touch rows of the target, under the target's own search path.
+// onRows runs fn, whose statements read rows of the target. The database's search path follows pg_catalog, so they must
+// qualify what has no exact match there.
 func (j *job) onRows(ctx context.Context, fn func() error) error {
-	return withUserPath(func(sql string) error { return j.sink.exec(ctx, sql) }, fn)
+	return under(ctx, j.sink, useComparisonSettings, fn)
 }
 
 // copyRows copies the given columns of all rows into a table.
@@ -170,7 +171,7 @@ func (j *job) copyRows(ctx context.Context, into string, columns []column) (int6
 }
 
 func (j *job) copyQuery(ctx context.Context, into string, columns []column, query string) (rows int64, err error) {
-	err = j.onRows(ctx, func() error {
+	err = under(ctx, j.sink, useCopySettings, func() error {
 		return j.source.reading(ctx, j.table, func() (err error) {
 			rows, err = j.sink.copy(ctx, into, names(columns), query)
 			return err
@@ -197,7 +198,7 @@ END`, session.Literal(j.target()), literals(j.table.readers), granteeName))
 	if err := j.sink.exec(ctx, sql); err != nil {
 		return err
 	}
-	if j.result.Rows, err = j.copyRows(ctx, j.target(), j.table.columns); err != nil || !j.table.rowSecurity {
+	if err := j.copyUnpublished(ctx, j.target()); err != nil || !j.table.rowSecurity {
 		return err
 	}
 	j.note("row security is enabled on the new table, as on the original; it has no policy, so only its owner sees rows")

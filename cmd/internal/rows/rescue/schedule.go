@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/wal/pg"
 )
 
 // phase orders the pieces of a Recovery. The undo writes its rows before phaseDefaults.
@@ -30,6 +31,8 @@ const (
 // phaseOf returns the earliest phase of an entry.
 func phaseOf(e *entry) phase {
 	switch {
+	case e.kind == "CONSTRAINT" && strings.Contains(e.sql, " NOT VALID;"): // a NOT NULL that old rows may violate
+		return phaseRest
 	case e.kind == "CONSTRAINT", e.kind == "INDEX", e.kind == "INDEX ATTACH":
 		return phaseKeys
 	case e.kind == "FK CONSTRAINT":
@@ -52,6 +55,7 @@ type Schedule struct {
 	Statements    []string // the SQL of the pieces in both
 
 	Restored      []string
+	Notes         []string
 	Seeded        []string          // restored extensions whose tables may keep their initial rows
 	Successors    []string          // objects that stand for destroyed ones
 	Unselected    []string          // objects that are not selected, or need one that is not
@@ -71,8 +75,9 @@ const (
 	fateCreated
 )
 
-// Schedule asks the destination, in a transaction with the search path pg_catalog, which pieces it has.
-func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule, error) {
+// Schedule asks the destination, in a transaction with the search path pg_catalog, which pieces it has. written are the
+// tables whose rows return, by their former OIDs.
+func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []pg.Oid) (*Schedule, error) {
 	tested := slices.DeleteFunc(slices.Clone(r.pieces), func(p *piece) bool { return p.present == "" })
 	var tests strings.Builder
 	for _, p := range tested {
@@ -82,11 +87,21 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 	if err != nil {
 		return nil, err
 	}
-	s := &scheduler{present: map[*piece]bool{}, fates: map[*piece]fate{}, phases: map[*piece]phase{}}
+	s := &scheduler{
+		present: map[*piece]bool{}, fates: map[*piece]fate{}, phases: map[*piece]phase{},
+		children: map[*piece][]*piece{}, comments: map[*piece]string{},
+	}
+	for _, p := range r.pieces {
+		s.children[p.parent] = append(s.children[p.parent], p)
+		if p.kind == "COMMENT" {
+			s.comments[p.whole] += p.sql
+		}
+	}
 	for i, p := range tested {
 		s.present[p] = string(results[1+i].Rows[0][0]) == "t"
 	}
 	result := &Schedule{Irrecoverable: map[string]string{}}
+	s.statements[phaseRest] = []string{resumeSuspended}
 	var verify strings.Builder
 	for _, p := range r.pieces {
 		fate := s.fate(p)
@@ -107,16 +122,19 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn) (*Schedule
 			}
 		case fate == fateOmitted && listed:
 			result.Unselected = append(result.Unselected, p.label)
-		case fate == fatePresent && listed && p.kind != "":
+		case fate == fatePresent && listed && p.kind != "" && p.kind != kindDetail:
 			result.Successors = append(result.Successors, p.label)
 		}
 	}
-	if len(result.Restored) > 0 {
-		result.Statements = s.raw
-		result.Before = "EXECUTE " + session.Literal(setUpStatements+existsFunction+"CREATE TEMPORARY TABLE "+Failures+" (object text, reason text) ON COMMIT DROP") +
-			";\n" + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
-		result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String()
+	describeAccess, checkAccess, refills := r.guardAccess(written)
+	if len(result.Restored) == 0 && !refills {
+		return result, nil
 	}
+	setUp := setUpStatements + existsFunction + createSuspended + "CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
+	result.Statements = s.raw
+	result.Notes = s.notes
+	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
+	result.After = strings.Join(slices.Concat(s.statements[phaseDefaults:]...), "") + verify.String() + checkAccess
 	return result, nil
 }
 
@@ -124,6 +142,9 @@ type scheduler struct {
 	present    map[*piece]bool
 	fates      map[*piece]fate
 	phases     map[*piece]phase
+	children   map[*piece][]*piece // by their parent
+	comments   map[*piece]string
+	notes      []string
 	statements [phases][]string
 	raw        []string
 }
@@ -137,13 +158,14 @@ func (s *scheduler) fate(p *piece) (f fate) {
 		return f
 	}
 	s.fates[p] = fateNone // ends a cycle
-	switch fresh := s.created(p.whole); {
+	fresh := s.created(p.whole)
+	switch {
 	case p.kind == "INDEX ATTACH": // an existing table attaches the indexes of its partitions itself
 		if slices.ContainsFunc(p.needs, func(n *piece) bool { return s.created(n) && s.created(n.parent) && s.created(n.parent.whole) }) {
 			f = fateCreated
 		}
 	case p.present == "" && !fresh, p.inline && fresh:
-	case s.present[p] && !fresh:
+	case s.present[p] && (!fresh || p.irrecoverable != ""):
 		f = fatePresent
 	case !p.selected, s.omitted(p.whole), slices.ContainsFunc(p.needs, s.omitted):
 		f = fateOmitted
@@ -163,15 +185,19 @@ func (s *scheduler) place(p *piece) {
 	switch {
 	case p.kind == "TABLE ATTACH" && !s.created(p.parent):
 		in = phaseAttach
+	case p.kind == "PUBLICATION", p.kind == "PUBLICATION TABLE" && !fresh:
+		s.notes = append(s.notes, "subscribers have missed the changes that were made without "+p.label)
+	case p.kind == kindDetail && in == phaseKeys: // a successor's replica identity
 	case fresh, p.kind == "INDEX ATTACH":
 		in = max(in, s.phases[p.whole])
 	case p.kind == "DEFAULT":
 		in = phaseDefaults
 	case p.kind == "FK CONSTRAINT" && p.validate != "":
 		sql = strings.TrimSuffix(sql, ";") + " NOT VALID"
-		defer s.add(phaseRest, "the validity of "+p.label, p.validate)
+		defer s.add(phaseRest, "the validity of "+p.label, p.validate, evaluated(p.kind, p.validate))
 	case in == phaseKeys && p.partitioned:
-		in, sql = phaseRest, strings.Replace(strings.Replace(sql, "ALTER TABLE ONLY ", "ALTER TABLE ", 1), " ON ONLY ", " ON ", 1)
+		in = phaseRest
+		sql = s.withPartitions(p)
 	case p.kind == "IDENTITY", p.kind == "FK CONSTRAINT", in == phaseKeys && (p.whole == nil || slices.ContainsFunc(p.needs, s.created)):
 		in = phaseRest
 	case p.kind == "INLINE" && strings.HasPrefix(p.label, "constraint"):
@@ -181,13 +207,34 @@ func (s *scheduler) place(p *piece) {
 		in = max(in, s.phases[n])
 	}
 	s.phases[p] = in
-	s.add(in, p.label, sql)
+	run := evaluated(p.kind, sql)
+	if in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "" {
+		run = attachWithRows(sql, p.whole.bounds)
+	}
+	s.add(in, p.label, sql, run)
+	if p.completion != "" {
+		s.phases[p] = max(in, phaseDefaults)
+		s.add(s.phases[p], "the type of "+p.label, p.completion, evaluated(p.kind, p.completion))
+	}
 }
 
-func (s *scheduler) add(in phase, label, sql string) {
-	if sql != "" {
-		s.raw = append(s.raw, sql)
-		s.statements[in] = append(s.statements[in], fmt.Sprintf(attempt, session.Literal(sql), session.Literal(label)))
+// withPartitions returns the statements for an index or a key of an existing partitioned table. The surviving partitions
+// get theirs first, with their names and properties. The table then adopts those, and indexes its newer partitions.
+func (s *scheduler) withPartitions(p *piece) (sql string) {
+	for _, child := range s.children[p] {
+		if child.phase == phaseKeys && child.survives && !s.present[child] {
+			sql += s.withPartitions(child) + s.comments[child] + "\n"
+		}
+	}
+	recursive := strings.Replace(p.sql, "ALTER TABLE ONLY ", "ALTER TABLE ", 1)
+	return sql + strings.Replace(recursive, " ON ONLY ", " ON ", 1)
+}
+
+// add adds DDL to a phase. run is the statement that carries it out.
+func (s *scheduler) add(in phase, label, ddl, run string) {
+	if ddl != "" {
+		s.raw = append(s.raw, ddl)
+		s.statements[in] = append(s.statements[in], fmt.Sprintf(attempt, session.Literal(run), session.Literal(label)))
 	}
 }
 

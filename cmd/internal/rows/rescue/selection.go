@@ -94,6 +94,9 @@ func (s *selection) index(ctx context.Context, entries []*entry) error {
 	for _, e := range entries {
 		s.lastID = slices.Max(append([]int{s.lastID, e.id}, e.dependencies...))
 	}
+	if err := s.source.identifyUserMappings(ctx, entries); err != nil {
+		return err
+	}
 	public, err := s.source.publicSchema(ctx)
 	if err != nil {
 		return err
@@ -102,7 +105,7 @@ func (s *selection) index(ctx context.Context, entries []*entry) error {
 		s.add(public)
 	}
 	for _, e := range entries {
-		if public != nil && (e.object == public.object || e.object.class == noClass && e.schema == "" && e.tag == "SCHEMA public") {
+		if public != nil && (e.object == public.object || (e.object.class == noClass && e.schema == "" && e.tag == "SCHEMA public")) {
 			continue
 		}
 		if public != nil && e.schema == "public" {

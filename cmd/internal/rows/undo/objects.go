@@ -25,9 +25,10 @@ import (
 type restoration struct {
 	plan     *Plan
 	now      objects.Snapshot // nil without DDL
-	recovery *rescue.Recovery // nil if nothing was destroyed
+	recovery *rescue.Recovery // nil if nothing was destroyed, and no access has to be checked
 	tables   map[*rowchange.Table]*observed
 	large    largeObjects
+	diverged []LeftOut // the published tables that the undo cannot repair on subscribers
 
 	// For the destination of the last Prepare:
 	schedule rescue.Schedule
@@ -64,17 +65,27 @@ func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {
 	} else if err := p.useDatabase(d.DatabaseOID, d.Database); err != nil {
 		return nil, err
 	}
+	return o, o.recover(ctx)
+}
+
+// recover sets o.recovery.
+func (o *restoration) recover(ctx context.Context) (err error) {
+	p, d := o.plan, o.plan.Objects
 	loss := rescue.Loss{Difference: d, Now: o.now, Related: p.Related, SomeRows: p.Where != ""}
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
 	if loss.Then, err = objects.Read(ctx, p.catalogs(), d.DDL[0].Start, d.DatabaseOID); err != nil {
-		return nil, err
+		return err
 	}
 	if loss.LastValues, err = d.LastValues(ctx, p.catalogs()); err != nil {
-		return nil, err
+		return err
 	}
-	return o, p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
+	return p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
+		if !d.Restores() {
+			o.recovery, err = rescue.RecoverAccess(ctx, conn, config.User, loss)
+			return err
+		}
 		dumper, err := rescue.NewDumper(ctx, p.Bin, int(major), config, config.Database)
 		if err == nil {
 			o.recovery, err = rescue.Recover(ctx, conn, dumper, loss)
@@ -155,23 +166,37 @@ func (o *restoration) complete(ctx context.Context) error {
 			}
 		}
 	}
+	opened := slices.ContainsFunc(o.writtenTables(), func(oid pg.Oid) bool { return o.plan.Objects.Opened[oid] })
+	if opened && o.recovery == nil && o.plan.databaseOID == o.plan.Objects.DatabaseOID {
+		if err := o.recover(ctx); err != nil {
+			return err
+		}
+	}
+	if err := o.findDiverged(ctx); err != nil {
+		return err
+	}
 	return o.large.read(ctx, o.plan)
 }
 
 func (o *restoration) empty() bool { return o.recovery == nil }
 
-// lostContents reports whether a table is one that the transactions dropped, and whose rows are reported as lost.
+// lostContents reports whether a table is one that the transactions dropped, and whose rows are reported as lost
+// or need not be read.
 func (o *restoration) lostContents(table string) bool {
 	return slices.ContainsFunc(o.plan.Objects.Destroyed, func(d *objects.Object) bool {
-		return d.Label == "table "+table && d.Irrecoverable == objects.Unlogged || d.Label == "foreign table "+table
+		return (d.Label == "table "+table && d.Irrecoverable == objects.Unlogged) || d.Label == "foreign table "+table ||
+			d.Label == "materialized view "+table
 	})
 }
 
 // prepare returns the PL/pgSQL statements that run before and after the rows are written.
 func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before, after string, err error) {
 	p := o.plan
+	if err := o.keepRefilledRecords(ctx, conn); err != nil {
+		return "", "", err
+	}
 	if o.recovery != nil {
-		s, err := o.recovery.Schedule(ctx, conn)
+		s, err := o.recovery.Schedule(ctx, conn, o.writtenTables())
 		if err != nil {
 			return "", "", err
 		}
@@ -201,11 +226,31 @@ func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before,
 	if o.large.statements != nil {
 		after += o.large.statements.Restore + ";\n"
 	}
-	if err := o.keepRefilledRecords(ctx, conn); err != nil {
-		return "", "", err
-	}
 	retype, err := o.restoreTypes(ctx, conn)
 	return retype + before, after, err
+}
+
+// mayWrite reports whether the undo may write rows of a batch.
+func (o *restoration) mayWrite(b *batch) bool {
+	return b.selected > 0 || (o.plan.Related && b.rows > 0)
+}
+
+// writtenTables returns the tables and partitions whose rows may return, by their OIDs at the time.
+func (o *restoration) writtenTables() (oids []pg.Oid) {
+	for _, b := range o.plan.batches {
+		if o.mayWrite(b) && (b.has(insertRow) || b.has(updateRow)) {
+			oids = append(oids, b.table.OID)
+			oids = slices.AppendSeq(oids, maps.Keys(b.leaves))
+		}
+	}
+	return oids
+}
+
+// lockAdvice says what to do if the server's lock table is too small for the undo.
+func (o *restoration) lockAdvice() string {
+	const perTable, perObject = 40, 2 // generous; a table's share is for its temporary tables
+	locks := perTable*len(o.plan.batches) + perObject*len(o.plan.Objects.Destroyed)
+	return fmt.Sprintf("The undo needs up to %d locks. Raise max_locks_per_transaction by that number divided by max_connections, and restart the server.", locks)
 }
 
 // keepRefilledRecords takes the deleted records out of the plan where a migration tool has replaced them.
@@ -238,7 +283,7 @@ func (o *restoration) irrecoverable() (list []LeftOut) {
 	for _, object := range slices.Sorted(maps.Keys(o.schedule.Irrecoverable)) {
 		list = append(list, LeftOut{Object: object, Reason: o.schedule.Irrecoverable[object]})
 	}
-	return append(list, o.large.lost...)
+	return slices.Concat(list, o.large.lost, o.diverged)
 }
 
 // restoredAll is a condition that holds after the statements of prepare, unless one of them failed.
@@ -254,6 +299,7 @@ func (o *restoration) report(r *Report) {
 	for _, object := range o.schedule.Unselected {
 		r.LeftOut = append(r.LeftOut, LeftOut{Object: object, Reason: notSelected})
 	}
+	r.Notes = append(r.Notes, o.schedule.Notes...)
 	altered := slices.Clone(o.plan.Objects.Altered)
 	for _, t := range o.retyped {
 		r.Restored = append(r.Restored, fmt.Sprintf("type %s of %s", t.column.OldType, o.now[t.id].Label))

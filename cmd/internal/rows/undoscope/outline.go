@@ -136,5 +136,10 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 			return &Obstacle{"undo cannot restore " + lost.Label + ": " + lost.Irrecoverable, others}, nil
 		}
 	}
+	for _, lost := range o.Objects.Destroyed {
+		if len(lost.Gaps) > 0 {
+			return &Obstacle{Reason: "undo cannot restore " + lost.Gaps[0].Label + ": " + lost.Gaps[0].Reason, Skippable: true}, nil
+		}
+	}
 	return nil, nil
 }
