@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -250,4 +252,12 @@ func TestStalledUndoLosesLocks_Slow(t *testing.T) {
 	close(stall.resume)
 	s.wantError(<-done, "COMMIT failed")
 	s.wantRows("t", "(1,1) (2,0) (3,0)")
+
+	// The node receives no more WAL.
+	sender, err := strconv.Atoi(s.Primary.MustSQL(t, recording.Database, "select pid from pg_stat_replication")[0][0])
+	s.must(err)
+	s.must(syscall.Kill(sender, syscall.SIGSTOP))
+	defer func() { s.must(syscall.Kill(sender, syscall.SIGCONT)) }()
+	plan.Wait = 100 * time.Millisecond
+	s.wantError(s.apply(plan, s.connect("")), "released the locks")
 }
