@@ -131,7 +131,7 @@ Rows that have no counterpart are reported.`,
 	f.BoolVar(&r.each.Append, "append", false, "with --into: add the missing rows to an existing table")
 	f.BoolVar(&r.each.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
 	f.BoolVar(&r.each.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, and add violated foreign keys as NOT VALID, instead of failing")
-	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append or --column: where the history cannot tell, assume that no key was reused")
+	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append, --column or --definition: where the history cannot tell, assume that no key was reused")
 	r.on.flags(f)
 	return c
 }
@@ -169,8 +169,8 @@ func (r *rescueFlags) check() error {
 		return errors.New("--append requires --into")
 	case r.inserts && r.file == "":
 		return errors.New("--inserts requires --file")
-	case r.each.TrustKeys && !r.each.Append && len(r.columns) == 0:
-		return errors.New("--trust-keys requires --append or --column")
+	case r.each.TrustKeys && !r.each.Append && !r.definition && len(r.columns) == 0:
+		return errors.New("--trust-keys requires --append, --column or --definition")
 	case r.each.AllowDuplicates && !r.each.Append:
 		return errors.New("--allow-duplicates requires --append")
 	}
@@ -242,6 +242,7 @@ func (r *rescueFlags) run(ctx context.Context, g *globals, stdout, stderr io.Wri
 // batch takes the database out of the names, and sets r.database if one of them tells it.
 func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position) (_ *rescue.Batch, err error) {
 	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, AllowPartial: r.allowPartial, SkipConflicts: r.each.SkipConflicts}
+	b.TrustKeys = r.each.TrustKeys
 	in := func(database, name string) error {
 		if r.database = cmp.Or(r.database, database); database != "" && database != r.database {
 			return usageError{fmt.Errorf("%s is in database %s, not in %s: one rescue reads one database", name, database, r.database)}

@@ -55,7 +55,9 @@ func TestPartsOfCmdAreOrdered(t *testing.T) {
 
 // rowLayers are the packages of cmd/internal/rows, lowest first. Each may import only those of earlier layers.
 var rowLayers = [][]string{
-	{"bisect", "pageread", "spoolfile", "sqlscript", "tabledef", "undomark"},
+	{"bisect", "spoolfile", "sqlscript", "tabledef", "undomark"},
+	{"rowlife"},
+	{"pageread"},
 	{"sequences", "stored"},
 	{"rowchange"},
 	{"objects", "rowout", "rowtrace", "undoguard"},
@@ -145,6 +147,7 @@ var may = map[string][]string{
 	"cmd/internal/rows/changelist":       rows,
 	"cmd/internal/rows/pageread":         rows,
 	"cmd/internal/rows/rowchange":        rows,
+	"cmd/internal/rows/rowlife":          rows,
 	"cmd/internal/rows/rowtrace":         rows,
 	"cmd/internal/rows/sequences":        rows,
 	"cmd/internal/rows/stored":           rows,

@@ -127,6 +127,11 @@ var shares = []share{
 		tests: []string{"TestAccidentsOnEachMajor/$major", "TestAccidentsInEachSituation", "TestAccidentsOfRealTools"},
 	},
 	{
+		name: "undo-load", suite: "rows", minutes: 3, covers: rowCode,
+		tests: []string{"TestUndoUnderLoad"},
+		slice: []string{"-undo-rounds=15"},
+	},
+	{
 		name: "undo-ddl", suite: "rows", minutes: 2, covers: rowCode,
 		packages: []string{"cmd/internal/rows/undo"},
 		tests:    []string{"TestUndoEachKindOfDDL", "TestUndoDDLOfConfiguredExtension", "TestLargeObjectAfterLaterDDL"},
@@ -144,8 +149,7 @@ var shares = []share{
 		tests:    []string{"TestFaultsOfAReleaseAreFound"},
 	},
 	{
-		// This share fails: it finds the wrong results that docs/limits.md lists.
-		name: "model-histories", suite: "undo-model", minutes: 3, covers: rowCode, when: onRequest,
+		name: "model-histories", suite: "undo-model", minutes: 3, covers: rowCode,
 		packages: []string{"deploy/test/undomodel"},
 		tests:    []string{"TestRandomHistories"},
 		full:     []string{"-model-major=$major"},

@@ -41,6 +41,11 @@ func (m *Model) Judge(r Recovery, o Outcome) (v Verdict) {
 	for i, l := range m.lives {
 		l.revert(r.Selected, s.found[0][i])
 	}
+	for _, l := range m.lives {
+		if l.now.exists() {
+			l.stored = append(l.stored, m.row(l))
+		}
+	}
 	m.recovered = true
 	return v
 }
@@ -201,9 +206,9 @@ func (s *search) explain(l *life, r Row) (_ state, ok bool) {
 	return next, false
 }
 
-// hasHad reports whether a row had some values after any transaction.
+// hasHad reports whether a parent had some values after any transaction.
 func (l *life) hasHad(s state) bool {
-	return slices.ContainsFunc(l.touched, func(step int) bool { return l.after(step) == s })
+	return slices.Contains(l.stored, Row(s[:existence]))
 }
 
 func (s *search) finish() {

@@ -28,6 +28,7 @@ type life struct {
 	now     state
 	writes  [len(state{})][]write
 	touched []int // the steps that stored or removed a version of it, even without a change
+	stored  []Row // its committed versions
 }
 
 func (l *life) set(step int, next state) {
@@ -41,12 +42,28 @@ func (l *life) set(step int, next state) {
 
 // Model is the state of one history. The zero value has empty tables.
 type Model struct {
+	// Evidence is what the pages would show of the last commit.
+	Evidence [tableCount]Evidence
+
 	unusual bool // see Plain
 
 	lives        []*life
 	usedKeys     [tableCount][keys + 1]bool
 	childDropped bool
 	recovered    bool
+}
+
+// Evidence is what a transaction did to a table, without the identities of rows. Rows that it lacks were removed.
+type Evidence struct {
+	Rows       []Tuple
+	Renumbered bool // the keys were rewritten, so no row has a known origin
+}
+
+// Tuple is a row after a transaction.
+type Tuple struct {
+	Row
+	Origin  int // the key of the row from which updates and copies lead to it, or 0
+	Written bool
 }
 
 // Plain reports whether no key has been used twice, and no table has been rewritten.
@@ -217,21 +234,28 @@ func (tx *transaction) renumber(table Table) {
 
 // commitTable records the net change of each row. The parents come first, so that the children find their identities.
 func (tx *transaction) commitTable(step int, table Table) {
+	tx.Evidence[table] = Evidence{Renumbered: tx.renumbered[table]}
 	present := map[*life]bool{}
 	for _, v := range tx.tables[table] {
 		present[v.life] = true
 	}
 	for _, key := range slices.Sorted(maps.Keys(tx.tables[table])) {
 		v := tx.tables[table][key]
+		tuple := Tuple{Row: v.Row, Written: v.touched}
+		if v.life != nil && !tx.renumbered[table] {
+			tuple.Origin = v.life.now[keyColumn]
+		}
+		tx.Evidence[table].Rows = append(tx.Evidence[table].Rows, tuple)
 		next := state{v.Row[0], v.Row[1], v.Row[2], 1}
 		if table == Child {
 			next[parentColumn] = slices.Index(tx.lives, tx.tables[Parent][v.Row[parentColumn]].life)
 		}
 		if v.life == nil {
-			v.life = tx.identify(table, next, present)
+			v.life = tx.identify(table, v.Row, next, present)
 			present[v.life] = true
 		}
 		v.life.set(step, next)
+		v.life.stored = append(v.life.stored, v.Row)
 		if v.touched {
 			v.life.touched = append(v.life.touched, step)
 		}
@@ -252,10 +276,11 @@ func (tx *transaction) commitTable(step int, table Table) {
 	}
 }
 
-// identify returns the life of an inserted row: that of a removed row with equal values, or else a new one.
-func (m *Model) identify(table Table, inserted state, present map[*life]bool) *life {
+// identify returns the life of an inserted row: that of a removed row with equal values and the same parent, or else a
+// new one.
+func (m *Model) identify(table Table, row Row, inserted state, present map[*life]bool) *life {
 	for _, l := range slices.Backward(m.lives) {
-		if l.table == table && !present[l] && Row(l.now[:existence]) == Row(inserted[:existence]) {
+		if l.table == table && !present[l] && l.stored[len(l.stored)-1] == row && Row(l.now[:existence]) == Row(inserted[:existence]) {
 			return l
 		}
 	}

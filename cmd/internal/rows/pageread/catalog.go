@@ -33,6 +33,9 @@ func (m *Moment) Catalog(ctx context.Context, db pg.Oid) (c Catalog, err error) 
 	}
 	c.Encoding = encodings[db]
 	c.Relations, err = names.Relations(ctx, db)
+	for oid, r := range c.Relations { // pg_repack drops its transient table later
+		r.Copied = r.Copied || (r.File.Rel != oid && c.Relations[r.File.Rel] != nil)
+	}
 	return c, err
 }
 

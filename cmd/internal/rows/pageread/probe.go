@@ -41,3 +41,20 @@ func (p *TupleProbe) At(ctx context.Context, tid heap.TID, lsn pg.LSN) (heap.Tup
 	}
 	return mvcc.TupleAt(p.page, tid)
 }
+
+// LastVersion follows t_ctid from a tuple that the commit which ends at the moment removed. It returns the version that
+// the transaction left, or the zero tuple if it deleted the row. Nothing can have been pruned on the way.
+func (m *Moment) LastVersion(ctx context.Context, file pg.RelFileLocator, t mvcc.Tuple) (_ mvcc.Tuple, err error) {
+	probe := TupleProbe{Pages: m.Past, File: file}
+	for HasSuccessor(t.TID, t.Tuple) && ctx.Err() == nil {
+		t.TID = t.Ctid()
+		t.Tuple, err = probe.At(ctx, t.TID, m.LSN)
+		if err != nil || t.Tuple == nil {
+			return mvcc.Tuple{}, err
+		}
+		if visible, err := m.Visible(ctx, t.Tuple); err != nil || visible {
+			return t, err
+		}
+	}
+	return mvcc.Tuple{}, ctx.Err()
+}

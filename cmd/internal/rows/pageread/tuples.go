@@ -251,3 +251,27 @@ type TupleID struct {
 	TID  heap.TID
 	Xmin pg.TransactionID
 }
+
+// EachTuple calls fn for the tuples of some blocks, visible or not.
+func (m *Moment) EachTuple(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber, fn TupleFunc) error {
+	read := func(ctx context.Context, blocks []pg.BlockNumber) ([]pg.Page, error) {
+		return m.ReadPages(ctx, file, blocks)
+	}
+	return readAhead(ctx, blocks, read, func(blocks []pg.BlockNumber, pages []pg.Page) error {
+		for i, page := range pages {
+			for tid := (heap.TID{Block: blocks[i], Item: 1}); int(tid.Item) <= page.ItemCount(); tid.Item++ {
+				t, err := mvcc.TupleAt(page, tid)
+				if err != nil {
+					return err
+				}
+				if t == nil {
+					continue
+				}
+				if err := fn(tid, t); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+}

@@ -22,6 +22,7 @@ type Batch struct {
 	Schemas       []string
 	EmptyUnlogged bool // create unlogged tables without rows, instead of failing
 	AllowPartial  bool // leave out the objects that cannot be restored, instead of failing
+	TrustKeys     bool // as in Request
 	SkipConflicts bool // keep large objects that differ, and add violated foreign keys as NOT VALID, instead of failing
 
 	// Columns are added to the one table of the batch, instead of copying that table.

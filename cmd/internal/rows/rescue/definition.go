@@ -225,6 +225,9 @@ func (r *restorer) load(ctx context.Context) (*Result, error) {
 	if err := r.run(ctx, r.postData); err != nil {
 		return nil, err
 	}
+	if err := r.checkReferences(ctx); err != nil {
+		return nil, err
+	}
 	if err := r.checkComplete(ctx); err != nil { // only now is it known whether indexes are valid
 		return nil, err
 	}

@@ -1,15 +1,14 @@
 package rescue
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/cmd/internal/rows/sequences"
@@ -17,8 +16,8 @@ import (
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -45,8 +44,13 @@ func (b *Batch) UseHistory(ctx context.Context, pages *pageapi.Client, target pa
 
 // vacancies are the rows of the source that have given up their keys since the recovery target.
 type vacancies struct {
-	condition string          // on the source's row p; empty if there are none
-	files     map[string]bool // the database's file numbers at the end of the history; nil if that is unreadable or stale
+	condition    string          // on the source's row p; empty if there are none
+	unidentified string          // likewise, for those of them that may live on under other keys
+	files        map[string]bool // the database's file numbers at the end of the history; nil if that is unreadable or stale
+
+	// written has the rows that have been written at all, each after a semicolon: the OID of its table, its TID, and its
+	// latest xmin, or 0 if it has given up its key.
+	written []byte
 }
 
 const trustAdvice = "the history cannot tell an updated row from one that has taken its key: if keys are never reused, specify --trust-keys"
@@ -75,7 +79,8 @@ func (j *job) trace(ctx context.Context, oid, key, where string) (v vacancies, e
 	if err != nil {
 		return v, err
 	}
-	if v.files = map[string]bool{}; names.Databases()[h.database] != "" {
+	v.files = map[string]bool{}
+	if names.Databases()[h.database] != "" {
 		relations, err := names.Relations(ctx, h.database)
 		if err != nil {
 			return v, err
@@ -88,60 +93,106 @@ func (j *job) trace(ctx context.Context, oid, key, where string) (v vacancies, e
 	if err != nil {
 		return v, err
 	}
-	tracer := &rowtrace.Tracer{Pages: h.pages, From: h.target.LSN, Until: now, Undos: marks.Reinserting}
-	columns, err := session.Query(ctx, j.source.conn, `SELECT c.oid || ' ' || attnum, nspname, relname, attname
-		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid AND attname = ANY ($2::name[])
-		WHERE relkind = 'r' AND c.oid IN (SELECT $1::oid UNION SELECT relid FROM pg_partition_tree($1::oid))`, oid, key)
+	tracer := &rowtrace.Tracer{Pages: h.pages, From: h.target.LSN, Until: now, Undos: marks, TrustKeys: j.TrustKeys}
+	leaves, err := j.source.leavesOf(ctx, h.database, oid, key)
 	if err != nil {
 		return v, err
 	}
-	leaves := map[pg.Oid]*rowchange.Table{} // with only the columns of the key
-	for _, r := range columns {
-		t, c := &rowchange.Table{DatabaseOID: h.database, Schema: r[1], Name: r[2]}, rowchange.Column{Name: r[3]}
-		if _, err := fmt.Sscan(r[0], &t.OID, &c.Number); err != nil {
-			return v, err
-		}
-		t = cmp.Or(leaves[t.OID], t)
-		leaves[t.OID], t.Key, t.Columns = t, append(t.Key, len(t.Columns)), append(t.Columns, c)
-	}
-	var conditions []string
 	for _, t := range leaves {
-		tids, err := j.source.vacated(ctx, tracer, t, where)
+		var vacated, unidentified []heap.TID
+		err := j.source.follow(ctx, tracer, t, where, func(start pageread.TupleID, r *rowtrace.Trace) {
+			xmin := r.Xmin
+			if !r.KeepsKey(t) {
+				xmin = 0
+				vacated = append(vacated, start.TID)
+			}
+			if r.Fate != rowtrace.RowExists && r.Fate != rowtrace.RowDeleted {
+				unidentified = append(unidentified, start.TID)
+			}
+			if xmin != start.Xmin {
+				v.written = fmt.Appendf(v.written, ";%d (%d,%d) %d", t.OID, start.TID.Block, start.TID.Item, xmin)
+			}
+		})
 		if err != nil {
 			return v, err
-		} else if len(tids) > 0 {
-			conditions = append(conditions, fmt.Sprintf("p.tableoid = '%d' AND p.ctid = ANY ('{%s}')", t.OID, tids[1:]))
 		}
+		v.condition = orTuples(v.condition, t.OID, vacated)
+		v.unidentified = orTuples(v.unidentified, t.OID, unidentified)
 	}
-	if v.condition = strings.Join(conditions, " OR "); end.Stale != "" {
+	if end.Stale != "" {
 		v.files = nil
 	}
 	return v, nil
 }
 
-// vacated returns the TIDs of the rows that were deleted or got another key, as array elements that each follow a comma.
-func (s *source) vacated(ctx context.Context, tracer *rowtrace.Tracer, t *rowchange.Table, where string) (tids []byte, err error) {
-	err = s.reading(ctx, &table{userPath: true}, func() error {
+// orTuples extends a condition on row p, which may be empty, to some tuples of a table.
+func orTuples(condition string, table pg.Oid, tids []heap.TID) string {
+	if len(tids) == 0 {
+		return condition
+	}
+	var list []byte
+	for _, tid := range tids {
+		list = fmt.Appendf(list, `,"(%d,%d)"`, tid.Block, tid.Item)
+	}
+	if condition != "" {
+		condition += " OR "
+	}
+	return condition + fmt.Sprintf("p.tableoid OPERATOR(pg_catalog.=) '%d' AND p.ctid OPERATOR(pg_catalog.=) ANY ('{%s}')", table, list[1:])
+}
+
+// leavesOf describes a table, or its partitions. key is an array constant of column names.
+func (s *source) leavesOf(ctx context.Context, database pg.Oid, oid, key string) (leaves []*rowchange.Table, _ error) {
+	columns, err := session.Query(ctx, s.conn, `SELECT c.oid || ' ' || attnum, nspname, relname, attname, attname = ANY ($2::name[])
+		FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+		WHERE relkind = 'r' AND c.oid IN (SELECT $1::oid UNION SELECT relid FROM pg_partition_tree($1::oid)) ORDER BY c.oid, attnum`, oid, key)
+	if err != nil {
+		return nil, err
+	}
+	t := &rowchange.Table{}
+	for _, r := range columns {
+		var table pg.Oid
+		c := rowchange.Column{Name: r[3]}
+		if _, err := fmt.Sscan(r[0], &table, &c.Number); err != nil {
+			return nil, err
+		}
+		if table != t.OID {
+			t = &rowchange.Table{DatabaseOID: database, OID: table, Schema: r[1], Name: r[2]}
+			leaves = append(leaves, t)
+		}
+		if r[4] == "t" {
+			t.Key = append(t.Key, len(t.Columns))
+		}
+		t.Columns = append(t.Columns, c)
+	}
+	return leaves, nil
+}
+
+// follow traces the rows p of a leaf that meet a condition.
+func (s *source) follow(ctx context.Context, tracer *rowtrace.Tracer, t *rowchange.Table, where string, fn func(pageread.TupleID, *rowtrace.Trace)) error {
+	err := s.reading(ctx, &table{userPath: true}, func() error {
 		return session.Exec(ctx, s.conn, fmt.Sprintf("CLOSE ALL; DECLARE tuples CURSOR FOR SELECT ctid, xmin FROM ONLY %s p WHERE %s", t.Quoted(), where))
 	})
-	for err == nil {
-		var rows [][]string
-		if rows, err = session.Query(ctx, s.conn, "FETCH 65536 tuples"); len(rows) == 0 || err != nil {
-			break
+	if err != nil {
+		return err
+	}
+	for {
+		rows, err := session.Query(ctx, s.conn, "FETCH 65536 tuples")
+		if err != nil || len(rows) == 0 {
+			return err
 		}
-		traces := make([]*rowtrace.Trace, len(rows))
+		starts, traces := make([]pageread.TupleID, len(rows)), make([]*rowtrace.Trace, len(rows))
 		for i, r := range rows {
-			traces[i] = &rowtrace.Trace{At: tracer.From, Wrote: func(mvcc.Commit, []int) {}}
-			if _, err := fmt.Sscanf(r[0]+r[1], "(%d,%d)%d", &traces[i].TID.Block, &traces[i].TID.Item, &traces[i].Xmin); err != nil {
-				return nil, err
+			start := &starts[i]
+			if _, err := fmt.Sscanf(r[0]+r[1], "(%d,%d)%d", &start.TID.Block, &start.TID.Item, &start.Xmin); err != nil {
+				return err
 			}
+			traces[i] = &rowtrace.Trace{TID: start.TID, Xmin: start.Xmin, At: tracer.From}
 		}
-		err = tracer.Follow(ctx, t, traces)
+		if err := tracer.Follow(ctx, t, traces); err != nil {
+			return err
+		}
 		for i, trace := range traces {
-			if trace.Fate != rowtrace.RowExists {
-				tids = fmt.Appendf(tids, ",%q", rows[i][0])
-			}
+			fn(starts[i], trace)
 		}
 	}
-	return tids, err
 }

@@ -36,9 +36,6 @@ func (s *Source) Transactions(ctx context.Context, branch uint32, from, to pg.LS
 	if t.since, err = pageread.Since(ctx, s.Pages, t.before, t.after.At); err != nil {
 		return nil, err
 	}
-	if err := t.refuseMovedDatabase(ctx); err != nil {
-		return nil, err
-	}
 	if err := t.run(ctx); err != nil {
 		return nil, err
 	}
@@ -510,6 +507,10 @@ func (t *tally) count(ctx context.Context, d *database, s stretch, to pg.LSN) er
 // definitionCommits returns, in order, the commits that changed catalog rows of the table, of its partitions, or of any
 // relation of the same name.
 func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
+	h, err := t.schemaHistory(ctx)
+	if err != nil {
+		return nil, err
+	}
 	d, err := t.open(ctx, t.before, t.after)
 	if err != nil {
 		return nil, err
@@ -518,38 +519,13 @@ func (t *tally) definitionCommits(ctx context.Context) ([]mvcc.Commit, error) {
 	for _, p := range d.tables() {
 		related[p.latest().Oid] = true
 	}
-	touched, children := map[pg.Oid][]mvcc.Commit{}, map[pg.Oid][]pg.Oid{}
-	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits} {
-		err := t.catalogVersions(ctx, d.pair(catalog), func(v *mvcc.Version) {
-			oid := oidAt(v.Tuple.Tuple, 0)
-			for _, c := range []mvcc.Commit{v.Born, v.Died} {
-				if c.End != 0 && !slices.Contains(touched[oid], c) {
-					touched[oid] = append(touched[oid], c)
-				}
-			}
-			if catalog == pgInherits {
-				children[oidAt(v.Tuple.Tuple, 4)] = append(children[oidAt(v.Tuple.Tuple, 4)], oid)
-			} else if catalog == pgClass && secondName(v.Tuple.Tuple) == t.names[0].Relation {
-				related[oid] = true
-			}
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	for _, c := range []pageread.Catalog{d.old, d.new} {
-		for _, r := range c.Relations {
-			for _, parent := range append([]pg.Oid{r.Parent}, r.Inherits...) {
-				children[parent] = append(children[parent], r.Oid)
-			}
-		}
+	for _, oid := range h.byName[t.names[0].Relation] {
+		related[oid] = true
 	}
 	commits := map[pg.LSN]mvcc.Commit{}
 	for queue := slices.Collect(maps.Keys(related)); len(queue) > 0; queue = queue[1:] {
-		for _, c := range touched[queue[0]] {
-			commits[c.End] = c
-		}
-		for _, child := range children[queue[0]] {
+		maps.Copy(commits, h.commits[queue[0]])
+		for _, child := range h.children[queue[0]] {
 			if !related[child] {
 				related[child], queue = true, append(queue, child)
 			}

@@ -11,6 +11,7 @@ import (
 
 	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -28,6 +29,10 @@ func (s *Source) Changes(ctx context.Context, t *Transaction, f Filter, fn func(
 
 func (t *Transaction) span() Span {
 	return Span{Branch: t.Branch, From: t.Start, To: t.End, Since: t.First}
+}
+
+func (t *Transaction) commit() mvcc.Commit {
+	return mvcc.Commit{XID: t.XID, Start: t.Start, End: t.End, Time: t.Time}
 }
 
 // Between is Changes for the rows that differ between two positions. Rows are paired by key. The rows of a partition
@@ -363,6 +368,9 @@ func (c *comparison) unreadable(d *database, r *pgcatalog.Relation, reason strin
 func (c *comparison) emit(change Change) error {
 	if c.transaction != nil {
 		change.XID = c.transaction.XID
+	}
+	if c.Lives {
+		c.setStep(&change)
 	}
 	return c.output.emit(change)
 }

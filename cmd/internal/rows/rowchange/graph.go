@@ -11,7 +11,9 @@ import (
 	"slices"
 
 	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/spoolfile"
+	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -33,6 +35,7 @@ type versionGraph struct {
 
 type commitRef struct {
 	mvcc.Commit
+	label    undomark.Label
 	selected bool
 	moves    bool // it is not selected, and moved rows to other partitions
 }
@@ -42,11 +45,11 @@ func (c *commitRef) isSelected() bool { return c != nil && c.selected }
 // heapFile is a file while it held the rows of a table.
 type heapFile struct {
 	definitions
-	table        *netTable
-	began, ended *commitRef        // nil at the ends of the span
-	drops        []*commitRef      // the members that dropped columns, if the filter asks for their values
-	rewrite      *pageread.Rewrite // by ended; nil until it is needed
-	blocks       map[pg.BlockNumber]*heapBlock
+	table              *netTable
+	began, ended       *commitRef       // nil at the ends of the span
+	drops              []*commitRef     // the members that dropped columns, if the filter asks for their values
+	arrival, departure pageread.Rebuild // by began and by ended, as far as rows of the graph pass there
+	blocks             map[pg.BlockNumber]*heapBlock
 }
 
 type heapBlock struct {
@@ -68,7 +71,8 @@ type rowVersion struct {
 	offset        uint32 // in the block's part of the spool
 	size          uint16
 	item          pg.OffsetNumber
-	linked        bool // it is the next of another
+	link          rowlife.Link // to next
+	linked        bool         // it is the next of another
 }
 
 func (v *rowVersion) tid() heap.TID { return heap.TID{Block: v.block.number, Item: v.item} }
@@ -126,7 +130,8 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 	for _, list := range tables {
 		table := &netTable{definitions: list, transient: n.transientColumns(list)}
 		for _, part := range list.byFile() {
-			f := &heapFile{definitions: part, table: table, began: g.commit(part[0].began), ended: g.commit(part.last().ended), blocks: map[pg.BlockNumber]*heapBlock{}}
+			f := &heapFile{definitions: part, table: table, began: g.commit(part[0].began), ended: g.commit(part.last().ended)}
+			f.blocks = map[pg.BlockNumber]*heapBlock{}
 			for i, d := range part[1:] {
 				if c := g.commit(d.began); c.selected && n.DroppedColumns && part[i].losesColumn(d) {
 					f.drops = append(f.drops, c)
@@ -137,7 +142,7 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 			}
 		}
 	}
-	for _, step := range []func(context.Context) error{g.readSelected, g.readBetween, g.linkUpdates, g.linkKeys, g.emitRows} {
+	for _, step := range []func(context.Context) error{g.readSelected, g.readBetween, g.linkUpdates, g.examineRebuilds, g.linkKeys, g.emitRows} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -148,8 +153,9 @@ func (n *netting) tree(ctx context.Context, values *valueReader, root pg.Oid, ta
 func (g *versionGraph) commit(c mvcc.Commit) *commitRef {
 	ref := g.commits[c.End]
 	if ref == nil && c.End != 0 {
-		ref = &commitRef{Commit: c, selected: g.set.Contains(c.XID)}
-		if g.commits[c.End] = ref; ref.selected {
+		ref = &commitRef{Commit: c, label: g.Undos.Label(c), selected: g.set.Contains(c.XID)}
+		g.commits[c.End] = ref
+		if ref.selected {
 			g.changed = mvcc.Range{After: min(g.changed.After, c.Start), Until: max(g.changed.Until, c.End)}
 		}
 	}

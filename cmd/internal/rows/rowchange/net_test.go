@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -30,15 +31,20 @@ func must[T any](value T, err error) T {
 func netLines(t *testing.T, s *Source, set *Set, width int) (lines []string) {
 	report := must(s.NetChanges(t.Context(), set, Filter{DroppedColumns: true}, func(c Change) error {
 		line := c.Table.Top().Name
-		for _, c := range append(c.Earlier, c) {
-			line += fmt.Sprintf(" %s>%s", c.Old[:min(width, len(c.Old))], c.New[:min(width, len(c.New))])
-			for i, written := range c.Between {
-				if written {
-					line += fmt.Sprint(" ", i)
-				}
+		steps := c.Steps
+		if steps == nil {
+			steps = []Step{{Event: rowlife.Event{Selected: true, Old: c.Old, New: c.New}}}
+		}
+		for _, s := range steps {
+			if s.Selected {
+				line += fmt.Sprintf(" %s>%s", s.Old[:min(width, len(s.Old))], s.New[:min(width, len(s.New))])
+				continue
+			}
+			for _, i := range slices.Sorted(slices.Values(s.Changed)) {
+				line += fmt.Sprint(" ", i)
 			}
 		}
-		if !set.Contains(c.XID) || c.Kind != Delete && !c.Unwritten && set.Of(c.NewXmin) != set.Of(c.XID) {
+		if !set.Contains(c.XID) || (c.Kind != Delete && !c.Unwritten && set.Of(c.NewXmin) != set.Of(c.XID)) {
 			t.Errorf("%s: XID is %d and NewXmin %d", line, c.XID, c.NewXmin)
 		}
 		lines = append(lines, line)
@@ -350,5 +356,8 @@ func TestMigrations_Slow(t *testing.T) {
 		t.Errorf("a condition on rows between two rewrites: %v", err)
 	}
 	set := must(source.Select(t.Context(), Selection{XIDs: []pg.TransactionID{commits[6].XID, commits[8].XID}}))
-	sameLines(t, netLines(t, source, set, 9), []string{"public.written is unreadable", "public.renumbered is unreadable"})
+	sameLines(t, netLines(t, source, set, 9), []string{
+		"public.written is unreadable",
+		"renumbered [1 1]>[1 0]", "renumbered [2 2]>[2 0]", "renumbered [2 0]>[2 9]", "renumbered [3 0]>[3 9]",
+	})
 }

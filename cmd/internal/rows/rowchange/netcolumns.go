@@ -16,7 +16,8 @@ type netTable struct {
 	described   *Table
 	missing     map[int][]byte           // by attnum: the values of rows that are older than the column
 	computed    int                      // the last column that another transaction added by a rewrite, or 0
-	identifying []int                    // the key, or else all columns that exist throughout; indexes in described.Columns
+	lasting     []int                    // the indexes in described.Columns of those that exist throughout
+	identifying []int                    // the key among those, or else all
 	transient   map[int]pg.TransactionID // by attnum: the member that dropped a column which another member added
 }
 
@@ -54,7 +55,8 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 			continue
 		}
 		if !c.Added {
-			if c.Missing = nil; life[0] != first && life[0].File != t.at(life[0].began.Start).File {
+			c.Missing = nil
+			if life[0] != first && life[0].File != t.at(life[0].began.Start).File {
 				t.computed = number
 			}
 		}
@@ -70,17 +72,27 @@ func (g *versionGraph) describe(ctx context.Context, t *netTable) (err error) {
 		table.Root = g.top.described
 		sortLike(table.Columns, table.Root)
 	}
+	t.described = table
+	t.findKey(first, last)
+	return nil
+}
+
+// findKey sets the key of the described table, and the columns by which its rows are paired.
+func (t *netTable) findKey(first, last *definition) {
+	table := t.described
 	for _, number := range last.Key {
 		table.Key = append(table.Key, columnIndex(table.Columns, int(number)))
 	}
 	keyed := len(last.Key) > 0 && !slices.ContainsFunc(last.Key, func(number int16) bool { return !first.has(int(number)) })
 	for i, c := range table.Columns {
-		if first.has(c.Number) && !c.Dropped && (!keyed || slices.Contains(table.Key, i)) {
+		if !first.has(c.Number) || c.Dropped {
+			continue
+		}
+		t.lasting = append(t.lasting, i)
+		if !keyed || slices.Contains(table.Key, i) {
 			t.identifying = append(t.identifying, i)
 		}
 	}
-	t.described = table
-	return nil
 }
 
 // describeColumn describes a column that all of some definitions have.
@@ -154,17 +166,6 @@ func (n *netting) transientColumns(list definitions) map[int]pg.TransactionID {
 
 // checkBetween fails if a Change cannot express what other transactions did to a row, given its first version.
 func (g *versionGraph) checkBetween(first *rowVersion, list []transition) error {
-	for _, t := range list {
-		if t.end.selected || t.end != t.new.block.file.began {
-			continue
-		}
-		old, d := t.old.block.file.last(), t.new.block.file.definitions[0]
-		if t.new.xmin != t.old.xmin && slices.ContainsFunc(d.Key, func(number int16) bool {
-			return old.has(int(number)) && slices.Contains(d.altered, d.Attributes[number-1].Name)
-		}) {
-			return inexact{fmt.Errorf("transaction %d rewrote its key between the selected transactions; select those before and after it separately", t.end.XID)}
-		}
-	}
 	var previous *rowVersion
 	for v := first; v != nil && len(list) > 0; previous, v = v, v.next {
 		table := v.block.file.table

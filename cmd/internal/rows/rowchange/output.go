@@ -1,6 +1,9 @@
 package rowchange
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // output passes changes and progress to the caller, and collects the report.
 type output struct {
@@ -22,17 +25,29 @@ func (o *output) advance(done, total int) {
 }
 
 // wanted is false for an update that changed no value that the filter asks for.
-func (o *output) wanted(c *Change) bool {
+func (f Filter) wanted(c *Change) bool {
 	columns := c.Table.Columns
-	if c.Kind != Update || len(c.Earlier) > 0 || !c.Unwritten && (o.Unchanged || !sameRow(columns, c.Old, c.New)) {
+	if c.Kind != Update || len(c.Steps) > 1 {
+		return true
+	}
+	if !c.Unwritten && (f.Unchanged || !sameRow(columns, c.Old, c.New)) {
 		return true
 	}
 	for i := range columns {
-		if o.DroppedColumns && columns[i].Dropped && (c.Old[i] != nil || successor(columns, i) >= 0) {
+		if f.DroppedColumns && columns[i].Dropped && losesValue(columns, i, c.Old[i]) {
 			return true
 		}
 	}
 	return false
+}
+
+// Differs reports whether a change that was read with Filter.DroppedColumns would be listed without Filter.Unchanged.
+func (c *Change) Differs() bool { return Filter{DroppedColumns: true}.wanted(c) }
+
+// losesValue reports whether dropping a column loses anything of a row. NULL counts where the row could get a default
+// instead: from the column's successor, or from its type, which may be a domain unless it is built in.
+func losesValue(columns []Column, dropped int, value []byte) bool {
+	return value != nil || successor(columns, dropped) >= 0 || strings.Contains(columns[dropped].Type, ".")
 }
 
 // successor returns the index of the column that took the name of a dropped one, or -1.

@@ -13,6 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowlife"
+	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -98,14 +100,22 @@ func (t *Table) Top() *Table {
 	return t
 }
 
+// KeyNumbers returns the attnums of the key.
+func (t *Table) KeyNumbers() (numbers []int16) {
+	for _, i := range t.Key {
+		numbers = append(numbers, int16(t.Columns[i].Number))
+	}
+	return numbers
+}
+
 // Kind says what happened to a row.
-type Kind string
+type Kind = rowlife.Kind
 
 // The values of Kind.
 const (
-	Insert Kind = "insert"
-	Update Kind = "update"
-	Delete Kind = "delete"
+	Insert = rowlife.Insert
+	Update = rowlife.Update
+	Delete = rowlife.Delete
 )
 
 // Change is the net change of one row.
@@ -124,15 +134,27 @@ type Change struct {
 	XID pg.TransactionID
 	// Unwritten marks an Update of a row that only lost values to dropped columns.
 	Unwritten bool
-	// Replaced marks an Update by transactions that deleted a row and inserted one with its key.
-	Replaced bool
-	// Earlier has the older selected changes of the row, oldest first, if other transactions wrote it in between. Old is
-	// then the row as the last of those transactions left it.
-	Earlier []Change
-	// Between and BetweenXID are set in the elements of Earlier: which of Table.Columns other transactions changed
-	// before the next selected change, and the last transaction that wrote the row.
-	Between    []bool
-	BetweenXID pg.TransactionID
+	// Link relates the two versions of an Update. For a Delete it is Unknown if the row may live on as an inserted one.
+	// It is not set in a comparison of two positions.
+	Link rowlife.Link
+	// Steps is the row's life from its first selected change through its last, which the fields above describe. For a
+	// single transaction it is set only with Filter.Lives.
+	Steps []Step
+	Last  Place // with Steps: the row's last version, also if that was deleted
+}
+
+// Step is an event of a row's life, and the versions before and after it.
+type Step struct {
+	rowlife.Event
+	From, To Place
+}
+
+// Place locates a version of a row. It is zero if there is none.
+type Place struct {
+	Table *Table
+	TID   heap.TID
+	Xmin  pg.TransactionID
+	At    pg.LSN // at which it is visible
 }
 
 // EventKind says what happened in an Event.
@@ -194,6 +216,13 @@ type Filter struct {
 	// DroppedColumns adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
 	// counts as a value if another column took the name.
 	DroppedColumns bool
+	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
+	// Insert.
+	Lives bool
+	// Undos, unless nil, labels the Steps.
+	Undos *undomark.Marks
+	// TrustKeys is as in pageread.FileChange.
+	TrustKeys bool
 	// Progress, unless nil, is told how many pages have been read. The total may grow.
 	Progress func(done, total int64)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/stored"
 	"everpage/pageapi"
 	"everpage/pageapi/mvcc"
@@ -237,7 +238,7 @@ func (c *comparison) emitUpdates(ctx context.Context, p *printer, l *leaf, olds,
 // emitUnchained emits the remaining tuples of some tables. A key is unique only within its table, so rows are paired there
 // first. What is left is paired across the tables where the key leaves no doubt.
 func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*leaf) error {
-	leaves := func(l *leaf) bool { return len(l.moved) > 0 || !c.oneCommit && len(l.gone) > 0 }
+	leaves := func(l *leaf) bool { return len(l.moved) > 0 || (!c.oneCommit && len(l.gone) > 0) }
 	var across *matcher
 	if len(group) > 1 && slices.ContainsFunc(group, leaves) && slices.ContainsFunc(group, func(l *leaf) bool { return len(l.fresh) > 0 }) {
 		across = c.matcher(group[0].table)
@@ -245,13 +246,9 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 		defer across.close()
 	}
 	for _, l := range group {
-		rewrite, err := c.rewrite(ctx, l)
-		if err != nil {
-			return err
-		}
-		err = c.pairWithin(ctx, p, l, func(change Change) error {
-			change.Replaced = c.oneCommit && change.Kind == Update && (rewrite == nil || rewrite.Replaced(change.OldTID))
-			if across == nil || change.Kind == Update || change.Kind == Delete && c.oneCommit && !l.moved.Has(change.OldTID) {
+		err := c.linkWithin(ctx, p, l, func(change Change) error {
+			stays := change.Kind == Delete && c.oneCommit && !l.moved.Has(change.OldTID)
+			if across == nil || change.Kind == Update || stays {
 				return c.emit(change)
 			}
 			return across.add(change)
@@ -263,16 +260,39 @@ func (c *comparison) emitUnchained(ctx context.Context, p *printer, group []*lea
 	if across == nil {
 		return nil
 	}
-	return across.flush(c.emit)
+	return across.flush(func(change Change) error {
+		rekeyed := change.Kind == Delete || (change.Kind == Update && change.Moved == nil)
+		if rekeyed && c.oneCommit {
+			change.Link = rowlife.Unknown
+		}
+		return c.split(change, c.emit)
+	})
 }
 
-// rewrite returns nil unless the compared transaction rewrote a table.
-func (c *comparison) rewrite(ctx context.Context, l *leaf) (*pageread.Rewrite, error) {
-	t := c.transaction
-	if t == nil || !l.both() || l.sameFile() || !pageread.Rewritten(l.old, l.new) {
-		return nil, nil
+// linkWithin is pairWithin, and decides for one transaction which of the pairs are one row.
+func (c *comparison) linkWithin(ctx context.Context, p *printer, l *leaf, fn func(Change) error) error {
+	if c.transaction == nil {
+		return c.pairWithin(ctx, p, l, fn)
 	}
-	return pageread.ReadRewrite(ctx, c.source.Pages, c.after.At.Branch, mvcc.Commit{XID: t.XID, Start: t.Start, End: t.End}, l.old)
+	rebuild := &pageread.Rebuild{}
+	if l.both() && !l.sameFile() {
+		var err error
+		if rebuild, err = c.examine(ctx, c.transaction.commit(), l.relationPair, l.table); err != nil {
+			return err
+		}
+	}
+	return c.pairWithin(ctx, p, l, func(change Change) error {
+		switch {
+		case change.Kind == Insert:
+		case l.moved.Has(change.OldTID):
+			change.Link = rowlife.Unknown
+		case change.Kind == Update:
+			change.Link = rowlife.Decide(rebuild.To(change.NewTID), equalThroughout(l.table.Columns, change.Old, change.New))
+		case mayLiveOn(rebuild, l.table):
+			change.Link = rowlife.Unknown
+		}
+		return c.split(change, fn)
+	})
 }
 
 func (c *comparison) matcher(t *Table) *matcher {

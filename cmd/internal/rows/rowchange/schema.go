@@ -32,6 +32,9 @@ func (d *definition) has(column int) bool {
 	return column <= len(d.Attributes) && !d.Attributes[column-1].Hidden
 }
 
+// hasLost reports whether a column has been dropped.
+func (d *definition) hasLost(column int) bool { return column <= len(d.Attributes) && !d.has(column) }
+
 // losesColumn reports whether the next definition lacks a column of this one.
 func (d *definition) losesColumn(next *definition) bool {
 	return slices.ContainsFunc(d.Attributes, func(a tabledef.Attribute) bool { return !a.Hidden && !next.has(a.Number) })
@@ -73,6 +76,8 @@ type schemaHistory struct {
 	ends      *database
 	commits   map[pg.Oid]map[pg.LSN]mvcc.Commit // for each table of the window: those that changed its catalog rows
 	filenodes map[pg.Oid][]pg.Oid               // that each had
+	children  map[pg.Oid][]pg.Oid               // of each, at any time
+	byName    map[string][]pg.Oid               // the tables whose changed rows of pg_class had a name
 	snapshots map[pg.LSN]map[pg.Oid]*definition // of the tables that a commit changed; 0 is the start of the window
 	altered   map[tableAt][]string              // as in definition
 	classRows map[tableAt][]*mvcc.Version       // the rows of pg_class that a commit wrote, even if it replaced them
@@ -96,6 +101,7 @@ func (t *tally) classRow(v *mvcc.Version) (filenode pg.Oid, persistence, kind by
 
 func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error) {
 	h = &schemaHistory{tally: t, commits: map[pg.Oid]map[pg.LSN]mvcc.Commit{}, filenodes: map[pg.Oid][]pg.Oid{},
+		children: map[pg.Oid][]pg.Oid{}, byName: map[string][]pg.Oid{},
 		snapshots: map[pg.LSN]map[pg.Oid]*definition{}, altered: map[tableAt][]string{}, classRows: map[tableAt][]*mvcc.Version{}}
 	if err := t.refuseMovedDatabase(ctx); err != nil {
 		return nil, err
@@ -103,7 +109,7 @@ func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error)
 	if h.ends, err = openDatabase(ctx, t.before, t.after, t.db); err != nil {
 		return nil, err
 	}
-	children := map[pg.Oid][]pg.Oid{} // at any time
+	children := h.children
 	for _, p := range h.ends.tables() {
 		for _, parent := range append([]pg.Oid{p.latest().Parent}, p.latest().Inherits...) {
 			children[parent] = append(children[parent], p.latest().Oid)
@@ -114,7 +120,12 @@ func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error)
 	for _, catalog := range []pg.Oid{pgClass, pgAttribute, pgInherits, pgIndex} {
 		err := t.catalogVersions(ctx, h.ends.pair(catalog), func(v *mvcc.Version) {
 			oid := oidAt(v.Tuple.Tuple, 0)
-			if at := (tableAt{oid, v.Born.End}); catalog == pgClass {
+			if catalog == pgInherits {
+				parent := oidAt(v.Tuple.Tuple, 4)
+				children[parent] = append(children[parent], oid)
+			}
+			if catalog == pgClass {
+				at := tableAt{oid, v.Born.End}
 				if _, persistence, _ := t.classRow(v); persistence == 'p' {
 					h.classRows[at] = append(h.classRows[at], v)
 				}
@@ -127,14 +138,15 @@ func (t *tally) schemaHistory(ctx context.Context) (h *schemaHistory, err error)
 				at := tableAt{oid, v.Born.End}
 				h.altered[at] = append(h.altered[at], secondName(v.Tuple.Tuple))
 			case pgInherits:
-				parent := oidAt(v.Tuple.Tuple, 4)
-				links, children[parent] = append(links, v), append(children[parent], oid)
+				links = append(links, v)
 			case pgIndex: // the key may change
 				oid = oidAt(v.Tuple.Tuple, 4)
 			case pgClass:
 				filenode, persistence, kind := t.classRow(v)
 				if oid >= pg.FirstNormalOid && isTable(&pgcatalog.Relation{Kind: kind, Persistence: persistence}) {
 					h.filenodes[oid] = append(h.filenodes[oid], filenode)
+					name := secondName(v.Tuple.Tuple)
+					h.byName[name] = append(h.byName[name], oid)
 				} else { // a TOAST table and its index are named after their table
 					_, _ = fmt.Sscanf(secondName(v.Tuple.Tuple), "pg_toast_%d", &oid)
 				}
@@ -217,10 +229,10 @@ func (h *schemaHistory) readSnapshot(ctx context.Context, commit mvcc.Commit) er
 	s, snapshot := tabledef.Open(ctx, tabledef.Cached(datadir.CatalogSource(m.Past), cachedPages), m.LSN, h.db), map[pg.Oid]*definition{}
 	for oid, table := range s.Tables(ctx, func(oid pg.Oid) bool { return h.filenodes[oid] != nil && h.commits[oid][commit.End] == commit }) {
 		r := c.Relations[oid]
-		r.Copied = r.Copied || r.File.Rel != oid && c.Relations[r.File.Rel] != nil // pg_repack drops its transient table later
 		d := &definition{Relation: r, Table: table, Range: mvcc.Range{After: m.LSN, Until: h.after.LSN}, began: commit,
 			altered: h.altered[tableAt{oid, commit.End}], root: c.Root(r).Oid, named: c.Under(oid, h.named)}
-		if snapshot[oid] = d; table.ToastIndex != 0 {
+		snapshot[oid] = d
+		if table.ToastIndex != 0 {
 			d.toast = stored.Toast{Heap: c.Relations[table.Toast].File, Index: c.Relations[table.ToastIndex].File}
 		}
 	}

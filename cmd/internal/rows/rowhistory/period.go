@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 
+	"everpage/cmd/internal/rows/pageread"
 	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
@@ -50,46 +51,18 @@ func (r *reader) periods(ctx context.Context, named pg.LSN) ([]*period, error) {
 
 // divide returns the periods from an LSN up to the last of the ascending probes.
 func (r *reader) divide(ctx context.Context, from pg.LSN, probes []pg.LSN) ([]*period, error) {
-	first, err := r.define(ctx, from)
-	if err != nil {
+	t := pageread.Timeline[*definition]{Lineage: r.past, Define: r.define, Equal: func(a, b *definition) bool { return reflect.DeepEqual(a, b) }}
+	if err := t.Begin(ctx, from); err != nil {
 		return nil, err
 	}
-	p := &period{definition: first, from: from, to: from}
-	periods := []*period{p}
 	for _, probe := range probes {
-		if probe == p.to {
-			continue
-		}
-		goal, err := r.define(ctx, probe)
-		if err != nil {
+		if err := t.Extend(ctx, probe); err != nil {
 			return nil, err
 		}
-		for !reflect.DeepEqual(p.definition, goal) {
-			next := &period{definition: goal, from: probe}
-			for next.from-p.to > 1 {
-				middle := p.to + (next.from-p.to)/2
-				d, err := r.define(ctx, middle)
-				if err != nil {
-					return nil, err
-				}
-				if reflect.DeepEqual(p.definition, d) {
-					p.to = middle
-				} else {
-					next.definition, next.from = d, middle
-				}
-			}
-			m, ok, err := r.past.EndedAt(ctx, next.from)
-			if err != nil {
-				return nil, err
-			}
-			if ok {
-				next.commit = mvcc.Commit(m)
-				p.to = max(m.Start, p.from)
-			}
-			next.to = next.from
-			p, periods = next, append(periods, next)
-		}
-		p.to = probe
+	}
+	var periods []*period
+	for i, p := range t.Periods {
+		periods = append(periods, &period{definition: t.Definitions[i], from: p.After, to: p.Until, commit: p.Began})
 	}
 	return periods, nil
 }

@@ -47,3 +47,35 @@ func TestRecordedHistory(t *testing.T) {
 		t.Errorf("the versions are %q, want %q; notes: %q", got, want, h.Notes)
 	}
 }
+
+func TestKeyPassesToAnotherRow(t *testing.T) {
+	const taken, doubtful = "another row took the key", "the table was rewritten, and another row may have taken the key"
+	r := recording.New(t, "create table t (id int primary key, v int); insert into t values (1, 0), (2, 0)")
+	want := []string{""}
+	var last recording.Commit
+	for _, step := range [][2]string{
+		{"update t set v = 1; update t set v = 2", ""},
+		{"update t set v = 3; cluster t using t_pkey", ""},
+		{"alter table t alter id type int using 3 - id", doubtful},
+		{"delete from t; insert into t values (1, 4)", taken},
+		{"truncate t; insert into t values (1, 5)", taken},
+		{"delete from t; insert into t values (1, 6); cluster t", taken},
+	} {
+		last = r.Commit(step[0])
+		want = append(want, step[1])
+	}
+	h, err := rowhistory.Read(t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}, rowhistory.Request{
+		Table: pgcatalog.RelName{Relation: "t"}, Key: []rowhistory.Condition{{Column: "id", Value: "1"}},
+		Branch: last.Branch, From: r.Start.LSN, To: last.LSN, Progress: func(int64, int64) {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, v := range h.Versions {
+		got = append(got, v.Note)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the notes are %q, want %q", got, want)
+	}
+}

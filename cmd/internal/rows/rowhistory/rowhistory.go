@@ -138,7 +138,7 @@ func Read(ctx context.Context, src *rowchange.Source, req Request) (*History, er
 			return nil, err
 		}
 	}
-	if r.history.Versions, err = timeline(periods); err != nil {
+	if r.history.Versions, err = r.timeline(ctx, periods); err != nil {
 		return nil, err
 	}
 	return &r.history, nil

@@ -1,6 +1,7 @@
 package rowhistory
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -28,7 +29,7 @@ func (s state) version(kind Kind, commit mvcc.Commit, note string) Version {
 }
 
 // timeline turns the tuples of all periods into versions.
-func timeline(periods []*period) ([]Version, error) {
+func (r *reader) timeline(ctx context.Context, periods []*period) ([]Version, error) {
 	var versions []Version
 	var now state
 	for _, p := range periods {
@@ -58,6 +59,7 @@ func timeline(periods []*period) ([]Version, error) {
 			if len(visible) == 1 {
 				next.tuple = visible[0]
 			}
+			n := len(versions)
 			switch {
 			case now.tuple == next.tuple:
 			case now.period == nil:
@@ -66,6 +68,11 @@ func timeline(periods []*period) ([]Version, error) {
 				versions = appendRedefined(versions, now, next)
 			default:
 				versions = appendWritten(versions, now, next, s)
+			}
+			if len(versions) > n && now.tuple != nil && next.tuple != nil {
+				if err := r.noteLink(ctx, &versions[n], now, next); err != nil {
+					return nil, err
+				}
 			}
 			now = next
 		}

@@ -95,6 +95,9 @@ func (f *jsonFormat) row(r Row) error {
 	b = appendString(append(b, "\n    {\"database\": "...), r.Table.Database)
 	b = appendString(append(b, `, "table": `...), r.Table.Name)
 	b = appendString(append(b, `, "kind": `...), string(r.Kind))
+	if r.Replaced {
+		b = append(b, `, "replaced": true`...)
+	}
 	if r.Kind != Insert {
 		b = append(b, `, "old": {`...)
 		for i, c := range r.Table.Columns {

@@ -55,6 +55,7 @@ type Row struct {
 	Table    *Table
 	Kind     Kind
 	Old, New [][]byte
+	Replaced bool // an Update pairs two rows that are only known to share the key
 }
 
 // Total counts the changed rows of a table.
@@ -207,7 +208,8 @@ func (w *Writer) Write(r Row) error {
 	if err := w.Declare(r.Table); err != nil {
 		return err
 	}
-	switch total, n := &w.totals[w.total], len(r.Table.Columns); {
+	total, n := &w.totals[w.total], len(r.Table.Columns)
+	switch {
 	case r.Kind == Insert && len(r.New) == n:
 		total.Inserted++
 	case r.Kind == Update && len(r.Old) == n && len(r.New) == n:
@@ -231,7 +233,7 @@ func (w *Writer) Write(r Row) error {
 	if w.new, err = w.decoder.Values(w.new[:0], r.Table.Encoding, r.New); err != nil {
 		return err
 	}
-	return w.format.row(Row{Table: w.decoded, Kind: r.Kind, Old: w.old, New: w.new})
+	return w.format.row(Row{Table: w.decoded, Kind: r.Kind, Old: w.old, New: w.new, Replaced: r.Replaced})
 }
 
 // Totals returns the counts so far, in the order in which the tables appeared.

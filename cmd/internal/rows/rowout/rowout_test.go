@@ -26,9 +26,9 @@ func row(texts ...string) (values [][]byte) {
 }
 
 var sample = []Row{
-	{orders, Insert, nil, row("-1", "=1+\"1\",\n\x1b[2J")},
-	{orders, Update, row("2", "NULL"), row("2", "")},
-	{orders, Delete, row("3", `\.`), nil},
+	{Table: orders, Kind: Insert, New: row("-1", "=1+\"1\",\n\x1b[2J")},
+	{Table: orders, Kind: Update, Old: row("2", "NULL"), New: row("2", "")},
+	{Table: orders, Kind: Delete, Old: row("3", `\.`)},
 }
 
 var errNoServer = errors.New("no server")

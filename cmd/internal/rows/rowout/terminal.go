@@ -123,6 +123,9 @@ func (f *terminalFormat) row(r Row) error {
 		}
 	}
 	parts := slices.DeleteFunc([]string{string(r.Kind), strings.Join(same, ", "), strings.Join(changed, ", ")}, func(s string) bool { return s == "" })
+	if r.Replaced {
+		parts = append(parts, "(replaced under its key)")
+	}
 	fmt.Fprintf(&f.rows, "  %s\n", strings.Join(parts, "  "))
 	return nil
 }

@@ -1,19 +1,17 @@
-// Package rowtrace follows rows forward in the history, and tells which later transactions changed which columns.
+// Package rowtrace follows the lives of rows forward in the history, by their stored values and without a clone. See
+// package rowlife, and docs/internals/undo-history.md.
 package rowtrace
 
 import (
 	"cmp"
 	"context"
-	"errors"
-	"maps"
 	"slices"
-	"sync/atomic"
 
 	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/rowchange"
-	"everpage/cmd/internal/rows/tabledef"
+	"everpage/cmd/internal/rows/rowlife"
+	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/mvcc"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
@@ -25,10 +23,11 @@ type Fate int
 
 // The values of Fate.
 const (
-	RowExists  Fate = iota
-	RowRekeyed      // it exists with another key or, if its table has none, with other values
-	RowDeleted      // also by TRUNCATE or DROP
-	RowLost         // it moved to another partition, or its table was rebuilt in a way that cannot be followed
+	RowExists     Fate = iota
+	RowRekeyed         // it exists with another key or, if its table has none, with other values
+	RowDeleted         // also by TRUNCATE or DROP
+	RowLost            // it moved to another partition, or its table was rebuilt in a way that cannot be followed
+	RowRenumbered      // it was deleted, and a later rewrite has given the keys of its table another meaning
 )
 
 // Trace is a tuple, which Tracer.Follow advances to the last version of its row.
@@ -36,234 +35,176 @@ type Trace struct {
 	TID  heap.TID
 	Xmin pg.TransactionID
 	At   pg.LSN // the end of the commit that wrote the tuple, or a later LSN at which it is visible
-	Fate Fate
-	// Wrote is called for each later update or deletion, in order, with the top-level transaction and the indexes in
-	// Table.Columns of the values that it changed. A dropped column stands for the one that has its name.
-	Wrote func(commit mvcc.Commit, columns []int)
+	// AnyReturn continues the trace wherever the row returns. Otherwise only an undo of its deletion does.
+	AnyReturn bool
 
-	key   uint64      // the row's identity before its key first changed
-	last  heap.Tuple  // the tuple at which t_ctid ended
-	ended mvcc.Commit // that deleted last, or replaced its file
+	Fate Fate
+	// OldNumbering says that a selected transaction renumbered the table after the row was deleted.
+	OldNumbering bool
+	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
+	Events []rowlife.Event
+
+	key   uint64  // the row's identity before its key first changed
+	last  version // the tuple at which t_ctid ended
+	first tupleAt // the version with which the row was first deleted
 }
 
-// Tracer follows rows forward by their stored values, without a clone. It is not safe for concurrent use. See
-// docs/internals/undo-history.md.
+// tupleAt names a tuple in a table's timeline.
+type tupleAt struct {
+	epoch *epoch
+	pageread.TupleID
+}
+
+// Tracer follows rows up to a position. It is not safe for concurrent use.
 type Tracer struct {
 	Pages *pageapi.Client
 	From  pg.LSN // no trace begins earlier
 	Until pageapi.Position
-	// Undos returns the commits that may have inserted rows again that a commit deleted, in order.
-	Undos func(deleter mvcc.Commit) []mvcc.Commit
+	Undos *undomark.Marks // may be nil
+	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
+	Selected  *rowchange.Set
+	TrustKeys bool // as in pageread.FileChange
 
-	since       *pg.LSN // pageread.Since for From; nil until it is needed
+	since       *pg.LSN                 // pageread.Since for From; nil until it is needed
+	insertions  *insertions             // likewise
+	wider       map[*undomark.Mark]bool // whether an undo names transactions that are not selected
 	definitions pgcatalog.Source
 	catalogs    map[catalogAt]pageread.Catalog
-	tree        pg.Oid // the partition tree that epochs are of
-	epochs      map[*rowchange.Table][]*epoch
+	tree        pg.Oid // the partition tree that timelines are of
+	timelines   map[*rowchange.Table]timeline
 }
 
-const (
-	traceRows   = 512      // are followed at once
-	traceBytes  = 32 << 20 // bounds the tuple versions of a window, unless it is the shortest
-	cachedPages = 2048     // of system catalogs
-	minWindow   = 1 << 20  // in bytes of WAL
-)
+func (t *Tracer) selects(xid pg.TransactionID) bool {
+	return t.Selected != nil && t.Selected.Contains(xid)
+}
 
-var errWindowFull = errors.New("the window has too many tuple versions")
+func (t *Tracer) lineage() pageread.Lineage { return pageread.NewLineage(t.Pages, t.Until.Branch) }
+
+func (t *Tracer) moment(ctx context.Context, at pg.LSN) (*pageread.Moment, error) {
+	return pageread.Open(ctx, t.Pages, t.Until.Branch, at)
+}
 
 // Follow advances traces of one table or partition to Until.
 func (t *Tracer) Follow(ctx context.Context, table *rowchange.Table, traces []*Trace) error {
-	if t.definitions == nil {
-		t.definitions = tabledef.Cached(datadir.CatalogSource(t.Pages.Past(t.Until.Branch)), cachedPages)
-	}
-	if t.tree != table.Top().OID {
-		t.tree, t.epochs = table.Top().OID, map[*rowchange.Table][]*epoch{}
-	}
-	for traces = slices.DeleteFunc(slices.Clone(traces), func(r *Trace) bool { return r.At >= t.Until.LSN }); len(traces) > 0; {
-		slices.SortStableFunc(traces, func(a, b *Trace) int { return cmp.Compare(a.At, b.At) })
-		e, err := t.epoch(ctx, table, traces[0].At)
-		if err != nil {
-			return err
-		} else if e == nil {
-			return pageapi.Errorf(pageapi.Internal, "table %s does not exist at %s", table, traces[0].At)
-		}
-		n, _ := slices.BinarySearchFunc(traces, e.Until+1, func(r *Trace, lsn pg.LSN) int { return cmp.Compare(r.At, lsn) })
-		open, err := e.superseded(ctx, traces[:n])
-		if err != nil {
-			return err
-		}
-		for batch := range slices.Chunk(open, traceRows) {
-			if err := e.follow(ctx, batch); err != nil {
-				return err
-			}
-		}
-		continued, err := e.relocate(ctx, traces[:n])
-		if err != nil {
-			return err
-		}
-		traces = append(traces[n:], continued...)
-	}
-	return nil
-}
-
-// follow advances traces along t_ctid to the end of the epoch, in windows of WAL whose versions fit in memory.
-func (e *epoch) follow(ctx context.Context, traces []*Trace) (err error) {
-	for window := e.Until - e.After; err == nil && len(traces) > 0; {
-		from := slices.MinFunc(traces, func(a, b *Trace) int { return cmp.Compare(a.At, b.At) }).At
-		r := mvcc.Range{After: from, Until: min(from+window, e.Until)}
-		if err, window = e.followWindow(ctx, r, traces), 2*(r.Until-r.After); errors.Is(err, errWindowFull) {
-			err, window = nil, window/8
-			continue
-		}
-		traces = slices.DeleteFunc(traces, func(t *Trace) bool { return t.Fate >= RowDeleted || r.Until == e.Until })
-	}
-	return err
-}
-
-// superseded returns the traces whose tuples are not visible at the end of the epoch.
-func (e *epoch) superseded(ctx context.Context, traces []*Trace) (open []*Trace, err error) {
-	// Reading the blocks of a few rows is cheaper than listing those that a long history changed.
-	if e.traced += len(traces); e.traced > min(int(e.size), int((e.Until-e.After)/pg.BlockSize)) {
-		if err := e.listChanged(ctx); err != nil {
-			return nil, err
-		}
-	}
-	var doubtful []*Trace
-	for _, t := range traces {
-		if _, changed := slices.BinarySearch(e.changed, t.TID.Block); t.TID.Block >= e.size {
-			open = append(open, t)
-		} else if changed || e.changed == nil || e.replaced.End != 0 {
-			doubtful = append(doubtful, t)
-		}
-	}
-	err = e.eachTuple(ctx, e.end, doubtful, func(t *Trace, tuple heap.Tuple) error {
-		if tuple == nil || tuple.Xmin() != t.Xmin {
-			open = append(open, t)
-		} else if e.replaced.End != 0 {
-			t.last = slices.Clone(tuple)
-		}
+	traces = slices.DeleteFunc(slices.Clone(traces), func(r *Trace) bool { return r.At >= t.Until.LSN })
+	if len(traces) == 0 {
 		return nil
-	})
-	return open, err
-}
-
-// eachTuple calls fn for each trace, with the tuple that is visible at its TID, or nil.
-func (e *epoch) eachTuple(ctx context.Context, m *pageread.Moment, traces []*Trace, fn func(*Trace, heap.Tuple) error) error {
-	byBlock := map[pg.BlockNumber][]*Trace{}
-	for _, t := range traces {
-		byBlock[t.TID.Block] = append(byBlock[t.TID.Block], t)
 	}
-	for blocks := range slices.Chunk(slices.Sorted(maps.Keys(byBlock)), pageapi.MaxBatch) {
-		pages, err := m.ReadPages(ctx, e.relation.File, blocks)
-		if err != nil {
-			return err
-		}
-		for i, block := range blocks {
-			for _, t := range byBlock[block] {
-				tuple, err := m.VisibleAt(ctx, pages[i], t.TID)
-				if err == nil {
-					err = fn(t, tuple)
-				}
-				if err != nil {
-					return err
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// followWindow advances traces by the commits in a range. Each round reads the blocks that they have reached.
-func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace) error {
-	lineage := pageread.NewLineage(e.tracer.Pages, e.end.At.Branch)
-	span, err := mvcc.OpenSpan(ctx, lineage, r)
+	epochs, err := t.timeline(ctx, table, cmp.Or(traces[0].last.at, traces[0].At))
 	if err != nil {
 		return err
 	}
-	traces = slices.DeleteFunc(slices.Clone(traces), func(t *Trace) bool { return t.At > r.Until })
-	starts, missing := pageread.TIDSet{}, map[pg.BlockNumber]bool{}
-	for _, t := range traces {
-		starts.Add(t.TID)
-		missing[t.TID.Block] = true
-	}
-	var size atomic.Int64
-	filter := func(tuples []mvcc.Tuple) ([]mvcc.Tuple, error) {
-		const overhead = 256 // of a Version and its commit
-		tuples = slices.DeleteFunc(tuples, func(t mvcc.Tuple) bool { return t.Infomask()&pageread.HeapUpdated == 0 && !starts.Has(t.TID) })
-		for _, t := range tuples {
-			if size.Add(int64(len(t.Tuple)+overhead)) > traceBytes && r.Until-r.After > minWindow {
-				return nil, errWindowFull
-			}
+	for _, r := range traces {
+		if r.exists() && epochs.at(r.At) == nil {
+			return pageapi.Errorf(pageapi.Internal, "table %s does not exist at %s", table, r.At)
 		}
-		return tuples, nil
 	}
-	versions, read := map[pageread.TupleID]*mvcc.Version{}, map[pg.BlockNumber]bool{}
-	heads := make([]pageread.TupleID, len(traces))
-	for i, t := range traces {
-		heads[i] = pageread.TupleID{TID: t.TID, Xmin: t.Xmin}
-	}
-	for len(missing) > 0 {
-		whole := func(pg.BlockNumber) []mvcc.Range { return []mvcc.Range{r} }
-		err := mvcc.ScanVersions(ctx, lineage, e.relation.File, slices.Sorted(maps.Keys(missing)), whole, filter, func(found []*mvcc.Version, _ int) error {
-			found, err := span.Resolve(ctx, found)
-			for _, v := range found {
-				versions[pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}] = v
-			}
+	for _, e := range epochs {
+		if err := e.advance(ctx, traces); err != nil {
 			return err
-		})
-		if err != nil {
-			return err
-		}
-		maps.Copy(read, missing)
-		clear(missing)
-		for i := range heads {
-			for n := len(versions); n > 0 && updated(versions[heads[i]]); n-- {
-				heads[i] = pageread.TupleID{TID: versions[heads[i]].Ctid(), Xmin: versions[heads[i]].Updater}
-			}
-			if !read[heads[i].TID.Block] {
-				missing[heads[i].TID.Block] = true
-			}
-		}
-	}
-	for i, t := range traces {
-		if last := versions[heads[i]]; last == nil || updated(last) {
-			return pageapi.Errorf(pageapi.Corrupt, "the update chain of tuple %s of table %s breaks off at %s", t.TID, e.table, heads[i].TID)
-		}
-		v := versions[pageread.TupleID{TID: t.TID, Xmin: t.Xmin}]
-		for updated(v) {
-			next := versions[pageread.TupleID{TID: v.Ctid(), Xmin: v.Updater}]
-			columns, err := t.advance(ctx, tracedRow{e, v.Tuple, v.Died.Start}, tracedRow{e, next.Tuple, v.Died.End})
-			if err != nil {
-				return err
-			}
-			t.Wrote(v.Died, columns)
-			v = next
-		}
-		if t.At, t.last = r.Until, v.Tuple.Tuple; v.Died.End != 0 {
-			if t.Fate, t.ended = RowDeleted, v.Died; pageread.MovedAway(t.last) {
-				t.Fate = RowLost
-			}
-			t.Wrote(v.Died, nil)
 		}
 	}
 	return nil
 }
 
-// updated reports whether a commit has replaced a version by another in the same file.
-func updated(v *mvcc.Version) bool {
-	return v != nil && v.Died.End != 0 && pageread.HasSuccessor(v.TID, v.Tuple.Tuple)
-}
-
-// advance moves the trace from a version of its row to the next, and returns the columns in which they differ.
-func (t *Trace) advance(ctx context.Context, old, next tracedRow) (columns []int, err error) {
-	if columns, err = old.differences(ctx, next); err != nil {
-		return nil, err
-	}
-	t.TID, t.Xmin, t.At, t.Fate = next.TID, next.Xmin(), next.at, RowExists
-	if key := old.identifying(next.epoch); t.key != 0 || slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
-		if t.key = cmp.Or(t.key, old.identity(old.Tuple.Tuple, key)); t.key != next.identity(next.Tuple.Tuple, key) {
-			t.Fate = RowRekeyed
+// advance takes traces through the epoch, and into the next one.
+func (e *epoch) advance(ctx context.Context, traces []*Trace) error {
+	var present, absent []*Trace
+	for _, r := range traces {
+		switch {
+		case r.At > e.Until:
+		case r.exists():
+			present = append(present, r)
+		default:
+			absent = append(absent, r)
 		}
 	}
-	return columns, nil
+	reached := slices.Concat(present, absent)
+	if len(reached) == 0 {
+		return nil
+	}
+	for len(present)+len(absent) > 0 {
+		if err := e.followUpdates(ctx, present); err != nil {
+			return err
+		}
+		absent = append(absent, slices.DeleteFunc(present, (*Trace).exists)...)
+		var err error
+		if present, err = e.findReturns(ctx, absent); err != nil {
+			return err
+		}
+		absent = nil
+	}
+	if e.Until == e.tracer.Until.LSN {
+		return nil
+	}
+	return e.leave(ctx, reached)
+}
+
+func (r *Trace) exists() bool { return r.Fate < RowDeleted }
+
+// record appends the event of a commit. old or next is zero if the row was absent.
+func (r *Trace) record(ctx context.Context, commit mvcc.Commit, e rowlife.Event, old, next version) (err error) {
+	tracer := cmp.Or(old.epoch, next.epoch).tracer
+	e.Label = tracer.Undos.Label(commit)
+	e.XID = commit.XID
+	e.At = commit.Start
+	// The selected changes from here on are those of another trace, and only one of the two can write the row.
+	e.Doubtful = e.Doubtful || (e.Kind == rowlife.Update && tracer.selects(commit.XID))
+	if e.Undo != nil && next.epoch != nil {
+		if e.After, err = next.hashes(ctx); err != nil {
+			return err
+		}
+	}
+	if n := len(r.Events); n > 0 && r.Events[n-1].Absorb(e) {
+		return nil
+	}
+	if (e.Undo != nil || len(e.UndoneBy) > 0) && old.epoch != nil {
+		if e.Before, err = old.hashes(ctx); err != nil {
+			return err
+		}
+	}
+	r.Events = append(r.Events, e)
+	return nil
+}
+
+// end records that a commit removed the last version.
+func (r *Trace) end(ctx context.Context, commit mvcc.Commit, fate Fate) error {
+	r.Fate = fate
+	r.At = commit.End
+	r.last.at = commit.Start
+	r.first = cmp.Or(r.first, r.position())
+	return r.record(ctx, commit, rowlife.Event{Kind: rowlife.Delete, Doubtful: fate == RowLost}, r.last, version{})
+}
+
+func (r *Trace) position() tupleAt {
+	return tupleAt{r.last.epoch, pageread.TupleID{TID: r.TID, Xmin: r.Xmin}}
+}
+
+// move makes the next version of a row its last, and returns the columns in which they differ.
+func (r *Trace) move(ctx context.Context, old, next version) ([]int, error) {
+	columns, err := old.differences(ctx, next)
+	if err != nil {
+		return nil, err
+	}
+	r.TID, r.Xmin, r.At = next.TID, next.Xmin(), next.at
+	r.Fate = RowExists
+	key := old.identifying(next.epoch)
+	if r.key == 0 && slices.ContainsFunc(columns, func(i int) bool { return slices.Contains(key, i) }) {
+		if r.key, err = old.identity(ctx, key); err != nil {
+			return nil, err
+		}
+	}
+	if r.key == 0 {
+		return columns, nil
+	}
+	now, err := next.identity(ctx, key)
+	if now != r.key {
+		r.Fate = RowRekeyed
+	}
+	return columns, err
+}
+
+// KeepsKey reports whether the row is known to exist under the key with which its trace began.
+func (r *Trace) KeepsKey(table *rowchange.Table) bool {
+	return r.Fate == RowExists && (len(r.Events) == 0 || !rowlife.Doubtful(r.Events, len(table.Columns)))
 }

@@ -8,7 +8,6 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/deploy/test/recording"
-	"everpage/pageapi/mvcc"
 	"everpage/wal/pg"
 )
 
@@ -16,7 +15,7 @@ import (
 type traceCase struct {
 	later string
 	fate  rowtrace.Fate
-	want  [4]int // the changes of id, n and body, and all writes
+	want  [4]int // the events that changed id, n and body, and all events; consecutive updates are one
 }
 
 func checkTraces(t *testing.T, cases []traceCase) {
@@ -26,19 +25,20 @@ func checkTraces(t *testing.T, cases []traceCase) {
 			Columns: []rowchange.Column{{Number: 1, Name: "id"}, {Number: 2, Name: "n"}, {Number: 3, Name: "body"}}}
 		named := strings.NewReplacer("@", table.Name).Replace
 		start := r.Commit(named("create table @ (id int primary key, n int, body text); insert into @ values (2, 0, ''), (-1, 40, (table big))"))
-		var got [4]int
-		trace := &rowtrace.Trace{Xmin: start.XID, At: start.LSN, Wrote: func(_ mvcc.Commit, columns []int) {
-			for _, i := range append(columns, 3) {
-				got[i]++
-			}
-		}}
+		trace := &rowtrace.Trace{Xmin: start.XID, At: start.LSN}
 		trace.TID.Item = 2
 		oids := r.Primary.MustSQL(t, recording.Database, named("select '@'::regclass::oid || ' ' || oid from pg_database where datname = current_database()"))
 		fmt.Sscan(oids[0][0], &table.OID, &table.DatabaseOID)
 		r.Primary.MustSQL(t, recording.Database, strings.Split(named(c.later), "|")...)
-		tracer := &rowtrace.Tracer{Pages: r.Pages, From: start.LSN, Until: r.Commit(named("create schema @")).Position,
-			Undos: func(mvcc.Commit) []mvcc.Commit { return nil }}
-		if err := tracer.Follow(t.Context(), table, []*rowtrace.Trace{trace}); err != nil || trace.Fate != c.fate || got != c.want {
+		tracer := &rowtrace.Tracer{Pages: r.Pages, From: start.LSN, Until: r.Commit(named("create schema @")).Position}
+		err := tracer.Follow(t.Context(), table, []*rowtrace.Trace{trace})
+		var got [4]int
+		for _, e := range trace.Events {
+			for _, i := range append(e.Changed, 3) {
+				got[i]++
+			}
+		}
+		if err != nil || trace.Fate != c.fate || got != c.want {
 			t.Errorf("%s: got fate %d and %v (%v), want %d and %v", c.later, trace.Fate, got, err, c.fate, c.want)
 		} else if c.fate == rowtrace.RowExists {
 			if xmin := r.Primary.MustSQL(t, recording.Database, named("select xmin from @ where id = -1"))[0][0]; xmin != fmt.Sprint(trace.Xmin) {
@@ -51,9 +51,9 @@ func checkTraces(t *testing.T, cases []traceCase) {
 func TestTrace(t *testing.T) {
 	checkTraces(t, []traceCase{
 		{later: "begin; update @ set n = 1; rollback | select from @ for update | vacuum freeze @"},
-		{later: "update @ set n = 41 | vacuum @ | begin; select from @ for key share; savepoint s; update @ set n = 40; commit", want: [4]int{0, 2, 0, 2}},
-		{later: "update @ set body = (table big) | update @ set body = reverse(body) | vacuum @", want: [4]int{0, 0, 1, 2}},
-		{later: "update @ set id = id + 9 | update @ set id = id - 9", want: [4]int{2, 0, 0, 2}},
+		{later: "update @ set n = 41 | vacuum @ | begin; select from @ for key share; savepoint s; update @ set n = 40; commit", want: [4]int{0, 1, 0, 1}},
+		{later: "update @ set body = (table big) | update @ set body = reverse(body) | vacuum @", want: [4]int{0, 0, 1, 1}},
+		{later: "update @ set id = id + 9 | update @ set id = id - 9", want: [4]int{1, 0, 0, 1}},
 		{later: "cluster @ using @_pkey | update @ set n = 1 | alter table @ alter id type bigint | vacuum full @", want: [4]int{0, 1, 0, 1}},
 		{later: "alter table @ alter n type bigint using n * 2", want: [4]int{0, 1, 0, 1}},
 		{later: "alter table @ add m int | update @ set m = n | alter table @ drop n; alter table @ rename m to n", want: [4]int{3: 1}},
@@ -85,7 +85,7 @@ func TestTraceThroughRebuilds_Slow(t *testing.T) {
 }
 
 // The transaction's commit is all that follows From, so no block changes after it.
-func TestDisplacedByOpenTransaction(t *testing.T) {
+func TestKeyTakenByOpenTransaction(t *testing.T) {
 	r := recording.New(t, "create table t (id int primary key, n int); insert into t values (1, 1)")
 	table := &rowchange.Table{Schema: "public", Name: "t", Key: []int{0}, Columns: []rowchange.Column{{Number: 1, Name: "id"}, {Number: 2, Name: "n"}}}
 	oids := r.Primary.MustSQL(t, recording.Database, "select 't'::regclass::oid || ' ' || oid from pg_database where datname = current_database()")
@@ -95,10 +95,13 @@ func TestDisplacedByOpenTransaction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracer := &rowtrace.Tracer{Pages: r.Pages, From: from, Until: r.Commit("create schema s").Position, Undos: func(mvcc.Commit) []mvcc.Commit { return nil }}
-	search := &rowtrace.KeySearch{Set: &rowchange.Set{Transactions: []*rowchange.Transaction{{}}},
-		Exempt: func(pg.TransactionID) bool { return false }, Wanted: func([]byte) bool { return true }}
-	if tids, err := tracer.Displaced(t.Context(), table, nil, search); err != nil || len(tids) != 1 {
-		t.Errorf("got %v (%v), want the deleted row", tids, err)
+	tracer := &rowtrace.Tracer{Pages: r.Pages, From: from, Until: r.Commit("create schema s").Position}
+	var tenures []rowtrace.Tenure
+	err = tracer.Tenures(t.Context(), rowtrace.KeySearch{Parent: table, At: from, Last: from}, func(found rowtrace.Tenure) error {
+		tenures = append(tenures, found)
+		return nil
+	})
+	if err != nil || len(tenures) != 1 || tenures[0].Life == 0 {
+		t.Errorf("got %v (%v), want the tenure of the deleted row", tenures, err)
 	}
 }

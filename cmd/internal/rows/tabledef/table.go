@@ -1,12 +1,10 @@
 package tabledef
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -109,16 +107,4 @@ func (s *Scanner) Tablespace(ctx context.Context, db pg.Oid) (found pg.Oid) {
 		}
 	})
 	return found
-}
-
-// ChangedBounds returns the partitions whose bounds differ at a later LSN, including those that were detached.
-func ChangedBounds(ctx context.Context, src pgcatalog.Source, db pg.Oid, from, to pg.LSN) (map[pg.Oid]bool, error) {
-	const pgClass = 1259
-	var oid pg.Oid
-	var bound string
-	fields := Fields{"oid": Int(&oid), "relpartbound": Name(&bound)}
-	before, after, old, changed := Open(ctx, src, from, db), Open(ctx, src, to, db), map[pg.Oid]string{}, map[pg.Oid]bool{}
-	before.Each(ctx, pgClass, fields, func() { old[oid] = bound })
-	after.Each(ctx, pgClass, fields, func() { changed[oid] = old[oid] != "" && old[oid] != bound })
-	return changed, cmp.Or(before.Err, after.Err)
 }

@@ -84,7 +84,7 @@ func (p *Program) account(db database) (bool, error) {
 			return false, err
 		}
 	}
-	if !slices.Equal(displacedKeys(references), displacedKeys(p.references)) {
+	if newerParents && stageTenures(references) != stageTenures(p.references) {
 		return true, p.replaceReferences(db, references)
 	}
 	return true, nil
@@ -134,7 +134,7 @@ func (s *step) restage(db database, states []laterState) error {
 	var list strings.Builder
 	for _, state := range states {
 		written := s.mask(func(c column) bool { return element(state.written, c.old) || element(state.written, c.new) })
-		fmt.Fprintf(&list, "%d %d %d %s %t %t,", state.n, state.xmin, state.writer, written, state.same, false)
+		fmt.Fprintf(&list, "%d %d %d %s %t %t,", state.n, state.xmin, state.writer, written, state.same, state.deleted)
 	}
 	// A row that has been deleted does not need its dropped columns.
 	unfilled := s.mask(func(c column) bool { return !c.filled })
@@ -161,7 +161,7 @@ func (s *step) mask(set func(column) bool) string {
 
 func (s *step) matchAgain() string { return "DROP TABLE " + s.plan + ";\n" + s.match() }
 
-// replaceReferences gives the steps references with other displaced keys.
+// replaceReferences gives the steps references with other tenures.
 func (p *Program) replaceReferences(db database, references []*reference) error {
 	if err := db.exec(sqlscript.UseFixedSettings); err != nil {
 		return err
@@ -177,16 +177,6 @@ func (p *Program) replaceReferences(db database, references []*reference) error 
 		p.allSteps.findAbandoned(s)
 	}
 	return db.exec(sqlscript.UseDatabasePath + block(p.steps.join(roleParent, (*step).matchAgain)))
-}
-
-func displacedKeys(references []*reference) (list []string) {
-	for _, r := range references {
-		for _, key := range r.displaced {
-			list = append(list, fmt.Sprint(r.parent.OID, key))
-		}
-	}
-	slices.Sort(list)
-	return slices.Compact(list)
 }
 
 // catchUp returns a position that has all transactions that had committed on the destination before the call. No node can

@@ -1,12 +1,10 @@
 package undo
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math/big"
 	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -16,40 +14,6 @@ import (
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
-
-// difference is an exact sum of differences between decimal numbers.
-type difference struct {
-	sum     big.Rat
-	scale   int
-	unknown bool // a value was NULL, or not a finite number
-}
-
-func (d *difference) parse(text []byte) *big.Rat {
-	const maxLength = 1 << 18 // of a numeric
-	if len(text) < maxLength && len(bytes.Trim(text, "-.0123456789")) == 0 {
-		if n, ok := new(big.Rat).SetString(string(text)); ok {
-			_, fraction, _ := bytes.Cut(text, []byte("."))
-			d.scale = max(d.scale, len(fraction))
-			return n
-		}
-	}
-	d.unknown = true
-	return new(big.Rat)
-}
-
-func (d *difference) add(before, after []byte) {
-	d.sum.Sub(d.sum.Add(&d.sum, d.parse(before)), d.parse(after))
-}
-
-func (d *difference) zero() bool { return !d.unknown && d.sum.Sign() == 0 }
-
-// addTo reports whether it could add the sum to a value.
-func (d *difference) addTo(value *[]byte) bool {
-	if n := d.parse(*value); !d.unknown {
-		*value = []byte(n.Add(n, &d.sum).FloatString(d.scale))
-	}
-	return !d.unknown
-}
 
 // counter is an element of Options.AddBack. Its names are those of the time of the transactions.
 type counter struct {
@@ -69,17 +33,13 @@ func (h *history) parseCounters(ctx context.Context) error {
 	for _, text := range p.AddBack {
 		name, err := pgcatalog.ParseRelName(text)
 		c := &counter{text: text, schema: name.Database, table: name.Schema, column: name.Relation}
-		if h.counters = append(h.counters, c); err != nil || c.table == "" {
+		h.counters = append(h.counters, c)
+		if err != nil || c.table == "" {
 			return c.errorf("write TABLE.COLUMN or SCHEMA.TABLE.COLUMN")
 		}
 	}
 	if len(h.counters) == 0 {
 		return nil
-	}
-	for _, u := range h.priors {
-		if u.wider && !u.total && u.Standing && !u.redoes && len(u.rows) > 0 {
-			return h.counters[0].errorf("transaction %d undid some of the selected transactions together with others; select all of those that it undid, or none", u.XID)
-		}
 	}
 	rates, err := p.Source.Pages.WriteRates(ctx, p.Now, p.Set.Last().Start, 1)
 	if err == nil && slices.ContainsFunc(rates.Gaps, func(gap pageapi.LSNRange) bool { return gap.At >= p.Now.LSN }) {

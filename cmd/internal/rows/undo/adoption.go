@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -55,71 +54,111 @@ func (s *step) formerSide(end *rowchange.Table, parent []column) (d side) {
 	return d
 }
 
-// addReferences gives the steps the references that have displaced keys, or that no present foreign key stands for.
-func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) (err error) {
-	orEmpty := func(s *step, t *rowchange.Table) *step {
-		if s != nil {
-			return s
-		}
-		b := &batch{owner: p.Plan, table: t, leaves: map[pg.Oid]*rowchange.Table{t.OID: t}}
-		now, failure := describe(ctx, conn, b)
-		err = cmp.Or(err, failure)
-		return newStep(-1, b, now, now)
-	}
+// addReferences gives the steps the references that have tenures, or that no present foreign key stands for.
+func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all steps) error {
 	p.revived = map[string][]link{}
 	for _, r := range p.references {
-		s := element(all, slices.IndexFunc(all, func(o *step) bool { return o.batch == r.batch }))
+		from := element(all, slices.IndexFunc(all, func(o *step) bool { return o.batch == r.batch }))
 		to := element(all, slices.IndexFunc(all, func(o *step) bool { return o.table.OID == r.parent.OID || o.leaves[r.parent.OID] != nil }))
-		restored := slices.Contains(p.objects.schedule.Restored, r.dropped)
-		if to == nil && len(r.displaced) == 0 && !restored && (s == nil || s.hasForeignKey(s.formerSide(r.child, nil), formatOID(r.parent.OID))) {
+		enforced := from == nil || from.hasForeignKey(from.formerSide(r.child, nil), formatOID(r.parent.OID))
+		if enforced && to == nil && r.tenures == nil && !p.restores(r) {
 			continue
 		}
-		s, to = orEmpty(s, r.child), orEmpty(to, r.parent)
-		key, equals := to.keyColumns(r.parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.child.Key))
-		k := &constraint{name: r.name + " of table " + s.now.name, foreign: true, former: true, child: s.formerSide(r.child, key),
-			parent: to.formerSide(r.parent, key), operators: equals, parentEquals: equals, collations: make([]string, len(equals))}
-		if k.child.root == "" || err != nil {
-			continue
+		from, err := p.stepOrEmpty(ctx, conn, from, r.child)
+		if err != nil {
+			return err
 		}
-		holder := s
-		if r.child.OID != s.table.OID { // a partition's own foreign key
-			if holder = orEmpty(nil, r.child); holder.now.oid != "" {
-				bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.now.oid))
-				if err != nil {
-					return err
-				}
-				k.child.from, k.child.bound = holder.now.from, bound[0][0]
-			}
+		if to, err = p.stepOrEmpty(ctx, conn, to, r.parent); err != nil {
+			return err
 		}
-		for _, present := range s.now.constraints {
-			if present.foreign && !p.TrustKeys && present.parent.root != to.now.oid && present.child.root == k.child.root &&
-				slices.ContainsFunc(s.columns(k.child.covers), present.child.covers) {
-				oid, failure := namesake(ctx, conn, r.parent)
-				present.retargeted, err = present.retargeted || oid == present.parent.root, cmp.Or(err, failure)
-			}
-		}
-		for _, literals := range r.displaced {
-			k.displaced = append(k.displaced, "("+commas(comparands(literals, key)...)+")")
-		}
-		if restored {
-			revived := *k
-			revived.name = r.name
-			p.revived[r.dropped] = append(p.revived[r.dropped], link{&revived, holder, to})
-		}
-		if s.rows > 0 && !s.hasForeignKey(k.child, to.now.oid) {
-			k.unenforced = k.parent
-		}
-		if k.parent = k.unenforced; to.rows == 0 {
-			k.parent = side{}
-		}
-		if k.unenforced.root != "" || len(k.displaced) > 0 {
-			s.foreignKeys = append(s.foreignKeys, k)
-		}
-		if k.parent.root != "" && to != s {
-			to.foreignKeys = append(to.foreignKeys, k)
+		if err := p.addReference(ctx, conn, r, from, to); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
+}
+
+func (p *Program) restores(r *reference) bool {
+	return slices.Contains(p.objects.schedule.Restored, r.dropped)
+}
+
+// stepOrEmpty returns s, or if that is nil, a step without rows that describes a table.
+func (p *Program) stepOrEmpty(ctx context.Context, conn *pgconn.PgConn, s *step, t *rowchange.Table) (*step, error) {
+	if s != nil {
+		return s, nil
+	}
+	b := &batch{owner: p.Plan, table: t, leaves: map[pg.Oid]*rowchange.Table{t.OID: t}}
+	now, err := describe(ctx, conn, b)
+	if err != nil {
+		return nil, err
+	}
+	return newStep(-1, b, now, now), nil
+}
+
+func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *reference, from, to *step) (err error) {
+	key, equals := to.keyColumns(r.parent), slices.Repeat([]string{"OPERATOR(pg_catalog.=)"}, len(r.child.Key))
+	k := &constraint{
+		name: r.name + " of table " + from.now.name, foreign: true, former: true,
+		child: from.formerSide(r.child, key), parent: to.formerSide(r.parent, key),
+		operators: equals, parentEquals: equals, collations: make([]string, len(equals)),
+	}
+	if k.child.root == "" {
+		return nil
+	}
+	holder := from
+	if r.child.OID != from.table.OID { // a partition's own foreign key
+		if holder, err = p.stepOrEmpty(ctx, conn, nil, r.child); err != nil {
+			return err
+		}
+	}
+	if holder != from && holder.now.oid != "" {
+		bound, err := session.Query(ctx, conn, "SELECT "+partitionBound(holder.now.oid))
+		if err != nil {
+			return err
+		}
+		k.child.from, k.child.bound = holder.now.from, bound[0][0]
+	}
+	if err := p.findRetargeted(ctx, conn, r, link{k, from, to}); err != nil {
+		return err
+	}
+	if r.tenures != nil {
+		k.contested = &contestedKey{tenures: r.tenures.query(len(equals), key), parent: k.parent, enforcedAt: p.offset(r.at)}
+	}
+	if p.restores(r) {
+		revived := *k
+		revived.name = r.name
+		p.revived[r.dropped] = append(p.revived[r.dropped], link{&revived, holder, to})
+	}
+	if from.rows > 0 && !from.hasForeignKey(k.child, to.now.oid) {
+		k.unenforced = k.parent
+	}
+	k.parent = k.unenforced
+	if to.rows == 0 {
+		k.parent = side{}
+	}
+	if k.unenforced.root != "" || k.contested != nil {
+		from.foreignKeys = append(from.foreignKeys, k)
+	}
+	if k.parent.root != "" && to != from {
+		to.foreignKeys = append(to.foreignKeys, k)
+	}
+	return nil
+}
+
+// findRetargeted marks the present foreign keys on the columns of a former one that lead to its parent's namesake.
+func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *reference, former link) error {
+	for _, k := range former.from.now.constraints {
+		overlaps := k.child.root == former.child.root && slices.ContainsFunc(former.from.columns(former.child.covers), k.child.covers)
+		if p.TrustKeys || !k.foreign || !overlaps || k.parent.root == former.to.now.oid {
+			continue
+		}
+		oid, err := namesake(ctx, conn, r.parent)
+		if err != nil {
+			return err
+		}
+		k.retargeted = k.retargeted || oid == k.parent.root
+	}
+	return nil
 }
 
 func (s *step) hasForeignKey(child side, parent string) bool {
@@ -140,20 +179,51 @@ func (k *constraint) referenced() side {
 func (all steps) findAbandoned(s *step) {
 	for _, k := range s.foreignKeys {
 		k.abandoned = slices.ContainsFunc(all, func(o *step) bool { return o.role != roleTarget && o.removesKeys(k.child) }) ||
-			slices.ContainsFunc(s.owner.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && formatOID(o.OID) == k.child.root })
+			slices.ContainsFunc(s.owner.Objects.Created, func(o *objects.Object) bool { return o.Kind == "table" && formatOID(o.OID) == k.child.root }) ||
+			s.owner.masked[pg.Oid(integer([]byte(k.child.root)))]
 	}
 }
 
-// isDisplaced tests whether child row c refers to a displaced key.
-func (k *constraint) isDisplaced() string {
-	return fmt.Sprintf("(%s) IN (VALUES %s)", k.child.keyNames("c"), commas(k.displaced...))
+// contestedKey is a referenced key of which some values have stood for more than one row.
+type contestedKey struct {
+	tenures    string // a subquery; see tenures.query
+	parent     side
+	enforcedAt int64 // a position at which the foreign key existed, as Plan.offset returns it
 }
 
-// rejectDisplaced makes conflicts of the rows that would refer to displaced keys, or to another table than before.
-func (s *step) rejectDisplaced() (sql string) {
+// dated adds to a subquery for planned rows the positions at which their old values were in use.
+func (s *step) dated(rows string) string {
+	return fmt.Sprintf("(SELECT x.*, s.valid_from, s.valid_until FROM %s x JOIN %s s USING (n))", rows, s.staged)
+}
+
+// strangers is a FROM clause for those of some dated rows c whose keys meant other rows than they will after the undo. A
+// key will then be held by the planned row that gets it back, or else by its current holder.
+func (all steps) strangers(k *constraint, children string) string {
+	held := func(row, tenure string) string {
+		return allOf(k.compare(tenure, row, k.operators), fmt.Sprintf("%[1]s.after < %[2]s.valid_until AND %[2]s.valid_from <= %[1]s.until", tenure, row))
+	}
+	key := k.contested
+	meant := fmt.Sprintf("%s c JOIN %s meant ON %s", children, key.tenures, held("c", "meant"))
+	parent := all.affecting(key.parent)
+	if parent == nil || !parent.carries(key.parent) {
+		return meant + " WHERE meant.life <> 0"
+	}
+	returning := parent.planned(key.parent, parent.carried(), "after", allOf("action <> 'k'", parent.repoints(key.parent)))
+	return fmt.Sprintf("%s\n    LEFT JOIN (%s p JOIN %s holder ON %s) ON %s WHERE meant.life <> coalesce(holder.life, 0)",
+		meant, parent.dated(returning), key.tenures, held("p", "holder"), k.compare("p", "c", k.operators))
+}
+
+// carries reports whether the plan has the keys of a side after the undo.
+func (s *step) carries(d side) bool {
+	carried := s.carried()
+	return !slices.ContainsFunc(s.columns(d.covers), func(c column) bool { return !carried(c) })
+}
+
+// rejectStrangers makes conflicts of the rows that would refer to other rows, or to another table, than they did.
+func (all steps) rejectStrangers(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
-		if len(k.displaced) > 0 && s.addsKeys(k.child) {
-			sql += s.reject(adoptedReason(k.name), selectUnblamed+s.repointed(k.child)+" c WHERE "+k.isDisplaced())
+		if k.contested != nil && s.addsKeys(k.child) {
+			sql += s.reject(adoptedReason(k.name), selectUnblamed+all.strangers(k, s.dated(s.repointed(k.child))))
 		} else if k.retargeted && s.addsKeys(k.child) {
 			sql += s.reject(reason{codeReusedKey, "foreign key " + k.name + " refers to another table now; if its keys stand for the same rows, add --trust-keys"},
 				selectUnblamed+s.repointed(k.child)+" c WHERE "+k.refers())
@@ -170,8 +240,9 @@ func (p *Program) withdrawForeignKeys() (sql string) {
 		var adopted []string
 		for _, l := range p.revived[label] {
 			children := "EXISTS (SELECT FROM " + l.child.current() + " c"
-			if len(l.displaced) > 0 {
-				adopted = append(adopted, children+" WHERE "+l.isDisplaced()+" OFFSET 0)")
+			if l.contested != nil {
+				dated := fmt.Sprintf("(SELECT *, %d AS valid_from, %[1]d AS valid_until FROM %s x)", l.contested.enforcedAt, l.child.current())
+				adopted = append(adopted, "EXISTS (SELECT FROM "+p.steps.strangers(l.constraint, dated)+" OFFSET 0)")
 			}
 			if l.to.role != roleNone && l.parent.root != "" {
 				adopted = append(adopted, fmt.Sprintf("%s JOIN %s p ON %s JOIN %s t ON %s OFFSET 0)", children, l.to.stagedKeys(l.parent, oldVersion, l.to.forfeitsKey(l.parent)),
@@ -189,8 +260,8 @@ func (p *Program) withdrawForeignKeys() (sql string) {
 	return withoutNestedLoops(sql)
 }
 
-// replaces reports whether the step's updates put other rows at one end of a foreign key.
-func (s *step) replaces(d side) bool { return d.foreign && len(s.replaced) > 0 }
+// replaces reports whether the step's updates at one end of a foreign key include rows that were absent for a time.
+func (s *step) replaces(d side) bool { return d.foreign && len(s.returned) > 0 }
 
 // rejectAdopted makes conflicts of the rows that referred to a row which does not get its key back. Whichever row has
 // the key now is another one. That also disqualifies a row that seemed to have returned.
@@ -218,40 +289,42 @@ func (s *step) forfeitsKey(d side) string {
 	return allOf(s.lostKey(d), notExists(s.plan+" p", "p.n = s.n AND "+anyOf("p.action <> 'u'", allOf(regained...))))
 }
 
-// rejectAdopting makes conflicts of the parents that would hand their keys back, and newer rows or values with them.
+// rejectAdopting makes conflicts of the parents that would hand their keys back, and newer rows with them.
 func (all steps) rejectAdopting(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
 		if !s.addsKeys(k.parent) || !s.removesKeys(k.parent) {
 			continue
 		}
-		newer, stays, returning := anyOf(s.owner.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")"), "", ""
-		child := element(all, slices.IndexFunc(all, func(o *step) bool { return o.now.oid == k.child.root }))
-		if child != nil && child.affects(k.child) {
-			stays = notExists(fmt.Sprintf("(SELECT rel, tid FROM %s r UNION ALL SELECT rel, tid FROM %s WHERE action = 'd') r", child.repointed(k.child), child.plan),
-				"r.rel = c.rel AND r.tid = c.tid")
-			returning = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c WHERE %s", k.child.keyNames("c"), child.after(k.child), child.recent.Has("n"))
-		} else if child != nil {
-			newer = anyOf(newer, "(c.rel, c.tid) IN (SELECT rel, tid FROM "+child.plan+" WHERE "+child.recent.Has("n")+")")
-		}
-		if k.abandoned {
-			newer = anyOf(newer, "c.writer IN "+s.owner.members())
-		} else if child != nil && child.removesKeys(k.child) {
-			left := allOf("NOT selected", "refusal IS NULL", anyOf("action = 'd'", child.lostKey(k.child)))
-			returning += fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), child.stagedKeys(k.child, newVersion, left))
-		}
-		children := fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), returning)
-		if len(s.replaced) > 0 {
-			sql += s.reject(reason{codeReusedKey, "a later transaction updated the row that took its key"}, "SELECT n, writer FROM "+s.plan+" WHERE NOT untouched AND "+s.replaced.Has("n"))
-		}
-		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), anyOf("a.n <> b.n", s.replaced.Has("b.n"))))
-		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" + s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name},
-			fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, children, k.compare("b", "c", k.operators))) + "END IF;\n"
+		reused := fmt.Sprintf("%s b JOIN %s a ON %s", s.before(k.parent), s.after(k.parent), allOf(k.compare("a", "b", k.parentEquals), "a.n <> b.n"))
+		query := fmt.Sprintf("SELECT b.n, c.writer FROM %s JOIN %s c ON %s", reused, all.newerChildren(s.owner, k), k.compare("b", "c", k.operators))
+		sql += "IF EXISTS (SELECT FROM " + reused + ") THEN\n" +
+			s.reject(reason{codeReusedKey, "a newer row refers to its reused key by foreign key " + k.name}, query) + "END IF;\n"
 	}
-	return withoutNestedLoops(sql)
+	return withoutNestedLoops(sql + s.rejectCoupled() + s.rejectReplacements())
 }
 
-// repointed is a subquery for the keys of the planned rows that get their old references back.
-func (s *step) repointed(d side) string {
-	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
-	return s.planned(d, s.carried(), "after", anyOf(append(reverts, "action IN ('i', 'k')", s.replaced.Has("n"))...))
+// newerChildren is a subquery for the references that stay, and that may date from after the first selected transaction.
+// They are those of the rows that other transactions wrote, and the selected ones that are not undone.
+func (all steps) newerChildren(p *Plan, k *constraint) string {
+	newer := anyOf(p.atStart.precedes("c.writer"), "c.rel IN ("+rewrittenTables+")")
+	if k.abandoned {
+		newer = anyOf(newer, "c.writer IN "+p.members())
+	}
+	var stays, remaining string
+	if child := all.affecting(k.child); child != nil {
+		reverted := fmt.Sprintf("(SELECT n, rel, tid FROM %s WHERE %s) r", child.plan, anyOf("action = 'd'", child.repoints(k.child)))
+		stays = notExists(reverted, "r.rel = c.rel AND r.tid = c.tid")
+		left := allOf("refusal IS DISTINCT FROM "+child.goneReason().sql(), anyOf("action = 'd'", child.lostKey(k.child)), notExists(reverted, "r.n = s.n"))
+		remaining = fmt.Sprintf(" UNION ALL SELECT NULL, %s FROM %s c", k.child.keyNames("c"), child.stagedKeys(k.child, newVersion, left))
+	}
+	return fmt.Sprintf("(SELECT writer, %s FROM %s c WHERE %s%s)", k.child.keyNames("c"), k.child.current(), allOf(newer, stays), remaining)
 }
+
+// repoints tests whether a row of the plan gets its old key back.
+func (s *step) repoints(d side) string {
+	reverts := each(s.columns(func(c column) bool { return c.touched && d.covers(c) }), field("revert"))
+	return anyOf(append(reverts, "action IN ('i', 'k')", s.returned.Has("n"))...)
+}
+
+// repointed is a subquery for the keys of those rows.
+func (s *step) repointed(d side) string { return s.planned(d, s.carried(), "after", s.repoints(d)) }

@@ -197,7 +197,7 @@ func (all steps) resolve() string {
 			}
 		}
 	}
-	adopted := all.join(roleParent, (*step).rejectDisplaced)
+	adopted := all.join(roleParent, all.rejectStrangers)
 	for _, l := range all.links() {
 		adopted += l.rejectAdopted()
 	}

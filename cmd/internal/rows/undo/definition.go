@@ -68,11 +68,11 @@ func (c column) typed(text string) string { return "(" + text + ")::" + c.base +
 type constraint struct {
 	name          string
 	foreign       bool
-	displaced     []string // of a former one: keys that belong to other rows now, as SQL rows
-	former        bool     // it stands for a foreign key of the history, which is not enforced
-	unenforced    side     // of a former one: its parent, unless a present one stands for it
-	abandoned     bool     // the transactions wrote references in a table that the undo does not write
-	retargeted    bool     // its parent has taken the name of the table that the old rows referred to
+	contested     *contestedKey // of a former one; may be nil
+	former        bool          // it stands for a foreign key of the history, which is not enforced
+	unenforced    side          // of a former one: its parent, unless a present one stands for it
+	abandoned     bool          // references that stay may have the xmin of a selected transaction
+	retargeted    bool          // its parent has taken the name of the table that the old rows referred to
 	child, parent side
 	operators     []string // parent's key to child's
 	parentEquals  []string // parent's key to parent's

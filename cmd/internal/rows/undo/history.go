@@ -3,199 +3,96 @@ package undo
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/cmd/internal/rows/undomark"
-	"everpage/pageapi/mvcc"
-	"everpage/wal/pg"
 )
 
-// history applies the work of other transactions to a plan's rows. See docs/internals/undo-history.md.
+// history applies the work of other transactions to a plan's rows. See package rowlife.
 type history struct {
 	plan       *Plan
 	tracer     *rowtrace.Tracer
-	priors     []*priorUndo // in commit order
-	file       *os.File     // their rows
+	priors     []*undomark.Mark // the undos of selected transactions, unless they are selected themselves
 	counters   []*counter
-	unreverted bool             // a prior undo left columns that this one leaves too
-	table      *rowchange.Table // the partition tree whose rows are being resolved
-	addBack    []string         // the names of its counters
+	unreverted bool // a prior undo left columns that this one leaves too
+
+	// Of the partition tree whose rows are being resolved.
+	table   *rowchange.Table
+	addBack []string // the names of its counters
+	columns map[*rowchange.Table][]rowlife.Column
 }
 
 func newHistory(ctx context.Context, p *Plan) (*history, error) {
 	h := &history{plan: p}
-	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: p.Undos.Reinserting}
-	if err := h.readPriors(ctx); err != nil {
-		return h, err
+	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: p.Undos, Selected: p.Set, TrustKeys: p.TrustKeys}
+	for _, m := range p.Undos.All {
+		if !p.Set.Contains(m.XID) && slices.ContainsFunc(m.Undoes, p.Set.Contains) {
+			h.priors = append(h.priors, m)
+		}
 	}
 	return h, h.parseCounters(ctx)
 }
 
-func (h *history) close() {
-	if h != nil && h.file != nil {
-		h.file.Close()
-	}
+// row is what remains to be undone of a change.
+type row struct {
+	rowlife.Reversal
+	change *rowchange.Change
+	trace  *rowtrace.Trace // up to Plan.Now
 }
 
-// exempt reports whether a transaction is selected, or is a prior undo.
-func (h *history) exempt(xid pg.TransactionID) bool {
-	return h.plan.Set.Contains(xid) || slices.ContainsFunc(h.priors, func(u *priorUndo) bool { return u.XID == xid })
-}
+// mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
+func (r *row) mayLiveOn() bool { return r.change.Link == rowlife.Unknown || r.trace.OldNumbering }
 
-// resolve completes rows of one partition tree.
-func (h *history) resolve(ctx context.Context, rows []row) (err error) {
-	if top := rows[0].Table.Top(); h.table == nil || idOf(h.table) != idOf(top) {
+// resolve folds the lives of rows of one partition tree.
+func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]row, error) {
+	if top := changes[0].Table.Top(); h.table == nil || idOf(h.table) != idOf(top) {
 		h.table = top
+		h.columns = map[*rowchange.Table][]rowlife.Column{}
 		if err := h.findCounters(ctx); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	later, byTable := make([]laterWrites, len(rows)), map[*rowchange.Table][]*rowtrace.Trace{}
-	renumbered := map[*rowchange.Table]mvcc.Commit{}
-	for i := range rows {
-		r, l := &rows[i], &later[i]
-		last := segment{Change: r.Change, end: h.plan.Set.Of(r.XID).End}
-		if len(r.Earlier)+len(h.priors) > 0 {
-			segments, err := h.segments(r)
-			if err != nil {
-				return err
-			}
-			last = segments[len(segments)-1]
-			h.compose(r, segments)
+	rows := make([]row, len(changes))
+	if h.table.Materialized { // its rows are only counted
+		for i := range changes {
+			c := &changes[i]
+			rows[i] = row{rowlife.Reversal{Kind: c.Kind, Old: c.Old, New: c.New}, c, &rowtrace.Trace{}}
 		}
-		if r.state == rowPending && r.Kind != rowchange.Delete {
-			l.history, l.Trace = h, rowtrace.Trace{TID: last.NewTID, Xmin: last.NewXmin, At: last.end, Wrote: l.add}
-			r.untouched, byTable[last.Table] = last.NewXmin, append(byTable[last.Table], &l.Trace)
-		} else if r.state == rowPending {
-			n, ok := renumbered[r.Table]
-			if !ok {
-				if n, err = h.tracer.Renumbered(ctx, r.Table, h.exempt); err != nil {
-					return fmt.Errorf("could not read the later changes of table %s: %w", rowout.Escape(r.Table.String()), err)
-				}
-				renumbered[r.Table] = n
-			}
-			if n.End > last.end {
-				r.state, r.writer = rowRenumbered, n.XID
-			}
+		return rows, nil
+	}
+	traces, err := h.tracer.Lives(ctx, changes)
+	if err != nil {
+		return nil, fmt.Errorf("could not read the later changes of table %s: %w", rowout.Escape(h.table.String()), err)
+	}
+	for i := range changes {
+		c, trace := &changes[i], &traces[i]
+		rows[i] = row{rowlife.Fold(trace.Events, h.describe(c.Table), trace.Fate != rowtrace.RowRekeyed), c, trace}
+		for _, column := range rows[i].Settled {
+			h.unreverted = true
+			h.plan.note("an earlier undo could not revert column %s in some rows of table %s", c.Table.Columns[column].Name, h.table)
 		}
 	}
-	for table, traces := range byTable {
-		if err := h.tracer.Follow(ctx, table, traces); err != nil {
-			return fmt.Errorf("could not read the later changes of table %s: %w", rowout.Escape(table.String()), err)
-		}
-	}
-	for i := range later {
-		if later[i].history != nil {
-			later[i].apply(&rows[i])
-		}
-	}
-	return nil
+	return rows, nil
 }
 
-// write stands for all writes to one row that the same undos name.
-type write struct {
-	xid     pg.TransactionID // of the last
-	mark    *undomark.Mark   // if it is an undo
-	undos   []*undomark.Mark // that name it
-	columns []int
-}
-
-// laterWrites collects the trace of a row. Its size depends on the number of undos, not of writes.
-type laterWrites struct {
-	rowtrace.Trace
-	history *history
-	writes  []write // in the order of their last commits
-}
-
-func (l *laterWrites) add(commit mvcc.Commit, columns []int) {
-	if l.history.plan.Set.Contains(commit.XID) {
-		return
+// describe returns the columns of a table for rowlife.Fold. Without a key, a row is found by all its lasting columns.
+func (h *history) describe(t *rowchange.Table) []rowlife.Column {
+	if columns, ok := h.columns[t]; ok {
+		return columns
 	}
-	w := write{xid: commit.XID, columns: columns}
-	for _, m := range l.history.plan.Undos.All {
-		if m.End == commit.End {
-			w.mark = m
-		} else if m.End > commit.End && m.Covers(commit.XID) {
-			w.undos = append(w.undos, m)
+	columns := make([]rowlife.Column, len(t.Columns))
+	for i, c := range t.Columns {
+		columns[i] = rowlife.Column{
+			Key:       slices.Contains(t.Key, i) || (len(t.Key) == 0 && !c.Added && !c.Dropped),
+			Generated: c.Generated,
+			Dropped:   c.Dropped,
+			Counter:   slices.Contains(h.addBack, c.Name),
 		}
 	}
-	if i := slices.IndexFunc(l.writes, func(o write) bool { return o.mark == w.mark && slices.Equal(o.undos, w.undos) }); i >= 0 {
-		w.columns = append(l.writes[i].columns, without(columns, l.writes[i].columns)...)
-		l.writes = slices.Delete(l.writes, i, i+1)
-	}
-	l.writes = append(l.writes, w)
-}
-
-func without(columns, others []int) []int {
-	return slices.DeleteFunc(slices.Clone(columns), func(i int) bool { return slices.Contains(others, i) })
-}
-
-// standing returns the writes, newest first, without what an undo and the transactions that it names both changed. An
-// undo that is canceled itself cancels nothing.
-func (l *laterWrites) standing() (standing []write) {
-	canceled := make([]bool, len(l.writes))
-	for i := len(l.writes) - 1; i >= 0; i-- {
-		w := l.writes[i]
-		idle := len(w.columns) == 0 && w.mark == nil && slices.ContainsFunc(w.undos, func(m *undomark.Mark) bool { return m.Whole })
-		if idle || canceled[i] && len(w.columns) == 0 {
-			continue
-		}
-		reverted := w.columns
-		for j := range l.writes[:i] {
-			if o := &l.writes[j]; slices.Contains(o.undos, w.mark) {
-				w.columns, o.columns = without(w.columns, o.columns), without(o.columns, reverted)
-				canceled[j] = true
-			}
-		}
-		if w.mark == nil || len(w.columns) > 0 {
-			standing = append(standing, w)
-		}
-	}
-	return standing
-}
-
-// apply enters the trace in its row.
-func (l *laterWrites) apply(r *row) {
-	keyless := len(r.Table.Key) == 0
-	r.place = l.TID
-	for _, u := range l.history.priors {
-		if keyless && slices.ContainsFunc(l.writes, func(w write) bool { return w.mark == u.Mark }) {
-			return // it took this tuple in place of an equal one
-		}
-	}
-	r.untouched = l.Xmin
-	standing := l.standing()
-	for _, w := range slices.Backward(standing) {
-		for _, i := range w.columns {
-			r.flag(&r.written, i)
-		}
-		r.writer = w.xid
-	}
-	switch {
-	case l.Fate == rowtrace.RowDeleted:
-		r.state = rowGone
-	case l.Fate == rowtrace.RowLost, l.Fate == rowtrace.RowRekeyed && len(standing) > 0 && (!keyless || r.Unwritten):
-		r.state = rowLost
-	default:
-		return
-	}
-	if n := len(l.writes); n > 0 && l.Fate != rowtrace.RowRekeyed {
-		r.writer = l.writes[n-1].xid
-		// An undo of both the insertion and the deletion had nothing to write.
-		if r.Kind == rowchange.Insert && slices.ContainsFunc(l.writes[n-1].undos, func(m *undomark.Mark) bool { return m.Standing && m.Covers(r.XID) }) {
-			r.state = rowUndone
-		}
-	}
-}
-
-// flag sets a column in r.written or r.stuck.
-func (r *row) flag(columns *[]bool, i int) {
-	if *columns == nil {
-		*columns = make([]bool, len(r.Table.Columns))
-	}
-	(*columns)[i] = true
+	h.columns[t] = columns
+	return columns
 }

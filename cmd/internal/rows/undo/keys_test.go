@@ -54,20 +54,20 @@ func TestReusedKeys_Slow(t *testing.T) {
 		},
 		"new_table": {
 			setup: threeRows + children, accident: reseed + "; create table d (up int references t); insert into d values (1)",
-			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "c id=1" + adopted},
+			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "t id=1" + inTheWay, "c id=1" + adopted},
 		},
 		"citext": respelled("public.citext", "Bob", "bob"), "scale": respelled("numeric", "1.0", "1.00"),
 		"reinserted": {
 			setup: threeRows + children, accident: "delete from c; delete from t", second: reseed, later: "update t set v = 99 where id = 1",
-			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: ", "c id=1" + adopted},
+			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: a later", "t id=1" + inTheWay, "c id=1" + adopted},
 		},
 		"newer_child": {
 			setup: threeRows + children, accident: reseed, between: "insert into c values (7, 1)",
-			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "c id=1" + adopted},
+			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "t id=1" + inTheWay, "c id=1" + adopted},
 		},
 		"lost_newer_child": {
 			setup: threeRows + children, accident: reseed, between: "insert into c values (7, 1)", second: "delete from c",
-			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: a newer row", "c id=1" + adopted, "c id=7" + adopted},
+			from: "c", want: "(1,1) (2,2) (3,3)", conflicts: []string{"c id=7" + adopted},
 		},
 		"older_child": {
 			setup:    threeRows + children,
@@ -109,7 +109,7 @@ func TestReplacedParents_Slow(t *testing.T) {
 	second, _ := r.Commit("delete from c where id = 4"), r.Commit("delete from t where id = 4; insert into t values (4, 99)")
 	expect(undo.Options{}, "c id=4", first.XID, second.XID, r.Commit("delete from c where id = 2").XID)
 
-	seeded, _ := r.Commit(reseed), r.Commit("update t set v = v")
+	seeded, _ := r.Commit(reseed), r.Commit("update t set v = v + 1")
 	expect(undo.Options{Tables: []pgcatalog.RelName{{Relation: "c"}}}, "c id=1", seeded.XID)
 	expect(undo.Options{Merge: true}, "c id=1", seeded.XID)
 }

@@ -162,7 +162,7 @@ func (s *step) lockRows(create string) string {
 		return create + ";\n"
 	}
 	mode := "FOR NO KEY UPDATE"
-	if s.has(deleteRow) || len(s.replaced) > 0 {
+	if s.has(deleteRow) || len(s.returned) > 0 {
 		mode = "FOR UPDATE" // keeps new children out
 	}
 	locking := create + " " + mode + " OF t NOWAIT;\n"

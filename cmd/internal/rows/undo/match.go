@@ -21,8 +21,9 @@ func (s *step) sameKey(value func(column) string) string {
 func (s *step) pairEqual(condition string, compared func(column) bool, value func(column) string) string {
 	columns := s.columns(compared)
 	staged, current := textArray(each(columns, value))+"::pg_catalog.text", textArray(each(columns, printed))+"::pg_catalog.text"
-	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', n) AS nth FROM %[3]s s WHERE %[6]s) s
-    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s ORDER BY NOT %[5]s, t.tableoid, t.ctid) AS nth
+	return fmt.Sprintf(`(SELECT s.*, %[1]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[1]s ORDER BY writer <> '0', place, n) AS nth FROM %[3]s s WHERE %[6]s) s
+    JOIN (SELECT t.tableoid AS rel, t.ctid AS tid, %[2]s AS whole, pg_catalog.row_number() OVER (PARTITION BY %[2]s 
+            ORDER BY t.ctid NOT IN (SELECT DISTINCT place FROM %[3]s s WHERE %[6]s), NOT %[5]s, t.ctid, t.tableoid) AS nth
         FROM %[4]s t WHERE %[2]s IN (SELECT %[1]s FROM %[3]s s WHERE %[6]s)) m USING (whole, nth)
     JOIN %[4]s t ON t.tableoid = m.rel AND t.ctid = m.tid`, staged, current, s.staged, s.now.from, s.untouched(), condition)
 }

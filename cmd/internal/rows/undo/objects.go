@@ -135,11 +135,8 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 			if old != nil && column.OldType != "" && !rowout.Equal(old, element(c.New, i)) {
 				t.sample(top, column, old)
 			}
-			for n := 0; n <= len(c.Earlier) && mayHoldOIDs(column); n++ {
-				if n > 0 {
-					old = element(c.Earlier[n-1].Old, i)
-				}
-				if !rowout.Equal(old, element(c.New, i)) {
+			for n := 0; n < len(c.Steps) && mayHoldOIDs(column); n++ {
+				if old := element(c.Steps[n].Old, i); c.Steps[n].Selected && !rowout.Equal(old, element(c.New, i)) {
 					o.large.refer(old)
 				}
 			}

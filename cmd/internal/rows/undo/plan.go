@@ -33,7 +33,7 @@ type Options struct {
 	Merge         bool                // in rows that were updated since, revert the columns that no other transaction wrote
 	AddBack       []string            // TABLE.COLUMN of counters, to which a merge adds the difference back
 	SkipConflicts bool                // leave rows in conflict alone, instead of failing
-	TrustKeys     bool                // a row that was written after the history's end is the row that had its key
+	TrustKeys     bool                // where the history cannot tell, a row is the one that had its key
 	Limit         int                 // how many conflicts and merged rows a report lists; negative for all
 
 	Bin      string                  // where pg_dump is looked for first
@@ -55,8 +55,9 @@ type Plan struct {
 	history     *history
 	objects     *restoration
 	batches     []*batch
-	atStart     *snapshot // nil until it is needed
-	atNow       *snapshot // likewise
+	masked      map[pg.Oid]bool // the tables in which a selected transaction's xmin may hide a write of another since the first
+	atStart     *snapshot       // nil until it is needed
+	atNow       *snapshot       // likewise
 	references  []*reference
 	refreshed   []*batch // materialized views
 	sequences   []sequences.State
@@ -100,9 +101,6 @@ func (p *Plan) read(ctx context.Context) error {
 	}
 	report, err := p.spool(ctx)
 	if err != nil {
-		return err
-	}
-	if err := p.history.checkPriors(); err != nil {
 		return err
 	}
 	if err := p.objects.complete(ctx); err != nil {
@@ -199,7 +197,6 @@ func (p *Plan) Close() error {
 	if p.objects != nil {
 		p.objects.close()
 	}
-	p.history.close()
 	return p.file.Close()
 }
 

@@ -9,6 +9,7 @@ const (
 	codeUpdated       reasonCode = "updated"        // another transaction wrote the row
 	codeGone          reasonCode = "gone"           // the row was deleted, or cannot be found under its key
 	codeUnseen        reasonCode = "unseen"         // the row was written after the history's end
+	codeUnidentified  reasonCode = "unidentified"   // the history does not show which row it has become
 	codeMisfit        reasonCode = "misfit"         // the old row does not fit today's table
 	codeDuplicate     reasonCode = "duplicate"      // it would violate a unique or exclusion constraint
 	codeMissingParent reasonCode = "missing_parent" // it would refer to no row
@@ -26,6 +27,11 @@ type reason struct {
 const (
 	reasonCodeColumn    = "reason[1]"
 	reasonMessageColumn = "reason[2]"
+)
+
+var (
+	unidentifiedReason = reason{codeUnidentified, "a later transaction moved or copied the row, and the history does not show which row it is now"}
+	coupledReason      = reason{codeUnidentified, "rows got other keys or moved between partitions, and undoing only some inserts and deletes could lose or duplicate them"}
 )
 
 func misfitReason(detail string) reason {

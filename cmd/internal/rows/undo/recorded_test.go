@@ -118,6 +118,7 @@ const (
 		create table t2 partition of t for values in (2); insert into t values (1, 10), (2, 20)`
 	children = "create table c (id int primary key, up int references t); insert into c select id, id from t"
 	misfit   = ": the old row does not fit: "
+	inTheWay = ": another row is in the way"
 	adopted  = ": another row has taken the key"
 )
 
@@ -146,13 +147,13 @@ func TestNetChangesUnderLaterWork(t *testing.T) {
 			later: "delete from t where id in (1, 4); update t set id = 9 where id = 2; update t set v = 0; insert into t values (1, 99), (2, 99), (4, 40)",
 			from:  "c", want: "(2,) (3,3) (4,4)", conflicts: []string{"c id=1" + adopted, "c id=2" + adopted},
 		},
-		"seeded": { // by key, the accident only updates the parents
+		"seeded": {
 			setup: threeRows + children, accident: "truncate t, c; insert into t values (1, 91), (2, 92), (3, 93)", later: "update t set v = 99 where id = 1",
-			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: ", "c id=1" + adopted},
+			from: "c", want: "(2,2) (3,3)", conflicts: []string{"t id=1: a later", "t id=1" + inTheWay, "c id=1" + adopted},
 		},
 		"seeded_later": {
 			setup: partitioned + ";" + children, accident: "truncate t, c", second: "insert into t values (1, 91), (2, 92)",
-			later: "update t set v = 99 where id = 1", from: "c", want: "(2,2)", conflicts: []string{"t id=1: ", "c id=1" + adopted},
+			later: "update t set v = 99 where id = 1", from: "c", want: "(2,2)", conflicts: []string{"t id=1: a later", "t id=1" + inTheWay, "c id=1" + adopted},
 		},
 		"reloaded": {
 			setup: partitioned + ";" + children, accident: "delete from c", later: "truncate t cascade; insert into t values (1, 99), (2, 20)",

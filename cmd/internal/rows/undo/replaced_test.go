@@ -18,7 +18,7 @@ func TestMovedDatabase_Slow(t *testing.T) {
 	applyUndo(t, r, undo.Options{Merge: true, SkipConflicts: true}, first.XID)
 	r.Primary.MustSQL(t, "template1", "alter database "+recording.Database+" set tablespace pg_default")
 	_, text := applyUndo(t, r, undo.Options{Merge: true, SkipConflicts: true}, second.XID)
-	if got := r.Primary.MustSQL(t, recording.Database, sortedRows("t left join c using (id)"))[0][0]; got != "(1,1,1) (2,0,) (3,,3) (4,,)" {
+	if got := r.Primary.MustSQL(t, recording.Database, sortedRows("t left join c using (id)"))[0][0]; got != "(1,1,1) (2,0,2) (3,,3) (4,,)" {
 		t.Errorf("got %s, and\n%s", got, text)
 	}
 }
@@ -57,12 +57,13 @@ func TestRewrittenKeys_Slow(t *testing.T) {
 	} {
 		scenarios[name] = scenario{
 			setup: threeRows + children, accident: sql, later: "insert into c values (7, 1)",
-			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "c id=1" + adopted},
+			want: "(1,91) (2,20) (3,)", conflicts: []string{"t id=1: a newer row", "t id=1" + inTheWay, "c id=1" + adopted},
 		}
 		scenarios["later_"+name] = scenario{
 			setup: threeRows + children, accident: "delete from c", later: sql, from: "c", want: "(2,2) (3,3)", conflicts: []string{"c id=1" + adopted},
 		}
 	}
+	scenarios["twice"].conflicts[1] = "t id=1: rows got other keys" // nothing shows that the two rows differ
 	t.Run("one", func(t *testing.T) { undoScenarios(t, scenarios) })
 	scenarios["other"] = scenario{setup: threeRows, second: deletion, want: "(1,10) (2,20) (3,)"}
 	t.Run("several", func(t *testing.T) { undoScenarios(t, scenarios) })

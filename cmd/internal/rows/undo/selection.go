@@ -235,7 +235,7 @@ func (all steps) selectRelated() string {
 
 // lostKey tests whether the transactions deleted staged row s or changed its key.
 func (s *step) lostKey(d side) string {
-	return anyOf(append(each(s.columns(d.covers), changed), s.replaced.Has("s.n"))...)
+	return anyOf(append(each(s.columns(d.covers), changed), s.returned.Has("s.n"))...)
 }
 
 // restoresParents reports whether the undo returns references together with rows that they referred to.

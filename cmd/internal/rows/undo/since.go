@@ -7,12 +7,11 @@ import (
 	"slices"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/cmd/internal/rows/spoolfile"
-	"everpage/cmd/internal/rows/undomark"
 	"everpage/pageapi"
-	"everpage/pageapi/mvcc"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
@@ -20,7 +19,8 @@ import (
 // laterState is what has become of a staged row after the plan was made.
 type laterState struct {
 	n       int64
-	same    bool             // it still exists, with the same key
+	same    bool // it still exists, with the same key
+	deleted bool
 	xmin    pg.TransactionID // of its latest version
 	writer  pg.TransactionID // the last transaction that wrote it, or 0
 	written []bool           // by column of batch.table: a transaction changed it
@@ -42,6 +42,7 @@ func parsePlace(field []byte) (heap.TID, pg.TransactionID) {
 func (b *batch) since(ctx context.Context, numbers []int64, until pageapi.Position) ([]laterState, error) {
 	states := make([]laterState, len(numbers))
 	traces := make([]*rowtrace.Trace, len(numbers))
+	leaves := make([]*rowchange.Table, len(numbers))
 	byLeaf := map[*rowchange.Table][]*rowtrace.Trace{}
 	in := b.records()
 	var fields [][]byte
@@ -53,22 +54,17 @@ func (b *batch) since(ctx context.Context, numbers []int64, until pageapi.Positi
 				return nil, err
 			}
 		}
-		state := &states[i]
-		*state = laterState{n: n, written: make([]bool, len(b.table.Columns))}
-		if flags := fields[flagsField]; flags[0] == insertRow || rowState(flags[1]) != rowPending {
+		states[i] = laterState{n: n, written: make([]bool, len(b.table.Columns))}
+		if flags := fields[flagsField]; flags[0] == insertRow || rowlife.State(flags[1]) != rowlife.Pending {
 			continue
 		}
 		leaf := b.leaves[binary.LittleEndian.Uint32(fields[leavesField])]
-		traces[i] = &rowtrace.Trace{At: b.owner.Now.LSN, Wrote: func(commit mvcc.Commit, columns []int) {
-			state.writer = commit.XID
-			for j := range state.written {
-				state.written[j] = state.written[j] || slices.Contains(columns, (&row{Change: rowchange.Change{Table: leaf}}).position(b.table, j))
-			}
-		}}
+		leaves[i] = leaf
+		traces[i] = &rowtrace.Trace{At: b.owner.Now.LSN}
 		traces[i].TID, traces[i].Xmin = parsePlace(fields[placeField])
 		byLeaf[leaf] = append(byLeaf[leaf], traces[i])
 	}
-	tracer := &rowtrace.Tracer{Pages: b.owner.Source.Pages, From: b.owner.Now.LSN, Until: until, Undos: new(undomark.Marks).Reinserting}
+	tracer := &rowtrace.Tracer{Pages: b.owner.Source.Pages, From: b.owner.Now.LSN, Until: until, TrustKeys: b.owner.TrustKeys}
 	for leaf, list := range byLeaf {
 		if err := tracer.Follow(ctx, leaf, list); err != nil {
 			return nil, fmt.Errorf("could not read the latest changes of table %s: %w", rowout.Escape(leaf.String()), err)
@@ -76,9 +72,20 @@ func (b *batch) since(ctx context.Context, numbers []int64, until pageapi.Positi
 	}
 	for i, t := range traces {
 		if t != nil {
-			states[i].same = t.Fate == rowtrace.RowExists
-			states[i].xmin = t.Xmin
+			states[i].set(t, leaves[i], b.table)
 		}
 	}
 	return states, nil
+}
+
+func (s *laterState) set(t *rowtrace.Trace, leaf, top *rowchange.Table) {
+	s.same = t.KeepsKey(leaf)
+	s.deleted = t.Fate == rowtrace.RowDeleted
+	s.xmin = t.Xmin
+	for _, e := range t.Events {
+		s.writer = e.XID
+		for i := range s.written {
+			s.written[i] = s.written[i] || slices.Contains(e.Changed, position(leaf, top, i))
+		}
+	}
 }

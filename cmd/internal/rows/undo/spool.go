@@ -5,14 +5,15 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"io"
 	"slices"
 	"strconv"
 
 	"everpage/cmd/internal/rows/rowchange"
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/spoolfile"
 	"everpage/cmd/internal/rows/sqlscript"
-	"everpage/wal/heap"
 	"everpage/wal/pg"
 )
 
@@ -23,29 +24,6 @@ const (
 	deleteRow = 'd'
 )
 
-// rowState is what has become of a change.
-type rowState byte
-
-const (
-	rowPending    rowState = iota
-	rowUndone              // by an undo that still stands
-	rowVoid                // the selected changes cancel each other
-	rowGone                // the row has been deleted since, so one with its key is another row
-	rowLost                // the row may still exist, but with another key or in an unknown place
-	rowRenumbered          // it was deleted before a rewrite reassigned the keys of its table
-)
-
-// row is the net change of a row, with what the history knows about its other writers.
-type row struct {
-	rowchange.Change
-	state     rowState
-	place     heap.TID         // of the row at Plan.Now, if it exists
-	untouched pg.TransactionID // the xmin of the row if nobody has written it since
-	writer    pg.TransactionID // another transaction that wrote it in between or since; 0 if none is known
-	written   []bool           // by column, or nil: another transaction wrote it, so it is not reverted
-	stuck     []bool           // by column, or nil: an earlier selected change of it cannot be reverted
-}
-
 // batch is the spooled rows of one table or partition tree.
 type batch struct {
 	owner  *Plan
@@ -53,8 +31,13 @@ type batch struct {
 	leaves map[pg.Oid]*rowchange.Table // the tables that held the rows
 	alone  map[pg.Oid]*rowchange.Table // partitions with inserts or deletes that are selected without their table
 
-	replaced sqlscript.Ranges // the numbers of the updates that pair two different rows with the same key
-	recent   sqlscript.Ranges // those of the rows whose old versions are newer than the first transaction
+	returned sqlscript.Ranges // the numbers of the updates whose rows were deleted and inserted again on the way
+
+	// coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
+	// inserted one. Undoing only some of those could lose or duplicate rows.
+	coupled bool
+	// vanished counts the rows that the transactions inserted and deleted, and that others wrote in between.
+	vanished int64
 
 	rescueXID  pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
@@ -67,9 +50,9 @@ type batch struct {
 
 // The fields of a spooled row. The old and the new value of each column follow; the old one only if it differs.
 const (
-	flagsField   = iota // its action, its rowState, and 1 if --table selects it
+	flagsField   = iota // its action, its rowlife.State, 1 if --table selects it, and its rowtrace.Fate
 	leavesField         // the OIDs of the tables that had the new and the old version
-	writersField        // untouched and writer, as COPY text
+	writersField        // the columns untouched, writer, valid_from and valid_until, as COPY text
 	placeField          // the block, item and xmin of the row at Plan.Now
 	marksField          // a byte for each column
 	valuesField
@@ -88,7 +71,7 @@ type spooler struct {
 	w       *bufio.Writer
 	size    int64
 	current *batch
-	pending []row
+	pending []rowchange.Change
 	bytes   int // of the values in pending
 	fields  [][]byte
 }
@@ -103,8 +86,9 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 			return nil, err
 		}
 	}
+	p.masked = map[pg.Oid]bool{}
 	s := &spooler{Plan: p, w: bufio.NewWriterSize(p.file, 1<<16), fields: make([][]byte, valuesField)}
-	filter := rowchange.Filter{DroppedColumns: true, Progress: p.Progress}
+	filter := rowchange.Filter{Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.Undos, TrustKeys: p.TrustKeys, Progress: p.Progress}
 	report, err := p.Source.NetChanges(ctx, p.Set, filter, func(c rowchange.Change) error { return s.add(ctx, c) })
 	if err == nil {
 		err = s.flush(ctx)
@@ -118,6 +102,12 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	const maxRows, maxBytes = 4096, 16 << 20
 	top := c.Table.Top()
+	if s.masksWriter(&c) {
+		s.masked[top.OID] = true
+	}
+	if !c.Differs() {
+		return nil
+	}
 	next := s.current == nil || idOf(s.current.table) != idOf(top)
 	if next || len(s.pending) == maxRows || s.bytes > maxBytes {
 		if err := s.flush(ctx); err != nil {
@@ -136,7 +126,8 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 		}
 		s.batches, s.wrote = append(s.batches, s.current), append(s.wrote, rowout.Total{Database: top.Database, Table: top.String()})
 	}
-	switch total := &s.wrote[len(s.wrote)-1]; c.Kind {
+	total := &s.wrote[len(s.wrote)-1]
+	switch c.Kind {
 	case rowchange.Insert:
 		total.Inserted++
 	case rowchange.Update:
@@ -147,111 +138,150 @@ func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	if s.objects.keeps(&c) {
 		return nil
 	}
-	s.pending = append(s.pending, row{Change: c, untouched: c.NewXmin})
-	for _, values := range [...][][]byte{c.Old, c.New} {
-		for _, v := range values {
-			s.bytes += len(v) + 24
-		}
-	}
-	return nil
-}
-
-func (s *spooler) flush(ctx context.Context) error {
-	rows := s.pending
-	if s.pending, s.bytes = rows[:0], 0; len(rows) == 0 {
-		return nil
-	}
-	if !s.current.table.Materialized {
-		if err := s.history.resolve(ctx, rows); err != nil {
-			return err
-		}
-	}
-	for i := range rows {
-		if r := &rows[i]; r.state == rowUndone && s.selectsTable(r.Table) {
-			s.alreadyUndone++
-		} else if r.state != rowUndone && r.state != rowVoid {
-			if err := s.write(r); err != nil {
-				return err
+	s.pending = append(s.pending, c)
+	for _, step := range c.Steps {
+		for _, values := range [...][][]byte{step.Old, step.New} {
+			for _, v := range values {
+				s.bytes += len(v) + 24
 			}
 		}
 	}
 	return nil
 }
 
+// masksWriter reports whether a selected transaction wrote a row that another had written since the first of them.
+func (s *spooler) masksWriter(c *rowchange.Change) bool {
+	return s.atStart != nil && c.Kind != rowchange.Delete && slices.ContainsFunc(c.Steps, func(step rowchange.Step) bool {
+		return step.Kind == rowchange.Update && s.atStart.lacks(step.From.Xmin)
+	})
+}
+
+func (s *spooler) flush(ctx context.Context) error {
+	if len(s.pending) == 0 {
+		return nil
+	}
+	rows, err := s.history.resolve(ctx, s.pending)
+	if err != nil {
+		return err
+	}
+	for i := range rows {
+		r := &rows[i]
+		if r.State != rowlife.Undone && r.State != rowlife.Void {
+			if err := s.write(r); err != nil {
+				return err
+			}
+			continue
+		}
+		if r.State == rowlife.Undone && s.selectsTable(r.change.Table) {
+			s.alreadyUndone++
+		}
+		if r.From != 0 && r.Writer != 0 {
+			s.current.vanished++
+			s.current.coupled = s.current.coupled || r.mayLiveOn()
+		}
+	}
+	s.pending = s.pending[:0]
+	s.bytes = 0
+	return nil
+}
+
 // write appends a row to the current batch, unless it only gained values in new columns.
 func (s *spooler) write(r *row) error {
-	b, action := s.current, byte(updateRow)
+	b, c, action := s.current, r.change, byte(updateRow)
 	switch r.Kind {
 	case rowchange.Insert:
 		action = deleteRow
 	case rowchange.Delete:
 		action = insertRow
 	}
-	f, marks, lost := s.fields[:valuesField], s.fields[marksField][:0], action != updateRow
-	for i, c := range b.table.Columns {
-		j := r.position(b.table, i)
-		if j < 0 && !c.Added && action != deleteRow {
-			return b.refuse("%s lacks column %s of its table", rowout.Escape(r.Table.String()), rowout.Escape(c.Name))
-		}
-		before, after, mark := element(r.Old, j), element(r.New, j), byte(0)
-		if c.Added && r.Unwritten { // any other value is another transaction's
-			after = element(r.Table.Columns, j).Missing
-		}
-		existed := !c.Added || before != nil // another transaction may have stored a value in a new column
-		if existed && (action == insertRow || action == updateRow && (c.Dropped || !rowout.Equal(before, after))) {
-			mark, b.updated[i] = markDiffers, b.updated[i] || action == updateRow || c.Added
-		} else {
-			before = nil
-		}
-		if element(r.stuck, j) {
-			mark |= markStuck
-		}
-		lost = lost || mark != 0
-		if element(r.written, j) {
-			mark |= markWritten
-		}
-		f, marks = append(f, before, after), append(marks, mark)
+	if lost, err := s.setValues(r, action); err != nil || !lost {
+		return err
 	}
-	if s.fields, f[marksField] = f, marks; !lost {
-		return nil
-	}
-
 	selected := byte(0)
-	if s.selectsTable(r.Table) || s.selectsTable(b.table) {
-		if selected = 1; action != updateRow && !s.selectsTable(b.table) {
-			b.alone[r.Table.OID] = r.Table
+	if s.selectsTable(c.Table) || s.selectsTable(b.table) {
+		selected = 1
+		if action != updateRow && !s.selectsTable(b.table) {
+			b.alone[c.Table.OID] = c.Table
 		}
 	}
-	if b.rows++; r.Replaced && action == updateRow {
-		b.replaced.Add(b.rows)
-	}
-	if s.atStart != nil && action != deleteRow && s.atStart.lacks(cmp.Or(element(r.Earlier, 0).OldXmin, r.OldXmin)) {
-		b.recent.Add(b.rows)
-	}
+	b.rows++
 	b.actions[action]++
 	b.selected += int64(selected)
-	f[flagsField], f[leavesField], f[writersField] = append(f[flagsField][:0], action, byte(r.state), selected), f[leavesField][:0], f[writersField][:0]
-	for _, leaf := range [...]*rowchange.Table{r.Table, cmp.Or(r.Moved, r.Table)} {
-		b.leaves[leaf.OID], f[leavesField] = leaf, binary.LittleEndian.AppendUint32(f[leavesField], leaf.OID)
+	if action == updateRow && c.Link == rowlife.Returned {
+		b.returned.Add(b.rows)
 	}
-	for _, n := range [...]uint64{uint64(r.untouched), uint64(r.writer)} {
-		f[writersField] = strconv.AppendUint(append(f[writersField], '\t'), n, 10)
+	b.coupled = b.coupled || (action == insertRow && r.mayLiveOn())
+
+	f := s.fields
+	f[flagsField] = append(f[flagsField][:0], action, byte(r.State), selected, byte(r.trace.Fate))
+	f[leavesField] = f[leavesField][:0]
+	for _, leaf := range [...]*rowchange.Table{c.Table, cmp.Or(c.Moved, c.Table)} {
+		b.leaves[leaf.OID] = leaf
+		f[leavesField] = binary.LittleEndian.AppendUint32(f[leavesField], leaf.OID)
 	}
-	f[placeField] = appendPlace(f[placeField][:0], r.place, r.untouched)
+	f[writersField] = f[writersField][:0]
+	for _, n := range [...]int64{int64(r.trace.Xmin), int64(r.Writer), s.offset(r.From), s.offset(r.Until)} {
+		f[writersField] = strconv.AppendInt(append(f[writersField], '\t'), n, 10)
+	}
+	f[placeField] = appendPlace(f[placeField][:0], r.trace.TID, r.trace.Xmin)
 	n, err := s.w.Write(spoolfile.AppendRecord(s.w.AvailableBuffer(), f))
 	s.size += int64(n)
 	b.end = s.size
 	return err
 }
 
-// position returns the index in the row of column i of its partition tree, or -1. A partition that the transactions
+// setValues fills marksField and the fields after it, and reports whether there is anything to undo.
+func (s *spooler) setValues(r *row, action byte) (lost bool, _ error) {
+	b, leaf := s.current, r.change.Table
+	fields, marks := s.fields[:valuesField], s.fields[marksField][:0]
+	lost = action != updateRow
+	for i, c := range b.table.Columns {
+		j := position(leaf, b.table, i)
+		if j < 0 && !c.Added && action != deleteRow {
+			return false, b.refuse("%s lacks column %s of its table", rowout.Escape(leaf.String()), rowout.Escape(c.Name))
+		}
+		before, after, mark := element(r.Old, j), element(r.New, j), byte(0)
+		if c.Added && r.change.Unwritten { // any other value is another transaction's
+			after = element(leaf.Columns, j).Missing
+		}
+		existed := !c.Added || before != nil // another transaction may have stored a value in a new column
+		updated := action == updateRow && (c.Dropped || !rowout.Equal(before, after))
+		if existed && (action == insertRow || updated) {
+			mark = markDiffers
+			b.updated[i] = b.updated[i] || updated || c.Added
+		} else {
+			before = nil
+		}
+		if element(r.Stuck, j) {
+			mark |= markStuck
+		}
+		lost = lost || mark != 0
+		if element(r.Written, j) {
+			mark |= markWritten
+		}
+		fields = append(fields, before, after)
+		marks = append(marks, mark)
+	}
+	fields[marksField] = marks
+	s.fields = fields
+	return lost, nil
+}
+
+// offset returns a position as the temporary tables have it: counted from the start of the first selected commit.
+func (p *Plan) offset(lsn pg.LSN) int64 { return int64(lsn - p.Set.First().Start) }
+
+// position returns the index in a leaf of column i of its partition tree, or -1. A partition that the transactions
 // dropped or created has missed some of their DDL.
-func (r *row) position(top *rowchange.Table, i int) int {
-	c, own := &top.Columns[i], r.Table.Columns
-	if r.Table == top || len(own) == len(top.Columns) && own[i].Name == c.Name {
+func position(leaf, top *rowchange.Table, i int) int {
+	c, own := &top.Columns[i], leaf.Columns
+	if leaf == top || (len(own) == len(top.Columns) && own[i].Name == c.Name) {
 		return i
 	}
 	return slices.IndexFunc(own, func(o rowchange.Column) bool { return o.Name == c.Name || o.Name == c.OldName })
+}
+
+func (b *batch) records() *bufio.Reader {
+	return bufio.NewReaderSize(io.NewSectionReader(b.owner.file, b.start, b.end-b.start), 1<<16)
 }
 
 // element returns list[i], or the zero value if there is none.

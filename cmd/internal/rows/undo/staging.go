@@ -9,7 +9,9 @@ import (
 	"slices"
 	"strconv"
 
+	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/rowout"
+	"everpage/cmd/internal/rows/rowtrace"
 	"everpage/cmd/internal/rows/spoolfile"
 	"everpage/wal/pg"
 )
@@ -59,7 +61,10 @@ func (t *table) pack(prefix string, wanted func(column) bool, value func(column)
 }
 
 func (s *step) stagingColumns() string {
-	list := []string{`n bigint, action "char", selected boolean, untouched xid, writer xid`, "refusal text[], changed varbit, written varbit, stuck varbit"}
+	list := []string{
+		`n bigint, action "char", selected boolean, untouched xid, writer xid, valid_from bigint, valid_until bigint`,
+		"place tid, refusal text[], changed varbit, written varbit, stuck varbit",
+	}
 	typ := " text"
 	if s.now.packed() {
 		typ += "[]"
@@ -75,7 +80,8 @@ func (s *step) stagingColumns() string {
 
 // selectsBy reports whether rows are found, filtered or related to others by a column.
 func (s *step) selectsBy(c column) bool {
-	return s.key == nil || s.owner.Where != "" || s.owner.Related || slices.Contains(s.key.child.columns, c.number) || s.referenced(c)
+	return s.key == nil || s.owner.Where != "" || s.owner.Related || slices.Contains(s.key.child.columns, c.number) || s.referenced(c) ||
+		slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool { return s.needs(k.child, c) })
 }
 
 // sent reports whether any staged row has a value of a column from the history.
@@ -120,9 +126,9 @@ func (p *projection) Read(b []byte) (_ int, err error) {
 
 // project fills olds, news and marks, and reports whether the program needs the row.
 func (p *projection) project() (needed bool) {
-	action, gone := p.fields[flagsField][0], rowState(p.fields[flagsField][1]) == rowGone
+	action, gone := p.fields[flagsField][0], rowlife.State(p.fields[flagsField][1]) == rowlife.Gone
 	values, marks := p.fields[valuesField:], p.fields[marksField]
-	needed = action == insertRow || action == deleteRow && p.role == roleTarget
+	needed = action == insertRow || (action == deleteRow && p.role == roleTarget)
 	for i := range p.now.columns {
 		c := &p.now.columns[i]
 		source := c.old
@@ -135,7 +141,8 @@ func (p *projection) project() (needed bool) {
 			if source < 0 {
 				before = c.missing
 			}
-			if mark |= markDiffers; mark&markWritten != 0 {
+			mark |= markDiffers
+			if mark&markWritten != 0 {
 				mark |= markStuck
 			}
 		case action == updateRow && c.filled:
@@ -154,28 +161,41 @@ func (p *projection) project() (needed bool) {
 			after = nil
 		}
 		if mark&(markDiffers|markStuck) != 0 {
-			needed = needed || p.role == roleTarget && !c.generated || p.role == roleParent && (p.parentKey[i] || len(p.replaced) > 0)
+			needed = needed || (p.role == roleTarget && !c.generated) || (p.role == roleParent && (p.parentKey[i] || len(p.returned) > 0))
 		}
 		p.olds[i], p.news[i], p.marks[i] = before, after, mark
 	}
 	return needed
 }
 
-func (p *projection) appendLine(line []byte) []byte {
-	flags, leaves := p.fields[flagsField], p.fields[leavesField]
-	line = append(append(strconv.AppendInt(line, p.n, 10), '\t', flags[0], '\t', '0'+flags[2]), p.fields[writersField]...)
-	var refusal []byte
-	if state := rowState(flags[1]); state == rowRenumbered {
-		refusal = misfitReason("a later rewrite has changed the keys of the table").text()
-	} else if state != rowPending {
-		refusal = p.goneReason().text()
-	}
-	for leaf := range slices.Chunk(leaves, 4) {
+// refusal returns why the row is in conflict whatever the table holds, or nil.
+func (p *projection) refusal() []byte {
+	for leaf := range slices.Chunk(p.fields[leavesField], 4) {
 		if oid := pg.Oid(binary.LittleEndian.Uint32(leaf)); p.now.expired[oid] {
-			refusal = misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.leaves[oid])).text()
+			return misfitReason(fmt.Sprintf("partition %s has been dropped or detached since", p.leaves[oid])).text()
 		}
 	}
-	line = appendField(line, refusal)
+	flags := p.fields[flagsField]
+	switch state := rowlife.State(flags[1]); {
+	case state == rowlife.Pending:
+		return nil
+	case rowtrace.Fate(flags[3]) == rowtrace.RowRenumbered:
+		return misfitReason("a later rewrite has changed the keys of the table").text()
+	case state == rowlife.Unidentified:
+		return unidentifiedReason.text()
+	}
+	return p.goneReason().text()
+}
+
+func (p *projection) appendLine(line []byte) []byte {
+	flags := p.fields[flagsField]
+	line = append(append(strconv.AppendInt(line, p.n, 10), '\t', flags[0], '\t', '0'+flags[2]), p.fields[writersField]...)
+	var place []byte // it tells equal rows without a key apart
+	if p.key == nil {
+		tid, _ := parsePlace(p.fields[placeField])
+		place = fmt.Appendf(nil, "(%d,%d)", tid.Block, tid.Item)
+	}
+	line = appendField(appendField(line, place), p.refusal())
 	for _, bit := range [...]byte{markDiffers, markWritten, markStuck} {
 		line = append(line, '\t')
 		if bit != markDiffers && !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&bit != 0 }) {

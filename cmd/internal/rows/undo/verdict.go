@@ -71,3 +71,25 @@ IF FOUND THEN ANALYZE %[6]s (n, action, rel, tid); END IF;
 	}
 	return sql + fmt.Sprintf("DELETE FROM %s WHERE action = 'u' AND NOT %s;\n", s.plan, revertsAny(reverted))
 }
+
+// rejectCoupled makes conflicts of all inserts and deletes of a coupled batch, unless the plan has all of them.
+func (s *step) rejectCoupled() string {
+	if !s.coupled || s.actions[deleteRow]+s.vanished == 0 {
+		return ""
+	}
+	return fmt.Sprintf("IF (SELECT pg_catalog.count(*) FROM %s WHERE action IN ('i', 'd')) < %d THEN\n%sEND IF;\n",
+		s.plan, s.actions[insertRow]+s.actions[deleteRow]+s.vanished, s.reject(coupledReason, selectUnblamed+s.plan+" c WHERE action IN ('i', 'd', 'k')"))
+}
+
+// rejectReplacements keeps a row that took the key of one which cannot return. Applications also update rows by deleting
+// and inserting them, and would otherwise be left with neither version.
+func (s *step) rejectReplacements() string {
+	if s.key == nil || !s.has(insertRow) || !s.has(deleteRow) {
+		return ""
+	}
+	key := func(prefix string) string { return commas(each(s.columns(s.key.child.covers), field(prefix))...) }
+	vacant := fmt.Sprintf("SELECT %s FROM %s WHERE action = 'i' AND selected EXCEPT SELECT %s FROM %s WHERE action <> 'd'",
+		key("old"), s.staged, key("after"), s.plan)
+	return s.reject(reason{codeReusedKey, "it took the key of a row that is in conflict"},
+		fmt.Sprintf("%s%s c WHERE action = 'd' AND (%s) IN (%s)", selectUnblamed, s.staged, key("new"), vacant))
+}

@@ -11,7 +11,7 @@ import (
 
 // writeRows writes the planned rows, and verifies their values and the constraints.
 func (all steps) writeRows() string {
-	return all.join(roleTarget, (*step).checkMoves) + all.createReaders() +
+	return all.createReaders() +
 		evaluating(all.join(roleTarget, (*step).markReplaced)) +
 		sqlscript.UseFixedSettings + all.refuseRowTriggers() + sqlscript.UseDatabasePath +
 		asApplication(all.inKeyOrder().join(roleTarget, func(s *step) string { return s.owner.objects.unpublished(s, s.write()) })) +
@@ -99,18 +99,6 @@ func (s *step) verifyValues() string {
 IF EXISTS (SELECT pg_catalog.count(*), pg_catalog.sum(w.digest) FROM %s
     EXCEPT SELECT pg_catalog.count(*), pg_catalog.sum(%s) FROM %s WHERE action NOT IN ('d', 'k')) THEN %s END IF;
 `, s.written, written, expected, s.plan, s.raiseInexact())
-}
-
-// checkMoves fails if the plan may have only one half of a row's move to another partition. A move changes the key, so it
-// is an insert and a delete that nothing connects; undoing one of them would lose or duplicate the row.
-func (s *step) checkMoves() string {
-	if !s.now.partitioned() || !s.has(insertRow) || !s.has(deleteRow) {
-		return ""
-	}
-	return fmt.Sprintf(`IF (SELECT i > 0 AND d < %d OR d > 0 AND i + k < %d FROM (SELECT pg_catalog.count(*) FILTER (WHERE action = 'i') AS i,
-    pg_catalog.count(*) FILTER (WHERE action = 'k') AS k, pg_catalog.count(*) FILTER (WHERE action = 'd') AS d FROM %s) x) THEN %s END IF;
-`, s.actions[deleteRow], s.actions[insertRow], s.plan, raise("rows may have moved between partitions of table "+s.now.name+", and undoing only some inserts and deletes could lose or duplicate them",
-		`Undo all of them, leave the table out with --table, or recover it with "everpage rescue".`))
 }
 
 // digest hashes the texts of a row.

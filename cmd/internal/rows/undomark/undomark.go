@@ -110,15 +110,30 @@ func From(notable *pageapi.Notable) *Marks {
 	return marks
 }
 
-// Reinserting returns the undos that may have inserted rows again that a commit deleted, in order. An undo itself updates
-// some rows by deleting and inserting them.
-func (s *Marks) Reinserting(deleter mvcc.Commit) (undos []mvcc.Commit) {
+// Label relates a transaction to the undos.
+type Label struct {
+	Undo     *Mark   // its own mark, or nil
+	UndoneBy []*Mark // the later ones that name it, in commit order
+}
+
+// Equal reports whether all undos treat two transactions alike.
+func (l Label) Equal(other Label) bool {
+	return l.Undo == other.Undo && slices.Equal(l.UndoneBy, other.UndoneBy)
+}
+
+// Label returns that of a commit. s may be nil.
+func (s *Marks) Label(commit mvcc.Commit) (l Label) {
+	if s == nil {
+		return l
+	}
 	for _, m := range s.All {
-		if m.End == deleter.End || m.End > deleter.End && m.Covers(deleter.XID) {
-			undos = append(undos, mvcc.Commit{XID: m.XID, Start: m.Start, End: m.End})
+		if m.End == commit.End {
+			l.Undo = m
+		} else if m.End > commit.End && m.Covers(commit.XID) {
+			l.UndoneBy = append(l.UndoneBy, m)
 		}
 	}
-	return undos
+	return l
 }
 
 // Of returns the mark of a top-level transaction, or nil.

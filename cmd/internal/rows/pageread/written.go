@@ -1,0 +1,118 @@
+package pageread
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"everpage/pageapi"
+	"everpage/pageapi/mvcc"
+	"everpage/pageapi/pgcatalog"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// commitReader reads what one transaction wrote, from the pages just before its commit. They include the files that the
+// commit removes.
+type commitReader struct {
+	before, after *Moment
+	catalog       Catalog // before the commit
+	first         pg.LSN  // precedes the transaction's writes
+}
+
+func openCommit(ctx context.Context, pages *pageapi.Client, branch uint32, commit mvcc.Commit, db pg.Oid) (r *commitReader, err error) {
+	r = &commitReader{}
+	if r.before, err = Open(ctx, pages, branch, commit.Start); err != nil {
+		return nil, err
+	}
+	if r.after, err = Open(ctx, pages, branch, commit.End); err != nil {
+		return nil, err
+	}
+	if r.first, err = FirstWrite(ctx, pages, branch, commit.XID, commit.Start); err != nil {
+		return nil, err
+	}
+	r.catalog, err = r.before.Catalog(ctx, db)
+	return r, err
+}
+
+// writtenTuple is a tuple that the transaction created, removed, or both.
+type writtenTuple struct {
+	mvcc.Tuple
+	created, removed bool
+}
+
+// eachWritten calls fn for the written tuples of a file, in the blocks that changed after an LSN.
+func (r *commitReader) eachWritten(ctx context.Context, file pg.RelFileLocator, since pg.LSN, fn func(writtenTuple) error) error {
+	size, err := r.before.Past.Blocks(ctx, pg.RelFork{RelFileLocator: file}, r.before.LSN)
+	if err != nil {
+		return err
+	}
+	changed, err := ChangedBlocks(ctx, r.before.client, r.before.At, since, []pg.RelFileLocator{file})
+	if err != nil {
+		return err
+	}
+	blocks := Below(changed[file], size)
+	if changed == nil {
+		blocks = BlockRange(0, size)
+	}
+	return r.before.EachTuple(ctx, file, blocks, func(tid heap.TID, t heap.Tuple) error {
+		older, err1 := r.before.Inserted(ctx, t)
+		committed, err2 := r.after.Inserted(ctx, t)
+		was, err3 := r.before.Visible(ctx, t)
+		is, err4 := r.after.Visible(ctx, t)
+		if err := errors.Join(err1, err2, err3, err4); err != nil {
+			return err
+		}
+		if committed == older && was == is {
+			return nil
+		}
+		return fn(writtenTuple{Tuple: mvcc.Tuple{Tuple: t, TID: tid}, created: !older, removed: !is})
+	})
+}
+
+// newFile is a file that the transaction gave a table.
+type newFile struct {
+	pg.RelFileLocator
+	filled pg.LSN // at which pg_class first named it; it then had the copies and nothing else
+}
+
+// newFiles returns those of a table, in order.
+func (r *commitReader) newFiles(ctx context.Context, old *pgcatalog.Relation) (files []newFile, _ error) {
+	const pgClass, relfilenode, reltablespace = 1259, 88, 92
+	oid := binary.LittleEndian.Uint32
+	probe := TupleProbe{Pages: r.before.Past, File: r.catalog.Relations[pgClass].File}
+	err := r.eachWritten(ctx, probe.File, r.first, func(t writtenTuple) error {
+		row := DataOf(t.Tuple.Tuple)
+		if !t.created || len(row) < reltablespace+4 || oid(row) != old.Oid || oid(row[relfilenode:]) == old.File.Rel {
+			return nil
+		}
+		file := pg.RelFileLocator{Spc: cmp.Or(oid(row[reltablespace:]), probe.File.Spc), DB: old.File.DB, Rel: oid(row[relfilenode:])}
+		_, named, err := SearchBack(r.before.LSN, Exactly, func(lsn pg.LSN) (bool, error) {
+			if lsn <= r.first {
+				return false, nil
+			}
+			return probe.Exists(ctx, &mvcc.Version{Tuple: t.Tuple}, lsn)
+		})
+		files = append(files, newFile{file, named})
+		return err
+	})
+	slices.SortFunc(files, func(a, b newFile) int { return cmp.Compare(a.filled, b.filled) })
+	return slices.CompactFunc(files, func(a, b newFile) bool { return a.RelFileLocator == b.RelFileLocator }), err
+}
+
+// alteredColumns returns the names in the rows of pg_attribute that the transaction wrote for a table.
+func (r *commitReader) alteredColumns(ctx context.Context, table pg.Oid) (names []string, _ error) {
+	const pgAttribute, attname = 1249, 4
+	err := r.eachWritten(ctx, r.catalog.Relations[pgAttribute].File, r.first, func(t writtenTuple) error {
+		row := DataOf(t.Tuple.Tuple)
+		if t.created && len(row) > attname && binary.LittleEndian.Uint32(row) == table {
+			name, _, _ := bytes.Cut(row[attname:], []byte{0})
+			names = append(names, string(name))
+		}
+		return nil
+	})
+	return names, err
+}

@@ -1,0 +1,78 @@
+package rowlife
+
+import (
+	"flag"
+	"fmt"
+	"testing"
+
+	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/undomodel"
+)
+
+var histories = flag.Int("fold-histories", 100_000, "number of histories")
+
+// result is the outcome of one history.
+type result struct {
+	script, fault          string
+	unobstructed, conflict bool // of the first undo, if no key was reused and no table rewritten
+}
+
+func run(h undomodel.History) (r result) {
+	var model undomodel.Model
+	var db database
+	for i, step := range h {
+		if step.Recovery == nil {
+			r.script += fmt.Sprintf("/* %d */ %s\n", i, model.Commit(i, step.Statements))
+			db.commit(i, model.Evidence[:])
+			continue
+		}
+		outcome := db.undo(i, *step.Recovery)
+		r.script += fmt.Sprintf("-- %+v\n", *step.Recovery)
+		verdict := model.Judge(*step.Recovery, outcome)
+		if verdict.Unobstructed && model.Plain() {
+			r.unobstructed = true
+			r.conflict = outcome.Conflict
+		}
+		r.fault = verdict.Fault
+		if verdict.Fault != "" || verdict.Ambiguous {
+			break
+		}
+	}
+	return r
+}
+
+// The model judges Decide and Fold without a server. TestRandomHistories in its package also covers the readers and the SQL.
+func TestRandomHistories(t *testing.T) {
+	random := randtest.New(t)
+	total := *histories
+	if testing.Short() {
+		total /= 10
+	}
+	unobstructed := 0
+	for n := 0; n < total; {
+		h := undomodel.Generate(random, 1)[0]
+		if h[len(h)-1].Recovery.Rescue {
+			continue
+		}
+		n++
+		r := run(h)
+		if r.fault != "" {
+			r = run(undomodel.Shrink(h, func(candidates []undomodel.History) (failed []bool) {
+				for _, c := range candidates {
+					failed = append(failed, run(c).fault != "")
+				}
+				return failed
+			}))
+			t.Fatalf("history %d:\n%s%s", n, r.script, r.fault)
+		}
+		if r.conflict {
+			t.Fatalf("history %d has a needless conflict:\n%s", n, r.script)
+		}
+		if r.unobstructed {
+			unobstructed++
+		}
+	}
+	if unobstructed < total/10 {
+		t.Errorf("only %d of %d histories had to be undone completely", unobstructed, total)
+	}
+}

@@ -1,0 +1,77 @@
+package rowtrace
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+
+	"everpage/pageapi/mvcc"
+	"everpage/wal/heap"
+	"everpage/wal/pg"
+)
+
+// arrival is a tuple that no update chain leads to.
+type arrival struct {
+	identity uint64
+	// order sorts those with one identity. For a copy it is its xmin, which VACUUM FULL and CLUSTER keep. For an inserted
+	// tuple it is the end of its commit.
+	order uint64
+	tid   heap.TID
+}
+
+func (a arrival) compare(b arrival) int {
+	return cmp.Or(cmp.Compare(a.identity, b.identity), cmp.Compare(a.order, b.order))
+}
+
+// arrivalIndex finds arrivals by their identities. At first it has only those of the first batch of traces, so that a
+// small accident in a large table takes little memory.
+type arrivalIndex struct {
+	list    []arrival
+	wanted  map[uint64]bool // nil once the list is complete
+	taken   map[arrival]int // by the first of equal arrivals: how many of them traces have continued in
+	commits map[pg.LSN]mvcc.Commit
+}
+
+// cover returns an index that has the wanted identities. x may be nil. If necessary, read fills a new one.
+func (x *arrivalIndex) cover(wanted map[uint64]bool, read func(*arrivalIndex) error) (*arrivalIndex, error) {
+	next := &arrivalIndex{wanted: wanted, taken: map[arrival]int{}, commits: map[pg.LSN]mvcc.Commit{}}
+	if x != nil {
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(wanted)), func(id uint64) bool { return !x.wants(id) }) {
+			return x, nil
+		}
+		next.wanted = nil
+		next.taken = x.taken
+	}
+	if err := read(next); err != nil {
+		return nil, err
+	}
+	slices.SortFunc(next.list, func(a, b arrival) int {
+		return cmp.Or(a.compare(b), cmp.Compare(a.tid.Block, b.tid.Block), cmp.Compare(a.tid.Item, b.tid.Item))
+	})
+	return next, nil
+}
+
+func (x *arrivalIndex) wants(identity uint64) bool { return x.wanted == nil || x.wanted[identity] }
+
+// from returns the arrivals with an identity, from an order on.
+func (x *arrivalIndex) from(identity, order uint64) []arrival {
+	start, _ := slices.BinarySearchFunc(x.list, arrival{identity: identity, order: order}, arrival.compare)
+	end, _ := slices.BinarySearchFunc(x.list, arrival{identity: identity, order: math.MaxUint64}, arrival.compare)
+	return x.list[start:end]
+}
+
+// take returns the first of some arrivals. Without a key, equal rows are interchangeable, and it returns each only once.
+func (x *arrivalIndex) take(list []arrival, keyed bool) (_ arrival, ok bool) {
+	if len(list) == 0 {
+		return arrival{}, false
+	}
+	n := x.taken[list[0]]
+	if n >= len(list) || list[n].order != list[0].order {
+		return arrival{}, false
+	}
+	if !keyed {
+		x.taken[list[0]]++
+	}
+	return list[n], true
+}
