@@ -200,7 +200,11 @@ func (p *Program) execute(db database, r *Report, commit bool) error {
 		if err := db.exec("RELEASE everpage_matched;\n" + block(doubts+p.write())); err != nil {
 			return err
 		}
-		return p.reportWrites(db, r)
+		if err := p.reportWrites(db, r); err != nil {
+			return err
+		}
+		// Dropping the temporary tables may overflow the lock table. That must fail the rehearsal too, and not the COMMIT.
+		return db.exec("DISCARD TEMPORARY")
 	})
 }
 
