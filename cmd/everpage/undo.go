@@ -115,7 +115,7 @@ warns that it may be incomplete.
 	f.BoolVar(&u.Merge, "merge", false, "in rows that were updated since, revert the columns that no other transaction wrote")
 	f.StringArrayVar(&u.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
 	f.BoolVar(&u.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
-	f.BoolVar(&u.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused and that the undo has not run")
+	f.BoolVar(&u.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
 	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")

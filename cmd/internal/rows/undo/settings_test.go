@@ -105,6 +105,13 @@ func TestDefinitionsThatRejectOldRows_Slow(t *testing.T) {
 		"new_check": {
 			setup: threeRows, accident: "delete from t", later: "alter table t add check (v < 15) not valid", want: "(1,10) (3,)", conflicts: []string{"t id=2" + misfit},
 		},
+		"domain_default": {
+			setup: "create domain d int default 7 check (value > 0);" + threeRows + "alter table t alter v type d", accident: "alter table t drop v", want: "(1,10) (2,20) (3,)",
+		},
+		"orphans": {
+			setup:    threeRows + "create table c (id int primary key); insert into c values (1), (2), (9); alter table c add foreign key (id) references t not valid",
+			accident: "delete from c", later: "delete from t where id = 2", from: "c", want: "(1) (9)", conflicts: []string{"c id=2: "},
+		},
 		"identity": {
 			setup: threeRows + published, accident: "alter table t drop id",
 			from: "t, (select relreplident from pg_class where oid = 't'::regclass) c", want: "(,3,d) (10,1,d) (20,2,d)",
