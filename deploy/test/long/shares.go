@@ -149,6 +149,13 @@ var shares = []share{
 		tests:    []string{"TestFaultsOfAReleaseAreFound"},
 	},
 	{
+		name: "model-fold", suite: "undo-model", minutes: 1, covers: rowCode,
+		packages: []string{"cmd/internal/rows/rowlife"},
+		tests:    []string{"TestFoldOfRandomHistories"},
+		full:     []string{"-fold-histories=100000"},
+		slice:    []string{"-fold-histories=20000"},
+	},
+	{
 		name: "model-histories", suite: "undo-model", minutes: 3, covers: rowCode,
 		packages: []string{"deploy/test/undomodel"},
 		tests:    []string{"TestRandomHistories"},

@@ -66,7 +66,7 @@ func (db *database) commit(step int, evidence []undomodel.Evidence) {
 				next.parent = db.holder(undomodel.Parent, t.Row[1])
 			}
 			if owners[j] == nil {
-				owners[j] = db.identify(table, next, e.Renumbered, owners)
+				owners[j] = db.identify(step, table, next, e.Renumbered, owners)
 			}
 			if l := owners[j]; t.Origin == 0 && l.exists {
 				l.set(step, image{Row: l.Row, parent: l.parent}, false)
@@ -83,8 +83,9 @@ func (db *database) commit(step int, evidence []undomodel.Evidence) {
 	}
 }
 
-// identify returns the life of an inserted row.
-func (db *database) identify(table undomodel.Table, inserted image, renumbered bool, present []*life) *life {
+// identify returns the life of an inserted row. If it equals several deleted ones, rowtrace continues all of them, so that
+// none is inserted again. Here the others are in doubt from then on.
+func (db *database) identify(step int, table undomodel.Table, inserted image, renumbered bool, present []*life) (found *life) {
 	latest := func(l *life) int {
 		if l.exists {
 			return math.MaxInt
@@ -99,12 +100,19 @@ func (db *database) identify(table undomodel.Table, inserted image, renumbered b
 		if renumbered || l.log[len(l.log)-1].doubtful {
 			passage = Renumbered
 		}
-		if Decide(passage, l.Row == inserted.Row && l.parent == inserted.parent).Continues() {
-			return l
+		switch {
+		case !Decide(passage, l.Row == inserted.Row && l.parent == inserted.parent).Continues():
+		case found == nil:
+			found = l
+		default:
+			l.set(step, l.image, true)
 		}
 	}
-	db.lives = append(db.lives, &life{table: table})
-	return db.lives[len(db.lives)-1]
+	if found == nil {
+		found = &life{table: table}
+		db.lives = append(db.lives, found)
+	}
+	return found
 }
 
 func (i image) values() (texts [][]byte, hashes []uint64) {
@@ -181,16 +189,33 @@ func (db *database) read(log []entry, selected []int) (events []Event, span int)
 	return events, span
 }
 
-func (db *database) plans(r undomodel.Recovery) (plans []*plan) {
-	for _, l := range db.lives {
-		for i := 0; i < len(l.log); i++ {
-			if x := l.log[i]; !slices.Contains(r.Selected, x.step) || (!x.old.exists && !x.next.exists) {
+// joinReturns turns a selected deletion and return that have one label into an update, as rowchange does.
+func (db *database) joinReturns(log []entry, selected []int) (joined []entry) {
+	for _, x := range log {
+		if n := len(joined); n > 0 && !x.old.exists && x.next.exists && slices.Contains(selected, x.step) {
+			if last := &joined[n-1]; slices.Contains(selected, last.step) && db.event(*last).Label.Equal(db.event(x).Label) {
+				last.next = x.next
 				continue
 			}
-			events, span := db.read(l.log[i:], r.Selected)
+		}
+		joined = append(joined, x)
+	}
+	return joined
+}
+
+func (db *database) plans(r undomodel.Recovery) (plans []*plan) {
+	for _, l := range db.lives {
+		log := db.joinReturns(l.log, r.Selected)
+		for i := 0; i < len(log); i++ {
+			if x := log[i]; !slices.Contains(r.Selected, x.step) || (!x.old.exists && !x.next.exists) {
+				continue
+			}
+			events, span := db.read(log[i:], r.Selected)
 			i += span - 1
-			p := &plan{life: l, Reversal: Fold(events, []Column{{Key: true}, {}, {}}, l.Row[0] == l.log[i].next.Row[0])}
-			p.coupled = (p.Kind == Delete || p.vanished()) && slices.ContainsFunc(l.log[i:], func(x entry) bool { return x.doubtful })
+			p := &plan{life: l, Reversal: Fold(events, []Column{{Key: true}, {}, {}}, l.Row[0] == log[i].next.Row[0])}
+			p.coupled = (p.Kind == Delete || p.vanished()) && slices.ContainsFunc(log[i:], func(x entry) bool {
+				return slices.Contains(r.Selected, x.step) && (x.doubtful || !x.old.exists)
+			})
 			p.rejected = p.State != Pending || !p.judge(r.Merge)
 			plans = append(plans, p)
 		}

@@ -9,7 +9,7 @@ import (
 	"everpage/deploy/test/undomodel"
 )
 
-var histories = flag.Int("fold-histories", 100_000, "number of histories")
+var histories = flag.Int("fold-histories", 5_000, "number of histories")
 
 // result is the outcome of one history.
 type result struct {
@@ -42,12 +42,9 @@ func run(h undomodel.History) (r result) {
 }
 
 // The model judges Decide and Fold without a server. TestRandomHistories in its package also covers the readers and the SQL.
-func TestRandomHistories(t *testing.T) {
+func TestFoldOfRandomHistories(t *testing.T) {
 	random := randtest.New(t)
 	total := *histories
-	if testing.Short() {
-		total /= 10
-	}
 	unobstructed := 0
 	for n := 0; n < total; {
 		h := undomodel.Generate(random, 1)[0]

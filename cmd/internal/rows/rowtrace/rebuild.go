@@ -85,7 +85,7 @@ func (e *epoch) leave(ctx context.Context, traces []*Trace) error {
 		case r.exists():
 			present = append(present, r)
 		case renumbered && e.tracer.selects(commit.XID):
-			r.OldNumbering = true
+			r.Resumed = true
 		case renumbered && r.Fate == RowDeleted:
 			r.Fate = RowRenumbered
 			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: commit.XID, At: commit.Start, Doubtful: true})

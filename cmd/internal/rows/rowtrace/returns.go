@@ -196,6 +196,7 @@ func (s *search) try(ctx context.Context, commit mvcc.Commit) error {
 	if _, err := s.move(ctx, s.last, s.found); err != nil {
 		return err
 	}
+	s.Resumed = s.Resumed || s.found.tracer.selects(commit.XID)
 	if s.expected[undo] == nil || undo != deletion.Undo {
 		return s.record(ctx, commit, event, version{}, s.found)
 	}

@@ -39,8 +39,9 @@ type Trace struct {
 	AnyReturn bool
 
 	Fate Fate
-	// OldNumbering says that a selected transaction renumbered the table after the row was deleted.
-	OldNumbering bool
+	// Resumed says that after the row was deleted, a selected transaction inserted it again, or renumbered its table and
+	// so may have. What follows is then among the selected changes, as the life of an inserted row.
+	Resumed bool
 	// Events are appended to. Their columns are those of the traced table, where a dropped one stands for its successor.
 	Events []rowlife.Event
 

@@ -45,7 +45,7 @@ type row struct {
 }
 
 // mayLiveOn reports whether a deleted row may be among those that the selected transactions seem to have inserted.
-func (r *row) mayLiveOn() bool { return r.change.Link == rowlife.Unknown || r.trace.OldNumbering }
+func (r *row) mayLiveOn() bool { return r.change.Link == rowlife.Unknown || r.trace.Resumed }
 
 // resolve folds the lives of rows of one partition tree.
 func (h *history) resolve(ctx context.Context, changes []rowchange.Change) ([]row, error) {

@@ -47,6 +47,8 @@ func play(t *testing.T, scripts map[string]string) {
 					o.Merge = true
 				case "skip":
 					o.SkipConflicts = true
+				case "trust":
+					o.TrustKeys = true
 				case "add":
 					o.Merge, o.AddBack = true, []string{"t.a"}
 				default:
