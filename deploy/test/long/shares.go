@@ -151,8 +151,7 @@ var shares = []share{
 	{
 		name: "model-fold", suite: "undo-model", minutes: 1, covers: rowCode,
 		packages: []string{"cmd/internal/rows/rowlife"},
-		tests:    []string{"TestFoldOfRandomHistories"},
-		full:     []string{"-fold-histories=100000"},
+		tests:    []string{"TestFoldOfManyHistories"},
 		slice:    []string{"-fold-histories=20000"},
 	},
 	{

@@ -1,15 +1,12 @@
 package rowlife
 
 import (
-	"flag"
 	"fmt"
 	"testing"
 
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/undomodel"
 )
-
-var histories = flag.Int("fold-histories", 5_000, "number of histories")
 
 // result is the outcome of one history.
 type result struct {
@@ -42,9 +39,10 @@ func run(h undomodel.History) (r result) {
 }
 
 // The model judges Decide and Fold without a server. TestRandomHistories in its package also covers the readers and the SQL.
-func TestFoldOfRandomHistories(t *testing.T) {
+func TestFoldOfRandomHistories(t *testing.T) { checkHistories(t, 5000) }
+
+func checkHistories(t *testing.T, total int) {
 	random := randtest.New(t)
-	total := *histories
 	unobstructed := 0
 	for n := 0; n < total; {
 		h := undomodel.Generate(random, 1)[0]
