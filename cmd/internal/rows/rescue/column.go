@@ -104,7 +104,7 @@ func (c *columnRestorer) load(ctx context.Context) (*Result, error) {
 }
 
 // stage copies the keys and the rescued values. A row that has given up its key also gets the texts of its other values,
-// followed by its xmin if that is only suspected.
+// followed by its xmin if that is only suspected, or by 'moved' if it may live on under another key.
 func (c *columnRestorer) stage(ctx context.Context) error {
 	key, err := firsts(session.Query(ctx, c.source.conn, "SELECT ARRAY["+literals(rawNames(c.key))+"]"))
 	if err != nil {
@@ -115,9 +115,11 @@ func (c *columnRestorer) stage(ctx context.Context) error {
 		return err
 	}
 	xmin := "NULL"
-	if c.unverified = vacancies.files == nil && !c.TrustKeys; c.unverified {
+	c.unverified = vacancies.files == nil && !c.TrustKeys
+	if c.unverified {
 		vacancies.condition, xmin = "true", "p.xmin::pg_catalog.text"
 	}
+	xmin = fmt.Sprintf("CASE WHEN %s THEN 'moved' ELSE %s END", cmp.Or(vacancies.unidentified, "false"), xmin)
 	copied := slices.Concat(c.key, c.dropped)
 	query := fmt.Sprintf("SELECT %s, CASE WHEN %s THEN ARRAY[%s]::pg_catalog.text[] END FROM %s p", strings.Join(names(copied), ", "),
 		cmp.Or(vacancies.condition, "false"), strings.Join(append(names(c.others), xmin), "::pg_catalog.text, "), rowsOf(c.table.quoted(), c.table.partitioned))
@@ -227,7 +229,7 @@ CREATE TEMPORARY TABLE everpage_existing ON COMMIT DROP AS SELECT attname FROM p
 	// the table, queries for a key that several current or several rescued rows have, the UPDATE, its join condition, and
 	// the assignments that keep a row's values; then the columns, the other columns, SkipConflicts and unverified. A
 	// successor's value counts as unwritten if it is NULL, or the default with which the column was added. A row with a
-	// vacated key is the same row only if it has the staged xmin, or if it has other columns, and all are equal.
+	// vacated key is the same row only if it has the staged xmin, or if it has not moved and has other columns, all equal.
 	updateColumns = `DECLARE
     given text[] := ARRAY[%s];
     columns name[] := ARRAY[%s];
@@ -277,7 +279,8 @@ BEGIN
             RAISE WARNING '%% rows keep their current value in column %%', conflicts, o.attname;
         END IF;
     END LOOP;
-    EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%s, everpage_conflict = true FROM %%s t WHERE %%s AND s.everpage_vacated IS NOT NULL AND (%%s)
+    EXECUTE pg_catalog.format('UPDATE ` + staged + ` s SET %%s, everpage_conflict = true FROM %%s t WHERE %%s AND s.everpage_vacated IS NOT NULL
+            AND (%%s OR s.everpage_vacated[pg_catalog.cardinality(s.everpage_vacated)] = ''moved'')
             AND t.xmin::text IS DISTINCT FROM s.everpage_vacated[pg_catalog.cardinality(s.everpage_vacated)]',
         given[6], target, given[5], (SELECT coalesce(pg_catalog.string_agg(pg_catalog.format(
                 't.%%I::text COLLATE "C" IS DISTINCT FROM s.everpage_vacated[%%s]::%%s::text', attname, n, pg_catalog.format_type(atttypid, atttypmod)), ' OR '), 'true')

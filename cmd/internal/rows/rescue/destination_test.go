@@ -21,20 +21,20 @@ func succeed(t *testing.T, err error) {
 	}
 }
 
-// rescueFrom rescues tables from a database that is a copy of the recorded one. how is "copy", "append", "skip",
+// prepareBatch selects tables from a database that is a copy of the recorded one. how is "copy", "append", "skip",
 // "definition", "partial", or the name of a column.
-func rescueFrom(t *testing.T, r *recording.Recording, past, how string, tables ...string) error {
+func prepareBatch(t *testing.T, r *recording.Recording, past, how string, tables ...string) (b *Batch, from, to *pgconn.PgConn) {
 	ctx := t.Context()
 	config, err := pgconn.ParseConfig(r.Primary.URI(recording.Database))
 	succeed(t, err)
-	to, err := pgconn.ConnectConfig(ctx, config)
+	to, err = pgconn.ConnectConfig(ctx, config)
 	succeed(t, err)
-	defer to.Close(ctx)
+	t.Cleanup(func() { to.Close(ctx) })
 	config.RuntimeParams = session.Params(pgtest.DefaultMajor)
-	from, err := Connect(ctx, config, past)
+	from, err = Connect(ctx, config, past)
 	succeed(t, err)
-	defer from.Close(ctx)
-	b := Batch{AllowPartial: how == "partial"}
+	t.Cleanup(func() { from.Close(ctx) })
+	b = &Batch{AllowPartial: how == "partial"}
 	for _, table := range tables {
 		request := Request{Table: table, SkipConflicts: how == "skip"}
 		switch how {
@@ -51,7 +51,14 @@ func rescueFrom(t *testing.T, r *recording.Recording, past, how string, tables .
 		b.Tables = append(b.Tables, request)
 	}
 	succeed(t, b.UseHistory(ctx, r.Pages, r.Start, to))
-	_, err = b.Into(ctx, from, to)
+	return b, from, to
+}
+
+func rescueFrom(t *testing.T, r *recording.Recording, past, how string, tables ...string) error {
+	b, from, to := prepareBatch(t, r, past, how, tables...)
+	defer from.Close(t.Context())
+	defer to.Close(t.Context())
+	_, err := b.Into(t.Context(), from, to)
 	return err
 }
 

@@ -456,7 +456,7 @@ const detailsQuery = `SELECT o.*, what, a, b FROM ` + objectsItem + `, LATERAL (
 		('fill', ` + notNull + ` AND atthasdef AND attgenerated = '',
 			format('BEGIN IF EXISTS (SELECT FROM %1$s t WHERE t.%2$I IS NOT DISTINCT FROM NULL) THEN
 				UPDATE %1$s t SET %2$I = DEFAULT WHERE t.%2$I IS NOT DISTINCT FROM NULL; END IF; END', attrelid::regclass, attname), ''),
-		('not null', attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, contype, conkey[1], convalidated) = (attrelid, 'n', attnum, false)),
+		('not null', attnotnull AND NOT EXISTS (SELECT FROM pg_constraint WHERE (conrelid, contype, conkey[1]) = (attrelid, 'n', attnum) AND NOT (convalidated AND conislocal)),
 			(SELECT coalesce(min(format('ALTER TABLE %s ADD CONSTRAINT %I %s', attrelid::regclass, conname, pg_get_constraintdef(oid))), alter_column || 'NOT NULL')
 				FROM pg_constraint WHERE (conrelid, contype, conkey[1], coninhcount) = (attrelid, 'n', attnum, 0)), ''),
 		('properties', true, concat_ws(';', format('COMMENT ON COLUMN %s.%I IS ', attrelid::regclass, attname) || quote_literal(col_description(attrelid, attnum)),

@@ -121,11 +121,12 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 		t = &observed{retypings: map[string]*retyping{}, created: slices.ContainsFunc(o.plan.Objects.Created, func(created *objects.Object) bool {
 			return created.ID == objects.ID{Class: objects.Relations, OID: top.OID}
 		})}
-		if o.tables[top] = t; o.plan.selected == nil || !o.plan.selectsTable(top) {
+		o.tables[top] = t
+		if o.plan.selected == nil || !o.plan.selectsTable(top) {
 			t.records = objects.RecordsIn(top)
 		}
 	}
-	if t.created && c.Kind == rowchange.Insert || t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten {
+	if (t.created && c.Kind == rowchange.Insert) || (t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten) {
 		t.kept++
 		return true
 	}

@@ -82,7 +82,7 @@ func TestRestoredObjectsInEachSituation(t *testing.T) {
 func subscribe(t *testing.T, subscriber, publisher *pgtest.Server, name, tables string) (compare func()) {
 	path := "set search_path = " + name
 	for _, server := range []*pgtest.Server{subscriber, publisher} {
-		server.MustSQL(t, recording.Database, path, "create table beat (n int)")
+		server.MustSQL(t, recording.Database, path, "create table beat (n int); create table busy (id int, v int)")
 	}
 	publisher.MustSQL(t, recording.Database, path, "create publication "+name+" for "+tables)
 	subscriber.MustSQL(t, recording.Database, fmt.Sprintf("create subscription %[1]s connection '%s' publication %[1]s", name, publisher.URI(recording.Database)))
@@ -97,7 +97,7 @@ func subscribe(t *testing.T, subscriber, publisher *pgtest.Server, name, tables 
 		if err != nil {
 			t.Fatalf("%v\n%s", err, subscriber.LogTail())
 		}
-		rows := sortedRows("(select id, v from " + name + ".t) t")
+		rows := sortedRows("(select id, v from " + name + ".t union all table " + name + ".busy) t")
 		got := subscriber.MustSQL(t, recording.Database, rows)[0][0]
 		if want := publisher.MustSQL(t, recording.Database, rows)[0][0]; got != want {
 			t.Fatalf("the subscriber has %s, and the publisher %s", got, want)
@@ -110,7 +110,7 @@ func subscribe(t *testing.T, subscriber, publisher *pgtest.Server, name, tables 
 func TestUndoWithSubscribers(t *testing.T) {
 	const keyless = "create table t (id int, v int); alter table t replica identity full; insert into t values (1, 1), (2, 2)"
 	const byIndex = "create table t (id int not null, v int); create unique index i on t (id); alter table t replica identity using index i; insert into t values (1, 1), (2, 2)"
-	const all, viaRoot = "all tables", "table beat, t with (publish_via_partition_root)"
+	const all, viaRoot = "all tables", "table beat, busy, t with (publish_via_partition_root)"
 	const withDefault = partitioned + "; create table t3 partition of t for values in (3, 4); create table rest partition of t default; insert into t values (3)"
 	s := newObjectScene(t, "alter system set wal_level = logical", "alter system set wal_retrieve_retry_interval = 100")
 	succeed(t, s.Primary.Restart(t.Context()))
@@ -130,7 +130,7 @@ func TestUndoWithSubscribers(t *testing.T) {
 		refused             bool
 	}{
 		{name: "keyless", setup: keyless, tables: all, accident: "drop table t"},
-		{name: "listed", setup: byIndex, tables: "table beat, t", accident: "drop table t"},
+		{name: "listed", setup: byIndex, tables: "table beat, busy, t", accident: "drop table t"},
 		{name: "with other rows", setup: threeRows, tables: all, accident: "alter table beat replica identity full; delete from beat; drop table t"},
 		{name: "successor", setup: keyless, tables: all, accident: "drop table t; create table t (id int, v int)"},
 		{name: "partition", setup: withDefault, tables: viaRoot, accident: "drop table t3", later: "insert into t values (4)"},
@@ -141,7 +141,7 @@ func TestUndoWithSubscribers(t *testing.T) {
 		{name: "key", setup: threeRows, tables: all, accident: "alter table t drop id"},
 		{name: "index", setup: byIndex, tables: all, accident: "update t set v = 0; drop index i"},
 		{name: "written first", setup: threeRows, tables: all, accident: "delete from t where id = 1; drop table t", refused: true},
-		{name: "truncated first", setup: threeRows, tables: "table beat, t", accident: "truncate t / drop table t", refused: true},
+		{name: "truncated first", setup: threeRows, tables: "table beat, busy, t", accident: "truncate t / drop table t", refused: true},
 		{name: "truncated at once", setup: threeRows, tables: all, accident: "truncate t; drop table t", refused: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -161,7 +161,14 @@ func TestUndoWithSubscribers(t *testing.T) {
 					t.Fatalf("%v: %s", err, out)
 				}
 			} else {
-				_, err := s.apply(t, plan)
+				busy, err := s.Primary.Conn(t.Context(), recording.Database)
+				succeed(t, err)
+				defer busy.Close(t.Context())
+				_, err = busy.Exec(t.Context(), "begin; insert into s.busy values (-1)") // it stays open during the undo
+				succeed(t, err)
+				_, err = s.apply(t, plan)
+				succeed(t, err)
+				_, err = busy.Exec(t.Context(), "insert into s.busy values (-2); commit")
 				succeed(t, err)
 			}
 			s.Commit("update s.t set v = 99 where id = 2")
@@ -193,6 +200,21 @@ func (s *objectScene) applyAfterRefusal(t *testing.T, plan *undo.Plan, pattern s
 	return steps
 }
 
+// The rows that the first undo moves out of the default partition equal a restored one.
+func TestUndoPartitionTwice(t *testing.T) {
+	s := newObjectScene(t, `create table t (n int) partition by list (n); create table t1 partition of t for values in (1);
+		create table rest partition of t default; insert into t values (1)`)
+	accident := s.Commit("drop table t1")
+	s.Commit("insert into t values (1), (1), (2)")
+	for range 2 {
+		_, err := s.apply(t, s.plan(t, accident))
+		succeed(t, err)
+		if got := s.value(t, sortedRows("t")); got != "(1) (1) (1) (2)" {
+			t.Fatalf("the rows are %s", got)
+		}
+	}
+}
+
 func TestUndoSchemaOfAThousandTables(t *testing.T) {
 	const tables = 1000
 	s := newObjectScene(t, "alter system set max_connections = 100", "create schema s")
@@ -200,7 +222,7 @@ func TestUndoSchemaOfAThousandTables(t *testing.T) {
 	s.Commit(numbered("create table s.t%[1]d (id int primary key, v text); insert into s.t%[1]d values (1, 'v');", tables))
 	accident := s.Commit("drop schema s cascade")
 	plan := s.plan(t, accident)
-	if _, err := s.apply(t, plan); err != nil {
+	if _, err := s.execute(t, plan, (*undo.Program).Rehearse); err != nil {
 		t.Log(err)
 		advice := regexp.MustCompile(`up to (\d+) locks. Raise max_locks_per_transaction`).FindStringSubmatch(err.Error())
 		if advice == nil {
@@ -209,9 +231,9 @@ func TestUndoSchemaOfAThousandTables(t *testing.T) {
 		raised := s.value(t, "select current_setting('max_locks_per_transaction')::int + "+advice[1]+" / current_setting('max_connections')::int")
 		s.Primary.MustSQL(t, recording.Database, "alter system set max_locks_per_transaction = "+raised)
 		succeed(t, s.Primary.Restart(t.Context()))
-		_, err = s.apply(t, plan)
-		succeed(t, err)
 	}
+	_, err := s.apply(t, plan)
+	succeed(t, err)
 	if got := s.value(t, "select 0"+numbered(" + (select count(*) from s.t%d)", tables)); got != strconv.Itoa(tables) {
 		t.Errorf("%s rows have returned", got)
 	}

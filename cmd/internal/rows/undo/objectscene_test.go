@@ -2,6 +2,7 @@ package undo_test
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -62,6 +63,10 @@ func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *undo.Pla
 
 // apply returns what the report says about objects. Conflicts are an error.
 func (s *objectScene) apply(t *testing.T, plan *undo.Plan) (string, error) {
+	return s.execute(t, plan, (*undo.Program).Apply)
+}
+
+func (s *objectScene) execute(t *testing.T, plan *undo.Plan, how func(*undo.Program, context.Context, *pgconn.PgConn) (*undo.Report, error)) (string, error) {
 	conn, err := pgconn.Connect(t.Context(), s.Primary.URI(recording.Database))
 	succeed(t, err)
 	defer conn.Close(t.Context())
@@ -69,7 +74,7 @@ func (s *objectScene) apply(t *testing.T, plan *undo.Plan) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	report, err := program.Apply(t.Context(), conn)
+	report, err := how(program, t.Context(), conn)
 	if err != nil {
 		return "", err
 	}

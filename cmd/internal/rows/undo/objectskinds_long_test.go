@@ -52,7 +52,7 @@ func (s *objectScene) contents(t *testing.T) map[string]int {
 	succeed(t, err)
 	counts := map[string]int{}
 	heading := ""
-	columnOrder := strings.NewReplacer("base (v, id)", "base (id, v)", "ON buyer, id", "ON id, buyer") // of a publication and of statistics
+	columnOrder := strings.NewReplacer("(v, id) WHERE", "(id, v) WHERE", "ON buyer, id", "ON id, buyer") // of a publication and of statistics
 	for line := range strings.Lines(columnOrder.Replace(string(dump))) {
 		if strings.HasPrefix(line, "-- Name: ") {
 			heading, _, _ = strings.Cut(line, ";")
