@@ -327,7 +327,8 @@ func (s undoScene) testSeveral() {
 
 	s.commit("create table p (id int primary key) partition by range (id); create table p1 partition of p for values from (0) to (9); create table p2 partition of p default; insert into p values (1)")
 	move := s.commit("update p set id = 10")
-	s.refused(move, "moved between partitions", s.into("--table", "p", "--where", "id = 10")...)
+	s.wantConflicts(s.undo(7, move, s.into("--table", "p", "--where", "id = 10")...).Conflicts, "p 10")
+	s.wantRows("p", "(10)")
 	s.refused(move, "in partition public.p2 alone", s.into("--table", "p2")...)
 }
 
