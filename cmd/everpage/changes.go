@@ -20,7 +20,7 @@ import (
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/undoscope"
+	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/target"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -285,7 +285,7 @@ func (f *changesFlags) showRows(cmd *cobra.Command, g *globals, pool *clone.Pool
 		w = rowout.NewWriter(cmd.OutOrStdout(), options)
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: undoscope.Qualify(ctx, source, set, tables), Progress: progress}, w.WriteChange)
+		report, err := source.NetChanges(ctx, set, rowchange.Filter{Tables: undo.Qualify(ctx, source, set, tables), Progress: progress}, w.WriteChange)
 		finish = func() error {
 			report.Notes = slices.Concat(set.Notes, report.Notes, notes)
 			return w.FinishReport(report, incident.Suggest(report, len(tables) > 0)...)

@@ -13,7 +13,7 @@ import (
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/undoscope"
+	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/target"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
@@ -118,7 +118,7 @@ func (s *selectionFlags) withSet(ctx context.Context, g *globals, targets *targe
 	read := func(span rowout.Span) error {
 		s.From, s.To = span.From, span.To
 		stop := showElapsed(g, "selecting transactions")
-		set, err := undoscope.Select(ctx, source, rowchange.Selection{
+		set, err := undo.Select(ctx, source, rowchange.Selection{
 			XIDs: s.XIDs, Branch: span.Branch, From: s.From, To: s.To, Touching: s.touching, Kinds: s.Kinds, Matching: s.Matching,
 		})
 		stop()

@@ -19,7 +19,6 @@ import (
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/rows/undoguard"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/cmd/internal/target"
 	"everpage/wal/pg"
 )
@@ -202,8 +201,8 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	err = u.withSet(ctx, g, targets, source, now.Branch, func(set *rowchange.Set) error {
 		progress, stop := showDiffProgress(g, new(atomic.Int64))
 		defer stop()
-		u.Progress, u.Tables = progress, undoscope.Qualify(ctx, source, set, u.Tables)
-		outline, err := undoscope.NewOutline(ctx, source, now, set)
+		u.Progress, u.Tables = progress, undo.Qualify(ctx, source, set, u.Tables)
+		outline, err := undo.NewOutline(ctx, source, now, set)
 		if err == nil {
 			plan, err = undo.Read(ctx, outline, u.Options)
 		}

@@ -80,7 +80,10 @@ func (l *bankBook) transact(ctx context.Context, conn *pgx.Conn, random *rand.Ra
 		if err := record(balances, -1, book, from, -1); err != nil {
 			return err
 		}
-		time.Sleep(time.Duration(random.IntN(40)) * time.Millisecond) // so that nearly always some rows are locked
+		// A slow statement, so that some rows are locked nearly all the time.
+		if _, err := tx.Exec(ctx, "select pg_sleep($1)", random.Float64()*0.04); err != nil {
+			return err
+		}
 		return record(balances, 1, book, from+1+random.IntN(allAccounts-from), 1)
 	})
 	if err != nil {

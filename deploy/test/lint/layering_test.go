@@ -61,7 +61,7 @@ var rowLayers = [][]string{
 	{"sequences", "stored"},
 	{"rowchange"},
 	{"objects", "rowout", "rowtrace", "undoguard"},
-	{"rescue", "rowhistory", "undoscope"},
+	{"rescue", "rowhistory"},
 	{"undo"},
 	{"changelist"},
 }
@@ -155,7 +155,6 @@ var may = map[string][]string{
 	"cmd/internal/rows/objects":          rows,
 	"cmd/internal/rows/rowhistory":       rows,
 	"cmd/internal/rows/rowout":           rows,
-	"cmd/internal/rows/undoscope":        rows,
 	"cmd/internal/rows/undomark":         rows,
 	"cmd/internal/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/internal/rows/undoguard":        append([]string{"wal", "wal/retry"}, rows...),

@@ -138,6 +138,23 @@ var shares = []share{
 		slice:    []string{"-ddl-major=$dumpMajor"},
 	},
 	{
+		name: "undo-objects", suite: "rows", minutes: 5, covers: rowCode,
+		packages: []string{"cmd/internal/rows/undo"},
+		tests:    []string{"TestRestoredObjectsInEachSituation", "TestUndoWithSubscribers", "TestUndoPartitionTwice", "TestUndoDropOfEveryKind"},
+		slice:    []string{"-ddl-major=$dumpMajor", "-ddl-sample=5"},
+	},
+	{
+		name: "undo-schema", suite: "rows", minutes: 4, covers: rowCode,
+		packages: []string{"cmd/internal/rows/undo"},
+		tests:    []string{"TestUndoSchemaOfAThousandTables"},
+	},
+	{
+		name: "undo-repeats", suite: "rows", minutes: 2, covers: rowCode,
+		packages: []string{"cmd/internal/rows/undo"},
+		tests:    []string{"TestUndosOfRandomUndos"},
+		slice:    []string{"-repeat-histories=30"},
+	},
+	{
 		name: "row-trace", suite: "rows", minutes: 1, covers: rowCode,
 		packages: []string{"cmd/internal/rows/rowtrace"},
 		tests:    []string{"TestTraceOfCounter"},

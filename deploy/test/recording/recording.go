@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"strconv"
 	"testing"
@@ -131,6 +132,7 @@ func (r *Recording) Clone(ctx context.Context, at pageapi.Position, fn func(*pgc
 		return err
 	}
 	dir := filepath.Join(r.t.TempDir(), "data")
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }() // a test may take hundreds
 	if err := datadir.Write(ctx, tree, dir, datadir.WriteOptions{Unsynced: true}); err != nil {
 		return err
 	}

@@ -12,7 +12,6 @@ import (
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
 	"everpage/cmd/internal/rows/undomark"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
@@ -166,8 +165,8 @@ func (i *Incident) XIDs() (xids []pg.TransactionID) {
 // advise derives an incident's command from the outline of its undo. An undo that cannot be outlined would fail, so the
 // error becomes the incident's note.
 func (a *Advisor) advise(ctx context.Context, i *Incident) {
-	var obstacle *undoscope.Obstacle
-	outline, err := undoscope.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
+	var obstacle *undo.Obstacle
+	outline, err := undo.NewOutline(ctx, a.Source, a.Now, &rowchange.Set{Branch: a.Now.Branch, Transactions: i.members})
 	if err == nil {
 		i.Status, i.objects = statusOf(outline.Undos, i.members...), outline.Objects
 		if labels := objects.Labels(i.objects.Destroyed); len(labels) > 0 && i.Kind == "drop" {
@@ -179,7 +178,7 @@ func (a *Advisor) advise(ctx context.Context, i *Incident) {
 		obstacle, err = outline.Obstacle(ctx)
 	}
 	if err != nil {
-		obstacle = &undoscope.Obstacle{Reason: "could not plan the undo: " + err.Error()}
+		obstacle = &undo.Obstacle{Reason: "could not plan the undo: " + err.Error()}
 	}
 	switch {
 	case i.settled():

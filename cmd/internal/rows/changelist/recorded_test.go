@@ -11,7 +11,7 @@ import (
 	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
-	"everpage/cmd/internal/rows/undoscope"
+	"everpage/cmd/internal/rows/undo"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 )
@@ -40,7 +40,7 @@ func TestRecordedNotable(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		names := undoscope.Qualify(t.Context(), source, set, []pgcatalog.RelName{{Relation: "twice"}, {Relation: "elsewhere"}})
+		names := undo.Qualify(t.Context(), source, set, []pgcatalog.RelName{{Relation: "twice"}, {Relation: "elsewhere"}})
 		if names[0].Database != recording.Database || names[1].Database != "" {
 			t.Errorf("%s: the names are %#v", sql, names)
 		}

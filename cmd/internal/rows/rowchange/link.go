@@ -61,7 +61,7 @@ func (c *comparison) setStep(change *Change) {
 	}
 	if change.Kind == Update {
 		for i, column := range change.Table.Columns {
-			if s.loses(change.Table.Columns, i, column.Dropped) {
+			if c.loses(&s, i, column.Dropped) {
 				s.Changed = append(s.Changed, i)
 			}
 		}
@@ -72,9 +72,9 @@ func (c *comparison) setStep(change *Change) {
 
 // loses reports whether a selected update replaced a value that an undo would restore. drops says that it dropped the
 // column. A column that the selected transactions added has an old value only if another transaction stored one.
-func (s *Step) loses(columns []Column, i int, drops bool) bool {
+func (f Filter) loses(s *Step, i int, drops bool) bool {
 	if drops {
-		return losesValue(columns, i, s.Old[i])
+		return f.losesValue(s.To.Table, i, s.Old[i])
 	}
-	return !sameValue(s.Old[i], s.New[i]) && (!columns[i].Added || s.Old[i] != nil)
+	return !sameValue(s.Old[i], s.New[i]) && (!s.To.Table.Columns[i].Added || s.Old[i] != nil)
 }

@@ -211,7 +211,7 @@ func (r *netRow) added(t transition, values [][]byte) {
 	s.Changed = nil
 	for i, column := range columns {
 		lostBefore := column.Dropped && r.old.hasLost(s.From.Table.Columns[i].Number)
-		if !lostBefore && s.loses(columns, i, d.hasLost(column.Number)) {
+		if !lostBefore && r.loses(s, i, d.hasLost(column.Number)) {
 			s.Changed = append(s.Changed, i)
 		}
 	}

@@ -34,20 +34,24 @@ func (f Filter) wanted(c *Change) bool {
 		return true
 	}
 	for i := range columns {
-		if f.DroppedColumns && columns[i].Dropped && losesValue(columns, i, c.Old[i]) {
+		if f.DroppedColumns && columns[i].Dropped && f.losesValue(c.Table, i, c.Old[i]) {
 			return true
 		}
 	}
 	return false
 }
 
-// Differs reports whether a change that was read with Filter.DroppedColumns would be listed without Filter.Unchanged.
-func (c *Change) Differs() bool { return Filter{DroppedColumns: true}.wanted(c) }
+// Differs reports whether a change would be listed without Unchanged.
+func (f Filter) Differs(c *Change) bool {
+	f.Unchanged = false
+	return f.wanted(c)
+}
 
 // losesValue reports whether dropping a column loses anything of a row. NULL counts where the row could get a default
 // instead: from the column's successor, or from its type, which may be a domain unless it is built in.
-func losesValue(columns []Column, dropped int, value []byte) bool {
-	return value != nil || successor(columns, dropped) >= 0 || strings.Contains(columns[dropped].Type, ".")
+func (f Filter) losesValue(t *Table, dropped int, value []byte) bool {
+	c := &t.Columns[dropped]
+	return value != nil || successor(t.Columns, dropped) >= 0 || strings.Contains(c.Type, ".") || (f.Succeeded != nil && f.Succeeded(t, c))
 }
 
 // successor returns the index of the column that took the name of a dropped one, or -1.

@@ -216,6 +216,8 @@ type Filter struct {
 	// DroppedColumns adds the rows that lost a value to a dropped column, as Updates that have the value in Old. NULL
 	// counts as a value if another column took the name.
 	DroppedColumns bool
+	// Succeeded, unless nil, reports whether another column may have taken the name of a dropped one after the changes.
+	Succeeded func(*Table, *Column) bool
 	// Lives makes every Change that of one row. A row that was replaced under its key then comes as a Delete and an
 	// Insert.
 	Lives bool

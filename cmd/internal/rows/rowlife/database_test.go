@@ -272,6 +272,11 @@ func (db *database) violates(p *plan, plans []*plan) bool {
 	if (coupled && incomplete && p.Kind != Update) || (p.Kind == Delete && p.exists && !removed) {
 		return true
 	}
+	return p.breaksKey(after)
+}
+
+// breaksKey reports whether a plan causes a duplicate key or an orphan among the rows after the undo.
+func (p *plan) breaksKey(after map[*life]image) bool {
 	for l, row := range after {
 		duplicate := l != p.life && l.table == p.table && p.next.exists && row.Row[0] == p.next.Row[0]
 		orphan := row.parent != nil && (!after[row.parent].exists || after[row.parent].Row[0] != row.Row[1])

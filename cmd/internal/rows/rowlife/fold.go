@@ -37,6 +37,8 @@ type Reversal struct {
 	Written  []bool   // by column, or nil: another transaction has changed it from New
 	Stuck    []bool   // by column, or nil: it has a change that Old does not revert
 	Settled  []int    // the columns with such a change that an earlier undo has reported
+	// Overwritten says that an undo has updated this inserted row into a deleted one, whose life does not show that.
+	Overwritten bool
 	// Writer is the last other transaction that wrote the row after a remaining change, or 0.
 	Writer pg.TransactionID
 	// The values in Old were those of the row at positions from From through Until.
@@ -59,6 +61,7 @@ func Fold(life []Event, columns []Column, sameKey bool) Reversal {
 		f.foldColumn(i, inserted)
 	}
 	f.Writer = f.lastWriter()
+	f.Overwritten = slices.ContainsFunc(f.existence, func(w *write) bool { return w.Kind == Update && w.Undo.Standing })
 	switch {
 	case inserted && deleted, !inserted && life[0].Kind == Insert, f.From == 0:
 		f.State = Void

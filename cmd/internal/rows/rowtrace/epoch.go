@@ -41,6 +41,8 @@ type epoch struct {
 	rebuild  *pageread.Rebuild        // into next; nil before examine
 	copies   *arrivalIndex            // the tuples at the start
 	inserted map[string]*arrivalIndex // by the columns that identify them
+
+	reinsertions map[*undomark.Mark]reinsertion
 }
 
 // timeline is the epochs of a table, in order. It has gaps where no readable table has its OID or its name.
@@ -114,6 +116,7 @@ func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg
 			continue
 		}
 		e := &epoch{Period: periods.Periods[i], tracer: t, table: table, relation: relation, inserted: map[string]*arrivalIndex{}}
+		e.reinsertions = map[*undomark.Mark]reinsertion{}
 		if i > 0 && periods.Definitions[i-1] != nil {
 			e.previous = list[len(list)-1]
 			e.previous.next = e

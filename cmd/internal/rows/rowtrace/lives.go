@@ -41,6 +41,14 @@ func (t *Tracer) Lives(ctx context.Context, changes []rowchange.Change) ([]Trace
 			return nil, err
 		}
 	}
+	for i := range traces {
+		if changes[i].Kind != rowchange.Delete {
+			continue
+		}
+		if err := t.doubtAbsence(ctx, &traces[i]); err != nil {
+			return nil, err
+		}
+	}
 	return traces, nil
 }
 
@@ -77,7 +85,7 @@ func (t *Tracer) hashSteps(ctx context.Context, changes []rowchange.Change, trac
 				places = append(places, s.From)
 				results = append(results, &traces[i].Events[j].Before)
 			}
-			if s.Undo != nil && !s.Selected {
+			if s.Undo != nil {
 				places = append(places, s.To)
 				results = append(results, &traces[i].Events[j].After)
 			}

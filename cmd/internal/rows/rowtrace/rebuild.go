@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"everpage/cmd/internal/rows/pageread"
 	"everpage/cmd/internal/rows/rowchange"
@@ -43,7 +44,9 @@ func (e *epoch) examine(ctx context.Context) (_ *pageread.Rebuild, err error) {
 	}
 	t := e.tracer
 	change := pageread.FileChange{Branch: t.Until.Branch, Commit: e.ending(), Old: e.relation, New: e.next.relation, TrustKeys: t.TrustKeys}
-	if e.sharesKey(e.next) {
+	// That a rewrite kept one column says nothing about the keys in its successor.
+	replaced := func(i int) bool { return e.attributes[i].Number != e.next.attributes[i].Number }
+	if e.sharesKey(e.next) && (t.TrustKeys || !slices.ContainsFunc(e.table.Key, replaced)) {
 		for _, i := range e.table.Key {
 			change.Key = append(change.Key, int16(e.attributes[i].Number))
 		}
@@ -152,19 +155,21 @@ func (e *epoch) findCopies(ctx context.Context, traces []*Trace) error {
 	wholeOld, wholeNext := e.withAllColumns()
 	return next.readTuples(ctx, m, tids, func(i int, found version) error {
 		r, passage := paired[i], e.rebuild.To(found.TID)
-		equal := false
-		if passage == rowlife.Opaque {
-			columns, err := version{wholeOld, r.last.Tuple, r.TID, r.last.at}.differences(ctx, version{wholeNext, found.Tuple, found.TID, found.at})
-			if err != nil {
+		written, err := version{wholeOld, r.last.Tuple, r.TID, r.last.at}.differences(ctx, version{wholeNext, found.Tuple, found.TID, found.at})
+		if err != nil {
+			return err
+		}
+		equal := len(written) == 0
+		if equal && passage == rowlife.Opaque && e.sharesKey(next) { // without a key, the undo compares whole rows itself
+			if equal, err = r.last.equals(ctx, found, 0); err != nil {
 				return err
 			}
-			equal = len(columns) == 0
 		}
 		if rowlife.Decide(passage, equal) != rowlife.Same {
 			return nil
 		}
 		columns, err := r.move(ctx, r.last, found)
-		if err != nil || len(columns) == 0 {
+		if err != nil || len(columns)+len(written) == 0 {
 			return err
 		}
 		return r.record(ctx, e.ending(), rowlife.Event{Kind: rowlife.Update, Changed: columns}, r.last, found)

@@ -35,14 +35,33 @@ func (r *Trace) deletion() *rowlife.Event {
 	}
 }
 
+// undosOfDeletion returns the later undos that name the last deletion. If that took back an undo, the row is deleted again
+// as it was before, so the undos of the previous deletion count too.
+func (r *Trace) undosOfDeletion() (undos []*undomark.Mark) {
+	for _, e := range slices.Backward(r.Events) {
+		if e.Kind != rowlife.Delete {
+			continue
+		}
+		for _, undo := range e.UndoneBy {
+			if undo.End > r.At && !slices.Contains(undos, undo) {
+				undos = append(undos, undo)
+			}
+		}
+		if e.Undo == nil {
+			break
+		}
+	}
+	return undos
+}
+
 // restorers returns the undos in the epoch that may have inserted a deleted row. An undo itself updates some rows by
 // deleting and inserting them.
 func (e *epoch) restorers(r *Trace) (undos []*undomark.Mark) {
 	deletion := r.deletion()
-	if deletion.Undo != nil && !deletion.Selected {
+	if deletion.Undo != nil {
 		undos = append(undos, deletion.Undo)
 	}
-	return slices.DeleteFunc(append(undos, deletion.UndoneBy...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
+	return slices.DeleteFunc(append(undos, r.undosOfDeletion()...), func(m *undomark.Mark) bool { return m.End < e.After || m.End > e.Until })
 }
 
 // acceptsEqual reports whether any inserted row with equal values is a deleted one. Without a key, it is a duplicate.
@@ -69,8 +88,6 @@ func (e *epoch) findReturns(ctx context.Context, absent []*Trace) (returned []*T
 		for _, r := range traces {
 			if r.exists() {
 				returned = append(returned, r)
-			} else {
-				e.doubtWiderUndos(r)
 			}
 		}
 	}
@@ -102,26 +119,52 @@ func (e *epoch) searchReturns(ctx context.Context, origin *epoch, traces []*Trac
 	for _, s := range searches {
 		s.listCandidates(index, key, origin.sharesKey(e))
 	}
+	return e.tryCandidates(ctx, searches, index, origin.common(e))
+}
+
+// tryCandidates reads the next candidate of each search, until all have ended. A key that is reused often gives many
+// searches the same candidates, so those that are known to differ in the compared columns are not read again.
+func (e *epoch) tryCandidates(ctx context.Context, searches []*search, index *arrivalIndex, compared []int) error {
+	contents := map[arrival]uint64{}
 	for {
-		searches = slices.DeleteFunc(searches, func(s *search) bool { return s.exists() || len(s.candidates) == 0 })
+		var found []*version
+		searches = slices.DeleteFunc(searches, func(s *search) bool { return s.exists() || !s.skipDifferent(contents, compared) })
 		if len(searches) == 0 {
 			return nil
 		}
-		var found []*version
 		for _, s := range searches {
 			s.found = version{epoch: e, TID: s.candidates[0].tid, at: pg.LSN(s.candidates[0].order)}
-			s.candidates = s.candidates[1:]
 			found = append(found, &s.found)
 		}
 		if err := load(ctx, found); err != nil {
 			return err
 		}
 		for _, s := range searches {
-			if err := s.try(ctx, index.commits[s.found.at]); err != nil {
+			hashes, err := s.found.hashes(ctx)
+			if err != nil {
+				return err
+			}
+			commit := index.commits[s.found.at]
+			if e.tracer.Undos.Label(commit).Undo == nil {
+				contents[s.candidates[0]] = combine(hashes, compared)
+			}
+			s.candidates = s.candidates[1:]
+			if err := s.try(ctx, commit, hashes); err != nil {
 				return err
 			}
 		}
 	}
+}
+
+// skipDifferent reports whether a candidate remains.
+func (s *search) skipDifferent(contents map[arrival]uint64, compared []int) bool {
+	own := combine(s.hashes, compared)
+	for ; len(s.candidates) > 0; s.candidates = s.candidates[1:] {
+		if content, read := contents[s.candidates[0]]; !read || content == own {
+			return true
+		}
+	}
+	return false
 }
 
 func (e *epoch) startSearches(ctx context.Context, traces []*Trace) (searches []*search, _ error) {
@@ -164,20 +207,22 @@ func (s *search) listCandidates(index *arrivalIndex, key []int, keyed bool) {
 			break
 		}
 	}
-	if keyed && s.acceptsEqual() {
-		s.candidates = append(s.candidates, index.from(combine(s.hashes, key), uint64(s.At))...)
+	if !keyed || !s.acceptsEqual() {
+		return
 	}
+	later := index.from(combine(s.hashes, key), uint64(s.At))
+	if len(s.candidates) == 0 {
+		s.candidates = later // without a copy for each search
+		return
+	}
+	s.candidates = append(s.candidates, later...)
 	slices.SortStableFunc(s.candidates, func(a, b arrival) int { return cmp.Compare(a.order, b.order) })
 }
 
 // try continues the trace in the version that was found, if that is its row. If an undo of the deletion inserted the
 // expected key with other values, it may have added differences back or reverted earlier transactions too. The trace then
 // continues in doubt.
-func (s *search) try(ctx context.Context, commit mvcc.Commit) error {
-	hashes, err := s.found.hashes(ctx)
-	if err != nil {
-		return err
-	}
+func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) error {
 	differing := func(other []uint64) []int {
 		return slices.DeleteFunc(s.last.common(s.found.epoch), func(i int) bool { return hashes[i] == other[i] })
 	}
@@ -185,13 +230,20 @@ func (s *search) try(ctx context.Context, commit mvcc.Commit) error {
 	undo := s.found.tracer.Undos.Label(commit).Undo
 	event := rowlife.Event{Kind: rowlife.Insert}
 	if expected := s.expected[undo]; expected != nil {
-		event.Doubtful = rowlife.Decide(rowlife.Removed, len(differing(expected)) == 0) != rowlife.Returned
+		equal := len(slices.DeleteFunc(differing(expected), s.last.generated)) == 0
+		event.Doubtful = rowlife.Decide(rowlife.Removed, equal) != rowlife.Returned
 		event.Changed = differing(deletion.Before)
 	} else {
 		columns, err := s.last.differences(ctx, s.found)
 		if err != nil || rowlife.Decide(rowlife.Removed, len(columns) == 0) != rowlife.Returned {
 			return err
 		}
+		proven, err := s.last.equals(ctx, s.found, 0)
+		if err != nil {
+			return err
+		}
+		// The undo itself compares the rows that the selected transactions deleted, as text.
+		event.Doubtful = !proven && !deletion.Selected && !s.found.tracer.TrustKeys
 	}
 	if _, err := s.move(ctx, s.last, s.found); err != nil {
 		return err
@@ -203,19 +255,4 @@ func (s *search) try(ctx context.Context, commit mvcc.Commit) error {
 	event.Kind = rowlife.Update
 	s.Events = s.Events[:len(s.Events)-1]
 	return s.record(ctx, commit, event, s.last, s.found)
-}
-
-// doubtWiderUndos marks a row that the selected transactions deleted, if an undo of them and of others inserted rows. One
-// of those may be this row, with a key from before the selected transactions.
-func (e *epoch) doubtWiderUndos(r *Trace) {
-	if !r.deletion().Selected {
-		return
-	}
-	t := e.tracer
-	for _, undo := range e.restorers(r) {
-		inserted := t.insertions.unknown || undo.End == e.After || slices.Contains(t.insertions.undos[undo.End], e.relation.File)
-		if inserted && undo.Standing && t.wider[undo] {
-			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, Doubtful: true})
-		}
-	}
 }

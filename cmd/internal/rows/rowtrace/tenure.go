@@ -361,7 +361,7 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) error {
 // acceptEqual recognizes the returns that no trace follows: into another partition, and with the values that the row had
 // when it was referred to. The row that holds the key must never have been updated, or an undo might change it again.
 func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []Trace) error {
-	var open []*holder
+	var open []int
 	var versions []*version
 	for i := range holders {
 		h := &holders[i]
@@ -370,24 +370,36 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 		if h.life == 0 || !held || !deleted || (now.epoch.previous != nil && now.epoch.previous.rebuild.Passage != rowlife.Removed) {
 			continue
 		}
-		open = append(open, h)
+		open = append(open, i)
 		versions = append(versions, h.version(), &version{epoch: now.epoch, TID: now.TID, at: now.epoch.Until})
 	}
 	if err := load(ctx, versions); err != nil {
 		return err
 	}
-	for i, h := range open {
-		old, now := versions[2*i], versions[2*i+1]
-		columns, err := old.differences(ctx, *now)
+	for n, i := range open {
+		old, now := versions[2*n], versions[2*n+1]
+		equal, err := hasValuesOf(ctx, *now, *old, traces[i].last)
 		if err != nil {
 			return err
 		}
-		equal := len(columns) == 0 && !slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(now.epoch, i) })
 		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal) == rowlife.Returned {
-			h.life = 0
+			holders[i].life = 0
 		}
 	}
 	return nil
+}
+
+// hasValuesOf compares a version with an old one of a row, and in newer columns with the last one, if that was read.
+func hasValuesOf(ctx context.Context, v, old, last version) (bool, error) {
+	columns, err := old.differences(ctx, v)
+	if err != nil || len(columns) > 0 || slices.ContainsFunc(old.table.Key, func(i int) bool { return !old.comparable(v.epoch, i) }) {
+		return false, err
+	}
+	equal, err := old.equals(ctx, v, 0)
+	if err != nil || !equal || last.Tuple == nil {
+		return equal, err
+	}
+	return last.equals(ctx, v, old.ColumnCount())
 }
 
 func (h *holder) version() *version { return &version{epoch: h.epoch, TID: h.TID, at: h.until} }

@@ -61,7 +61,7 @@ type Tracer struct {
 	Pages *pageapi.Client
 	From  pg.LSN // no trace begins earlier
 	Until pageapi.Position
-	Undos *undomark.Marks // may be nil
+	Undos *undomark.Marks // may be nil; none is among Selected
 	// Selected, unless nil, are the transactions whose changes the traces continue. See Lives.
 	Selected  *rowchange.Set
 	TrustKeys bool // as in pageread.FileChange

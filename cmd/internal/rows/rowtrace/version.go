@@ -1,7 +1,6 @@
 package rowtrace
 
 import (
-	"bytes"
 	"context"
 	"slices"
 
@@ -89,16 +88,23 @@ func (e *epoch) identifying(other *epoch) []int {
 	if e.sharesKey(other) {
 		return e.table.Key
 	}
-	return e.common(other)
+	return slices.DeleteFunc(e.common(other), e.generated)
+}
+
+func (e *epoch) generated(column int) bool { return e.table.Columns[column].Generated }
+
+// stored returns the values by attribute.
+func (v version) stored(ctx context.Context) ([][]byte, error) {
+	if err := v.describe(ctx); err != nil {
+		return nil, err
+	}
+	return v.definition.Values(v.Tuple, len(v.definition.Attributes))
 }
 
 // values returns the stored values by Table.Columns. If a column was replaced after the trace began, tuples from before
 // that have the former one, so that copying a value to its successor is no change.
 func (v version) values(ctx context.Context) ([][]byte, error) {
-	if err := v.describe(ctx); err != nil {
-		return nil, err
-	}
-	stored, err := v.definition.Values(v.Tuple, len(v.definition.Attributes))
+	stored, err := v.stored(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +116,13 @@ func (v version) values(ctx context.Context) ([][]byte, error) {
 		values[i] = stored[a.Number-1]
 		c := &v.table.Columns[i]
 		replaced := !c.Dropped && v.relation.Oid == v.table.OID && 0 < c.Number && c.Number < a.Number
-		if replaced && v.ColumnCount() < a.Number && v.definition.Attributes[c.Number-1].Column == a.Column {
+		if !replaced {
+			continue
+		}
+		former, inKey := v.definition.Attributes[c.Number-1], slices.Contains(v.table.Key, i)
+		unfilled := v.ColumnCount() < a.Number || (inKey && values[i] == nil)
+		widened := inKey && a.IsInteger() && slices.Contains([]int{2, 4, 8}, former.Length)
+		if unfilled && (former.Column == a.Column || widened) {
 			values[i] = stored[c.Number-1]
 		}
 	}
@@ -176,21 +188,14 @@ func (v version) differences(ctx context.Context, next version) (columns []int, 
 		return nil, err
 	}
 	for i, a := range v.attributes {
-		b, was, is := next.attributes[i], olds[i], news[i]
-		if !v.comparable(next.epoch, i) || bytes.Equal(was, is) {
+		if !v.comparable(next.epoch, i) {
 			continue
 		}
-		if was == nil || is == nil || (a.External(was) && b.External(is) && !bytes.Equal(tabledef.RawSize(was), tabledef.RawSize(is))) {
-			columns = append(columns, i)
-			continue
-		}
-		if was, err = a.Content(was, v.fetcher(ctx)); err != nil {
+		equal, err := value{v, a, olds[i]}.equals(ctx, value{next, next.attributes[i], news[i]})
+		if err != nil {
 			return nil, err
 		}
-		if is, err = b.Content(is, next.fetcher(ctx)); err != nil {
-			return nil, err
-		}
-		if !bytes.Equal(a.Canonical(was), b.Canonical(is)) {
+		if !equal {
 			columns = append(columns, i)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"everpage/cmd/internal/rows/objects"
 	"everpage/cmd/internal/rows/rescue"
@@ -61,7 +62,7 @@ func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all st
 		from := element(all, slices.IndexFunc(all, func(o *step) bool { return o.batch == r.batch }))
 		to := element(all, slices.IndexFunc(all, func(o *step) bool { return o.table.OID == r.parent.OID || o.leaves[r.parent.OID] != nil }))
 		enforced := from == nil || from.hasForeignKey(from.formerSide(r.child, nil), formatOID(r.parent.OID))
-		if enforced && to == nil && r.tenures == nil && !p.restores(r) {
+		if enforced && to == nil && r.tenures == nil && !p.restores(r) && !from.refersElsewhere(r) {
 			continue
 		}
 		from, err := p.stepOrEmpty(ctx, conn, from, r.child)
@@ -76,6 +77,14 @@ func (p *Program) addReferences(ctx context.Context, conn *pgconn.PgConn, all st
 		}
 	}
 	return nil
+}
+
+// refersElsewhere reports whether a present foreign key leads to other columns of a former one's parent. s may be nil.
+func (s *step) refersElsewhere(r *reference) bool {
+	return s != nil && slices.ContainsFunc(s.foreignKeys, func(k *constraint) bool {
+		other := func(number int) bool { return !slices.Contains(r.parent.KeyNumbers(), int16(number)) }
+		return k.parent.root == formatOID(r.parent.OID) && slices.ContainsFunc(k.parent.columns, other)
+	})
 }
 
 func (p *Program) restores(r *reference) bool {
@@ -136,7 +145,7 @@ func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *refe
 	if to.rows == 0 {
 		k.parent = side{}
 	}
-	if k.unenforced.root != "" || k.contested != nil {
+	if k.unenforced.root != "" || k.contested != nil || k.retargeted {
 		from.foreignKeys = append(from.foreignKeys, k)
 	}
 	if k.parent.root != "" && to != from {
@@ -145,11 +154,21 @@ func (p *Program) addReference(ctx context.Context, conn *pgconn.PgConn, r *refe
 	return nil
 }
 
-// findRetargeted marks the present foreign keys on the columns of a former one that lead to its parent's namesake.
+// findRetargeted marks the foreign keys on the columns of a former one whose targets its tenures do not describe: the
+// parent's namesake, other columns of the parent, or a column of another type that has replaced the key.
 func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *reference, former link) error {
+	if p.TrustKeys {
+		return nil
+	}
+	former.retargeted = r.keyReplaced(former.to)
 	for _, k := range former.from.now.constraints {
 		overlaps := k.child.root == former.child.root && slices.ContainsFunc(former.from.columns(former.child.covers), k.child.covers)
-		if p.TrustKeys || !k.foreign || !overlaps || k.parent.root == former.to.now.oid {
+		if !k.foreign || !overlaps {
+			continue
+		}
+		if k.parent.root == former.to.now.oid {
+			moved := slices.Equal(k.child.columns, former.child.columns) && !slices.Equal(k.parent.columns, former.parent.columns)
+			k.retargeted = k.retargeted || moved
 			continue
 		}
 		oid, err := namesake(ctx, conn, r.parent)
@@ -159,6 +178,19 @@ func (p *Program) findRetargeted(ctx context.Context, conn *pgconn.PgConn, r *re
 		k.retargeted = k.retargeted || oid == k.parent.root
 	}
 	return nil
+}
+
+// keyReplaced reports whether a column of the parent's key has a successor whose stored values cannot be compared with it.
+func (r *reference) keyReplaced(parent *step) bool {
+	integers := []string{formatOID(pgtype.Int2OID), formatOID(pgtype.Int4OID), formatOID(pgtype.Int8OID)}
+	for i, c := range parent.keyColumns(r.parent) {
+		former := r.parentColumns[r.parent.Key[i]]
+		alike := c.typeOID == former.typ || (slices.Contains(integers, c.typeOID) && slices.Contains(integers, former.typ))
+		if parent.now.oid == formatOID(r.parent.OID) && c.number != former.number && !c.restored && !alike {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *step) hasForeignKey(child side, parent string) bool {
@@ -224,8 +256,9 @@ func (all steps) rejectStrangers(s *step) (sql string) {
 	for _, k := range s.foreignKeys {
 		if k.contested != nil && s.addsKeys(k.child) {
 			sql += s.reject(adoptedReason(k.name), selectUnblamed+all.strangers(k, s.dated(s.repointed(k.child))))
-		} else if k.retargeted && s.addsKeys(k.child) {
-			sql += s.reject(reason{codeReusedKey, "foreign key " + k.name + " refers to another table now; if its keys stand for the same rows, add --trust-keys"},
+		}
+		if k.retargeted && s.addsKeys(k.child) {
+			sql += s.reject(reason{codeReusedKey, "foreign key " + k.name + " refers to another table or column now; if its keys stand for the same rows, add --trust-keys"},
 				selectUnblamed+s.repointed(k.child)+" c WHERE "+k.refers())
 		}
 	}

@@ -16,7 +16,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/recording"
 	"everpage/wal/pg"
 )
@@ -55,7 +54,7 @@ func (s stage) plan(o undo.Options, accident recording.Commit) *undo.Plan {
 	source := &rowchange.Source{Pages: s.Pages, Clone: s.Clone}
 	set, err := source.Select(s.Context(), rowchange.Selection{Branch: now.Branch, XIDs: []pg.TransactionID{accident.XID}})
 	s.must(err)
-	outline, err := undoscope.NewOutline(s.Context(), source, now, set)
+	outline, err := undo.NewOutline(s.Context(), source, now, set)
 	s.must(err)
 	o.Wait = time.Minute
 	o.Limit = -1

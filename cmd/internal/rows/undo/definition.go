@@ -72,7 +72,7 @@ type constraint struct {
 	former        bool          // it stands for a foreign key of the history, which is not enforced
 	unenforced    side          // of a former one: its parent, unless a present one stands for it
 	abandoned     bool          // references that stay may have the xmin of a selected transaction
-	retargeted    bool          // its parent has taken the name of the table that the old rows referred to
+	retargeted    bool          // it leads to another table or column than the old rows referred to
 	child, parent side
 	operators     []string // parent's key to child's
 	parentEquals  []string // parent's key to parent's

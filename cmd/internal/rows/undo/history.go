@@ -28,9 +28,10 @@ type history struct {
 
 func newHistory(ctx context.Context, p *Plan) (*history, error) {
 	h := &history{plan: p}
-	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: p.Undos, Selected: p.Set, TrustKeys: p.TrustKeys}
-	for _, m := range p.Undos.All {
-		if !p.Set.Contains(m.XID) && slices.ContainsFunc(m.Undoes, p.Set.Contains) {
+	undos := p.Undos.Without(p.Set.Contains) // a selected undo is reverted like any other transaction, and cancels nothing
+	h.tracer = &rowtrace.Tracer{Pages: p.Source.Pages, From: p.Set.First().End, Until: p.Now, Undos: undos, Selected: p.Set, TrustKeys: p.TrustKeys}
+	for _, m := range undos.All {
+		if slices.ContainsFunc(m.Undoes, p.Set.Contains) {
 			h.priors = append(h.priors, m)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -22,7 +21,7 @@ import (
 func play(t *testing.T, scripts map[string]string) {
 	r := recording.New(t)
 	for name, script := range scripts {
-		r.Commit(`drop table if exists t, k; create table t (id int primary key, a numeric, b int);
+		r.Commit(`drop table if exists t, k, c; create table t (id int primary key, a numeric, b int);
 			insert into t values (1, 50, 0), (2, 50, 0); create table k as table t`)
 		xids := map[rune]pg.TransactionID{}
 		for line := range strings.Lines(strings.TrimSpace(script)) {
@@ -47,6 +46,8 @@ func play(t *testing.T, scripts map[string]string) {
 					o.Merge = true
 				case "skip":
 					o.SkipConflicts = true
+				case "related":
+					o.Related = true
 				case "trust":
 					o.TrustKeys = true
 				case "add":
@@ -93,7 +94,7 @@ func TestAddBackOnce(t *testing.T) {
 	ctx, source := t.Context(), &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	set, err := source.Select(ctx, rowchange.Selection{XIDs: []pg.TransactionID{accident.XID}})
 	expect(err, "")
-	outline, err := undoscope.NewOutline(ctx, source, later.Position, set)
+	outline, err := undo.NewOutline(ctx, source, later.Position, set)
 	expect(err, "")
 	plan, err := undo.Read(ctx, outline, undo.Options{Merge: true, AddBack: []string{"public.t.n"}, Wait: time.Minute})
 	expect(err, "")

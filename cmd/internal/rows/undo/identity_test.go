@@ -43,11 +43,137 @@ func TestRowIdentity_Slow(t *testing.T) {
 			- insert into t values (1, 50, 0)
 			- delete from t
 			- undo X skip => 1 (2,50,0)`,
+		"NULL in a column that was added again with a default": `
+			- update t set b = null where id = 1
+			X alter table t drop b
+			- alter table t add b int default 7
+			- undo X => 0 (1,50,) (2,50,0)`,
 		"equal rows without a key, in parts": `
 			- update @ set id = id, a = 40 + id
 			X update k set id = 0, a = 0
 			- undo X a=42 => 0 (1,41,0) (2,42,0) / (0,0,0) (2,42,0)
 			- undo X => 0 (1,41,0) (2,42,0)`,
+	})
+}
+
+func TestSelectedUndo_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"with what it undid": `
+			X delete from @
+			U undo X => 0 (1,50,0) (2,50,0)
+			- undo XU => 0 (1,50,0) (2,50,0)
+			Y update @ set a = 0
+			- undo XUY => 0 (1,50,0) (2,50,0)`,
+		"undone, and run twice again": `
+			X delete from @
+			U undo X => 0 (1,50,0) (2,50,0)
+			- undo U id=1 => 0 (2,50,0)
+			- undo X => 0 (1,50,0) (2,50,0)
+			- undo X => 0 (1,50,0) (2,50,0)`,
+	})
+}
+
+// A second undo inserts no row again, even if the first had to store it differently.
+func TestRepeatedUndo_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"with another scale": `
+			X delete from @ where id = 1
+			- alter table @ alter a type numeric(5, 1)
+			- undo X => 0 (1,50.0,0) (2,50.0,0)
+			- undo X => 0 (1,50.0,0) (2,50.0,0)`,
+		"in part, with another scale": `
+			X delete from k
+			- alter table @ alter a type numeric(5, 1)
+			- undo X id=1 => 0 (1,50.0,0) (2,50.0,0) / (1,50.0,0)
+			- undo X skip => 2 (1,50.0,0) (2,50.0,0) / (1,50.0,0)`,
+		"into a successor": `
+			X delete from @ where id = 1
+			- alter table @ drop b, add b bigint
+			- undo X => 0 (1,50,0) (2,50,)
+			- undo X => 0 (1,50,0) (2,50,)`,
+		"into another partition": `
+			- drop table k; create table k (like t) partition by list (id); create table rest partition of k default; insert into k table t
+			X delete from @ where id = 1
+			- create table ones partition of k for values in (1)
+			- undo X => 0 (1,50,0) (2,50,0)
+			- undo X => 0 (1,50,0) (2,50,0)`,
+		"with a merged generated column": `
+			- alter table @ add g numeric generated always as (a + b) stored; delete from @ where id = 2
+			X update @ set a = 0
+			- update @ set b = 1
+			Y delete from @
+			- undo XY merge => 0 (1,50,1,51)
+			- undo XY merge => 0 (1,50,1,51)`,
+		"by an update, as release 0.4 did": `
+			X delete from t; insert into t values (1, 7, 7), (2, 8, 8)
+			- update t set a = 50, b = 0; select pg_logical_emit_message(true, 'everpage.undo', 'whole $X')
+			- delete from t where id = 1
+			- undo X skip => 2 (2,50,0)`,
+	})
+}
+
+const twoChildren = `
+	- create table c (id int primary key, up int references t initially deferred); insert into c values (1, 1), (2, 2)`
+
+// Rows are not equal just because they differ only in columns that have changed since.
+func TestEqualityAfterDDL_Slow(t *testing.T) {
+	const lostChildren = twoChildren + "\nX delete from c"
+	const replaceKey = `
+		- alter table t drop id cascade; alter table t rename n to id; alter table t add primary key (id)
+		- alter table c add foreign key (up) references t`
+	play(t, map[string]string{
+		"retyped": lostChildren + `
+			- delete from t where id = 1
+			- alter table t alter a type float8
+			- insert into t values (1, 99, 0)
+			- undo X => 1 (1,99,0) (2,50,0)`,
+		"added": lostChildren + `
+			- alter table t add name text; update t set name = 'Ann'
+			- delete from t; insert into t values (1, 50, 0, 'Bob'), (2, 50, 0, 'Ann')
+			- undo X => 1 (1,50,0,Bob) (2,50,0,Ann)`,
+		"dropped": lostChildren + `
+			- delete from t; insert into t values (1, 50, 7), (2, 50, 0)
+			- alter table t drop b
+			- undo X => 1 (1,50) (2,50)`,
+		"retyped in a copy": `
+			X update t set b = 9 where id = 1
+			- create table n (id int primary key, a float8, b int); insert into n values (1, 777, 9); drop table t; alter table n rename to t
+			- undo X skip => 1 (1,777,9)`,
+		"written with a rewrite": `
+			X insert into t values (3, 3, 3)
+			- alter table t add w int
+			- update t set w = 9 where id = 3; alter table t alter b type bigint
+			- undo X merge skip => 1 (1,50,0,) (2,50,0,) (3,3,3,9)`,
+		"key copied to a wider column": lostChildren + `
+			- alter table t add n bigint; update t set n = id` + replaceKey + `
+			- undo X => 0 (50,0,1) (50,0,2)`,
+		"keys exchanged in a wider column": lostChildren + `
+			- alter table t add n bigint; update t set n = 3 - id` + replaceKey + `
+			- undo X => 2 (50,0,1) (50,0,2)`,
+		"keys exchanged in a column of another type": lostChildren + `
+			- alter table t add n numeric; update t set n = 3 - id` + replaceKey + `
+			- undo X => 2 (50,0,1) (50,0,2)`,
+		"keys exchanged in a serial column": lostChildren + `
+			- update t set b = 0 where id = 1
+			- alter table t add n serial` + replaceKey + `
+			- undo X => 2 (50,0,1) (50,0,2)`,
+		"another column referenced": lostChildren + `
+			- alter table t add n int unique; update t set n = 3 - id
+			- alter table c drop constraint c_up_fkey, add foreign key (up) references t (n)
+			- undo X => 2 (1,50,0,2) (2,50,0,1)`,
+	})
+}
+
+// A condition selects a row together with the one that replaced it.
+func TestPartOfReplacedRows_Slow(t *testing.T) {
+	play(t, map[string]string{
+		"by either row": `
+			X delete from t; insert into t values (1, 7, 7), (2, 8, 8)
+			- undo X a=7 => 0 (1,50,0) (2,8,8)
+			- undo X a=50 => 0 (1,50,0) (2,50,0)`,
+		"related": twoChildren + `
+			X delete from c; delete from t; insert into t values (1, 7, 7), (2, 8, 8); insert into c values (1, 2), (2, 1)
+			- undo X id=1 related => 0 (1,50,0) (2,50,0)`,
 	})
 }
 

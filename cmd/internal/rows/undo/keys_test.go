@@ -10,7 +10,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -157,7 +156,7 @@ func TestParentWrittenAfterPlan_Slow(t *testing.T) {
 		r.Commit(c.after)
 		set, err := source.Select(ctx, rowchange.Selection{XIDs: []pg.TransactionID{accident.XID}})
 		expect(err, "")
-		outline, err := undoscope.NewOutline(ctx, source, accident.Position, set)
+		outline, err := undo.NewOutline(ctx, source, accident.Position, set)
 		expect(err, "")
 		plan, err := undo.Read(ctx, outline, undo.Options{Wait: time.Minute, Merge: true, Limit: -1})
 		expect(err, "")

@@ -13,7 +13,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
@@ -100,7 +99,7 @@ func runDDL(t *testing.T, major int, cases []ddlCase) {
 			ctx, now := t.Context(), both(c.later)
 			set, err := source.Select(ctx, selection)
 			check(err)
-			outline, err := undoscope.NewOutline(ctx, source, now.Position, set)
+			outline, err := undo.NewOutline(ctx, source, now.Position, set)
 			check(err)
 			options := undo.Options{Wait: time.Minute, Where: c.where}
 			options.Bin, err = twin.Value(ctx, recording.Database, "select setting from pg_config where name = 'BINDIR'")

@@ -12,7 +12,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/recording"
 )
@@ -53,7 +52,7 @@ func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *undo.Pla
 	}
 	set, err := source.Select(t.Context(), selection)
 	succeed(t, err)
-	outline, err := undoscope.NewOutline(t.Context(), source, now.Position, set)
+	outline, err := undo.NewOutline(t.Context(), source, now.Position, set)
 	succeed(t, err)
 	plan, err := undo.Read(t.Context(), outline, undo.Options{Wait: time.Minute, Bin: s.bin, Limit: -1})
 	succeed(t, err)

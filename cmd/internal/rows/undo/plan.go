@@ -19,7 +19,6 @@ import (
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/sequences"
 	"everpage/cmd/internal/rows/undoguard"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -45,7 +44,7 @@ type Options struct {
 
 // Plan is all that the history contributes to an undo. Its rows are in a temporary file. The caller closes it.
 type Plan struct {
-	*undoscope.Outline
+	*Outline
 	Options
 
 	database    string             // its name at the time of the transactions
@@ -68,13 +67,13 @@ type Plan struct {
 	leftOut       []LeftOut
 	notes         []string
 	unreadable    []rowout.Unreadable // tables that the transactions may have changed too
-	pasts         map[pg.LSN]*past
+	pasts         map[databaseAt]*past
 	file          *os.File
 }
 
 // Read completes an outline with the rows. It fails if the selected changes are not known exactly.
-func Read(ctx context.Context, outline *undoscope.Outline, options Options) (*Plan, error) {
-	p := &Plan{Outline: outline, Options: options, pasts: map[pg.LSN]*past{}}
+func Read(ctx context.Context, outline *Outline, options Options) (*Plan, error) {
+	p := &Plan{Outline: outline, Options: options, pasts: map[databaseAt]*past{}}
 	if err := p.read(ctx); err != nil {
 		p.Close()
 		return nil, err

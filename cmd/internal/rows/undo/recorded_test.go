@@ -11,7 +11,6 @@ import (
 
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/undo"
-	"everpage/cmd/internal/rows/undoscope"
 	"everpage/deploy/test/recording"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -40,7 +39,7 @@ func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.Tr
 	source := &rowchange.Source{Pages: r.Pages, Clone: r.Clone}
 	set, err := source.Select(ctx, rowchange.Selection{Branch: now.Branch, XIDs: xids})
 	check(err)
-	outline, err := undoscope.NewOutline(ctx, source, now, set)
+	outline, err := undo.NewOutline(ctx, source, now, set)
 	check(err)
 	o.Wait, o.Limit = time.Minute, -1
 	plan, err := undo.Read(ctx, outline, o)

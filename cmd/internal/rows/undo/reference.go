@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -19,6 +18,7 @@ import (
 type reference struct {
 	name          string
 	child, parent *rowchange.Table // their Key is its columns
+	parentColumns []formerColumn   // by parent.Columns
 	batch         *batch           // of the child or its partition tree; may be nil
 	dropped       string           // its label, if the transactions dropped it and not its table
 	notValid      bool             // it was NOT VALID, so some children may never have had a parent
@@ -45,13 +45,16 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 	if relations == nil { // the database may be newer
 		return nil, err
 	}
+	then, err := p.pastAt(ctx, t.Start, p.databaseOID)
+	if err != nil {
+		return nil, err
+	}
 	var name string
 	var oid, child, parent, inherited pg.Oid
 	var columns, key []int16
 	var valid bool
 	table := func(oid pg.Oid, numbers []int16) *rowchange.Table {
-		found, failure := p.formerTable(ctx, t, relations[oid])
-		err = cmp.Or(err, failure)
+		found := p.formerTable(then, relations[oid])
 		for _, n := range numbers {
 			found.Key = append(found.Key, slices.IndexFunc(found.Columns, func(c rowchange.Column) bool { return c.Number == int(n) }))
 		}
@@ -70,7 +73,7 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 		if relations[parent] == nil || relations[child] == nil || inherited != 0 {
 			return
 		}
-		r := &reference{name: name, notValid: !valid, at: t.Start}
+		r := &reference{name: name, notValid: !valid, at: t.Start, parentColumns: then.columns[formatOID(parent)]}
 		r.batch = element(p.batches, slices.IndexFunc(p.batches, func(b *batch) bool { return within(relations, child, b.table.OID) }))
 		if destroyed[objects.ID{Class: objects.Relations, OID: child}] == "" {
 			r.dropped = destroyed[objects.ID{Class: pgConstraint, OID: oid}]
@@ -79,7 +82,7 @@ func (p *Plan) referencesBefore(ctx context.Context, t *rowchange.Transaction) (
 			r.child, r.parent, list = table(child, columns), table(parent, key), append(list, r)
 		}
 	})
-	return list, cmp.Or(err, catalogs.Err)
+	return list, catalogs.Err
 }
 
 // within reports whether a relation is a table or one of its partitions.
@@ -87,16 +90,13 @@ func within(relations map[pg.Oid]*pgcatalog.Relation, oid, table pg.Oid) bool {
 	return oid == table || relations[oid] != nil && within(relations, relations[oid].Parent, table)
 }
 
-// formerTable has the names and numbers of a relation's columns before a transaction.
-func (p *Plan) formerTable(ctx context.Context, t *rowchange.Transaction, r *pgcatalog.Relation) (*rowchange.Table, error) {
+// formerTable has the names and numbers that a relation's columns had.
+func (p *Plan) formerTable(then *past, r *pgcatalog.Relation) *rowchange.Table {
 	table := &rowchange.Table{DatabaseOID: p.databaseOID, OID: r.Oid, Schema: r.Schema, Name: r.Name}
-	then, err := p.pastAt(ctx, t.Start, p.databaseOID)
-	if err == nil {
-		for _, c := range then.columns[formatOID(r.Oid)] {
-			table.Columns = append(table.Columns, rowchange.Column{Number: c.number, Name: c.name})
-		}
+	for _, c := range then.columns[formatOID(r.Oid)] {
+		table.Columns = append(table.Columns, rowchange.Column{Number: c.number, Name: c.name})
 	}
-	return table, err
+	return table
 }
 
 // keyPositions returns the indexes of a table's key among the columns of one in the same partition tree, or -1.

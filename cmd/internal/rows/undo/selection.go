@@ -211,7 +211,19 @@ func (s *step) filter(condition string) string {
 	}
 	return sql + "EXECUTE " + session.Literal(fmt.Sprintf(`WITH matching AS MATERIALIZED (%s)
 UPDATE %s s SET selected = false WHERE NOT EXISTS (SELECT FROM matching WHERE n = s.n) AND refusal::pg_catalog.text IS DISTINCT FROM %s::pg_catalog.text`,
-		matching(s.stagedAs(oldVersion, "")+" UNION ALL "+s.stagedAs(newVersion, "")), s.staged, undecided)) + ";\n"
+		matching(s.stagedAs(oldVersion, "")+" UNION ALL "+s.stagedAs(newVersion, "")), s.staged, undecided)) + ";\n" + s.selectReplacements()
+}
+
+// selectReplacements selects a deleted row together with the row that took its key. Neither can be undone alone.
+func (s *step) selectReplacements() string {
+	if s.key == nil || !s.has(insertRow) || !s.has(deleteRow) {
+		return ""
+	}
+	key := commas(each(s.columns(s.key.child.covers), func(c column) string { return "coalesce(old" + c.slot + ", new" + c.slot + ")" })...)
+	return fmt.Sprintf(`UPDATE %[1]s SET selected = true WHERE n IN (SELECT n FROM (
+    SELECT n, selected, pg_catalog.bool_or(selected) OVER (PARTITION BY %[2]s) AS wanted FROM %[1]s WHERE action <> 'u') s
+    WHERE wanted AND NOT selected);
+`, s.staged, key)
 }
 
 // selectRelated selects the rows that depend on the selected ones, and then the parents that all of them need.
@@ -221,8 +233,8 @@ func (all steps) selectRelated() string {
 	for _, l := range all.links() {
 		add := func(s *step, alias, parents, children string) string {
 			return fmt.Sprintf("UPDATE %s SET selected = true WHERE n IN (SELECT %s.n FROM %s p JOIN %s c ON %s);\n"+
-				"IF FOUND THEN everpage_again := true; ANALYZE %[1]s (selected); END IF;\n",
-				s.staged, alias, parents, children, l.compare("p", "c", l.operators))
+				"IF FOUND THEN everpage_again := true; %[6]sANALYZE %[1]s (selected); END IF;\n",
+				s.staged, alias, parents, children, l.compare("p", "c", l.operators), s.selectReplacements())
 		}
 		for _, v := range []version{oldVersion, newVersion} {
 			down += add(l.from, "c", l.to.stagedKeys(l.parent, v, selected), l.from.stagedKeys(l.child, v, "NOT selected"))

@@ -36,7 +36,8 @@ type batch struct {
 	// coupled says that the transactions gave rows other keys without a trace, so that any deleted row may live on as any
 	// inserted one. Undoing only some of those could lose or duplicate rows.
 	coupled bool
-	// vanished counts the rows that the transactions inserted and deleted, and that others wrote in between.
+	// vanished counts the rows that the transactions inserted and deleted, and that others wrote in between; also
+	// those that are rowlife.Reversal.Overwritten.
 	vanished int64
 
 	rescueXID  pg.TransactionID // before which rescue finds the table intact
@@ -68,6 +69,7 @@ const (
 // spooler writes the plan's file.
 type spooler struct {
 	*Plan
+	filter  rowchange.Filter
 	w       *bufio.Writer
 	size    int64
 	current *batch
@@ -88,8 +90,11 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	}
 	p.masked = map[pg.Oid]bool{}
 	s := &spooler{Plan: p, w: bufio.NewWriterSize(p.file, 1<<16), fields: make([][]byte, valuesField)}
-	filter := rowchange.Filter{Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.Undos, TrustKeys: p.TrustKeys, Progress: p.Progress}
-	report, err := p.Source.NetChanges(ctx, p.Set, filter, func(c rowchange.Change) error { return s.add(ctx, c) })
+	s.filter = rowchange.Filter{
+		Lives: true, Unchanged: true, DroppedColumns: true, Undos: p.history.tracer.Undos, TrustKeys: p.TrustKeys, Progress: p.Progress,
+		Succeeded: func(t *rowchange.Table, dropped *rowchange.Column) bool { return p.mayHaveSuccessor(ctx, t, dropped) },
+	}
+	report, err := p.Source.NetChanges(ctx, p.Set, s.filter, func(c rowchange.Change) error { return s.add(ctx, c) })
 	if err == nil {
 		err = s.flush(ctx)
 	}
@@ -99,13 +104,24 @@ func (p *Plan) spool(ctx context.Context) (_ *rowchange.Report, err error) {
 	return report, s.w.Flush()
 }
 
+// mayHaveSuccessor reports whether a column may have the name of a dropped one now. In doubt it does: that only stages rows
+// which are not needed.
+func (p *Plan) mayHaveSuccessor(ctx context.Context, t *rowchange.Table, dropped *rowchange.Column) bool {
+	now, err := p.pastAt(ctx, p.Now.LSN, t.DatabaseOID)
+	if err != nil {
+		return true
+	}
+	columns := now.columns[formatOID(t.OID)]
+	return columns == nil || slices.ContainsFunc(columns, func(c formerColumn) bool { return c.name == dropped.Name || c.name == dropped.OldName })
+}
+
 func (s *spooler) add(ctx context.Context, c rowchange.Change) error {
 	const maxRows, maxBytes = 4096, 16 << 20
 	top := c.Table.Top()
 	if s.masksWriter(&c) {
 		s.masked[top.OID] = true
 	}
-	if !c.Differs() {
+	if !s.filter.Differs(&c) {
 		return nil
 	}
 	next := s.current == nil || idOf(s.current.table) != idOf(top)
@@ -175,9 +191,9 @@ func (s *spooler) flush(ctx context.Context) error {
 		if r.State == rowlife.Undone && s.selectsTable(r.change.Table) {
 			s.alreadyUndone++
 		}
-		if r.From != 0 && r.Writer != 0 {
+		if r.Overwritten || (r.From != 0 && r.Writer != 0) {
 			s.current.vanished++
-			s.current.coupled = s.current.coupled || r.mayLiveOn()
+			s.current.coupled = s.current.coupled || r.Overwritten || r.mayLiveOn()
 		}
 	}
 	s.pending = s.pending[:0]

@@ -114,6 +114,11 @@ type formerColumn struct {
 	name     string
 }
 
+type databaseAt struct {
+	database pg.Oid
+	lsn      pg.LSN
+}
+
 // past has the system catalogs of a database at one position, as far as they have been needed.
 type past struct {
 	scan    func(catalog pg.Oid, columns []string, fn func([][]byte) error) error
@@ -129,7 +134,7 @@ func nameText(stored []byte) string {
 }
 
 func (plan *Plan) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*past, error) {
-	if p := plan.pasts[lsn]; p != nil {
+	if p := plan.pasts[databaseAt{database, lsn}]; p != nil {
 		return p, nil
 	}
 	reader, err := pgcatalog.OpenReader(ctx, datadir.CatalogSource(plan.Source.Pages.Past(plan.Now.Branch)), lsn, database)
@@ -154,7 +159,7 @@ func (plan *Plan) pastAt(ctx context.Context, lsn pg.LSN, database pg.Oid) (*pas
 	for _, columns := range p.columns {
 		slices.SortFunc(columns, func(a, b formerColumn) int { return a.number - b.number })
 	}
-	plan.pasts[lsn] = p
+	plan.pasts[databaseAt{database, lsn}] = p
 	return p, nil
 }
 

@@ -110,6 +110,11 @@ func From(notable *pageapi.Notable) *Marks {
 	return marks
 }
 
+// Without returns the marks of all but some transactions.
+func (s *Marks) Without(excluded func(pg.TransactionID) bool) *Marks {
+	return &Marks{All: slices.DeleteFunc(slices.Clone(s.All), func(m *Mark) bool { return excluded(m.XID) })}
+}
+
 // Label relates a transaction to the undos.
 type Label struct {
 	Undo     *Mark   // its own mark, or nil

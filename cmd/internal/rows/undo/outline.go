@@ -1,5 +1,4 @@
-// Package undoscope selects the transactions of an undo, and outlines it without reading rows.
-package undoscope
+package undo
 
 import (
 	"context"
@@ -15,7 +14,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Outline is the first stage of an undo.Plan: what the catalogs and the nodes' notes tell without a clone.
+// Outline is the first stage of a Plan: what the catalogs and the nodes' notes tell without a clone.
 type Outline struct {
 	Source  *rowchange.Source
 	Now     pageapi.Position // the latest position of the lineage
