@@ -54,10 +54,12 @@ func (c *comparison) setStep(change *Change) {
 		Label: c.Undos.Label(commit), Kind: change.Kind, XID: commit.XID, At: commit.Start, Selected: true, Old: change.Old, New: change.New,
 	}}
 	if change.Kind != Insert {
-		s.From = Place{cmp.Or(change.Moved, change.Table), change.OldTID, change.OldXmin, commit.Start}
+		s.From = Place{Table: cmp.Or(change.Moved, change.Table), TID: change.OldTID, Xmin: change.OldXmin, At: commit.Start}
+		change.Last = s.From
 	}
 	if change.Kind != Delete {
-		s.To = Place{change.Table, change.NewTID, change.NewXmin, commit.End}
+		s.To = Place{Table: change.Table, TID: change.NewTID, Xmin: change.NewXmin, At: commit.End}
+		change.Last = s.To
 	}
 	if change.Kind == Update {
 		for i, column := range change.Table.Columns {
@@ -67,7 +69,6 @@ func (c *comparison) setStep(change *Change) {
 		}
 	}
 	change.Steps = []Step{s}
-	change.Last = cmp.Or(s.To, s.From)
 }
 
 // loses reports whether a selected update replaced a value that an undo would restore. drops says that it dropped the

@@ -89,7 +89,7 @@ func (g *versionGraph) emitRows(ctx context.Context) error {
 
 // emitRow queues the versions of a row. Its change is emitted once the last has been printed.
 func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []transition) error {
-	row := &netRow{output: &g.output}
+	row := &netRow{output: &g.output, tuple: g.tuple, first: first}
 	for v := first; v != nil; v = v.next {
 		row.link = max(row.link, v.link)
 		row.last = v
@@ -130,16 +130,42 @@ func (g *versionGraph) emitRow(ctx context.Context, first *rowVersion, list []tr
 	return nil
 }
 
-func (v *rowVersion) place(at pg.LSN) Place { return Place{v.table(), v.tid(), v.xmin, at} }
+func (v *rowVersion) place(at pg.LSN) Place {
+	return Place{Table: v.table(), TID: v.tid(), Xmin: v.xmin, At: at}
+}
+
+// attachTuples sets Place.Tuple where a trace compares it. Each is visible at another LSN, so reading them again is slow.
+func (r *netRow) attachTuples(c *Change) (err error) {
+	if c.Kind == Delete {
+		if c.Last.Tuple, err = r.tuple(r.last); err != nil {
+			return err
+		}
+	}
+	v := r.first
+	for i := range c.Steps {
+		s := &c.Steps[i]
+		if len(s.UndoneBy) == 0 || s.Kind == Insert {
+			continue
+		}
+		for v.died != nil && v.died.End <= s.From.At {
+			v = v.next
+		}
+		if s.From.Tuple, err = r.tuple(v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // netRow builds the Change of a row from its versions, in their order.
 type netRow struct {
 	*output
-	steps    []Step
-	link     rowlife.Link // the weakest between its versions
-	last     *rowVersion
-	previous [][]byte // the values of the latest version so far
-	nulled   []int    // the added columns in which another transaction replaced the default by NULL
+	steps       []Step
+	link        rowlife.Link // the weakest between its versions
+	first, last *rowVersion
+	tuple       func(*rowVersion) (heap.Tuple, error)
+	previous    [][]byte // the values of the latest version so far
+	nulled      []int    // the added columns in which another transaction replaced the default by NULL
 
 	// Of the latest selected step.
 	old       *definition
@@ -270,6 +296,11 @@ func (r *netRow) finish(t transition) error {
 	}
 	if c.Old != nil {
 		if err := t.old.block.file.table.checkComplete(r.old); err != nil {
+			return err
+		}
+	}
+	if r.Lives {
+		if err := r.attachTuples(&c); err != nil {
 			return err
 		}
 	}

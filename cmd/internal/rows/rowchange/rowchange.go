@@ -154,7 +154,8 @@ type Place struct {
 	Table *Table
 	TID   heap.TID
 	Xmin  pg.TransactionID
-	At    pg.LSN // at which it is visible
+	At    pg.LSN     // at which it is visible
+	Tuple heap.Tuple // may be nil; it saves a read
 }
 
 // EventKind says what happened in an Event.

@@ -36,11 +36,13 @@ type epoch struct {
 	attributes []*tabledef.Attribute // by Table.Columns; nil for those that the relation lacks
 	toast      stored.Toast
 
-	changed  []pg.BlockNumber         // since Tracer.From; nil before listChanged
-	traced   int                      // the number of rows so far
-	rebuild  *pageread.Rebuild        // into next; nil before examine
-	copies   *arrivalIndex            // the tuples at the start
-	inserted map[string]*arrivalIndex // by the columns that identify them
+	changed    []pg.BlockNumber         // since Tracer.From; nil before listChanged
+	listedFrom pg.LSN                   // before the first write of any commit since then; 0 if that is unknown
+	filled     []pg.BlockNumber         // those of changed that may have got new rows; nil before listFilled
+	traced     int                      // the number of rows so far
+	rebuild    *pageread.Rebuild        // into next; nil before examine
+	copies     *arrivalIndex            // the tuples at the start
+	inserted   map[string]*arrivalIndex // by the columns that identify them
 
 	reinsertions map[*undomark.Mark]reinsertion
 }
@@ -269,6 +271,8 @@ func (e *epoch) listChanged(ctx context.Context) error {
 	e.changed = append([]pg.BlockNumber{}, changed[e.relation.File]...)
 	if changed == nil {
 		e.changed = pageread.BlockRange(0, e.size)
+	} else {
+		e.listedFrom = since
 	}
 	return nil
 }

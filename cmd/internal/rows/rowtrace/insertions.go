@@ -83,7 +83,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err != nil || (!notes.unknown && !notes.files[e.relation.File]) {
 		return err
 	}
-	if err := e.listChanged(ctx); err != nil {
+	if err := e.listFilled(ctx); err != nil {
 		return err
 	}
 	errExternal := errors.New("the value is external")
@@ -101,7 +101,7 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 	if err != nil {
 		return err
 	}
-	return scan(e.changed, func(v *mvcc.Version) error {
+	return scan(e.filled, func(v *mvcc.Version) error {
 		if v.Born.End == 0 || v.Seen < v.Born.End { // a speculative insertion may vanish before its transaction commits
 			return nil
 		}
@@ -111,6 +111,19 @@ func (e *epoch) indexInsertions(ctx context.Context, x *arrivalIndex, key []int)
 		}
 		return add(v.Born, final)
 	})
+}
+
+// listFilled sets e.filled, once.
+func (e *epoch) listFilled(ctx context.Context) (err error) {
+	if err := e.listChanged(ctx); err != nil || e.filled != nil {
+		return err
+	}
+	if e.listedFrom == 0 {
+		e.filled = e.changed
+		return nil
+	}
+	e.filled, err = e.tracer.lineage().InsertedInto(ctx, e.relation.File, e.changed, mvcc.Range{After: e.listedFrom, Until: e.Until})
+	return err
 }
 
 // eachInitial calls fn for the rows that the commit which began the epoch may have inserted.

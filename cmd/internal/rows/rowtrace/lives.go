@@ -72,7 +72,7 @@ func (t *Tracer) locate(ctx context.Context, p rowchange.Place) (*version, error
 	if e == nil {
 		return nil, pageapi.Errorf(pageapi.Internal, "table %s does not exist at %s", p.Table, p.At)
 	}
-	return &version{epoch: e, TID: p.TID, at: p.At}, nil
+	return &version{epoch: e, Tuple: p.Tuple, TID: p.TID, at: p.At}, nil
 }
 
 // hashSteps sets Before and After in the events that need them.

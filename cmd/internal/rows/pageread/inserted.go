@@ -1,0 +1,50 @@
+package pageread
+
+import (
+	"context"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"everpage/pageapi/mvcc"
+	"everpage/wal/pg"
+)
+
+// InsertedInto returns those of some heap blocks that may have got new rows in a range, as opposed to new versions of rows.
+// It reads no page.
+func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, blocks []pg.BlockNumber, r mvcc.Range) ([]pg.BlockNumber, error) {
+	const parallelRequests = 16
+	inserted := make([]bool, len(blocks))
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelRequests)
+	for i, block := range blocks {
+		group.Go(func() error {
+			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			return l.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
+				if end <= r.After {
+					return false
+				}
+				inserted[i] = mayInsert(record)
+				return !inserted[i]
+			})
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return nil, err
+	}
+	found := []pg.BlockNumber{}
+	for i, block := range blocks {
+		if inserted[i] {
+			found = append(found, block)
+		}
+	}
+	return found, nil
+}
+
+// mayInsert also holds for a version whose record is unknown.
+func mayInsert(record string) bool {
+	if strings.HasPrefix(record, "Heap") {
+		return strings.Contains(record, "INSERT")
+	}
+	return record != "XLOG/FPI_FOR_HINT"
+}
