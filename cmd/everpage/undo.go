@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/rows/changelist"
 	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/rows/undo"
@@ -115,6 +116,8 @@ warns that it may be incomplete.
 	f.StringArrayVar(&u.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
 	f.BoolVar(&u.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others")
 	f.BoolVar(&u.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
+	f.BoolVar(&u.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers")
+	f.BoolVar(&u.EmptyNewTables, "empty-new-tables", false, "also delete the rows that the transactions inserted into tables that they created")
 	f.StringVar(&u.file, "file", "", "write a script for psql to this `file` (-: standard output)")
 	f.StringVar(&u.into, "into", "", "with --apply: `conninfo` of the database")
 	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")
@@ -162,12 +165,15 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	if u.Tables, err = u.parseTables(u.tables); err != nil {
 		return err
 	}
-	u.Merge, u.Wait, u.Bin = u.Merge || len(u.AddBack) > 0, g.timeout, u.on.like.Bin
+	u.Merge = u.Merge || len(u.AddBack) > 0
+	u.Wait = g.timeout
+	u.Bin = u.on.like.Bin
 	switch {
 	case cmd.Flags().Changed("limit"):
 		u.Limit = int(min(u.rows.limit, math.MaxInt32))
 	case g.output == "table":
 		u.Limit = 20
+		u.Examples = 3
 	default:
 		u.Limit = -1
 	}
@@ -304,7 +310,7 @@ func (u *undoFlags) print(cmd *cobra.Command, g *globals, w io.Writer, v undone)
 	case v.UndoXID != 0:
 		fmt.Fprintf(w, "Undid %s in transaction %d: %s written.\n", what, v.UndoXID, rows)
 	case v.Mode == undoApplied:
-		fmt.Fprintf(w, "Undid %s: %s written.\n", what, rows)
+		fmt.Fprintf(w, "The undo of %s wrote nothing.\n", what)
 	default:
 		fmt.Fprintf(w, "Rehearsed the undo of %s on a clone: it writes %s. The database is not changed.\n", what, rows)
 	}
@@ -332,10 +338,15 @@ type nextStep struct {
 
 func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps []nextStep) {
 	add := func(text string, commands ...string) { steps = append(steps, nextStep{text, commands}) }
-	again, unreverted := u.repeat(cmd)+g.selection(), v.Unreverted
-	if m := v.WithMerge; v.Blocked() && m != nil && m.Merged > 0 {
+	again, unreverted := u.repeat(cmd, u.Selection)+g.selection(), v.Unreverted
+	if len(v.ParentsDeletedBy) > 0 {
+		steps = append(steps, u.widerUndo(cmd, g, v))
+	}
+	m := v.WithMerge
+	if v.Blocked() && m != nil && m.Merged > 0 {
 		text := "--merge merges " + count(int(m.Merged), "row")
-		if unreverted = m.Unreverted; m.PartlyMerged > 0 {
+		unreverted = m.Unreverted
+		if m.PartlyMerged > 0 {
 			text += fmt.Sprintf(", %d of them only in part", m.PartlyMerged)
 		}
 		add(fmt.Sprintf("%s, and leaves %d in conflict:", text, m.Conflicts), again+" --merge")
@@ -361,7 +372,7 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 	}
 	switch {
 	case v.Blocked() && !v.Writes():
-		add("--skip-conflicts undoes no row. If the transaction was undone already, nothing is left to do.")
+		add("--skip-conflicts undoes no row.")
 	case v.Blocked():
 		add(fmt.Sprintf("--skip-conflicts undoes %s, and leaves %d alone:", count(int(v.Rows()), "row"), v.ConflictCount), again+" --skip-conflicts")
 	case v.Mode == undoScript && u.file != "-":
@@ -371,6 +382,35 @@ func (u *undoFlags) nextSteps(cmd *cobra.Command, g *globals, v undone) (steps [
 		if g.branch != "" {
 			add(fmt.Sprintf(`"everpage branch url %s" prints the branch's CONNINFO.`, g.branch))
 		}
+	}
+	return append(steps, optionalSteps(again, v)...)
+}
+
+// widerUndo offers to include the transactions that deleted the missing parents.
+func (u *undoFlags) widerUndo(cmd *cobra.Command, g *globals, v undone) nextStep {
+	const maxListed = 1000
+	text := "The missing parents were deleted by " + undo.Describe(v.ParentsDeletedBy) + "."
+	wider := changelist.Selection{XIDs: slices.Concat(v.XIDs, v.ParentsDeletedBy)}
+	if len(wider.XIDs) > maxListed {
+		return nextStep{text: text + " Select them too; -o json lists them."}
+	}
+	command := u.repeat(cmd, wider) + g.selection()
+	if len(u.tables) > 0 && !u.Related {
+		command += " --related"
+	}
+	return nextStep{text + " If that was part of the accident:", []string{command}}
+}
+
+// optionalSteps offers the flags that undo what is kept by default.
+func optionalSteps(again string, v undone) (steps []nextStep) {
+	if v.Blocked() {
+		return nil
+	}
+	if n := len(v.Redefined); n > 0 {
+		steps = append(steps, nextStep{"To also revert " + count(n, "replaced definition") + ":", []string{again + " --revert-definitions"}})
+	}
+	if n := int(v.InNewTables); n > 0 {
+		steps = append(steps, nextStep{"To also delete " + count(n, "row") + " from the new tables:", []string{again + " --empty-new-tables"}})
 	}
 	return steps
 }
@@ -383,13 +423,15 @@ func psqlDatabase(name string) string {
 	return "dbname='" + strings.NewReplacer(`\`, `\\`, "'", `\'`).Replace(name) + "'"
 }
 
-// repeat returns the command line that rehearses the same undo, with the span as LSNs. It omits --into, which may hold a
+// repeat returns the command line that rehearses the undo of a selection with the same flags. It omits --into, which may hold a
 // password, --output, what the environment sets, and the source or branch.
-func (u *undoFlags) repeat(cmd *cobra.Command) string {
-	selection := u.Selection
+func (u *undoFlags) repeat(cmd *cobra.Command, selection changelist.Selection) string {
 	selection.Database = ""
 	line := cmd.CommandPath() + " " + selection.String()
 	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
+	if len(u.tables)+len(selection.Touching) == 0 {
+		omitted = append(omitted, "database")
+	}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		values := []string{f.Value.String()}
 		if list, ok := f.Value.(pflag.SliceValue); ok {

@@ -15,7 +15,7 @@ func TestSuggestedUndoCommands(t *testing.T) {
 	var u undoFlags
 	u.XIDs = []uint32{7}
 	for _, c := range [][2]string{
-		{u.repeat(cmd), "everpage undo --xid 7 --database '' --merge --table $'a\\033'"},
+		{u.repeat(cmd, u.Selection), "everpage undo --xid 7 --database '' --merge --table $'a\\033'"},
 		{changelist.Selection{Touching: []string{"caf\xe9'\n"}}.String(), `--from 0/0 --to 0/0 --touching $'caf\351\047\012'`},
 		{hint.QuoteName("café"), "'café'"},
 		{psqlDatabase("my-shop"), "my-shop"},

@@ -33,6 +33,8 @@ type Difference struct {
 	Created   []*Object
 	Altered   []*Object // including indexes, constraints and the like that were created again under their names
 
+	Redefined []Redefinition
+
 	// Opened has the tables that gained readers, or whose owner, row security or policies changed.
 	Opened map[pg.Oid]bool
 }
@@ -59,7 +61,7 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 	const cachedPages = 4096
 	c := &comparison{
 		src:       tabledef.Cached(datadir.CatalogSource(source.Pages.Past(set.Branch)), cachedPages),
-		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{},
+		destroyed: Snapshot{}, revoked: Snapshot{}, created: Snapshot{}, altered: Snapshot{}, original: Snapshot{}, interfered: Snapshot{},
 	}
 	c.Opened = map[pg.Oid]bool{}
 	databases, err := c.findDDL(ctx, source.Pages, set)
@@ -67,11 +69,12 @@ func Compare(ctx context.Context, source *rowchange.Source, set *rowchange.Set) 
 		return nil, err
 	}
 	for _, db := range slices.Sorted(maps.Keys(databases)) {
-		c.previous, c.interfered = nil, Snapshot{}
+		c.previous = nil
 		if err := c.compare(ctx, db, c.DDL); err != nil {
 			return nil, fmt.Errorf("could not compare the objects of database %q: %w", databases[db], err)
 		}
 	}
+	c.Redefined = c.redefinitions()
 	successors := map[string]*Object{}
 	for _, o := range c.created {
 		successors[o.Label] = o
@@ -119,6 +122,7 @@ type comparison struct {
 	local  bool               // an object of DatabaseOID has changed, and not only a shared one
 
 	destroyed, revoked, created, altered Snapshot
+	original                             Snapshot // the first versions of the altered objects
 
 	previous   Snapshot // after the last run
 	interfered Snapshot // what other transactions changed between the runs
@@ -258,6 +262,7 @@ func (c *comparison) record(id ID, before, after *Object) {
 			return (g.Grantee == 0 || g.Grantee != after.Owner) && !slices.Contains(before.Grants, g)
 		}) {
 			c.altered[id] = after
+			c.original[id] = cmp.Or(c.original[id], new(*before))
 		}
 		if after.Class == policies && c.altered[id] != nil {
 			return // its roles were replaced, not merely removed

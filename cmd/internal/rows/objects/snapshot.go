@@ -35,6 +35,8 @@ type Object struct {
 	Gaps          []Gap
 
 	definition  uint64  // a digest
+	behavior    uint64  // a digest of Catalog.compare alone, and of the query of a view
+	arguments   string  // of a function, as stored
 	rowSecurity [2]bool // enabled, forced
 	containers  []ID    // the types and columns whose values can contain its own
 }
@@ -83,12 +85,13 @@ var catalogs = []*Catalog{
 	{types, "type", "typname", "typnamespace", "", "typowner", "typacl", "typnotnull typdefault", false},
 	{attributes, "column", "attname", "", "attrelid", "", "attacl",
 		"attnum attisdropped atttypid atttypmod attnotnull attidentity attgenerated attcollation attstorage attstattarget attcompression attoptions attfdwoptions", false},
-	{functions, "function", "proname", "pronamespace", "", "proowner", "proacl", "prosrc prosqlbody provolatile prosecdef proconfig proisstrict proleakproof proparallel procost prorows", false},
-	{2604, "default", "", "", "adrelid", "", "", "adnum", false},
+	{functions, "function", "proname", "pronamespace", "", "proowner", "proacl",
+		"proargtypes proargdefaults prosrc prosqlbody provolatile prosecdef proconfig proisstrict proleakproof proparallel procost prorows", false},
+	{2604, "default", "", "", "adrelid", "", "", "adnum adbin", false},
 	{2606, "constraint", "conname", "", "conrelid", "", "", "contypid contype convalidated condeferrable condeferred", false},
-	{2620, "trigger", "tgname", "", "tgrelid", "", "", "tgenabled tgfoid tgtype", false},
+	{2620, "trigger", "tgname", "", "tgrelid", "", "", "tgenabled tgfoid tgtype tgargs tgattr tgqual", false},
 	{2618, "rule", "rulename", "", "ev_class", "", "", "ev_enabled ev_action", false},
-	{policies, "policy", "polname", "", "polrelid", "", "polroles", "polqual polwithcheck", false},
+	{policies, "policy", "polname", "", "polrelid", "", "polroles", "polcmd polpermissive polqual polwithcheck", false},
 	{labels, "label", "enumlabel", "", "enumtypid", "", "", "", false},
 	{publications, "publication", "pubname", "", "", "pubowner", "", "pubinsert pubupdate pubdelete pubtruncate pubviaroot", false},
 	{6106, "publication", "", "", "prrelid", "", "", "prpubid", false},
@@ -182,7 +185,7 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		scan(c.OID, columns, func(r row) {
 			s.add(c, r, reader.Major())
 			if o := s[ID{c.OID, r.number("oid"), 0}]; o != nil {
-				o.rowSecurity = [2]bool{r.number("relrowsecurity") != 0, r.number("relforcerowsecurity") != 0}
+				s.describeBehavior(o, r)
 			}
 		})
 	}
@@ -205,6 +208,18 @@ func Read(ctx context.Context, src pgcatalog.Source, at pg.LSN, db pg.Oid) (Snap
 		}
 	}
 	return s, err
+}
+
+// describeBehavior takes the row of an object.
+func (s Snapshot) describeBehavior(o *Object, r row) {
+	o.rowSecurity = [2]bool{r.number("relrowsecurity") != 0, r.number("relforcerowsecurity") != 0}
+	o.arguments = string(r.get("proargtypes"))
+	for column := range strings.FieldsSeq(o.Catalog.compare) {
+		o.behavior += maphash.Comparable(seed, [2]string{column, string(r.get(column))})
+	}
+	if o.Kind == "rule" && o.Name == "_RETURN" {
+		s[o.Whole].behavior += o.behavior
+	}
 }
 
 // addDependency takes a row of pg_depend.

@@ -43,6 +43,11 @@ func (r *Recovery) describeAccess(ctx context.Context) error {
 			affected[id] = true
 		}
 	}
+	for _, d := range r.Reverted {
+		if d.Old.Kind == "view" {
+			affected[idOf(d.Old.ID)] = true
+		}
+	}
 	for id := range r.Then { // any value that returns to such a table may have new readers
 		if id.Class == objects.Relations && r.Opened[id.OID] {
 			affected[idOf(id)] = true

@@ -20,7 +20,8 @@ import (
 // Loss is what an undo has to restore, apart from rows. See docs/internals/objects.md.
 type Loss struct {
 	*objects.Difference
-	Then, Now  objects.Snapshot // of the source and of the destination
+	Then, Now  objects.Snapshot       // of the source and of the destination
+	Reverted   []objects.Redefinition // those of Redefined that are to be reverted
 	LastValues map[pg.Oid]int64
 	Tables     []pg.Oid // unless nil, only what went with these tables is selected
 	Related    bool     // and what went with the tables that foreign keys connect them to
@@ -32,11 +33,12 @@ type Recovery struct {
 	Loss
 	Publications map[pg.Oid][]string // those that published each destroyed table, if the server could have subscribers
 
-	guarded []guarded
-	dump    restorer
-	pieces  []*piece // in an order in which they can be created
-	ofID    map[objectID]*piece
-	ofEntry map[int]*piece
+	guarded    []guarded
+	reversions []reversion
+	dump       restorer
+	pieces     []*piece // in an order in which they can be created
+	ofID       map[objectID]*piece
+	ofEntry    map[int]*piece
 }
 
 // piece is an object, or something that belongs to one, with the statements that restore it. Unlike a unit of a
@@ -45,6 +47,7 @@ type piece struct {
 	kind, label, sql string
 	phase            phase
 	present          string // a condition under which the destination has it; if empty, it is restored when whole is
+	guard            string // statements that precede sql, and fail if it must not run
 	irrecoverable    string // the reason, if so
 	whole            *piece // nil if it belongs to nothing that was destroyed
 	inline           bool   // the statements of whole include it
@@ -87,6 +90,11 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss
 			s.dropped[idOf(o.ID)] = true
 		}
 	}
+	for _, d := range r.Reverted {
+		if r.Then[d.Old.ID] != nil {
+			named = append(named, idOf(d.Old.ID))
+		}
+	}
 	if err := s.index(ctx, entries); err != nil {
 		return nil, err
 	}
@@ -95,7 +103,7 @@ func Recover(ctx context.Context, conn *pgconn.PgConn, dumper *Dumper, loss Loss
 		return nil, err
 	}
 	stages := []func(context.Context) error{
-		r.addObjects, r.addEntries, r.addDetails, r.addGrants, r.narrow, r.findPublications, r.describeAccess,
+		r.addObjects, r.addEntries, r.addDetails, r.addGrants, r.addReversions, r.narrow, r.findPublications, r.describeAccess,
 	}
 	for _, stage := range stages {
 		if err := stage(ctx); err != nil {

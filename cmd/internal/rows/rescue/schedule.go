@@ -83,7 +83,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	for _, p := range tested {
 		tests.WriteString("SELECT " + p.present + ";\n")
 	}
-	results, err := conn.Exec(ctx, existsFunction+tests.String()).ReadAll()
+	results, err := conn.Exec(ctx, existsFunction+definitionFunction+tests.String()).ReadAll()
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 		}
 	}
 	for i, p := range tested {
-		s.present[p] = string(results[1+i].Rows[0][0]) == "t"
+		s.present[p] = string(results[len(results)-len(tested)+i].Rows[0][0]) == "t"
 	}
 	result := &Schedule{Irrecoverable: map[string]string{}}
 	s.statements[phaseRest] = []string{resumeSuspended}
@@ -130,7 +130,8 @@ func (r *Recovery) Schedule(ctx context.Context, conn *pgconn.PgConn, written []
 	if len(result.Restored) == 0 && !refills {
 		return result, nil
 	}
-	setUp := setUpStatements + existsFunction + createSuspended + "CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
+	setUp := setUpStatements + existsFunction + definitionFunction + createSuspended +
+		"CREATE TEMPORARY TABLE " + Failures + " (object text, reason text) ON COMMIT DROP"
 	result.Statements = s.raw
 	result.Notes = s.notes
 	result.Before = "EXECUTE " + session.Literal(setUp) + ";\n" + describeAccess + strings.Join(slices.Concat(s.statements[:phaseDefaults]...), "")
@@ -207,7 +208,7 @@ func (s *scheduler) place(p *piece) {
 		in = max(in, s.phases[n])
 	}
 	s.phases[p] = in
-	run := evaluated(p.kind, sql)
+	run := p.guard + evaluated(p.kind, sql)
 	if in == phaseAttach && p.kind == "TABLE ATTACH" && p.whole.bounds != "" {
 		run = attachWithRows(sql, p.whole.bounds)
 	}

@@ -21,7 +21,8 @@ type Tenure struct {
 	Types []tabledef.Attribute // of Key
 	Until pg.LSN
 	// Life is 0 for the row that holds the key at Tracer.Until. Other numbers are equal for the tenures of one row.
-	Life int
+	Life      int
+	DeletedBy pg.TransactionID // 0 unless the row is known to be deleted at Tracer.Until
 }
 
 // Texts returns the key as text, unless that needs a server.
@@ -50,7 +51,8 @@ type holder struct {
 	key   uint64 // a hash of its bitwise columns; only the server can compare the others
 	until pg.LSN
 	tupleAt
-	life int
+	life      int
+	deletedBy pg.TransactionID
 }
 
 // keySearch is one call of Tenures.
@@ -348,6 +350,9 @@ func (s *keySearch) identify(ctx context.Context, holders []holder) error {
 			}
 		}
 		h.life = life
+		if r.Fate == RowDeleted {
+			h.deletedBy = r.deletion().XID
+		}
 		if r.first.epoch != nil {
 			lives[r.first] = life
 		}
@@ -384,6 +389,7 @@ func (s *keySearch) acceptEqual(ctx context.Context, holders []holder, traces []
 		}
 		if now.Infomask()&pageread.HeapUpdated == 0 && rowlife.Decide(rowlife.Removed, equal) == rowlife.Returned {
 			holders[i].life = 0
+			holders[i].deletedBy = 0
 		}
 	}
 	return nil
@@ -424,7 +430,7 @@ func report(ctx context.Context, holders []holder, fn func(Tenure) error) error 
 		if err != nil {
 			return err
 		}
-		tenure := Tenure{Until: v.at, Life: listed[i].life}
+		tenure := Tenure{Until: v.at, Life: listed[i].life, DeletedBy: listed[i].deletedBy}
 		for _, column := range v.table.Key {
 			content, err := v.attributes[column].Content(values[column], v.fetcher(ctx))
 			if err != nil {

@@ -10,7 +10,8 @@ import (
 // maxSearches bounds the searches of the history for one list. A search reads some dozens of pages.
 const maxSearches = 100
 
-// NameTransactions replaces the IDs of subtransactions in a report with those of their transactions.
+// NameTransactions replaces the IDs of subtransactions in a report with those of their transactions, and finds those that
+// deleted missing parents.
 func (p *Plan) NameTransactions(ctx context.Context, r *Report) error {
 	parents := map[pg.TransactionID]pg.TransactionID{0: 0}
 	for _, l := range []*list{&r.conflicts, &r.merged} {
@@ -26,7 +27,7 @@ func (p *Plan) NameTransactions(ctx context.Context, r *Report) error {
 			parents[xid] = parent
 		}
 	}
-	return nil
+	return p.findParentDeleters(ctx, r)
 }
 
 // parent returns the transaction of a subtransaction. Any other xid, or one that the history lacks, stays as it is.

@@ -20,6 +20,8 @@ type conflict struct {
 	Reason string           `json:"reason"`
 	Code   reasonCode       `json:"code"`
 	XID    pg.TransactionID `json:"xid,omitempty"` // of the later transaction, if it is known
+
+	omitted int64 // the rows with the same table and reason that follow it, beyond Options.Examples
 }
 
 // list is a sequence of conflicts in a temporary file. The zero value is empty.
@@ -43,7 +45,7 @@ func (l *list) add(c conflict) (err error) {
 	if c.XID != 0 && len(l.xids) < maxSearches && !slices.Contains(l.xids, c.XID) {
 		l.xids = append(l.xids, c.XID)
 	}
-	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10), []byte(c.Code)}
+	fields := [][]byte{[]byte(c.Table), []byte(c.Reason), strconv.AppendUint(nil, uint64(c.XID), 10), []byte(c.Code), strconv.AppendInt(nil, c.omitted, 10)}
 	for i, name := range c.Key.Names {
 		fields = append(fields, []byte(name), c.Key.Values[i])
 	}
@@ -68,7 +70,8 @@ func (l *list) each(fn func(conflict) error) error {
 			return err
 		}
 		c := conflict{Table: string(fields[0]), Reason: string(fields[1]), XID: pg.TransactionID(integer(fields[2])), Code: reasonCode(fields[3])}
-		for pair := range slices.Chunk(fields[4:], 2) {
+		c.omitted = int64(integer(fields[4]))
+		for pair := range slices.Chunk(fields[5:], 2) {
 			c.Key.Names, c.Key.Values = append(c.Key.Names, string(pair[0])), append(c.Key.Values, pair[1])
 		}
 		if xid, ok := l.parents[c.XID]; ok {

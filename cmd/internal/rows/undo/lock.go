@@ -114,11 +114,14 @@ var ddlLocks = []struct {
 	{ddlPattern(`ALTER TABLE {table}`), accessExclusive},
 	{ddlPattern(`CREATE (?:UNIQUE INDEX|INDEX|TRIGGER|CONSTRAINT TRIGGER) {name} (?:.*? )??ON {table}`), shareRowExclusive},
 	{ddlPattern(`(?:CREATE|ALTER) POLICY {name} ON {table}`), accessExclusive},
+	{ddlPattern(`(?:DROP TRIGGER {name} ON|CREATE OR REPLACE VIEW) {table}`), accessExclusive},
 	{ddlPattern(`CREATE RULE {name} AS\s+ON \w+ TO {table}`), accessExclusive},
 	{ddlPattern(`CREATE TABLE .*\nINHERITS \({table}`), shareUpdateExclusive},
 	{ddlPattern(`CREATE STATISTICS .* FROM {table}`), shareUpdateExclusive},
 	{ddlPattern(`ALTER PUBLICATION {name} ADD TABLE {table}`), shareUpdateExclusive},
 }
+
+var routinePattern = ddlPattern(`CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE) `)
 
 func ddlPattern(text string) *regexp.Regexp {
 	const name = `(?:\w+|(?:"[^"]*")+)`
@@ -128,7 +131,7 @@ func ddlPattern(text string) *regexp.Regexp {
 // locksOfDDL returns the locks that some statements take. One that it misses only makes the attempt fail if it is busy.
 func locksOfDDL(sql string) (locks tableLocks) {
 	for statement := range strings.SplitSeq(sql, ";\n") {
-		if strings.HasPrefix(statement, "CREATE FUNCTION ") || strings.HasPrefix(statement, "CREATE PROCEDURE ") {
+		if routinePattern.MatchString(statement) {
 			break // the statements of its body do not run
 		}
 		for _, d := range ddlLocks {

@@ -27,6 +27,7 @@ type restoration struct {
 	now      objects.Snapshot // nil without DDL
 	recovery *rescue.Recovery // nil if nothing was destroyed, and no access has to be checked
 	tables   map[*rowchange.Table]*observed
+	reverted []objects.Redefinition
 	large    largeObjects
 	diverged []LeftOut // the published tables that the undo cannot repair on subscribers
 
@@ -60,7 +61,10 @@ func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {
 			return nil, err
 		}
 	}
-	if !d.Restores() {
+	if p.RevertDefinitions {
+		o.reverted = d.Redefined
+	}
+	if !o.restores() {
 		return o, nil
 	} else if err := p.useDatabase(d.DatabaseOID, d.Database); err != nil {
 		return nil, err
@@ -68,10 +72,12 @@ func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {
 	return o, o.recover(ctx)
 }
 
+func (o *restoration) restores() bool { return o.plan.Objects.Restores() || len(o.reverted) > 0 }
+
 // recover sets o.recovery.
 func (o *restoration) recover(ctx context.Context) (err error) {
 	p, d := o.plan, o.plan.Objects
-	loss := rescue.Loss{Difference: d, Now: o.now, Related: p.Related, SomeRows: p.Where != ""}
+	loss := rescue.Loss{Difference: d, Now: o.now, Reverted: o.reverted, Related: p.Related, SomeRows: p.Where != ""}
 	for id := range p.selected {
 		loss.Tables = append(loss.Tables, id.oid)
 	}
@@ -81,8 +87,8 @@ func (o *restoration) recover(ctx context.Context) (err error) {
 	if loss.LastValues, err = d.LastValues(ctx, p.catalogs()); err != nil {
 		return err
 	}
-	return p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
-		if !d.Restores() {
+	err = p.onCloneAt(ctx, d.DDL[0].Start, func(conn *pgconn.PgConn, config *pgconn.Config, major pg.Major) error {
+		if !o.restores() {
 			o.recovery, err = rescue.RecoverAccess(ctx, conn, config.User, loss)
 			return err
 		}
@@ -91,6 +97,12 @@ func (o *restoration) recover(ctx context.Context) (err error) {
 			o.recovery, err = rescue.Recover(ctx, conn, dumper, loss)
 		}
 		return err
+	})
+	if err != nil || len(o.reverted) == 0 {
+		return err
+	}
+	return p.onCloneAt(ctx, p.Now.LSN, func(conn *pgconn.PgConn, _ *pgconn.Config, _ pg.Major) error {
+		return o.recovery.GuardReversions(ctx, conn)
 	})
 }
 
@@ -126,7 +138,8 @@ func (o *restoration) keeps(c *rowchange.Change) bool {
 			t.records = objects.RecordsIn(top)
 		}
 	}
-	if (t.created && c.Kind == rowchange.Insert) || (t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten) {
+	loaded := t.created && c.Kind == rowchange.Insert && !o.plan.EmptyNewTables
+	if loaded || (t.records != objects.NoRecords && c.Kind != rowchange.Delete && !c.Unwritten) {
 		t.kept++
 		return true
 	}
@@ -194,6 +207,9 @@ func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before,
 		return "", "", err
 	}
 	if o.recovery != nil {
+		if p.undoneAsAWhole() { // what is missing again has been dropped since
+			o.recovery.KeepOnlyReversions()
+		}
 		s, err := o.recovery.Schedule(ctx, conn, o.writtenTables())
 		if err != nil {
 			return "", "", err
@@ -208,12 +224,6 @@ func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before,
 		return "", "", Refusal{fmt.Errorf("cannot undo %s: these cannot be restored: %s; --skip-conflicts restores the rest, and this starts a server as it was: "+
 			"everpage clone create before --xid %d --before", p.subject(), abridge(list), p.Set.First().XID)}
 	}
-	if before != "" && p.alreadyUndone > 0 {
-		if _, whole := p.Undos.UndoneBy(p.Set.First().XID, p.Set.First().End); whole && !slices.ContainsFunc(p.batches, func(b *batch) bool { return b.rows > 0 }) {
-			o.schedule = rescue.Schedule{} // what is missing again has been dropped since
-			return "", "", nil
-		}
-	}
 	if before != "" && p.SkipConflicts {
 		after += fmt.Sprintf(announceFailures, "WARNING", "these objects are not restored", "Restore them yourself.")
 	} else if before != "" {
@@ -226,6 +236,12 @@ func (o *restoration) prepare(ctx context.Context, conn *pgconn.PgConn) (before,
 	}
 	retype, err := o.restoreTypes(ctx, conn)
 	return retype + before, after, err
+}
+
+// undoneAsAWhole reports whether an earlier undo claims to have left nothing out, and the rows bear that out.
+func (p *Plan) undoneAsAWhole() bool {
+	_, whole := p.Undos.UndoneBy(p.Set.First().XID, p.Set.First().End)
+	return whole && p.alreadyUndone > 0 && !slices.ContainsFunc(p.batches, func(b *batch) bool { return b.rows > 0 })
 }
 
 // mayWrite reports whether the undo may write rows of a batch.
@@ -315,6 +331,14 @@ func (o *restoration) report(r *Report) {
 	for _, label := range o.schedule.Successors {
 		kept[label] = "created again"
 	}
+	for _, d := range o.plan.Objects.Redefined {
+		if !o.plan.RevertDefinitions && d.Obstacle == "" && d.StandsIn(o.now) {
+			r.Redefined = append(r.Redefined, d.Label())
+		} else if slices.Contains(r.Restored, d.Label()) && d.New.Kind != "table" && d.Old.Label == d.New.Label && d.Old.Owner == d.New.Owner {
+			delete(kept, d.New.Label)
+		}
+	}
+	r.InNewTables = o.removableRows()
 	for _, label := range o.schedule.Seeded {
 		kept["any initial rows of "+label] = "even if they had been deleted, unless their whole table is restored with the extension"
 	}
@@ -331,6 +355,22 @@ func (o *restoration) report(r *Report) {
 	if slices.ContainsFunc(r.Restored, func(label string) bool { return strings.HasPrefix(label, "column ") }) {
 		r.Notes = append(r.Notes, "a restored column is the last of its table; in newer rows it is NULL, or has its default if it is NOT NULL")
 	}
+}
+
+// removableRows counts the rows that EmptyNewTables would delete. It returns 0 if that would be refused, because a new table
+// has been dropped since, or is to get the rows of its predecessor.
+func (o *restoration) removableRows() (rows int64) {
+	for table, t := range o.tables {
+		if t.kept == 0 || t.records != objects.NoRecords || table.Materialized {
+			continue
+		}
+		now := o.now[objects.ID{Class: objects.Relations, OID: table.OID}]
+		if now == nil || slices.ContainsFunc(o.plan.Objects.Destroyed, func(d *objects.Object) bool { return d.Label == now.Label }) {
+			return 0
+		}
+		rows += t.kept
+	}
+	return rows
 }
 
 // reportFailures follows the last statement of the program.

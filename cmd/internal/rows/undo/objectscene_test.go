@@ -19,14 +19,16 @@ import (
 // objectScene is a recorded server whose build has pg_dump.
 type objectScene struct {
 	*recording.Recording
-	config pgtest.Config
-	bin    string
+	config  pgtest.Config
+	bin     string
+	options undo.Options
 }
 
 func newObjectScene(t *testing.T, setup ...string) *objectScene {
 	s := &objectScene{config: pgtest.Config{Major: *ddlMajor, Release: map[int]string{17: "17.10", 18: "18.4"}[*ddlMajor]}}
 	s.Recording = recording.NewOf(t, s.config.Major, s.config.Release, setup...)
 	s.bin = s.value(t, "select setting from pg_config where name = 'BINDIR'")
+	s.options = undo.Options{Wait: time.Minute, Bin: s.bin, Limit: -1}
 	return s
 }
 
@@ -54,7 +56,7 @@ func (s *objectScene) plan(t *testing.T, accident ...recording.Commit) *undo.Pla
 	succeed(t, err)
 	outline, err := undo.NewOutline(t.Context(), source, now.Position, set)
 	succeed(t, err)
-	plan, err := undo.Read(t.Context(), outline, undo.Options{Wait: time.Minute, Bin: s.bin, Limit: -1})
+	plan, err := undo.Read(t.Context(), outline, s.options)
 	succeed(t, err)
 	t.Cleanup(func() { plan.Close() })
 	return plan

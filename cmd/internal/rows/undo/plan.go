@@ -34,6 +34,10 @@ type Options struct {
 	SkipConflicts bool                // leave rows in conflict alone, instead of failing
 	TrustKeys     bool                // where the history cannot tell, a row is the one that had its key
 	Limit         int                 // how many conflicts and merged rows a report lists; negative for all
+	Examples      int                 // unless 0, how many of those it lists for one table and reason
+
+	RevertDefinitions bool // revert objects.Difference.Redefined
+	EmptyNewTables    bool // also delete the rows that were inserted into the tables that the transactions created
 
 	Bin      string                  // where pg_dump is looked for first
 	Forked   bool                    // the destination left the lineage at Outline.Now

@@ -181,7 +181,9 @@ func (l *list) print(w io.Writer, title string, total int64) error {
 		return nil
 	}
 	fmt.Fprintf(w, "\n%s: %d\n", title, total)
+	more := total
 	err := l.each(func(c conflict) error {
+		more -= 1 + c.omitted
 		key := make([]string, len(c.Key.Names))
 		for i, name := range c.Key.Names {
 			key[i] = rowout.Escape(name) + "=" + rowout.Value(c.Key.Values[i])
@@ -190,10 +192,13 @@ func (l *list) print(w io.Writer, title string, total int64) error {
 		if c.XID != 0 {
 			fmt.Fprintf(w, " (transaction %d)", c.XID)
 		}
+		if c.omitted > 0 {
+			fmt.Fprintf(w, "\n  and %d more of %s for that reason", c.omitted, rowout.Escape(c.Table))
+		}
 		_, err := fmt.Fprintln(w)
 		return err
 	})
-	if more := total - int64(l.length); more > 0 {
+	if more > 0 {
 		fmt.Fprintf(w, "  and %d more; -o json and -o csv list all\n", more)
 	}
 	return err

@@ -55,6 +55,7 @@ func tryUndo(t *testing.T, r *recording.Recording, o undo.Options, xids ...pg.Tr
 	report, err := program.Apply(ctx, conn)
 	check(err)
 	t.Cleanup(report.Close)
+	check(plan.NameTransactions(ctx, report))
 	var text strings.Builder
 	report.PrintWarning(&text)
 	check(report.Print(&text))

@@ -45,6 +45,12 @@ type Report struct {
 	Unseen     int64               `json:"-"`     // the conflicts that Merge with TrustKeys resolves
 	Next       []string            `json:"next"`  // commands; the caller sets them
 
+	// What other options or a wider selection would undo.
+	Redefined        []string           `json:"redefined,omitempty"`          // with RevertDefinitions
+	InNewTables      int64              `json:"in_new_tables,omitempty"`      // rows, with EmptyNewTables
+	ParentsDeletedBy []pg.TransactionID `json:"parents_deleted_by,omitempty"` // NameTransactions sets it
+
+	orphans           []orphanKeys
 	advanced          bool // a sequence
 	conflicts, merged list
 }
@@ -145,10 +151,10 @@ func (p *Program) run(ctx context.Context, conn *pgconn.PgConn, commit bool) (_ 
 	switch idle := !r.Writes() && r.ConflictCount == 0; {
 	case idle && (r.AlreadyUndone > 0 || undone):
 		r.Notes, r.Kept = append(r.Notes, noteUndone), []string{} // the restored objects would count as created again
-	case idle:
+	case idle && r.InNewTables == 0:
 		r.Notes = append(r.Notes, "there is nothing to undo: no selected row was changed")
 	case r.AlreadyUndone > 0:
-		r.Notes = append(r.Notes, "undone already: "+countRows(r.AlreadyUndone))
+		r.Notes = append(r.Notes, "undone already, or back with equal values: "+countRows(r.AlreadyUndone))
 	}
 	p.warnings = r.omissions()
 	r.convert(func(text string) string { return session.Display(ctx, conn, text) })
@@ -188,6 +194,10 @@ func (p *Program) execute(db database, r *Report, commit bool) error {
 			return err
 		}
 		if r.Blocked() {
+			var err error
+			if r.orphans, err = p.readOrphanKeys(db); err != nil {
+				return err
+			}
 			return p.forecastMerge(db, r)
 		}
 		if !commit {
@@ -264,7 +274,7 @@ func (p *Program) forecastMerge(db database, r *Report) (err error) {
 // convert replaces the texts of the report, apart from those of its lists.
 func (r *Report) convert(display func(string) string) {
 	texts := []*string{&r.Database}
-	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue} {
+	for _, list := range [][]string{r.Notes, r.Restored, r.Kept, r.Rescue, r.Redefined} {
 		for i := range list {
 			texts = append(texts, &list[i])
 		}
@@ -458,8 +468,16 @@ func (p *Program) listRows(db database, r *Report) (err error) {
 // list appends a step's merged rows, or those in conflict, until the list has p.Limit entries.
 func (p *Program) list(db database, decoder *rowout.Decoder, l *list, s *step, merged bool) (err error) {
 	columns, values := s.identity()
-	sql := fmt.Sprintf("SELECT %s FROM %s c JOIN %s s USING (n) WHERE c.step = %d AND c.merged = %t ORDER BY n",
-		commas(append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn}, values...)...), conflictsTable, s.staged, s.id, merged)
+	rows := fmt.Sprintf("FROM %s WHERE step = %d AND merged = %t", conflictsTable, s.id, merged)
+	if p.Examples == 0 {
+		rows = "SELECT *, 0 AS first, 0 AS omitted " + rows
+	} else {
+		rows = fmt.Sprintf(`SELECT *, CASE nth WHEN %[1]d THEN size - nth ELSE 0 END AS omitted FROM (
+    SELECT *, pg_catalog.row_number() OVER (w ORDER BY n) AS nth, pg_catalog.count(*) OVER w AS size, pg_catalog.min(n) OVER w AS first
+    %[2]s WINDOW w AS (PARTITION BY %[3]s COLLATE "C")) x WHERE nth <= %[1]d`, p.Examples, rows, reasonMessageColumn)
+	}
+	sql := fmt.Sprintf("SELECT %s FROM (%s) c JOIN %s s USING (n) ORDER BY first, n",
+		commas(append([]string{reasonMessageColumn, "coalesce(c.xid, '0')", reasonCodeColumn, "omitted"}, values...)...), rows, s.staged)
 	if p.Limit >= 0 {
 		sql += fmt.Sprintf(" LIMIT %d", p.Limit-l.length)
 	}
@@ -482,8 +500,8 @@ func (p *Program) addToList(decoder *rowout.Decoder, l *list, s *step, columns [
 			return err
 		}
 		c := conflict{
-			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[3:]},
-			Reason: string(v[0]), Code: reasonCode(v[2]), XID: pg.TransactionID(integer(v[1])),
+			Table: names[len(columns)], Key: rowout.Object{Names: names[:len(columns)], Values: v[4:]},
+			Reason: string(v[0]), Code: reasonCode(v[2]), XID: pg.TransactionID(integer(v[1])), omitted: int64(integer(v[3])),
 		}
 		if p.Set.Contains(c.XID) {
 			c.XID = 0

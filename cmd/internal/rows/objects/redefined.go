@@ -1,0 +1,67 @@
+package objects
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Redefinition is a function, view, policy, default or trigger whose definition was replaced, or a table whose row
+// security was. The two versions have different IDs if the object was dropped and created again.
+type Redefinition struct {
+	Old, New *Object
+	Obstacle string // why it cannot be reverted, if so
+}
+
+// Label names what was redefined.
+func (r Redefinition) Label() string {
+	if r.New.Kind == "table" {
+		return "the row security of " + r.New.Label
+	}
+	return "the definition of " + r.New.Label
+}
+
+// StandsIn reports whether a later snapshot still has the new definition.
+func (r Redefinition) StandsIn(s Snapshot) bool {
+	return s[r.New.ID] != nil && sameBehavior(r.New, s[r.New.ID])
+}
+
+var redefinableKinds = []string{"function", "view", "policy", "default", "trigger", "table"}
+
+// sameBehavior compares two versions of an object, apart from their names, owners, comments and privileges.
+func sameBehavior(a, b *Object) bool {
+	switch a.Kind {
+	case "table":
+		return a.rowSecurity == b.rowSecurity
+	case "policy":
+		return a.behavior == b.behavior && slices.Equal(a.Grants, b.Grants)
+	}
+	return a.behavior == b.behavior
+}
+
+// redefinitions returns those among the altered and the destroyed objects, oldest first.
+func (c *comparison) redefinitions() (list []Redefinition) {
+	add := func(old, next *Object) {
+		if next == nil || old.Internal || !slices.Contains(redefinableKinds, old.Kind) || sameBehavior(old, next) {
+			return
+		}
+		r := Redefinition{Old: old, New: next}
+		if c.interfered[old.ID] != nil || c.interfered[next.ID] != nil {
+			r.Obstacle = "another transaction created or altered it in between"
+		}
+		list = append(list, r)
+	}
+	for id, o := range c.altered {
+		add(c.original[id], o)
+	}
+	successors := map[[2]string]*Object{}
+	for _, o := range c.created {
+		successors[[2]string{o.Label, o.arguments}] = o
+	}
+	for id, o := range c.destroyed {
+		if o.Kind != "table" && c.destroyed[o.Whole] == nil { // the successor of a table keeps its definition
+			add(cmp.Or(c.original[id], o), successors[[2]string{o.Label, o.arguments}])
+		}
+	}
+	slices.SortFunc(list, func(a, b Redefinition) int { return cmp.Compare(a.Old.OID, b.Old.OID) })
+	return list
+}
