@@ -43,8 +43,6 @@ type epoch struct {
 	rebuild    *pageread.Rebuild        // into next; nil before examine
 	copies     *arrivalIndex            // the tuples at the start
 	inserted   map[string]*arrivalIndex // by the columns that identify them
-
-	reinsertions map[*undomark.Mark]reinsertion
 }
 
 // timeline is the epochs of a table, in order. It has gaps where no readable table has its OID or its name.
@@ -89,6 +87,7 @@ func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg
 	if t.tree != table.Top().OID {
 		t.tree = table.Top().OID
 		t.timelines = map[*rowchange.Table]timeline{}
+		t.accounts = map[*undomark.Mark]*account{}
 	}
 	if list, ok := t.timelines[table]; ok {
 		return list, nil
@@ -118,7 +117,6 @@ func (t *Tracer) timeline(ctx context.Context, table *rowchange.Table, exists pg
 			continue
 		}
 		e := &epoch{Period: periods.Periods[i], tracer: t, table: table, relation: relation, inserted: map[string]*arrivalIndex{}}
-		e.reinsertions = map[*undomark.Mark]reinsertion{}
 		if i > 0 && periods.Definitions[i-1] != nil {
 			e.previous = list[len(list)-1]
 			e.previous.next = e

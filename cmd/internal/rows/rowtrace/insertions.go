@@ -19,7 +19,6 @@ import (
 type insertions struct {
 	unknown bool // the notes are incomplete
 	files   map[pg.RelFileLocator]bool
-	undos   map[pg.LSN][]pg.RelFileLocator // by the end of the commit
 }
 
 func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
@@ -37,7 +36,7 @@ func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &insertions{unknown: len(rates.Gaps)+len(notable.Gaps) > 0, files: map[pg.RelFileLocator]bool{}, undos: map[pg.LSN][]pg.RelFileLocator{}}
+	n := &insertions{unknown: len(rates.Gaps)+len(notable.Gaps) > 0, files: map[pg.RelFileLocator]bool{}}
 	for _, s := range rates.Series {
 		n.files[s.File] = n.files[s.File] || s.Kinds&pageapi.Inserts != 0
 	}
@@ -45,9 +44,6 @@ func (t *Tracer) readInsertions(ctx context.Context) (*insertions, error) {
 		n.unknown = n.unknown || c.Partial
 		for _, f := range c.Files {
 			n.files[f.File] = n.files[f.File] || f.Inserted > 0
-			if f.Inserted > 0 && len(c.Messages) > 0 {
-				n.undos[c.End] = append(n.undos[c.End], f.File)
-			}
 		}
 	}
 	t.insertions = n

@@ -248,6 +248,9 @@ func (s *search) try(ctx context.Context, commit mvcc.Commit, hashes []uint64) e
 	if _, err := s.move(ctx, s.last, s.found); err != nil {
 		return err
 	}
+	if s.last.distinguishes(s.found.epoch) {
+		s.found.explain(undo)
+	}
 	s.Resumed = s.Resumed || s.found.tracer.selects(commit.XID)
 	if s.expected[undo] == nil || undo != deletion.Undo {
 		return s.record(ctx, commit, event, version{}, s.found)

@@ -23,11 +23,12 @@ type Fate int
 
 // The values of Fate.
 const (
-	RowExists     Fate = iota
-	RowRekeyed         // it exists with another key or, if its table has none, with other values
-	RowDeleted         // also by TRUNCATE or DROP
-	RowLost            // it moved to another partition, or its table was rebuilt in a way that cannot be followed
-	RowRenumbered      // it was deleted, and a later rewrite has given the keys of its table another meaning
+	RowExists      Fate = iota
+	RowRekeyed          // it exists with another key or, if its table has none, with other values
+	RowDeleted          // also by TRUNCATE or DROP
+	RowLost             // it moved to another partition, or its table was rebuilt in a way that cannot be followed
+	RowRenumbered       // it was deleted, and a later rewrite has given the keys of its table another meaning
+	RowNotRestored      // it was deleted, and has not been found among the rows that an undo inserted; see Tracer.Accounted
 )
 
 // Trace is a tuple, which Tracer.Follow advances to the last version of its row.
@@ -71,8 +72,9 @@ type Tracer struct {
 	wider       map[*undomark.Mark]bool // whether an undo names transactions that are not selected
 	definitions pgcatalog.Source
 	catalogs    map[catalogAt]pageread.Catalog
-	tree        pg.Oid // the partition tree that timelines are of
+	tree        pg.Oid // the partition tree that timelines and accounts are of
 	timelines   map[*rowchange.Table]timeline
+	accounts    map[*undomark.Mark]*account
 }
 
 func (t *Tracer) selects(xid pg.TransactionID) bool {

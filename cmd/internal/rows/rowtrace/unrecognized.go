@@ -3,28 +3,58 @@ package rowtrace
 import (
 	"cmp"
 	"context"
-	"errors"
-	"slices"
+	"math"
 
 	"everpage/cmd/internal/rows/pageread"
+	"everpage/cmd/internal/rows/rowchange"
 	"everpage/cmd/internal/rows/rowlife"
 	"everpage/cmd/internal/rows/undomark"
-	"everpage/pageapi/pgcatalog"
+	"everpage/wal/pg"
 )
 
-// This file accounts for the undos that may have restored a deleted row although its trace has found no return.
+// An undo may restore a row in a form that no trace recognizes: converted to another type, in another partition, or with
+// other bytes for the same text. That it left a row out therefore needs evidence too: the traces must account for all rows
+// that it inserted.
 
-// reinsertion says how an undo may have inserted the rows that were deleted in an epoch.
-type reinsertion byte
+// account is that of one undo in the current partition tree.
+type account struct {
+	inserted  *int64 // nil unless the undo may have restored a row that has not been found
+	explained map[fileTuple]struct{}
+}
 
-const (
-	notReinserted reinsertion = iota // it inserted no row into the partition tree
-	recognizable                     // with the stored values that are expected, into the same table or its successor
-	disguised                        // converted to another definition, or into another partition
-)
+type fileTuple struct {
+	file pg.Oid
+	pageread.TupleID
+}
 
-// doubtAbsence adds an event for each such undo to the life of a row that the selected transactions deleted. An undo that
-// also names other transactions may have restored an earlier key. Otherwise one that left nothing out has restored the row.
+func (t *Tracer) accountOf(undo *undomark.Mark) *account {
+	if t.accounts[undo] == nil {
+		t.accounts[undo] = &account{explained: map[fileTuple]struct{}{}}
+	}
+	return t.accounts[undo]
+}
+
+// explain records that an undo inserted a version, or moved it to another partition. undo may be nil.
+func (v version) explain(undo *undomark.Mark) {
+	if undo != nil && v.tracer.Selected != nil {
+		id := fileTuple{v.relation.File.Rel, pageread.TupleID{TID: v.TID, Xmin: v.Xmin()}}
+		v.tracer.accountOf(undo).explained[id] = struct{}{}
+	}
+}
+
+// Accounted follows the last call of Lives for a partition tree. It reports whether the rows with the fate RowNotRestored
+// are known to be absent.
+func (t *Tracer) Accounted() bool {
+	for _, a := range t.accounts {
+		if a.inserted != nil && *a.inserted > int64(len(a.explained)) {
+			return false
+		}
+	}
+	return true
+}
+
+// doubtAbsence takes the finished trace of a row that the selected transactions deleted. An undo that also names other
+// transactions inserts rows that have no trace, and may restore this one under an earlier key.
 func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 	if r.Fate != RowDeleted {
 		return nil
@@ -33,94 +63,60 @@ func (t *Tracer) doubtAbsence(ctx context.Context, r *Trace) error {
 		if !undo.Standing {
 			continue
 		}
-		origin := r.last.epoch
-		how, known := origin.reinsertions[undo]
-		if !known {
-			var err error
-			if how, err = origin.reinsertionBy(ctx, undo); err != nil {
+		a := t.accountOf(undo)
+		if a.inserted == nil {
+			n, err := t.countInserted(ctx, undo, r.last.table.Top())
+			if err != nil {
 				return err
 			}
-			origin.reinsertions[undo] = how
+			a.inserted = &n
 		}
-		event := rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, Doubtful: true}
-		switch {
-		case how == notReinserted, how == recognizable && !t.wider[undo]:
+		if *a.inserted == 0 {
 			continue
-		case undo.Whole && !t.wider[undo]:
-			event.Kind = rowlife.Insert
-			event.Undo = undo
 		}
-		r.Events = append(r.Events, event)
+		r.Fate = RowNotRestored
+		if t.wider[undo] {
+			r.Events = append(r.Events, rowlife.Event{Kind: rowlife.Update, XID: undo.XID, At: undo.Start, Doubtful: true})
+		}
 	}
 	return nil
 }
 
-func (e *epoch) reinsertionBy(ctx context.Context, undo *undomark.Mark) (reinsertion, error) {
-	t := e.tracer
-	notes, err := t.readInsertions(ctx)
+// countInserted returns an upper bound of the rows that an undo inserted into a partition tree or its successor.
+func (t *Tracer) countInserted(ctx context.Context, undo *undomark.Mark, top *rowchange.Table) (n int64, _ error) {
+	c, err := t.catalog(ctx, top.DatabaseOID, undo.End)
 	if err != nil {
 		return 0, err
 	}
-	former, err := t.catalog(ctx, e.table.DatabaseOID, max(e.After, t.Selected.First().Start))
-	if err != nil {
-		return 0, err
-	}
-	then, err := t.catalog(ctx, e.table.DatabaseOID, undo.End)
-	if err != nil {
-		return 0, err
-	}
-	names := map[[2]string]bool{}
-	for _, leaf := range e.siblings(former) {
-		names[[2]string{leaf.Schema, leaf.Name}] = true
-	}
-	target := t.timelines[e.table].at(undo.End)
-	inserted := target != nil && target.After == undo.End // it may have rewritten the table afterwards
-	for _, leaf := range e.siblings(then) {
-		if !notes.unknown && !slices.Contains(notes.undos[undo.End], leaf.File) {
-			continue
-		}
-		if target == nil || (leaf.Oid != target.relation.Oid && !names[[2]string{leaf.Schema, leaf.Name}]) {
-			return disguised, nil
-		}
-		inserted = true
-	}
-	if !inserted {
-		return notReinserted, nil
-	}
-	if err := errors.Join(e.describe(ctx), target.describe(ctx)); err != nil {
-		return 0, err
-	}
-	if e.convertsIdentity(target) {
-		return disguised, nil
-	}
-	return recognizable, nil
-}
-
-// siblings returns the leaves of the table's partition tree, or of its successor.
-func (e *epoch) siblings(c pageread.Catalog) (leaves []*pgcatalog.Relation) {
-	top := e.table.Top()
 	root := cmp.Or(c.Relations[top.OID], namesake(c, top))
 	for _, r := range c.Relations {
-		if r.Kind == 'r' && c.Root(r) == root {
-			leaves = append(leaves, r)
-		}
-	}
-	return leaves
-}
-
-// convertsIdentity reports whether a row that is inserted in a later epoch may be stored differently in the columns that
-// tell it from other rows.
-func (e *epoch) convertsIdentity(later *epoch) bool {
-	keyed := e.sharesKey(later)
-	for i, c := range e.table.Columns {
-		a, b := e.attributes[i], later.attributes[i]
-		if b == nil || c.Added || (keyed && !slices.Contains(e.table.Key, i)) || (!keyed && c.Generated) {
+		if c.Root(r) != root {
 			continue
 		}
-		replaced := later.relation.Oid == e.table.OID && b.Number != c.Number
-		if replaced || c.Dropped || !e.comparable(later, i) || a.Modifier != b.Modifier {
-			return true
+		if undo.Inserted == nil || pageread.WhyUnreadable(r) != "" {
+			return math.MaxInt64, nil
+		}
+		n += undo.Inserted[r.File]
+	}
+	return n, nil
+}
+
+// distinguishes reports whether rows that differ are also told apart when they are looked up in a later epoch. Without a
+// key, that takes all columns that the table still has.
+func (e *epoch) distinguishes(later *epoch) bool {
+	if e.sharesKey(later) {
+		return true
+	}
+	for i, c := range e.table.Columns {
+		if later.attributes[i] == nil || c.Added || c.Generated {
+			continue
+		}
+		if c.Dropped || !e.comparable(later, i) {
+			return false
+		}
+		if e.relation.Oid == e.table.OID && e.attributes[i].Number != c.Number { // it has been replaced
+			return false
 		}
 	}
-	return false
+	return true
 }

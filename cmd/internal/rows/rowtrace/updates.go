@@ -127,6 +127,7 @@ func (e *epoch) followWindow(ctx context.Context, r mvcc.Range, traces []*Trace)
 		fate := RowDeleted
 		if pageread.MovedAway(v.Tuple.Tuple) {
 			fate = RowLost
+			t.last.explain(e.tracer.Undos.Label(v.Died).Undo)
 		}
 		if err := t.end(ctx, v.Died, fate); err != nil {
 			return err

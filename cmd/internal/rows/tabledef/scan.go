@@ -45,7 +45,7 @@ func (s *Scanner) Each(ctx context.Context, catalog pg.Oid, fields Fields, fn fu
 }
 
 // Int stores a "char", a smallint or an oid.
-func Int[T byte | int16 | int32 | pg.Oid](to *T) func([]byte) {
+func Int[T byte | int16 | pg.Oid](to *T) func([]byte) {
 	return func(v []byte) {
 		var b [4]byte
 		copy(b[:], v)

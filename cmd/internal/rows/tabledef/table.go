@@ -17,7 +17,6 @@ type Attribute struct {
 	Number          int
 	Name            string
 	Type, Collation pg.Oid
-	Modifier        int32
 	Hidden          bool   // dropped, or virtual
 	Missing         []byte // the stored value for tuples that are older than the column
 }
@@ -51,7 +50,7 @@ func (s *Scanner) Layouts(ctx context.Context, wanted func(table pg.Oid) bool) m
 	layouts := map[pg.Oid]Layout{}
 	s.Each(ctx, pgAttribute, Fields{
 		"attrelid": Int(&row.table), "attnum": Int(&row.number), "attname": Name(&row.Name), "atttypid": Int(&row.Type),
-		"attlen": Int(&row.length), "attalign": Int(&row.align), "attcollation": Int(&row.Collation), "atttypmod": Int(&row.Modifier),
+		"attlen": Int(&row.length), "attalign": Int(&row.align), "attcollation": Int(&row.Collation),
 		"attisdropped": Bool(&row.dropped), "attgenerated": Int(&row.generated), "atthasmissing": Bool(&row.hasMissing),
 		"attmissingval": func(v []byte) { row.missing = elements(v) },
 	}, func() {

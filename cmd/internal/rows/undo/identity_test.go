@@ -80,7 +80,7 @@ func TestRepeatedUndo_Slow(t *testing.T) {
 			X delete from @ where id = 1
 			- alter table @ alter a type numeric(5, 1)
 			- undo X => 0 (1,50.0,0) (2,50.0,0)
-			- undo X => 0 (1,50.0,0) (2,50.0,0)`,
+			- undo X skip => 1 (1,50.0,0) (2,50.0,0)`,
 		"in part, with another scale": `
 			X delete from k
 			- alter table @ alter a type numeric(5, 1)
@@ -90,13 +90,30 @@ func TestRepeatedUndo_Slow(t *testing.T) {
 			X delete from @ where id = 1
 			- alter table @ drop b, add b bigint
 			- undo X => 0 (1,50,0) (2,50,)
-			- undo X => 0 (1,50,0) (2,50,)`,
+			- undo X skip => 1 (1,50,0) (2,50,)`,
 		"into another partition": `
 			- drop table k; create table k (like t) partition by list (id); create table rest partition of k default; insert into k table t
 			X delete from @ where id = 1
 			- create table ones partition of k for values in (1)
 			- undo X => 0 (1,50,0) (2,50,0)
-			- undo X => 0 (1,50,0) (2,50,0)`,
+			- undo X skip => 1 (1,50,0) (2,50,0)`,
+		"with other bytes for the same text": `
+			- alter table @ add f float8; update @ set f = -'NaN'::float8
+			X delete from @ where id = 1
+			- undo X => 0 (1,50,0,NaN) (2,50,0,NaN)
+			- undo X skip => 1 (1,50,0,NaN) (2,50,0,NaN)`,
+		"into an unlogged table": `
+			X delete from @ where id = 1
+			- alter table k set unlogged
+			- undo X => 0 (1,50,0) (2,50,0)
+			- undo X skip => 1 (1,50,0) (2,50,0)`,
+		"in part, with rows that differ only in a converted column": `
+			- update @ set a = id
+			- update k set id = 0
+			X delete from k
+			- alter table k alter a type float8
+			- undo X a=2 => 0 (1,1,0) (2,2,0) / (0,2,0)
+			- undo X skip => 1 (1,1,0) (2,2,0) / (0,2,0)`,
 		"with a merged generated column": `
 			- alter table @ add g numeric generated always as (a + b) stored; delete from @ where id = 2
 			X update @ set a = 0

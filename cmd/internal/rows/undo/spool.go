@@ -39,6 +39,8 @@ type batch struct {
 	// vanished counts the rows that the transactions inserted and deleted, and that others wrote in between; also
 	// those that are rowlife.Reversal.Overwritten.
 	vanished int64
+	// accounted is rowtrace.Tracer.Accounted after the last row.
+	accounted bool
 
 	rescueXID  pg.TransactionID // before which rescue finds the table intact
 	formerName string           // at that time
@@ -180,6 +182,7 @@ func (s *spooler) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.current.accounted = s.history.tracer.Accounted()
 	for i := range rows {
 		r := &rows[i]
 		if r.State != rowlife.Undone && r.State != rowlife.Void {

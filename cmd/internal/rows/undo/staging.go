@@ -177,6 +177,8 @@ func (p *projection) refusal() []byte {
 	}
 	flags := p.fields[flagsField]
 	switch state := rowlife.State(flags[1]); {
+	case rowtrace.Fate(flags[3]) == rowtrace.RowNotRestored && !p.accounted:
+		return reason{codeUnidentified, "it may be among the rows that an earlier undo has restored"}.text()
 	case state == rowlife.Pending:
 		return nil
 	case rowtrace.Fate(flags[3]) == rowtrace.RowRenumbered:

@@ -46,6 +46,8 @@ type Mark struct {
 	Undoes     []pg.TransactionID // top-level transactions, ascending
 	Whole      bool               // none of their changes remained, and no part of this undo has been undone
 	Standing   bool               // it has not been undone as a whole
+
+	Inserted map[pg.RelFileLocator]int64 // counts of tuples; nil if they are not known
 }
 
 // Covers reports whether the mark names a top-level transaction.
@@ -98,6 +100,7 @@ func From(notable *pageapi.Notable) *Marks {
 		for _, message := range t.Messages {
 			m := &Mark{XID: t.XID, Start: t.Start, End: t.End}
 			if message.Prefix == pageapi.UndoPrefix && !message.Truncated && m.parse(string(message.Content)) {
+				m.Inserted = insertedBy(t)
 				marks.All = append(marks.All, m)
 				break
 			}
@@ -108,6 +111,17 @@ func From(notable *pageapi.Notable) *Marks {
 		m.Standing, m.Whole = !whole, m.Whole && len(by) == 0
 	}
 	return marks
+}
+
+func insertedBy(t pageapi.NotableTransaction) map[pg.RelFileLocator]int64 {
+	if t.Partial {
+		return nil
+	}
+	counts := map[pg.RelFileLocator]int64{}
+	for _, f := range t.Files {
+		counts[f.File] += f.Inserted
+	}
+	return counts
 }
 
 // Without returns the marks of all but some transactions.
