@@ -43,7 +43,7 @@ func (m *Model) Judge(r Recovery, o Outcome) (v Verdict) {
 	}
 	for _, l := range m.lives {
 		if l.now.exists() {
-			l.stored = append(l.stored, m.row(l))
+			m.store(l, m.row(l))
 		}
 	}
 	m.recovered = true

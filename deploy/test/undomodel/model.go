@@ -29,6 +29,7 @@ type life struct {
 	writes  [len(state{})][]write
 	touched []int // the steps that stored or removed a version of it, even without a change
 	stored  []Row // its committed versions
+	seen    int   // Model.versions when it last existed
 }
 
 func (l *life) set(step int, next state) {
@@ -48,6 +49,7 @@ type Model struct {
 	unusual bool // see Plain
 
 	lives        []*life
+	versions     int // counts the calls of store
 	usedKeys     [tableCount][keys + 1]bool
 	childDropped bool
 	recovered    bool
@@ -101,6 +103,13 @@ func (m *Model) Commit(step int, statements []Statement) string {
 		tx.commitTable(step, table)
 	}
 	return tx.sql.String()
+}
+
+// store records that a row exists after a step.
+func (m *Model) store(l *life, r Row) {
+	m.versions++
+	l.seen = m.versions
+	l.stored = append(l.stored, r)
 }
 
 func (m *Model) row(l *life) Row {
@@ -255,7 +264,7 @@ func (tx *transaction) commitTable(step int, table Table) {
 			present[v.life] = true
 		}
 		v.life.set(step, next)
-		v.life.stored = append(v.life.stored, v.Row)
+		tx.store(v.life, v.Row)
 		if v.touched {
 			v.life.touched = append(v.life.touched, step)
 		}
@@ -276,10 +285,10 @@ func (tx *transaction) commitTable(step int, table Table) {
 	}
 }
 
-// identify returns the life of an inserted row: that of a removed row with equal values and the same parent, or else a
-// new one.
+// identify returns the life of an inserted row: that of the last removed row with equal values and the same parent, or
+// else a new one.
 func (m *Model) identify(table Table, row Row, inserted state, present map[*life]bool) *life {
-	for _, l := range slices.Backward(m.lives) {
+	for _, l := range slices.SortedFunc(slices.Values(m.lives), func(a, b *life) int { return b.seen - a.seen }) {
 		if l.table == table && !present[l] && l.stored[len(l.stored)-1] == row && Row(l.now[:existence]) == Row(inserted[:existence]) {
 			return l
 		}

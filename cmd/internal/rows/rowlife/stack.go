@@ -113,7 +113,12 @@ func (l *ledger) addUndo(e *Event, columns []Column) {
 	if e.Kind != Update || overwrites {
 		l.existence = l.existence.revert(e, func(other *Event) bool { return other.Kind != e.Kind })
 	}
-	if e.Doubtful || overwrites {
+	// An undo that removes a row although it names its deletion has reverted earlier transactions too. It may have restored
+	// the row under the key from before those.
+	wider := e.Kind == Delete && slices.ContainsFunc(l.existence.standing(), func(w *write) bool {
+		return w.Selected && w.Kind == Delete && w.namedBy(e.Undo)
+	})
+	if e.Doubtful || overwrites || wider {
 		l.doubts = append(l.doubts, &write{Event: e})
 	} else if len(l.doubts.top(e.Undo)) > 0 {
 		l.doubts = l.doubts.revert(e, always)

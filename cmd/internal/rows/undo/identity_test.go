@@ -38,6 +38,12 @@ func TestRowIdentity_Slow(t *testing.T) {
 			Y update t set b = 9 where id = 11
 			- undo X merge skip => 4 (11,50,9) (12,50,0)
 			- undo XY => 0 (1,50,0) (2,50,0)`,
+		"returned, and restored under an earlier key": `
+			W alter table t alter id type int using id + 10
+			X delete from t where id = 11
+			Y insert into t values (11, 50, 0)
+			- undo WXY => 0 (1,50,0) (2,50,0)
+			- undo X skip => 1 (1,50,0) (2,50,0)`,
 		"returned, and deleted on purpose": `
 			X delete from t
 			- insert into t values (1, 50, 0)
