@@ -429,7 +429,7 @@ func (u *undoFlags) repeat(cmd *cobra.Command, selection changelist.Selection) s
 	selection.Database = ""
 	line := cmd.CommandPath() + " " + selection.String()
 	omitted := []string{"xid", "from", "to", "touching", "kind", "matching", "source", "into", "apply", "file", "output"}
-	if len(u.tables)+len(selection.Touching) == 0 {
+	if u.Database != "" && len(u.tables)+len(selection.Touching) == 0 {
 		omitted = append(omitted, "database")
 	}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
