@@ -320,6 +320,9 @@ var (
 func (r *resolver) addCatalogEvents(ctx context.Context, t *Transaction, note *pageapi.NotableTransaction, written []catalogWrite) error {
 	onlyTemporary := len(note.Relations) > 0 && len(t.Events) == 0
 	for _, w := range written {
+		if t.marked && w.Relation == "pg_proc" && w.Inserted == w.Deleted && w.Updated == 0 { // the temporary functions of an undo
+			continue
+		}
 		// A rewrite inserts and deletes the row type of its transient table.
 		if w.Deleted > 0 && !onlyTemporary && (w.Deleted > w.Inserted || len(note.Relations) == 0) {
 			t.catalogLoss = max(t.catalogLoss, objectCatalogs[w.Relation])

@@ -44,6 +44,11 @@ func TestRowIdentity_Slow(t *testing.T) {
 			Y insert into t values (11, 50, 0)
 			- undo WXY => 0 (1,50,0) (2,50,0)
 			- undo X skip => 1 (1,50,0) (2,50,0)`,
+		"dropped before its children, and created again": twoChildren + `
+			X drop table t cascade
+			Y delete from c
+			- create table t (id int primary key, a numeric, b int); insert into t values (3)
+			- undo XY => 0 (1,50,0) (2,50,0) (3,,)`,
 		"returned, and deleted on purpose": `
 			X delete from t
 			- insert into t values (1, 50, 0)

@@ -165,16 +165,17 @@ func stageTenures(references []*reference) string {
 	return fmt.Sprintf("CREATE TEMPORARY TABLE %[1]s (id pg_catalog.text, f pg_catalog.text[]) ON COMMIT DROP;\n%[2]sANALYZE %[1]s (id);\n", tenuresTable, &sql)
 }
 
-// query returns a subquery for the tenures, in which a life held a key in (after, until]. The current holder's is the last
-// of each key. parent is as for comparands.
+// query returns a subquery for the tenures, in which a life held a key in (after, until]. The last one of a key does not
+// end: once a foreign key is dropped, children can outlive their parent and still mean it. parent is as for comparands.
 func (t *tenures) query(width int, parent []column) string {
 	values := make([]string, width)
 	for i := range values {
 		values[i] = fmt.Sprintf("f[%d]", 3+i)
 	}
 	keys := side{keys: comparands(values, parent)}
-	return fmt.Sprintf(`(SELECT *, coalesce(pg_catalog.lag(until) OVER (PARTITION BY %s ORDER BY until), -1) AS after
-        FROM (SELECT %s, f[1]::bigint AS until, f[2]::int AS life FROM %s
-            WHERE id = '%[5]s' UNION ALL SELECT %[2]s, %[4]d, 0 FROM %[3]s WHERE id = '%[5]s') x)`,
+	return fmt.Sprintf(`(SELECT *, coalesce(pg_catalog.lag(last) OVER w, -1) AS after,
+            CASE WHEN pg_catalog.lead(last) OVER w IS NULL THEN %[4]d ELSE last END AS until
+        FROM (SELECT %[2]s, f[1]::bigint AS last, f[2]::int AS life FROM %[3]s WHERE id = '%[5]s') x
+        WINDOW w AS (PARTITION BY %[1]s ORDER BY last))`,
 		keys.keyNames("x"), keys.keyList(), tenuresTable, int64(math.MaxInt64), t.id)
 }
