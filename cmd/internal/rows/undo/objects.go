@@ -16,8 +16,6 @@ import (
 	"everpage/cmd/internal/rows/rowout"
 	"everpage/cmd/internal/session"
 	"everpage/pageapi"
-	"everpage/pageapi/datadir"
-	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -42,10 +40,6 @@ type observed struct {
 	records   objects.RecordKind
 	kept      int64
 	retypings map[string]*retyping // by the name of the column
-}
-
-func (p *Plan) catalogs() pgcatalog.Source {
-	return datadir.CatalogSource(p.Source.Pages.Past(p.Now.Branch))
 }
 
 func readObjects(ctx context.Context, p *Plan) (_ *restoration, err error) {

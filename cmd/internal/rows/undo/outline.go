@@ -99,7 +99,7 @@ func NewOutline(ctx context.Context, source *rowchange.Source, now pageapi.Posit
 	return o, err
 }
 
-// Obstacle is a reason why the plain undo of a whole set would be refused.
+// Obstacle is a reason why the undo of a whole set, with its Flags, would be refused.
 type Obstacle struct {
 	Reason    string // in the database's encoding
 	Skippable bool   // SkipConflicts restores other objects; otherwise only a clone has the data
@@ -140,5 +140,5 @@ func (o *Outline) Obstacle(ctx context.Context) (*Obstacle, error) {
 			return &Obstacle{Reason: "undo cannot restore " + lost.Gaps[0].Label + ": " + lost.Gaps[0].Reason, Skippable: true}, nil
 		}
 	}
-	return nil, nil
+	return o.reversionObstacle(ctx)
 }

@@ -15,11 +15,7 @@ import (
 
 // relationsAt returns the relations of the plan's database, if it exists.
 func (p *Plan) relationsAt(ctx context.Context, lsn pg.LSN) (map[pg.Oid]*pgcatalog.Relation, error) {
-	names, err := p.namesAt(ctx, lsn)
-	if err != nil || names.Databases()[p.databaseOID] == "" {
-		return nil, err
-	}
-	return names.Relations(ctx, p.databaseOID)
+	return p.relationsIn(ctx, p.databaseOID, lsn)
 }
 
 const heapMethod = 2 // the OID of the access method
